@@ -18,48 +18,48 @@ from typing import Any
 from rich.console import Console
 from rich.table import Table
 
-from benchmarks.moves import even_scenario
-from shardlift.model import AWARE_OF, ClusterSettings, Observation
-from shardlift.planning.plan.dry_run import forecast
-from shardlift.planning.plan.planner import draft_plan, plan_upgrade
+from benchmarks.moves import make_balanced_scenario
+from shardlift.model import AWARENESS_ATTRIBUTES, ClusterSettings, Observation
+from shardlift.planning.plan.dry_run import simulate_plan
+from shardlift.planning.plan.planner import build_draft_plan, plan_upgrade
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.simulator.engine import SimEngine
-from shardlift.simulator.parts import MIB
-from trials.cluster import TARGET, model_cluster, simulated
-from trials.time import VirtualClock, run_virtual
+from shardlift.simulator.entities import MIB
+from trials.cluster import TARGET, build_cluster_record, build_simulated_cluster
+from trials.virtual_time import VirtualClock, run_in_virtual_time
 
 _COPIES_PER_NODE = 100
 _COPY_BYTES = 500 * MIB
 
 
-def measure(nodes: int, *, aware: bool, runs: int) -> dict[str, Any]:
+def measure_check(nodes: int, *, aware: bool, runs: int) -> dict[str, Any]:
     """Check the same cluster `runs` times and return the measurements of the fastest run."""
-    scenario = even_scenario(nodes, _COPIES_PER_NODE, _COPY_BYTES)
+    scenario = make_balanced_scenario(nodes, _COPIES_PER_NODE, _COPY_BYTES)
 
-    async def observed() -> RuleInput:
+    async def build_rule_input() -> RuleInput:
         clock = VirtualClock()
-        cluster = model_cluster(scenario, clock.now)
-        world = simulated(scenario, cluster, clock)
-        seen: Observation = await SimEngine(world).observe()
+        cluster = build_cluster_record(scenario, clock.now)
+        world = build_simulated_cluster(scenario, cluster, clock)
+        observation: Observation = await SimEngine(world).observe()
         if aware:
-            seen = replace(seen, settings=ClusterSettings({AWARE_OF: world.zone_attribute}))
-        return RuleInput(seen, cluster, TARGET, scenario.strategy)
+            observation = replace(observation, settings=ClusterSettings({AWARENESS_ATTRIBUTES: world.zone_attribute}))
+        return RuleInput(observation, cluster, TARGET, scenario.strategy)
 
-    asked = run_virtual(observed())
+    rule_input = run_in_virtual_time(build_rule_input())
     rows = []
     for _ in range(runs):
-        begun_s, cpu_s = time.perf_counter(), time.process_time()
-        plan, _ = plan_upgrade(asked)
+        start_s, cpu_s = time.perf_counter(), time.process_time()
+        plan, _ = plan_upgrade(rule_input)
         planned_s = time.perf_counter()
-        dry_run = forecast(asked, plan or draft_plan(asked))
+        dry_run = simulate_plan(rule_input, plan or build_draft_plan(rule_input))
         done_s = time.perf_counter()
         rows.append(
             {
                 "nodes": nodes,
-                "copies": len(asked.seen.shards),
+                "copies": len(rule_input.seen.shards),
                 "aware of zones": "yes" if aware else "no",
-                "check, s": round(done_s - begun_s, 3),
-                "rules and plan, s": round(planned_s - begun_s, 3),
+                "check, s": round(done_s - start_s, 3),
+                "rules and plan, s": round(planned_s - start_s, 3),
                 "dry run, s": round(done_s - planned_s, 3),
                 "CPU, s": round(time.process_time() - cpu_s, 3),
                 "peak, MiB": resource.getrusage(resource.RUSAGE_SELF).ru_maxrss // 1024,
@@ -75,14 +75,14 @@ def main() -> None:
     parser.add_argument("--sizes", type=int, nargs="+", default=[10, 30, 100, 300, 1000], help="numbers of nodes")
     parser.add_argument("--runs", type=int, default=3)
     parser.add_argument("--one", choices=("aware", "unaware"), help="measure the first size here, and print JSON")
-    given = parser.parse_args()
-    if given.one:
-        print(json.dumps(measure(given.sizes[0], aware=given.one == "aware", runs=given.runs)))
+    args = parser.parse_args()
+    if args.one:
+        print(json.dumps(measure_check(args.sizes[0], aware=args.one == "aware", runs=args.runs)))
         return
     rows = []
-    for one in ("unaware", "aware"):
-        for nodes in given.sizes:
-            options = ["--sizes", str(nodes), "--runs", str(given.runs), "--one", one]
+    for mode in ("unaware", "aware"):
+        for nodes in args.sizes:
+            options = ["--sizes", str(nodes), "--runs", str(args.runs), "--one", mode]
             command = [sys.executable, "-m", "benchmarks.check", *options]
             rows.append(json.loads(subprocess.run(command, check=True, stdout=subprocess.PIPE).stdout))
     table = Table(*rows[0])

@@ -16,28 +16,28 @@ from pathlib import Path
 from rich.console import Console
 from rich.table import Table
 
-from tests.support.clusters.rest_cluster import Member, RestCluster, serving
+from tests.support.clusters.rest_cluster import RestCluster, RestNode, serve_cluster
 
 _COMMAND = Path(sys.executable).with_name("shardlift")
-_ASK_ALL_NODES = ("/_nodes", "/_tasks", "/_dangling", "/_stats", "/_recovery", "/_cat/shards")
+_FAN_OUT_PATHS = ("/_nodes", "/_tasks", "/_dangling", "/_stats", "/_recovery", "/_cat/shards")
 
 
-def check(url: str, home: str) -> dict[str, float]:
+def run_check(url: str, state_dir: str) -> dict[str, float]:
     """Run the command once, and return its time, CPU time and peak memory."""
-    begun_s = time.monotonic()
+    start_s = time.monotonic()
     command = subprocess.Popen(
         [_COMMAND, "check", url, "--to", "opensearch:3.4.0", "--json"],
-        env=os.environ | {"SHARDLIFT_HOME": home},
+        env=os.environ | {"SHARDLIFT_HOME": state_dir},
         stdout=subprocess.DEVNULL,
     )
-    _, status, used = os.wait4(command.pid, 0)
+    _, status, usage = os.wait4(command.pid, 0)
     command.returncode = os.waitstatus_to_exitcode(status)
     if command.returncode != 0:
         sys.exit(f"the check ended with exit code {command.returncode}")
     return {
-        "wall, s": time.monotonic() - begun_s,
-        "CPU, s": used.ru_utime + used.ru_stime,
-        "peak, MiB": used.ru_maxrss / 1024,
+        "wall, s": time.monotonic() - start_s,
+        "CPU, s": usage.ru_utime + usage.ru_stime,
+        "peak, MiB": usage.ru_maxrss / 1024,
     }
 
 
@@ -46,19 +46,19 @@ def main() -> None:
     parser.add_argument("--nodes", type=int, default=1000)
     parser.add_argument("--copies", type=int, default=40_000, help="shard copies in the whole cluster")
     parser.add_argument("--runs", type=int, default=3)
-    given = parser.parse_args()
-    members = [Member(f"data-{at}", zone=f"zone-{at % 3}") for at in range(given.nodes)]
-    cluster = RestCluster(members, indices=given.copies // 2)
-    with tempfile.TemporaryDirectory() as home, serving(cluster) as url:
-        check(url, home)
+    args = parser.parse_args()
+    members = [RestNode(f"data-{at}", zone=f"zone-{at % 3}") for at in range(args.nodes)]
+    cluster = RestCluster(members, indices=args.copies // 2)
+    with tempfile.TemporaryDirectory() as state_dir, serve_cluster(cluster) as url:
+        run_check(url, state_dir)
         runs = []
-        for _ in range(given.runs):
+        for _ in range(args.runs):
             cluster.asked.clear()
-            runs.append(check(url, home))
+            runs.append(run_check(url, state_dir))
     requests = Table("request", "asks all nodes", "bytes")
-    for target, size in sorted(cluster.asked, key=lambda asked: -asked[1]):
+    for target, size in sorted(cluster.asked, key=lambda request: -request[1]):
         path = target.partition("?")[0]
-        requests.add_row(path, "yes" if path.startswith(_ASK_ALL_NODES) else "", f"{size:,}")
+        requests.add_row(path, "yes" if path.startswith(_FAN_OUT_PATHS) else "", f"{size:,}")
     requests.add_row(f"{len(cluster.asked)} requests", "", f"{sum(size for _, size in cluster.asked):,}")
     console = Console(highlight=False, width=None if sys.stdout.isatty() else 120)
     console.print(requests)

@@ -19,13 +19,13 @@ import tempfile
 import time
 from pathlib import Path
 
-from shardlift.engine.roles import role_of
+from shardlift.engine.roles import build_role
 from shardlift.model import EngineKind
-from tests.support.engine.secured import LOGIN
+from tests.support.engine.secured import UPGRADE_ACCOUNT
 from tests.support.real_hosts import shop
-from tests.support.real_hosts.books import Books
-from tests.support.real_hosts.rack import temporary_rack
-from tests.support.real_hosts.small import TARGETS, open_small_books
+from tests.support.real_hosts.books import BooksCluster
+from tests.support.real_hosts.rack import run_temporary_rack
+from tests.support.real_hosts.small_cluster import TARGETS, open_small_cluster
 
 _INDICES = 10
 _FIELDS = ("title", "tag")
@@ -38,20 +38,20 @@ print(pathlib.Path("/proc/self/status").read_text())
 """
 
 
-def measure(home: Path) -> tuple[float, float, float, int]:
+def measure_comparison(state_dir: Path) -> tuple[float, float, float, int]:
     """Run a comparison and return (total seconds, seconds for both engine starts, peak MiB, query count)."""
-    log, output = home / "host-commands" / "ssh.log", home / "output"
+    log, output = state_dir / "host-commands" / "ssh.log", state_dir / "output"
     log.unlink(missing_ok=True)
-    words = [sys.executable, "-m", "shardlift", "compare", "books", "--to", TARGETS["opensearch"], "--json"]
-    begun_s = time.monotonic()
+    argv = [sys.executable, "-m", "shardlift", "compare", "books", "--to", TARGETS["opensearch"], "--json"]
+    start_s = time.monotonic()
     with output.open("wb") as out:
-        _, _, usage = os.wait4(subprocess.Popen(words, stdout=out).pid, 0)
-    took_s, found = time.monotonic() - begun_s, json.loads(output.read_text())
-    if found.get("status") != "SUCCESS" or len(found["copied"]) != _INDICES:
-        raise SystemExit(f"the comparison has failed: {found}")
+        _, _, usage = os.wait4(subprocess.Popen(argv, stdout=out).pid, 0)
+    took_s, result = time.monotonic() - start_s, json.loads(output.read_text())
+    if result.get("status") != "SUCCESS" or len(result["copied"]) != _INDICES:
+        raise SystemExit(f"the comparison has failed: {result}")
     commands = map(json.loads, log.read_text().splitlines())
-    starts_s = sum(one["took_s"] for one in commands if "sandbox-start" in one["command"])
-    return took_s, starts_s, usage.ru_maxrss / 1024, sum(found["compared"].values())
+    starts_s = sum(entry["took_s"] for entry in commands if "sandbox-start" in entry["command"])
+    return took_s, starts_s, usage.ru_maxrss / 1024, sum(result["compared"].values())
 
 
 def measure_slow_log(megabytes: int) -> None:
@@ -62,38 +62,38 @@ def measure_slow_log(megabytes: int) -> None:
                 break
             log.write(f"{entry}\n".replace("say", f"say{number}").replace("pages", f"pages{number}").encode())
         log.flush()
-        begun_s = time.monotonic()
+        start_s = time.monotonic()
         status = subprocess.check_output([sys.executable, "-c", _READ_LOG, log.name], text=True)
     peak_mib = int(status.partition("VmHWM:")[2].split()[0]) / 1024
-    print(f"a slow log of {megabytes} MB: {time.monotonic() - begun_s:.1f} s, {peak_mib:.0f} MiB")
+    print(f"a slow log of {megabytes} MB: {time.monotonic() - start_s:.1f} s, {peak_mib:.0f} MiB")
 
 
-def add(books: Books, documents: int) -> None:
-    goods = [{name: one[name] for name in _FIELDS} for one in shop.goods(documents)]
+def add_documents(books: BooksCluster, documents: int) -> None:
+    goods = [{name: one[name] for name in _FIELDS} for one in shop.generate_products(documents)]
     for number in range(_INDICES):
-        shop.write(books, f"shop{number}", goods)
+        shop.index_documents(books, f"shop{number}", goods)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--documents", type=int, default=2000, help="of each index, at first")
-    given = parser.parse_args()
+    args = parser.parse_args()
     for megabytes in (10, 100):
         measure_slow_log(megabytes)
-    with temporary_rack(1) as rack, tempfile.TemporaryDirectory() as home:
-        books = open_small_books(rack, "opensearch", 1, role_of(EngineKind.OPENSEARCH, samples=True))
+    with run_temporary_rack(1) as rack, tempfile.TemporaryDirectory() as state_dir:
+        books = open_small_cluster(rack, "opensearch", 1, build_role(EngineKind.OPENSEARCH, samples=True))
         for number in range(_INDICES):
             fields = {"title": shop.SHOP["title"], "tag": {"type": "keyword", "ignore_above": 100 + number}}
-            shop.create(books, f"shop{number}", fields)
-        os.environ.update(SHARDLIFT_HOME=home, SHARDLIFT_SSH_CONFIG=f"{rack.home}/ssh_config")
-        os.environ.update(SHARDLIFT_CLUSTER_PASSWORD=LOGIN[1])
-        access = ("--user", LOGIN[0], "--ca", str(books.ca), "--ssh", "ops@")
+            shop.create_index(books, f"shop{number}", fields)
+        os.environ.update(SHARDLIFT_HOME=state_dir, SHARDLIFT_SSH_CONFIG=f"{rack.home}/ssh_config")
+        os.environ.update(SHARDLIFT_CLUSTER_PASSWORD=UPGRADE_ACCOUNT[1])
+        access = ("--user", UPGRADE_ACCOUNT[0], "--ca", str(books.ca), "--ssh", "ops@")
         subprocess.run([sys.executable, "-m", "shardlift", "cluster", "adopt", "books", books.url, *access], check=True)
         for times, more in ((1, 1), (10, 9)):
-            add(books, given.documents * more)
-            took_s, starts_s, mib, queries = measure(Path(home))
+            add_documents(books, args.documents * more)
+            took_s, starts_s, mib, queries = measure_comparison(Path(state_dir))
             print(
-                f"{_INDICES * given.documents * times:,} documents, {queries} queries: {took_s:.1f} s beside "
+                f"{_INDICES * args.documents * times:,} documents, {queries} queries: {took_s:.1f} s beside "
                 f"{starts_s:.1f} s for two starts ({took_s / starts_s:.2f}); {mib:.0f} MiB"
             )
 

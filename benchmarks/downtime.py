@@ -19,14 +19,14 @@ from statistics import median
 
 import httpx
 
-from benchmarks.hosts import TARGET, by_shardlift, profile
+from benchmarks.hosts import TARGET, by_shardlift, profile_task
 from tests.support.engine.secured import ADMIN
-from tests.support.real_hosts.books import Books
-from tests.support.real_hosts.rack import temporary_rack
-from tests.support.real_hosts.small import open_small_books
+from tests.support.real_hosts.books import BooksCluster
+from tests.support.real_hosts.rack import run_temporary_rack
+from tests.support.real_hosts.small_cluster import open_small_cluster
 
-_PAUSE_S = 0.1
-_LIMIT_S = 900
+_PROBE_INTERVAL_S = 0.1
+_TIMEOUT_S = 900
 _BATCH = 5000
 # The baseline script saves no rollback data and runs no checks. It deletes the old jvm.options, with which the new
 # version would not start.
@@ -42,15 +42,15 @@ sudo systemctl start opensearch
 """
 
 
-def by_script(books: Books, _folder: Path) -> list[str]:
+def by_script(books: BooksCluster, _folder: Path) -> list[str]:
     return ["ssh", "-F", f"{books.rack.home}/ssh_config", books.hosts[0], _SCRIPT]
 
 
-def with_downtime(books: Books, folder: Path) -> list[str]:
+def with_downtime(books: BooksCluster, folder: Path) -> list[str]:
     return by_shardlift(books, folder, "--downtime", "--no-rehearse")
 
 
-def fill(client: httpx.Client, documents: int) -> None:
+def index_documents(client: httpx.Client, documents: int) -> None:
     client.put("/library", json={"settings": {"number_of_shards": 3, "number_of_replicas": 0}}).raise_for_status()
     for first in range(0, documents, _BATCH):
         lines = "".join(f'{{"index":{{}}}}\n{{"text":"book {at}"}}\n' for at in range(first, first + _BATCH))
@@ -58,38 +58,40 @@ def fill(client: httpx.Client, documents: int) -> None:
     client.post("/library/_flush").raise_for_status()
 
 
-def serves(client: httpx.Client) -> bool:
+def is_serving(client: httpx.Client) -> bool:
     try:
-        found = client.get("/library/_search?size=1&allow_partial_search_results=false")
-        return found.is_success and client.post("/library/_doc", json={"text": "probe"}).is_success
+        response = client.get("/library/_search?size=1&allow_partial_search_results=false")
+        return response.is_success and client.post("/library/_doc", json={"text": "probe"}).is_success
     except httpx.HTTPError:
         return False
 
 
-def measure(books: Books, prepare: Callable[[Books, Path], list[str]], documents: int) -> dict[str, float]:
+def measure_downtime(
+    books: BooksCluster, prepare: Callable[[BooksCluster, Path], list[str]], documents: int
+) -> dict[str, float]:
     """Run the upgrade and return the downtime and the duration of each Shardlift sub-step, in seconds."""
     tls = ssl.create_default_context(cafile=books.ca)
     with (
-        tempfile.TemporaryDirectory() as folder,
+        tempfile.TemporaryDirectory() as directory,
         httpx.Client(base_url=books.url, auth=ADMIN, verify=tls, timeout=120) as client,
     ):
-        fill(client, documents)
-        command, log, served_s = prepare(books, Path(folder)), Path(folder) / "log", list[float]()
-        begun_s = time.monotonic()
+        index_documents(client, documents)
+        command, log, served_s = prepare(books, Path(directory)), Path(directory) / "log", list[float]()
+        start_s = time.monotonic()
         with log.open("wb") as out, subprocess.Popen(command, stdout=out, stderr=out) as process:
             while True:
                 code = process.poll()
-                if code or time.monotonic() > begun_s + _LIMIT_S:
+                if code or time.monotonic() > start_s + _TIMEOUT_S:
                     process.kill()
                     raise SystemExit(f"the upgrade has failed: {log.read_text()[-3000:]}")
-                if serves(client):
+                if is_serving(client):
                     served_s.append(time.monotonic())
                     if code == 0:
                         break
-                time.sleep(_PAUSE_S)
+                time.sleep(_PROBE_INTERVAL_S)
         if client.get("/").json()["version"]["number"] != TARGET:
             raise SystemExit(f"the node does not run {TARGET}")
-        parts_s = {} if prepare is by_script else profile(time.monotonic() - begun_s)
+        parts_s = {} if prepare is by_script else profile_task(time.monotonic() - start_s)
         return {"downtime": max(after - before for before, after in pairwise(served_s)), **parts_s}
 
 
@@ -97,15 +99,17 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--documents", type=int, default=20_000)
     parser.add_argument("--rounds", type=int, default=3)
-    given = parser.parse_args()
-    found: dict[str, list[float]] = defaultdict(list)
-    with temporary_rack(1) as rack:
-        for way in (by_script, with_downtime) * given.rounds:
-            for part, took_s in measure(open_small_books(rack, "opensearch", 1), way, given.documents).items():
-                found[f"{way.__name__}: {part}"].append(took_s)
-    for name, runs in found.items():
+    args = parser.parse_args()
+    results: dict[str, list[float]] = defaultdict(list)
+    with run_temporary_rack(1) as rack:
+        for method in (by_script, with_downtime) * args.rounds:
+            for part, took_s in measure_downtime(
+                open_small_cluster(rack, "opensearch", 1), method, args.documents
+            ).items():
+                results[f"{method.__name__}: {part}"].append(took_s)
+    for name, runs in results.items():
         print(f"{name:<50} {median(runs):6.1f} s   ({', '.join(f'{one:.1f}' for one in runs)})")
-    print(f"ratio: {median(found['with_downtime: downtime']) / median(found['by_script: downtime']):.2f}")
+    print(f"ratio: {median(results['with_downtime: downtime']) / median(results['by_script: downtime']):.2f}")
 
 
 if __name__ == "__main__":

@@ -33,25 +33,27 @@ from rich.table import Table
 
 from shardlift.demo.client import ClusterClient
 from shardlift.demo.probe import Probe
-from shardlift.demo.verify import verify_probe
+from shardlift.demo.verification import verify_probe
 from shardlift.model import SubStep
-from tests.support.engine.secured import ADMIN, LOGIN
-from tests.support.real_hosts.books import HOSTS, Books, open_books
-from tests.support.real_hosts.rack import Rack, address, own_rack, temporary_rack
-from tests.support.real_hosts.small import open_small_books
+from tests.support.engine.secured import ADMIN, UPGRADE_ACCOUNT
+from tests.support.real_hosts.books import HOSTS, BooksCluster, open_books_cluster
+from tests.support.real_hosts.rack import Rack, get_default_rack, get_host_address, run_temporary_rack
+from tests.support.real_hosts.small_cluster import open_small_cluster
 
 TARGET = "3.4.0"
 _BIN = Path(sys.executable).parent
 # To measure a different release, set this variable to its executable.
 _PROGRAM = os.environ.get("BENCH_PROGRAM", str(_BIN / "shardlift"))
-_LOOK_S = 0.25
+_POLL_INTERVAL_S = 0.25
 _BATCH = 5000
-_RESULT = "/run/shardlift-rehearsed-opensearch.service"
-_REHEARSED = re.compile(r"rehearsing the start with \S+(?: \(.*\))?: (?:(\d+) min ?)?(?:([\d.]+) s)?$", re.MULTILINE)
+_REHEARSAL_RESULT_FILE = "/run/shardlift-rehearsed-opensearch.service"
+_REHEARSAL_DURATION = re.compile(
+    r"rehearsing the start with \S+(?: \(.*\))?: (?:(\d+) min ?)?(?:([\d.]+) s)?$", re.MULTILINE
+)
 
 
 @dataclass(frozen=True, slots=True)
-class Result:
+class UpgradeMeasurement:
     """The measurements of one upgrade.
 
     `away_s`: how long each node was unreachable.
@@ -71,7 +73,7 @@ class Result:
 
 
 @dataclass(frozen=True, slots=True)
-class Content:
+class Dataset:
     """The test data of a cluster. `used` maps each index that the client uses to its replica count."""
 
     documents: int
@@ -79,15 +81,15 @@ class Content:
     used: Mapping[str, int]
 
 
-def fill(books: Books, content: Content) -> None:
+def load_dataset(books: BooksCluster, dataset: Dataset) -> None:
     """Create the indices and bulk-load the documents into an index with one replica."""
-    for name, replicas in {"library": 1, **content.used}.items():
+    for name, replicas in {"library": 1, **dataset.used}.items():
         settings = {"settings": {"number_of_shards": 3 if replicas else 1, "number_of_replicas": replicas}}
-        books.call("PUT", f"/{name}?wait_for_active_shards=all", settings).raise_for_status()
+        books.request("PUT", f"/{name}?wait_for_active_shards=all", settings).raise_for_status()
     tls = ssl.create_default_context(cafile=books.ca)
     with httpx.Client(base_url=books.url, auth=ADMIN, verify=tls, timeout=120) as client:
-        for first in range(0, content.documents, _BATCH):
-            texts = (os.urandom(content.size_bytes // 2).hex() for _ in range(_BATCH))
+        for first in range(0, dataset.documents, _BATCH):
+            texts = (os.urandom(dataset.size_bytes // 2).hex() for _ in range(_BATCH))
             lines = "".join(f'{{"index":{{}}}}\n{{"text":"{text}"}}\n' for text in texts)
             client.post("/library/_bulk", content=lines, headers={"content-type": "application/x-ndjson"})
             print(f"\r{first + _BATCH:,} documents", end="", file=sys.stderr)
@@ -95,7 +97,7 @@ def fill(books: Books, content: Content) -> None:
     print(file=sys.stderr)
 
 
-def by_playbook(books: Books, folder: Path) -> list[str]:
+def by_playbook(books: BooksCluster, folder: Path) -> list[str]:
     """Write the Ansible inventory and return the command that runs the upgrade playbook."""
     variables = {
         "ansible_ssh_common_args": f"-F {books.rack.home}/ssh_config",
@@ -107,7 +109,7 @@ def by_playbook(books: Books, folder: Path) -> list[str]:
     }
     others = dict(zip(HOSTS, (*HOSTS[1:], HOSTS[0]), strict=True))
     hosts: dict[str, dict[str, str]] = {
-        name: {"other": f"https://{address(other)}:9200"} for name, other in others.items()
+        name: {"other": f"https://{get_host_address(other)}:9200"} for name, other in others.items()
     }
     local = {"localhost": {"ansible_connection": "local", "ansible_python_interpreter": sys.executable}}
     inventory = {"all": {"hosts": hosts, "vars": variables}, "ungrouped": {"hosts": local}}
@@ -116,63 +118,63 @@ def by_playbook(books: Books, folder: Path) -> list[str]:
     return [str(_BIN / "ansible-playbook"), "-i", str(folder / "hosts.json"), "-l", ",".join(HOSTS), str(playbook)]
 
 
-def by_shardlift(books: Books, folder: Path, *options: str) -> list[str]:
+def by_shardlift(books: BooksCluster, folder: Path, *options: str) -> list[str]:
     """Adopt the cluster, and return the command that upgrades it."""
     os.environ |= {
         "SHARDLIFT_HOME": str(folder / "home"),
-        "SHARDLIFT_CLUSTER_PASSWORD": LOGIN[1],
+        "SHARDLIFT_CLUSTER_PASSWORD": UPGRADE_ACCOUNT[1],
         "SHARDLIFT_SSH_CONFIG": f"{books.rack.home}/ssh_config",
     }
-    login = ("--user", LOGIN[0], "--ca", str(books.ca), "--ssh", "ops@")
-    subprocess.run([_PROGRAM, "cluster", "adopt", "books", books.url, *login], stdout=subprocess.DEVNULL, check=True)
+    access = ("--user", UPGRADE_ACCOUNT[0], "--ca", str(books.ca), "--ssh", "ops@")
+    subprocess.run([_PROGRAM, "cluster", "adopt", "books", books.url, *access], stdout=subprocess.DEVNULL, check=True)
     return [_PROGRAM, "upgrade", "books", "--to", f"opensearch:{TARGET}", "--no-canary", "--watch", *options]
 
 
-def without_rehearsal(books: Books, folder: Path) -> list[str]:
+def without_rehearsal(books: BooksCluster, folder: Path) -> list[str]:
     return by_shardlift(books, folder, "--no-rehearse")
 
 
-def sent_bytes(books: Books) -> int:
+def read_sent_bytes(books: BooksCluster) -> int:
     """Return how many bytes the hosts have sent to each other and to this machine."""
-    lines = books.rack.network_statistics().splitlines()
+    lines = books.rack.read_network_statistics().splitlines()
     return sum(int(line.split()[1]) for line in lines if line.split(":")[0].strip() in HOSTS)
 
 
-async def watch(url: str, over: asyncio.Event) -> float:
+async def measure_node_downtime(url: str, stop: asyncio.Event) -> float:
     """Poll a node until the event is set, and return how many seconds it was unreachable."""
-    away_s = 0.0
+    down_s = 0.0
     async with httpx.AsyncClient(verify=False, timeout=2) as client:  # noqa: S501  (only a liveness probe)
-        while not over.is_set():
-            begun_s = time.monotonic()
+        while not stop.is_set():
+            start_s = time.monotonic()
             try:
-                answers = (await client.get(url, auth=ADMIN)).is_success
+                is_up = (await client.get(url, auth=ADMIN)).is_success
             except httpx.HTTPError:
-                answers = False
-            await asyncio.sleep(max(0.0, _LOOK_S - (time.monotonic() - begun_s)))
-            away_s += 0.0 if answers else time.monotonic() - begun_s
-    return away_s
+                is_up = False
+            await asyncio.sleep(max(0.0, _POLL_INTERVAL_S - (time.monotonic() - start_s)))
+            down_s += 0.0 if is_up else time.monotonic() - start_s
+    return down_s
 
 
-async def measure(books: Books, content: Content, command: list[str], log: Path) -> Result:
+async def measure_upgrade(books: BooksCluster, dataset: Dataset, command: list[str], log: Path) -> UpgradeMeasurement:
     """Run and measure the upgrade command while a client writes and searches."""
-    urls = [f"https://{address(name)}:9200" for name in HOSTS]
+    urls = [f"https://{get_host_address(name)}:9200" for name in HOSTS]
     async with ClusterClient(urls, login=ADMIN, tls=ssl.create_default_context(cafile=books.ca)) as client:
-        probe, over = Probe(client, list(content.used)), asyncio.Event()
-        running = asyncio.create_task(probe.run(over))
-        watching = [asyncio.create_task(watch(url, over)) for url in urls]
+        probe, stop = Probe(client, list(dataset.used)), asyncio.Event()
+        running = asyncio.create_task(probe.run(stop))
+        watching = [asyncio.create_task(measure_node_downtime(url, stop)) for url in urls]
         await probe.warm.wait()
-        before, begun_s = sent_bytes(books), time.monotonic()
+        before, start_s = read_sent_bytes(books), time.monotonic()
         with log.open("wb") as out:
             process = await asyncio.create_subprocess_exec(*command, stdout=out, stderr=out)
             code = await process.wait()
-        wall_s, moved = time.monotonic() - begun_s, sent_bytes(books) - before
-        over.set()
+        wall_s, moved = time.monotonic() - start_s, read_sent_bytes(books) - before
+        stop.set()
         await running
         if code != 0:
             raise RuntimeError(f"the upgrade ended with exit code {code}")
         verified = await verify_probe(client, urls, probe)
     tallies = probe.writes, probe.searches
-    return Result(
+    return UpgradeMeasurement(
         wall_s=wall_s,
         away_s=tuple([await task for task in watching]),
         sent=sum(tally.sent for tally in tallies),
@@ -183,71 +185,73 @@ async def measure(books: Books, content: Content, command: list[str], log: Path)
     )
 
 
-def profile(wall_s: float) -> dict[str, float]:
+def profile_task(wall_s: float) -> dict[str, float]:
     """Return the seconds spent in each sub-step (summed over all nodes), between sub-steps, and outside the task."""
     listed = [_PROGRAM, "task", "list", "books", "--json"]
     (task,) = json.loads(subprocess.run(listed, stdout=subprocess.PIPE, check=True).stdout)["tasks"]
 
-    def span_s(begin: str, end: str) -> float:
+    def compute_duration_s(begin: str, end: str) -> float:
         return (datetime.fromisoformat(end) - datetime.fromisoformat(begin)).total_seconds()
 
-    task_s = span_s(task["created_at"], task["ended_at"])
+    task_s = compute_duration_s(task["created_at"], task["ended_at"])
     steps: dict[str, float] = defaultdict(float)
     for row in task["steps"]:
-        steps[f"{row['order']} {row['name']}"] += span_s(row["begin"], row["end"])
+        steps[f"{row['order']} {row['name']}"] += compute_duration_s(row["begin"], row["end"])
     return {"before and after the task": wall_s - task_s, **steps, "between sub-steps": task_s - sum(steps.values())}
 
 
-def run(books: Books, prepare: Callable[[Books, Path], list[str]], content: Content) -> Result:
+def run_upgrade(
+    books: BooksCluster, prepare: Callable[[BooksCluster, Path], list[str]], content: Dataset
+) -> UpgradeMeasurement:
     """Reset the cluster, load the test data and measure one upgrade."""
-    books.ready()
-    fill(books, content)
+    books.ensure_pristine()
+    load_dataset(books, content)
     with tempfile.TemporaryDirectory() as temporary:
-        folder = Path(temporary)
+        directory = Path(temporary)
         try:
-            result = asyncio.run(measure(books, content, prepare(books, folder), folder / "log"))
+            result = asyncio.run(measure_upgrade(books, content, prepare(books, directory), directory / "log"))
         except RuntimeError as error:
-            sys.exit(f"{error}: {(folder / 'log').read_text()[-3000:]}")
-        away = f"a node away for {fmean(result.away_s):.1f} s, {result.sent_bytes / 2**20:.0f} MiB sent"
-        print(f"{prepare.__name__}: {result.wall_s:.0f} s, {away}", file=sys.stderr)
+            sys.exit(f"{error}: {(directory / 'log').read_text()[-3000:]}")
+        details = f"a node away for {fmean(result.away_s):.1f} s, {result.sent_bytes / 2**20:.0f} MiB sent"
+        print(f"{prepare.__name__}: {result.wall_s:.0f} s, {details}", file=sys.stderr)
         if prepare is by_playbook:
             return result
-        longest_s = longest_rehearsal_s((folder / "log").read_text())
-        return replace(result, parts_s=profile(result.wall_s), rehearsals_s=longest_s)
+        longest_s = parse_longest_rehearsal_s((directory / "log").read_text())
+        return replace(result, parts_s=profile_task(result.wall_s), rehearsals_s=longest_s)
 
 
-def longest_rehearsal_s(log: str) -> float:
-    took = _REHEARSED.findall(log)
+def parse_longest_rehearsal_s(log: str) -> float:
+    took = _REHEARSAL_DURATION.findall(log)
     return max((60 * float(minutes or 0) + float(seconds or 0) for minutes, seconds in took), default=0.0)
 
 
-def rehearsals_beside_start(result: Result) -> float:
+def compute_rehearsal_ratio(result: UpgradeMeasurement) -> float:
     """Return the duration of the longest rehearsal relative to the mean duration of a node start."""
     start = f"{SubStep.NODE_START.value} {SubStep.NODE_START.title}"
     return result.rehearsals_s / (result.parts_s[start] / len(HOSTS)) if result.rehearsals_s else 0.0
 
 
-def show(title: str, results: Mapping[str, Sequence[Result]]) -> None:
+def print_results(title: str, results: Mapping[str, Sequence[UpgradeMeasurement]]) -> None:
     """Print the medians and their ratios to the playbook. Failures are summed, so that none is hidden."""
     table = Table("", *results, title=title)
-    middle: dict[str, Callable[[Result], float]] = {
+    metrics: dict[str, Callable[[UpgradeMeasurement], float]] = {
         "wall, s": lambda one: one.wall_s,
         "a node is away, s": lambda one: fmean(one.away_s),
         "sent by the hosts, MiB": lambda one: one.sent_bytes / 2**20,
         "requests": lambda one: one.sent,
         "failed at the first try": lambda one: one.failed_at_first,
     }
-    for name, value in middle.items():
-        found = {way: median(map(value, runs)) for way, runs in results.items()}
-        base = found.get("playbook")
-        table.add_row(name, *(f"{one:,.1f}{f' ({one / base:.2f})' if base else ''}" for one in found.values()))
-    ratios = (median(map(rehearsals_beside_start, runs)) for runs in results.values())
+    for name, value in metrics.items():
+        medians = {method: median(map(value, runs)) for method, runs in results.items()}
+        base = medians.get("playbook")
+        table.add_row(name, *(f"{one:,.1f}{f' ({one / base:.2f})' if base else ''}" for one in medians.values()))
+    ratios = (median(map(compute_rehearsal_ratio, runs)) for runs in results.values())
     table.add_row("rehearsals beside one start", *(f"{one:.1f}" if one else "" for one in ratios))
     table.add_row("failed after retries", *(str(sum(one.failed for one in runs)) for runs in results.values()))
     table.add_row("lost writes", *(str(sum(one.lost for one in runs)) for runs in results.values()), end_section=True)
     for part in dict.fromkeys(part for runs in results.values() for part in runs[0].parts_s):
         spent = ([one.parts_s[part] for one in runs if one.parts_s] for runs in results.values())
-        table.add_row(f"{part}, s", *(f"{median(some):.1f}" if some else "" for some in spent))
+        table.add_row(f"{part}, s", *(f"{median(values):.1f}" if values else "" for values in spent))
     Console(highlight=False, width=None if sys.stdout.isatty() else 120).print(table)
 
 
@@ -256,67 +260,69 @@ def time_rehearsals(rack: Rack, counts: Sequence[int], rounds: int) -> None:
 
     Each index has 50 unique fields and no started shard.
     """
-    books = open_small_books(rack, "opensearch", 1)
+    books = open_small_cluster(rack, "opensearch", 1)
     limit = {"persistent": {"cluster.max_shards_per_node": 2 * max(counts)}}
-    books.call("PUT", "/_cluster/settings", limit).raise_for_status()
+    books.request("PUT", "/_cluster/settings", limit).raise_for_status()
 
-    def create(number: int) -> None:
-        fields = {f"field_{number}_{one}": {"type": "keyword"} for one in range(50)}
+    def create_index(number: int) -> None:
+        fields = {f"field_{number}_{item}": {"type": "keyword"} for item in range(50)}
         settings = {"number_of_replicas": 0, "routing.allocation.enable": "none"}
         body = {"settings": settings, "mappings": {"properties": fields}}
         client.put(f"/index-{number}?wait_for_active_shards=0&cluster_manager_timeout=5m", json=body).raise_for_status()
 
-    tls, made = ssl.create_default_context(cafile=books.ca), 0
+    tls, created = ssl.create_default_context(cafile=books.ca), 0
     with (
         httpx.Client(base_url=books.url, auth=ADMIN, verify=tls, timeout=300) as client,
-        tempfile.TemporaryDirectory() as folder,
+        tempfile.TemporaryDirectory() as directory,
     ):
-        by_shardlift(books, Path(folder))
+        by_shardlift(books, Path(directory))
         check = [_PROGRAM, "check", "books", "--to", f"opensearch:{TARGET}", "--rehearse", "--json"]
         for count in sorted(counts):
             with ThreadPoolExecutor(8) as threads:
-                list(threads.map(create, range(made, count)))
-            made = count
+                list(threads.map(create_index, range(created, count)))
+            created = count
             size = rack.run(HOSTS[0], "sudo du -sk /var/lib/opensearch/nodes/0/_state").split()[0]
             print(f"{count:,} indices, {int(size):,} KiB of metadata")
             for _ in range(rounds):
-                rack.run(HOSTS[0], f"sudo rm -f {_RESULT}")
+                rack.run(HOSTS[0], f"sudo rm -f {_REHEARSAL_RESULT_FILE}")
                 done = subprocess.run(check, capture_output=True, text=True, check=False)
-                found = [one for one in json.loads(done.stdout)["findings"] if one["rule"] == "target_starts"]
-                if any("will change" not in one["reason"] for one in found):
-                    sys.exit(f"the copy has not started with the metadata: {found}")
-                start_s = rack.run(HOSTS[0], f"sudo sed -n 's/^seconds.//p' {_RESULT}").strip()
-                print(f"  the rehearsal took {longest_rehearsal_s(done.stderr):.0f} s, the start in it {start_s} s")
+                findings = [item for item in json.loads(done.stdout)["findings"] if item["rule"] == "target_starts"]
+                if any("will change" not in item["reason"] for item in findings):
+                    sys.exit(f"the copy has not started with the metadata: {findings}")
+                start_s = rack.run(HOSTS[0], f"sudo sed -n 's/^seconds.//p' {_REHEARSAL_RESULT_FILE}").strip()
+                print(
+                    f"  the rehearsal took {parse_longest_rehearsal_s(done.stderr):.0f} s, the start in it {start_s} s"
+                )
 
 
 def main() -> None:
-    ways = {"playbook": by_playbook, "shardlift": by_shardlift, "no-rehearse": without_rehearsal}
+    methods = {"playbook": by_playbook, "shardlift": by_shardlift, "no-rehearse": without_rehearsal}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--documents", type=int, default=100_000, help="documents of 1 KB in the larger cluster")
     parser.add_argument("--clusters", nargs="+", choices=("larger", "small"), default=("larger", "small"))
-    parser.add_argument("--ways", nargs="+", choices=ways, default=list(ways))
+    parser.add_argument("--ways", nargs="+", choices=methods, default=list(methods))
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--rehearse-indices", nargs="+", type=int, metavar="COUNT", help="such as: 5 1000")
-    given = parser.parse_args()
-    contents = {
-        "larger": Content(given.documents, 1000, {"books": 1}),
-        "small": Content(20_000, 20, {"books": 1, "notes": 0}),
+    args = parser.parse_args()
+    datasets = {
+        "larger": Dataset(args.documents, 1000, {"books": 1}),
+        "small": Dataset(20_000, 20, {"books": 1, "notes": 0}),
     }
     with ExitStack() as stack:
-        rack = own_rack()
+        rack = get_default_rack()
         if rack.is_running:
-            stack.enter_context(rack.network())
+            stack.enter_context(rack.join_host_network())
         else:
-            rack = stack.enter_context(temporary_rack(len(HOSTS)))
-        if given.rehearse_indices:
-            time_rehearsals(rack, given.rehearse_indices, given.rounds)
+            rack = stack.enter_context(run_temporary_rack(len(HOSTS)))
+        if args.rehearse_indices:
+            time_rehearsals(rack, args.rehearse_indices, args.rounds)
             return
-        books = open_books(rack)
-        for content in map(contents.__getitem__, given.clusters):
-            results: dict[str, list[Result]] = defaultdict(list)
-            for way in given.ways * given.rounds:
-                results[way].append(run(books, ways[way], content))
-            show(f"{content.documents:,} documents of {content.size_bytes} bytes", results)
+        books = open_books_cluster(rack)
+        for dataset in map(datasets.__getitem__, args.clusters):
+            results: dict[str, list[UpgradeMeasurement]] = defaultdict(list)
+            for method in args.ways * args.rounds:
+                results[method].append(run_upgrade(books, methods[method], dataset))
+            print_results(f"{dataset.documents:,} documents of {dataset.size_bytes} bytes", results)
 
 
 if __name__ == "__main__":

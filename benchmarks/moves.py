@@ -21,38 +21,38 @@ from rich.table import Table
 
 from benchmarks.plain_upgrade import PlainUpgrade
 from shardlift.config.settings import Settings
-from shardlift.demo.client import Call, ClusterClient
-from shardlift.demo.load import must
-from shardlift.demo.run import ended_in_order
-from shardlift.demo.stage import DemoOptions, staged
-from shardlift.emulator.homes import temporary_home
-from shardlift.execution.executor import Event
+from shardlift.demo.client import ClientRequest, ClusterClient
+from shardlift.demo.environment import DemoOptions, open_demo_environment
+from shardlift.demo.runner import cancel_on_sigterm
+from shardlift.demo.sample_data import require_response
+from shardlift.emulator.state_dirs import create_temp_state_dir
+from shardlift.execution.executor import StepEvent
 from shardlift.model import Cluster, Image, Strategy, SubStep, Task, TaskStatus
 from shardlift.model.requests import UpgradeRequest
-from shardlift.planning.estimates.eta import eta
+from shardlift.planning.estimates.eta import compute_eta
 from shardlift.service.service import Service
 from shardlift.simulator.backend import SimBackend
-from shardlift.simulator.parts import MIB
+from shardlift.simulator.entities import MIB
 from shardlift.store.sqlite_schema import migrate
 from shardlift.system.clock import Clock
 from shardlift.text.logs import configure_logs
 from shardlift.work.runner import Runner
-from trials.cluster import IMAGES, PROJECT, TARGET, model_cluster, simulated
-from trials.process import Process
-from trials.scenario import IndexDraw, NodeDraw, Scenario
-from trials.time import VirtualClock, run_virtual
+from trials.cluster import IMAGES, PROJECT, TARGET, build_cluster_record, build_simulated_cluster
+from trials.process import SimulatedProcess
+from trials.scenario import ScenarioIndex, ScenarioNode, TrialScenario
+from trials.virtual_time import VirtualClock, run_in_virtual_time
 
 PLAIN, BARE = "plain drain", "bare in place"
 # Poll intervals: once per second for the documented script, and as fast as the engine allows for the bare one.
-_POLLS_S = {PLAIN: 1.0, BARE: 0.05}
-_STRATEGIES = (*map(str, Strategy), *_POLLS_S)
+_POLL_INTERVALS_S = {PLAIN: 1.0, BARE: 0.05}
+_STRATEGIES = (*map(str, Strategy), *_POLL_INTERVALS_S)
 _ZONES = ("zone-a", "zone-b", "zone-c")
 _BYTES_PER_S = 40 * MIB  # the engines' default for indices.recovery.max_bytes_per_sec
-_STATS_S = 12.0  # the engines refresh sizes and retention leases every 10 s
+_STATS_REFRESH_WAIT_S = 12.0  # the engines refresh sizes and retention leases every 10 s
 
 
 @dataclass(frozen=True, slots=True)
-class Stage:
+class BenchmarkCluster:
     """A green cluster, and the image to upgrade it to."""
 
     service: Service
@@ -62,7 +62,7 @@ class Stage:
 
 
 @dataclass(frozen=True, slots=True)
-class Result:
+class StrategyMeasurement:
     """The measurements of one upgrade with one strategy.
 
     `walk_bytes`: bytes copied until the last node rejoined.
@@ -78,14 +78,14 @@ class Result:
     boots_s: float
     eta_error: float | None = None
 
-    def row(self, strategy: str, nodes: int) -> dict[str, object]:
-        aims = {"surge": 1.02, "drain": 1.05 * (1 + 1 / nodes), "in_place": 0.02, "auto": 0.02}
+    def to_row(self, strategy: str, nodes: int) -> dict[str, object]:
+        targets = {"surge": 1.02, "drain": 1.05 * (1 + 1 / nodes), "in_place": 0.02, "auto": 0.02}
         # No limit applies to the plain drain, which copies much data between nodes in parallel.
         limit_s = 0.0 if strategy == PLAIN else self.boots_s + self.walk_bytes / _BYTES_PER_S
         return {
             "ended": self.ended,
             "bytes / D": round(self.walk_bytes / self.data_bytes, 3),
-            "aim": round(aims[strategy], 3) if strategy in aims else None,
+            "aim": round(targets[strategy], 3) if strategy in targets else None,
             "with last balancing": round(self.bytes_moved / self.data_bytes, 3),
             "wall, s": round(self.wall_s, 1),
             "limit, s": round(limit_s, 1) or None,
@@ -94,68 +94,76 @@ class Result:
         }
 
 
-async def measured(stage: Stage, strategy: str, batch_size: int) -> Result:
+async def measure_strategy(stage: BenchmarkCluster, strategy: str, batch_size: int) -> StrategyMeasurement:
     """Upgrade the cluster with a Shardlift strategy or a baseline script, and return the measurements."""
-    engine = stage.service.backend.engine(stage.cluster)
+    engine = stage.service.backend.open_engine(stage.cluster)
     try:
         data_bytes = sum(copy.size_bytes or 0 for copy in (await engine.observe()).shards)
-        if strategy in _POLLS_S:
-            driver = stage.service.backend.driver(stage.cluster.driver)
-            await driver.prepare(stage.target)  # not timed: Shardlift's time also starts with the first node
-            script = PlainUpgrade(engine, driver, stage.clock, stage.cluster, stage.target, _POLLS_S[strategy])
-            begin_s = stage.clock.elapsed_s()
-            ended = await script.run(drain=strategy == PLAIN)
+        if strategy in _POLL_INTERVALS_S:
+            driver = stage.service.backend.get_driver(stage.cluster.driver)
+            await driver.prepare_image(stage.target)  # not timed: Shardlift's time also starts with the first node
+            script = PlainUpgrade(engine, driver, stage.clock, stage.cluster, stage.target, _POLL_INTERVALS_S[strategy])
+            start_s = stage.clock.elapsed_s()
+            outcome = await script.run(drain=strategy == PLAIN)
             moved = sum(script.recovered.values())
-            return Result(ended, data_bytes, moved, moved, stage.clock.elapsed_s() - begin_s, script.boots_s)
-        task, eta_error = await _upgraded(stage, Strategy(strategy), batch_size)
+            return StrategyMeasurement(
+                outcome, data_bytes, moved, moved, stage.clock.elapsed_s() - start_s, script.boots_s
+            )
+        task, eta_error = await _run_upgrade(stage, Strategy(strategy), batch_size)
         last = max(at for row in task.steps if (at := row.done_at))
-        later = sum(one.bytes for one in await engine.recoveries() if one.started_at_ms > last.timestamp() * 1000)
+        later = sum(
+            recovery.bytes
+            for recovery in await engine.fetch_recoveries()
+            if recovery.started_at_ms > last.timestamp() * 1000
+        )
         wall_s = (last - min(row.begin for row in task.steps if row.begin)).total_seconds()
         moved = task.bytes_moved
-        return Result(str(task.status), data_bytes, moved - later, moved, wall_s, _boots_s(task), eta_error)
+        return StrategyMeasurement(
+            str(task.status), data_bytes, moved - later, moved, wall_s, _sum_startup_time_s(task), eta_error
+        )
     finally:
         await engine.close()
 
 
-async def _upgraded(stage: Stage, strategy: Strategy, batch_size: int) -> tuple[Task, float | None]:
+async def _run_upgrade(stage: BenchmarkCluster, strategy: Strategy, batch_size: int) -> tuple[Task, float | None]:
     """Run an upgrade and return the finished task and its ETA error after a quarter of the nodes."""
     service, quarter = stage.service, asyncio.Event()
     request = UpgradeRequest(stage.cluster.id, stage.target.id, strategy, batch_size=batch_size)
     task = await service.upgrade(request)
     done: set[str] = set()
 
-    def observe(event: Event) -> None:
+    def track_progress(event: StepEvent) -> None:
         if event.what == "journaled" and event.order is SubStep.TASK_STATUS_UPDATE:
             done.add(event.node)
             if len(done) >= len(stage.cluster.nodes) / 4:
                 quarter.set()
 
-    async def guess() -> tuple[float, float | None]:
+    async def sample_eta() -> tuple[float, float | None]:
         await quarter.wait()
         now = stage.clock.now()
-        found = eta(await service.task(task.id), now)
-        return now.timestamp(), None if found is None else found.left_s
+        estimate = compute_eta(await service.load_task(task.id), now)
+        return now.timestamp(), None if estimate is None else estimate.left_s
 
-    guessing = asyncio.create_task(guess())
+    eta_task = asyncio.create_task(sample_eta())
     runner = Runner(
         service.store,
         service.leases,
         backend=service.backend,
         settings=service.settings,
         clock=stage.clock,
-        observer=observe,
+        observer=track_progress,
     )
-    await runner.finish()
-    task = await service.task(task.id)
+    await runner.finish_pending_work()
+    task = await service.load_task(task.id)
     if task.status is not TaskStatus.SUCCESS or task.ended_at is None:
-        guessing.cancel()
+        eta_task.cancel()
         return task, None
-    at_s, guessed_s = await guessing
+    at_s, estimate_s = await eta_task
     left_s = task.ended_at.timestamp() - at_s
-    return task, None if guessed_s is None else abs(guessed_s - left_s) / left_s
+    return task, None if estimate_s is None else abs(estimate_s - left_s) / left_s
 
 
-def _boots_s(task: Task) -> float:
+def _sum_startup_time_s(task: Task) -> float:
     """Return the seconds spent waiting for node starts: the slowest node of each batch, plus all spare nodes."""
     boots = {
         row.node: (row.end - row.begin).total_seconds()
@@ -168,71 +176,75 @@ def _boots_s(task: Task) -> float:
     )
 
 
-def even_scenario(nodes: int, copies: int, copy_bytes: int) -> Scenario:
+def make_balanced_scenario(nodes: int, copies: int, copy_bytes: int) -> TrialScenario:
     """Return a fault-free scenario with `copies` shard copies per node and three master-eligible nodes."""
     roles = ("cluster_manager", "data", "ingest")
     shards = nodes * copies // 2
-    return Scenario(
+    return TrialScenario(
         seed=1,
-        nodes=tuple(NodeDraw(roles if at < 3 else roles[1:], _ZONES[at % 3], 8.0) for at in range(nodes)),  # noqa: PLR2004
-        indices=tuple(IndexDraw(f"index-{at}", min(10, shards - at), 1, copy_bytes) for at in range(0, shards, 10)),
+        nodes=tuple(ScenarioNode(roles if at < 3 else roles[1:], _ZONES[at % 3], 8.0) for at in range(nodes)),  # noqa: PLR2004
+        indices=tuple(ScenarioIndex(f"index-{at}", min(10, shards - at), 1, copy_bytes) for at in range(0, shards, 10)),
         strategy=Strategy.DRAIN,
     )
 
 
 @asynccontextmanager
-async def simulated_stage(nodes: int, copies: int, copy_bytes: int) -> AsyncIterator[Stage]:
+async def open_simulated_cluster(nodes: int, copies: int, copy_bytes: int) -> AsyncIterator[BenchmarkCluster]:
     """Yield a simulated cluster in virtual time."""
-    clock, scenario = VirtualClock(), even_scenario(nodes, copies, copy_bytes)
-    cluster = model_cluster(scenario, clock.now)
-    world = simulated(scenario, cluster, clock)
-    with temporary_home() as home:
+    clock, scenario = VirtualClock(), make_balanced_scenario(nodes, copies, copy_bytes)
+    cluster = build_cluster_record(scenario, clock.now)
+    world = build_simulated_cluster(scenario, cluster, clock)
+    with create_temp_state_dir() as state_dir:
         # The wall time is compared with the transfer time at the default recovery rate, so the rate must not be raised.
-        settings = Settings(home=home, cluster_lease_s=1e6, cluster_lease_renew_s=1e5, recovery_raise_max=1)
+        settings = Settings(home=state_dir, cluster_lease_s=1e6, cluster_lease_renew_s=1e5, recovery_raise_max=1)
         migrate(settings.database_path)
         backend = SimBackend(world, IMAGES)
-        process = Process("bench", settings.database_path, lambda _process: backend, settings=settings, clock=clock)
+        process = SimulatedProcess(
+            "bench", settings.database_path, lambda _process: backend, settings=settings, clock=clock
+        )
         try:
             await process.service.store.add_project(PROJECT, "bench", clock.now())
             await process.service.store.add_cluster(cluster)
-            yield Stage(process.service, cluster, TARGET, clock)
+            yield BenchmarkCluster(process.service, cluster, TARGET, clock)
         finally:
-            await process.closed()
+            await process.close()
 
 
 @asynccontextmanager
-async def real_stage(options: DemoOptions, small_indices: int) -> AsyncIterator[Stage]:
+async def open_real_cluster(options: DemoOptions, small_indices: int) -> AsyncIterator[BenchmarkCluster]:
     """Yield a cluster of real nodes with `small_indices` additional indices of 6 shard copies each."""
-    async with staged(options, say) as stage:
+    async with open_demo_environment(options, print_progress) as stage:
         async with ClusterClient(stage.urls, timeout_s=60, deadline_s=120) as client:
             body = json.dumps({"settings": {"index": {"number_of_shards": 3, "number_of_replicas": 1}}}).encode()
             for number in range(small_indices):
-                await must(client, Call("PUT", f"/small-{number}?wait_for_active_shards=all", body), "no small index")
-            await must(client, Call("POST", "/_flush"), "the flush failed")
+                await require_response(
+                    client, ClientRequest("PUT", f"/small-{number}?wait_for_active_shards=all", body), "no small index"
+                )
+            await require_response(client, ClientRequest("POST", "/_flush"), "the flush failed")
         # Without this wait, the reported data size is too small and the first node has to wait for its retention
         # leases.
-        await asyncio.sleep(_STATS_S)
-        yield Stage(stage.service, stage.cluster, stage.target, stage.service.clock)
+        await asyncio.sleep(_STATS_REFRESH_WAIT_S)
+        yield BenchmarkCluster(stage.service, stage.cluster, stage.target, stage.service.clock)
 
 
-async def one_run(where: str, nodes: int, strategy: str, given: argparse.Namespace) -> dict[str, object]:
-    stage: AbstractAsyncContextManager[Stage]
+async def run_benchmark(where: str, nodes: int, strategy: str, args: argparse.Namespace) -> dict[str, object]:
+    stage: AbstractAsyncContextManager[BenchmarkCluster]
     if where == "simulated":
-        stage = simulated_stage(nodes, given.copies, given.copy_mib * MIB)
+        stage = open_simulated_cluster(nodes, args.copies, args.copy_mib * MIB)
     else:
-        zones = _ZONES if given.batch_size > 1 else _ZONES[:1]
-        options = DemoOptions(given.source, given.target, nodes, given.docs, zones=zones)
-        stage = real_stage(options, given.small_indices)
+        zones = _ZONES if args.batch_size > 1 else _ZONES[:1]
+        options = DemoOptions(args.source, args.target, nodes, args.docs, zones=zones)
+        stage = open_real_cluster(options, args.small_indices)
     async with stage as ready:
-        result = await measured(ready, strategy, given.batch_size)
-    return {"where": where, "nodes": nodes, "strategy": strategy, **result.row(strategy, nodes)}
+        result = await measure_strategy(ready, strategy, args.batch_size)
+    return {"where": where, "nodes": nodes, "strategy": strategy, **result.to_row(strategy, nodes)}
 
 
-def say(text: str) -> None:
-    print(f"[{time.monotonic() - _BEGIN_S:6.1f} s] {text}", file=sys.stderr, flush=True)
+def print_progress(text: str) -> None:
+    print(f"[{time.monotonic() - _START_S:6.1f} s] {text}", file=sys.stderr, flush=True)
 
 
-def show(rows: Sequence[dict[str, object]]) -> None:
+def print_results(rows: Sequence[dict[str, object]]) -> None:
     table = Table(*rows[0], title="bytes copied, as a share of all shard copies (D)", title_justify="left")
     for row in rows:
         table.add_row(*("" if cell is None else str(cell) for cell in row.values()))
@@ -251,22 +263,22 @@ def main() -> int:
     parser.add_argument("--batch-size", type=int, default=1, help="nodes that stop at once; real ones get three zones")
     parser.add_argument("--source", default=DemoOptions().source, help="image of real nodes before")
     parser.add_argument("--target", default=DemoOptions().target, help="and after")
-    given = parser.parse_args()
+    args = parser.parse_args()
     configure_logs()
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(50))
     rows = []
-    for where, sizes in (("simulated", given.simulated), ("real", given.real)):
+    for where, sizes in (("simulated", args.simulated), ("real", args.real)):
         for nodes in sizes:
-            for strategy in given.strategies:
-                work = one_run(where, nodes, strategy, given)
-                rows.append(run_virtual(work) if where == "simulated" else asyncio.run(ended_in_order(work)))
-                say(json.dumps(rows[-1]))
+            for strategy in args.strategies:
+                work = run_benchmark(where, nodes, strategy, args)
+                rows.append(run_in_virtual_time(work) if where == "simulated" else asyncio.run(cancel_on_sigterm(work)))
+                print_progress(json.dumps(rows[-1]))
     if rows:
-        show(rows)
+        print_results(rows)
     return 0
 
 
-_BEGIN_S = time.monotonic()
+_START_S = time.monotonic()
 
 if __name__ == "__main__":
     sys.exit(main())

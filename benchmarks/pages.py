@@ -21,91 +21,95 @@ from urllib.parse import urlsplit
 import httpx
 import psutil
 
-from shardlift.cli.connection.client import Client, Server
-from shardlift.cli.connection.home_server import own_server
+from shardlift.cli.connection.client import NativeApiClient, ServerConnection
+from shardlift.cli.connection.local_server import find_local_server
 
-_START_S = 120
-_FIRST_BYTES = 5000  # the first event contains the whole page
+_START_TIMEOUT_S = 120
+_FIRST_EVENT_MIN_BYTES = 5000  # the first event contains the whole page
 
 
-def command(home: Path, *words: str) -> dict[str, object]:
-    done = subprocess.run(
-        [sys.executable, "-m", "shardlift", *words, "--json"],
-        env={**os.environ, "SHARDLIFT_HOME": str(home)},
+def run_json_command(state_dir: Path, *argv: str) -> dict[str, object]:
+    process = subprocess.run(
+        [sys.executable, "-m", "shardlift", *argv, "--json"],
+        env={**os.environ, "SHARDLIFT_HOME": str(state_dir)},
         stdout=subprocess.PIPE,
         check=True,
     )
-    found: dict[str, object] = json.loads(done.stdout)
-    return found
+    result: dict[str, object] = json.loads(process.stdout)
+    return result
 
 
-def server_of(home: Path) -> Server:
-    found = own_server(home)
-    assert found is not None, "it listens"
-    return found
+def require_server(state_dir: Path) -> ServerConnection:
+    server = find_local_server(state_dir)
+    assert server is not None, "it listens"
+    return server
 
 
-def signed_in(home: Path) -> str:
+def sign_in(state_dir: Path) -> str:
     """Return the cookie of a new session."""
-    link = Client(server_of(home)).post("page-links", body={"person": "ops"})["url"]
+    link = NativeApiClient(require_server(state_dir)).post("page-links", body={"person": "ops"})["url"]
     return httpx.get(link).headers["set-cookie"].partition(";")[0]
 
 
-async def open_page(url: str, cookie: str, received: list[int], number: int) -> None:
+async def stream_page(url: str, cookie: str, received: list[int], number: int) -> None:
     """Read a page's event stream as a browser would, and count the bytes received."""
     parts = urlsplit(url)
     reader, writer = await asyncio.open_connection(parts.hostname, parts.port)
     headers = f"Host: {parts.netloc}\r\nAccept: text/event-stream\r\nCookie: {cookie}\r\n\r\n"
-    asked = f"GET {parts.path} HTTP/1.1\r\n{headers}"
-    writer.write(asked.encode())
+    request = f"GET {parts.path} HTTP/1.1\r\n{headers}"
+    writer.write(request.encode())
     while content := await reader.read(65_536):
         received[number] += len(content)
 
 
-async def measure(url: str, cookies: list[str], seconds: float, process: psutil.Process) -> tuple[float, float]:
+async def measure_server_load(
+    url: str, cookies: list[str], seconds: float, process: psutil.Process
+) -> tuple[float, float]:
     """Return the server's CPU usage as a fraction of one core, and the bytes sent per page per minute."""
     received = [0] * len(cookies)
-    looking = [asyncio.create_task(open_page(url, cookie, received, number)) for number, cookie in enumerate(cookies)]
+    readers = [asyncio.create_task(stream_page(url, cookie, received, number)) for number, cookie in enumerate(cookies)]
     await asyncio.sleep(10 if cookies else 1)  # wait until every page has received the first event
-    if not all(count > _FIRST_BYTES for count in received):
+    if not all(count > _FIRST_EVENT_MIN_BYTES for count in received):
         raise RuntimeError(f"some pages got no event: {sorted(received)[::20]}")
-    before, begun, cpu_s = sum(received), time.monotonic(), sum(process.cpu_times()[:2])
+    before, start_s, cpu_s = sum(received), time.monotonic(), sum(process.cpu_times()[:2])
     await asyncio.sleep(seconds)
-    took_s = time.monotonic() - begun
+    took_s = time.monotonic() - start_s
     share = (sum(process.cpu_times()[:2]) - cpu_s) / took_s
     moved = (sum(received) - before) / max(len(cookies), 1) * 60 / took_s
-    for task in looking:
+    for task in readers:
         task.cancel()
-    await asyncio.gather(*looking, return_exceptions=True)
+    await asyncio.gather(*readers, return_exceptions=True)
     return share, moved
 
 
-def run(home: Path, given: argparse.Namespace) -> None:
-    words = ("--driver", "sim", "--image", "opensearch:2.19.4", "--speed", str(given.speed))
+def run_benchmark(home: Path, given: argparse.Namespace) -> None:
+    argv = ("--driver", "sim", "--image", "opensearch:2.19.4", "--speed", str(given.speed))
     roles = f"data={given.nodes - 3},master=3"
-    command(home, "cluster", "create", "books", "--roles", roles, "--zones", "a,b,c", *words)
+    run_json_command(home, "cluster", "create", "books", "--roles", roles, "--zones", "a,b,c", *argv)
     server = subprocess.Popen(
         [sys.executable, "-m", "shardlift", "serve", "--port", "0"],
         env={**os.environ, "SHARDLIFT_HOME": str(home)},
         stderr=subprocess.DEVNULL,
     )
     try:
-        end_s = time.monotonic() + _START_S
-        while own_server(home) is None:
-            if time.monotonic() > end_s or server.poll() is not None:
+        deadline_s = time.monotonic() + _START_TIMEOUT_S
+        while find_local_server(home) is None:
+            if time.monotonic() > deadline_s or server.poll() is not None:
                 raise RuntimeError("the server does not listen")
             time.sleep(0.1)
-        task = command(home, "upgrade", "books", "--to", "opensearch:3.4.0")["task_id"]
-        cookies = [signed_in(home) for _ in range(given.pages)]
-        page, process = f"{server_of(home).name}/live/tasks/{task}", psutil.Process(server.pid)
-        turns = [asyncio.run(measure(page, some, given.seconds, process)) for some in ([], cookies, cookies, [])]
-        alone, share = fmean(one[0] for one in turns[::3]), fmean(one[0] for one in turns[1:3])
+        task = run_json_command(home, "upgrade", "books", "--to", "opensearch:3.4.0")["task_id"]
+        cookies = [sign_in(home) for _ in range(given.pages)]
+        page, process = f"{require_server(home).name}/live/tasks/{task}", psutil.Process(server.pid)
+        turns = [
+            asyncio.run(measure_server_load(page, some, given.seconds, process)) for some in ([], cookies, cookies, [])
+        ]
+        baseline, share = fmean(one[0] for one in turns[::3]), fmean(one[0] for one in turns[1:3])
         moved = fmean(one[1] for one in turns[1:3])
     finally:
         server.terminate()
         server.wait(30)
-    print(f"the server without pages: {alone:.1%} of a core; with {given.pages} pages: {share:.1%}")
-    print(f"the pages need {share - alone:.1%} of a core, and {moved / 1000:.1f} KB per minute and page")
+    print(f"the server without pages: {baseline:.1%} of a core; with {given.pages} pages: {share:.1%}")
+    print(f"the pages need {share - baseline:.1%} of a core, and {moved / 1000:.1f} KB per minute and page")
 
 
 def main() -> None:
@@ -116,9 +120,9 @@ def main() -> None:
     parser.add_argument(
         "--speed", type=float, default=0.25, help="simulated seconds per second; 0.25: half a minute per node"
     )
-    given = parser.parse_args()
-    with tempfile.TemporaryDirectory() as folder:
-        run(Path(folder), given)
+    args = parser.parse_args()
+    with tempfile.TemporaryDirectory() as directory:
+        run_benchmark(Path(directory), args)
 
 
 if __name__ == "__main__":

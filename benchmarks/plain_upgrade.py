@@ -20,8 +20,8 @@ from shardlift.system.clock import Clock
 
 _ALLOCATION = "cluster.routing.allocation."
 _KEY = "plain-script"
-_STUCK_S = 60.0
-_WAIT_S = 3600.0
+_STALL_TIMEOUT_S = 60.0
+_TIMEOUT_S = 3600.0
 
 
 @dataclass
@@ -43,63 +43,65 @@ class PlainUpgrade:
 
     async def run(self, *, drain: bool) -> str:
         """Upgrade all nodes. Returns SUCCESS, or the node at which the script got stuck."""
-        elected = await self.engine.elected()
+        elected = await self.engine.fetch_elected_master()
         for node in sorted(self.cluster.nodes, key=lambda node: node.name == elected):
             key, value = ("exclude._name", node.name) if drain else ("enable", "primaries")
             await self.engine.put_setting("persistent", _ALLOCATION + key, value)
             if not drain:
                 await self.engine.flush()
-            elif not await self._emptied(node):
+            elif not await self._wait_until_drained(node):
                 return f"STUCK at {node.name}"
-            await self._note_recoveries()
-            await self._replace(node, fresh_data=drain)
+            await self._record_recoveries()
+            await self._replace_node(node, fresh_data=drain)
             await self.engine.put_setting("persistent", _ALLOCATION + key, None)
-            await self._until("the cluster is green", self._green)
-            await self._note_recoveries()
+            await self._wait_until("the cluster is green", self._is_green)
+            await self._record_recoveries()
         return "SUCCESS"
 
-    async def _emptied(self, node: Node) -> bool:
+    async def _wait_until_drained(self, node: Node) -> bool:
         """Wait until the node holds no shards. Return False if no shard has moved for a minute.
 
         A replica cannot be allocated to an older node than its primary's. Primaries accumulate on the first upgraded
         node, so the replicas of a later node may have no valid target.
         """
         moved_s = self.clock.elapsed_s()
-        copies = await self.engine.shards()
+        copies = await self.engine.fetch_shards()
         while any(copy.node == node.name for copy in copies):
             if any(copy.state is CopyState.RELOCATING for copy in copies):
                 moved_s = self.clock.elapsed_s()
-            elif self.clock.elapsed_s() - moved_s > _STUCK_S:
+            elif self.clock.elapsed_s() - moved_s > _STALL_TIMEOUT_S:
                 return False
             await self.clock.sleep(self.poll_s)
-            copies = await self.engine.shards()
+            copies = await self.engine.fetch_shards()
         return True
 
-    async def _replace(self, node: Node, *, fresh_data: bool) -> None:
-        await self.driver.backup(node, key=_KEY)
+    async def _replace_node(self, node: Node, *, fresh_data: bool) -> None:
+        await self.driver.back_up_config(node, key=_KEY)
         await self.driver.stop(node, timeout_s=60)
-        await self.driver.switch(node, self.image, key=_KEY, fresh_data=fresh_data)
-        await self.driver.restore(node, self.image, key=_KEY)
-        begin_s = self.clock.elapsed_s()
+        await self.driver.switch_image(node, self.image, key=_KEY, fresh_data=fresh_data)
+        await self.driver.restore_config(node, self.image, key=_KEY)
+        start_s = self.clock.elapsed_s()
         await self.driver.start(node)
-        await self._until(f"{node.name} answers", lambda: self.engine.answers(node.name))
-        self.boots_s += self.clock.elapsed_s() - begin_s
-        await self._until(f"{node.name} has joined", lambda: self._joined(node))
+        await self._wait_until(f"{node.name} answers", lambda: self.engine.is_reachable(node.name))
+        self.boots_s += self.clock.elapsed_s() - start_s
+        await self._wait_until(f"{node.name} has joined", lambda: self._has_joined(node))
 
-    async def _joined(self, node: Node) -> bool:
-        return any((one.name, one.version) == (node.name, self.image.version) for one in await self.engine.nodes())
+    async def _has_joined(self, node: Node) -> bool:
+        return any(
+            (one.name, one.version) == (node.name, self.image.version) for one in await self.engine.fetch_nodes()
+        )
 
-    async def _green(self) -> bool:
-        health = await self.engine.health()
-        return health.status is Health.GREEN and health.stable
+    async def _is_green(self) -> bool:
+        health = await self.engine.fetch_health()
+        return health.status is Health.GREEN and health.is_stable
 
-    async def _until(self, what: str, holds: Callable[[], Awaitable[bool]]) -> None:
-        end_s = self.clock.elapsed_s() + _WAIT_S
-        while not await holds():
-            if self.clock.elapsed_s() > end_s:
-                raise EngineError(f"the plain script waited {_WAIT_S:.0f} s in vain until {what}")
+    async def _wait_until(self, description: str, condition: Callable[[], Awaitable[bool]]) -> None:
+        deadline_s = self.clock.elapsed_s() + _TIMEOUT_S
+        while not await condition():
+            if self.clock.elapsed_s() > deadline_s:
+                raise EngineError(f"the plain script waited {_TIMEOUT_S:.0f} s in vain until {description}")
             await self.clock.sleep(self.poll_s)
 
-    async def _note_recoveries(self) -> None:
+    async def _record_recoveries(self) -> None:
         """Record the bytes of each shard recovery, because the engine stops reporting it once the shard moves again."""
-        self.recovered |= {one.key: one.bytes for one in await self.engine.recoveries()}
+        self.recovered |= {one.key: one.bytes for one in await self.engine.fetch_recoveries()}

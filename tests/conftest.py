@@ -21,10 +21,10 @@ from hypothesis import HealthCheck, settings
 
 # Fixtures import the server and the simulator lazily, so that running a single fast test has no startup delay.
 if TYPE_CHECKING:
-    from shardlift.cli.connection.client import Application
+    from shardlift.cli.connection.client import ApiConnection
     from tests.support.api.api_client import ApiClient
-    from tests.support.api.api_world import World
-    from tests.support.clusters.worlds import Lab
+    from tests.support.api.api_project import ApiProject
+    from tests.support.clusters.worlds import SimulationLab
 
 # pytest shows the values in a failed assertion only for test modules, plugins and the modules registered here.
 pytest.register_assert_rewrite(
@@ -70,14 +70,14 @@ def pytest_asyncio_loop_factories(item: pytest.Item) -> Mapping[str, Callable[[]
     """Use a virtual-time event loop for test modules that set `VIRTUAL_TIME = True`."""
     if not getattr(getattr(item, "module", None), "VIRTUAL_TIME", False):
         return {"real": asyncio.new_event_loop}
-    from trials.time import VirtualLoop
+    from trials.virtual_time import VirtualLoop
 
     return {"virtual": VirtualLoop}
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    words = "run tests with the marker `databases` on PostgreSQL too, not only on SQLite"
-    parser.addoption("--postgresql", action="store_true", help=words)
+    help_text = "run tests with the marker `databases` on PostgreSQL too, not only on SQLite"
+    parser.addoption("--postgresql", action="store_true", help=help_text)
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
@@ -98,14 +98,14 @@ def on_database(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setattr(postgresql, "urls", urls)
     yield
     for url in urls.values():
-        postgresql.server().drop(url)
+        postgresql.get_shared_server().drop_database(url)
 
 
 @pytest.fixture(scope="session", autouse=True)
 def shared_statements() -> Iterator[None]:
-    from tests.support.databases.compiled_statements import sharing_compiled_statements
+    from tests.support.databases.compiled_statements import share_compiled_statements
 
-    with sharing_compiled_statements():
+    with share_compiled_statements():
         yield
 
 
@@ -115,7 +115,7 @@ def copied_schema(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatc
     if request.path.parent.name not in {"config", "store"}:
         from tests.support.databases.empty_database import copy_or_migrate
 
-        monkeypatch.setattr("shardlift.store.sqlite_schema._upgrade", copy_or_migrate)
+        monkeypatch.setattr("shardlift.store.sqlite_schema._run_migrations", copy_or_migrate)
 
 
 @pytest.fixture
@@ -159,13 +159,13 @@ def shardlift(
     for name in ("SHARDLIFT_URL", "SHARDLIFT_TOKEN"):
         monkeypatch.delenv(name, raising=False)
 
-    def call(*arguments: str, application: Application | None = None) -> tuple[int, Any, str]:
+    def run_command(*arguments: str, application: ApiConnection | None = None) -> tuple[int, Any, str]:
         code = run(arguments, Session(application))
         out, err = capsys.readouterr()
         assert "Traceback" not in out + err
         return code, json.loads(out) if "--json" in arguments else out, err
 
-    return call
+    return run_command
 
 
 @pytest.fixture(scope="session")
@@ -195,13 +195,13 @@ def books(
 
 
 @pytest.fixture
-async def lab(fast_home: Path, request: pytest.FixtureRequest) -> AsyncIterator[Lab]:
+async def lab(fast_home: Path, request: pytest.FixtureRequest) -> AsyncIterator[SimulationLab]:
     """A simulated cluster managed by a real service. `@pytest.mark.lab(...)` passes arguments to `open_lab`."""
     from tests.support.clusters.worlds import open_lab
 
     marker = request.node.get_closest_marker("lab")
-    async with open_lab(fast_home, **(marker.kwargs if marker else {})) as made:
-        yield made
+    async with open_lab(fast_home, **(marker.kwargs if marker else {})) as opened:
+        yield opened
 
 
 @pytest_asyncio.fixture(scope="session", loop_scope="session")
@@ -210,19 +210,19 @@ async def api() -> AsyncIterator[ApiClient]:
 
     Tests must run in its event loop: `pytest.mark.asyncio(loop_scope="session")`.
     """
-    from shardlift.emulator.homes import temporary_home
+    from shardlift.emulator.state_dirs import create_temp_state_dir
     from shardlift.system.clock import SystemClock
     from tests.support.api.api_client import open_api
 
     unlimited = {"key_rate_per_s": 0, "refused_rate_per_s": 0, "cluster_lease_s": 100_000}
-    with temporary_home() as home:
+    with create_temp_state_dir() as home:
         async with open_api(home, clock=SystemClock(), zones="az-a,az-c", **unlimited) as api:
             yield api
 
 
 @pytest_asyncio.fixture(loop_scope="session")
-async def world(api: ApiClient) -> World:
+async def world(api: ApiClient) -> ApiProject:
     """A new project with its own cluster."""
-    from tests.support.api.api_world import make_world
+    from tests.support.api.api_project import make_api_project
 
-    return await make_world(api)
+    return await make_api_project(api)

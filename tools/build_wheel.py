@@ -17,19 +17,19 @@ from typing import Any
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 ROOT = Path(__file__).resolve().parent.parent
-_BUILT_FROM = ("src", "docs", "pyproject.toml", "README.md", "CHANGELOG.md")
+_SOURCE_PATHS = ("src", "docs", "pyproject.toml", "README.md", "CHANGELOG.md")
 
 
 def version_of_build(root: Path = ROOT) -> str:
     """Return the version for the wheel. If there are uncommitted changes, a digest of the sources is appended."""
     package = root / "src" / "shardlift"
-    found = str(run_path(str(package / "version.py"))["version"](package))  # the build cannot import the package
-    if _committed(root):
-        return found
-    return f"{found}{'.' if '+' in found else '+'}s{_digest(root)}"
+    base = str(run_path(str(package / "version.py"))["detect_version"](package))  # the build cannot import the package
+    if _is_work_tree_clean(root):
+        return base
+    return f"{base}{'.' if '+' in base else '+'}s{_hash_sources(root)}"
 
 
-def _committed(root: Path) -> bool:
+def _is_work_tree_clean(root: Path) -> bool:
     """Return whether all files that go into the wheel are committed and unmodified."""
     if not (root / ".git").exists():
         return False
@@ -42,19 +42,19 @@ def _committed(root: Path) -> bool:
         "--porcelain",
     )
     try:
-        done = subprocess.run([*command, "--", *_BUILT_FROM], cwd=root, capture_output=True, check=False)
+        result = subprocess.run([*command, "--", *_SOURCE_PATHS], cwd=root, capture_output=True, check=False)
     except OSError:
         return False
-    return done.returncode == 0 and not done.stdout
+    return result.returncode == 0 and not result.stdout
 
 
-def _digest(root: Path) -> str:
-    found = hashlib.sha256()
-    for top in _BUILT_FROM:
+def _hash_sources(root: Path) -> str:
+    digest = hashlib.sha256()
+    for top in _SOURCE_PATHS:
         for path in sorted([root / top, *(root / top).rglob("*")]):
             if path.is_file() and "__pycache__" not in path.parts:
-                found.update(f"{path.relative_to(root)}\0{path.stat().st_size}\0".encode() + path.read_bytes())
-    return found.hexdigest()[:7]
+                digest.update(f"{path.relative_to(root)}\0{path.stat().st_size}\0".encode() + path.read_bytes())
+    return digest.hexdigest()[:7]
 
 
 class WheelHook(BuildHookInterface[Any]):

@@ -8,9 +8,9 @@ import sys
 from collections.abc import Iterator, Sequence
 
 from shardlift.hosts.agent import systemd
-from shardlift.hosts.agent.node import joined
+from shardlift.hosts.agent.node import assemble_script
 from shardlift.hosts.compose import helper
-from shardlift.hosts.local import this_machine
+from shardlift.hosts.local import local_host
 
 # These files are older than the check. Never add one.
 _EXEMPT = """arguments configuration files folder guard head kept kept_release main metadata moves next_start rehearsal
@@ -21,8 +21,8 @@ _COMMAND = ("shellcheck", "--shell=dash", "--exclude=SC2016", "--format=json", "
 
 def check_program(parts: Sequence[str]) -> Iterator[str]:
     """Yield each finding with its file and line."""
-    origins = [(part, number + 1) for part in parts for number in range(joined(part).count(b"\n") + 1)]
-    result = subprocess.run(_COMMAND, input=joined(*parts), stdout=subprocess.PIPE, check=False)
+    origins = [(part, number + 1) for part in parts for number in range(assemble_script(part).count(b"\n") + 1)]
+    result = subprocess.run(_COMMAND, input=assemble_script(*parts), stdout=subprocess.PIPE, check=False)
     for finding in json.loads(result.stdout):
         part, line = origins[finding["line"] - 1]
         if part not in _EXEMPT.split() or "parse" in finding["message"]:  # a syntax error hides all other findings
@@ -30,7 +30,7 @@ def check_program(parts: Sequence[str]) -> Iterator[str]:
 
 
 if __name__ == "__main__":
-    programs = systemd.PARTS.split(), this_machine.PARTS, helper.PARTS
+    programs = systemd.PARTS.split(), local_host.PARTS, helper.PARTS
     try:
         findings = dict.fromkeys(one for parts in programs for one in check_program(parts))
     except FileNotFoundError:

@@ -31,7 +31,7 @@ REGISTRY_HOSTS = tuple(
 )
 
 
-def tracked(root: Path) -> list[Path]:
+def list_tracked_files(root: Path) -> list[Path]:
     """Return the tracked files. Outside a git checkout, return the files of a source archive."""
     git = shutil.which("git")
     listing = subprocess.run([git, "ls-files", "-z"], cwd=root, capture_output=True, check=False) if git else None
@@ -41,28 +41,28 @@ def tracked(root: Path) -> list[Path]:
     return [p for p in root.rglob("*") if not any(part.startswith(".") for part in p.relative_to(root).parts)]
 
 
-def problems(root: Path, files: list[Path]) -> list[str]:
+def find_problems(root: Path, files: list[Path]) -> list[str]:
     """Return one message for each oversized file and each registry host name found."""
-    found: list[str] = []
+    messages: list[str] = []
     for file in files:
         if not file.is_file():
             continue
         name = file.relative_to(root)
         content = file.read_bytes()
         if len(content) > SIZE_MAX_BYTES:
-            found.append(f"{name}: {len(content)} bytes, above the limit of {SIZE_MAX_BYTES}")
-        found += [f"{name}: names the package registry host {h.decode()}" for h in REGISTRY_HOSTS if h in content]
-    return found
+            messages.append(f"{name}: {len(content)} bytes, above the limit of {SIZE_MAX_BYTES}")
+        messages += [f"{name}: names the package registry host {h.decode()}" for h in REGISTRY_HOSTS if h in content]
+    return messages
 
 
 def main() -> int:
     root = Path(__file__).resolve().parent.parent
-    files = tracked(root)
-    found = problems(root, files)
-    for line in found:
+    files = list_tracked_files(root)
+    messages = find_problems(root, files)
+    for line in messages:
         print(line)
-    print(f"{len(files)} files looked at, {len(found)} objections")
-    return 1 if found else 0
+    print(f"{len(files)} files looked at, {len(messages)} objections")
+    return 1 if messages else 0
 
 
 if __name__ == "__main__":

@@ -1,6 +1,7 @@
 """Record a release's public interface: `describe_program.py COMMIT` writes `tests/data/offers/COMMIT.json`.
 
-`tests/unit/project/test_offers.py` compares these files with the current code. Run this tool once per release.
+`tests/unit/project/test_backward_compatibility.py` compares these files with the current code. Run this tool once per
+release.
 """
 
 from __future__ import annotations
@@ -20,11 +21,11 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any, get_args
 
-from earlier_release import python_of
+from earlier_release import ensure_release_python
 
 ROOT = Path(__file__).parents[1]
-FOLDER = ROOT / "tests" / "data" / "offers"
-_DEPTH = 6  # nesting depth of response fields
+OUTPUT_DIR = ROOT / "tests" / "data" / "offers"
+_MAX_DEPTH = 6  # nesting depth of response fields
 
 # Commands that run in order, with --json, on one state directory. TASK is replaced by the latest task ID. Some are
 # invalid on purpose.
@@ -124,83 +125,98 @@ def described() -> dict[str, Any]:
     """Return the public interface of the Shardlift release that this process imports."""
     settings = import_module("shardlift.service.service").Settings  # importable from here in every release
     run = import_module("shardlift.cli.main").run
-    settings = {name: _plain(field.default) for name, field in settings.model_fields.items()}
-    return {"commands": commands(), "settings": settings, "answers": answers(run), **served()}
+    settings = {name: _to_json_value(field.default) for name, field in settings.model_fields.items()}
+    return {
+        "commands": describe_commands(),
+        "settings": settings,
+        "answers": record_command_outputs(run),
+        **describe_api(),
+    }
 
 
 # ---- commands --------------------------------------------------------------------------------------------------------
 
 
-def commands() -> dict[str, dict[str, Any]]:
+def describe_commands() -> dict[str, dict[str, Any]]:
     """Return the parameters of each command, keyed by its full name."""
     from typer.main import get_command  # noqa: PLC0415 - `main` runs without it
 
     main = import_module("shardlift.cli.main")
     names: Mapping[str, object] = getattr(main, "COMMANDS", {})
-    tops = {name: main.load(name) for name in names} or getattr(get_command(main.app), "commands", {})
-    return {" ".join(words): parameters for name, top in tops.items() for words, parameters in _below((name,), top)}
+    load = "load_command" if hasattr(main, "load_command") else "load"  # its name up to 46806acb
+    tops = {name: getattr(main, load)(name) for name in names} or getattr(get_command(main.app), "commands", {})
+    return {
+        " ".join(words): parameters for name, top in tops.items() for words, parameters in _walk_commands((name,), top)
+    }
 
 
-def _below(words: tuple[str, ...], found: Any) -> Iterator[tuple[tuple[str, ...], dict[str, Any]]]:
-    below = getattr(found, "commands", None)
-    if below is None:
-        yield words, {_name(one): _parameter(one) for one in found.params if one.name != "help"}
+def _walk_commands(path: tuple[str, ...], command: Any) -> Iterator[tuple[tuple[str, ...], dict[str, Any]]]:
+    subcommands = getattr(command, "commands", None)
+    if subcommands is None:
+        yield (
+            path,
+            {
+                _format_parameter_name(child): _describe_parameter(child)
+                for child in command.params
+                if child.name != "help"
+            },
+        )
     else:
-        for name, one in below.items():
-            yield from _below((*words, name), one)
+        for name, child in subcommands.items():
+            yield from _walk_commands((*path, name), child)
 
 
-def _name(parameter: Any) -> str:
+def _format_parameter_name(parameter: Any) -> str:
     return " ".join(parameter.opts) if parameter.param_type_name == "option" else parameter.name.upper()
 
 
-def _parameter(found: Any) -> dict[str, Any]:
-    about = {
-        "flag": getattr(found, "is_flag", False),
-        "required": found.required,
-        "many": found.multiple if found.param_type_name == "option" else found.nargs != 1,
-        "choices": _choices(found.type_descriptor.annotation),
-        "default": None if callable(found.default) else _plain(found.default),
+def _describe_parameter(parameter: Any) -> dict[str, Any]:
+    properties = {
+        "flag": getattr(parameter, "is_flag", False),
+        "required": parameter.required,
+        "many": parameter.multiple if parameter.param_type_name == "option" else parameter.nargs != 1,
+        "choices": _get_enum_choices(parameter.type_descriptor.annotation),
+        "default": None if callable(parameter.default) else _to_json_value(parameter.default),
     }
-    return {name: value for name, value in about.items() if value not in (None, False, [], ())}
+    return {name: value for name, value in properties.items() if value not in (None, False, [], ())}
 
 
-def _choices(annotation: object) -> list[Any]:
+def _get_enum_choices(annotation: object) -> list[Any]:
     """Return the values of an enum type, even if it is nested in a list or an optional type."""
     if isinstance(annotation, type) and issubclass(annotation, Enum):
-        return [_plain(one) for one in annotation]
-    return [value for one in get_args(annotation) for value in _choices(one)]
+        return [_to_json_value(one) for one in annotation]
+    return [value for one in get_args(annotation) for value in _get_enum_choices(one)]
 
 
 # ---- command output --------------------------------------------------------------------------------------------------
 
 
-def answers(run: Callable[[Sequence[str]], int]) -> dict[str, dict[str, Any]]:
+def record_command_outputs(run: Callable[[Sequence[str]], int]) -> dict[str, dict[str, Any]]:
     """Run `SCRIPT` in a temporary state directory, and return each command's exit code and JSON fields."""
-    found: dict[str, dict[str, Any]] = {}
+    results: dict[str, dict[str, Any]] = {}
     task = "none"
     before = dict(os.environ)
-    with tempfile.TemporaryDirectory() as home:
+    with tempfile.TemporaryDirectory() as state_dir:
         for name in [name for name in os.environ if name.startswith("SHARDLIFT_")]:
             del os.environ[name]
-        os.environ["SHARDLIFT_HOME"] = home
+        os.environ["SHARDLIFT_HOME"] = state_dir
         try:
             for line in SCRIPT.strip().splitlines():
-                code, document = _run(run, [task if word == "TASK" else word for word in line.split()])
+                code, document = _run_json_command(run, [task if word == "TASK" else word for word in line.split()])
                 if line.startswith("upgrade"):
-                    begun = document.get("hops", [document])[0]  # for an upgrade path, use its first hop
-                    task = begun.get("task_id") or task
-                found[line] = {"code": code, "fields": sorted(fields(document))}
+                    first_task = document.get("hops", [document])[0]  # for an upgrade path, use its first hop
+                    task = first_task.get("task_id") or task
+                results[line] = {"code": code, "fields": sorted(collect_field_paths(document))}
         finally:
             os.environ.clear()
             os.environ.update(before)
-    return found
+    return results
 
 
-def _run(run: Callable[[Sequence[str]], int], words: Sequence[str]) -> tuple[int, dict[str, Any]]:
+def _run_json_command(run: Callable[[Sequence[str]], int], args: Sequence[str]) -> tuple[int, dict[str, Any]]:
     out = io.StringIO()
     with redirect_stdout(out), redirect_stderr(io.StringIO()):
-        code = run([*words, "--json"])
+        code = run([*args, "--json"])
     try:
         document = json.loads(out.getvalue())
     except ValueError:
@@ -208,83 +224,92 @@ def _run(run: Callable[[Sequence[str]], int], words: Sequence[str]) -> tuple[int
     return code, document if isinstance(document, dict) else {"": document}
 
 
-def fields(document: object) -> set[str]:
+def collect_field_paths(document: object) -> set[str]:
     """Return the paths of all fields, such as `nodes[].name`."""
     if isinstance(document, dict):
-        below = {f"{name}{path}" for name, value in document.items() for path in (_below_field(value) or {""})}
-        return below | set(document)
+        nested = {
+            f"{name}{path}" for name, value in document.items() for path in (_collect_nested_paths(value) or {""})
+        }
+        return nested | set(document)
     return set()
 
 
-def _below_field(value: object) -> set[str]:
+def _collect_nested_paths(value: object) -> set[str]:
     if isinstance(value, list):
-        return {f"[].{path}" for one in value for path in fields(one)}
-    return {f".{path}" for path in fields(value)}
+        return {f"[].{path}" for one in value for path in collect_field_paths(one)}
+    return {f".{path}" for path in collect_field_paths(value)}
 
 
 # ---- the API and the fixture -----------------------------------------------------------------------------------------
 
 
-def served() -> dict[str, Any]:
+def describe_api() -> dict[str, Any]:
     """Return the API routes with their parameters and response fields, and the signatures of `shardlift.testing`."""
     from shardlift import testing  # noqa: PLC0415 - from the release being described
 
-    with testing.emulator() as running, urllib.request.urlopen(f"{running.url}/openapi.json") as answer:  # noqa: S310
-        document = json.load(answer)
+    with testing.emulator() as running, urllib.request.urlopen(f"{running.url}/openapi.json") as reply:  # noqa: S310
+        document = json.load(reply)
     routes = {
-        f"{method.upper()} {path}": _route(document, operation)
+        f"{method.upper()} {path}": _describe_route(document, operation)
         for path, methods in document["paths"].items()
         for method, operation in methods.items()
     }
     methods = inspect.getmembers(testing.Emulator, inspect.isfunction)
-    public = {f"Emulator.{name}": _parameters(method) for name, method in methods if not name.startswith("_")}
-    public |= {"Emulator": _parameters(testing.Emulator), "emulator": _parameters(testing.emulator), "css_emulator": []}
+    public = {f"Emulator.{name}": _describe_signature(method) for name, method in methods if not name.startswith("_")}
+    public |= {
+        "Emulator": _describe_signature(testing.Emulator),
+        "emulator": _describe_signature(testing.emulator),
+        "css_emulator": [],
+    }
     return {"routes": routes, "testing": public}
 
 
-def _parameters(function: Callable[..., object]) -> list[str]:
+def _describe_signature(function: Callable[..., object]) -> list[str]:
     return [
-        f"{name}{'' if one.default is inspect.Parameter.empty else f'={_plain(one.default)}'}"
+        f"{name}{'' if one.default is inspect.Parameter.empty else f'={_to_json_value(one.default)}'}"
         for name, one in inspect.signature(function).parameters.items()
     ]
 
 
-def _route(document: Mapping[str, Any], operation: Mapping[str, Any]) -> dict[str, list[str]]:
+def _describe_route(document: Mapping[str, Any], operation: Mapping[str, Any]) -> dict[str, list[str]]:
     """Return a route's parameter names and response fields. Required parameters are marked with `!`."""
-    takes = [f"{one['name']}{'!' * one.get('required', False)}" for one in operation.get("parameters", ())]
-    body = _resolved(document, _schema(operation.get("requestBody", {})))
-    takes += [f"{name}{'!' * (name in body.get('required', ()))}" for name in body.get("properties", ())]
-    good: Mapping[str, Any] = next((one for code, one in operation["responses"].items() if code.startswith("2")), {})
-    return {"takes": sorted(takes), "answers": sorted(_schema_fields(document, _schema(good), _DEPTH))}
+    inputs = [f"{one['name']}{'!' * one.get('required', False)}" for one in operation.get("parameters", ())]
+    body = _resolve_ref(document, _get_json_schema(operation.get("requestBody", {})))
+    inputs += [f"{name}{'!' * (name in body.get('required', ()))}" for name in body.get("properties", ())]
+    success: Mapping[str, Any] = next((one for code, one in operation["responses"].items() if code.startswith("2")), {})
+    return {
+        "takes": sorted(inputs),
+        "answers": sorted(_collect_schema_fields(document, _get_json_schema(success), _MAX_DEPTH)),
+    }
 
 
-def _schema(message: Mapping[str, Any]) -> dict[str, Any]:
+def _get_json_schema(message: Mapping[str, Any]) -> dict[str, Any]:
     found: dict[str, Any] = message.get("content", {}).get("application/json", {}).get("schema", {})
     return found
 
 
-def _resolved(document: Mapping[str, Any], schema: Mapping[str, Any]) -> Mapping[str, Any]:
+def _resolve_ref(document: Mapping[str, Any], schema: Mapping[str, Any]) -> Mapping[str, Any]:
     while "$ref" in schema:
         schema = document["components"]["schemas"][schema["$ref"].rpartition("/")[2]]
     return schema
 
 
-def _schema_fields(document: Mapping[str, Any], schema: Mapping[str, Any], depth: int) -> set[str]:
-    schema = _resolved(document, schema)
+def _collect_schema_fields(document: Mapping[str, Any], schema: Mapping[str, Any], depth: int) -> set[str]:
+    schema = _resolve_ref(document, schema)
     if not depth:
         return set()
     found: set[str] = set()
     for one in (*schema.get("anyOf", ()), *schema.get("allOf", ())):
-        found |= _schema_fields(document, one, depth)
+        found |= _collect_schema_fields(document, one, depth)
     if "items" in schema:
-        found |= {f"[].{path}" for path in _schema_fields(document, schema["items"], depth)}
+        found |= {f"[].{path}" for path in _collect_schema_fields(document, schema["items"], depth)}
     for name, one in schema.get("properties", {}).items():
-        below = _schema_fields(document, one, depth - 1)
-        found |= {name} | {f"{name}{'' if path.startswith('[') else '.'}{path}" for path in below}
+        nested = _collect_schema_fields(document, one, depth - 1)
+        found |= {name} | {f"{name}{'' if path.startswith('[') else '.'}{path}" for path in nested}
     return found
 
 
-def _plain(value: object) -> Any:
+def _to_json_value(value: object) -> Any:
     if isinstance(value, Enum):
         return str(value.value)
     return value if isinstance(value, str | int | float | bool | None) else str(value)
@@ -294,14 +319,16 @@ def main(commit: str) -> None:
     """Record the interface of the given commit, by running its code in a subprocess."""
     code = "import describe_program, json; print(json.dumps(describe_program.described()))"
     environment = {**os.environ, "PYTHONPATH": str(ROOT / "tools")}
-    ran = subprocess.run([python_of(commit), "-c", code], env=environment, check=True, stdout=subprocess.PIPE)
-    found = json.loads(ran.stdout)
-    FOLDER.mkdir(parents=True, exist_ok=True)
+    result = subprocess.run(
+        [ensure_release_python(commit), "-c", code], env=environment, check=True, stdout=subprocess.PIPE
+    )
+    interface = json.loads(result.stdout)
+    OUTPUT_DIR.mkdir(parents=True, exist_ok=True)
     parts = (
         f'"{part}": {{\n' + ",\n".join(f"{json.dumps(name)}: {json.dumps(about)}" for name, about in of.items()) + "\n}"
-        for part, of in found.items()
+        for part, of in interface.items()
     )
-    (FOLDER / f"{commit}.json").write_text("{" + ",\n".join(parts) + "}\n")
+    (OUTPUT_DIR / f"{commit}.json").write_text("{" + ",\n".join(parts) + "}\n")
 
 
 if __name__ == "__main__":

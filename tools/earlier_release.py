@@ -14,7 +14,7 @@ from pathlib import Path
 ROOT = Path(__file__).parents[1]
 
 
-def installed(commit: str) -> Path:
+def install_release(commit: str) -> Path:
     """Install the release unless it is already cached, and return its directory."""
     tree = ROOT / ".cache" / "releases" / commit
     if not (tree / ".venv" / "bin" / "shardlift").exists():
@@ -28,10 +28,10 @@ def installed(commit: str) -> Path:
     return tree
 
 
-def python_of(commit: str) -> str:
+def ensure_release_python(commit: str) -> str:
     """Return the path of a Python interpreter that has the given commit of Shardlift installed."""
-    return str(installed(commit) / ".venv" / "bin" / "python")
+    return str(install_release(commit) / ".venv" / "bin" / "python")
 
 
 if __name__ == "__main__":
-    print(installed(sys.argv[1]))
+    print(install_release(sys.argv[1]))

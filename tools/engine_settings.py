@@ -20,102 +20,104 @@ import httpx
 from jgo.maven import MavenContext
 
 from shardlift.config.settings import load_settings
-from shardlift.hosts.configuration.translate import BOOTSTRAP
+from shardlift.hosts.configuration.translation import BOOTSTRAP
 from shardlift.hosts.configuration.yaml_settings import SettingsFile
 from shardlift.hosts.local import jvm
-from shardlift.images.catalogue import Catalogue
+from shardlift.images.catalog import ImageCatalog
 from shardlift.images.store import ImageStore
 from shardlift.model import EngineKind, Image, Version
-from tests.support.engine.cluster import real_cluster, shared_images
+from tests.support.engine.cluster import get_shared_images_dir, run_real_cluster
 
 ROOT = Path(__file__).parents[1]
 _CACHE = ROOT / ".cache" / "settings"
 _RESULT = ROOT / "tests" / "data" / "settings.json"
 _FORK = Version(7, 10, 2)  # the last Elasticsearch release that can be upgraded to OpenSearch
 
-_X_PACK_NEEDS = (
+_X_PACK_DEPENDENCIES = (
     ("org.apache.httpcomponents", "httpclient", "4.5.14"),
     ("org.apache.httpcomponents", "httpcore", "4.4.16"),
     ("com.unboundid", "unboundid-ldapsdk", "4.0.8"),
 )
 # X-Pack core declares these settings for modules that the archives lack, so the nodes reject them.
-_X_PACK = ("xpack.", "ccr.", "slm.", "index.lifecycle.", "indices.lifecycle.", "async_search.")
+_X_PACK_PREFIXES = ("xpack.", "ccr.", "slm.", "index.lifecycle.", "indices.lifecycle.", "async_search.")
 
 T = TypeVar("T")
 
 
-def releases() -> list[Image]:
+def list_latest_releases() -> list[Image]:
     """Return the latest release of each minor version in the catalog, in upgrade order."""
-    images = sorted(Catalogue(shared_images()).all(), key=lambda image: (image.engine, image.version))
+    images = sorted(
+        ImageCatalog(get_shared_images_dir()).list_images(), key=lambda image: (image.engine, image.version)
+    )
     return list({(image.engine, image.version.major, image.version.minor): image for image in images}.values())
 
 
-def precedes(earlier: Image, later: Image) -> bool:
+def is_predecessor(earlier: Image, later: Image) -> bool:
     if earlier.engine is later.engine:
         return earlier.version < later.version
     return later.engine is EngineKind.OPENSEARCH and earlier.version <= _FORK
 
 
-def declared(image: Image) -> dict[str, int]:
+def read_declared_settings(image: Image) -> dict[str, int]:
     """Return the setting names declared in a release's JARs. `*` stands for a user-defined part.
 
     Each name maps to the major version from which only old indices may have the setting, or to 0.
     """
-    store = ImageStore(shared_images())
+    store = ImageStore(get_shared_images_dir())
     store.pull(image)
     home = store.unpack(image)
     jars = [*sorted(home.glob("lib/*.jar")), *sorted(home.glob("modules/*/*.jar"))]
     if image.engine is EngineKind.ELASTICSEARCH and not (home / "modules" / "x-pack-core").exists():
         maven = MavenContext(repo_cache=_CACHE / "maven")
-        parts = (("org.elasticsearch.plugin", "x-pack-core", str(image.version)), *_X_PACK_NEEDS)
+        parts = (("org.elasticsearch.plugin", "x-pack-core", str(image.version)), *_X_PACK_DEPENDENCIES)
         jars += [maven.project(group, name).at_version(at).artifact().resolve() for group, name, at in parts]
-    kits = [one for one in jvm.find(load_settings()) if "jdk.compiler" in one.modules]
-    java = max(kits, key=lambda one: one.feature).home / "bin" / "java"
-    words = [
+    jdks = [one for one in jvm.discover_jvms(load_settings()) if "jdk.compiler" in one.modules]
+    java = max(jdks, key=lambda one: one.feature).home / "bin" / "java"
+    argv = [
         str(one) for one in (java, "-XX:TieredStopAtLevel=1", ROOT / "tools/SettingNames.java", image.engine, *jars)
     ]
-    lines = subprocess.run(words, check=True, capture_output=True, text=True, cwd=_CACHE).stdout.splitlines()
+    lines = subprocess.run(argv, check=True, capture_output=True, text=True, cwd=_CACHE).stdout.splitlines()
     print(*(f"{image.reference}: {line}\n" for line in lines if line.startswith("unread ")), sep="", end="")
     rows = ((*line.split()[1:], "0") for line in lines if line.startswith(("setting ", "removed ")))
     return {f"{name}*" if name.endswith(".") else name: int(major) for name, major, *_ in rows}
 
 
-def knows(node: httpx.Client, name: str) -> bool:
+def is_known_setting(node: httpx.Client, name: str) -> bool:
     """Return whether the node recognizes a setting, even if it rejects the value or a dynamic update."""
     key = name.replace("*", "x")
     if name.startswith("index."):
-        answer = node.put("/_template/asked", json={"index_patterns": ["asked"], "settings": {key: "1"}})
-        return "unknown setting" not in answer.text
+        response = node.put("/_template/asked", json={"index_patterns": ["asked"], "settings": {key: "1"}})
+        return "unknown setting" not in response.text
     return "not recognized" not in node.put("/_cluster/settings", json={"transient": {key: None}}).text
 
 
-def answers_of(url: str, given: Iterable[str], names: set[str]) -> dict[str, list[str]]:
+def probe_node_settings(url: str, given: Iterable[str], names: set[str]) -> dict[str, list[str]]:
     """Return the settings that a node recognizes (`knows`), and those it sets without being configured to (`adds`)."""
     with httpx.Client(base_url=url, timeout=120, trust_env=False) as node:
         (own,) = node.get("/_nodes/settings?flat_settings=true").json()["nodes"].values()
         listed = node.get("/_cluster/settings?include_defaults=true&flat_settings=true").json()["defaults"]
         # The defaults include node-specific keys, such as node.attr.zone, which a pattern already covers.
         listed = {name for name in listed if name in names or name not in own["settings"]}
-        known = listed | {name for name in names - listed if knows(node, name)}
+        known = listed | {name for name in names - listed if is_known_setting(node, name)}
     return {"knows": sorted(known), "adds": sorted(own["settings"].keys() - set(given))}
 
 
-async def ask(image: Image, names: set[str]) -> dict[str, list[str]]:
-    async with real_cluster(image.reference, count=1) as cluster:
+async def probe_release(image: Image, names: set[str]) -> dict[str, list[str]]:
+    async with run_real_cluster(image.reference, count=1) as cluster:
         (node,) = cluster.nodes
-        given = SettingsFile(cluster.yml(node).read_bytes(), "file").settings
-        return await asyncio.to_thread(answers_of, node.url, given, names)
+        configured = SettingsFile(cluster.get_config_path(node).read_bytes(), "file").settings
+        return await asyncio.to_thread(probe_node_settings, node.url, configured, names)
 
 
-def kept(name: str, find: Callable[[], T]) -> T:
+def load_or_compute(name: str, compute: Callable[[], T]) -> T:
     file = _CACHE / f"{name}.json"
     if not file.exists():
-        file.write_text(json.dumps(find()))
-    found: T = json.loads(file.read_text())
-    return found
+        file.write_text(json.dumps(compute()))
+    value: T = json.loads(file.read_text())
+    return value
 
 
-def grouped(names: Mapping[Image, Iterable[str]]) -> dict[str, list[str]]:
+def group_by_releases(names: Mapping[Image, Iterable[str]]) -> dict[str, list[str]]:
     """Group setting names by the set of releases that have them, which makes the output much shorter."""
     releases_of: dict[str, list[str]] = defaultdict(list)
     for image, own in names.items():
@@ -127,29 +129,33 @@ def grouped(names: Mapping[Image, Iterable[str]]) -> dict[str, list[str]]:
     return groups
 
 
-def examine(image: Image, earlier: set[str]) -> tuple[set[str], set[str], dict[str, list[str]]]:
+def examine_release(image: Image, earlier: set[str]) -> tuple[set[str], set[str], dict[str, list[str]]]:
     file = f"{image.engine}-{image.version}"
-    found = kept(f"{file}-declared", lambda: declared(image))
+    found = load_or_compute(f"{file}-declared", lambda: read_declared_settings(image))
     names = set(found)
     retired = {name for name, major in found.items() if 0 < major <= image.version.major}
-    return names, retired, kept(file, lambda: asyncio.run(ask(image, names | earlier)))
+    return names, retired, load_or_compute(file, lambda: asyncio.run(probe_release(image, names | earlier)))
 
 
 def main() -> None:
     _CACHE.mkdir(parents=True, exist_ok=True)
     known: dict[Image, set[str]] = {}
-    unasked: dict[Image, set[str]] = {}
+    unverified: dict[Image, set[str]] = {}
     added: dict[str, list[str]] = {}
-    for image in releases():
-        earlier = {name for one in known if precedes(one, image) for name in known[one] | unasked[one]}
-        names, retired, answers = examine(image, earlier)
-        known[image] = set(answers["knows"]) - retired
-        added[image.reference] = sorted(set(answers["adds"]) - BOOTSTRAP)  # passed as an option on first start
-        unasked[image] = {name for name in names - known[image] - retired if name.startswith(_X_PACK)}
+    for image in list_latest_releases():
+        earlier = {name for one in known if is_predecessor(one, image) for name in known[one] | unverified[one]}
+        names, retired, results = examine_release(image, earlier)
+        known[image] = set(results["knows"]) - retired
+        added[image.reference] = sorted(set(results["adds"]) - BOOTSTRAP)  # passed as an option on first start
+        unverified[image] = {name for name in names - known[image] - retired if name.startswith(_X_PACK_PREFIXES)}
         if "xpack.security.enabled" in known[image]:  # the archive includes the realms, so the probe is reliable
-            unasked[image] = {name for name in unasked[image] if not name.startswith("xpack.security.authc.realms.")}
-        print(f"{image.reference} knows {len(known[image])} settings, and declares {len(unasked[image])}", flush=True)
-    result = {"adds": added, "knows": grouped(known), "declares": grouped(unasked)}
+            unverified[image] = {
+                name for name in unverified[image] if not name.startswith("xpack.security.authc.realms.")
+            }
+        print(
+            f"{image.reference} knows {len(known[image])} settings, and declares {len(unverified[image])}", flush=True
+        )
+    result = {"adds": added, "knows": group_by_releases(known), "declares": group_by_releases(unverified)}
     _RESULT.write_text(json.dumps(result, indent=1) + "\n")
 
 

@@ -18,11 +18,11 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.support.compose.docker_engine import running_engine
+from tests.support.compose.docker_engine import run_docker_engine
 from tests.support.compose.earlier_release import RECORDINGS, upgrade_with_earlier_release
 from tests.support.compose.examples import DASHBOARDS_SERVICE, start_fake_node
 from tests.support.compose.images import HELPER
-from tests.support.compose.projects import NAME, OWNER, Project
+from tests.support.compose.projects import NAME, OWNER, SampleProject
 
 # The recording contains absolute paths. In a private mount namespace, they are the same on every machine.
 _ROOT = Path("/srv")
@@ -30,16 +30,16 @@ _UNSHARE = ("unshare", "--mount", "sh", "-ec", f'mount -t tmpfs tmpfs {_ROOT} &&
 _UNSHARED = "--unshared"
 
 
-def record(commit: str) -> None:
-    with running_engine() as docker:
+def record_project(commit: str) -> None:
+    with run_docker_engine() as docker:
         os.environ |= docker.environment | {"SHARDLIFT_HELPER_IMAGE": HELPER, "SHARDLIFT_CLUSTER_LEASE_S": "60"}
-        project = Project(docker, _ROOT / NAME, _ROOT / "state")
+        project = SampleProject(docker, _ROOT / NAME, _ROOT / "state")
         project.directory.mkdir()
         os.chown(project.directory, OWNER, OWNER)
         start_fake_node(project, DASHBOARDS_SERVICE)
         shutil.copytree(project.directory, _ROOT / "original")
         upgrade_with_earlier_release(project, commit)
-        project.compose("stop")
+        project.run_compose("stop")
         volume = docker.run("volume", "inspect", "--format", "{{.Mountpoint}}", f"{NAME}_data").strip()
         shutil.copytree(volume, _ROOT / "volume", ignore=shutil.ignore_patterns("image.tar"))
     RECORDINGS.mkdir(exist_ok=True)
@@ -50,6 +50,6 @@ def record(commit: str) -> None:
 
 if __name__ == "__main__":
     if _UNSHARED in sys.argv:
-        record(sys.argv[1])
+        record_project(sys.argv[1])
     else:
         sys.exit(subprocess.call([*_UNSHARE, sys.executable, *sys.argv, _UNSHARED]))

@@ -1,8 +1,8 @@
 """Record an earlier release's state directory: `make_old_home.py COMMIT` writes `tests/data/homes/COMMIT.tar.xz`.
 
 The release's processes are killed in the middle of their work. `populate_state_dir` defines the state of each cluster,
-and `tests/flows/store/test_earlier_homes.py` resumes each one with the current code. The clusters exist only in the
-archive, so its keys are not sensitive.
+and `tests/flows/store/test_earlier_state_dirs.py` resumes each one with the current code. The clusters exist only in
+the archive, so its keys are not sensitive.
 """
 
 from __future__ import annotations
@@ -20,22 +20,22 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
-from earlier_release import python_of
+from earlier_release import ensure_release_python
 
-from tests.support.clusters.rest_cluster import Member, RestCluster, serving
+from tests.support.clusters.rest_cluster import RestCluster, RestNode, serve_cluster
 
 ROOT = Path(__file__).parents[1]
-FOLDER = ROOT / "tests" / "data" / "homes"
+OUTPUT_DIR = ROOT / "tests" / "data" / "homes"
 _STRATEGIES = ("auto", "in_place", "drain", "surge")
-_LIMIT_S = 300
+_TIMEOUT_S = 300
 _OS_1, _OS_2, _OS_3 = "opensearch:1.3.20", "opensearch:2.19.4", "opensearch:3.4.0"
 _TWO_HOPS = f"--via {_OS_1} --to {_OS_2} --yes"  # from Elasticsearch 7.10, whose indices both versions can read
-_UNDER_WAY = 6  # one task per strategy, a second hop, and the first task of a group
+_RUNNING_TASKS = 6  # one task per strategy, a second hop, and the first task of a group
 _STEPS = 26  # finished sub-steps after which a cluster's third node starts
-_DONE = """SELECT count(*) FROM step JOIN task ON task.id = step.task_id
+_FINISHED_STEPS_QUERY = """SELECT count(*) FROM step JOIN task ON task.id = step.task_id
 WHERE step.status = 'SUCCESS' AND task.status = 'RUNNING' GROUP BY task_id"""
 # Only the web UI can start a group upgrade, so this script makes the same call.
-_GROUP = f"""
+_QUEUE_GROUP_SCRIPT = f"""
 import asyncio
 from dataclasses import replace
 from shardlift.server.backends import open_home_service
@@ -43,10 +43,11 @@ from shardlift.service.service import Settings, UpgradeRequest  # each release h
 
 async def queue():
     async with open_home_service(Settings()) as service:
-        clusters = [await service.cluster(name) for name in ("group-1", "group-2")]
+        load_cluster = getattr(service, "load_cluster", None) or service.cluster  # its name up to 46806acb
+        clusters = [await load_cluster(name) for name in ("group-1", "group-2")]
         requests = [UpgradeRequest(one.id, "{_OS_3}", batch_size=2) for one in clusters]
         if hasattr(service, "upgrades"):
-            await service.upgrades.queue([replace(one, snapshot=True) for one in requests])
+            await service.upgrades.enqueue([replace(one, snapshot=True) for one in requests])
         else:  # up to 46806acb
             await service.upgrade_paths.queue(requests, snapshot=True)
 
@@ -54,122 +55,124 @@ asyncio.run(queue())
 """
 
 
-class Release:
+class ReleaseRunner:
     """A runner for Shardlift commands with a given Python interpreter and state directory."""
 
     def __init__(self, python: str, home: Path) -> None:
-        own = {name: value for name, value in os.environ.items() if not name.startswith("SHARDLIFT_")}
-        self._environment = {**own, "SHARDLIFT_HOME": str(home)}
+        inherited = {name: value for name, value in os.environ.items() if not name.startswith("SHARDLIFT_")}
+        self._environment = {**inherited, "SHARDLIFT_HOME": str(home)}
         self._python = python
-        self._home = home
+        self._state_dir = home
 
-    def python(self, *words: str, code: int = 0) -> bytes:
-        ran = subprocess.run([self._python, *words], env=self._environment, check=False, stdout=subprocess.PIPE)
-        if ran.returncode != code:
-            raise SystemExit(f"{words} ended with {ran.returncode}: {ran.stdout.decode()}")
-        return ran.stdout
+    def run_python(self, *args: str, code: int = 0) -> bytes:
+        result = subprocess.run([self._python, *args], env=self._environment, check=False, stdout=subprocess.PIPE)
+        if result.returncode != code:
+            raise SystemExit(f"{args} ended with {result.returncode}: {result.stdout.decode()}")
+        return result.stdout
 
-    def ask(self, line: str, code: int = 0) -> Any:
-        return json.loads(self.python("-m", "shardlift", *line.split(), "--json", code=code))
+    def run_command(self, line: str, code: int = 0) -> Any:
+        return json.loads(self.run_python("-m", "shardlift", *line.split(), "--json", code=code))
 
-    def create(self, name: str, image: str, more: str = "--data 10MiB --indices 1 --speed 500") -> str:
-        return str(self.ask(f"cluster create {name} --driver sim --image {image} --zones a,b,c {more}")["cluster_id"])
+    def create_cluster(self, name: str, image: str, more: str = "--data 10MiB --indices 1 --speed 500") -> str:
+        return str(
+            self.run_command(f"cluster create {name} --driver sim --image {image} --zones a,b,c {more}")["cluster_id"]
+        )
 
-    def first_hop(self, name: str, options: str) -> None:
+    def run_first_hop(self, name: str, options: str) -> None:
         """Run only the first upgrade of an upgrade path. Without a server, `task watch` does not start the next."""
-        self.ask(f"task watch {self.ask(f'upgrade {name} {options}')['hops'][0]['task_id']}")
+        self.run_command(f"task watch {self.run_command(f'upgrade {name} {options}')['hops'][0]['task_id']}")
 
-    def kill(self, line: str, once: Callable[[], bool]) -> None:
-        end_s = time.monotonic() + _LIMIT_S
+    def run_and_kill(self, line: str, condition: Callable[[], bool]) -> None:
+        deadline_s = time.monotonic() + _TIMEOUT_S
         with subprocess.Popen([self._python, "-m", "shardlift", *line.split()], env=self._environment) as process:
             try:
-                while not once():
-                    if time.monotonic() > end_s or process.poll() is not None:
+                while not condition():
+                    if time.monotonic() > deadline_s or process.poll() is not None:
                         raise SystemExit(f"`{line}` has not come to the moment of its end")
                     time.sleep(0.01)
             finally:
                 process.kill()
 
-    def under_way(self) -> bool:
-        with closing(sqlite3.connect(self._home / "shardlift.db")) as connection:
-            done = [count for (count,) in connection.execute(_DONE)]
-        return len(done) == _UNDER_WAY and max(done) >= _STEPS
+    def has_enough_progress(self) -> bool:
+        with closing(sqlite3.connect(self._state_dir / "shardlift.db")) as connection:
+            done = [count for (count,) in connection.execute(_FINISHED_STEPS_QUERY)]
+        return len(done) == _RUNNING_TASKS and max(done) >= _STEPS
 
-    def awaits_approval(self, name: str) -> bool:
-        return bool((self.ask(f"task show {name}")["waits"] or {}).get("kind") == "approval")
+    def is_awaiting_approval(self, name: str) -> bool:
+        return bool((self.run_command(f"task show {name}")["waits"] or {}).get("kind") == "approval")
 
-    def copies(self, cluster_id: str) -> Callable[[], bool]:
+    def make_reindex_predicate(self, cluster_id: str) -> Callable[[], bool]:
         """Return a function that reports whether the simulated cluster has started to copy an index."""
-        (file,) = self._home.glob(f"*/{cluster_id}.json")
+        (file,) = self._state_dir.glob(f"*/{cluster_id}.json")
         return lambda: bool(json.loads(file.read_text())["world"]["reindexing"])
 
 
-def make(release: Release) -> None:
+def populate_state_dir(release: ReleaseRunner) -> None:
     """Create clusters with interrupted or pending work. Each cluster is named after its state."""
-    release.create("failed-hop", "elasticsearch:7.10.2")
-    release.ask("fault add failed-hop step --order 7")
-    release.ask(f"upgrade failed-hop {_TWO_HOPS} --watch", code=1)
-    release.create("blocked-hop", _OS_1)
-    release.first_hop("blocked-hop", f"--to {_OS_3} --yes")
+    release.create_cluster("failed-hop", "elasticsearch:7.10.2")
+    release.run_command("fault add failed-hop step --order 7")
+    release.run_command(f"upgrade failed-hop {_TWO_HOPS} --watch", code=1)
+    release.create_cluster("blocked-hop", _OS_1)
+    release.run_first_hop("blocked-hop", f"--to {_OS_3} --yes")
     usual = "--data 100MiB --speed 100"
-    release.create("second-hop", "elasticsearch:7.10.2", usual)
-    release.first_hop("second-hop", _TWO_HOPS)
+    release.create_cluster("second-hop", "elasticsearch:7.10.2", usual)
+    release.run_first_hop("second-hop", _TWO_HOPS)
     for strategy in _STRATEGIES:
         name = strategy.replace("_", "-")
-        release.create(name, _OS_2, f"--strategy {strategy} {usual}")
-        release.ask(f"upgrade {name} --to {_OS_3}")
-    release.create("group-1", _OS_2, usual)
-    release.create("group-2", _OS_2)
-    release.python("-c", _GROUP)
-    release.kill("serve --port 0", release.under_way)
+        release.create_cluster(name, _OS_2, f"--strategy {strategy} {usual}")
+        release.run_command(f"upgrade {name} --to {_OS_3}")
+    release.create_cluster("group-1", _OS_2, usual)
+    release.create_cluster("group-2", _OS_2)
+    release.run_python("-c", _QUEUE_GROUP_SCRIPT)
+    release.run_and_kill("serve --port 0", release.has_enough_progress)
     # The remaining clusters come last, because a server would finish the index rebuilds and poll the adopted cluster.
     large = "--data 1GiB --indices 1 --speed 200"
-    copies = release.copies(release.create("half-built", _OS_1, large))
-    release.ask(f"upgrade half-built --to {_OS_2} --watch")
-    release.kill(f"reindex half-built --for {_OS_3} --yes", copies)
-    copies = release.copies(release.create("half-built-hop", _OS_1, large))
-    release.kill(f"upgrade half-built-hop --to {_OS_3} --reindex --yes --watch", copies)
-    make_recoveries(release)
-    make_snapshots(release)
-    cluster = RestCluster([Member(f"data-{at}") for at in range(3)])
-    with serving(cluster) as url:
+    is_copying = release.make_reindex_predicate(release.create_cluster("half-built", _OS_1, large))
+    release.run_command(f"upgrade half-built --to {_OS_2} --watch")
+    release.run_and_kill(f"reindex half-built --for {_OS_3} --yes", is_copying)
+    is_copying = release.make_reindex_predicate(release.create_cluster("half-built-hop", _OS_1, large))
+    release.run_and_kill(f"upgrade half-built-hop --to {_OS_3} --reindex --yes --watch", is_copying)
+    create_recovery_states(release)
+    create_unsafe_repository(release)
+    cluster = RestCluster([RestNode(f"data-{at}") for at in range(3)])
+    with serve_cluster(cluster) as url:
         cluster.http_address = url.removeprefix("http://")
-        release.ask(f"cluster adopt spare-hosts {url}")
-        release.ask("host add spare-hosts spare-1.invalid --zone z1")
-        release.ask("host add spare-hosts spare-2.invalid --zone z2")
+        release.run_command(f"cluster adopt spare-hosts {url}")
+        release.run_command("host add spare-hosts spare-1.invalid --zone z1")
+        release.run_command("host add spare-hosts spare-2.invalid --zone z2")
 
 
-def make_recoveries(release: Release) -> None:
+def create_recovery_states(release: ReleaseRunner) -> None:
     """Create rollback data, a rollback that failed with all nodes stopped, and a canary awaiting approval."""
     for name in ("rollback-data", "failed-rollback"):
-        release.create(name, _OS_2)
-        release.ask(f"upgrade {name} --to {_OS_3} --downtime --watch")
-    release.ask("fault add failed-rollback step --order 7 --node 2")
-    release.ask("task rollback failed-rollback --yes --watch", code=1)
-    release.create("waiting-canary", _OS_2)
-    release.ask(f"upgrade waiting-canary --to {_OS_3} --canary")
-    release.kill("task watch waiting-canary", lambda: release.awaits_approval("waiting-canary"))
+        release.create_cluster(name, _OS_2)
+        release.run_command(f"upgrade {name} --to {_OS_3} --downtime --watch")
+    release.run_command("fault add failed-rollback step --order 7 --node 2")
+    release.run_command("task rollback failed-rollback --yes --watch", code=1)
+    release.create_cluster("waiting-canary", _OS_2)
+    release.run_command(f"upgrade waiting-canary --to {_OS_3} --canary")
+    release.run_and_kill("task watch waiting-canary", lambda: release.is_awaiting_approval("waiting-canary"))
 
 
-def make_snapshots(release: Release) -> None:
+def create_unsafe_repository(release: ReleaseRunner) -> None:
     """Create snapshots with saved cluster objects, in a repository that a rollback has made unsafe."""
-    release.create("unsafe-repository", _OS_2)
-    release.ask("snapshot create unsafe-repository --name older")
-    release.ask(f"upgrade unsafe-repository --to {_OS_3} --downtime --watch")
-    release.ask("snapshot create unsafe-repository --name newer")
-    release.ask("task rollback unsafe-repository --yes --watch")
+    release.create_cluster("unsafe-repository", _OS_2)
+    release.run_command("snapshot create unsafe-repository --name older")
+    release.run_command(f"upgrade unsafe-repository --to {_OS_3} --downtime --watch")
+    release.run_command("snapshot create unsafe-repository --name newer")
+    release.run_command("task rollback unsafe-repository --yes --watch")
 
 
 def main(commit: str) -> None:
-    with tempfile.TemporaryDirectory() as folder:
-        home = Path(folder) / "home"
-        make(Release(python_of(commit), home))
-        FOLDER.mkdir(parents=True, exist_ok=True)
-        with tarfile.open(FOLDER / f"{commit}.tar.xz", "w:xz") as archive:
-            archive.add(home, ".", filter=_anonymous)
+    with tempfile.TemporaryDirectory() as directory:
+        state_dir = Path(directory) / "home"
+        populate_state_dir(ReleaseRunner(ensure_release_python(commit), state_dir))
+        OUTPUT_DIR.mkdir(parents=True, exist_ok=True)
+        with tarfile.open(OUTPUT_DIR / f"{commit}.tar.xz", "w:xz") as archive:
+            archive.add(state_dir, ".", filter=_strip_ownership)
 
 
-def _anonymous(about: tarfile.TarInfo) -> tarfile.TarInfo:
+def _strip_ownership(about: tarfile.TarInfo) -> tarfile.TarInfo:
     about.uid = about.gid = 0
     about.uname = about.gname = ""
     return about

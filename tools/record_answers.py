@@ -12,27 +12,27 @@ import asyncio
 import os
 import sys
 
-from tests.support.answers.nodes import PLAIN, SECURED, running
-from tests.support.answers.recording import save
-from tests.support.answers.scenes import SCENES, play_all
+from tests.support.answers.nodes import PLAIN, SECURED, run_recording_cluster
+from tests.support.answers.recording import save_recordings
+from tests.support.answers.scenes import SCENES, record_scenes
 
 
-async def record(reference: str, names: list[str]) -> None:
-    async with running(reference) as cluster:
-        scenes = await play_all(cluster, names or SCENES)
-    save(cluster.facts, scenes, whole=not names)
+async def record_release(reference: str, names: list[str]) -> None:
+    async with run_recording_cluster(reference) as cluster:
+        scenes = await record_scenes(cluster, names or SCENES)
+    save_recordings(cluster.facts, scenes, whole=not names)
     print(f"{reference}: {sum(map(len, scenes.values()))} answers")
 
 
 def main(words: list[str]) -> int:
-    names, references = [one for one in words if one in SCENES], [one for one in words if one not in SCENES]
+    names, references = [arg for arg in words if arg in SCENES], [arg for arg in words if arg not in SCENES]
     known = (*SECURED, *PLAIN)
     if unknown := sorted(set(references) - set(known)):
         print(f"{unknown[0]} is not recorded; give scenes, or some of {', '.join(known)}", file=sys.stderr)
         return 2
     os.environ.setdefault("SHARDLIFT_JVM_OPTIONS", "-XX:TieredStopAtLevel=1 -XX:-AlwaysPreTouch")
     for reference in references or known:
-        asyncio.run(record(reference, names))
+        asyncio.run(record_release(reference, names))
     return 0
 
 

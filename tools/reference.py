@@ -16,12 +16,12 @@ from typing import Any
 from fastapi.routing import APIRoute
 
 from shardlift import errors
-from shardlift.access.rights import Level, right_of
-from shardlift.cli.help.pages import usage
-from shardlift.cli.main import COMMANDS, load
+from shardlift.access.permissions import AccessLevel, get_required_permission
+from shardlift.cli.help.pages import format_usage
+from shardlift.cli.main import COMMANDS, load_command
 from shardlift.config.settings import Settings
 from shardlift.emulator import control, faults
-from shardlift.planning.rules.lists import RULES
+from shardlift.planning.rules.registry import RULES
 from shardlift.planning.rules.scope import RuleStage
 from shardlift.server import errors as http_errors
 from shardlift.server import native
@@ -34,48 +34,49 @@ _STAGES = {
     "before each node": RuleStage.NODE,
     "when ordering the nodes": RuleStage.BATCHES,
 }
-_CALLERS = {Level.PROJECT: "project key", Level.ADMINISTRATOR: "administrator", Level.OWNER: "owner"}
+_CALLERS = {AccessLevel.PROJECT: "project key", AccessLevel.ADMINISTRATOR: "administrator", AccessLevel.OWNER: "owner"}
 
 
-def table(head: tuple[str, ...], rows: Iterable[tuple[object, ...]]) -> Iterator[str]:
+def format_table(head: tuple[str, ...], rows: Iterable[tuple[object, ...]]) -> Iterator[str]:
     yield f"| {' | '.join(head)} |"
     yield "|---" * len(head) + "|"
     for row in rows:
         yield "| " + " | ".join(str(cell).replace("|", r"\|") for cell in row) + " |"
 
 
-def summary(text: str | None) -> str:
+def extract_summary(text: str | None) -> str:
     """Return the first paragraph of a docstring as one line."""
     return " ".join(inspect.cleandoc(text or "").partition("\n\n")[0].split())
 
 
-def leaves() -> dict[str, Any]:
+def list_leaf_commands() -> dict[str, Any]:
     """Return every leaf command by its full name, such as `task show`."""
 
-    def below(words: str, command: Any) -> Iterator[tuple[str, Any]]:
+    def walk_commands(path: str, command: Any) -> Iterator[tuple[str, Any]]:
         if not hasattr(command, "commands"):
-            yield words, command
+            yield path, command
         for name, one in getattr(command, "commands", {}).items():
-            yield from below(f"{words} {name}", one)
+            yield from walk_commands(f"{path} {name}", one)
 
-    return dict(leaf for name in COMMANDS for leaf in below(name, load(name)))
+    return dict(leaf for name in COMMANDS for leaf in walk_commands(name, load_command(name)))
 
 
 def commands() -> Iterator[str]:
-    rows = ((f"`{usage(words, one)}`", summary(one.help)) for words, one in leaves().items())
-    return table(("Command", "Description"), rows)
+    rows = ((f"`{format_usage(path, one)}`", extract_summary(one.help)) for path, one in list_leaf_commands().items())
+    return format_table(("Command", "Description"), rows)
 
 
 def settings() -> Iterator[str]:
-    def default(field: Any) -> str:
+    def format_default(field: Any) -> str:
         if field.default_factory is not None:
             return "[see below](#state-directory)"
         return f"`{str(field.default).removesuffix('.0')}`" if field.default != "" else "empty"
 
     rows = (
-        (f"`SHARDLIFT_{name.upper()}`", default(one), one.description) for name, one in Settings.model_fields.items()
+        (f"`SHARDLIFT_{name.upper()}`", format_default(one), one.description)
+        for name, one in Settings.model_fields.items()
     )
-    return table(("Variable", "Default", "Description"), rows)
+    return format_table(("Variable", "Default", "Description"), rows)
 
 
 def rules() -> Iterator[str]:
@@ -91,19 +92,19 @@ def rules() -> Iterator[str]:
 
 
 def calls() -> Iterator[str]:
-    routers = (*(import_module(name).router for name in native.PARTS), faults.router, control.router)
+    routers = (*(import_module(name).router for name in native.ROUTE_MODULES), faults.router, control.router)
     routes = (route for router in routers for route in router.routes if isinstance(route, APIRoute))
     rows = (
         (
             f"`{method} {route.path.removeprefix('/api/v1')}`",
             route.summary,
-            _CALLERS.get(right_of(route.endpoint).level, "any key"),
+            _CALLERS.get(get_required_permission(route.endpoint).level, "any key"),
         )
         for route in sorted(routes, key=lambda one: one.path)
         for method in route.methods or ()
         if route.include_in_schema
     )
-    return table(("Endpoint", "Description", "Permission"), rows)
+    return format_table(("Endpoint", "Description", "Permission"), rows)
 
 
 def error_kinds() -> Iterator[str]:
@@ -113,19 +114,19 @@ def error_kinds() -> Iterator[str]:
         if isinstance(kind, type) and issubclass(kind, errors.ShardliftError)
     }
     rows = (
-        (f"`{code}`", kind.exit_code, http_errors.native_error(kind("")).row.status, summary(kind.__doc__))
+        (f"`{code}`", kind.exit_code, http_errors.to_native_error(kind("")).row.status, extract_summary(kind.__doc__))
         for code, kind in sorted(kinds.items(), key=lambda item: (item[1].exit_code, item[0]))
     )
-    return table(("`error`", "Exit code", "HTTP status", "Description"), rows)
+    return format_table(("`error`", "Exit code", "HTTP status", "Description"), rows)
 
 
 def css_errors() -> Iterator[str]:
     statuses: dict[tuple[str, str], set[int]] = {}
     for row in vars(http_errors).values():
-        if isinstance(row, http_errors.Row):
+        if isinstance(row, http_errors.ErrorSpec):
             statuses.setdefault((row.code, row.text), set()).add(row.status)
     rows = ((f"`{code}`", ", ".join(map(str, sorted(found))), text) for (code, text), found in sorted(statuses.items()))
-    return table(("`error_code`", "HTTP status", "`error_msg` prefix"), rows)
+    return format_table(("`error_code`", "HTTP status", "`error_msg` prefix"), rows)
 
 
 LISTS: dict[str, Callable[[], Iterator[str]]] = {
@@ -133,17 +134,17 @@ LISTS: dict[str, Callable[[], Iterator[str]]] = {
 }
 
 
-def current(text: str) -> str:
+def regenerate_lists(text: str) -> str:
     """Return the page with its lists regenerated."""
     return _GENERATED.sub(
-        lambda found: "\n".join((found[1], *LISTS[found[2]](), found[3])).replace("\n\n\n", "\n"), text
+        lambda match: "\n".join((match[1], *LISTS[match[2]](), match[3])).replace("\n\n\n", "\n"), text
     )
 
 
 def main() -> None:
     for page in sorted(DOCS.glob("*.md")):
         old = page.read_text("utf-8")
-        if (new := current(old)) != old:
+        if (new := regenerate_lists(old)) != old:
             page.write_text(new, "utf-8")
             print(f"docs/{page.name}: updated")
 

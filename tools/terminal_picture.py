@@ -21,60 +21,62 @@ from rich.cells import cell_len
 from rich.console import Console
 from rich.text import Text
 
-from tests.support.terminal import screens, terminal
+from tests.support.terminal import run_in_terminal, split_screens
 
 TARGET = Path(__file__).parents[1] / "docs" / "images" / "terminal.svg"
 CREATE = "cluster create prod --driver sim --image opensearch:2.19.4 --zones a,b,c --data 2GiB --speed 6"
 UPGRADE = "upgrade prod --to 3.8 --snapshot --canary --watch"
 STILL = r"(?=.*node 2 of 3)(?=.*Node start)(?=.*yellow)"
 COLUMNS = 84
-FRAME_S, READING_S, END_S, WHOLE_S = 0.25, 3.0, 4.0, 0.02
+FRAME_S, READING_S, END_S, REDRAW_GAP_S = 0.25, 3.0, 4.0, 0.02
 CELL, LINE, EDGE = 8.4, 19, 16  # pixels
-COLOURS = {1: "#ff7b72", 2: "#56d364", 3: "#e3b341", 6: "#56b6e8"}  # by ANSI color number
+COLORS = {1: "#ff7b72", 2: "#56d364", 3: "#e3b341", 6: "#56b6e8"}  # by ANSI color number
 # Non-ASCII glyphs may come from a font with a different width, so each run of characters is positioned separately.
 RUN = re.compile(r"[!-~]+(?: [!-~]+)*|([^ -~])\1*")
 
 
-def film(home: Path) -> list[Text]:
+def record_frames(state_dir: Path) -> list[Text]:
     """Run the upgrade and return the screen at regular intervals. The prompt is approved after a short delay."""
     seen: list[tuple[float, int]] = []
-    with terminal(UPGRADE.split(), home, columns=COLUMNS, rows=30) as person:
-        answer = Timer(READING_S, person.type, ["y"])
-        while person.read():
-            seen.append((time.monotonic(), len(person.received)))
-            if answer.ident is None and b"press y" in person.received:
-                answer.start()
-        if person.end():
-            raise SystemExit(f"the upgrade has failed:\n{person.screen}")
-    whole = [one for one, after in pairwise(seen) if after[0] - one[0] > WHOLE_S] + seen[-1:]  # skip partial redraws
+    with run_in_terminal(UPGRADE.split(), state_dir, columns=COLUMNS, rows=30) as session:
+        approval = Timer(READING_S, session.send_keys, ["y"])
+        while session.read():
+            seen.append((time.monotonic(), len(session.received)))
+            if approval.ident is None and b"press y" in session.received:
+                approval.start()
+        if session.wait_for_exit():
+            raise SystemExit(f"the upgrade has failed:\n{session.screen}")
+    whole = [one for one, after in pairwise(seen) if after[0] - one[0] > REDRAW_GAP_S] + seen[
+        -1:
+    ]  # skip partial redraws
     times = [at_s - whole[0][0] for at_s, _ in whole]
     ends = [whole[bisect_right(times, at * FRAME_S) - 1][1] for at in range(int((times[-1] + END_S) / FRAME_S))]
     prompt = f"\x1b[1m$ shardlift {UPGRADE}\x1b[0m\n"
-    return [Text.from_ansi(prompt + "".join(screens(person.received[:end])[-1:])) for end in ends]
+    return [Text.from_ansi(prompt + "".join(split_screens(session.received[:end])[-1:])) for end in ends]
 
 
-def runs(line: Text) -> Iterator[str]:
+def render_line(line: Text) -> Iterator[str]:
     column = 0
-    for words, style, _ in line.render(Console()):
-        look = ""
-        if style and style.color and style.color.number in COLOURS:
-            look += f' fill="{COLOURS[style.color.number]}"'
-        look += ' class="b"' if style and style.bold else ' class="d"' if style and style.dim else ""
-        for run in RUN.finditer(words):
-            left, width = (column + cell_len(words[: run.start()])) * CELL, cell_len(run[0]) * CELL
-            place = f'x="{left:.1f}" textLength="{width:.1f}" lengthAdjust="spacingAndGlyphs"'
-            yield f"<text {place}{look}>{escape(run[0])}</text>"
-        column += cell_len(words)
+    for text, style, _ in line.render(Console()):
+        attributes = ""
+        if style and style.color and style.color.number in COLORS:
+            attributes += f' fill="{COLORS[style.color.number]}"'
+        attributes += ' class="b"' if style and style.bold else ' class="d"' if style and style.dim else ""
+        for run in RUN.finditer(text):
+            left, width = (column + cell_len(text[: run.start()])) * CELL, cell_len(run[0]) * CELL
+            position = f'x="{left:.1f}" textLength="{width:.1f}" lengthAdjust="spacingAndGlyphs"'
+            yield f"<text {position}{attributes}>{escape(run[0])}</text>"
+        column += cell_len(text)
 
 
-def picture(frames: Sequence[Text], still: int) -> str:
+def render_svg(frames: Sequence[Text], still: int) -> str:
     """Render the frames as an animated SVG that stores each distinct line only once."""
     pages = [frame.split("\n") for frame in frames]
     width, height = round(COLUMNS * CELL) + 2 * EDGE, max(map(len, pages)) * LINE + 2 * EDGE
     lines: dict[str, int] = {}
     strip = []
     for number, page in enumerate(pages):
-        drawn = [(at, shape) for at, line in enumerate(page) if (shape := "".join(runs(line)))]
+        drawn = [(at, shape) for at, line in enumerate(page) if (shape := "".join(render_line(line)))]
         uses = (f'<use href="#l{lines.setdefault(shape, len(lines))}" y="{at * LINE}"/>' for at, shape in drawn)
         strip.append(f'<g transform="translate({EDGE} {number * height + EDGE + 14})">{"".join(uses)}</g>\n')
     shapes = "".join(f'<g id="l{number}">{shape}</g>\n' for shape, number in lines.items())
@@ -101,17 +103,17 @@ def picture(frames: Sequence[Text], still: int) -> str:
 
 def main() -> None:
     os.environ.pop("SHARDLIFT_URL", None)
-    with tempfile.TemporaryDirectory() as folder:
-        home = Path(folder)
-        with terminal(CREATE.split(), home) as created:
-            if created.end():
+    with tempfile.TemporaryDirectory() as directory:
+        state_dir = Path(directory)
+        with run_in_terminal(CREATE.split(), state_dir) as created:
+            if created.wait_for_exit():
                 raise SystemExit(created.screen)
-        with terminal(["serve", "--port", "0"], home) as server:
-            server.until("serving")
-            Thread(target=server.end, daemon=True).start()  # its log must not fill the terminal
-            frames = film(home)
+        with run_in_terminal(["serve", "--port", "0"], state_dir) as server:
+            server.wait_for_screen("serving")
+            Thread(target=server.wait_for_exit, daemon=True).start()  # its log must not fill the terminal
+            frames = record_frames(state_dir)
     still = next(at for at, frame in enumerate(frames) if re.match(STILL, frame.plain, re.DOTALL))
-    TARGET.write_text(picture(frames, still), "utf-8")
+    TARGET.write_text(render_svg(frames, still), "utf-8")
 
 
 if __name__ == "__main__":

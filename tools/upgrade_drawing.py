@@ -7,13 +7,13 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from shardlift.execution.executor import Event
+from shardlift.execution.executor import StepEvent
 from shardlift.model import CopyState, Strategy, SubStep
-from shardlift.simulator.parts import IndexSpec
-from shardlift.simulator.world import World
-from shardlift.text.logs import configure_logs, only_warnings
+from shardlift.simulator.entities import IndexSpec
+from shardlift.simulator.world import SimWorld
+from shardlift.text.logs import configure_cli_logs, configure_logs
 from tests.support.clusters.worlds import NEW, OLD, open_lab
-from trials.time import VirtualLoop
+from trials.virtual_time import VirtualLoop
 
 TARGET = Path(__file__).parents[1] / "docs" / "images" / "upgrade.svg"
 _LEFT, _NODE, _ROW, _CHIP = 290, 200, 62, 36
@@ -25,14 +25,14 @@ _STYLE = (
 )
 
 
-def chip(x: int, y: int, name: str, *, primary: bool) -> str:
+def render_shard(x: int, y: int, name: str, *, primary: bool) -> str:
     return (
         f'<rect class="{"primary" if primary else "replica"}" x="{x}" y="{y}" width="30" height="20" rx="4"/>'
         f'<text class="chip{" on-primary" * primary}" x="{x + 15}" y="{y + 14}">{name}</text>'
     )
 
 
-def moment(world: World, order: tuple[str, ...], number: int, title: str, detail: str) -> Iterator[str]:
+def render_row(world: SimWorld, order: tuple[str, ...], number: int, title: str, detail: str) -> Iterator[str]:
     """Yield the SVG for one row: the nodes in upgrade order, each with its started shard copies."""
     world.advance()
     y = 14 + number * _ROW
@@ -43,51 +43,54 @@ def moment(world: World, order: tuple[str, ...], number: int, title: str, detail
         yield f'<rect class="{kind}" x="{x}" y="{y}" width="{_NODE}" height="{_ROW - 10}" rx="6"/>'
         runs = node.version if node.up else "stopped"
         yield f'<text class="small" x="{x + 8}" y="{y + 17}">node {at + 1}: {runs}</text>'
-        started = [one for one in world.copies_on(name) if one.state is CopyState.STARTED and node.up]
-        for place, copy in enumerate(sorted(started, key=lambda one: (one.index, one.shard))):
+        started = [one for one in world.list_node_copies(name) if one.state is CopyState.STARTED and node.up]
+        for position, copy in enumerate(sorted(started, key=lambda one: (one.index, one.shard))):
             label = "S" if copy.index == "single" else "ABC"[copy.shard]
-            yield chip(x + 8 + place * _CHIP, y + 25, label, primary=copy.primary)
+            yield render_shard(x + 8 + position * _CHIP, y + 25, label, primary=copy.primary)
 
 
-async def draw(home: Path) -> str:
-    async with open_lab(home, indices=1, shards=3) as lab:
+async def draw_diagram(state_dir: Path) -> str:
+    async with open_lab(state_dir, indices=1, shards=3) as lab:
         lab.world.create_index(IndexSpec("single", 1, 0))
         await lab.clock.sleep(60)
-        order = (await lab.submit(Strategy.AUTO)).total
+        order = (await lab.submit_upgrade(Strategy.AUTO)).total
         first, second, third = order
-        assert any(one.index == "single" for one in lab.world.copies_on(third)), "as the captions say"
+        assert any(one.index == "single" for one in lab.world.list_node_copies(third)), "as the captions say"
         moments = {
-            Event("begun", first, SubStep(0)): (f"Before: {OLD.version}", "A, B and C have a replica, and S has none"),
-            Event("begun", first, SubStep(7)): ("Node 1 is down", "replicas take over, and nothing is rebuilt"),
-            Event("begun", second, SubStep(0)): ("Node 1 has rejoined", "its copies replay only what they missed"),
-            Event("begun", second, SubStep(7)): ("Node 2 is down", "each shard keeps a started copy"),
-            Event("begun", third, SubStep(7)): ("Node 3 is down", "the only copy of S was relocated first"),
+            StepEvent("begun", first, SubStep(0)): (
+                f"Before: {OLD.version}",
+                "A, B and C have a replica, and S has none",
+            ),
+            StepEvent("begun", first, SubStep(7)): ("Node 1 is down", "replicas take over, and nothing is rebuilt"),
+            StepEvent("begun", second, SubStep(0)): ("Node 1 has rejoined", "its copies replay only what they missed"),
+            StepEvent("begun", second, SubStep(7)): ("Node 2 is down", "each shard keeps a started copy"),
+            StepEvent("begun", third, SubStep(7)): ("Node 3 is down", "the only copy of S was relocated first"),
         }
         rows: list[str] = []
 
-        def observe(event: Event) -> None:
+        def capture_row(event: StepEvent) -> None:
             if event in moments:
-                rows.append("\n".join(moment(lab.world, order, len(rows), *moments[event])))
+                rows.append("\n".join(render_row(lab.world, order, len(rows), *moments[event])))
 
-        await lab.drive(observe)
+        await lab.run_tasks(capture_row)
         rows.append(
-            "\n".join(moment(lab.world, order, len(rows), f"After: {NEW.version}", "all settings are restored"))
+            "\n".join(render_row(lab.world, order, len(rows), f"After: {NEW.version}", "all settings are restored"))
         )
     y = 18 + len(rows) * _ROW
-    key = chip(_LEFT, y, "A", primary=True) + chip(_LEFT + 110, y, "A", primary=False)
-    key += f'<text class="small" x="{_LEFT + 36}" y="{y + 14}">primary</text>'
-    key += f'<text class="small" x="{_LEFT + 146}" y="{y + 14}">replica</text>'
+    legend = render_shard(_LEFT, y, "A", primary=True) + render_shard(_LEFT + 110, y, "A", primary=False)
+    legend += f'<text class="small" x="{_LEFT + 36}" y="{y + 14}">primary</text>'
+    legend += f'<text class="small" x="{_LEFT + 146}" y="{y + 14}">replica</text>'
     width, height = _LEFT + 3 * (_NODE + 10) + 6, y + 32
     head = f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" width="{width}">'
     head += f"<style>{_STYLE}</style>"
-    return "\n".join((head, f'<rect width="{width}" height="{height}" rx="8" fill="#fff"/>', *rows, key, "</svg>\n"))
+    return "\n".join((head, f'<rect width="{width}" height="{height}" rx="8" fill="#fff"/>', *rows, legend, "</svg>\n"))
 
 
 def main() -> None:
     configure_logs()
-    only_warnings()
-    with tempfile.TemporaryDirectory() as home, asyncio.Runner(loop_factory=VirtualLoop) as runner:
-        TARGET.write_text(runner.run(draw(Path(home))), "utf-8")
+    configure_cli_logs()
+    with tempfile.TemporaryDirectory() as state_dir, asyncio.Runner(loop_factory=VirtualLoop) as runner:
+        TARGET.write_text(runner.run(draw_diagram(Path(state_dir))), "utf-8")
 
 
 if __name__ == "__main__":

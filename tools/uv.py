@@ -14,7 +14,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-_FOLDER = ROOT / ".cache" / "uv"
+_INSTALL_DIR = ROOT / ".cache" / "uv"
 _PINNED = ROOT / "requirements" / "uv.txt"
 _PIP = (sys.executable, "-m", "pip", "--disable-pip-version-check", "--no-input")
 
@@ -33,53 +33,53 @@ _VARIABLES = {
 }
 
 
-def pip_settings(listing: str) -> dict[str, str]:
+def parse_pip_config(listing: str) -> dict[str, str]:
     """Parse the output of `pip config list`. Options for `pip install` override global ones."""
-    found: dict[str, dict[str, str]] = {"global": {}, "install": {}, ":env:": {}}
+    sections: dict[str, dict[str, str]] = {"global": {}, "install": {}, ":env:": {}}
     for line in listing.splitlines():
         name, _, value = line.partition("=")
         section, _, option = name.rpartition(".")
-        if section in found:
-            found[section][option] = str(ast.literal_eval(value))
-    return found["global"] | found["install"] | found[":env:"]
+        if section in sections:
+            sections[section][option] = str(ast.literal_eval(value))
+    return sections["global"] | sections["install"] | sections[":env:"]
 
 
-def variables(settings: Mapping[str, str], environment: Mapping[str, str]) -> dict[str, str]:
+def build_uv_environment(settings: Mapping[str, str], environment: Mapping[str, str]) -> dict[str, str]:
     """Translate pip's settings into environment variables for uv. Existing `UV_*` variables take precedence."""
     # Like pip, take each package from any index and trust the system's CAs.
-    found = {"UV_INDEX_STRATEGY": "unsafe-best-match", "UV_SYSTEM_CERTS": "true"}
+    translated = {"UV_INDEX_STRATEGY": "unsafe-best-match", "UV_SYSTEM_CERTS": "true"}
     for option, (variable, separator) in _VARIABLES.items():
         values = settings.get(option, "").split()
         if option == "find-links":  # pip ignores a missing directory, but uv fails
             values = [value for value in values if "://" in value or Path(value).exists()]
         if values:
-            found[variable] = separator.join(values)
-    own = {name: value for name, value in environment.items() if name.startswith("UV_")}
-    return {**environment, **found, **own}
+            translated[variable] = separator.join(values)
+    overrides = {name: value for name, value in environment.items() if name.startswith("UV_")}
+    return {**environment, **translated, **overrides}
 
 
-def install() -> Path:
+def install_uv() -> Path:
     """Install the pinned version of uv if necessary, and return the path of its executable."""
-    program, stamp = _FOLDER / "bin" / "uv", _FOLDER / _PINNED.name
+    program, stamp = _INSTALL_DIR / "bin" / "uv", _INSTALL_DIR / _PINNED.name
     if not stamp.exists() or stamp.read_bytes() != _PINNED.read_bytes():
-        shutil.rmtree(_FOLDER, ignore_errors=True)
-        words = ("--quiet", "--require-hashes", "--only-binary", ":all:", "--ignore-installed", "--no-compile")
-        subprocess.run([*_PIP, "install", *words, "--prefix", str(_FOLDER), "-r", str(_PINNED)], check=True)
+        shutil.rmtree(_INSTALL_DIR, ignore_errors=True)
+        args = ("--quiet", "--require-hashes", "--only-binary", ":all:", "--ignore-installed", "--no-compile")
+        subprocess.run([*_PIP, "install", *args, "--prefix", str(_INSTALL_DIR), "-r", str(_PINNED)], check=True)
         shutil.copyfile(_PINNED, stamp)
     return program
 
 
 def main(words: list[str]) -> int:
     try:
-        program = install()
+        program = install_uv()
     except subprocess.CalledProcessError:
         print("pip could not install uv", file=sys.stderr)
         return 1
     listing = subprocess.run([*_PIP, "config", "list"], capture_output=True, text=True, check=True).stdout
-    settings = pip_settings(listing)
+    settings = parse_pip_config(listing)
     if settings.get("no-index", "").lower() in {"1", "true", "yes", "on"}:
         words = [*words, "--no-index"]
-    return subprocess.run([program, *words], env=variables(settings, os.environ), check=False).returncode
+    return subprocess.run([program, *words], env=build_uv_environment(settings, os.environ), check=False).returncode
 
 
 if __name__ == "__main__":

@@ -9,37 +9,37 @@ from datetime import datetime
 from functools import partial
 
 from shardlift.model import Cluster, ClusterStatus, Image, InstanceType, Node, Strategy
-from shardlift.simulator.build import build_world, sim_image
-from shardlift.simulator.parts import IndexSpec
-from shardlift.simulator.world import World
+from shardlift.simulator.builder import build_world, make_sim_image
+from shardlift.simulator.entities import IndexSpec
+from shardlift.simulator.world import SimWorld
 from shardlift.system.clock import Clock
-from trials.scenario import IndexDraw, Scenario
+from trials.scenario import ScenarioIndex, TrialScenario
 
 PROJECT = "trial"
 
 
-OLD, TARGET = sim_image("2.19.4"), sim_image("3.4.0")
+OLD, TARGET = make_sim_image("2.19.4"), make_sim_image("3.4.0")
 IMAGES = (OLD, TARGET)
 
 
-def model_cluster(scenario: Scenario, now: Callable[[], datetime], image: Image = OLD) -> Cluster:
+def build_cluster_record(scenario: TrialScenario, now: Callable[[], datetime], image: Image = OLD) -> Cluster:
     """Build the cluster record for a scenario. IDs are derived from the seed, so that trials are reproducible."""
-    dice = random.Random(scenario.seed ^ 0x1D5)  # noqa: S311  (seeded for reproducibility)
-    cluster_id = _id(dice)
+    rng = random.Random(scenario.seed ^ 0x1D5)  # noqa: S311  (seeded for reproducibility)
+    cluster_id = _generate_id(rng)
     nodes = tuple(
         Node(
-            id=_id(dice),
+            id=_generate_id(rng),
             cluster_id=cluster_id,
             name=f"node-{at}",
-            instance_type=_type(drawn.roles),
-            roles=drawn.roles,
-            zone=drawn.zone,
+            instance_type=_get_instance_type(spec.roles),
+            roles=spec.roles,
+            zone=spec.zone,
             address=f"127.77.0.{at}",
             http_port=9200,
             transport_port=9300,
             image_id=image.id,
         )
-        for at, drawn in enumerate(scenario.nodes, 1)
+        for at, spec in enumerate(scenario.nodes, 1)
     )
     return Cluster(
         id=cluster_id,
@@ -58,48 +58,48 @@ def model_cluster(scenario: Scenario, now: Callable[[], datetime], image: Image 
     )
 
 
-def simulated(scenario: Scenario, cluster: Cluster, clock: Clock) -> World:
+def build_simulated_cluster(scenario: TrialScenario, cluster: Cluster, clock: Clock) -> SimWorld:
     """Build a green, stable simulated cluster with the scenario's indices and cluster settings."""
     specs = [
         IndexSpec(
-            name=drawn.name,
-            primaries=drawn.primaries,
-            replicas=drawn.replicas,
-            copy_bytes=drawn.copy_bytes,
-            settings=_settings(drawn),
+            name=spec.name,
+            primaries=spec.primaries,
+            replicas=spec.replicas,
+            copy_bytes=spec.copy_bytes,
+            settings=_build_index_settings(spec),
         )
-        for drawn in scenario.indices
+        for spec in scenario.indices
     ]
     world = build_world(cluster, clock, indices=specs)
     if scenario.seed % 2:
         world.zone_attribute = "rack"
-    for drawn, node in zip(scenario.nodes, cluster.nodes, strict=True):
-        world.nodes[node.name].boot_s = drawn.boot_s
+    for spec, node in zip(scenario.nodes, cluster.nodes, strict=True):
+        world.nodes[node.name].boot_s = spec.boot_s
     for layer, key, value in scenario.settings:
         world.put_cluster_setting(layer, key, value)
     for at_s, name, load in scenario.loads:
-        world.at(at_s, partial(_change_load, world, name, load))
-    world.write_every(scenario.writes_every_s)
+        world.schedule_callback(at_s, partial(_change_load, world, name, load))
+    world.set_write_interval(scenario.writes_every_s)
     return world
 
 
-def _change_load(world: World, name: str, load: float | None) -> str:
+def _change_load(world: SimWorld, name: str, load: float | None) -> str:
     if name in world.nodes:
         world.nodes[name].load_1m = load
     return f"the load of {name} is {load}"
 
 
-def _settings(index: IndexDraw) -> dict[str, str]:
+def _build_index_settings(index: ScenarioIndex) -> dict[str, str]:
     settings = {} if index.expand == "false" else {"index.auto_expand_replicas": index.expand}
     settings |= {"index.routing.allocation.exclude._name": index.not_on} if index.not_on else {}
     return settings | ({"index.replication.type": "SEGMENT"} if index.segments else {})
 
 
-def _type(roles: tuple[str, ...]) -> InstanceType:
+def _get_instance_type(roles: tuple[str, ...]) -> InstanceType:
     if "data" in roles:
         return InstanceType.ESS
     return InstanceType.MASTER if "cluster_manager" in roles else InstanceType.CLIENT
 
 
-def _id(dice: random.Random) -> str:
-    return str(uuid.UUID(int=dice.getrandbits(128), version=4))
+def _generate_id(rng: random.Random) -> str:
+    return str(uuid.UUID(int=rng.getrandbits(128), version=4))

@@ -8,64 +8,64 @@ from functools import partial
 from typing import Protocol
 
 from shardlift.errors import ShardliftError
-from shardlift.simulator.parts import IndexSpec
-from shardlift.simulator.world import World
+from shardlift.simulator.entities import IndexSpec
+from shardlift.simulator.world import SimWorld
 from trials.interceptors import TrialInterceptor
 from trials.invariants import Invariants
-from trials.process import Process
-from trials.scenario import Fault
-from trials.time import VirtualClock
+from trials.process import SimulatedProcess
+from trials.scenario import ScenarioFault
+from trials.virtual_time import VirtualClock
 
 _EXCLUDE_ID = "cluster.routing.allocation.exclude._id"
 PIN = "index.routing.allocation.require._name"
 
 
-class Stage(Protocol):
+class FaultTarget(Protocol):
     """The parts of a trial that injected faults can affect."""
 
-    world: World
+    world: SimWorld
     clock: VirtualClock
-    processes: list[Process]
+    processes: list[SimulatedProcess]
     interceptors: list[TrialInterceptor]
 
     @property
     def invariants(self) -> Invariants: ...
 
-    def spawn(self, *, reap: bool) -> Process: ...
+    def spawn(self, *, reap: bool) -> SimulatedProcess: ...
 
 
-async def cause(stage: Stage, fault: Fault) -> None:
+async def inject_fault(trial: FaultTarget, fault: ScenarioFault) -> None:
     """Inject a fault and wait until it ends. Do nothing if its index or node no longer exists."""
-    stage.invariants.fault(f"{fault.kind} {fault.where} {fault.value}".rstrip())
+    trial.invariants.log_fault(f"{fault.kind} {fault.where} {fault.value}".rstrip())
     try:
-        await _CAUSES[fault.kind](stage, fault)
+        await _INJECTORS[fault.kind](trial, fault)
     except (KeyError, ShardliftError) as error:
-        stage.invariants.note(f"the fault does nothing: {error}")
+        trial.invariants.log_event(f"the fault does nothing: {error}")
 
 
-async def _node_dies(stage: Stage, fault: Fault) -> None:
+async def _kill_node(stage: FaultTarget, fault: ScenarioFault) -> None:
     stage.invariants.faulted.add(fault.where)
     stage.world.kill_node(fault.where)
     await stage.clock.sleep(fault.for_s)
     node = stage.world.nodes[fault.where]
-    stage.invariants.fault(f"a service manager starts {fault.where} again")
+    stage.invariants.log_fault(f"a service manager starts {fault.where} again")
     if node.pid is None and node.reachable:
         stage.world.start(node)
 
 
-async def _host_dies(stage: Stage, fault: Fault) -> None:
+async def _kill_host(stage: FaultTarget, fault: ScenarioFault) -> None:
     """Take a host down temporarily. If the fault's value is `starts`, start the node when the host is back."""
     stage.invariants.faulted.add(fault.where)
     stage.world.kill_host(fault.where)
     await stage.clock.sleep(fault.for_s)
     node = stage.world.nodes[fault.where]
-    stage.invariants.fault(f"the host of {fault.where} is back")
+    stage.invariants.log_fault(f"the host of {fault.where} is back")
     node.reachable = True
     if fault.value and node.pid is None:
         stage.world.start(node)
 
 
-async def _person_starts(stage: Stage, fault: Fault) -> None:
+async def _start_nodes_manually(stage: FaultTarget, fault: ScenarioFault) -> None:
     """Simulate an operator who starts one or all stopped nodes. If the value is `briefly`, stop them again."""
     world = stage.world
     world.advance()
@@ -77,103 +77,103 @@ async def _person_starts(stage: Stage, fault: Fault) -> None:
     started = [(node, node.pid) for node in nodes]
     await stage.clock.sleep(fault.for_s)
     for node in [node for node, pid in started if node.pid == pid]:
-        stage.invariants.fault(f"the person stops {node.name} again")
+        stage.invariants.log_fault(f"the person stops {node.name} again")
         stage.invariants.faulted.add(node.name)
         world.stop(node)
 
 
-async def _kept_tree_damaged(stage: Stage, fault: Fault) -> None:
+async def _corrupt_rollback_data(stage: FaultTarget, fault: ScenarioFault) -> None:
     for kept in stage.world.nodes[fault.where].kept.values():
         kept.damaged = True
 
 
-async def _node_comes_back_alone(stage: Stage, fault: Fault) -> None:
+async def _restart_node_standalone(stage: FaultTarget, fault: ScenarioFault) -> None:
     """Restart a node without its configuration, so that it forms its own cluster until the fault ends."""
     stage.invariants.faulted.add(fault.where)
     node = stage.world.nodes[fault.where]
     node.stray = True
-    _restart(stage, fault.where)
+    _restart_if_running(stage, fault.where)
     await stage.clock.sleep(fault.for_s)
-    stage.invariants.fault(f"{fault.where} has its configuration again")
+    stage.invariants.log_fault(f"{fault.where} has its configuration again")
     node.stray = False
-    _restart(stage, fault.where)
+    _restart_if_running(stage, fault.where)
 
 
-def _restart(stage: Stage, name: str) -> None:
+def _restart_if_running(trial: FaultTarget, name: str) -> None:
     """Restart the node if it is running. A stopped node is being worked on, and Shardlift will start it."""
-    node = stage.world.nodes[name]
+    node = trial.world.nodes[name]
     if node.pid is not None:
-        stage.world.kill_node(name)
-        stage.world.start(node)
+        trial.world.kill_node(name)
+        trial.world.start(node)
 
 
-async def _node_hangs(stage: Stage, fault: Fault) -> None:
+async def _hang_node(stage: FaultTarget, fault: ScenarioFault) -> None:
     stage.invariants.faulted.add(fault.where)
     stage.world.hang_node(fault.where)
     await stage.clock.sleep(fault.for_s)
-    stage.invariants.fault(f"{fault.where} hangs no longer")
+    stage.invariants.log_fault(f"{fault.where} hangs no longer")
     stage.world.unhang_node(fault.where)
 
 
-async def _node_does_not_start(stage: Stage, fault: Fault) -> None:
+async def _prevent_node_start(stage: FaultTarget, fault: ScenarioFault) -> None:
     stage.world.nodes[fault.where].starts = False
     await stage.clock.sleep(fault.for_s)
-    stage.invariants.note(f"{fault.where} would start now")
+    stage.invariants.log_event(f"{fault.where} would start now")
     stage.world.nodes[fault.where].starts = True
 
 
-async def _slow_boot(stage: Stage, fault: Fault) -> None:
+async def _slow_down_startup(stage: FaultTarget, fault: ScenarioFault) -> None:
     stage.world.nodes[fault.where].boot_s = float(fault.value)
 
 
-async def _disk_full(stage: Stage, fault: Fault) -> None:
+async def _fill_disk(stage: FaultTarget, fault: ScenarioFault) -> None:
     stage.world.fill_disk(fault.where)
     await stage.clock.sleep(fault.for_s)
-    stage.invariants.note(f"the disk of {fault.where} is freed")
+    stage.invariants.log_event(f"the disk of {fault.where} is freed")
     stage.world.free_disk(fault.where)
 
 
-async def _cluster_busy(stage: Stage, fault: Fault) -> None:
+async def _overload_cluster(stage: FaultTarget, fault: ScenarioFault) -> None:
     until_s = stage.clock.elapsed_s() + fault.for_s
     for interceptor in stage.interceptors:
         interceptor.busy_until_s = until_s
 
 
-async def _frozen(stage: Stage, fault: Fault) -> None:
+async def _freeze_control_plane(stage: FaultTarget, fault: ScenarioFault) -> None:
     """Freeze the newest control plane process, start a second one, and resume the first when the fault ends."""
     frozen = stage.processes[-1] if stage.processes else None
-    if frozen is None or not frozen.alive:
+    if frozen is None or not frozen.is_alive:
         return
     frozen.freeze()
     other = stage.spawn(reap=False)
-    stage.invariants.note(f"{frozen.name} is frozen, {other.name} runs beside it")
+    stage.invariants.log_event(f"{frozen.name} is frozen, {other.name} runs beside it")
     await stage.clock.sleep(fault.for_s)
-    stage.invariants.note(f"{frozen.name} wakes up")
-    frozen.thaw()
+    stage.invariants.log_event(f"{frozen.name} wakes up")
+    frozen.resume()
 
 
-async def _clock_jumps(stage: Stage, fault: Fault) -> None:
+async def _shift_clock(stage: FaultTarget, fault: ScenarioFault) -> None:
     stage.clock.jump_s += float(fault.value)
 
 
-async def _setting_changed(stage: Stage, fault: Fault) -> None:
+async def _change_setting(stage: FaultTarget, fault: ScenarioFault) -> None:
     layer = "transient" if fault.where in stage.world.transient else "persistent"
     stage.world.put_cluster_setting(layer, fault.where, fault.value)
     stage.invariants.expected[layer, fault.where] = fault.value
 
 
-async def _exclusion_removed(stage: Stage, fault: Fault) -> None:
+async def _remove_exclusion(stage: FaultTarget, fault: ScenarioFault) -> None:
     del fault
     for layer in ("persistent", "transient"):
         if _EXCLUDE_ID in getattr(stage.world, layer):
             stage.world.put_cluster_setting(layer, _EXCLUDE_ID, None)
 
 
-async def _index_created(stage: Stage, fault: Fault) -> None:
+async def _create_index(stage: FaultTarget, fault: ScenarioFault) -> None:
     stage.world.create_index(IndexSpec(fault.where, primaries=1, replicas=int(fault.value)))
 
 
-async def _create_indices(stage: Stage, fault: Fault, *, replicas: int, every_s: float) -> None:
+async def _create_indices(stage: FaultTarget, fault: ScenarioFault, *, replicas: int, every_s: float) -> None:
     """Create indices at regular intervals like a lifecycle policy, so that some appear while a sub-step waits."""
     for number in range(int(fault.for_s / every_s)):
         name = f"{fault.where}-{number}"
@@ -182,59 +182,59 @@ async def _create_indices(stage: Stage, fault: Fault, *, replicas: int, every_s:
         await stage.clock.sleep(every_s)
 
 
-async def _index_pinned(stage: Stage, fault: Fault) -> None:
+async def _pin_index(stage: FaultTarget, fault: ScenarioFault) -> None:
     """Pin an index to one node, as the first step of a shrink does.
 
     The index stays green, but most of its copies would not be reassigned after a node stop.
     """
     stage.world.put_index_setting(fault.where, PIN, fault.value)
     await stage.clock.sleep(fault.for_s)
-    stage.invariants.note(f"{fault.where} is pinned no longer")
+    stage.invariants.log_event(f"{fault.where} is pinned no longer")
     stage.world.put_index_setting(fault.where, PIN, None)
 
 
-async def _index_deleted(stage: Stage, fault: Fault) -> None:
+async def _delete_index(stage: FaultTarget, fault: ScenarioFault) -> None:
     stage.world.delete_index(fault.where)
 
 
-async def _snapshot(stage: Stage, fault: Fault) -> None:
+async def _run_snapshot(stage: FaultTarget, fault: ScenarioFault) -> None:
     stage.world.start_snapshot()
     await stage.clock.sleep(fault.for_s)
-    stage.invariants.note("the snapshot has ended")
+    stage.invariants.log_event("the snapshot has ended")
     stage.world.end_snapshot()
 
 
-_CAUSES: dict[str, Callable[[Stage, Fault], Awaitable[None]]] = {
-    "node dies": _node_dies,
-    "host dies": _host_dies,
-    "a person starts": _person_starts,
-    "kept tree damaged": _kept_tree_damaged,
-    "node comes back alone": _node_comes_back_alone,
-    "node hangs": _node_hangs,
-    "node does not start": _node_does_not_start,
-    "slow boot": _slow_boot,
-    "disk full": _disk_full,
-    "cluster busy": _cluster_busy,
-    "frozen": _frozen,
-    "clock jumps": _clock_jumps,
-    "setting changed": _setting_changed,
-    "exclusion removed": _exclusion_removed,
-    "index created": _index_created,
+_INJECTORS: dict[str, Callable[[FaultTarget, ScenarioFault], Awaitable[None]]] = {
+    "node dies": _kill_node,
+    "host dies": _kill_host,
+    "a person starts": _start_nodes_manually,
+    "kept tree damaged": _corrupt_rollback_data,
+    "node comes back alone": _restart_node_standalone,
+    "node hangs": _hang_node,
+    "node does not start": _prevent_node_start,
+    "slow boot": _slow_down_startup,
+    "disk full": _fill_disk,
+    "cluster busy": _overload_cluster,
+    "frozen": _freeze_control_plane,
+    "clock jumps": _shift_clock,
+    "setting changed": _change_setting,
+    "exclusion removed": _remove_exclusion,
+    "index created": _create_index,
     "an index every second": partial(_create_indices, replicas=1, every_s=1),
     "indices without replicas": partial(_create_indices, replicas=0, every_s=4),
-    "index pinned": _index_pinned,
-    "index deleted": _index_deleted,
-    "snapshot": _snapshot,
+    "index pinned": _pin_index,
+    "index deleted": _delete_index,
+    "snapshot": _run_snapshot,
 }
 
 
-async def cause_all(stage: Stage, faults: tuple[Fault, ...]) -> None:
+async def inject_faults(trial: FaultTarget, faults: tuple[ScenarioFault, ...]) -> None:
     """Inject each fault at its scheduled time. Faults can overlap."""
     async with asyncio.TaskGroup() as group:
         for fault in faults:
-            group.create_task(_at_its_time(stage, fault))
+            group.create_task(_inject_when_due(trial, fault))
 
 
-async def _at_its_time(stage: Stage, fault: Fault) -> None:
-    await stage.clock.sleep(max(fault.at_s - stage.clock.elapsed_s(), 0))
-    await cause(stage, fault)
+async def _inject_when_due(trial: FaultTarget, fault: ScenarioFault) -> None:
+    await trial.clock.sleep(max(fault.at_s - trial.clock.elapsed_s(), 0))
+    await inject_fault(trial, fault)

@@ -1,6 +1,6 @@
 """The trial transcript, and the invariants that are checked before every side effect and at the end.
 
-`paths.invariants` adds those for upgrade paths. `way_back.invariants` adds the rules and exceptions for full-cluster
+`paths.invariants` adds those for upgrade paths. `recovery.invariants` adds the rules and exceptions for full-cluster
 restarts.
 """
 
@@ -13,19 +13,19 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from shardlift.model import AWARE_OF, Plan, StepStatus, Task, TaskStatus
-from shardlift.simulator.parts import Copy
-from shardlift.simulator.world import World
-from trials.process import Process
-from trials.time import VirtualClock
+from shardlift.model import AWARENESS_ATTRIBUTES, Plan, StepStatus, Task, TaskStatus
+from shardlift.simulator.entities import SimShardCopy
+from shardlift.simulator.world import SimWorld
+from trials.process import SimulatedProcess
+from trials.virtual_time import VirtualClock
 
 # For this long after a fault, the cluster may still report its previous state.
-_UNKNOWABLE_S = 12.0
+_FAULT_DETECTION_S = 12.0
 # The time between the last check and SIGTERM. No engine can check and stop a node atomically.
-_JUST_NOW_S = 0.5
+_RACE_WINDOW_S = 0.5
 _LEFT = "has left the cluster"
 # The number of master-eligible nodes that must remain when several stop together. If one fails, two are a majority.
-_STAY_MIN = 3
+_REMAINING_MASTERS_MIN = 3
 _LINES_MAX = 20_000
 
 
@@ -39,7 +39,7 @@ class Invariants:
     `replaced_masters`: masters that a temporary master stands in for. Each may stop only while three others can vote.
     """
 
-    world: World
+    world: SimWorld
     clock: VirtualClock
     database: Path
     target: str
@@ -55,28 +55,28 @@ class Invariants:
     on_violation: Callable[[], None] = lambda: None
     _reader: sqlite3.Connection | None = None
 
-    def note(self, line: str) -> None:
+    def log_event(self, line: str) -> None:
         """Add a line to the transcript."""
         if len(self.lines) < _LINES_MAX:
             self.lines.append(f"{self.clock.elapsed_s():9.2f} {line}")
 
-    def fault(self, line: str) -> None:
+    def log_fault(self, line: str) -> None:
         """Log a fault, and tolerate unsafe actions for a few seconds, because Shardlift cannot detect it yet."""
         self.fault_at_s = self.clock.elapsed_s()
-        self.note(f"FAULT {line}")
+        self.log_event(f"FAULT {line}")
 
-    def violated(self, what: str) -> None:
-        self.violations.append(f"at {self.clock.elapsed_s():.2f} s: {what}")
-        self.note(f"VIOLATION {what}")
+    def report_violation(self, message: str) -> None:
+        self.violations.append(f"at {self.clock.elapsed_s():.2f} s: {message}")
+        self.log_event(f"VIOLATION {message}")
         self.on_violation()
 
-    def stored(self, statement: str) -> Any:
+    def query_first_row(self, statement: str) -> Any:
         """Run a query on the trial's database and return the first row, or None."""
         if self._reader is None:
             self._reader = sqlite3.connect(f"file:{self.database}?mode=ro", uri=True)
         return next(iter(self._reader.execute(statement).fetchall()), None)
 
-    def planned(self, plan: Plan) -> None:
+    def record_plan(self, plan: Plan) -> None:
         """Record which nodes the new task may take down at the same time."""
         self.batches = tuple(
             frozenset(name for node in batch for name in (node.name, node.spare if node.takes_over else None) if name)
@@ -86,145 +86,155 @@ class Invariants:
 
     # Checks before and after each side effect
 
-    def effect(self, process: Process, call: str, where: str) -> None:
+    def check_side_effect(self, process: SimulatedProcess, call: str, where: str) -> None:
         """Check that the process holds the lease and that its next side effect is safe."""
-        self._only_actor(process, call, where)
+        self._check_lease_owner(process, call, where)
         if call == "host.stop":
-            self._may_stop(where)
+            self._check_node_stop(where)
         if call == "host.discard":
-            self._may_discard(where)
-        if call == "host.delete" and self.world.copies_on(where):
-            self.violated(f"{where} is deleted with {len(self.world.copies_on(where))} copies on it")
+            self._check_data_deletion(where)
+        if call == "host.delete" and self.world.list_node_copies(where):
+            self.report_violation(f"{where} is deleted with {len(self.world.list_node_copies(where))} copies on it")
 
-    def done(self, call: str, where: str) -> None:
-        self.note(f"  did {call} {where}".rstrip())
+    def record_side_effect(self, call: str, where: str) -> None:
+        self.log_event(f"  did {call} {where}".rstrip())
 
-    def _only_actor(self, process: Process, call: str, where: str) -> None:
+    def _check_lease_owner(self, process: SimulatedProcess, call: str, where: str) -> None:
         """Check that the process holds the cluster lease (invariant 2)."""
-        row = self.stored("SELECT lease_owner FROM cluster")
+        row = self.query_first_row("SELECT lease_owner FROM cluster")
         owner = row[0] if row else None
         if owner != process.name:
-            self.violated(f"{process.name} does {call} {where}, but {owner} holds the lease")
+            self.report_violation(f"{process.name} does {call} {where}, but {owner} holds the lease")
 
-    def _may_stop(self, name: str) -> None:
+    def _check_node_stop(self, name: str) -> None:
         """Check that stopping a node leaves a started copy of every shard and a voting majority (invariant 1)."""
         now_s = self.clock.elapsed_s()
-        if now_s - self.fault_at_s < _UNKNOWABLE_S or now_s - self.left_at_s < _JUST_NOW_S:
+        if now_s - self.fault_at_s < _FAULT_DETECTION_S or now_s - self.left_at_s < _RACE_WINDOW_S:
             return
         world = self.world
-        alone = sorted(
+        sole_copies = sorted(
             {
                 f"{c.index}[{c.shard}]"
-                for c in world.copies_on(name)
-                if c.serving and not others(world, c, name) and now_s - self.created.get(c.index, -1e9) >= _JUST_NOW_S
+                for c in world.list_node_copies(name)
+                if c.is_active
+                and not has_other_active_copy(world, c, name)
+                and now_s - self.created.get(c.index, -1e9) >= _RACE_WINDOW_S
             }
         )
-        if alone:
-            self.violated(f"{name} is stopped with the only started copy of {', '.join(alone[:5])}")
+        if sole_copies:
+            self.report_violation(f"{name} is stopped with the only started copy of {', '.join(sole_copies[:5])}")
         together = next((batch for batch in self.batches if name in batch), frozenset({name}))
         down = sorted(node.name for node in world.nodes.values() if not node.up and node.name not in together)
         # An empty spare node holds no copy that another missing node could need. Its vote is checked below.
-        emptied = world.nodes[name].extra and not world.copies_on(name)
+        emptied = world.nodes[name].extra and not world.list_node_copies(name)
         if down and not emptied:
-            self.violated(f"{name} is stopped while {', '.join(down)} is down")
-        self._votes_stay(name, together)
+            self.report_violation(f"{name} is stopped while {', '.join(down)} is down")
+        self._check_quorum(name, together)
 
-    def _votes_stay(self, name: str, together: frozenset[str]) -> None:
+    def _check_quorum(self, name: str, together: frozenset[str]) -> None:
         """Check that a quorum remains without the whole batch, whose nodes stop at the same time.
 
         If several master-eligible nodes stop together, three others must remain.
         """
         world = self.world
-        if not world.quorum_without(together):
-            self.violated(f"{name} is stopped, and the other nodes have no majority")
-        eligible = {node.name for node in world.nodes.values() if node.eligible}
-        staying = [one for one in sorted(eligible - together) if world.nodes[one].working]
-        if name in eligible and len(eligible & together) > 1 and len(staying) < _STAY_MIN:
-            going = ", ".join(sorted(eligible & together))
-            self.violated(f"{going} stop together, and only {', '.join(staying) or 'no other node'} can be elected")
-        if name in self.replaced_masters and len(staying) < _STAY_MIN:
-            self.violated(f"{name} is stopped without a temporary master; these vote: {', '.join(staying) or 'none'}")
+        if not world.has_quorum_without(together):
+            self.report_violation(f"{name} is stopped, and the other nodes have no majority")
+        eligible = {node.name for node in world.nodes.values() if node.is_master_eligible}
+        remaining = [one for one in sorted(eligible - together) if world.nodes[one].is_active_member]
+        if name in eligible and len(eligible & together) > 1 and len(remaining) < _REMAINING_MASTERS_MIN:
+            stopping = ", ".join(sorted(eligible & together))
+            self.report_violation(
+                f"{stopping} stop together, and only {', '.join(remaining) or 'no other node'} can be elected"
+            )
+        if name in self.replaced_masters and len(remaining) < _REMAINING_MASTERS_MIN:
+            self.report_violation(
+                f"{name} is stopped without a temporary master; these vote: {', '.join(remaining) or 'none'}"
+            )
         node = world.nodes[name]
         if node.extra and (node.node_id in world.voters or world.elected == name):
-            self.violated(f"the extra node {name} is stopped while it votes or is the elected master")
+            self.report_violation(f"the extra node {name} is stopped while it votes or is the elected master")
 
-    def _may_discard(self, name: str) -> None:
+    def _check_data_deletion(self, name: str) -> None:
         """Check that a node's old data does not hold the only copy of an acknowledged write."""
-        lost = self.world.lost(without=name)
+        lost = self.world.count_lost_writes(without=name)
         if lost:
-            self.violated(f"the old data of {name} is deleted while acknowledged writes are missing: {some(lost)}")
+            self.report_violation(
+                f"the old data of {name} is deleted while acknowledged writes are missing: {format_lost_writes(lost)}"
+            )
 
     # Event handling
 
-    def after_event(self, line: str) -> None:
-        self.note(line)
+    def handle_event(self, line: str) -> None:
+        self.log_event(line)
         if line.endswith(_LEFT):
             self.left_at_s = self.clock.elapsed_s()
 
     # Final checks
 
-    def judge(self, task: Task) -> None:
+    def check_final_state(self, task: Task) -> None:
         """Check everything that must hold once the task has ended and cleanup is complete."""
         world = self.world
-        lost = world.lost()
+        lost = world.count_lost_writes()
         if lost:
-            self.violated(f"acknowledged writes are lost: {some(lost)}")
+            self.report_violation(f"acknowledged writes are lost: {format_lost_writes(lost)}")
         if task.status is TaskStatus.RUNNING:
-            self.violated(f"the task has not ended, and waits for: {task.blocked_by or 'nothing'}")
+            self.report_violation(f"the task has not ended, and waits for: {task.blocked_by or 'nothing'}")
             return
-        turned = task.plan.aware and task.status is TaskStatus.SUCCESS
-        if turned and world.persistent.get(AWARE_OF) == world.zone_attribute:
-            self.expected["persistent", AWARE_OF] = world.zone_attribute
-        self._settings_as_expected()
+        made_aware = task.plan.aware and task.status is TaskStatus.SUCCESS
+        if made_aware and world.persistent.get(AWARENESS_ATTRIBUTES) == world.zone_attribute:
+            self.expected["persistent", AWARENESS_ATTRIBUTES] = world.zone_attribute
+        self._check_settings_restored()
         extra = [node for node in world.nodes.values() if node.extra]
         spares = [node.name for node in extra]
         # At most one spare node for copies, and one temporary master.
-        too_many = len(extra) > len({node.holds_data for node in extra})
+        too_many = len(extra) > len({node.is_data_node for node in extra})
         if too_many or (spares and task.status is TaskStatus.SUCCESS):
-            self.violated(f"the task is {task.status}, and spare nodes are left: {', '.join(spares)}")
+            self.report_violation(f"the task is {task.status}, and spare nodes are left: {', '.join(spares)}")
         if task.status is TaskStatus.SUCCESS:
-            self._success(task)
+            self._check_successful_task(task)
         elif not task.fail_message:
-            self.violated(f"the task is {task.status} without a reason")
+            self.report_violation(f"the task is {task.status} without a reason")
         if task.aborting and not any(row.status is StepStatus.FAILED for row in task.steps):
-            self._none_left_down()
+            self._check_nodes_running()
 
-    def _none_left_down(self) -> None:
+    def _check_nodes_running(self) -> None:
         """Check that no node is down after an abort, except those that a fault stopped."""
         down = {node.name for node in self.world.nodes.values() if node.pid is None} - self.faulted
         if down:
-            self.violated(f"the task was aborted and leaves {', '.join(sorted(down))} down")
+            self.report_violation(f"the task was aborted and leaves {', '.join(sorted(down))} down")
 
-    def _settings_as_expected(self) -> None:
+    def _check_settings_restored(self) -> None:
         world = self.world
-        found = {("persistent", key): value for key, value in world.persistent.items()}
-        found |= {("transient", key): value for key, value in world.transient.items()}
-        for key in sorted({*found, *self.expected}):
-            if found.get(key) != self.expected.get(key):
-                self.violated(f"{key[0]} {key[1]} is {found.get(key)!r} at the end, not {self.expected.get(key)!r}")
+        actual = {("persistent", key): value for key, value in world.persistent.items()}
+        actual |= {("transient", key): value for key, value in world.transient.items()}
+        for key in sorted({*actual, *self.expected}):
+            if actual.get(key) != self.expected.get(key):
+                self.report_violation(
+                    f"{key[0]} {key[1]} is {actual.get(key)!r} at the end, not {self.expected.get(key)!r}"
+                )
         if world.voting_excluded:
-            self.violated(f"voting exclusions are left: {sorted(world.voting_excluded)}")
+            self.report_violation(f"voting exclusions are left: {sorted(world.voting_excluded)}")
 
-    def _success(self, task: Task) -> None:
+    def _check_successful_task(self, task: Task) -> None:
         versions = Counter(str(node.version) for node in self.world.nodes.values())
         if set(versions) != {self.target}:
-            self.violated(f"the task is a success, but the nodes run {dict(versions)}")
+            self.report_violation(f"the task is a success, but the nodes run {dict(versions)}")
         down = sorted(node.name for node in self.world.nodes.values() if not node.up)
         if set(down) - self.faulted:
-            self.violated(f"the task is a success, but {', '.join(down)} is down")
+            self.report_violation(f"the task is a success, but {', '.join(down)} is down")
         zones = {node.name: node.to_zone for node in task.plan.nodes if node.to_zone is not None}
         elsewhere = sorted(name for name, zone in zones.items() if self.world.nodes[name].zone != zone)
         if elsewhere:
-            self.violated(f"the task is a success, but {', '.join(elsewhere)} is in another zone than planned")
+            self.report_violation(f"the task is a success, but {', '.join(elsewhere)} is in another zone than planned")
         if task.completed != task.total:
-            self.violated("the task is a success, but not all nodes are completed")
+            self.report_violation("the task is a success, but not all nodes are completed")
 
 
-def others(world: World, copy: Copy, name: str) -> bool:
+def has_other_active_copy(world: SimWorld, copy: SimShardCopy, name: str) -> bool:
     """Return whether another node serves a copy of the same shard."""
-    return any(other.serving and other.node != name for other in world.group(copy.group))
+    return any(other.is_active and other.node != name for other in world.get_shard_copies(copy.group))
 
 
-def some(lost: dict[tuple[str, int], int]) -> str:
+def format_lost_writes(lost: dict[tuple[str, int], int]) -> str:
     named = [f"{count} of {index}[{shard}]" for (index, shard), count in sorted(lost.items())]
     return ", ".join(named[:5])

@@ -10,7 +10,7 @@ from shardlift.store.sqlite_schema import BUSY_TIMEOUT_S
 from shardlift.system.clock import Clock
 
 
-class Outage:
+class DatabaseOutage:
     """A period during which the database accepts no writes.
 
     If `locked` is set, another program holds the lock, and a write fails after SQLite's busy timeout. Otherwise it
@@ -23,17 +23,17 @@ class Outage:
         self._locked = False
 
     @property
-    def left_s(self) -> float:
+    def remaining_s(self) -> float:
         return max(self._until_s - self._clock.elapsed_s(), 0)
 
-    def begin(self, for_s: float, *, locked: bool) -> None:
+    def start(self, for_s: float, *, locked: bool) -> None:
         self._until_s, self._locked = self._clock.elapsed_s() + for_s, locked
 
-    def hold_up(self) -> None:
+    def block_write(self) -> None:
         """Block the current SQLAlchemy statement until the outage ends, or raise SQLite's lock timeout error."""
-        left_s = self.left_s
-        if self._locked and left_s > BUSY_TIMEOUT_S:
+        remaining_s = self.remaining_s
+        if self._locked and remaining_s > BUSY_TIMEOUT_S:
             await_only(self._clock.sleep(BUSY_TIMEOUT_S))
             raise sqlite3.OperationalError("database is locked")
-        if left_s:
-            await_only(self._clock.sleep(left_s))
+        if remaining_s:
+            await_only(self._clock.sleep(remaining_s))

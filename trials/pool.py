@@ -14,20 +14,20 @@ from pathlib import Path
 
 import structlog
 
-from trials.paths.scenario import FIRST_SEED, draw_path
+from trials.paths.scenario import FIRST_SEED, generate_path_scenario
 from trials.paths.trial import PathTrial
+from trials.recovery.scenario import generate_recovery_scenario, is_recovery_seed
+from trials.recovery.trial import RecoveryTrial
 from trials.reverts import FIRST_REVERT_SEED, RevertTrial
-from trials.scenario import draw
-from trials.time import DeadlockError, run_virtual
-from trials.trial import Trial, Verdict, make_template
-from trials.way_back.scenario import draw_way_back, turns_round
-from trials.way_back.trial import WayBackTrial
+from trials.scenario import generate_scenario
+from trials.trial import Trial, TrialResult, create_template_database
+from trials.virtual_time import DeadlockError, run_in_virtual_time
 
-_AT_ONCE = 4
-_GARBAGE = 50_000
+_CHUNK_SIZE = 4
+_GC_THRESHOLD = 50_000
 
 
-def silence() -> None:
+def silence_logs() -> None:
     """Turn off logs and warnings: the transcript has the same information."""
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.CRITICAL))
     # Killed processes leave connections open, which both loggers would report.
@@ -36,34 +36,34 @@ def silence() -> None:
     warnings.filterwarnings("ignore", message="The garbage collector is trying to clean up non-checked-in connection")
 
 
-def run_trial(seed: int, home: Path, template: Path) -> Verdict:
+def run_trial(seed: int, home: Path, template: Path) -> TrialResult:
     """Run the scenario of one seed in virtual time. `template`: an empty database with the schema."""
     random.seed(seed)  # the runner's jitter uses the global generator
 
-    async def inside() -> Verdict:
+    async def select_and_run() -> TrialResult:
         if seed >= FIRST_REVERT_SEED:
             return await RevertTrial(seed, home, template).run()
-        if turns_round(seed):
-            return await WayBackTrial(draw_way_back(seed), home, template).run()
+        if is_recovery_seed(seed):
+            return await RecoveryTrial(generate_recovery_scenario(seed), home, template).run()
         if seed >= FIRST_SEED:
-            return await PathTrial(draw_path(seed), home, template).run()
-        return await Trial(draw(seed), home, template).run()
+            return await PathTrial(generate_path_scenario(seed), home, template).run()
+        return await Trial(generate_scenario(seed), home, template).run()
 
     try:
-        return run_virtual(inside())
+        return run_in_virtual_time(select_and_run())
     except DeadlockError as error:
-        return Verdict(seed, "broken", violations=(str(error),), virtual_s=0.0, kills=0, retries=0, transcript=())
+        return TrialResult(seed, "broken", violations=(str(error),), virtual_s=0.0, kills=0, retries=0, transcript=())
 
 
-def trials(seeds: Iterable[int], home: Path, jobs: int) -> Iterator[Verdict]:
+def run_trials(seeds: Iterable[int], state_dir: Path, jobs: int) -> Iterator[TrialResult]:
     """Run one trial per seed and yield the results in seed order. Raises BrokenProcessPool if a worker dies."""
-    template = make_template(home)
+    template = create_template_database(state_dir)
     context = multiprocessing.get_context("spawn")
-    with ProcessPoolExecutor(jobs, mp_context=context, initializer=_prepare) as pool:
-        yield from pool.map(partial(run_trial, home=home, template=template), seeds, chunksize=_AT_ONCE)
+    with ProcessPoolExecutor(jobs, mp_context=context, initializer=_init_worker) as pool:
+        yield from pool.map(partial(run_trial, home=state_dir, template=template), seeds, chunksize=_CHUNK_SIZE)
 
 
-def _prepare() -> None:
-    silence()
+def _init_worker() -> None:
+    silence_logs()
     gc.freeze()
-    gc.set_threshold(_GARBAGE)  # by default, garbage collection takes a tenth of a trial's time
+    gc.set_threshold(_GC_THRESHOLD)  # by default, garbage collection takes a tenth of a trial's time

@@ -9,25 +9,25 @@ from contextvars import ContextVar
 from pathlib import Path
 from typing import Any, TypeVar
 
-from shardlift.background.loops import Loops, loops_of
+from shardlift.background.loops import Loops, build_loops
 from shardlift.config.settings import Settings
-from shardlift.execution.backend import Backend
+from shardlift.execution.backend import ClusterBackend
 from shardlift.service.service import Service
 from shardlift.store.sqlite import connect
-from shardlift.store.synchronous import SynchronousConnection
+from shardlift.store.sync_connection import SynchronousConnection
 from shardlift.work.runner import Runner
-from trials.time import VirtualClock
+from trials.virtual_time import VirtualClock
 
 T = TypeVar("T")
 
-_current: ContextVar[Process | None] = ContextVar("process", default=None)
+_current: ContextVar[SimulatedProcess | None] = ContextVar("process", default=None)
 
 
 class KilledError(BaseException):
     """Raised to unwind a killed process. No exception handler in Shardlift catches it."""
 
 
-class Process:
+class SimulatedProcess:
     """A simulated `shardlift serve` process: a service and a runner on the shared database file.
 
     `points` counts the crash points: after each commit, and before and after each change to a cluster or host. The
@@ -39,7 +39,7 @@ class Process:
         self,
         name: str,
         path: Path,
-        backend: Callable[[Process], Backend],
+        backend: Callable[[SimulatedProcess], ClusterBackend],
         *,
         settings: Settings,
         clock: VirtualClock,
@@ -49,7 +49,7 @@ class Process:
         self.clock = clock
         self.points = 0
         self.kill_at = kill_at
-        self.listens = False
+        self.is_listening = False
         self.dead = asyncio.Event()
         self.last_point = ""
         self.on_point: Callable[[str], None] = lambda _what: None
@@ -58,11 +58,11 @@ class Process:
         self._tasks: set[asyncio.Task[Any]] = set()
         self._connections: list[SynchronousConnection] = []
         self._path = path
-        self._database = connect(path, self._open)
+        self._database = connect(path, self._open_connection)
         self.service = Service(self._database, backend(self), settings, clock, name)
 
     @property
-    def alive(self) -> bool:
+    def is_alive(self) -> bool:
         return not self.dead.is_set()
 
     def start(self, *, reap: str | None = None, loops: Loops = Loops.RUNNER, **options: Any) -> asyncio.Task[None]:
@@ -71,26 +71,26 @@ class Process:
         `reap`: the name prefix of dead lease owners.
         `options`: arguments for the runner.
         """
-        return self.begin(lambda service: self._run(service, service.runner(**options), reap, loops))
+        return self.create_task(lambda service: self._run_loops(service, service.create_runner(**options), reap, loops))
 
-    def begin(self, work: Callable[[Service], Awaitable[T]]) -> asyncio.Task[T]:
+    def create_task(self, work: Callable[[Service], Awaitable[T]]) -> asyncio.Task[T]:
         """Run a coroutine, such as a request, as an asyncio task that freezes and dies with the process."""
 
-        async def inside() -> T:
+        async def run_work() -> T:
             return await work(self.service)
 
         before = _current.set(self)
         try:
-            return asyncio.create_task(inside())
+            return asyncio.create_task(run_work())
         finally:
             _current.reset(before)
 
-    async def _run(self, service: Service, runner: Runner, reap: str | None, loops: Loops) -> None:
+    async def _run_loops(self, service: Service, runner: Runner, reap: str | None, loops: Loops) -> None:
         """Run the background loops. Unlike in a server, a failed loop is not restarted, so that the trial fails."""
         if reap is not None:
-            await service.leases.reap(reap)
-        self.listens = True
-        first, *others = (await loops_of(service, runner, loops)).values()
+            await service.leases.release_stale_leases(reap)
+        self.is_listening = True
+        first, *others = (await build_loops(service, runner, loops)).values()
         await (asyncio.gather(first(), *(one() for one in others)) if others else first())
 
     def kill(self) -> None:
@@ -98,7 +98,7 @@ class Process:
         if self.dead.is_set():
             return
         self.dead.set()
-        self.thaw()
+        self.resume()
         for connection in self._connections:
             connection.close()
         for task in self._tasks:
@@ -107,16 +107,16 @@ class Process:
 
     def freeze(self) -> None:
         """Suspend all tasks, like SIGSTOP."""
-        if self.thawed is None and self.alive:
-            self.thawed = _Thaw()
+        if self.thawed is None and self.is_alive:
+            self.thawed = _ResumeFuture()
 
-    def thaw(self) -> None:
+    def resume(self) -> None:
         """Resume all tasks, like SIGCONT."""
         frozen, self.thawed = self.thawed, None
         if frozen is not None and not frozen.done():
             frozen.set_result(None)
 
-    def point(self, what: str) -> None:
+    def record_crash_point(self, what: str) -> None:
         """Count a possible crash point. Raises KilledError if the process dies here or is already dead."""
         if self.dead.is_set():
             raise KilledError
@@ -128,7 +128,7 @@ class Process:
         if self.dead.is_set():
             raise KilledError
 
-    async def closed(self) -> None:
+    async def close(self) -> None:
         """Kill the process and close its database, at the end of a trial."""
         self.kill()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -137,29 +137,29 @@ class Process:
 
     # Database connection hooks
 
-    def before(self) -> None:
+    def before_statement(self) -> None:
         if self.dead.is_set():
             raise KilledError
 
-    def locking(self) -> None:
+    def before_write_lock(self) -> None:
         self.on_write()
 
-    def committed(self) -> None:
-        self.point("commit")
+    def after_commit(self) -> None:
+        self.record_crash_point("commit")
 
-    def _open(self) -> SynchronousConnection:
+    def _open_connection(self) -> SynchronousConnection:
         connection = SynchronousConnection(self._path, self)
         self._connections.append(connection)
         return connection
 
     # Task factory hook
 
-    def adopt(self, task: asyncio.Task[Any]) -> None:
+    def register_task(self, task: asyncio.Task[Any]) -> None:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
 
-class _Thaw(asyncio.Future[None]):
+class _ResumeFuture(asyncio.Future[None]):
     """The future that all tasks of a frozen process wait for.
 
     It cannot be canceled, so a task's timeout only takes effect after the process resumes.
@@ -170,20 +170,20 @@ class _Thaw(asyncio.Future[None]):
         return False
 
 
-class _Stoppable(Coroutine[Any, Any, Any]):
+class _FreezableCoroutine(Coroutine[Any, Any, Any]):
     """A coroutine wrapper that makes no progress while its process is frozen."""
 
-    def __init__(self, inner: Coroutine[Any, Any, Any], process: Process) -> None:
+    def __init__(self, inner: Coroutine[Any, Any, Any], process: SimulatedProcess) -> None:
         self._inner = inner
         self._process = process
-        self._held: Callable[[], Any] | None = None
+        self._pending_step: Callable[[], Any] | None = None
 
     def send(self, value: Any) -> Any:
-        step = self._held or (lambda: self._inner.send(value))
-        return self._step(step)
+        step = self._pending_step or (lambda: self._inner.send(value))
+        return self._run_step(step)
 
     def throw(self, *error: Any) -> Any:
-        return self._step(lambda: self._inner.throw(*error))
+        return self._run_step(lambda: self._inner.throw(*error))
 
     def close(self) -> None:
         self._inner.close()
@@ -191,20 +191,20 @@ class _Stoppable(Coroutine[Any, Any, Any]):
     def __await__(self) -> Generator[Any, Any, Any]:
         return self._inner.__await__()
 
-    def _step(self, step: Callable[[], Any]) -> Any:
+    def _run_step(self, step: Callable[[], Any]) -> Any:
         frozen = self._process.thawed
         if frozen is None:
-            self._held = None
+            self._pending_step = None
             return step()
-        self._held = step
-        return next(iter(frozen))  # waits until `thaw`, as `await` would
+        self._pending_step = step
+        return next(iter(frozen))  # waits until `resume`, as `await` would
 
 
-def task_factory(loop: asyncio.AbstractEventLoop, coro: Any, **more: Any) -> asyncio.Task[Any]:
+def create_process_task(loop: asyncio.AbstractEventLoop, coro: Any, **more: Any) -> asyncio.Task[Any]:
     """Create an asyncio task that belongs to the current simulated process and stops with it."""
     process = more["context"].get(_current) if more.get("context") is not None else _current.get()
     if process is None:
         return asyncio.Task(coro, loop=loop, **more)
-    task = asyncio.Task(_Stoppable(coro, process), loop=loop, **more)
-    process.adopt(task)
+    task = asyncio.Task(_FreezableCoroutine(coro, process), loop=loop, **more)
+    process.register_task(task)
     return task

@@ -7,10 +7,10 @@ from pathlib import Path
 
 from shardlift.model import Strategy
 from shardlift.service.service import Service
-from shardlift.simulator.reverting import RevertingDriver
+from shardlift.simulator.reverting_driver import RevertingDriver
 from trials.cluster import OLD, TARGET
 from trials.interceptors import TrialInterceptor
-from trials.scenario import Rest, draw
+from trials.scenario import Rest, generate_scenario
 from trials.trial import Trial
 
 FIRST_REVERT_SEED = 3_000_000
@@ -25,41 +25,41 @@ class RevertTrial(Trial):
     """
 
     def __init__(self, seed: int, home: Path, template: Path) -> None:
-        scenario = replace(draw(seed), move=None)
+        scenario = replace(generate_scenario(seed), move=None)
         if scenario.strategy is Strategy.SURGE:
             scenario = replace(scenario, strategy=Strategy.AUTO)
         self._predictable = bool(seed % 2)
         if self._predictable:
             scenario = replace(scenario, faults=(), rest=Rest())
         super().__init__(scenario, home, template)
-        self._broken = self.dice.choice(list(self.world.nodes.values()))
-        self._broken.fails_with, self._fails_early = TARGET.id, self.dice.random() < 3 / 4
-        self.world.on_event = self._after_event
+        self._broken = self.rng.choice(list(self.world.nodes.values()))
+        self._broken.fails_with, self._fails_early = TARGET.id, self.rng.random() < 3 / 4
+        self.world.on_event = self._handle_event
         self._reverted = False
         when = "before" if self._fails_early else "after"
-        self.invariants.note(f"the target fails on {self._broken.name} {when} it opens the data")
+        self.invariants.log_event(f"the target fails on {self._broken.name} {when} it opens the data")
 
-    def _after_event(self, line: str) -> None:
+    def _handle_event(self, line: str) -> None:
         """Handle a simulator event, and mark the node's data as unopened if the target fails early.
 
         The simulator's `fails_with` always marks the data as opened.
         """
         if self._fails_early and self._broken.fails_with:
             self._broken.folder.opened_by = None
-        self.invariants.after_event(line)
+        self.invariants.handle_event(line)
 
     def _build_driver(self, interceptor: TrialInterceptor) -> RevertingDriver:
         return RevertingDriver(self.world, self.images, interceptor)
 
-    async def _play(self, service: Service) -> str:
-        outcome = await super()._play(service)
+    async def _run_scenario(self, service: Service) -> str:
+        outcome = await super()._run_scenario(service)
         return f"{outcome} after a revert" if self._reverted else outcome
 
-    async def _repair(self, service: Service) -> None:
+    async def _repair_cluster(self, service: Service) -> None:
         self.world.advance()
         if self._broken.fails_with and ("start", self._broken.name) in self.world.effects:
             self._check_revert()
-        await super()._repair(service)
+        await super()._repair_cluster(service)
 
     def _check_revert(self) -> None:
         """Check that the node was reverted if the old version can start and join, and has the target otherwise."""
@@ -68,6 +68,6 @@ class RevertTrial(Trial):
         if not self._predictable or self._reverted:
             return
         if self._fails_early and any(other.up and other.image_id == OLD.id for other in self.world.nodes.values()):
-            self.invariants.violated(f"{node.name} is down, although its old version could start")
+            self.invariants.report_violation(f"{node.name} is down, although its old version could start")
         elif node.image_id != TARGET.id:
-            self.invariants.violated(f"{node.name} is left with an old version that cannot start")
+            self.invariants.report_violation(f"{node.name} is left with an old version that cannot start")

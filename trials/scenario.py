@@ -13,14 +13,14 @@ _MIB = 2**20
 _ZONES = ("zone-a", "zone-b", "zone-c")
 _STRATEGIES = (Strategy.DRAIN, Strategy.IN_PLACE, Strategy.AUTO)
 # Two seeds out of seven use the surge strategy.
-_SEVEN, _SURGE = 7, (3, 5)
+_SURGE_MODULUS, _SURGE = 7, (3, 5)
 # One seed out of five raises the recovery limit. Selected by remainder, so that other seeds keep their scenarios.
-_FIVE, _RAISED = 5, 4
+_RAISE_MODULUS, _RAISED = 5, 4
 _RAISE_MAX = 4
 # One seed out of eleven moves dedicated masters to other zones. Also selected by remainder.
-_ELEVEN, _MOVED = 11, 10
-_THIRTEEN, _ALONE, _LOGS = 13, 3, 8  # a node forms its own cluster; indices are created continuously
-_SEVENTEEN, _PINNED, _SINGLE = 17, 7, 14  # an index is pinned to a node; new indices have no replicas
+_MOVE_MODULUS, _MOVED = 11, 10
+_EXTRA_FAULT_MODULUS, _ALONE, _LOGS = 13, 3, 8  # a node forms its own cluster; indices are created continuously
+_INDEX_FAULT_MODULUS, _PINNED, _SINGLE = 17, 7, 14  # an index is pinned to a node; new indices have no replicas
 _EXTRA_MASTER = "trial-spare-master"
 _MOVES = (
     ("ess-master", MULTI_AZ_CHANGE, "zone-a,zone-b,zone-c"),
@@ -31,7 +31,7 @@ _MOVES = (
 _LOADS = (0.1, 0.1, 1.0, 3.0, None)
 _SMALL = 4  # data nodes; with dedicated masters, trials of bigger clusters would be slow
 # Dynamic settings that operators often change, with harmless values.
-_HARMLESS = (
+_HARMLESS_SETTINGS = (
     ("indices.recovery.max_bytes_per_sec", "80mb"),
     ("cluster.routing.allocation.cluster_concurrent_rebalance", "4"),
     ("cluster.routing.rebalance.enable", "replicas"),
@@ -54,8 +54,8 @@ _KINDS = {
     "index deleted": 1,
     "snapshot": 1,
 }
-_OF_NODES = frozenset({"node dies", "node hangs", "node does not start", "slow boot", "disk full"})
-_LENGTHS_S = {
+_NODE_FAULTS = frozenset({"node dies", "node hangs", "node does not start", "slow boot", "disk full"})
+_DURATIONS_S = {
     "node dies": (3.0, 90.0),
     "node hangs": (3.0, 90.0),
     "node does not start": (20.0, 200.0),
@@ -67,7 +67,7 @@ _LENGTHS_S = {
 
 
 @dataclass(frozen=True, slots=True)
-class NodeDraw:
+class ScenarioNode:
     """A node in a scenario. `boot_s` is the time from process start until it responds to HTTP."""
 
     roles: tuple[str, ...]
@@ -76,7 +76,7 @@ class NodeDraw:
 
 
 @dataclass(frozen=True, slots=True)
-class IndexDraw:
+class ScenarioIndex:
     """An index in a scenario.
 
     `copy_bytes`: the size of each shard copy.
@@ -93,7 +93,7 @@ class IndexDraw:
 
 
 @dataclass(frozen=True, slots=True)
-class MoveDraw:
+class ScenarioMove:
     """A zone migration of the nodes of one type in zone-a. The fields use the API's values."""
 
     inst_type: str
@@ -102,7 +102,7 @@ class MoveDraw:
 
 
 @dataclass(frozen=True, slots=True)
-class Fault:
+class ScenarioFault:
     """A fault that starts `at_s` after the request and lasts `for_s`. `where` names a node, setting or index."""
 
     at_s: float
@@ -113,7 +113,7 @@ class Fault:
 
 
 @dataclass(frozen=True, slots=True)
-class Mishap:
+class TriggeredFault:
     """A fault or operator request that is triggered a given number of commits and side effects after an event.
 
     The trigger is the first event named `after` once `hops` hops have started, followed by `points` crash points. This
@@ -123,7 +123,7 @@ class Mishap:
     after: str
     hops: int
     points: int
-    fault: Fault
+    fault: ScenarioFault
 
     def __str__(self) -> str:
         fault = self.fault
@@ -144,7 +144,7 @@ class Rest:
 
 
 @dataclass(frozen=True, slots=True)
-class Scenario:
+class TrialScenario:
     """The cluster, request and faults of one trial.
 
     `kills`: for each successive control plane process, the crash point at which it dies.
@@ -154,21 +154,21 @@ class Scenario:
     """
 
     seed: int
-    nodes: tuple[NodeDraw, ...]
-    indices: tuple[IndexDraw, ...]
+    nodes: tuple[ScenarioNode, ...]
+    indices: tuple[ScenarioIndex, ...]
     strategy: Strategy
     canary: bool = False
     writes_every_s: float = 0.0
     kills: tuple[int, ...] = ()
     rest: Rest = Rest()
-    faults: tuple[Fault, ...] = ()
+    faults: tuple[ScenarioFault, ...] = ()
     settings: tuple[tuple[str, str, str], ...] = ()
     pause_at_s: float | None = None
     abort_at_s: float | None = None
     batch_size: int = 1
     raise_max: int = 1
     loads: tuple[tuple[float, str, float | None], ...] = ()
-    move: MoveDraw | None = None
+    move: ScenarioMove | None = None
 
     def __str__(self) -> str:
         what = str(self.strategy) if self.move is None else f"{self.move.inst_type} from zone-a to {self.move.target}"
@@ -200,169 +200,175 @@ class Scenario:
         return "\n".join(lines)
 
 
-def draw(seed: int) -> Scenario:
+def generate_scenario(seed: int) -> TrialScenario:
     """Generate the scenario for a seed. The result for a given seed must never change."""
-    dice = random.Random(seed)  # noqa: S311  (seeded for reproducibility)
-    moves = seed % _ELEVEN == _MOVED
-    nodes = _with_masters(_nodes(dice)) if moves else _nodes(dice)
+    rng = random.Random(seed)  # noqa: S311  (seeded for reproducibility)
+    moves = seed % _MOVE_MODULUS == _MOVED
+    nodes = _add_dedicated_masters(_generate_nodes(rng)) if moves else _generate_nodes(rng)
     names = tuple(f"node-{at}" for at in range(1, len(nodes) + 1))
     data = sum("data" in node.roles for node in nodes)
-    strategy = dice.choice(_STRATEGIES)
-    indices = _indices(dice, strategy, data)
-    calm = chance(dice, 0.15)
-    raised = seed % _FIVE == _RAISED
-    drawn = Scenario(
+    strategy = rng.choice(_STRATEGIES)
+    indices = _generate_indices(rng, strategy, data)
+    no_faults = flip_coin(rng, 0.15)
+    raised = seed % _RAISE_MODULUS == _RAISED
+    scenario = TrialScenario(
         seed=seed,
         nodes=nodes,
         indices=indices,
         # Selected by remainder, so that existing seeds keep their scenarios.
-        strategy=Strategy.SURGE if seed % _SEVEN in _SURGE else strategy,
-        canary=chance(dice, 0.2),
-        writes_every_s=dice.choice((0.5, 1.0, 2.0)),
-        kills=tuple(_kill_point(dice) for _ in range(0 if calm else dice.choice((0, 1, 1, 1, 2, 3, 5)))),
-        rest=Rest() if calm or chance(dice, 0.5) else _rest(dice),
-        faults=() if calm else _faults(dice, names, indices),
-        settings=_settings(dice),
-        pause_at_s=dice.uniform(1, 150) if chance(dice, 0.15) else None,
-        abort_at_s=dice.uniform(1, 200) if chance(dice, 0.12) else None,
-        batch_size=dice.choice((1, 1, 2, 3)),
+        strategy=Strategy.SURGE if seed % _SURGE_MODULUS in _SURGE else strategy,
+        canary=flip_coin(rng, 0.2),
+        writes_every_s=rng.choice((0.5, 1.0, 2.0)),
+        kills=tuple(_choose_crash_point(rng) for _ in range(0 if no_faults else rng.choice((0, 1, 1, 1, 2, 3, 5)))),
+        rest=Rest() if no_faults or flip_coin(rng, 0.5) else _generate_failure_rates(rng),
+        faults=() if no_faults else _generate_faults(rng, names, indices),
+        settings=_generate_settings(rng),
+        pause_at_s=rng.uniform(1, 150) if flip_coin(rng, 0.15) else None,
+        abort_at_s=rng.uniform(1, 200) if flip_coin(rng, 0.12) else None,
+        batch_size=rng.choice((1, 1, 2, 3)),
         raise_max=_RAISE_MAX if raised else 1,
-        loads=_loads(seed, names) if raised else (),
+        loads=_generate_load_changes(seed, names) if raised else (),
     )
-    drawn = replace(drawn, faults=_index_faults(seed, names, _later_faults(seed, names, drawn.faults)))
-    return _moved(drawn) if moves else drawn
+    scenario = replace(scenario, faults=_add_index_fault(seed, names, _add_extra_fault(seed, names, scenario.faults)))
+    return _convert_to_zone_migration(scenario) if moves else scenario
 
 
-def _later_faults(seed: int, names: tuple[str, ...], faults: tuple[Fault, ...]) -> tuple[Fault, ...]:
+def _add_extra_fault(seed: int, names: tuple[str, ...], faults: tuple[ScenarioFault, ...]) -> tuple[ScenarioFault, ...]:
     """Add a fault for some seeds. A separate random generator leaves the rest of the scenario unchanged."""
     kinds = {_ALONE: ("node comes back alone", (20, 200)), _LOGS: ("an index every second", (10, 60))}
-    if seed % _THIRTEEN not in kinds:
+    if seed % _EXTRA_FAULT_MODULUS not in kinds:
         return faults
-    dice = random.Random(seed ^ 0xFA17)  # noqa: S311  (seeded for reproducibility)
-    kind, lengths_s = kinds[seed % _THIRTEEN]
-    where = dice.choice(names) if kind.startswith("node") else "logs"
-    added = Fault(dice.uniform(1, 200), kind, where, for_s=dice.uniform(*lengths_s))
+    rng = random.Random(seed ^ 0xFA17)  # noqa: S311  (seeded for reproducibility)
+    kind, lengths_s = kinds[seed % _EXTRA_FAULT_MODULUS]
+    where = rng.choice(names) if kind.startswith("node") else "logs"
+    added = ScenarioFault(rng.uniform(1, 200), kind, where, for_s=rng.uniform(*lengths_s))
     return tuple(sorted((*faults, added), key=lambda fault: fault.at_s))
 
 
-def _index_faults(seed: int, names: tuple[str, ...], faults: tuple[Fault, ...]) -> tuple[Fault, ...]:
+def _add_index_fault(seed: int, names: tuple[str, ...], faults: tuple[ScenarioFault, ...]) -> tuple[ScenarioFault, ...]:
     """Add an index fault for some seeds, using a separate random generator."""
-    dice = random.Random(seed ^ 0x1DE5)  # noqa: S311  (seeded for reproducibility)
-    at_s, for_s = dice.uniform(1, 100), dice.uniform(20, 400)
-    if seed % _SEVENTEEN == _PINNED:
-        added = Fault(at_s, "index pinned", "index-0", dice.choice(names), for_s)
-    elif seed % _SEVENTEEN == _SINGLE:
-        added = Fault(at_s, "indices without replicas", "single", for_s=for_s / 4)
+    rng = random.Random(seed ^ 0x1DE5)  # noqa: S311  (seeded for reproducibility)
+    at_s, for_s = rng.uniform(1, 100), rng.uniform(20, 400)
+    if seed % _INDEX_FAULT_MODULUS == _PINNED:
+        added = ScenarioFault(at_s, "index pinned", "index-0", rng.choice(names), for_s)
+    elif seed % _INDEX_FAULT_MODULUS == _SINGLE:
+        added = ScenarioFault(at_s, "indices without replicas", "single", for_s=for_s / 4)
     else:
         return faults
     return tuple(sorted((*faults, added), key=lambda fault: fault.at_s))
 
 
-def _with_masters(nodes: tuple[NodeDraw, ...]) -> tuple[NodeDraw, ...]:
+def _add_dedicated_masters(nodes: tuple[ScenarioNode, ...]) -> tuple[ScenarioNode, ...]:
     """Return up to four of the data nodes without the master role, plus three dedicated masters in one zone."""
     plain = [node for node in nodes if "data" in node.roles][:_SMALL]
     boot_s = nodes[0].boot_s
-    data = [NodeDraw(("data", "ingest"), node.zone, boot_s) for node in plain]
-    return (*data, *(NodeDraw(("cluster_manager",), _ZONES[0], boot_s) for _ in range(3)))
+    data = [ScenarioNode(("data", "ingest"), node.zone, boot_s) for node in plain]
+    return (*data, *(ScenarioNode(("cluster_manager",), _ZONES[0], boot_s) for _ in range(3)))
 
 
-def _moved(scenario: Scenario) -> Scenario:
+def _convert_to_zone_migration(scenario: TrialScenario) -> TrialScenario:
     """Convert the scenario to a zone migration, during which the temporary master may die."""
-    dice = random.Random(scenario.seed ^ 0x20E5)  # noqa: S311  (seeded for reproducibility)
+    rng = random.Random(scenario.seed ^ 0x20E5)  # noqa: S311  (seeded for reproducibility)
     faults = scenario.faults
-    if faults and chance(dice, 0.5):
-        dies = Fault(dice.uniform(5, 200), "node dies", _EXTRA_MASTER, for_s=dice.uniform(*_LENGTHS_S["node dies"]))
+    if faults and flip_coin(rng, 0.5):
+        dies = ScenarioFault(
+            rng.uniform(5, 200), "node dies", _EXTRA_MASTER, for_s=rng.uniform(*_DURATIONS_S["node dies"])
+        )
         faults = tuple(sorted((*faults, dies), key=lambda fault: fault.at_s))
-    move = MoveDraw(*dice.choice(_MOVES))
+    move = ScenarioMove(*rng.choice(_MOVES))
     return replace(scenario, move=move, strategy=Strategy.DRAIN, canary=False, batch_size=1, faults=faults)
 
 
-def _loads(seed: int, names: tuple[str, ...]) -> tuple[tuple[float, str, float | None], ...]:
+def _generate_load_changes(seed: int, names: tuple[str, ...]) -> tuple[tuple[float, str, float | None], ...]:
     """Generate node load changes. A separate random generator leaves the rest of the scenario unchanged."""
-    dice = random.Random(seed ^ 0x10AD)  # noqa: S311  (seeded for reproducibility)
-    drawn = [(dice.uniform(5, 200), dice.choice(names), dice.choice(_LOADS)) for _ in range(dice.choice((0, 2, 4, 8)))]
+    rng = random.Random(seed ^ 0x10AD)  # noqa: S311  (seeded for reproducibility)
+    drawn = [(rng.uniform(5, 200), rng.choice(names), rng.choice(_LOADS)) for _ in range(rng.choice((0, 2, 4, 8)))]
     return tuple(sorted(drawn, key=lambda one: one[0]))
 
 
-def _kill_point(dice: random.Random) -> int:
+def _choose_crash_point(rng: random.Random) -> int:
     """Choose a random crash point, favoring early ones because a long-running process repeats the same steps."""
-    return int(dice.triangular(1, 350, 20))
+    return int(rng.triangular(1, 350, 20))
 
 
-def _nodes(dice: random.Random) -> tuple[NodeDraw, ...]:
-    zones = _ZONES[: dice.choice((1, 2, 3, 3))]
-    count = dice.choice((3, 3, 3, 4, 5, 6))
-    boot_s = dice.choice((4.0, 8.0, 15.0))
-    dedicated = count <= _SMALL and chance(dice, 0.2)
+def _generate_nodes(rng: random.Random) -> tuple[ScenarioNode, ...]:
+    zones = _ZONES[: rng.choice((1, 2, 3, 3))]
+    count = rng.choice((3, 3, 3, 4, 5, 6))
+    boot_s = rng.choice((4.0, 8.0, 15.0))
+    dedicated = count <= _SMALL and flip_coin(rng, 0.2)
     roles = ("data", "ingest") if dedicated else ("cluster_manager", "data", "ingest")
-    nodes = [NodeDraw(roles, zones[at % len(zones)], boot_s) for at in range(count)]
+    nodes = [ScenarioNode(roles, zones[at % len(zones)], boot_s) for at in range(count)]
     if dedicated:
-        nodes += [NodeDraw(("cluster_manager",), zones[at % len(zones)], boot_s) for at in range(3)]
-    elif chance(dice, 0.2):
-        nodes.append(NodeDraw(("ingest",), zones[0], boot_s))
+        nodes += [ScenarioNode(("cluster_manager",), zones[at % len(zones)], boot_s) for at in range(3)]
+    elif flip_coin(rng, 0.2):
+        nodes.append(ScenarioNode(("ingest",), zones[0], boot_s))
     return tuple(nodes)
 
 
-def _indices(dice: random.Random, strategy: Strategy, data: int) -> tuple[IndexDraw, ...]:
-    fewest = 1 if strategy is Strategy.IN_PLACE else 0
-    drawn = [
-        IndexDraw(
+def _generate_indices(rng: random.Random, strategy: Strategy, data: int) -> tuple[ScenarioIndex, ...]:
+    min_replicas = 1 if strategy is Strategy.IN_PLACE else 0
+    indices = [
+        ScenarioIndex(
             name=f"index-{at}",
-            primaries=dice.choice((1, 1, 2, 3)),
-            replicas=min(dice.choice((fewest, 1, 1, 2)), data - 2),
-            copy_bytes=int(dice.choice((1, 20, 200, 1000)) * _MIB * dice.uniform(0.5, 1.5)),
-            segments=chance(dice, 0.1),
+            primaries=rng.choice((1, 1, 2, 3)),
+            replicas=min(rng.choice((min_replicas, 1, 1, 2)), data - 2),
+            copy_bytes=int(rng.choice((1, 20, 200, 1000)) * _MIB * rng.uniform(0.5, 1.5)),
+            segments=flip_coin(rng, 0.1),
         )
-        for at in range(dice.choice((1, 2, 3, 5)))
+        for at in range(rng.choice((1, 2, 3, 5)))
     ]
-    if chance(dice, 0.2):
-        drawn.append(IndexDraw(".everywhere", 1, data - 1, _MIB, expand="0-all"))
-    return tuple(drawn)
+    if flip_coin(rng, 0.2):
+        indices.append(ScenarioIndex(".everywhere", 1, data - 1, _MIB, expand="0-all"))
+    return tuple(indices)
 
 
-def _rest(dice: random.Random) -> Rest:
-    def share() -> float:
-        return dice.choice((0.0, 0.01, 0.03))
+def _generate_failure_rates(rng: random.Random) -> Rest:
+    def choose_rate() -> float:
+        return rng.choice((0.0, 0.01, 0.03))
 
-    return Rest(share(), share(), share(), dice.choice((0.0, 0.0, 0.01)))
+    return Rest(choose_rate(), choose_rate(), choose_rate(), rng.choice((0.0, 0.0, 0.01)))
 
 
-def _settings(dice: random.Random) -> tuple[tuple[str, str, str], ...]:
+def _generate_settings(rng: random.Random) -> tuple[tuple[str, str, str], ...]:
     """Generate the persistent or transient cluster settings that exist before the task."""
-    if chance(dice, 0.5):
+    if flip_coin(rng, 0.5):
         return ()
-    key, value = dice.choice(_HARMLESS)
+    key, value = rng.choice(_HARMLESS_SETTINGS)
     exclude = ("persistent", "cluster.routing.allocation.exclude._name", "long-gone")
-    return ((dice.choice(("persistent", "transient")), key, value), *((exclude,) if chance(dice, 0.3) else ()))
+    return ((rng.choice(("persistent", "transient")), key, value), *((exclude,) if flip_coin(rng, 0.3) else ()))
 
 
-def _faults(dice: random.Random, names: tuple[str, ...], indices: tuple[IndexDraw, ...]) -> tuple[Fault, ...]:
-    count = dice.choice((0, 1, 1, 2, 3))
-    drawn = [_fault(dice, names, indices, number) for number in range(count)]
-    return tuple(sorted(drawn, key=lambda fault: fault.at_s))
+def _generate_faults(
+    rng: random.Random, names: tuple[str, ...], indices: tuple[ScenarioIndex, ...]
+) -> tuple[ScenarioFault, ...]:
+    count = rng.choice((0, 1, 1, 2, 3))
+    faults = [_generate_fault(rng, names, indices, number) for number in range(count)]
+    return tuple(sorted(faults, key=lambda fault: fault.at_s))
 
 
-def _fault(dice: random.Random, names: tuple[str, ...], indices: tuple[IndexDraw, ...], number: int) -> Fault:
-    at_s = dice.uniform(0.5, 200)
-    kind = dice.choice([kind for kind, weight in _KINDS.items() for _ in range(weight)])
-    key, setting = dice.choice(_HARMLESS)
-    where = {"setting changed": key, "index created": f"new-{number}", "index deleted": dice.choice(indices).name}
+def _generate_fault(
+    rng: random.Random, names: tuple[str, ...], indices: tuple[ScenarioIndex, ...], number: int
+) -> ScenarioFault:
+    at_s = rng.uniform(0.5, 200)
+    kind = rng.choice([kind for kind, weight in _KINDS.items() for _ in range(weight)])
+    key, setting = rng.choice(_HARMLESS_SETTINGS)
+    where = {"setting changed": key, "index created": f"new-{number}", "index deleted": rng.choice(indices).name}
     values = {
         "slow boot": ("30", "60", "120"),
         "clock jumps": ("-3600", "-5", "5", "60", "86400"),
         "setting changed": (setting,),
         "index created": ("0", "1", "1"),
     }
-    least_s, most_s = _LENGTHS_S.get(kind, (0.0, 0.0))
-    return Fault(
+    min_s, max_s = _DURATIONS_S.get(kind, (0.0, 0.0))
+    return ScenarioFault(
         at_s=0.0 if kind == "slow boot" else at_s,
         kind=kind,
-        where=where.get(kind, dice.choice(names) if kind in _OF_NODES else ""),
-        value=dice.choice(values.get(kind, ("",))),
-        for_s=dice.uniform(least_s, most_s),
+        where=where.get(kind, rng.choice(names) if kind in _NODE_FAULTS else ""),
+        value=rng.choice(values.get(kind, ("",))),
+        for_s=rng.uniform(min_s, max_s),
     )
 
 
-def chance(dice: random.Random, share: float) -> bool:
+def flip_coin(rng: random.Random, probability: float) -> bool:
     """Return True with the given probability."""
-    return dice.random() < share
+    return rng.random() < probability

@@ -21,28 +21,28 @@ from shardlift.model.requests import MigrateRequest, UpgradeRequest
 from shardlift.service.service import Service
 from shardlift.simulator.backend import SimBackend
 from shardlift.simulator.driver import SimDriver
-from shardlift.simulator.world import World
+from shardlift.simulator.world import SimWorld
 from shardlift.store.sqlite import connect
 from shardlift.store.sqlite_schema import migrate
-from shardlift.store.synchronous import OpenGate, SynchronousConnection
+from shardlift.store.sync_connection import NullConnectionHooks, SynchronousConnection
 from shardlift.store.tables import cluster
-from trials.cluster import IMAGES, OLD, PROJECT, TARGET, model_cluster, simulated
-from trials.faults import cause_all
+from trials.cluster import IMAGES, OLD, PROJECT, TARGET, build_cluster_record, build_simulated_cluster
+from trials.faults import inject_faults
 from trials.interceptors import TrialInterceptor
 from trials.invariants import Invariants
-from trials.process import Process, task_factory
-from trials.scenario import Scenario
-from trials.time import VirtualClock
+from trials.process import SimulatedProcess, create_process_task
+from trials.scenario import TrialScenario
+from trials.virtual_time import VirtualClock
 
-_LONGEST_S = 2 * 3600.0
-_LOOK_S = 10.0
+_TRIAL_TIMEOUT_S = 2 * 3600.0
+_POLL_INTERVAL_S = 10.0
 _REPAIR_S = 20.0
 _RETRIES_MAX = 8
-_RESTART_S = (0.2, 15.0)
+_RESTART_DELAY_S = (0.2, 15.0)
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class TrialResult:
     """The result of a trial, with a transcript of all its events."""
 
     seed: int
@@ -63,18 +63,18 @@ class Trial:
 
     interceptor_type = TrialInterceptor
 
-    def __init__(self, scenario: Scenario, home: Path, template: Path, images: tuple[Image, ...] = IMAGES) -> None:
+    def __init__(self, scenario: TrialScenario, home: Path, template: Path, images: tuple[Image, ...] = IMAGES) -> None:
         self.images = images
         self.scenario = scenario
-        self.dice = random.Random(scenario.seed ^ 0x5EED)  # noqa: S311  (seeded for reproducibility)
+        self.rng = random.Random(scenario.seed ^ 0x5EED)  # noqa: S311  (seeded for reproducibility)
         self.path = home / f"trial-{scenario.seed}.db"
         shutil.copyfile(template, self.path)
         self.clock = VirtualClock()
-        self.cluster = model_cluster(scenario, self.clock.now, images[0])
-        self.world: World = simulated(scenario, self.cluster, self.clock)
+        self.cluster = build_cluster_record(scenario, self.clock.now, images[0])
+        self.world: SimWorld = build_simulated_cluster(scenario, self.cluster, self.clock)
         self.invariants = Invariants(self.world, self.clock, self.path, str((OLD if scenario.move else TARGET).version))
         self.invariants.expected = {(layer, key): value for layer, key, value in scenario.settings}
-        self.world.on_event = self.invariants.after_event
+        self.world.on_event = self.invariants.handle_event
         self.settings = Settings(
             home=home,
             cluster_lease_s=24,
@@ -84,25 +84,25 @@ class Trial:
             recovery_raise_max=scenario.raise_max,
             zones="zone-a,zone-b,zone-c,zone-d",
         )
-        self.processes: list[Process] = []
+        self.processes: list[SimulatedProcess] = []
         self.interceptors: list[TrialInterceptor] = []
         self.kills = 0
-        self.down_s = 0.0  # extra delay before the next control plane process starts
+        self.restart_delay_s = 0.0  # extra delay before the next control plane process starts
         self.retries = 0
         self._background: list[asyncio.Task[None]] = []
-        self.over = asyncio.Event()
-        self.invariants.on_violation = self.over.set
+        self.violation_event = asyncio.Event()
+        self.invariants.on_violation = self.violation_event.set
 
     # Control plane processes
 
-    def spawn(self, *, reap: bool) -> Process:
+    def spawn(self, *, reap: bool) -> SimulatedProcess:
         """Start a control plane process. With `reap`, it takes over the leases of all earlier, dead processes."""
         number = len(self.processes)
         kills = self.scenario.kills
-        process = Process(
+        process = SimulatedProcess(
             f"serve:{number}",
             self.path,
-            self._backend,
+            self._build_backend,
             settings=self.settings,
             clock=self.clock,
             kill_at=kills[self.kills] if reap and self.kills < len(kills) else None,
@@ -111,77 +111,81 @@ class Trial:
         process.start(reap="serve:" if reap else None)
         return process
 
-    def _backend(self, process: Process) -> SimBackend:
-        interceptor = self.interceptor_type(process, self.invariants, self.dice, self.scenario.rest)
+    def _build_backend(self, process: SimulatedProcess) -> SimBackend:
+        interceptor = self.interceptor_type(process, self.invariants, self.rng, self.scenario.rest)
         self.interceptors.append(interceptor)
         return SimBackend(self.world, self.images, interceptor, self._build_driver(interceptor))
 
     def _build_driver(self, interceptor: TrialInterceptor) -> SimDriver:
         return SimDriver(self.world, interceptor)
 
-    async def supervise(self) -> None:
+    async def supervise_processes(self) -> None:
         """Restart the control plane after each crash, like a service manager."""
         process = self.spawn(reap=True)
         while True:  # canceled when the trial ends
             await process.dead.wait()
             self.kills += 1
-            self.invariants.note(f"KILLED {process.name} at its point {process.points}: {process.last_point}")
-            await self.clock.sleep(self.dice.uniform(*_RESTART_S) + self.down_s)
+            self.invariants.log_event(f"KILLED {process.name} at its point {process.points}: {process.last_point}")
+            await self.clock.sleep(self.rng.uniform(*_RESTART_DELAY_S) + self.restart_delay_s)
             process = self.spawn(reap=True)
-            self.invariants.note(f"started {process.name}")
+            self.invariants.log_event(f"started {process.name}")
 
     # Simulated operator
 
-    async def run(self) -> Verdict:
-        asyncio.get_running_loop().set_task_factory(task_factory)
-        database = connect(self.path, lambda: SynchronousConnection(self.path, OpenGate()))
+    async def run(self) -> TrialResult:
+        asyncio.get_running_loop().set_task_factory(create_process_task)
+        database = connect(self.path, lambda: SynchronousConnection(self.path, NullConnectionHooks()))
         service = Service(database, SimBackend(self.world, self.images), self.settings, self.clock, "person")
         await service.store.add_project(PROJECT, "trial", self.clock.now())
         await service.store.add_cluster(self.cluster)
         try:
-            return self._verdict(await self._play(service))
+            return self._build_result(await self._run_scenario(service))
         except Exception as error:  # noqa: BLE001  (reported as this trial's result; other trials continue)
-            self.invariants.violated(f"{type(error).__name__}: {error}")
-            return self._verdict("broken")
+            self.invariants.report_violation(f"{type(error).__name__}: {error}")
+            return self._build_result("broken")
         finally:
             for one in self._background:
                 one.cancel()
             await asyncio.gather(*self._background, return_exceptions=True)
             for process in self.processes:
-                await process.closed()
+                await process.close()
             await database.close()
             for path in self.path.parent.glob(f"{self.path.name}*"):
                 path.unlink()
 
-    async def _play(self, service: Service) -> str:
+    async def _run_scenario(self, service: Service) -> str:
         """Submit the task, monitor it until it ends, and return the outcome."""
-        task = await self._submit(service)
+        task = await self._submit_task(service)
         if task is None:
             return "refused"
-        self._meanwhile(self.supervise(), cause_all(self, self.scenario.faults), self._requests(service, task))
-        task = await self._to_the_end(service, task)
-        await self._cleaned_up(service)
-        self.invariants.judge(task)
+        self._run_in_background(
+            self.supervise_processes(),
+            inject_faults(self, self.scenario.faults),
+            self._send_scheduled_requests(service, task),
+        )
+        task = await self._monitor_task(service, task)
+        await self._wait_for_cleanup(service)
+        self.invariants.check_final_state(task)
         return str(task.status)
 
-    def _meanwhile(self, *works: Coroutine[Any, Any, None]) -> None:
+    def _run_in_background(self, *coroutines: Coroutine[Any, Any, None]) -> None:
         """Run coroutines until the trial ends, outside any simulated process, even if one triggered them."""
-        self._background += [asyncio.create_task(one, context=Context()) for one in works]
+        self._background += [asyncio.create_task(coro, context=Context()) for coro in coroutines]
 
-    async def _submit(self, service: Service) -> Task | None:
+    async def _submit_task(self, service: Service) -> Task | None:
         """Submit the upgrade or zone migration. Return None if the checks reject it."""
         try:
-            task = await self._request(service)
+            task = await self._create_task(service)
         except RefusedError as error:
-            self.invariants.note(f"refused: {'; '.join(str(finding) for finding in error.findings)}")
+            self.invariants.log_event(f"refused: {'; '.join(str(finding) for finding in error.findings)}")
             return None
-        self.invariants.planned(task.plan)
+        self.invariants.record_plan(task.plan)
         return task
 
-    async def _request(self, service: Service) -> Task:
+    async def _create_task(self, service: Service) -> Task:
         scenario, move = self.scenario, self.scenario.move
         if move is not None:
-            return await service.move(
+            return await service.start_move(
                 MigrateRequest(self.cluster.id, "zone-a", move.target, move.inst_type, move.migrate_type)
             )
         return await service.upgrade(
@@ -194,18 +198,18 @@ class Trial:
             )
         )
 
-    async def _to_the_end(self, service: Service, task: Task) -> Task:
+    async def _monitor_task(self, service: Service, task: Task) -> Task:
         latest, mark = "", -1
-        while self.clock.elapsed_s() < _LONGEST_S and not self.invariants.violations:
-            if (now := service.store.database.mark()) != mark:  # reload only if the database has changed
-                task, mark = await service.task(task.id), now
-            latest = self._progress(task, latest)
+        while self.clock.elapsed_s() < _TRIAL_TIMEOUT_S and not self.invariants.violations:
+            if (now := service.store.database.get_change_counter()) != mark:  # reload only if the database has changed
+                task, mark = await service.load_task(task.id), now
+            latest = self._log_progress(task, latest)
             if task.status is TaskStatus.FAILED and not task.aborting:
                 self.retries += 1
-                self.invariants.note(f"FAILED: {task.fail_message}")
-                await self._repair(service)
+                self.invariants.log_event(f"FAILED: {task.fail_message}")
+                await self._repair_cluster(service)
                 if self.retries > _RETRIES_MAX:
-                    self.invariants.note("given up")
+                    self.invariants.log_event("given up")
                     await service.abort(task.id)
                 else:
                     with suppress(RefusedError):  # the task was aborted in the meantime
@@ -213,60 +217,62 @@ class Trial:
             elif task.status is not TaskStatus.RUNNING:
                 break
             elif task.paused:
-                await self.clock.sleep(self.dice.uniform(5, 60))
+                await self.clock.sleep(self.rng.uniform(5, 60))
                 with suppress(RefusedError):  # the task has already finished its last node
                     await service.resume(task.id)
-                    self.invariants.note("a person resumes the task")
+                    self.invariants.log_event("a person resumes the task")
             else:
-                await self._approve(service, task)
-                await self._pause(_LOOK_S)
+                await self._approve_canary(service, task)
+                await self._sleep(_POLL_INTERVAL_S)
         return task
 
-    async def _approve(self, service: Service, task: Task) -> None:
+    async def _approve_canary(self, service: Service, task: Task) -> None:
         if task.waits and task.waits.kind is WaitKind.APPROVAL:
             if task.execute_times == 1:  # after a failure, the operator may have started the canary
-                self._canary_is_empty(task)
-            await self.clock.sleep(self.dice.uniform(0, 30))
+                self._check_canary_empty(task)
+            await self.clock.sleep(self.rng.uniform(0, 30))
             with suppress(RefusedError):  # the task has already ended
                 await service.approve(task.id)
-                self.invariants.note("a person approves the canary")
+                self.invariants.log_event("a person approves the canary")
 
-    def _canary_is_empty(self, task: Task) -> None:
+    def _check_canary_empty(self, task: Task) -> None:
         canary = next(node.name for node in task.plan.nodes if node.canary)
-        copies = self.world.copies_on(canary)
+        copies = self.world.list_node_copies(canary)
         if copies:
-            self.invariants.violated(f"the canary {canary} waits for approval but holds {len(copies)} shard copies")
+            self.invariants.report_violation(
+                f"the canary {canary} waits for approval but holds {len(copies)} shard copies"
+            )
 
-    async def _repair(self, service: Service) -> None:
+    async def _repair_cluster(self, service: Service) -> None:
         """Repair the cluster as an operator would: free disk space, start the nodes, and wait."""
         await self.clock.sleep(_REPAIR_S)
         self.world.repair()
-        self.invariants.note("a person frees the disks and starts the nodes")
-        task_cluster = await service.cluster(self.cluster.id)
+        self.invariants.log_event("a person frees the disks and starts the nodes")
+        task_cluster = await service.load_cluster(self.cluster.id)
         for node in task_cluster.nodes:
             simulated_node = self.world.nodes[node.name]
             if simulated_node.pid is None:
                 self.world.start(simulated_node)
         await self.clock.sleep(_REPAIR_S)
 
-    async def _cleaned_up(self, service: Service) -> None:
+    async def _wait_for_cleanup(self, service: Service) -> None:
         """Wait until the runner has reverted all changes, which can continue after the task has ended."""
         for _ in range(200):
-            if not await service.leases.claimable() and await self._lease_is_free(service):
+            if not await service.leases.list_claimable() and await self._is_lease_free(service):
                 return
-            await self._pause(_LOOK_S)
+            await self._sleep(_POLL_INTERVAL_S)
 
-    async def _lease_is_free(self, service: Service) -> bool:
+    async def _is_lease_free(self, service: Service) -> bool:
         async with service.store.database.read() as connection:
             return bool((await connection.execute(select(cluster.c.lease_until))).scalar_one() == 0)
 
-    async def _pause(self, seconds: float) -> None:
+    async def _sleep(self, seconds: float) -> None:
         """Sleep for the given time, but return early if an invariant is violated."""
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
-                await self.over.wait()
+                await self.violation_event.wait()
 
-    async def _requests(self, service: Service, task: Task) -> None:
+    async def _send_scheduled_requests(self, service: Service, task: Task) -> None:
         """Pause and abort the task at the times that the scenario specifies."""
         scenario = self.scenario
         requests: list[tuple[float, str, Callable[[str], Awaitable[Task]]]] = []
@@ -278,19 +284,19 @@ class Trial:
             await self.clock.sleep(max(at_s - self.clock.elapsed_s(), 0))
             try:
                 await request(task.id)
-                self.invariants.note(f"a person requests: {name}")
+                self.invariants.log_event(f"a person requests: {name}")
             except ShardliftError as error:
-                self.invariants.note(f"Shardlift refuses to {name}: {error.message}")
+                self.invariants.log_event(f"Shardlift refuses to {name}: {error.message}")
 
-    def _progress(self, task: Task, latest: str) -> str:
+    def _log_progress(self, task: Task, latest: str) -> str:
         row = next((row for row in task.steps if str(row.status) == "RUNNING"), None)
         now = f"{row.node} {row.order} {row.name}" if row else task.waiting_for or ""
         if now and now != latest:
-            self.invariants.note(f"-- {now}")
+            self.invariants.log_event(f"-- {now}")
         return now or latest
 
-    def _verdict(self, outcome: str) -> Verdict:
-        return Verdict(
+    def _build_result(self, outcome: str) -> TrialResult:
+        return TrialResult(
             seed=self.scenario.seed,
             outcome=outcome,
             violations=tuple(self.invariants.violations),
@@ -301,7 +307,7 @@ class Trial:
         )
 
 
-def make_template(home: Path) -> Path:
+def create_template_database(home: Path) -> Path:
     """Create an empty database for trials to copy, which is faster than running the migrations."""
     path = home / "template.db"
     migrate(path)

@@ -11,7 +11,7 @@ from shardlift.text.remedy import Remedy, get_commands, list_findings
 
 if TYPE_CHECKING:
     from shardlift.model import Finding
-    from shardlift.model.values import WrongValueError
+    from shardlift.model.values import InvalidValueError
 
 Value = TypeVar("Value")
 
@@ -60,10 +60,12 @@ class ShardliftError(Exception):
             out["commands"] = list(commands)
         return out
 
-    def _describe_findings(self, findings: Sequence[Finding]) -> dict[str, object]:
+    def _serialize_findings(self, findings: Sequence[Finding]) -> dict[str, object]:
         """Serialize findings, with their commands in a separate list. See `list_findings` for the reason."""
-        commands = dict.fromkeys((*get_commands(self.remedy), *(line for one in findings for line in one.commands)))
-        return {"findings": [one.as_dict(commands=False) for one in findings], "commands": list(commands)}
+        commands = dict.fromkeys(
+            (*get_commands(self.remedy), *(line for finding in findings for line in finding.commands))
+        )
+        return {"findings": [finding.as_dict(commands=False) for finding in findings], "commands": list(commands)}
 
 
 class UsageError(ShardliftError):
@@ -75,15 +77,15 @@ class UsageError(ShardliftError):
 
 def parse_value(parse: Callable[[str], Value], text: str, field: str) -> Value:
     """Apply a parser from `model.values`. Raises UsageError, naming the field, if the value is invalid."""
-    from shardlift.model.values import WrongValueError  # noqa: PLC0415 - `--help` must not import the model
+    from shardlift.model.values import InvalidValueError  # noqa: PLC0415 - `--help` must not import the model
 
     try:
         return parse(text)
-    except WrongValueError as error:
-        raise wrong_value(error, field, text) from None
+    except InvalidValueError as error:
+        raise make_usage_error(error, field, text) from None
 
 
-def wrong_value(error: WrongValueError, field: str, value: object) -> UsageError:
+def make_usage_error(error: InvalidValueError, field: str, value: object) -> UsageError:
     """Convert a parsing error from `model.values` to a UsageError."""
     return UsageError(f"{field}: {error.problem}", field=field, value=value, remedy=error.remedy)
 
@@ -99,7 +101,7 @@ class RefusedError(ShardliftError):
         self.findings = findings
 
     def as_dict(self) -> dict[str, object]:
-        return super().as_dict() | self._describe_findings(self.findings)
+        return super().as_dict() | self._serialize_findings(self.findings)
 
 
 class NotPermittedError(ShardliftError):
@@ -123,7 +125,7 @@ class BusyError(ShardliftError):
     findings: tuple[Finding, ...] = ()  # for checks, whose clients read `ok` and `findings` in every response
 
     def as_dict(self) -> dict[str, object]:
-        return super().as_dict() | ({"ok": False, **self._describe_findings(self.findings)} if self.findings else {})
+        return super().as_dict() | ({"ok": False, **self._serialize_findings(self.findings)} if self.findings else {})
 
 
 class FencedError(ShardliftError):
@@ -147,10 +149,10 @@ class EngineError(ShardliftError):
     @property
     def may_pass(self) -> bool:
         """Whether a retry may succeed, because there was no response or the node was failing or busy."""
-        return may_pass(self.status)
+        return is_retryable(self.status)
 
 
-def may_pass(status: int | None) -> bool:
+def is_retryable(status: int | None) -> bool:
     """Return whether a request that failed with this HTTP status may succeed later. None means no response."""
     return status is None or status >= HTTPStatus.INTERNAL_SERVER_ERROR or status == HTTPStatus.TOO_MANY_REQUESTS
 
@@ -181,7 +183,7 @@ _KINDS = {kind.code: kind for kind in (UsageError, NotFoundError, BusyError, Fen
 _KINDS["master_key"] = UsageError  # an unusable master key has the same exit code as an invalid setting
 
 
-def error_of(document: Mapping[str, Any], usual: type[ShardliftError] = ShardliftError) -> ShardliftError:
+def deserialize_error(document: Mapping[str, Any], usual: type[ShardliftError] = ShardliftError) -> ShardliftError:
     """Deserialize an error from the output of `as_dict`.
 
     An error of an unknown kind becomes an instance of `usual`, and keeps its code.
@@ -190,17 +192,17 @@ def error_of(document: Mapping[str, Any], usual: type[ShardliftError] = Shardlif
     if remedy is not None:
         remedy = Remedy(remedy, (line for line in document.get("commands") or () if line in remedy))
     if document.get("error") == RefusedError.code:
-        return RefusedError(message, _findings(document), remedy=remedy)
+        return RefusedError(message, _parse_findings(document), remedy=remedy)
     kind = _KINDS.get(str(document.get("error")), usual)
     field = document.get("field")
     error = kind(message, field=None if field is None else str(field), value=document.get("value"), remedy=remedy)
     error.code = str(document.get("error") or kind.code)
     if isinstance(error, BusyError):
-        error.findings = _findings(document)
+        error.findings = _parse_findings(document)
     return error
 
 
-def _findings(document: Mapping[str, object]) -> tuple[Finding, ...]:
+def _parse_findings(document: Mapping[str, object]) -> tuple[Finding, ...]:
     from shardlift.model import Finding  # noqa: PLC0415 - deferred, because this module is imported everywhere
 
     return tuple(map(Finding.from_dict, list_findings(document)))

@@ -26,15 +26,15 @@ _SERVE = """shardlift serve &
 _BOOKS = "shardlift cluster create books --driver sim --image opensearch:2.19.4 --nodes 3 --zones a,b,c --speed 600\n"
 
 
-def blocks(page: Path) -> list[str]:
+def extract_shell_blocks(page: Path) -> list[str]:
     """Return a page's shell blocks, except those marked as needing a real site."""
     found = re.findall(r"^```sh\n(.*?)^```", page.read_text("utf-8"), re.DOTALL | re.MULTILINE)
     return [block for block in found if not block.startswith(MARK)]
 
 
-def script(page: Path) -> str:
+def build_page_script(page: Path) -> str:
     """Combine a page's shell blocks into one script, skipping `make` commands."""
-    text = "".join(block for block in blocks(page) if not block.startswith("make "))
+    text = "".join(block for block in extract_shell_blocks(page) if not block.startswith("make "))
     text = re.sub(r"^(.*?) +# exit code (\d+)$", r"code=0; \1 || code=$?; test $code = \2", text, flags=re.MULTILINE)
     if text.startswith("shardlift serve\n"):
         return _SERVE + text.removeprefix("shardlift serve\n")
@@ -43,7 +43,7 @@ def script(page: Path) -> str:
     return _SERVE + _BOOKS + text
 
 
-def run(text: str, folder: Path, home: Path) -> tuple[int, str]:
+def run_script(text: str, folder: Path, home: Path) -> tuple[int, str]:
     """Run a script and return its exit code and output. Any processes that it leaves running are killed."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith("SHARDLIFT_")} | {
         "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
@@ -67,9 +67,9 @@ def run(text: str, folder: Path, home: Path) -> tuple[int, str]:
                 os.killpg(shell.pid, signal.SIGKILL)
 
 
-@pytest.mark.parametrize("page", [page for page in PAGES if script(page)], ids=lambda page: page.name)
-def test_the_commands_of_a_page_work(page: Path, tmp_path: Path, fast_home: Path) -> None:
-    code, output = run(script(page), tmp_path, fast_home)
+@pytest.mark.parametrize("page", [page for page in PAGES if build_page_script(page)], ids=lambda page: page.name)
+def test_documented_commands_succeed(page: Path, tmp_path: Path, fast_home: Path) -> None:
+    code, output = run_script(build_page_script(page), tmp_path, fast_home)
     assert code == 0, output[-6000:]
 
 
@@ -81,33 +81,37 @@ def is_excerpt(part: object, whole: object) -> bool:
     return part == whole
 
 
-def test_the_readme_shows_the_real_response(tmp_path: Path, fast_home: Path) -> None:
+def test_readme_example_matches_actual_response(tmp_path: Path, fast_home: Path) -> None:
     readme = ROOT / "README.md"
     (shown,) = re.findall(r"(?ms)^```text\n(.*?)^```", readme.read_text("utf-8"))
 
-    _, output = run(script(readme), tmp_path, fast_home)
+    _, output = run_script(build_page_script(readme), tmp_path, fast_home)
 
     response, _ = json.JSONDecoder().raw_decode(output, output.index('{"totalSize"'))
     assert is_excerpt(json.loads(shown), response), response
 
 
-def test_a_wrong_command_or_exit_code_fails_its_page(tmp_path: Path, fast_home: Path) -> None:
+def test_unexpected_exit_code_fails_documentation_script(tmp_path: Path, fast_home: Path) -> None:
     page = tmp_path / "page.md"
     for line, code in (("", 2), ("  # exit code 2", 0), ("  # exit code 3", 1)):
         page.write_text(f"```sh\nshardlift emulate --no-such-option{line}\n```\n")
-        assert run(script(page), tmp_path, fast_home)[0] == code
+        assert run_script(build_page_script(page), tmp_path, fast_home)[0] == code
 
 
-def test_ci_itself_runs_the_targets_of_make() -> None:
+def test_documented_make_targets_run_in_ci() -> None:
     in_ci = {"setup", *re.findall(r"^make (\S+)", (ROOT / ".ci/run").read_text(), re.MULTILINE)}  # all need `setup`
     lines = [
-        line for page in PAGES for block in blocks(page) if block.startswith("make ") for line in block.splitlines()
+        line
+        for page in PAGES
+        for block in extract_shell_blocks(page)
+        if block.startswith("make ")
+        for line in block.splitlines()
     ]
     assert lines
     assert [line for line in lines if line.split()[0] != "make" or line.split()[1] not in in_ci] == []
 
 
-def test_no_block_escapes_by_another_language() -> None:
+def test_code_blocks_use_only_allowed_languages() -> None:
     """Other tests run the Python blocks. The other non-shell languages are for configuration, not commands."""
     for page in PAGES:
         languages = re.findall(r"^ *```(.*)\n(?s:.*?)^ *```$", page.read_text("utf-8"), re.MULTILINE)

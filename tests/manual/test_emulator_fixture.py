@@ -34,14 +34,14 @@ def test_a_further_zone(zone_d, css_emulator):
 """
 
 
-def test_the_examples_of_the_manual_pass_and_each_test_has_its_own_settings_and_audit_log(tmp_path: Path) -> None:
+def test_documented_examples_pass_and_fixture_isolates_tests(tmp_path: Path) -> None:
     """Both files share one pytest run, because startup takes most of the time. The manual's examples run first."""
     blocks = re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL)
     (tmp_path / "test_first.py").write_text("\n\n".join(block for block in blocks if "def test_" in block))
     (tmp_path / "test_order.py").write_text(TESTS)
-    words = ("-q", "--strict-markers", "-p", "no:schemathesis", "-p", "no:cacheprovider")
-    ran = subprocess.run(
-        [sys.executable, "-m", "pytest", *words], cwd=tmp_path, capture_output=True, text=True, check=False
+    args = ("-q", "--strict-markers", "-p", "no:schemathesis", "-p", "no:cacheprovider")
+    result = subprocess.run(
+        [sys.executable, "-m", "pytest", *args], cwd=tmp_path, capture_output=True, text=True, check=False
     )
-    assert ran.returncode == 0, ran.stdout
-    assert "6 passed" in ran.stdout
+    assert result.returncode == 0, result.stdout
+    assert "6 passed" in result.stdout

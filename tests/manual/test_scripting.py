@@ -8,14 +8,14 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from tests.support.scripting_page import list_jobs, list_units, run_playbook, run_script, write_queries
+from tests.support.scripting_examples import list_jobs, list_units, run_playbook, run_script, write_queries
 
 
 def get_versions(books) -> list[str]:
     return sorted(node["version"] for node in books("cluster", "show", "books", "--json")[1]["nodes"])
 
 
-def test_the_pipeline_stops_at_the_canary_and_its_jobs_can_be_retried(books, fast_home: Path, tmp_path: Path) -> None:
+def test_pipeline_stops_at_canary_and_jobs_can_be_retried(books, fast_home: Path, tmp_path: Path) -> None:
     jobs = list_jobs()
     write_queries(tmp_path)
     assert list(jobs) == ["check", "compare", "canary", "approve", "finish"]
@@ -33,13 +33,13 @@ def test_the_pipeline_stops_at_the_canary_and_its_jobs_can_be_retried(books, fas
     assert books("task", "list", "books", "--json")[1]["total"] == 1
 
 
-def test_the_playbook_reports_changed_once(books, fast_home: Path, tmp_path: Path) -> None:
+def test_playbook_reports_changed_only_on_first_run(books, fast_home: Path, tmp_path: Path) -> None:
     assert run_playbook(fast_home, tmp_path) == {"ok": 1, "changed": 1, "failed": 0}
     assert get_versions(books) == ["3.4.0"] * 3
     assert run_playbook(fast_home, tmp_path) == {"ok": 1, "changed": 0, "failed": 0}
 
 
-def test_the_command_of_the_timer_can_run_every_week(books, fast_home: Path, tmp_path: Path) -> None:
+def test_scheduled_upgrade_command_is_idempotent(books, fast_home: Path, tmp_path: Path) -> None:
     service, _ = list_units().values()
     (command,) = re.findall(r"(?m)^ExecStart=\S*/(shardlift .*)", service)
     for _ in range(2):

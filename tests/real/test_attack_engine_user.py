@@ -11,61 +11,69 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from shardlift.config.home import prepare_home
+from shardlift.config.state_dir import prepare_state_dir
 from shardlift.errors import DriverError, ShardliftError
-from tests.support.fake_hosts.attacks import SECRET, TRAPS, Outside, locked, outside, plant, release
-from tests.support.fake_hosts.driver_fakes import FakeHost, open_home
-from tests.support.remedies.reading import commands
+from tests.support.fake_hosts.attacks import (
+    SECRET,
+    TRAPS,
+    ProtectedResources,
+    create_protected_resources,
+    hold_file_locks,
+    plant_trap,
+    unblock_fifos,
+)
+from tests.support.fake_hosts.driver_fakes import FakeLocalHost, create_readable_state_dir
+from tests.support.remedies.remedy_parser import extract_shell_commands
 
 pytestmark = pytest.mark.needs("root")
 
 KEY = "task-1"
-_HANGS_S = 60
+_STEP_TIMEOUT_S = 60
 """Seconds before a step counts as blocked. Steps take under a second, but a busy machine can be much slower."""
 
-Step = Callable[[FakeHost], Awaitable[object]]
+Step = Callable[[FakeLocalHost], Awaitable[object]]
 STEPS: dict[str, Step] = {
-    "open the home": lambda host: asyncio.to_thread(prepare_home, host.home),
-    "create": lambda host: host.create(),
-    "process": lambda host: host.driver.process(host.node),
+    "open the home": lambda host: asyncio.to_thread(prepare_state_dir, host.home),
+    "create": lambda host: host.create_node(),
+    "process": lambda host: host.driver.find_process(host.node),
     "start": lambda host: host.driver.start(host.node),
-    "log_tail": lambda host: host.driver.log_tail(host.node),
-    "snapshot_folder": lambda host: host.driver.snapshot_folder(host.node),
-    "backup": lambda host: host.driver.backup(host.node, key=KEY),
+    "log_tail": lambda host: host.driver.read_log_tail(host.node),
+    "snapshot_folder": lambda host: host.driver.ensure_snapshot_dir(host.node),
+    "backup": lambda host: host.driver.back_up_config(host.node, key=KEY),
     "stop": lambda host: host.driver.stop(host.node, timeout_s=10),
-    "switch": lambda host: host.driver.switch(host.node, host.target, key=KEY, fresh_data=True),
-    "restore": lambda host: host.driver.restore(host.node, host.target, key=KEY),
-    "discard": lambda host: host.driver.discard(host.node, key=KEY),
-    "delete": lambda host: host.driver.delete(host.node),
+    "switch": lambda host: host.driver.switch_image(host.node, host.target, key=KEY, fresh_data=True),
+    "restore": lambda host: host.driver.restore_config(host.node, host.target, key=KEY),
+    "discard": lambda host: host.driver.discard_old_data(host.node, key=KEY),
+    "delete": lambda host: host.driver.delete_node(host.node),
 }
 
 
 @asynccontextmanager
-async def attacked() -> AsyncIterator[tuple[FakeHost, Outside, int]]:
+async def open_target_host() -> AsyncIterator[tuple[FakeLocalHost, ProtectedResources, int]]:
     """Yield a host with one node, the protected files outside that node, and the engine's user ID."""
-    with open_home() as home, outside(home / "outside") as out:
-        host = FakeHost(home)
-        await host.create()
+    with create_readable_state_dir() as home, create_protected_resources(home / "outside") as out:
+        host = FakeLocalHost(home)
+        await host.create_node()
         try:
             yield host, out, (host.root / "data").stat().st_uid
         finally:
-            await clean(host)
+            await force_delete_node(host)
 
 
-async def clean(host: FakeHost) -> None:
+async def force_delete_node(host: FakeLocalHost) -> None:
     """Delete the node, even if the engine user has planted a fake lock to prevent that."""
     if (host.root / "data").exists():
         (host.root / "data").rename(host.root / "data.bad")
-    await host.driver.delete(host.node)
+    await host.driver.delete_node(host.node)
 
 
-async def done(host: FakeHost, name: str) -> str:
+async def run_step(host: FakeLocalHost, name: str) -> str:
     """Run a driver step, and return its result or its ShardliftError as text."""
     work = asyncio.ensure_future(STEPS[name](host))
-    ended, _ = await asyncio.wait([work], timeout=_HANGS_S)
+    ended, _ = await asyncio.wait([work], timeout=_STEP_TIMEOUT_S)
     if not ended:
-        release(host.root)
-        await asyncio.wait([work], timeout=_HANGS_S)
+        unblock_fifos(host.root)
+        await asyncio.wait([work], timeout=_STEP_TIMEOUT_S)
         raise AssertionError(f"{name} waited at a FIFO")
     try:
         return repr(work.result())
@@ -73,7 +81,7 @@ async def done(host: FakeHost, name: str) -> str:
         return f"{error.message} {error.remedy}"
 
 
-def copies(host: FakeHost) -> list[str]:
+def find_secret_copies(host: FakeLocalHost) -> list[str]:
     """Return the node's files that contain a copy of the secret. Planted hard links to the secret are ignored."""
     return [
         str(path.relative_to(host.root))
@@ -86,36 +94,36 @@ def copies(host: FakeHost) -> list[str]:
 
 
 @pytest.mark.parametrize(("names", "kind"), TRAPS.values(), ids=TRAPS)
-async def test_no_trap_harms_anything_outside_the_node(names: tuple[str, ...], kind: str) -> None:
-    async with attacked() as (host, out, uid):
+async def test_malicious_files_cannot_affect_anything_outside_node(names: tuple[str, ...], kind: str) -> None:
+    async with open_target_host() as (host, out, uid):
         for name in names:
-            plant(host.root, name, kind, out, uid)
-        before = out.state()
+            plant_trap(host.root, name, kind, out, uid)
+        before = out.capture_state()
         for step in STEPS:
-            answer = await done(host, step)
-            assert SECRET not in answer, step
-            assert out.state() == before, step
-            assert copies(host) == [], step
-        await clean(host)
-        assert out.state() == before
+            result = await run_step(host, step)
+            assert SECRET not in result, step
+            assert out.capture_state() == before, step
+            assert find_secret_copies(host) == [], step
+        await force_delete_node(host)
+        assert out.capture_state() == before
         assert not host.root.exists()
 
 
-async def test_a_daemon_that_locks_the_engines_own_file_is_not_stopped() -> None:
+async def test_unrelated_process_holding_node_lock_is_not_killed() -> None:
     """The lock file is indistinguishable from the engine's, but the process belongs to a different user."""
-    async with attacked() as (host, _, uid):
+    async with open_target_host() as (host, _, uid):
         lock = host.root / "data" / "node.lock"
         lock.touch()
         os.chown(lock, uid, uid)
-        with locked(lock) as daemon:
+        with hold_file_locks(lock) as daemon:
             for step in ("process", "start", "stop", "switch", "delete"):
-                assert f"process {daemon.pid} has locked the data" in await done(host, step)
+                assert f"process {daemon.pid} has locked the data" in await run_step(host, step)
             assert daemon.poll() is None
 
 
-async def test_folders_nested_without_end_are_deleted_or_an_error_with_a_remedy() -> None:
+async def test_deeply_nested_directories_are_deleted_or_reported() -> None:
     """Only Python 3.13 and later can delete such deeply nested directories."""
-    async with attacked() as (host, _, _):
+    async with open_target_host() as (host, _, _):
         deep = os.open(host.root / "data", os.O_RDONLY)
         for _ in range(3000):
             os.mkdir("d", dir_fd=deep)
@@ -123,32 +131,34 @@ async def test_folders_nested_without_end_are_deleted_or_an_error_with_a_remedy(
             os.close(deep)
             deep = inner
         os.close(deep)
-        said = await done(host, "delete")
-        for line in commands(said):
+        message = await run_step(host, "delete")
+        for line in extract_shell_commands(message):
             assert line.startswith(f"rm -rf {host.root.parent}")
             await asyncio.to_thread(subprocess.run, ["/bin/sh", "-ec", line], check=True)
-        assert not (host.root / "data").exists(), said
+        assert not (host.root / "data").exists(), message
 
 
-async def test_a_configuration_without_end_is_an_error_with_a_remedy() -> None:
+async def test_oversized_config_directory_is_rejected_with_remedy() -> None:
     """Without a size limit, the configuration backup would run out of memory."""
-    async with attacked() as (host, _, _):
+    async with open_target_host() as (host, _, _):
         with (host.root / "config" / "huge").open("wb") as huge:
             huge.truncate(2**40)
-        assert "move all other files out of it" in await done(host, "backup")
+        assert "move all other files out of it" in await run_step(host, "backup")
 
 
-async def test_no_file_is_written_behind_a_link() -> None:
+async def test_write_does_not_follow_symlinked_directory() -> None:
     """A symlink can replace a directory after the backup, and root must not write through it."""
-    async with attacked() as (host, out, uid):
-        await host.driver.backup(host.node, key=KEY)
-        plant(host.root, "config/certs", "link to a folder", out, uid)
-        before = out.state()
+    async with open_target_host() as (host, out, uid):
+        await host.driver.back_up_config(host.node, key=KEY)
+        plant_trap(host.root, "config/certs", "link to a folder", out, uid)
+        before = out.capture_state()
         with pytest.raises(DriverError, match=r"cannot replace .*certs/file"):
-            await host.driver.agent(host.node).write(KEY, str(host.root), "certs/file", b"root::0:0::/:/bin/sh\n")
-        assert out.state() == before
+            await host.driver.get_agent(host.node).write_config_file(
+                KEY, str(host.root), "certs/file", b"root::0:0::/:/bin/sh\n"
+            )
+        assert out.capture_state() == before
 
 
-def test_folders_are_removed_without_following_links() -> None:
+def test_rmtree_is_safe_against_symlink_attacks() -> None:
     """Every removal of an engine directory relies on this standard library guarantee."""
     assert shutil.rmtree.avoids_symlink_attacks

@@ -15,11 +15,11 @@ import httpx
 import pytest
 
 from tests.support.api.fuzzing import document
-from tests.support.api.live_server import NEW, Live, upgrading
+from tests.support.api.live_server import NEW, LiveServer, run_upgrading_server
 
-ANSWER_TIMEOUT_S = 60
+RESPONSE_TIMEOUT_S = 60
 TASK_TIMEOUT_S = 600
-DEEP = 100_000
+NESTING_DEPTH = 100_000
 BODIES: dict[str, bytes] = {
     "no body": b"",
     "null": b"null",
@@ -29,8 +29,8 @@ BODIES: dict[str, bytes] = {
     "not UTF-8": b'{"name": "\xff\xfe"}',
     "a zero byte": b'{"name": "a\x00b"}',
     "an escaped zero byte": rb'{"name": "a\u0000b", "agency": "\u0000"}',
-    "nested lists": b"[" * DEEP,
-    "nested objects": b'{"a":' * DEEP,
+    "nested lists": b"[" * NESTING_DEPTH,
+    "nested objects": b'{"a":' * NESTING_DEPTH,
     "a megabyte": b'{"name": "' + b"a" * 2**20 + b'"}',
     "a key twice": b'{"name": "a", "name": {"name": "b"}}',
 }
@@ -63,17 +63,17 @@ RAW: dict[str, bytes] = {
 
 
 @pytest.fixture(scope="module")
-def live(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Live]:
+def live(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveServer]:
     home = tmp_path_factory.mktemp("malformed")
     limits = {"SHARDLIFT_KEY_RATE_PER_S": "0", "SHARDLIFT_REFUSED_RATE_PER_S": "0"}
     with socket.socket() as closed:  # a closed proxy port keeps requests from reaching a real Maven repository
         closed.bind(("127.0.0.1", 0))
         proxy = {"https_proxy": f"http://127.0.0.1:{closed.getsockname()[1]}", "no_proxy": ""}
-        with upgrading(Path(home), descriptors=1024, speed=30, **limits, **proxy) as ready:
+        with run_upgrading_server(Path(home), descriptors=1024, speed=30, **limits, **proxy) as ready:
             yield ready
 
 
-def operations() -> list[tuple[str, str, dict[str, Any]]]:
+def list_operations() -> list[tuple[str, str, dict[str, Any]]]:
     """Return (method, path, body schema) for every documented operation except event streams.
 
     Operations that delete the cluster come last, so that it still exists for the others.
@@ -87,7 +87,7 @@ def operations() -> list[tuple[str, str, dict[str, Any]]]:
     return sorted(calls, key=lambda call: call[0] == "DELETE" and call[1].endswith(("/{cluster}", "/{cluster_id}")))
 
 
-def url(live: Live, path: str) -> str:
+def fill_path_parameters(live: LiveServer, path: str) -> str:
     """Fill in a path template with existing IDs, but never those of the upgrade that must succeed."""
     known = {
         "project_id": live.project_id,
@@ -101,44 +101,47 @@ def url(live: Live, path: str) -> str:
     return re.sub(r"{(\w+)}", lambda name: known.get(name[1], "00000000-0000-4000-8000-000000000000"), path)
 
 
-def spoiled(schema: dict[str, Any], values: Iterator[tuple[str, bytes]]) -> Iterator[tuple[str, bytes]]:
+def generate_invalid_bodies(schema: dict[str, Any], values: Iterator[tuple[str, bytes]]) -> Iterator[tuple[str, bytes]]:
     """Yield a (name, body) pair for each field, set to a value that JSON or the database cannot represent."""
     yield next(values)
     for kind in schema.get("anyOf", ()):
-        yield from spoiled(kind, values)
+        yield from generate_invalid_bodies(kind, values)
     if "items" in schema:
-        yield from ((f"[] {what}", b"[%s]" % value) for what, value in spoiled(schema["items"], values))
+        yield from ((f"[] {what}", b"[%s]" % value) for what, value in generate_invalid_bodies(schema["items"], values))
     properties = schema.get("properties", {})
     for name in properties:
         others = b"".join(
-            b', "%s": %s' % (other.encode(), json.dumps(example(properties[other])).encode())
+            b', "%s": %s' % (other.encode(), json.dumps(get_example_value(properties[other])).encode())
             for other in schema.get("required", ())
             if other != name
         )
-        for what, value in spoiled(properties[name], values):
+        for what, value in generate_invalid_bodies(properties[name], values):
             yield f"{name} {what}", b'{"%s": %s%s}' % (name.encode(), value, others)
 
 
-def example(schema: dict[str, Any]) -> object:
+def get_example_value(schema: dict[str, Any]) -> object:
     """Return a plausible value for a required field."""
     if "enum" in schema:
         return schema["enum"][0]
     return {"integer": 1, "number": 1, "boolean": True, "array": [], "object": {}}.get(str(schema.get("type")), NEW)
 
 
-def test_no_answer_is_500(live: Live) -> None:
+def test_malformed_requests_cause_no_server_errors(live: LiveServer) -> None:
     """Each API has one body parser, so only the two upgrade endpoints get every malformed body. Others get one each."""
     faults: list[str] = []
     bodies, values, queries = (itertools.cycle(one) for one in (BODIES.items(), VALUES.items(), QUERIES))
-    with live.client(ANSWER_TIMEOUT_S) as client:
-        for method, path, content in operations():
-            where, every = url(live, path), path.endswith(("/image/upgrade", "{cluster}/upgrade"))
-            wrong = [*(BODIES.items() if every else [next(bodies)]), *spoiled(content.get("schema", {}), values)]
-            requests = [(what, client.build_request(method, where, content=body)) for what, body in wrong]
+    with live.create_client(RESPONSE_TIMEOUT_S) as client:
+        for method, path, content in list_operations():
+            where, every = fill_path_parameters(live, path), path.endswith(("/image/upgrade", "{cluster}/upgrade"))
+            invalid = [
+                *(BODIES.items() if every else [next(bodies)]),
+                *generate_invalid_bodies(content.get("schema", {}), values),
+            ]
+            requests = [(what, client.build_request(method, where, content=body)) for what, body in invalid]
             query = next(queries)
             with_query = (f"?{query[:30]}", client.build_request(method, f"{where}?{query}"))
             for what, request in [with_query] if method == "GET" else [*requests, with_query]:
-                faults += send(client, f"{method} {path}, {what}", request)
+                faults += send_malformed_request(client, f"{method} {path}, {what}", request)
             if method != "GET":
                 wait_until_idle(client, live.idle_id)
     assert faults == []
@@ -155,38 +158,38 @@ def wait_until_idle(client: httpx.Client, cluster_id: str) -> None:
         time.sleep(0.1)
 
 
-def send(client: httpx.Client, attack: str, request: httpx.Request) -> list[str]:
+def send_malformed_request(client: httpx.Client, attack: str, request: httpx.Request) -> list[str]:
     """Send a request, and return any timeout or server error as a list. A closed connection is acceptable."""
     try:
-        answer = client.send(request)
+        response = client.send(request)
     except httpx.TimeoutException:
         return [f"{attack}: no response"]
     except httpx.TransportError:
         return []
-    if answer.status_code == 502 and "the Maven repository lists no" in answer.text:
+    if response.status_code == 502 and "the Maven repository lists no" in response.text:
         return []
-    return [f"{attack}: {answer.status_code} {answer.text}"] if answer.status_code >= 500 else []
+    return [f"{attack}: {response.status_code} {response.text}"] if response.status_code >= 500 else []
 
 
 @pytest.mark.parametrize("what", RAW)
-def test_the_server_refuses_wrong_http(live: Live, what: str) -> None:
-    with socket.create_connection(live.address, timeout=ANSWER_TIMEOUT_S) as connection:
-        answer = b""
+def test_server_rejects_malformed_http(live: LiveServer, what: str) -> None:
+    with socket.create_connection(live.address, timeout=RESPONSE_TIMEOUT_S) as connection:
+        response = b""
         try:
             connection.sendall(RAW[what])
             while part := connection.recv(65536):
-                answer += part
+                response += part
         except ConnectionError:
             pass
-        status = int(answer.split()[1]) if answer.startswith(b"HTTP/1.1 ") else None
+        status = int(response.split()[1]) if response.startswith(b"HTTP/1.1 ") else None
     assert status is None or 400 <= status < 500
 
 
-def test_the_upgrade_succeeds(live: Live) -> None:
+def test_upgrade_succeeds_despite_malformed_requests(live: LiveServer) -> None:
     """Must be the last test in the module, so that it runs after all attacks."""
-    with live.client(ANSWER_TIMEOUT_S) as client:
-        end_s = time.monotonic() + TASK_TIMEOUT_S  # if run alone, this test waits for the whole upgrade
-        while time.monotonic() < end_s:
+    with live.create_client(RESPONSE_TIMEOUT_S) as client:
+        deadline_s = time.monotonic() + TASK_TIMEOUT_S  # if run alone, this test waits for the whole upgrade
+        while time.monotonic() < deadline_s:
             task = client.get(f"/api/v1/tasks/{live.task_id}").json()
             if task["status"] != "RUNNING":
                 break

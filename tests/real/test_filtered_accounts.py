@@ -12,11 +12,11 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.support.engine.cluster import real_cluster, real_home
-from tests.support.engine.reindex_module import add_reindex
-from tests.support.engine.secured import ADMIN, SecuredCluster, SecuredNode, secured_cluster
-from tests.support.fake_hosts.certificates import trusting
-from tests.support.quick_start import Shardlift, command
+from tests.support.cli_process import ShardliftProcess, run_cli_command
+from tests.support.engine.cluster import create_engine_state_dir, run_real_cluster
+from tests.support.engine.reindex_module import install_reindex_module
+from tests.support.engine.secured import ADMIN, SecuredCluster, SecuredNode, run_secured_cluster
+from tests.support.fake_hosts.certificates import make_client_ssl_context
 
 CREATED_ON, RUNNING, TARGET = "opensearch:1.3.20", "opensearch:2.19.4", "opensearch:3.4.0"
 PROTECTED, PROTECTED_EMPTY = ".opendistro-alerting-config", ".opendistro-alerting-alerts"
@@ -40,7 +40,7 @@ plugins.security.system_indices.indices: [{PROTECTED}, {PROTECTED_EMPTY}]
 
 async def create_old_indices(destination: Path) -> None:
     """Create a data directory with indices that are too old for the target version."""
-    async with real_cluster(CREATED_ON, count=1) as old, httpx.AsyncClient(base_url=old.nodes[0].url) as client:
+    async with run_real_cluster(CREATED_ON, count=1) as old, httpx.AsyncClient(base_url=old.nodes[0].url) as client:
         shape = {"settings": {"number_of_shards": 2, "number_of_replicas": 0}}
         mappings = {"properties": {"notes": {"type": "nested"}}}
         for index, documents in DOCUMENTS.items():
@@ -51,12 +51,12 @@ async def create_old_indices(destination: Path) -> None:
                 assert not (await client.post(f"/{index}/_bulk", content=body, headers=headers, timeout=60)).json()[
                     "errors"
                 ]
-        await old.stop(old.nodes[0])
-        shutil.copytree(old.yml(old.nodes[0]).parents[1] / "data", destination)
+        await old.stop_node(old.nodes[0])
+        shutil.copytree(old.get_config_path(old.nodes[0]).parents[1] / "data", destination)
 
 
 @dataclass
-class Site:
+class ReindexSite:
     """A secured cluster and a state directory. `root` uses the admin certificate, which bypasses all filters."""
 
     cluster: SecuredCluster
@@ -67,7 +67,7 @@ class Site:
     def adopt(self, account: tuple[str, str]) -> None:
         (password := self.home / "password").write_text(account[1])
         login = ("--user", account[0], "--password-file", str(password), "--ca", str(self.cluster.authority.file))
-        command(self.home, "cluster", "adopt", "shop", self.cluster.nodes[0].url, *login)
+        run_cli_command(self.home, "cluster", "adopt", "shop", self.cluster.nodes[0].url, *login)
 
     def grant_role(self, restriction: dict[str, Any], pattern: str = "boo*", *, hidden: bool = False) -> None:
         """Define the role that ACCOUNT has in addition to all_access."""
@@ -79,13 +79,13 @@ class Site:
     def put_template(self, body: dict[str, Any]) -> None:
         self.root.put("/_template/copies", json={"index_patterns": ["rebuilt-*"], **body}).raise_for_status()
 
-    def reindex(self) -> tuple[int, str, str]:
+    def run_reindex(self) -> tuple[int, str, str]:
         """Run `shardlift reindex`, and return its exit code, stdout and stderr."""
         output, errors = self.home / "output", self.home / "errors"
         output.unlink(missing_ok=True)
         errors.unlink(missing_ok=True)
-        words = ("reindex", "shop", "--for", TARGET, "--yes", "--json")
-        code = Shardlift(self.home, *words, output=output, errors=errors).wait(300)
+        args = ("reindex", "shop", "--for", TARGET, "--yes", "--json")
+        code = ShardliftProcess(self.home, *args, output=output, errors=errors).wait(300)
         return code, output.read_text(), errors.read_text()
 
     def assert_intact(self, *copies: str) -> None:
@@ -98,28 +98,31 @@ class Site:
         assert set(self.root.get("/*rebuilt-*?expand_wildcards=all").json()) == set(copies)
 
 
-def assert_refused(site: Site, evidence: str) -> None:
-    code, output, errors = site.reindex()
+def assert_refused(site: ReindexSite, evidence: str) -> None:
+    code, output, errors = site.run_reindex()
     site.assert_intact()
     assert code != 0
     assert evidence in output + errors
 
 
 @pytest.mark.timeout(1800)
-def test_only_an_unfiltered_account_rebuilds_an_index(tmp_path: Path) -> None:
+def test_index_rebuild_requires_unfiltered_account(tmp_path: Path) -> None:
     asyncio.run(create_old_indices(tmp_path / "data"))
 
-    def before_start(node: SecuredNode) -> None:
+    def configure_node(node: SecuredNode) -> None:
         shutil.copytree(tmp_path / "data", node.home / "data", dirs_exist_ok=True)
         settings = node.home / "config" / "opensearch.yml"
         settings.write_text(settings.read_text() + SETTINGS)
-        add_reindex(node.home / "engine", RUNNING)
+        install_reindex_module(node.home / "engine", RUNNING)
 
-    with secured_cluster(RUNNING, count=1, before_start=before_start) as cluster, real_home() as home:
-        tls = trusting(cluster.authority.file)
+    with (
+        run_secured_cluster(RUNNING, count=1, before_start=configure_node) as cluster,
+        create_engine_state_dir() as home,
+    ):
+        tls = make_client_ssl_context(cluster.authority.file)
         tls.load_cert_chain(cluster.folder / "certs/admin.pem", cluster.folder / "certs/admin.key")
         with httpx.Client(base_url=cluster.nodes[0].url, verify=tls, timeout=60) as root:
-            site = Site(cluster, home, root)
+            site = ReindexSite(cluster, home, root)
             user = {"password": ACCOUNT[1], "backend_roles": ["admin"]}
             root.put(f"{SECURITY}/internalusers/{ACCOUNT[0]}", json=user).raise_for_status()
             site.adopt(ACCOUNT)
@@ -139,6 +142,6 @@ def test_only_an_unfiltered_account_rebuilds_an_index(tmp_path: Path) -> None:
 
             site.put_template({"settings": {"default_pipeline": "missing"}})
             site.adopt(ADMIN)
-            code, output, errors = site.reindex()
+            code, output, errors = site.run_reindex()
             site.assert_intact("rebuilt-2-books")
             assert (code, [one["subject"] for one in json.loads(output)["findings"]]) == (3, [PROTECTED]), errors

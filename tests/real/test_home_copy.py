@@ -17,13 +17,13 @@ import httpx
 import psycopg
 import pytest
 
-from shardlift.config.home import no_server
 from shardlift.config.settings import load_settings
+from shardlift.config.state_dir import hold_server_lock
 from shardlift.server.app import create_app
-from shardlift.server.auth.signing import sign
+from shardlift.server.auth.signing import sign_request
 from shardlift.server.backends import open_home_service
 from shardlift.system.clock import SystemClock
-from tests.support.databases.postgresql import server
+from tests.support.databases.postgresql import get_shared_server
 
 Shardlift = Callable[..., tuple[int, Any, str]]
 URL = "SHARDLIFT_DATABASE_URL"
@@ -32,9 +32,9 @@ URL = "SHARDLIFT_DATABASE_URL"
 @pytest.fixture
 def url(monkeypatch: pytest.MonkeyPatch) -> str:
     """An empty database in PostgreSQL."""
-    made = server().create()
-    monkeypatch.setenv(URL, made)
-    return made
+    database_url = get_shared_server().create_database()
+    monkeypatch.setenv(URL, database_url)
+    return database_url
 
 
 @pytest.fixture
@@ -51,49 +51,56 @@ def used(books: Shardlift, monkeypatch: pytest.MonkeyPatch) -> Shardlift:
     ):
         code, _, err = books(*command.split())
         assert code == 0, err
-    assert books("task", "pause", task_of(books, "films"))[0] == 0
+    assert books("task", "pause", get_latest_task_id(books, "films"))[0] == 0
     return books
 
 
-def task_of(shardlift: Shardlift, cluster: str) -> str:
+def get_latest_task_id(shardlift: Shardlift, cluster: str) -> str:
     return str(shardlift("task", "list", cluster, "--json")[1]["tasks"][0]["task_id"])
 
 
-def everything(shardlift: Shardlift) -> dict[str, Any]:
+def collect_visible_state(shardlift: Shardlift) -> dict[str, Any]:
     """Return the JSON output of the commands that show the stored state, keyed by command."""
-    looks = ("cluster show books", "cluster show films", "snapshot list books", "key list", "agency list", "audit list")
-    tasks = (f"task show {task_of(shardlift, name)}" for name in ("books", "films"))
-    seen = {look: shardlift(*look.split(), "--json") for look in (*looks, *tasks, "audit verify")}
+    commands = (
+        "cluster show books",
+        "cluster show films",
+        "snapshot list books",
+        "key list",
+        "agency list",
+        "audit list",
+    )
+    tasks = (f"task show {get_latest_task_id(shardlift, name)}" for name in ("books", "films"))
+    seen = {line: shardlift(*line.split(), "--json") for line in (*commands, *tasks, "audit verify")}
     assert {code for code, *_ in seen.values()} == {0}
-    return {look: document for look, (_, document, _) in seen.items()}
+    return {line: document for line, (_, document, _) in seen.items()}
 
 
-def signed_answer(shardlift: Shardlift) -> int:
+def send_signed_request(shardlift: Shardlift) -> int:
     """Send a signed API request against the current state directory, and return the status code."""
-    who = shardlift("credentials", "--json")[1]
+    keys = shardlift("credentials", "--json")[1]
 
-    async def ask() -> int:
+    async def fetch_status_code() -> int:
         async with open_home_service(load_settings()) as service:
             transport = httpx.ASGITransport(create_app(service))
             async with httpx.AsyncClient(transport=transport, base_url="http://here") as client:
-                path = f"http://here/v1.0/{who['project_id']}/clusters"
-                headers = sign("GET", path, ak=who["ak"], sk=who["sk"], now=SystemClock().now())
+                path = f"http://here/v1.0/{keys['project_id']}/clusters"
+                headers = sign_request("GET", path, ak=keys["ak"], sk=keys["sk"], now=SystemClock().now())
                 return (await client.get(path, headers=headers)).status_code
 
-    return asyncio.run(ask())
+    return asyncio.run(fetch_status_code())
 
 
-def test_a_home_moves_to_postgresql_and_back(
+def test_state_is_copied_to_postgresql_and_back(
     used: Shardlift, url: str, monkeypatch: pytest.MonkeyPatch, fast_home: Path
 ) -> None:
     monkeypatch.delenv(URL)
-    before = everything(used)
+    before = collect_visible_state(used)
     monkeypatch.setenv(URL, url)
     code, copied, err = used("home", "copy", "--to", "postgresql", "--json")
     assert (code, copied["database"]) == (0, "postgresql"), err
-    assert everything(used) == before
-    assert signed_answer(used) == 200
-    assert used("task", "resume", task_of(used, "films"), "--watch")[0] == 0
+    assert collect_visible_state(used) == before
+    assert send_signed_request(used) == 200
+    assert used("task", "resume", get_latest_task_id(used, "films"), "--watch")[0] == 0
     assert used("restart", "films", "--watch")[0] == 0, "new tasks get new numbers"
 
     monkeypatch.delenv(URL)
@@ -102,18 +109,18 @@ def test_a_home_moves_to_postgresql_and_back(
         "nobody continues with the old database"
     )
     monkeypatch.setenv(URL, url)
-    before = everything(used)
+    before = collect_visible_state(used)
     code, _, err = used("home", "copy", "--to", "sqlite")
     assert code == 0, err
     code, _, err = used("cluster", "list")
     assert (code, "no longer uses" in err, str(fast_home) in err) == (2, True, True), err
     monkeypatch.delenv(URL)
-    assert everything(used) == before
-    assert signed_answer(used) == 200
+    assert collect_visible_state(used) == before
+    assert send_signed_request(used) == 200
     assert used("restart", "films", "--watch")[0] == 0
 
 
-def test_a_backup_of_postgresql_becomes_a_home_with_sqlite(
+def test_postgresql_backup_is_restored_to_sqlite(
     used: Shardlift, url: str, monkeypatch: pytest.MonkeyPatch, fast_home: Path
 ) -> None:
     assert used("home", "copy", "--to", "postgresql")[0] == 0
@@ -129,12 +136,12 @@ def test_a_backup_of_postgresql_becomes_a_home_with_sqlite(
     (paused,) = restored["paused"]
     assert f"shardlift task show {paused}" in err
     assert used("key", "list", "--json")[1] == keys
-    assert signed_answer(used) == 200
+    assert send_signed_request(used) == 200
     assert {path.name for path in (fast_home / "new").iterdir()} >= {"shardlift.db", "master.key", "home.id"}
     assert not [path for path in fast_home.rglob("shardlift.*") if path.is_dir()], "no copies are left"
 
 
-def test_a_row_that_differs_stops_the_copy(books: Shardlift, url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_copy_is_aborted_on_row_mismatch(books: Shardlift, url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     with psycopg.connect(url, autocommit=True) as connection:
         connection.execute(
             "CREATE FUNCTION spoil() RETURNS trigger LANGUAGE plpgsql AS"
@@ -153,42 +160,42 @@ def test_a_row_that_differs_stops_the_copy(books: Shardlift, url: str, monkeypat
 
 
 @pytest.mark.parametrize("to", ["postgresql", "sqlite"])
-def test_a_copy_needs_both_databases(books: Shardlift, to: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_copy_requires_database_url(books: Shardlift, to: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv(URL, raising=False)
     code, _, err = books("home", "copy", "--to", to)
     assert (code, f"{URL} is not set" in err) == (2, True)
 
 
-def test_a_home_does_not_begin_anew_in_postgresql(books: Shardlift, url: str) -> None:
+def test_switching_to_postgresql_requires_copying_existing_state(books: Shardlift, url: str) -> None:
     code, _, err = books("cluster", "list")
     assert (code, "`shardlift home copy --to postgresql`" in err) == (2, True), err
     assert books("home", "copy", "--to", "postgresql")[0] == 0, url
     assert books("cluster", "show", "books")[0] == 0
 
 
-def test_a_copy_needs_an_empty_database(books: Shardlift, url: str) -> None:
+def test_copy_requires_empty_target_database(books: Shardlift, url: str) -> None:
     with psycopg.connect(url) as connection:
         connection.execute("INSERT INTO project (id, name, created_at) VALUES ('p', 'theirs', now())")
     code, _, err = books("home", "copy", "--to", "postgresql")
     assert (code, "its table project has rows" in err, "createdb" in err) == (2, True, True), err
 
 
-def test_no_copy_to_a_home_that_has_a_database(books: Shardlift, url: str, fast_home: Path) -> None:
+def test_copy_does_not_overwrite_sqlite_database(books: Shardlift, url: str, fast_home: Path) -> None:
     code, _, err = books("home", "copy", "--to", "sqlite")
     assert (code, f"this state directory already has a database: {fast_home}/shardlift.db" in err) == (2, True), err
     with psycopg.connect(url) as connection:
         assert connection.execute("SELECT to_regclass('copied_to_sqlite')").fetchone() == (None,)
 
 
-def test_no_copy_while_a_server_runs(books: Shardlift, url: str, fast_home: Path) -> None:
-    with no_server(fast_home):
+def test_copy_is_refused_while_server_is_running(books: Shardlift, url: str, fast_home: Path) -> None:
+    with hold_server_lock(fast_home):
         for to in ("postgresql", "sqlite"):
             code, _, err = books("home", "copy", "--to", to)
             assert (code, "is being served" in err) == (5, True), err
     assert url
 
 
-def test_no_copy_while_a_command_uses_the_home(books: Shardlift, url: str, fast_home: Path) -> None:
+def test_copy_is_refused_while_sqlite_database_is_in_use(books: Shardlift, url: str, fast_home: Path) -> None:
     """Another command might be running a task, and would continue to use the old database."""
     with closing(sqlite3.connect(fast_home / "shardlift.db")) as other:
         other.execute("SELECT * FROM project").fetchall()
@@ -199,33 +206,33 @@ def test_no_copy_while_a_command_uses_the_home(books: Shardlift, url: str, fast_
         assert connection.execute("SELECT count(*) FROM project").fetchone() == (0,)
 
 
-def test_no_copy_while_a_worker_uses_postgresql(books: Shardlift, url: str) -> None:
+def test_copy_is_refused_while_worker_uses_postgresql(books: Shardlift, url: str) -> None:
     with psycopg.connect(url, application_name="shardlift"):
         code, _, err = books("home", "copy", "--to", "postgresql")
     assert (code, "127.0.0.1" in err, "shardlift worker" in err) == (5, True, True), err
 
 
-def test_a_backup_replaces_no_file(books: Shardlift, fast_home: Path) -> None:
+def test_backup_does_not_overwrite_existing_file(books: Shardlift, fast_home: Path) -> None:
     file = fast_home / "notes.txt"
     file.write_text("mine")
     code, _, err = books("backup", str(file))
     assert (code, "File exists" in err, file.read_text()) == (2, True, "mine")
 
 
-def test_a_backup_needs_the_right_master_key(books: Shardlift, fast_home: Path) -> None:
+def test_backup_requires_master_key(books: Shardlift, fast_home: Path) -> None:
     (fast_home / "master.key").unlink()
     code, _, err = books("backup", str(fast_home / "b.tar"))
     assert (code, "master.key is missing" in err, (fast_home / "b.tar").exists()) == (2, True, False), err
 
 
-def test_restore_replaces_no_home(books: Shardlift, fast_home: Path) -> None:
+def test_restore_does_not_overwrite_existing_state(books: Shardlift, fast_home: Path) -> None:
     assert books("backup", str(fast_home / "b.tar"))[0] == 0
     code, _, err = books("restore", str(fast_home / "b.tar"))
     assert (code, f"mv {fast_home} " in err) == (2, True)
     assert books("cluster", "show", "books")[0] == 0
 
 
-def test_restore_brings_back_a_lost_database(books: Shardlift, tmp_path: Path, fast_home: Path) -> None:
+def test_restore_recovers_deleted_database(books: Shardlift, tmp_path: Path, fast_home: Path) -> None:
     """Other files in the state directory remain, and SQLite must not apply the old WAL to the restored database."""
     before = books("cluster", "show", "books", "--json")
     assert books("backup", str(tmp_path / "b.tar"))[0] == 0
@@ -242,7 +249,9 @@ def test_restore_brings_back_a_lost_database(books: Shardlift, tmp_path: Path, f
     assert books("cluster", "show", "books", "--json") == before
 
 
-def test_restore_needs_the_right_master_key(books: Shardlift, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_restore_requires_matching_master_key(
+    books: Shardlift, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     assert books("backup", str(tmp_path / "b.tar"))[0] == 0
     monkeypatch.setenv("SHARDLIFT_HOME", str(tmp_path / "new"))
     assert books("masterkey", "show")[0] == 0
@@ -255,25 +264,25 @@ def test_restore_needs_the_right_master_key(books: Shardlift, tmp_path: Path, mo
     assert not (tmp_path / "new" / "home.id").exists()
 
 
-def _changed(name: str, **more: Any) -> Callable[[Path, Path], None]:
+def _make_member_adder(name: str, **more: Any) -> Callable[[Path, Path], None]:
     """Return a function that copies a backup archive and appends the given tar member."""
 
-    def change(good: Path, bad: Path) -> None:
+    def add_member(good: Path, bad: Path) -> None:
         bad.write_bytes(good.read_bytes())
-        about = tarfile.TarInfo(name)
+        member = tarfile.TarInfo(name)
         for field, value in more.items():
-            setattr(about, field, value)
+            setattr(member, field, value)
         with tarfile.open(bad, "a:") as archive:
-            archive.addfile(about, io.BytesIO(b"\0" * about.size))
+            archive.addfile(member, io.BytesIO(b"\0" * member.size))
 
-    return change
+    return add_member
 
 
-def _cut(good: Path, bad: Path) -> None:
+def _truncate_backup(good: Path, bad: Path) -> None:
     bad.write_bytes(good.read_bytes()[:50_000])
 
 
-def _only_a_key(good: Path, bad: Path) -> None:
+def _write_key_only_backup(good: Path, bad: Path) -> None:
     del good
     with tarfile.open(bad, "w:") as archive:
         archive.addfile(tarfile.TarInfo("master.key"))
@@ -282,20 +291,23 @@ def _only_a_key(good: Path, bad: Path) -> None:
 @pytest.mark.parametrize(
     ("make", "words"),
     [
-        (_changed("../evil", size=3), "it contains '../evil'"),
-        (_changed("serve.json", size=3), "it contains 'serve.json'"),
-        (_changed("master.key", type=tarfile.SYMTYPE, linkname="/etc/shadow"), "it contains 'master.key'"),
-        (_changed("credentials.toml", type=tarfile.LNKTYPE, linkname="home.id"), "it contains 'credentials.toml'"),
-        (_changed("master.key", size=10**7), "master.key is too large"),
-        (_changed("home.id", size=3), "not a valid state directory ID"),
-        (_cut, "unexpected end"),
-        (_only_a_key, "it is missing home.id, shardlift.db"),
+        (_make_member_adder("../evil", size=3), "it contains '../evil'"),
+        (_make_member_adder("serve.json", size=3), "it contains 'serve.json'"),
+        (_make_member_adder("master.key", type=tarfile.SYMTYPE, linkname="/etc/shadow"), "it contains 'master.key'"),
+        (
+            _make_member_adder("credentials.toml", type=tarfile.LNKTYPE, linkname="home.id"),
+            "it contains 'credentials.toml'",
+        ),
+        (_make_member_adder("master.key", size=10**7), "master.key is too large"),
+        (_make_member_adder("home.id", size=3), "not a valid state directory ID"),
+        (_truncate_backup, "unexpected end"),
+        (_write_key_only_backup, "it is missing home.id, shardlift.db"),
         (lambda _good, bad: bad.write_text("hello"), "not a complete Shardlift backup"),
         (lambda _good, bad: bad.mkdir(), "Is a directory"),
         (lambda _good, _bad: None, "No such file"),
     ],
 )
-def test_restore_refuses_other_files(
+def test_restore_rejects_invalid_backup_files(
     books: Shardlift,
     make: Callable[[Path, Path], None],
     words: str,

@@ -12,58 +12,58 @@ import psycopg
 from sqlalchemy import text
 from structlog.testing import capture_logs
 
-from shardlift.access.audit import ACCEPTED, Act
-from shardlift.background.loops import working
+from shardlift.access.audit import ACCEPTED, AuditEntry
+from shardlift.background.loops import run_all_loops
 from shardlift.config.settings import Settings
 from shardlift.model import TaskStatus
 from shardlift.server.backends import open_home_service
 from shardlift.store.database import Database
 from shardlift.store.postgresql import open_database
-from tests.support.databases.fleet import until_ended, upgrade_many
-from tests.support.databases.postgresql import running
+from tests.support.databases.fleet import submit_upgrades, wait_for_tasks
+from tests.support.databases.postgresql import run_postgres_server
 
 
-async def test_work_begins_again_after_an_error_that_nobody_expected(fast_home: Path) -> None:
-    with running() as server:
-        url = server.create()
+async def test_background_work_restarts_after_unexpected_error(fast_home: Path) -> None:
+    with run_postgres_server() as server:
+        url = server.create_database()
         async with open_home_service(Settings(home=fast_home, database_url=url), role="test") as service:
             with capture_logs() as logs, psycopg.connect(url, autocommit=True) as other:
                 other.execute("ALTER TABLE task RENAME TO away")
-                async with working(service):
+                async with run_all_loops(service):
                     failed = "background work failed, restarting"
                     while not any(one["event"] == failed for one in logs):  # noqa: ASYNC110  (no event to await)
                         await asyncio.sleep(0.1)
                     other.execute("ALTER TABLE away RENAME TO task")
-                    ended = await until_ended(service, await upgrade_many(service, 1, speed=1000))
+                    ended = await wait_for_tasks(service, await submit_upgrades(service, 1, speed=1000))
             assert [one.status for one in ended] == [TaskStatus.SUCCESS]
 
 
-async def test_each_process_exports_to_its_own_file_whoever_sends_the_messages(fast_home: Path, tmp_path: Path) -> None:
+async def test_audit_file_is_written_while_other_process_sends_notifications(fast_home: Path, tmp_path: Path) -> None:
     file = tmp_path / "audit.log"
-    with running() as server:
-        url = server.create()
+    with run_postgres_server() as server:
+        url = server.create_database()
         first = Settings(home=fast_home, database_url=url, notify_url="http://127.0.0.1:1/")
         second = Settings(home=tmp_path, database_url=url, audit_file=str(file))
-        async with open_home_service(first) as one, working(one):
+        async with open_home_service(first) as one, run_all_loops(one):
             await asyncio.sleep(1)  # let this process become the notification sender
-            async with open_home_service(second) as other, working(other):
-                await one.audit.record(Act("css", actor="me", project_id="mine", action="upgrade"), ACCEPTED)
+            async with open_home_service(second) as other, run_all_loops(other):
+                await one.audit.record(AuditEntry("css", actor="me", project_id="mine", action="upgrade"), ACCEPTED)
                 async with asyncio.timeout(20):
                     while not file.exists():  # noqa: ASYNC110  (a thread writes it)
                         await asyncio.sleep(0.1)
 
 
-async def test_a_process_that_waits_for_its_turn_lets_vacuum_work() -> None:
+async def test_waiting_for_advisory_lock_does_not_block_vacuum() -> None:
     """A blocked statement would hold a snapshot, so PostgreSQL could not vacuum rows that changed after it."""
 
-    async def wait(database: Database) -> None:
-        async with database.only_one("site"):
+    async def wait_for_lock(database: Database) -> None:
+        async with database.hold_named_lock("site"):
             raise AssertionError("the other process still has its turn")
 
-    with running() as server:
-        url = server.create()
-        async with open_database(url) as first, open_database(url) as second, first.only_one("site"):
-            waiting = asyncio.create_task(wait(second))
+    with run_postgres_server() as server:
+        url = server.create_database()
+        async with open_database(url) as first, open_database(url) as second, first.hold_named_lock("site"):
+            waiting = asyncio.create_task(wait_for_lock(second))
             await asyncio.sleep(0.5)
             query = (
                 "SELECT state, backend_xmin FROM pg_stat_activity WHERE query LIKE '%%advisory_lock%%' AND pid <> %s"
@@ -74,52 +74,52 @@ async def test_a_process_that_waits_for_its_turn_lets_vacuum_work() -> None:
             waiting.cancel()
 
 
-async def test_a_process_that_freezes_between_two_rows_counts_as_idle() -> None:
+async def test_session_is_idle_in_transaction_between_executemany_rows() -> None:
     """A frozen process must appear idle, or PostgreSQL never ends its transaction and no worker can take over."""
     states = []
 
-    def rows(other: psycopg.Connection) -> Iterator[tuple[str]]:
+    def generate_rows(other: psycopg.Connection) -> Iterator[tuple[str]]:
         for number in range(3):
             yield (str(number),)
             query = "SELECT state FROM pg_stat_activity WHERE query LIKE 'UPDATE project%'"
             states.extend(other.execute(query).fetchall())
 
-    with running() as server:
-        url = server.create()
+    with run_postgres_server() as server:
+        url = server.create_database()
         async with open_database(url) as database, database.write(alone=False) as connection:
             driver = (await connection.get_raw_connection()).driver_connection
             assert driver is not None
             with psycopg.connect(url, autocommit=True) as other:
-                await driver.cursor().executemany("UPDATE project SET name = name WHERE id = %s", rows(other))
+                await driver.cursor().executemany("UPDATE project SET name = name WHERE id = %s", generate_rows(other))
     assert states == [("idle in transaction",)] * 3
 
 
-def test_the_work_on_a_first_real_cluster_imports_no_slow_library(tmp_path: Path) -> None:
+def test_opening_backend_imports_no_slow_libraries(tmp_path: Path) -> None:
     """These imports can take 4 s on a busy machine, which would delay lease renewals."""
     code = """
 import sys
 from pathlib import Path
 from shardlift.background.loops import import_slow_libraries
 from shardlift.hosts.ssh.commands import SshHosts
-from shardlift.model import SshLogin
+from shardlift.model import SshAccess
 from shardlift.server.backends import open_backend
 from shardlift.config.settings import Settings
 import_slow_libraries()
 before = set(sys.modules)
-open_backend(Settings(home=Path(sys.argv[1]))).driver("local")
-SshHosts(SshLogin("me"))
+open_backend(Settings(home=Path(sys.argv[1]))).get_driver("local")
+SshHosts(SshAccess("me"))
 print(*{name.partition(".")[0] for name in set(sys.modules) - before})
 """
-    done = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-c", code, tmp_path], capture_output=True, text=True, check=True, timeout=100
     )
-    assert set(done.stdout.split()) <= {"shardlift"}
+    assert set(result.stdout.split()) <= {"shardlift"}
 
 
-async def test_a_slow_reader_keeps_its_transaction() -> None:
+async def test_slow_read_transaction_does_not_time_out() -> None:
     """On a busy machine, reading 200 tasks can take longer than the idle timeout for write transactions."""
-    with running() as server:
-        async with open_database(server.create()) as database, database.read() as connection:
+    with run_postgres_server() as server:
+        async with open_database(server.create_database()) as database, database.read() as connection:
             await connection.exec_driver_sql("SELECT 1")
             await asyncio.sleep(5)
             assert await connection.scalar(text("SELECT 2")) == 2

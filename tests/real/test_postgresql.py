@@ -11,57 +11,57 @@ from sqlalchemy import insert
 from shardlift.store import postgresql
 from shardlift.store.database import Database, StoreError
 from shardlift.store.tables import project
-from tests.support.databases.postgresql import server
+from tests.support.databases.postgresql import get_shared_server
 
 
-async def test_processes_hear_of_each_others_commits_in_postgresql() -> None:
-    url = server().create()
+async def test_commit_notifies_other_processes() -> None:
+    url = get_shared_server().create_database()
     async with postgresql.open_database(url) as one, postgresql.open_database(url) as other:
-        mark = await _quiet(other)
-        waiting = asyncio.create_task(other.wait_change(mark, 30))
+        mark = await _wait_until_listening(other)
+        waiting = asyncio.create_task(other.wait_for_change(mark, 30))
         async with one.write() as connection:
             await connection.execute(insert(project).values(id="p", name="p", created_at=datetime.now(UTC)))
         assert await asyncio.wait_for(waiting, 10) != mark
-        assert other.mark() == other.mark(), "nothing has changed since"
+        assert other.get_change_counter() == other.get_change_counter(), "nothing has changed since"
 
 
-async def test_one_process_at_a_time_does_the_work_of_a_site() -> None:
-    url = server().create()
+async def test_named_lock_is_held_by_one_process_at_a_time() -> None:
+    url = get_shared_server().create_database()
     async with postgresql.open_database(url) as one, postgresql.open_database(url) as other:
 
-        async def take() -> None:
-            async with other.only_one("site"):
+        async def acquire_lock() -> None:
+            async with other.hold_named_lock("site"):
                 pass
 
-        async with one.only_one("site"):
-            waiting = asyncio.create_task(take())
-            async with other.only_one("another site"):
+        async with one.hold_named_lock("site"):
+            waiting = asyncio.create_task(acquire_lock())
+            async with other.hold_named_lock("another site"):
                 assert not waiting.done()
         await asyncio.wait_for(waiting, 10)
 
 
-async def test_other_processes_see_whether_a_site_is_being_run() -> None:
-    url, another_database = server().create(), server().create()
+async def test_named_lock_is_visible_to_other_processes() -> None:
+    url, another_database = get_shared_server().create_database(), get_shared_server().create_database()
     async with postgresql.open_database(url) as one, postgresql.open_database(url) as other:
-        assert not await other.is_taken("site")
-        async with one.only_one("site"), postgresql.open_database(another_database) as unrelated:
-            assert await other.is_taken("site")
+        assert not await other.is_lock_held("site")
+        async with one.hold_named_lock("site"), postgresql.open_database(another_database) as unrelated:
+            assert await other.is_lock_held("site")
             for name in "abcdefgh":  # some have a negative hash
-                async with one.only_one(name):
-                    assert await other.is_taken(name)
-            assert not await other.is_taken("another site")
-            assert not await unrelated.is_taken("site")
+                async with one.hold_named_lock(name):
+                    assert await other.is_lock_held(name)
+            assert not await other.is_lock_held("another site")
+            assert not await unrelated.is_lock_held("site")
         async with asyncio.timeout(10):
-            while await other.is_taken("site"):  # noqa: ASYNC110  (PostgreSQL ends a session after its client)
+            while await other.is_lock_held("site"):  # noqa: ASYNC110  (PostgreSQL ends a session after its client)
                 await asyncio.sleep(0.01)
 
 
-async def test_the_work_of_a_site_ends_with_its_connection() -> None:
-    url = server().create()
+async def test_lock_holder_fails_when_its_connection_is_closed() -> None:
+    url = get_shared_server().create_database()
     async with postgresql.open_database(url) as one, postgresql.open_database(url) as other:
 
-        async def work() -> None:
-            async with one.only_one("site"):
+        async def terminate_lock_connection() -> None:
+            async with one.hold_named_lock("site"):
                 async with other.write() as connection:
                     await connection.exec_driver_sql(
                         "SELECT pg_terminate_backend(pid) FROM pg_locks WHERE locktype = 'advisory' AND objsubid = 2"
@@ -70,13 +70,13 @@ async def test_the_work_of_a_site_ends_with_its_connection() -> None:
                 await asyncio.sleep(30)
 
         with pytest.raises(StoreError, match="connection was closed"):
-            await work()
+            await terminate_lock_connection()
 
 
-async def _quiet(database: Database) -> int:
+async def _wait_until_listening(database: Database) -> int:
     """Wait until the database is listening for change notifications, and return its change marker."""
     for _ in range(1000):
         await asyncio.sleep(0.01)
-        if (mark := database.mark()) == database.mark():
+        if (mark := database.get_change_counter()) == database.get_change_counter():
             return mark
     raise AssertionError("it does not listen")

@@ -7,32 +7,34 @@ import json
 import httpx
 import pytest
 
-from tests.support.engine.cluster import linked_images, real_home
-from tests.support.engine.shelves import Shelves
-from tests.support.quick_start import command
+from tests.support.cli_process import run_cli_command
+from tests.support.engine.cluster import clone_images_dir, create_engine_state_dir
+from tests.support.engine.rollback_dataset import RollbackDataset
 
 OLD, NEW = "opensearch:2.19.4", "opensearch:3.4.0"
 
 
 @pytest.mark.timeout(1800)
-def test_a_node_returns_with_exactly_its_old_documents() -> None:
-    with real_home() as home:
-        linked_images(home, OLD, NEW)
-        made = json.loads(command(home, "cluster", "create", "small", "--image", OLD, "--nodes", "1", "--json"))
+def test_rollback_restores_original_documents() -> None:
+    with create_engine_state_dir() as home:
+        clone_images_dir(home, OLD, NEW)
+        created = json.loads(
+            run_cli_command(home, "cluster", "create", "small", "--image", OLD, "--nodes", "1", "--json")
+        )
         try:
-            with httpx.Client(base_url=made["nodes"][0]["url"], timeout=150) as client:
-                shelves = Shelves(client)
-                shelves.fill()
-                before = shelves.documents()
+            with httpx.Client(base_url=created["nodes"][0]["url"], timeout=150) as client:
+                shelves = RollbackDataset(client)
+                shelves.populate()
+                before = shelves.fetch_documents()
 
-                command(home, "upgrade", "small", "--to", NEW, "--downtime", "--watch")
-                assert (shelves.versions(), shelves.documents()) == ({"3.4.0"}, before)
-                shelves.change()
-                assert shelves.documents() != before
+                run_cli_command(home, "upgrade", "small", "--to", NEW, "--downtime", "--watch")
+                assert (shelves.fetch_versions(), shelves.fetch_documents()) == ({"3.4.0"}, before)
+                shelves.modify_data()
+                assert shelves.fetch_documents() != before
 
-                command(home, "task", "rollback", "small", "--yes", "--watch")
-                assert (shelves.versions(), shelves.documents()) == ({"2.19.4"}, before)
-                assert not any(shelves.call("GET", "/_cluster/settings").values())
+                run_cli_command(home, "task", "rollback", "small", "--yes", "--watch")
+                assert (shelves.fetch_versions(), shelves.fetch_documents()) == ({"2.19.4"}, before)
+                assert not any(shelves.request("GET", "/_cluster/settings").values())
                 assert not [*(home / "nodes").rglob("*kept*")]
         finally:
-            command(home, "cluster", "delete", "small", "--yes")
+            run_cli_command(home, "cluster", "delete", "small", "--yes")

@@ -8,14 +8,14 @@ from contextlib import contextmanager
 
 
 @contextmanager
-def counted() -> Iterator[list[int]]:
+def count_calls() -> Iterator[list[int]]:
     """Count the function calls in the current thread, including calls to C functions."""
     calls, before = [0], sys.getprofile()
 
-    def count(_frame: object, event: str, _argument: object) -> None:
+    def record_call(_frame: object, event: str, _argument: object) -> None:
         calls[0] += event in {"call", "c_call"}
 
-    sys.setprofile(count)
+    sys.setprofile(record_call)
     try:
         yield calls
     finally:

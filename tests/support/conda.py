@@ -8,7 +8,7 @@ from pathlib import Path
 
 from tests.support import needs
 
-_DOWNLOAD_S = 900
+_DOWNLOAD_TIMEOUT_S = 900
 
 
 def install_package(package: str, prefix: Path, *, dependencies: bool = True) -> None:
@@ -16,7 +16,18 @@ def install_package(package: str, prefix: Path, *, dependencies: bool = True) ->
     if prefix.exists():
         prefix.rmdir()
     with tempfile.TemporaryDirectory() as root:
-        command = [needs.micromamba(), "create", "-qy", "-r", root, "-p", str(prefix), "-c", "conda-forge", package]
+        command = [
+            needs.require_micromamba(),
+            "create",
+            "-qy",
+            "-r",
+            root,
+            "-p",
+            str(prefix),
+            "-c",
+            "conda-forge",
+            package,
+        ]
         if not dependencies:
             command.append("--no-deps")
-        subprocess.run(command, check=True, timeout=_DOWNLOAD_S, stdout=subprocess.DEVNULL)
+        subprocess.run(command, check=True, timeout=_DOWNLOAD_TIMEOUT_S, stdout=subprocess.DEVNULL)

@@ -21,32 +21,32 @@ _TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
 _STARTED = pytest.StashKey[float]()
 
 
-def cpu_seconds() -> float:
+def get_cpu_seconds() -> float:
     """Return the CPU time of this process and its descendants. Running descendants are only visible on Linux."""
     usages = (resource.getrusage(resource.RUSAGE_SELF), resource.getrusage(resource.RUSAGE_CHILDREN))
-    return sum(usage.ru_utime + usage.ru_stime for usage in usages) + _descendant_seconds(os.getpid())
+    return sum(usage.ru_utime + usage.ru_stime for usage in usages) + _get_descendant_cpu_seconds(os.getpid())
 
 
-def _descendant_seconds(pid: int) -> float:
+def _get_descendant_cpu_seconds(pid: int) -> float:
     # psutil reads every process of the machine to find the children, which takes longer than most tests.
     seconds = 0.0
-    for thread in _threads(pid):
+    for thread in _list_threads(pid):
         with suppress(OSError):  # the thread or the child has just ended
             for child in (thread / "children").read_text().split():
                 fields = Path("/proc", child, "stat").read_bytes().rpartition(b")")[2].split()
                 ticks = sum(map(int, fields[11:15]))  # utime, stime, cutime and cstime
-                seconds += ticks / _TICKS_PER_SECOND + _descendant_seconds(int(child))
+                seconds += ticks / _TICKS_PER_SECOND + _get_descendant_cpu_seconds(int(child))
     return seconds
 
 
-def _threads(pid: int) -> list[Path]:
+def _list_threads(pid: int) -> list[Path]:
     try:
         return list(Path("/proc", str(pid), "task").iterdir())
     except OSError:
         return []
 
 
-class Recorder:
+class CpuTimeRecorder:
     """A plugin that measures CPU time in the test's process and sends it to the main process in the test report."""
 
     def __init__(self, count: int, path: Path | None) -> None:
@@ -56,13 +56,13 @@ class Recorder:
 
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_protocol(self, item: pytest.Item) -> Generator[None, object, object]:
-        item.stash[_STARTED] = cpu_seconds()
+        item.stash[_STARTED] = get_cpu_seconds()
         return (yield)
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_makereport(self, item: pytest.Item, call: pytest.CallInfo[None]) -> None:
         if call.when == "teardown":
-            item.user_properties.append((_PROPERTY, max(0.0, cpu_seconds() - item.stash[_STARTED])))
+            item.user_properties.append((_PROPERTY, max(0.0, get_cpu_seconds() - item.stash[_STARTED])))
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         seconds = dict(report.user_properties).get(_PROPERTY)
@@ -92,4 +92,4 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     count, path = config.getoption("cpu_times"), config.getoption("cpu_times_file")
     if count or path:
-        config.pluginmanager.register(Recorder(count, path))
+        config.pluginmanager.register(CpuTimeRecorder(count, path))

@@ -8,7 +8,7 @@ from pathlib import Path
 ROOT = Path(__file__).parents[2]
 
 
-def rows(document: str, first: str) -> list[list[str]]:
+def read_table_rows(document: str, first: str) -> list[list[str]]:
     """Return the cells of each Markdown table row whose first cell matches the pattern."""
     lines = (ROOT / document).read_text("utf-8").splitlines()
     # An escaped pipe is part of the cell's content.

@@ -1,8 +1,8 @@
 """Test prerequisites outside .venv, with a check and an installation command for each.
 
-A test, fixture or helper calls `needs.chromium()`, which returns the program's path. `pytest.mark.needs("root", "git")`
-runs the same check for a test or a module. If a prerequisite is missing, the test is skipped, or fails if the
-environment has CI=true.
+A test, fixture or helper calls `needs.require_chromium()`, which returns the program's path.
+`pytest.mark.needs("root", "git")` runs the same check for a test or a module. If a prerequisite is missing, the test is
+skipped, or fails if the environment has CI=true.
 
 `python -m tests.support.needs git chromium` prints the missing Debian packages, for tools/programs.
 """
@@ -31,7 +31,7 @@ _PATH = f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin:/usr/local/go/bin
 _INSTALL = "sudo apt-get install --no-install-recommends"
 
 
-def _missing(name: str, command: str) -> None:
+def _skip_or_fail(name: str, command: str) -> None:
     """Skip the current test, or fail it if CI=true."""
     __tracebackhide__ = True
     reason = f"needs {name}: {command}"
@@ -41,7 +41,7 @@ def _missing(name: str, command: str) -> None:
 
 
 @dataclass(frozen=True)
-class Program:
+class RequiredProgram:
     """A program or library that some tests require. `find` returns its path, or None if it is missing."""
 
     name: str
@@ -52,11 +52,11 @@ class Program:
         __tracebackhide__ = True
         found = self.find()
         if found is None:
-            _missing(self.name, f"{_INSTALL} {self.packages}")
+            _skip_or_fail(self.name, f"{_INSTALL} {self.packages}")
         return str(found)
 
 
-def _on_path(*names: str) -> Callable[[], str | None]:
+def _make_path_finder(*names: str) -> Callable[[], str | None]:
     return lambda: next(filter(None, (shutil.which(name, path=_PATH) for name in names)), None)
 
 
@@ -64,7 +64,7 @@ def _find_postgresql() -> str | None:
     """Return the path of the newest PostgreSQL server. Debian does not install it on the PATH."""
     found = Path("/usr/lib/postgresql").glob("*/bin/postgres")
     newest = max(found, key=lambda path: float(path.parent.parent.name), default=None)
-    return _on_path("postgres")() if newest is None else str(newest)
+    return _make_path_finder("postgres")() if newest is None else str(newest)
 
 
 def _find_libatomic() -> str | None:
@@ -74,49 +74,51 @@ def _find_libatomic() -> str | None:
         return None
 
 
-git = Program("Git", "git", _on_path("git"))
-go = Program("Go", "golang-go", _on_path("go"))
-shellcheck = Program("ShellCheck", "shellcheck", _on_path("shellcheck"))
-haproxy = Program("HAProxy", "haproxy", _on_path("haproxy"))
-libatomic = Program("libatomic for Playwright", "libatomic1", _find_libatomic)
-node = Program("Node.js", "nodejs npm", lambda: _on_path("npm")() and _on_path("node")())
-openssl = Program("OpenSSL", "openssl", _on_path("openssl"))
-postgresql = Program("PostgreSQL", "postgresql", _find_postgresql)
-slapd = Program("OpenLDAP's server", "slapd", _on_path("slapd"))
-ssh = Program("OpenSSH's client", "openssh-client", _on_path("ssh-agent"))
-_browser = Program("Chromium", "chromium fonts-dejavu-core", _on_path("chromium", "chromium-browser", "google-chrome"))
+git = RequiredProgram("Git", "git", _make_path_finder("git"))
+go = RequiredProgram("Go", "golang-go", _make_path_finder("go"))
+shellcheck = RequiredProgram("ShellCheck", "shellcheck", _make_path_finder("shellcheck"))
+haproxy = RequiredProgram("HAProxy", "haproxy", _make_path_finder("haproxy"))
+libatomic = RequiredProgram("libatomic for Playwright", "libatomic1", _find_libatomic)
+node = RequiredProgram("Node.js", "nodejs npm", lambda: _make_path_finder("npm")() and _make_path_finder("node")())
+openssl = RequiredProgram("OpenSSL", "openssl", _make_path_finder("openssl"))
+postgresql = RequiredProgram("PostgreSQL", "postgresql", _find_postgresql)
+slapd = RequiredProgram("OpenLDAP's server", "slapd", _make_path_finder("slapd"))
+ssh = RequiredProgram("OpenSSH's client", "openssh-client", _make_path_finder("ssh-agent"))
+_browser = RequiredProgram(
+    "Chromium", "chromium fonts-dejavu-core", _make_path_finder("chromium", "chromium-browser", "google-chrome")
+)
 
 
-def chromium() -> str:
+def require_chromium() -> str:
     """Return the path of the browser that Playwright controls."""
     __tracebackhide__ = True
     libatomic()
     return _browser()
 
 
-def micromamba() -> str:
+def require_micromamba() -> str:
     """Return the path of micromamba, which installs OpenSearch modules and full JDKs from conda-forge."""
     __tracebackhide__ = True
-    if (found := _on_path("micromamba")()) is None:
-        _missing("micromamba", "install it from its releases, into a directory of PATH")
+    if (found := _make_path_finder("micromamba")()) is None:
+        _skip_or_fail("micromamba", "install it from its releases, into a directory of PATH")
     return str(found)
 
 
-def root() -> None:
+def require_root() -> None:
     __tracebackhide__ = True
     if os.geteuid() != 0:
-        _missing("root", "run it as root, in a checkout of root's own")
+        _skip_or_fail("root", "run it as root, in a checkout of root's own")
 
 
-def ipv6() -> None:
+def require_ipv6() -> None:
     __tracebackhide__ = True
     try:
         socket.create_server(("::1", 0), family=socket.AF_INET6).close()
     except OSError:
-        _missing("IPv6 on loopback", "sudo sysctl net.ipv6.conf.lo.disable_ipv6=0")
+        _skip_or_fail("IPv6 on loopback", "sudo sysctl net.ipv6.conf.lo.disable_ipv6=0")
 
 
-def mount_namespace() -> tuple[str, ...]:
+def require_mount_namespace() -> tuple[str, ...]:
     """Return the prefix that runs a command as root in a private mount namespace.
 
     The kernel denies this to an ordinary user in a chroot. Most containers and some AppArmor policies deny it too.
@@ -124,24 +126,24 @@ def mount_namespace() -> tuple[str, ...]:
     __tracebackhide__ = True
     prefix = ("unshare", "--mount", *(["--map-root-user"] if os.geteuid() else []))
     if subprocess.run((*prefix, "true"), capture_output=True, check=False).returncode:
-        _missing("a mount namespace", "run it as root, with CAP_SYS_ADMIN")
+        _skip_or_fail("a mount namespace", "run it as root, with CAP_SYS_ADMIN")
     return prefix
 
 
-def java(reference: str) -> Jvm:
+def require_java(reference: str) -> Jvm:
     """Return a JVM that can run the image. The virtual environment provides Java 21 without development modules."""
     __tracebackhide__ = True
     from shardlift.config.settings import load_settings  # noqa: PLC0415
     from shardlift.errors import DriverError  # noqa: PLC0415  (most runs need none of this)
-    from shardlift.hosts.local.jvm import choose, find  # noqa: PLC0415
-    from shardlift.images.catalogue import Catalogue  # noqa: PLC0415
-    from tests.support.engine.cluster import shared_images  # noqa: PLC0415
+    from shardlift.hosts.local.jvm import discover_jvms, select_jvm  # noqa: PLC0415
+    from shardlift.images.catalog import ImageCatalog  # noqa: PLC0415
+    from tests.support.engine.cluster import get_shared_images_dir  # noqa: PLC0415
 
-    image = Catalogue(shared_images()).find(reference)
+    image = ImageCatalog(get_shared_images_dir()).find(reference)
     try:
-        return choose(image, find(load_settings()))
+        return select_jvm(image, discover_jvms(load_settings()))
     except DriverError as error:
-        _missing(f"a Java for {reference}", str(error.remedy))
+        _skip_or_fail(f"a Java for {reference}", str(error.remedy))
         raise
 
 
@@ -172,7 +174,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     __tracebackhide__ = True
     for marker in item.iter_markers("needs"):
         for name in marker.args:
-            for need in (root,) if name == "root" else _PROGRAMS[name]:
+            for need in (require_root,) if name == "root" else _PROGRAMS[name]:
                 need()
 
 

@@ -11,29 +11,34 @@ _RECORDED = json.loads((Path(__file__).parents[1] / "data" / "settings.json").re
 _FORK = Version(7, 10, 2)
 
 # For each release, in upgrade order: the settings that a node reports although its configuration file lacks them.
-ADDS: dict[str, list[str]] = _RECORDED["adds"]
+IMPLICIT_SETTINGS: dict[str, list[str]] = _RECORDED["adds"]
 
 
-def release(reference: str) -> tuple[EngineKind, Version]:
+def parse_release(reference: str) -> tuple[EngineKind, Version]:
     engine, version = reference.split(":")
     return EngineKind(engine), Version.parse(version)
 
 
-def _of(reference: str, part: str) -> set[str]:
+def _get_recorded_settings(reference: str, part: str) -> set[str]:
     found = (names for releases, names in _RECORDED[part].items() if reference in releases.split())
     return {name.replace("*", "x") for names in found for name in names}
 
 
-def known(reference: str) -> set[str]:
+def get_known_settings(reference: str) -> set[str]:
     """Return the settings that a release accepts, including those of X-Pack modules that the recorded node lacked."""
-    return _of(reference, "knows") | _of(reference, "declares")
+    return _get_recorded_settings(reference, "knows") | _get_recorded_settings(reference, "declares")
 
 
-def gone(reference: str) -> set[str]:
+def get_removed_settings(reference: str) -> set[str]:
     """Return the settings of earlier releases that the given release no longer supports."""
-    engine, version = release(reference)
+    engine, version = parse_release(reference)
 
-    def precedes(other: tuple[EngineKind, Version]) -> bool:
+    def is_predecessor(other: tuple[EngineKind, Version]) -> bool:
         return other[1] < version if other[0] is engine else engine is EngineKind.OPENSEARCH and other[1] <= _FORK
 
-    return {name for other in ADDS if precedes(release(other)) for name in known(other)} - known(reference)
+    return {
+        name
+        for other in IMPLICIT_SETTINGS
+        if is_predecessor(parse_release(other))
+        for name in get_known_settings(other)
+    } - get_known_settings(reference)

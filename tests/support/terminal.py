@@ -21,22 +21,22 @@ from rich.text import Text
 # A live view moves the cursor up and erases lines before it draws them again.
 _REDRAWN = re.compile(r"((?:\r?\x1b\[(?:1A|2K))+)")
 _CURSOR = re.compile(r"\x1b\[\?25[hl]")
-_TO_COPY = re.compile(r"[ #]*(?:\S+|\S*`[^`]+`\S*|(?:shardlift|sudo|export|ssh|curl|GET|PUT|POST|DELETE) .*)")
-_SILENCE_S = 120
+_COPYABLE_LINE = re.compile(r"[ #]*(?:\S+|\S*`[^`]+`\S*|(?:shardlift|sudo|export|ssh|curl|GET|PUT|POST|DELETE) .*)")
+_READ_TIMEOUT_S = 120
 
 
-def too_wide(screen: str, columns: int) -> list[str]:
+def find_overlong_lines(screen: str, columns: int) -> list[str]:
     """Return the lines that are wider than the terminal, except single commands or words that users would copy."""
     lines = Text.from_ansi(screen).plain.splitlines()
-    return [line for line in lines if cell_len(line) > columns and not _TO_COPY.fullmatch(line)]
+    return [line for line in lines if cell_len(line) > columns and not _COPYABLE_LINE.fullmatch(line)]
 
 
-def logged(output: str) -> list[str]:
+def parse_log_lines(output: str) -> list[str]:
     """Return the log messages in the output, without their timestamps."""
     return re.findall(r"^\d\d:\d\d:\d\d (.*)", output, re.MULTILINE)
 
 
-def screens(received: bytes) -> list[str]:
+def split_screens(received: bytes) -> list[str]:
     """Return the screen contents before each redraw and at the end, including color escape sequences."""
     output = _CURSOR.sub("", received.decode("utf-8", "replace")).replace("\r\n", "\n")
     lines, found = [""], []
@@ -49,48 +49,50 @@ def screens(received: bytes) -> list[str]:
     return found
 
 
-class Terminal:
+class TerminalSession:
     """A command that is running in a pseudo-terminal."""
 
     def __init__(self, process: subprocess.Popen[bytes], side: int) -> None:
         self.process = process
-        self._side = side
+        self._master_fd = side
         self.received = b""
 
     def read(self) -> bool:
         """Wait for more output. Return False once the command has closed the terminal."""
-        assert select.select([self._side], [], [], _SILENCE_S)[0], f"the command is silent after:\n{self.screen}"
+        assert select.select([self._master_fd], [], [], _READ_TIMEOUT_S)[0], (
+            f"the command is silent after:\n{self.screen}"
+        )
         data = b""
         with suppress(OSError):
-            data = os.read(self._side, 65_536)
+            data = os.read(self._master_fd, 65_536)
         self.received += data
         return bool(data)
 
-    def until(self, pattern: str) -> str:
+    def wait_for_screen(self, pattern: str) -> str:
         """Wait until a screen matches the pattern, and return the first one that does."""
-        while not (found := [one.plain for one in self.frames if re.search(pattern, one.plain, re.DOTALL)]):
+        while not (matches := [frame.plain for frame in self.frames if re.search(pattern, frame.plain, re.DOTALL)]):
             assert self.read(), f"the command has ended without {pattern!r}:\n{self.screen}"
-        return found[0]
+        return matches[0]
 
-    def type(self, keys: str) -> None:
-        os.write(self._side, keys.encode())
+    def send_keys(self, keys: str) -> None:
+        os.write(self._master_fd, keys.encode())
 
-    def end(self) -> int:
+    def wait_for_exit(self) -> int:
         """Read all output, and return the exit code."""
         while self.read():
             pass
         return self.process.wait()
 
     @property
-    def echoes(self) -> bool:
+    def is_in_cooked_mode(self) -> bool:
         """Whether the terminal has echo and line buffering enabled, as a shell expects."""
-        usual = termios.ECHO | termios.ICANON
-        return bool(termios.tcgetattr(self._side)[3] & usual == usual)
+        flags = termios.ECHO | termios.ICANON
+        return bool(termios.tcgetattr(self._master_fd)[3] & flags == flags)
 
     @property
     def frames(self) -> list[Text]:
         """The screen before each redraw and the current screen, with colors."""
-        return [Text.from_ansi(one) for one in screens(self.received)]
+        return [Text.from_ansi(one) for one in split_screens(self.received)]
 
     @property
     def screen(self) -> str:
@@ -98,20 +100,22 @@ class Terminal:
 
 
 @contextmanager
-def terminal(
-    words: Sequence[str], home: Path, *, columns: int = 80, rows: int = 24, env: Mapping[str, str] | None = None
-) -> Iterator[Terminal]:
+def run_in_terminal(
+    arguments: Sequence[str], home: Path, *, columns: int = 80, rows: int = 24, env: Mapping[str, str] | None = None
+) -> Iterator[TerminalSession]:
     r"""Start a command in a pseudo-terminal, and kill it on exit. To press Ctrl-C, send `\x03`."""
-    ours, theirs = pty.openpty()
-    fcntl.ioctl(theirs, termios.TIOCSWINSZ, struct.pack("HHHH", rows, columns, 0, 0))
-    usual = {name: value for name, value in os.environ.items() if name not in {"COLUMNS", "LINES", "NO_COLOR"}}
-    usual |= {"SHARDLIFT_HOME": str(home), "TERM": "xterm-256color", "LC_ALL": "C.UTF-8"}
-    program = ["setsid", "--ctty", sys.executable, "-m", "shardlift", *words]
-    process = subprocess.Popen(program, stdin=theirs, stdout=theirs, stderr=theirs, env=usual | dict(env or {}))
-    os.close(theirs)
+    master_fd, child_fd = pty.openpty()
+    fcntl.ioctl(child_fd, termios.TIOCSWINSZ, struct.pack("HHHH", rows, columns, 0, 0))
+    environment = {name: value for name, value in os.environ.items() if name not in {"COLUMNS", "LINES", "NO_COLOR"}}
+    environment |= {"SHARDLIFT_HOME": str(home), "TERM": "xterm-256color", "LC_ALL": "C.UTF-8"}
+    program = ["setsid", "--ctty", sys.executable, "-m", "shardlift", *arguments]
+    process = subprocess.Popen(
+        program, stdin=child_fd, stdout=child_fd, stderr=child_fd, env=environment | dict(env or {})
+    )
+    os.close(child_fd)
     try:
-        yield Terminal(process, ours)
+        yield TerminalSession(process, master_fd)
     finally:
         process.kill()
         process.wait()
-        os.close(ours)
+        os.close(master_fd)

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 
-class Receiver(BaseHTTPRequestHandler):
+class WebhookReceiver(BaseHTTPRequestHandler):
     """A handler that records the body and signature of each request that it accepts.
 
     It responds with the status codes in `answers` in order, and then with 200.
@@ -31,7 +31,7 @@ class Receiver(BaseHTTPRequestHandler):
 
 
 @contextmanager
-def running(server: socketserver.BaseServer) -> Iterator[None]:
+def serve_in_thread(server: socketserver.BaseServer) -> Iterator[None]:
     """Run a server in a background thread until the context exits."""
     threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
     try:
@@ -42,9 +42,9 @@ def running(server: socketserver.BaseServer) -> Iterator[None]:
 
 
 @contextmanager
-def receiving(*answers: int) -> Iterator[str]:
+def run_webhook_receiver(*statuses: int) -> Iterator[str]:
     """Start the webhook receiver and yield its URL."""
-    Receiver.answers, Receiver.got = list(answers), []
-    server = ThreadingHTTPServer(("127.0.0.1", 0), Receiver)
-    with running(server):
+    WebhookReceiver.answers, WebhookReceiver.got = list(statuses), []
+    server = ThreadingHTTPServer(("127.0.0.1", 0), WebhookReceiver)
+    with serve_in_thread(server):
         yield f"http://127.0.0.1:{server.server_port}/hook"

@@ -8,18 +8,18 @@ from pathlib import Path
 
 from shardlift.model import Plan, Policy, SnapshotState, Strategy, TaskStatus
 from shardlift.model.requests import UpgradeRequest
-from shardlift.simulator.parts import SimIndex
-from shardlift.simulator.reindexing import count
-from shardlift.store.codec import plan_from, policy_from
+from shardlift.simulator.entities import SimIndex
+from shardlift.simulator.reindexing import count_documents
+from shardlift.store.codec import decode_plan, decode_policy
 from trials.invariants import Invariants
-from trials.paths.hosts import DOWNLOAD, REHEARSE, Staging
-from trials.paths.scenario import Asking, PathScenario
-from trials.process import Process
-from trials.time import VirtualClock
+from trials.paths.hosts import DOWNLOAD, REHEARSE, HostStagingState
+from trials.paths.scenario import PathRequestMode, PathScenario
+from trials.process import SimulatedProcess
+from trials.virtual_time import VirtualClock
 
 # Shardlift generates these IDs independently of the seed.
 _ID = re.compile(r"(?<=before-)[0-9a-f]{8}|[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
-_TASKS = "SELECT {} FROM task ORDER BY sequence DESC LIMIT 1"
+_LATEST_TASK_QUERY = "SELECT {} FROM task ORDER BY sequence DESC LIMIT 1"
 
 
 class PathInvariants(Invariants):
@@ -31,7 +31,12 @@ class PathInvariants(Invariants):
     """
 
     def __init__(
-        self, scenario: PathScenario, request: UpgradeRequest, staging: Staging, clock: VirtualClock, database: Path
+        self,
+        scenario: PathScenario,
+        request: UpgradeRequest,
+        staging: HostStagingState,
+        clock: VirtualClock,
+        database: Path,
     ) -> None:
         super().__init__(staging.world, clock, database, str(scenario.images[0].version))
         self.hops: list[str] = []
@@ -42,100 +47,102 @@ class PathInvariants(Invariants):
         self._staging = staging
         self._documents = dict.fromkeys(staging.world.indices, 0)
 
-    def note(self, line: str) -> None:
-        super().note(_ID.sub("ID", line))
+    def log_event(self, line: str) -> None:
+        super().log_event(_ID.sub("ID", line))
 
     # Checks after each commit
 
-    def committed(self) -> str:
+    def check_commit(self) -> str:
         """Check the latest task after a commit. Return the event: `hop begins`, `hop ends` or an empty string."""
-        newest = self.stored(_TASKS.format("id, status"))
+        newest = self.query_first_row(_LATEST_TASK_QUERY.format("id, status"))
         if newest is None:
             return ""
         before, self.status = self.status, TaskStatus(newest[1])
         if newest[0] not in self.hops:
             self.hops.append(newest[0])
-            self._hop_begins(before)
+            self._check_hop_start(before)
             return "hop begins"
         if self.status is before or self.status is TaskStatus.RUNNING:
             return ""
-        self.note(f"-- hop {len(self.hops)} ends: {self.status}")
+        self.log_event(f"-- hop {len(self.hops)} ends: {self.status}")
         return "hop ends"
 
-    def _hop_begins(self, before: TaskStatus | None) -> None:
-        image_id, plan, policy, agency = self.stored(_TASKS.format("image_id, plan, policy, agency"))
+    def _check_hop_start(self, before: TaskStatus | None) -> None:
+        image_id, plan, policy, agency = self.query_first_row(
+            _LATEST_TASK_QUERY.format("image_id, plan, policy, agency")
+        )
         number, images = len(self.hops), self._scenario.images
-        self.note(f"-- hop {number} begins, to {image_id}")
+        self.log_event(f"-- hop {number} begins, to {image_id}")
         if number >= len(images) or image_id != images[number].id:
-            self.violated(f"task {number} goes to {image_id}: a hop begins twice, or out of order")
+            self.report_violation(f"task {number} goes to {image_id}: a hop begins twice, or out of order")
             return
         if before not in {None, TaskStatus.SUCCESS}:
-            self.violated(f"hop {number} begins, but the one before it is {before}")
+            self.report_violation(f"hop {number} begins, but the one before it is {before}")
         if self.aborted:
-            self.violated(f"hop {number} begins after an abort")
-        if number == 1 and self._scenario.asking is Asking.QUEUE:
+            self.report_violation(f"hop {number} begins after an abort")
+        if number == 1 and self._scenario.asking is PathRequestMode.QUEUE:
             own = [one.state for name, one in self.world.snapshots.items() if name.startswith("before-")]
             if own != [SnapshotState.SUCCESS]:
-                self.violated(f"the first hop begins without exactly one complete snapshot: {[*map(str, own)]}")
+                self.report_violation(f"the first hop begins without exactly one complete snapshot: {[*map(str, own)]}")
         self.target = str(images[number].version)
-        self._has_options(plan_from(json.loads(plan)), policy_from(json.loads(policy)), agency)
+        self._check_task_options(decode_plan(json.loads(plan)), decode_policy(json.loads(policy)), agency)
 
-    def _has_options(self, plan: Plan, policy: Policy, agency: str) -> None:
-        self.planned(plan)
-        asked = self._request
+    def _check_task_options(self, plan: Plan, policy: Policy, agency: str) -> None:
+        self.record_plan(plan)
+        request = self._request
         options = {
-            "strategy": (plan.strategy, plan.strategy if asked.strategy is Strategy.AUTO else asked.strategy),
-            "batch size": (max(map(len, plan.batches)), asked.batch_size),
-            "policy": (policy, asked.policy),
-            "agency": (agency, asked.agency),
+            "strategy": (plan.strategy, plan.strategy if request.strategy is Strategy.AUTO else request.strategy),
+            "batch size": (max(map(len, plan.batches)), request.batch_size),
+            "policy": (policy, request.policy),
+            "agency": (agency, request.agency),
         }
-        for name, (found, wanted) in options.items():
-            if found != wanted:
-                self.violated(f"hop {len(self.hops)} has the {name} {found}, but the request had {wanted}")
+        for name, (actual, expected) in options.items():
+            if actual != expected:
+                self.report_violation(f"hop {len(self.hops)} has the {name} {actual}, but the request had {expected}")
 
     # Checks before and after each side effect
 
-    def effect(self, process: Process, call: str, where: str) -> None:
+    def check_side_effect(self, process: SimulatedProcess, call: str, where: str) -> None:
         if call == REHEARSE and not self._scenario.rehearse:
-            self.violated(f"the hosts rehearse {where}, but the request had no rehearsal")
+            self.report_violation(f"the hosts rehearse {where}, but the request had no rehearsal")
         if call in {DOWNLOAD, REHEARSE}:
             return  # these do not modify a node, and may outlast their request and its lease
-        super().effect(process, call, where)
+        super().check_side_effect(process, call, where)
         if call == "host.stop":
-            self._all_prepared(where)
-        self._documents_stay()
+            self._check_hosts_prepared(where)
+        self._check_document_counts()
 
-    def done(self, call: str, where: str) -> None:
-        super().done(call, where)
-        self._documents_stay()
+    def record_side_effect(self, call: str, where: str) -> None:
+        super().record_side_effect(call, where)
+        self._check_document_counts()
 
-    def _all_prepared(self, name: str) -> None:
+    def _check_hosts_prepared(self, name: str) -> None:
         image = self._scenario.images[len(self.hops)]
-        if missing := self._staging.without(image.id):
-            self.violated(f"{name} is stopped before {', '.join(missing)} has {image.reference}")
+        if missing := self._staging.find_nodes_missing_image(image.id):
+            self.report_violation(f"{name} is stopped before {', '.join(missing)} has {image.reference}")
         if self._scenario.rehearse and image.id not in self._staging.rehearsed:
-            self.violated(f"{name} is stopped without a good rehearsal of {image.reference}")
+            self.report_violation(f"{name} is stopped without a good rehearsal of {image.reference}")
 
-    def _documents_stay(self) -> None:
+    def _check_document_counts(self) -> None:
         """Check that the document count under each original index name has not decreased."""
         self.world.advance()
         for name, before in self._documents.items():
-            index = self._named(name)
-            self._documents[name] = now = 0 if index is None else count(self.world, index.name)
+            index = self._find_index(name)
+            self._documents[name] = now = 0 if index is None else count_documents(self.world, index.name)
             if now < before:
-                self.violated(f"{name} had {before} documents, and has {now}")
+                self.report_violation(f"{name} had {before} documents, and has {now}")
 
-    def _named(self, name: str) -> SimIndex | None:
+    def _find_index(self, name: str) -> SimIndex | None:
         return next((one for one in self.world.indices.values() if name in {one.name, *one.aliases}), None)
 
     # Final checks
 
-    def judge_indices(self) -> None:
+    def check_final_indices(self) -> None:
         """Check that every index has its documents and accepts writes, and that no partially rebuilt index remains."""
-        self._documents_stay()
-        found = {name: self._named(name) for name in self._documents}
+        self._check_document_counts()
+        found = {name: self._find_index(name) for name in self._documents}
         for name, index in found.items():
-            if index is None or not index.writable:
-                self.violated(f"{name} accepts no writes at the end")
+            if index is None or not index.is_writable:
+                self.report_violation(f"{name} accepts no writes at the end")
         if left := sorted(self.world.indices.keys() - {one.name for one in found.values() if one}):
-            self.violated(f"half-built indices are left: {', '.join(left)}")
+            self.report_violation(f"half-built indices are left: {', '.join(left)}")

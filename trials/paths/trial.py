@@ -23,25 +23,25 @@ from shardlift.model import (
     WaitKind,
 )
 from shardlift.model.requests import UpgradeKind, UpgradeRequest
-from shardlift.planning.paths.versions import oldest_index
+from shardlift.planning.paths.versions import find_index_version_problem
 from shardlift.service.operations import OperationStatus
 from shardlift.service.service import Service
-from shardlift.work.admission import Patience
-from trials.faults import cause
+from shardlift.work.admission import RequestDeadline
+from trials.faults import inject_fault
 from trials.interceptors import TrialInterceptor
-from trials.mishaps import MishapTrial
-from trials.paths.hosts import SlowHosts, Staging
+from trials.paths.hosts import HostStagingState, SlowStagingDriver
 from trials.paths.invariants import PathInvariants
-from trials.paths.scenario import Asking, PathScenario, Rebuilding
-from trials.scenario import Fault
+from trials.paths.scenario import PathRequestMode, PathScenario, RebuildTrigger
+from trials.scenario import ScenarioFault
+from trials.triggered_faults import TriggeredFaultTrial
 
-_LONGEST_S = 1800.0
-_LOOK_S = 8.0
-_CSS_PATIENCE_S = 50.0
+_TRIAL_TIMEOUT_S = 1800.0
+_POLL_INTERVAL_S = 8.0
+_CSS_TIMEOUT_S = 50.0
 _HOUR_S = 3600.0
 
 
-class PathTrial(MishapTrial):
+class PathTrial(TriggeredFaultTrial):
     """A trial in which the operator repairs failures and resends lost requests until the upgrade path ends."""
 
     scenario: PathScenario
@@ -60,180 +60,192 @@ class PathTrial(MishapTrial):
             rehearse=None if scenario.rehearse else False,
         )
         hops = (image.id for image in scenario.images[1:])
-        self.staging = Staging(self.world, dict(zip(hops, scenario.preparations, strict=True)))
+        self.staging = HostStagingState(self.world, dict(zip(hops, scenario.preparations, strict=True)))
         self.invariants = PathInvariants(scenario, self.request, self.staging, self.clock, self.path)
-        self.invariants.on_violation = self.over.set
-        self.world.on_event = self.invariants.after_event
+        self.invariants.on_violation = self.violation_event.set
+        self.world.on_event = self.invariants.handle_event
         self._operation: str | None = None
         self._wants_abort = False
 
-    def _build_driver(self, interceptor: TrialInterceptor) -> SlowHosts:
-        return SlowHosts(self.staging, interceptor)
+    def _build_driver(self, interceptor: TrialInterceptor) -> SlowStagingDriver:
+        return SlowStagingDriver(self.staging, interceptor)
 
-    def _committed(self) -> str:
-        return self.invariants.committed()
+    def _handle_commit(self) -> str:
+        return self.invariants.check_commit()
 
-    def _hops(self) -> int:
+    def _count_started_hops(self) -> int:
         return len(self.invariants.hops)
 
-    async def _happen(self, fault: Fault) -> None:
-        asks = fault.kind in {"abort", "abort the task", "pause", "resume"}
-        await (self._interfere(fault.kind) if asks else cause(self, fault))
+    async def _apply_fault(self, fault: ScenarioFault) -> None:
+        is_request = fault.kind in {"abort", "abort the task", "pause", "resume"}
+        await (self._send_control_request(fault.kind) if is_request else inject_fault(self, fault))
 
-    def _failed(self, what: str, why: str) -> None:
+    def _handle_failure(self, what: str, why: str) -> None:
         """Repair the hosts if they caused the failure. A database outage alone must never cause a failure."""
-        super()._failed(what, why)
-        if not self.staging.repair(why) and self.scenario.only_delayed:
-            self.invariants.violated(f"{what} has failed, but the work was only delayed: {why}")
+        super()._handle_failure(what, why)
+        if not self.staging.repair_host(why) and self.scenario.has_only_database_outages:
+            self.invariants.report_violation(f"{what} has failed, but the work was only delayed: {why}")
 
-    async def _interfere(self, kind: str) -> None:
+    async def _send_control_request(self, kind: str) -> None:
         """Send a pause, resume or abort request. An abort is repeated until it is confirmed or the trial ends."""
         self._wants_abort |= kind.startswith("abort")
-        hops, singly = self.invariants.hops, self.scenario.asking is Asking.SINGLY
+        hops, singly = self.invariants.hops, self.scenario.asking is PathRequestMode.SINGLY
         if kind == "resume" and not singly:
-            await self._ask("resume the path", lambda service: service.upgrade_paths.resume(self.cluster))
+            await self._send_request("resume the path", lambda service: service.upgrade_paths.resume(self.cluster))
         elif kind == "pause" and hops:
-            await self._ask("pause the task", lambda service: service.pause(hops[-1]))
+            await self._send_request("pause the task", lambda service: service.pause(hops[-1]))
         while kind.startswith("abort") and not self.invariants.aborted:
             if (operation := self._operation) and (singly or kind == "abort"):
-                ended = await self._ask("abort the rebuilding", lambda service: service.operations.abort(operation))
+                ended = await self._send_request(
+                    "abort the rebuilding", lambda service: service.operations.abort(operation)
+                )
                 self.invariants.aborted |= singly and ended is not None and ended.error is not None
             if kind == "abort" and not singly:
-                path = await self._ask("abort the path", lambda service: service.upgrade_paths.abort(self.cluster))
+                path = await self._send_request(
+                    "abort the path", lambda service: service.upgrade_paths.abort(self.cluster)
+                )
                 self.invariants.aborted |= path is not None
             elif hops and self.invariants.status is not TaskStatus.SUCCESS:
-                task = await self._ask("abort the task", lambda service: service.abort(hops[-1]))
+                task = await self._send_request("abort the task", lambda service: service.abort(hops[-1]))
                 self.invariants.aborted |= task is not None and task.aborting
-            await self.clock.sleep(_LOOK_S)
+            await self.clock.sleep(_POLL_INTERVAL_S)
 
     # Simulated operator
 
-    async def _play(self, service: Service) -> str:
+    async def _run_scenario(self, service: Service) -> str:
         if self.scenario.snapshot_due_s is not None:
             self.clock.jump_s = _HOUR_S - self.scenario.snapshot_due_s
             await service.snapshots.configure(self.cluster, SnapshotSettings(automatic=True, period="03:00 GMT+00:00"))
-        self._meanwhile(self.supervise())
+        self._run_in_background(self.supervise_processes())
         if self.scenario.second:
             self.spawn(reap=False)
         outcome = ""
-        while not outcome and not self.invariants.violations and self.clock.elapsed_s() < _LONGEST_S:
-            outcome = await self._attend(service)
-            await self._pause(_LOOK_S)
+        while not outcome and not self.invariants.violations and self.clock.elapsed_s() < _TRIAL_TIMEOUT_S:
+            outcome = await self._poll_and_act(service)
+            await self._sleep(_POLL_INTERVAL_S)
         if self.invariants.violations:
             return "broken"
-        await self._cleaned_up(service)
-        await self._judge(service, outcome)
+        await self._wait_for_cleanup(service)
+        await self._check_outcome(service, outcome)
         return outcome or "RUNNING"
 
-    async def _judge(self, service: Service, outcome: str) -> None:
+    async def _check_outcome(self, service: Service, outcome: str) -> None:
         invariants = self.invariants
         if not outcome:
-            path = await self._path(service)
-            invariants.violated(f"the work has not ended, and waits for: {(path and path.waiting_for) or 'nothing'}")
+            path = await self._find_path(service)
+            invariants.report_violation(
+                f"the work has not ended, and waits for: {(path and path.waiting_for) or 'nothing'}"
+            )
         if outcome == "ABORTED" and not self._wants_abort:
-            invariants.violated("the path is ABORTED, but nobody has asked for that")
+            invariants.report_violation("the path is ABORTED, but nobody has asked for that")
         if outcome == "SUCCESS" and (len(invariants.hops), invariants.status) != (len(self.images) - 1, "SUCCESS"):
-            invariants.violated(f"the path is a success, but hop {len(invariants.hops)} is {invariants.status}")
+            invariants.report_violation(f"the path is a success, but hop {len(invariants.hops)} is {invariants.status}")
         if invariants.hops:
-            task = await service.task(invariants.hops[-1])
+            task = await service.load_task(invariants.hops[-1])
             if outcome == "ABORTED" and task.status is not TaskStatus.SUCCESS and not task.aborting:
-                invariants.violated(f"the path is ABORTED, but its task is {task.status} and was not aborted")
-            invariants.judge(task)
-        invariants.judge_indices()
+                invariants.report_violation(f"the path is ABORTED, but its task is {task.status} and was not aborted")
+            invariants.check_final_state(task)
+        invariants.check_final_indices()
 
-    async def _attend(self, service: Service) -> str:
+    async def _poll_and_act(self, service: Service) -> str:
         """Check progress once and take any required operator action. Return the outcome once there is one."""
         hops, status = self.invariants.hops, self.invariants.status
         if status is TaskStatus.RUNNING:
-            if self.scenario.canary or self.invariants.stored("SELECT 1 FROM task WHERE paused"):
-                await self._let_continue(await service.task(hops[-1]))
+            if self.scenario.canary or self.invariants.query_first_row("SELECT 1 FROM task WHERE paused"):
+                await self._resume_or_approve(await service.load_task(hops[-1]))
             return ""
-        task = await service.task(hops[-1]) if status not in {None, TaskStatus.SUCCESS} else None
+        task = await service.load_task(hops[-1]) if status not in {None, TaskStatus.SUCCESS} else None
         if task is not None and not task.aborting:
-            await self._retry(task)
+            await self._retry_task(task)
             return ""
-        if self.scenario.asking is not Asking.SINGLY:
-            return await self._attend_path(service)
+        if self.scenario.asking is not PathRequestMode.SINGLY:
+            return await self._poll_path(service)
         if self.invariants.aborted or task is not None:
             return "ABORTED"
         if len(hops) == len(self.images) - 1:
             return "SUCCESS"
         image = self.images[len(hops) + 1]
-        if self._too_old(image):
-            await self._rebuild(service, image)
+        if self._has_incompatible_indices(image):
+            await self._rebuild_indices(service, image)
         else:
-            await self._ask(f"upgrade to {image.reference}", lambda service: self._upgrade(service, image))
+            await self._send_request(
+                f"upgrade to {image.reference}", lambda service: self._start_upgrade(service, image)
+            )
         return ""
 
-    async def _upgrade(self, service: Service, image: Image) -> Task:
-        return await service.upgrade(replace(self.request, image=image.id), patience=Patience(_CSS_PATIENCE_S))
+    async def _start_upgrade(self, service: Service, image: Image) -> Task:
+        return await service.upgrade(replace(self.request, image=image.id), patience=RequestDeadline(_CSS_TIMEOUT_S))
 
-    async def _let_continue(self, task: Task) -> None:
+    async def _resume_or_approve(self, task: Task) -> None:
         if task.paused and task.status is TaskStatus.RUNNING:
-            await self.clock.sleep(self.dice.uniform(5, 30))
-            await self._ask("resume the task", lambda service: service.resume(task.id))
+            await self.clock.sleep(self.rng.uniform(5, 30))
+            await self._send_request("resume the task", lambda service: service.resume(task.id))
         elif task.waits and task.waits.kind is WaitKind.APPROVAL and not task.approved:
-            await self._ask("approve the canary", lambda service: service.approve(task.id))
+            await self._send_request("approve the canary", lambda service: service.approve(task.id))
 
-    async def _retry(self, task: Task) -> None:
+    async def _retry_task(self, task: Task) -> None:
         self.retries += 1
-        why = "; ".join(row.desc for row in task.steps if row.status is StepStatus.FAILED)
-        self._failed(f"hop {len(self.invariants.hops)}", why)
-        await self.clock.sleep(_LOOK_S)
+        reason = "; ".join(row.desc for row in task.steps if row.status is StepStatus.FAILED)
+        self._handle_failure(f"hop {len(self.invariants.hops)}", reason)
+        await self.clock.sleep(_POLL_INTERVAL_S)
         for node in self.world.nodes.values():
             if node.pid is None:
                 self.world.start(node)
-        await self._ask("retry the task", lambda service: service.retry(task.id))
+        await self._send_request("retry the task", lambda service: service.retry(task.id))
 
-    async def _path(self, service: Service) -> UpgradePath | None:
+    async def _find_path(self, service: Service) -> UpgradePath | None:
         with suppress(NotFoundError):
-            return await service.upgrade_paths.newest(self.cluster)
+            return await service.upgrade_paths.load_latest(self.cluster)
         return None
 
-    async def _attend_path(self, service: Service) -> str:
-        path = await self._path(service)
+    async def _poll_path(self, service: Service) -> str:
+        path = await self._find_path(service)
         if path is None:
-            await self._ask("begin the path", self._begin_path)
+            await self._send_request("begin the path", self._start_path)
         elif path.status is not UpgradePathStatus.RUNNING:
             return "" if self.invariants.status is TaskStatus.RUNNING else str(path.status)
         elif path.waits is not None and path.waits.kind is WaitKind.HOP_BLOCKED and path.waits.until:  # not resumed
-            await self._unblock(service, path, path.waits)
+            await self._unblock_path(service, path, path.waits)
         return ""
 
-    async def _begin_path(self, service: Service) -> None:
-        request = replace(self.request, reindex=self.scenario.rebuilding is Rebuilding.AT_ONCE)
-        if self.scenario.asking is Asking.QUEUE:
-            await service.upgrades.queue([replace(request, snapshot=True)])
+    async def _start_path(self, service: Service) -> None:
+        request = replace(self.request, reindex=self.scenario.rebuilding is RebuildTrigger.AT_ONCE)
+        if self.scenario.asking is PathRequestMode.QUEUE:
+            await service.upgrades.enqueue([replace(request, snapshot=True)])
         else:
             await service.upgrades.start(request, kind=UpgradeKind.PATH)
 
-    async def _unblock(self, service: Service, path: UpgradePath, waits: Wait) -> None:
+    async def _unblock_path(self, service: Service, path: UpgradePath, waits: Wait) -> None:
         if "index_compatible" not in waits.rules or path.reindex:
-            self._failed("the path", f"{waits.reason} {waits.evidence.get('findings', '')}")
+            self._handle_failure("the path", f"{waits.reason} {waits.evidence.get('findings', '')}")
             for name, snapshot in list(self.world.snapshots.items()):
                 if snapshot.state is SnapshotState.PARTIAL:
                     del self.world.snapshots[name]
-        elif self.scenario.rebuilding is Rebuilding.LATER:
-            await self._ask("allow rebuilds", lambda service: service.upgrade_paths.allow_rebuilds(self.cluster))
+        elif self.scenario.rebuilding is RebuildTrigger.LATER:
+            await self._send_request(
+                "allow rebuilds", lambda service: service.upgrade_paths.allow_rebuilds(self.cluster)
+            )
             return
-        elif self._too_old(self.images[path.begun + 1]):
-            await self._rebuild(service, self.images[path.begun + 1])
-        await self._ask("resume the path", lambda service: service.upgrade_paths.resume(self.cluster))
+        elif self._has_incompatible_indices(self.images[path.begun + 1]):
+            await self._rebuild_indices(service, self.images[path.begun + 1])
+        await self._send_request("resume the path", lambda service: service.upgrade_paths.resume(self.cluster))
 
-    def _too_old(self, image: Image) -> bool:
+    def _has_incompatible_indices(self, image: Image) -> bool:
         indices = self.world.indices.values()
-        return any(oldest_index(image.engine, one.created_by, one.created_on, image.version) for one in indices)
+        return any(
+            find_index_version_problem(image.engine, one.created_by, one.created_on, image.version) for one in indices
+        )
 
-    async def _rebuild(self, service: Service, image: Image) -> None:
+    async def _rebuild_indices(self, service: Service, image: Image) -> None:
         """Request an index rebuild and wait for it to finish."""
-        cluster = await service.cluster(self.cluster.id)
-        operation = await self._ask("rebuild indices", lambda service: service.rebuilder.begin(cluster, image))
+        cluster = await service.load_cluster(self.cluster.id)
+        operation = await self._send_request("rebuild indices", lambda service: service.rebuilder.start(cluster, image))
         if operation is None:
             return
         self._operation = operation.id
-        while operation.status is OperationStatus.RUNNING and self.clock.elapsed_s() < _LONGEST_S:
-            await self.clock.sleep(_LOOK_S)
+        while operation.status is OperationStatus.RUNNING and self.clock.elapsed_s() < _TRIAL_TIMEOUT_S:
+            await self.clock.sleep(_POLL_INTERVAL_S)
             operation = await service.operations.show(operation.id)
         self._operation = None
         if operation.error is not None:
-            self._failed("the rebuilding", operation.error.message)
+            self._handle_failure("the rebuilding", operation.error.message)

@@ -1,7 +1,7 @@
 """The audit log, with one record for each change requested by an API call or a command.
 
-The call or command opens an `Act`, the service annotates it with what it changes, and the record is written at the end.
-An entry holds IDs, names and codes but no request bodies, so it never contains a secret.
+The call or command opens an `AuditEntry`, the service annotates it with what it changes, and the record is written at
+the end. An entry holds IDs, names and codes but no request bodies, so it never contains a secret.
 """
 
 from __future__ import annotations
@@ -12,10 +12,10 @@ from contextvars import ContextVar
 from dataclasses import asdict, dataclass
 from datetime import timedelta
 
-from shardlift.access.rights import Right, guarded, may, needs
+from shardlift.access.permissions import Permission, deny_by_default, has_permission, needs_permission
 from shardlift.model.requests import Page
 from shardlift.store.audit import AuditFilter, AuditRow, AuditStore
-from shardlift.store.audit_chain import Verified
+from shardlift.store.audit_chain import AuditVerificationResult
 from shardlift.system.clock import Clock
 
 ACCEPTED = "accepted"
@@ -23,11 +23,11 @@ REFUSED = "refused"
 FAILED = "failed"
 SIGN_IN = "sign_in"
 
-_act: ContextVar[Act | None] = ContextVar("shardlift_act", default=None)
+_current_entry: ContextVar[AuditEntry | None] = ContextVar("shardlift_act", default=None)
 
 
 @dataclass(slots=True)
-class Act:
+class AuditEntry:
     """The pending audit record of a running API call or command.
 
     `actor` is an access key, or `user:NAME` for the CLI.
@@ -45,20 +45,20 @@ class Act:
 
 
 @contextmanager
-def acting(act: Act) -> Iterator[Act]:
+def use_audit_entry(entry: AuditEntry) -> Iterator[AuditEntry]:
     """Make the given audit entry the current one for the duration of the context."""
-    token = _act.set(act)
+    token = _current_entry.set(entry)
     try:
-        yield act
+        yield entry
     finally:
-        _act.reset(token)
+        _current_entry.reset(token)
 
 
-def current_act() -> Act | None:
-    return _act.get()
+def get_audit_entry() -> AuditEntry | None:
+    return _current_entry.get()
 
 
-def note(
+def set_audit_action(
     action: str,
     *,
     project_id: str | None = None,
@@ -67,37 +67,37 @@ def note(
     subject: str | None = None,
 ) -> None:
     """Set the action and its targets on the current audit entry, if there is one."""
-    act = _act.get()
-    if act is None:
+    entry = _current_entry.get()
+    if entry is None:
         return
-    act.action = action
-    act.project_id = project_id or act.project_id
-    act.cluster_id = cluster_id or act.cluster_id
-    act.task_id = task_id or act.task_id
-    act.subject = subject or act.subject
+    entry.action = action
+    entry.project_id = project_id or entry.project_id
+    entry.cluster_id = cluster_id or entry.cluster_id
+    entry.task_id = task_id or entry.task_id
+    entry.subject = subject or entry.subject
 
 
-@guarded
-class Audit:
+@deny_by_default
+class AuditLog:
     """The audit log of all projects."""
 
     def __init__(self, store: AuditStore, clock: Clock, *, records_max: int, days: int) -> None:
         self._store = store
         self._clock = clock
         self._records_max = records_max
-        self._age = timedelta(days=days)
+        self._retention = timedelta(days=days)
 
-    @needs(Right.SIGN_IN)  # failed sign-ins are recorded too
-    async def record(self, act: Act, outcome: str, code: str = "") -> None:
+    @needs_permission(Permission.SIGN_IN)  # failed sign-ins are recorded too
+    async def record(self, act: AuditEntry, outcome: str, code: str = "") -> None:
         """Write an audit record, occasionally pruning old and excess records in the same transaction."""
         now = self._clock.now()
         # The links and sessions of read-only callers count against the sign-in quota, so that they cannot evict records
         # of accepted changes.
-        signin = act.action == SIGN_IN or (outcome == ACCEPTED and not may(Right.RUN_TASKS))
+        signin = act.action == SIGN_IN or (outcome == ACCEPTED and not has_permission(Permission.RUN_TASKS))
         row = AuditRow(id=0, at=now, signin=signin, outcome=outcome, code=code, **asdict(act))
-        await self._store.add(row, records_max=self._records_max, before=now - self._age)
+        await self._store.add(row, records_max=self._records_max, before=now - self._retention)
 
-    @needs(Right.SEE)  # the task page shows who performed each action
+    @needs_permission(Permission.SEE)  # the task page shows who performed each action
     async def list(
         self,
         project_id: str | None = None,
@@ -114,17 +114,17 @@ class Audit:
         total, rows = await self._store.list(project_id, start, limit, task_id, only)
         return Page(total, rows)
 
-    @needs(Right.VERIFY_AUDIT)
-    async def verify(self) -> Verified:
+    @needs_permission(Permission.VERIFY_AUDIT)
+    async def verify(self) -> AuditVerificationResult:
         """Verify the audit records of all projects against their digests."""
         return await self._store.verify()
 
-    @needs(Right.INTERNAL)
+    @needs_permission(Permission.INTERNAL)
     async def prune(self) -> None:
         """Delete expired records, and the oldest records that exceed the limit per project and kind."""
-        await self._store.prune(self._records_max, self._clock.now() - self._age)
+        await self._store.prune(self._records_max, self._clock.now() - self._retention)
 
 
-def actor(row: AuditRow) -> str:
+def format_actor(row: AuditRow) -> str:
     """Return the display name of an audit record's actor."""
     return row.actor.removeprefix("user:").removeprefix("person:")

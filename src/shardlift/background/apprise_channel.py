@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import structlog
 
-from shardlift.config.reading import content_of, text_of
+from shardlift.config.text_files import decode_text, read_file_or_stdin
 from shardlift.errors import UsageError
 from shardlift.system.deadlines import active_timeout
 
@@ -38,7 +38,7 @@ def open_receivers(setting: str) -> tuple[Apprise, ...]:
         ) from None
     logging.getLogger("apprise").propagate = False  # Apprise logs the secret URLs
     receivers = []
-    for number, url in enumerate(_urls(setting), 1):
+    for number, url in enumerate(_read_urls(setting), 1):
         receiver = Apprise()
         if not receiver.add(url):
             raise UsageError(
@@ -51,11 +51,11 @@ def open_receivers(setting: str) -> tuple[Apprise, ...]:
     return tuple(receivers)
 
 
-def _urls(setting: str) -> list[str]:
+def _read_urls(setting: str) -> list[str]:
     if "://" in setting:
         return [setting]
     try:
-        lines = [line.strip() for line in text_of(content_of(setting, _FIELD), "#").splitlines()]
+        lines = [line.strip() for line in decode_text(read_file_or_stdin(setting, _FIELD), "#").splitlines()]
     except ValueError as error:
         raise UsageError(
             f"the file in {_FIELD} cannot be read: {error}",
@@ -74,7 +74,7 @@ def _urls(setting: str) -> list[str]:
     return urls
 
 
-async def send(receivers: tuple[Apprise, ...], content: Mapping[str, Any]) -> None:
+async def send_apprise_notification(receivers: tuple[Apprise, ...], content: Mapping[str, Any]) -> None:
     """Send a notification to all receivers in parallel. Raises ConnectionError if none accepts it.
 
     A partial failure is only logged, because a retry would send duplicates to the receivers that accepted it.
@@ -82,12 +82,12 @@ async def send(receivers: tuple[Apprise, ...], content: Mapping[str, Any]) -> No
     title, kind = f"Shardlift: {content['cluster']}: {content['event']}", _TYPES.get(content["event"], "warning")
     # The threads always finish, because Apprise times out each request after a few seconds.
     calls = [
-        asyncio.to_thread(one.notify, content["text"], title=title, notify_type=kind, body_format="text")
-        for one in receivers
+        asyncio.to_thread(receiver.notify, content["text"], title=title, notify_type=kind, body_format="text")
+        for receiver in receivers
     ]
     async with active_timeout(_TIMEOUT_S):
         accepted = await asyncio.gather(*calls)
-    refused = [str(one[0].service_name) for one, done in zip(receivers, accepted, strict=True) if not done]
+    refused = [str(receiver[0].service_name) for receiver, done in zip(receivers, accepted, strict=True) if not done]
     if len(refused) == len(receivers):
         raise ConnectionError(f"no service accepted it: {', '.join(refused)}")
     if refused:

@@ -20,19 +20,19 @@ from urllib.parse import urlsplit
 import httpx
 import structlog
 
-from shardlift.background.notices import post_signed
-from shardlift.config.home import PRIVATE_FILE
+from shardlift.background.notifications import post_signed_request
+from shardlift.config.state_dir import PRIVATE_FILE_MODE
 from shardlift.errors import ShardliftError
 from shardlift.service.service import Service
 from shardlift.store.audit import AuditRow
-from shardlift.store.audit_chain import line_of
-from shardlift.store.audit_export import AuditExportStore, Batch
-from shardlift.text.printed import command
+from shardlift.store.audit_chain import serialize_audit_record
+from shardlift.store.audit_export import AuditExportBatch, AuditExportStore
+from shardlift.text.quoting import command
 
-_LOOK_S = 1.0
-_PAUSE_S, _PAUSE_MAX_S = 5, 300
+_POLL_INTERVAL_S = 1.0
+_BACKOFF_S, _MAX_BACKOFF_S = 5, 300
 _TIMEOUT_S = 10.0
-_CLOSING_S = 2.0
+_CLOSE_TIMEOUT_S = 2.0
 _SYSLOG_PORT = 514
 _PRIORITY = 10 * 8 + 5  # facility authpriv, severity notice
 _OTHERS_WRITE = stat.S_IWGRP | stat.S_IWOTH
@@ -40,7 +40,7 @@ _OTHERS_WRITE = stat.S_IWGRP | stat.S_IWOTH
 _log = structlog.get_logger(__name__)
 
 
-class AuditExport:
+class AuditExporter:
     """Exports audit records in order, and retries those that a receiver does not accept."""
 
     def __init__(self, service: Service) -> None:
@@ -48,37 +48,37 @@ class AuditExport:
         self._settings = settings = service.settings
         self._store = AuditExportStore(service.store.database)
         self._failures = Counter[str]()
-        places = {"file": settings.audit_file, "syslog": settings.audit_syslog, "url": settings.audit_url}
-        self.channels = tuple(name for name, place in places.items() if place)
+        targets = {"file": settings.audit_file, "syslog": settings.audit_syslog, "url": settings.audit_url}
+        self.channels = tuple(name for name, target in targets.items() if target)
 
-    async def begin(self) -> None:
+    async def register_channels(self) -> None:
         """Register the channels so that all future records are exported. Call this before the first request."""
         for channel in self.channels:
-            await self._store.begin(channel, self._clock.now())
+            await self._store.register_channel(channel, self._clock.now())
 
     async def run(self) -> None:
         """Export to each channel independently until canceled."""
-        await asyncio.gather(*map(self._follow, self.channels))
+        await asyncio.gather(*map(self._run_channel, self.channels))
 
-    async def _follow(self, channel: str) -> None:
+    async def _run_channel(self, channel: str) -> None:
         while True:
             try:
-                sent = await self.send(channel)
+                sent = await self.send_next_batch(channel)
             except ShardliftError as error:
                 _log.warning("audit_export_delayed", channel=channel, error=error.message)
                 sent = False
             if not sent:
-                await self._clock.sleep(_LOOK_S)
+                await self._clock.sleep(_POLL_INTERVAL_S)
 
-    async def send(self, channel: str) -> bool:
+    async def send_next_batch(self, channel: str) -> bool:
         """Claim and send the channel's next batch of records. Return whether a batch was delivered."""
         batch = await self._store.claim(channel, self._clock.now())
         if batch is None:
             return False
         try:
-            await self._deliver(batch)
+            await self._deliver_batch(batch)
         except (httpx.HTTPError, httpx.InvalidURL, OSError, ValueError) as error:
-            pause = timedelta(seconds=min(_PAUSE_S * 2 ** self._failures[channel], _PAUSE_MAX_S))
+            pause = timedelta(seconds=min(_BACKOFF_S * 2 ** self._failures[channel], _MAX_BACKOFF_S))
             self._failures[channel] += 1
             _log.warning("audit_export_delayed", channel=channel, error=str(error)[:200] or type(error).__name__)
             await self._store.finish(batch, batch.after_id, self._clock.now() + pause)
@@ -92,33 +92,33 @@ class AuditExport:
         await self._store.finish(batch, newest, self._clock.now())
         return True
 
-    async def _deliver(self, batch: Batch) -> None:
-        text = "".join(f"{line_of(row.as_dict())}\n" for row in batch.records).encode()
+    async def _deliver_batch(self, batch: AuditExportBatch) -> None:
+        text = "".join(f"{serialize_audit_record(row.as_dict())}\n" for row in batch.records).encode()
         if batch.channel == "file":
-            await asyncio.to_thread(_append, Path(self._settings.audit_file), text)
+            await asyncio.to_thread(_append_to_file, Path(self._settings.audit_file), text)
         elif batch.channel == "syslog":
-            await asyncio.to_thread(_to_syslog, self._settings.audit_syslog, batch.records)
+            await asyncio.to_thread(_send_to_syslog, self._settings.audit_syslog, batch.records)
         else:
-            await post_signed(self._settings, self._settings.audit_url, text, "application/x-ndjson")
+            await post_signed_request(self._settings, self._settings.audit_url, text, "application/x-ndjson")
 
 
-def _append(path: Path, text: bytes) -> None:
+def _append_to_file(path: Path, text: bytes) -> None:
     """Append lines to the export file, reopening it each time to allow for log rotation.
 
     Raises OSError if another user could have placed a link or a FIFO at the path.
     """
     flags = os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
-    folder = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY | flags)
+    dir_fd = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY | flags)
     try:
-        found = os.fstat(folder)
-        if found.st_uid not in {0, os.geteuid()}:
+        dir_stat = os.fstat(dir_fd)
+        if dir_stat.st_uid not in {0, os.geteuid()}:
             raise PermissionError(f"another user owns {path.parent}, and can write to it: choose a different directory")
-        if found.st_mode & _OTHERS_WRITE:
+        if dir_stat.st_mode & _OTHERS_WRITE:
             close = command("chmod go-w {}", path.parent)
             raise PermissionError(f"other users can write to {path.parent}: run `{close}`, or use another directory")
-        file = os.open(path.name, os.O_RDWR | os.O_APPEND | os.O_CREAT | flags, PRIVATE_FILE, dir_fd=folder)
+        file = os.open(path.name, os.O_RDWR | os.O_APPEND | os.O_CREAT | flags, PRIVATE_FILE_MODE, dir_fd=dir_fd)
     finally:
-        os.close(folder)
+        os.close(dir_fd)
     with os.fdopen(file, "ab") as sink:
         size = os.fstat(file).st_size
         if size and os.pread(file, 1, size - 1) != b"\n":  # partial line after a full disk or a crash
@@ -128,28 +128,29 @@ def _append(path: Path, text: bytes) -> None:
         os.fsync(file)
 
 
-def _to_syslog(address: str, records: tuple[AuditRow, ...]) -> None:
+def _send_to_syslog(address: str, records: tuple[AuditRow, ...]) -> None:
     """Send each record as an RFC 5424 syslog message. TCP uses octet-counting framing (RFC 6587)."""
-    to, host = urlsplit(address), socket.gethostname()
+    url, host = urlsplit(address), socket.gethostname()
     messages = [
-        f"<{_PRIORITY}>1 {row.as_dict()['at']} {host} shardlift - audit - {line_of(row.as_dict())}".encode()
+        f"<{_PRIORITY}>1 {row.as_dict()['at']} {host} shardlift - audit "
+        f"- {serialize_audit_record(row.as_dict())}".encode()
         for row in records
     ]
-    if to.scheme == "tcp":
-        with socket.create_connection((to.hostname, to.port or _SYSLOG_PORT), _TIMEOUT_S) as stream:
-            stream.sendall(b"".join(b"%d %s" % (len(one), one) for one in messages))
+    if url.scheme == "tcp":
+        with socket.create_connection((url.hostname, url.port or _SYSLOG_PORT), _TIMEOUT_S) as stream:
+            stream.sendall(b"".join(b"%d %s" % (len(message), message) for message in messages))
             # The server closes the connection after reading everything. If it has exited, the connection is reset.
             stream.shutdown(socket.SHUT_WR)
-            stream.settimeout(_CLOSING_S)
+            stream.settimeout(_CLOSE_TIMEOUT_S)
             with suppress(TimeoutError):
                 stream.recv(1)
         return
-    place: Any = to.path
+    target: Any = url.path
     family = socket.AF_UNIX
-    if to.scheme == "udp":
-        family, *_, place = socket.getaddrinfo(to.hostname, to.port or _SYSLOG_PORT, type=socket.SOCK_DGRAM)[0]
+    if url.scheme == "udp":
+        family, *_, target = socket.getaddrinfo(url.hostname, url.port or _SYSLOG_PORT, type=socket.SOCK_DGRAM)[0]
     with socket.socket(family, socket.SOCK_DGRAM) as sender:
         sender.settimeout(_TIMEOUT_S)
-        sender.connect(place)
-        for one in messages:
-            sender.send(one)
+        sender.connect(target)
+        for message in messages:
+            sender.send(message)

@@ -14,16 +14,16 @@ from typing import Any
 import structlog
 
 from shardlift.errors import ShardliftError
-from shardlift.execution.executor import Event
+from shardlift.execution.executor import StepEvent
 from shardlift.service.service import Service
-from shardlift.store.history import forget_before, give_space_back
+from shardlift.store.history import prune_history, reclaim_space
 from shardlift.store.jobs import JobStore
 from shardlift.work.runner import Runner
 
 _log = structlog.get_logger(__name__)
-_AGAIN_S = 2.0
-_HISTORY_S = 3600.0
-_ROUTES_S = 60.0
+_RESTART_DELAY_S = 2.0
+_PRUNE_INTERVAL_S = 3600.0
+_TAKEOVER_INTERVAL_S = 60.0
 _Work = Callable[[], Coroutine[Any, Any, None]]
 
 
@@ -43,37 +43,37 @@ class Loops(Flag):
     ALL = RUNNER | SNAPSHOTS | SCAN | RECORDS
 
 
-async def loops_of(service: Service, runner: Runner, wanted: Loops) -> dict[str, _Work]:
+async def build_loops(service: Service, runner: Runner, wanted: Loops) -> dict[str, _Work]:
     """Return the selected loops by name. Each site's loops run in only one process at a time."""
     loops: dict[str, _Work] = {"upgrades": runner.run} if Loops.RUNNER in wanted else {}
-    of_site: list[Callable[[str | None], Coroutine[Any, Any, None]]] = []
+    site_loops: list[Callable[[str | None], Coroutine[Any, Any, None]]] = []
     if Loops.SNAPSHOTS in wanted:
-        of_site.append(service.snapshots.run)
+        site_loops.append(service.snapshots.run)
     if Loops.SCAN in wanted:
-        of_site.append(service.rebuilder.scan)
+        site_loops.append(service.rebuilder.resume_orphaned_rebuilds)
         if service.store.database.shared:
             loops["earlier paths"] = partial(_take_over_routes, service)
     if Loops.RECORDS in wanted:
         # These modules are slow to import, and CLI commands do not need them.
-        from shardlift.background.audit_export import AuditExport  # noqa: PLC0415
-        from shardlift.background.notices import Notices  # noqa: PLC0415
-        from shardlift.watching.recorder import Recorder  # noqa: PLC0415
+        from shardlift.background.audit_export import AuditExporter  # noqa: PLC0415
+        from shardlift.background.notifications import Notifier  # noqa: PLC0415
+        from shardlift.monitoring.recorder import TimeSeriesRecorder  # noqa: PLC0415
 
-        exported = AuditExport(service)
-        await exported.begin()
-        loops["audit export"] = exported.run  # every process has its own receivers, such as a file
-        loops["messages"] = _only_here(service, "messages", Notices(service).run)
-        loops["history"] = partial(_end_history, service)
-        of_site.append(lambda site: Recorder(service.store, service.monitor, service.clock, site).run())
-    for site in (service.sites or (None,)) if of_site else ():
-        loops[f"site {site}"] = _only_here(service, f"site {site}", *(partial(loop, site) for loop in of_site))
+        exporter = AuditExporter(service)
+        await exporter.register_channels()
+        loops["audit export"] = exporter.run  # every process has its own receivers, such as a file
+        loops["messages"] = _make_exclusive(service, "messages", Notifier(service).run)
+        loops["history"] = partial(_prune_task_history, service)
+        site_loops.append(lambda site: TimeSeriesRecorder(service.store, service.monitor, service.clock, site).run())
+    for site in (service.sites or (None,)) if site_loops else ():
+        loops[f"site {site}"] = _make_exclusive(service, f"site {site}", *(partial(loop, site) for loop in site_loops))
     return loops
 
 
 @asynccontextmanager
-async def running(service: Service, runner: Runner, wanted: Loops) -> AsyncIterator[None]:
+async def run_loops(service: Service, runner: Runner, wanted: Loops) -> AsyncIterator[None]:
     """Run the selected loops for the duration of the context. Unfinished tasks and jobs resume on restart."""
-    loops = await loops_of(service, runner, wanted)
+    loops = await build_loops(service, runner, wanted)
     tasks = [asyncio.create_task(_restart_on_error(service, name, work)) for name, work in loops.items()]
     try:
         yield
@@ -84,10 +84,12 @@ async def running(service: Service, runner: Runner, wanted: Loops) -> AsyncItera
 
 
 @asynccontextmanager
-async def working(service: Service, observer: Callable[[Event], None] = lambda _event: None) -> AsyncIterator[None]:
+async def run_all_loops(
+    service: Service, observer: Callable[[StepEvent], None] = lambda _event: None
+) -> AsyncIterator[None]:
     """Run all background loops of a server or worker for the duration of the context."""
     import_slow_libraries()
-    async with running(service, service.runner(observer=observer), Loops.ALL):
+    async with run_loops(service, service.create_runner(observer=observer), Loops.ALL):
         yield
 
 
@@ -101,7 +103,7 @@ def import_slow_libraries() -> None:
         "hosts.ssh.command_log",
         "hosts.ssh.sandbox",
         "hosts.local.driver",
-        "hosts.compose.keeper",
+        "hosts.compose.rollback_driver",
         "engine.rest",
     ):
         import_module(f"shardlift.{module}")
@@ -110,29 +112,29 @@ def import_slow_libraries() -> None:
 
 async def _take_over_routes(service: Service) -> None:
     while True:  # an older server may join at any time
-        await JobStore(service.store.database).take_over_routes()
-        await service.clock.sleep(_ROUTES_S)
+        await JobStore(service.store.database).import_legacy_routes()
+        await service.clock.sleep(_TAKEOVER_INTERVAL_S)
 
 
-async def _end_history(service: Service) -> None:
+async def _prune_task_history(service: Service) -> None:
     """Delete old tasks every hour, if a retention period is configured."""
     database, days = service.store.database, service.settings.task_days
     while days:
-        if count := await forget_before(database, service.clock.now() - timedelta(days=days)):
+        if count := await prune_history(database, service.clock.now() - timedelta(days=days)):
             _log.info("old tasks deleted", tasks=count, days=days)
-        await give_space_back(database)
-        await service.clock.sleep(_HISTORY_S)
+        await reclaim_space(database)
+        await service.clock.sleep(_PRUNE_INTERVAL_S)
 
 
-def _only_here(service: Service, name: str, *works: _Work) -> _Work:
+def _make_exclusive(service: Service, name: str, *works: _Work) -> _Work:
     """Return a coroutine function that runs the given loops concurrently, in only one process at a time."""
 
-    async def work() -> None:
-        async with service.store.database.only_one(name), asyncio.TaskGroup() as group:
-            for one in works:
-                group.create_task(one())
+    async def run_exclusively() -> None:
+        async with service.store.database.hold_named_lock(name), asyncio.TaskGroup() as group:
+            for loop in works:
+                group.create_task(loop())
 
-    return work
+    return run_exclusively
 
 
 async def _restart_on_error(service: Service, name: str, work: _Work) -> None:
@@ -144,7 +146,7 @@ async def _restart_on_error(service: Service, name: str, work: _Work) -> None:
             ended = True
         except* ShardliftError as errors:
             _log.warning("background work is waiting", work=name, error=str(errors.exceptions[0]))
-            await service.clock.sleep(_AGAIN_S)
+            await service.clock.sleep(_RESTART_DELAY_S)
         except* Exception:  # noqa: BLE001  (the traceback is logged)
             _log.exception("background work failed, restarting", work=name)
-            await service.clock.sleep(_AGAIN_S)
+            await service.clock.sleep(_RESTART_DELAY_S)

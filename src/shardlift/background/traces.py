@@ -11,7 +11,7 @@ from shardlift.model import StepStatus, Task, TaskStatus
 _NANOSECONDS = 10**9
 
 
-def traces_wanted() -> bool:
+def is_tracing_enabled() -> bool:
     """Return whether an OTLP endpoint is configured and the `otel` extra is installed."""
     if not os.environ.get("OTEL_EXPORTER_OTLP_ENDPOINT"):
         return False
@@ -30,36 +30,36 @@ def send_trace(task: Task, cluster: str) -> None:
     from opentelemetry.sdk.trace.export import SpanExportResult  # noqa: PLC0415 - as above
     from opentelemetry.trace import Status, StatusCode, set_span_in_context  # noqa: PLC0415 - as above
 
-    def status(text: str | None, *, failed: bool) -> Status:
+    def make_status(text: str | None, *, failed: bool) -> Status:
         return Status(StatusCode.ERROR, text) if failed else Status(StatusCode.OK)
 
     resource = Resource.create({"service.name": "shardlift", "service.version": __version__})
     tracer = TracerProvider(resource=resource, shutdown_on_exit=False).get_tracer("shardlift")
     end = task.ended_at or task.created_at
-    whole = tracer.start_span(
+    root_span = tracer.start_span(
         f"{task.kind.lower()} {cluster}",
-        start_time=_ns(task.created_at),
+        start_time=_to_nanoseconds(task.created_at),
         attributes={"task": task.id, "cluster": cluster, "status": task.status, "bytes_moved": task.bytes_moved},
     )
-    whole.set_status(status(task.fail_message, failed=task.status is not TaskStatus.SUCCESS))
-    spans = [whole]
+    root_span.set_status(make_status(task.fail_message, failed=task.status is not TaskStatus.SUCCESS))
+    spans = [root_span]
     for row in task.steps:
         if row.begin is not None:
             spans.append(
                 tracer.start_span(
                     row.name,
-                    set_span_in_context(whole),
-                    start_time=_ns(row.begin),
+                    set_span_in_context(root_span),
+                    start_time=_to_nanoseconds(row.begin),
                     attributes={"node": row.node, "order": row.order, "attempts": row.attempts},
                 )
             )
-            spans[-1].set_status(status(row.desc, failed=row.status is StepStatus.FAILED))
-            spans[-1].end(_ns(row.end or end))
-    whole.end(_ns(end))
+            spans[-1].set_status(make_status(row.desc, failed=row.status is StepStatus.FAILED))
+            spans[-1].end(_to_nanoseconds(row.end or end))
+    root_span.end(_to_nanoseconds(end))
     sent = OTLPSpanExporter().export([span for span in spans if isinstance(span, ReadableSpan)])
     if sent is not SpanExportResult.SUCCESS:
         raise ConnectionError("the receiver rejected the trace")
 
 
-def _ns(at: datetime) -> int:
+def _to_nanoseconds(at: datetime) -> int:
     return int(at.timestamp() * _NANOSECONDS)

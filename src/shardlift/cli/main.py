@@ -25,14 +25,14 @@ from typer.core import TyperGroup
 from typer.main import get_command, get_group
 
 from shardlift.cli.connection.deadline import TIMED_OUT
-from shardlift.cli.connection.session import Session, make_early_timeout
-from shardlift.cli.display.output import INTERRUPTED, print_error, print_unexpected, say
-from shardlift.cli.display.termination import TERMINATED, handle_sigterm
+from shardlift.cli.connection.session import Session, make_preparation_timeout_error
+from shardlift.cli.display.output import INTERRUPTED, print_error, print_notice, print_unexpected_error
+from shardlift.cli.display.termination import TERMINATED, install_sigterm_handler
 from shardlift.cli.help.pages import print_help, print_root_help
 from shardlift.cli.help.suggestions import suggest_command
 from shardlift.errors import BusyError, ShardliftError, UsageError
 
-_OBJECTS_FIRST, _OBJECTS_LATER = 500_000, 50_000  # allocations between garbage collections
+_INITIAL_GC_THRESHOLD, _GC_THRESHOLD = 500_000, 50_000  # allocations between garbage collections
 
 # Maps each command to its location in the commands package and its summary in `shardlift --help`.
 COMMANDS = {
@@ -56,7 +56,7 @@ COMMANDS = {
     "backup": ("backups.backup", "Back up the state directory to one file."),
     "restore": ("backups.restore", "Restore a backup into an empty state directory."),
     "home": ("backups.home", "Move Shardlift's data between SQLite and PostgreSQL."),
-    "open": ("page.open_page", "Open the web UI in your browser."),
+    "open": ("web_ui.open_page", "Open the web UI in your browser."),
     "credentials": ("projects.credentials", "Show the server URL and the default keys."),
     "project": ("projects.app", "Manage projects, which separate clusters and keys."),
     "key": ("keys.app", "Manage access keys."),
@@ -73,15 +73,15 @@ _GROUPS = dict.fromkeys(("rollback", "finalize", "approve", "reject", "abort", "
 _GROUPS["adopt"] = "cluster"
 
 
-class _Commands(TyperGroup):
+class _LazyCommandGroup(TyperGroup):
     """Imports a command's module only when that command runs, because the imports take most of a command's time."""
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
-        if (group := _GROUPS.get(_spelled(args[0]))) and not ctx.resilient_parsing:
+        if (group := _GROUPS.get(_normalize_token(args[0]))) and not ctx.resilient_parsing:
             line = shlex.join(["shardlift", group, *args])
             raise UsageError(f"`{args[0]}` is a subcommand of `{group}`", remedy=f"run `{line}`")
         name, _, rest = super().resolve_command(ctx, args)  # fails for an unknown name
-        return name, load(str(name)), rest
+        return name, load_command(str(name)), rest
 
     def format_help(self, ctx: Any, formatter: Any) -> None:
         del ctx, formatter
@@ -89,27 +89,27 @@ class _Commands(TyperGroup):
 
 
 @cache
-def load(name: str) -> Any:
+def load_command(name: str) -> Any:
     """Import a command listed in `COMMANDS`, and return it with its options and subcommands."""
-    place, summary = COMMANDS[name]
-    module, attribute = place.split(".")
-    found = getattr(import_module(f"shardlift.cli.commands.{module}"), attribute)
+    location, summary = COMMANDS[name]
+    module, attribute = location.split(".")
+    target = getattr(import_module(f"shardlift.cli.commands.{module}"), attribute)
     parent = typer.Typer(pretty_exceptions_enable=False, add_completion=False)
-    if isinstance(found, typer.Typer):
-        parent.add_typer(found, name=name, help=summary)
+    if isinstance(target, typer.Typer):
+        parent.add_typer(target, name=name, help=summary)
     else:
-        parent.command(name)(found)
-    return _with_help(name, get_group(parent).commands[name])
+        parent.command(name)(target)
+    return _install_custom_help(name, get_group(parent).commands[name])
 
 
-def _with_help(name: str, command: Any) -> Any:
+def _install_custom_help(name: str, command: Any) -> Any:
     """Replace Typer's help output, which shows Python types and has no examples or option groups."""
     command.format_help = lambda _context, _formatter: print_help(name, command)
     for param in command.params:
         if choices := param.type_descriptor.choices:
             param.process_value = partial(_process_choice, param.process_value, [str(one) for one in choices])
-    for word, below in getattr(command, "commands", {}).items():
-        _with_help(f"{name} {word}", below)
+    for word, subcommand in getattr(command, "commands", {}).items():
+        _install_custom_help(f"{name} {word}", subcommand)
     return command
 
 
@@ -120,20 +120,20 @@ def _process_choice(process: Callable[..., object], choices: Sequence[str], cont
     return process(context, found if found in choices else value)
 
 
-def _spelled(word: str) -> str:
+def _normalize_token(word: str) -> str:
     """Normalize a token's case and underscores. Duplicates `model.values.spelled` to keep `--help` fast."""
     return word.lower().replace("_", "-")
 
 
 app = typer.Typer(
-    name="shardlift", cls=_Commands, no_args_is_help=True, pretty_exceptions_enable=False,
-    context_settings={"token_normalize_func": _spelled},
+    name="shardlift", cls=_LazyCommandGroup, no_args_is_help=True, pretty_exceptions_enable=False,
+    context_settings={"token_normalize_func": _normalize_token},
 )  # fmt: skip
 for _name, (_, _summary) in COMMANDS.items():
     app.command(_name, help=_summary)(lambda: None)  # enough for `shardlift --help`
 
 
-def _version(asked: bool) -> None:
+def _print_version(asked: bool) -> None:
     if asked:
         from shardlift import __version__  # noqa: PLC0415 - runs git in a source checkout
 
@@ -147,7 +147,9 @@ def root(
     url: Annotated[
         str | None, typer.Option("--url", envvar="SHARDLIFT_URL", help="URL of a remote Shardlift server.")
     ] = None,
-    _: Annotated[bool, typer.Option("--version", callback=_version, is_eager=True, help="Show the version.")] = False,
+    _: Annotated[
+        bool, typer.Option("--version", callback=_print_version, is_eager=True, help="Show the version.")
+    ] = False,
 ) -> None:
     """Upgrade Elasticsearch and OpenSearch clusters node by node.
 
@@ -160,7 +162,7 @@ def root(
 
 
 @cache
-def _root_command() -> Any:
+def _get_root_command() -> Any:
     return get_command(app)
 
 
@@ -168,19 +170,19 @@ def run(arguments: Sequence[str], session: Session | None = None) -> int:
     """Run one command and return its exit code. Never raises."""
     session = session or Session()
     try:
-        code = _run(arguments, session)
+        code = _invoke_command(arguments, session)
         if code == INTERRUPTED and session.deadline.has_expired:  # before there was a task to follow
-            print_error(make_early_timeout(session), as_json="--json" in arguments)
+            print_error(make_preparation_timeout_error(session), as_json="--json" in arguments)
             return TIMED_OUT
         return code
     finally:
         session.close()
 
 
-def _run(arguments: Sequence[str], session: Session) -> int:
+def _invoke_command(arguments: Sequence[str], session: Session) -> int:
     as_json = "--json" in arguments
     try:
-        code = _root_command()(args=list(arguments), prog_name="shardlift", standalone_mode=False, obj=session)
+        code = _get_root_command()(args=list(arguments), prog_name="shardlift", standalone_mode=False, obj=session)
     except ShardliftError as error:
         if isinstance(error, BusyError) and error.field == "cluster" and session.is_in_process:
             from shardlift.cli.display.status import explain_busy_cluster  # noqa: PLC0415 - rarely needed
@@ -193,17 +195,17 @@ def _run(arguments: Sequence[str], session: Session) -> int:
             print_error(UsageError(text, remedy=suggest_command(arguments)), as_json=as_json)
         return error.exit_code
     except (KeyboardInterrupt, typer.Abort):
-        say("interrupted")
+        print_notice("interrupted")
         return INTERRUPTED
     except BrokenPipeError:
         sys.stdout = None  # the reader has closed the pipe
         return 0
     except Exception as error:  # noqa: BLE001 - users must never see a traceback
-        from shardlift.config.home import refused_by_machine  # noqa: PLC0415 - slow to import, and rarely needed
+        from shardlift.config.state_dir import translate_os_error  # noqa: PLC0415 - slow to import, and rarely needed
 
-        refused = refused_by_machine(error)
+        refused = translate_os_error(error)
         if refused is None:
-            print_unexpected(error, _write_down(error, session), as_json=as_json)
+            print_unexpected_error(error, _save_traceback(error, session), as_json=as_json)
         else:
             print_error(refused, as_json=as_json)
         return 1
@@ -216,27 +218,29 @@ def main() -> None:
     if not sys.warnoptions:
         warnings.simplefilter("ignore")  # library warnings are for developers; `python -W default` shows them
     # Imports allocate many objects but no garbage. Delay the first collection, so that short commands need none.
-    gc.set_threshold(_OBJECTS_FIRST)
-    gc.callbacks.append(lambda _phase, _info: gc.set_threshold(_OBJECTS_LATER))
+    gc.set_threshold(_INITIAL_GC_THRESHOLD)
+    gc.callbacks.append(lambda _phase, _info: gc.set_threshold(_GC_THRESHOLD))
     session = Session()
-    handle_sigterm(session)
+    install_sigterm_handler(session)
     code = run(sys.argv[1:], session)
     gc.freeze()  # avoids several full collections during interpreter shutdown
     sys.exit(TERMINATED if session.is_terminated else code)
 
 
-def _write_down(error: BaseException, session: Session) -> Path:
+def _save_traceback(error: BaseException, session: Session) -> Path:
     """Append the traceback to shardlift.log in the state directory, or else write it to a temporary file.
 
     Neither follows a symlink: the log is opened with O_NOFOLLOW, and the temporary name is unpredictable.
     """
-    from shardlift.config.home import PRIVATE_FILE, as_owner  # noqa: PLC0415 - as above
+    from shardlift.config.state_dir import PRIVATE_FILE_MODE, impersonate_owner  # noqa: PLC0415 - as above
 
     text = f"{datetime.now(UTC).isoformat(timespec='seconds')}\n{''.join(traceback.format_exception(error))}\n"
     try:
-        log = session.folder / "shardlift.log"
-        with as_owner(log.parent):
-            sink = os.open(log, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW | os.O_NONBLOCK, PRIVATE_FILE)
+        log = session.state_dir / "shardlift.log"
+        with impersonate_owner(log.parent):
+            sink = os.open(
+                log, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW | os.O_NONBLOCK, PRIVATE_FILE_MODE
+            )
     except (OSError, ShardliftError):
         try:
             sink, name = tempfile.mkstemp(prefix="shardlift-", suffix=".log")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-from shardlift.config.reading import text_of
+from shardlift.config.text_files import decode_text
 
 _QUOTED = r"""'[^']*'|"(?:\\.|[^"\\])*\""""
 _ENTRY = re.compile(
@@ -14,32 +14,34 @@ _ENTRY = re.compile(
     re.DOTALL,
 )
 _PART = re.compile(_QUOTED, re.DOTALL)
-_IN_QUOTES = re.compile(r"""\\(?:(["\\`$])|\n)""")
-_IN_PLAIN = re.compile(r"""\\(?:\n|(.))""")
+_QUOTED_ESCAPE = re.compile(r"""\\(?:(["\\`$])|\n)""")
+_UNQUOTED_ESCAPE = re.compile(r"""\\(?:\n|(.))""")
 _NAME = re.compile(r"[A-Za-z_]\w*", re.ASCII)
 
 
-def variables(content: bytes) -> Mapping[str, str]:
+def parse_environment_file(content: bytes) -> Mapping[str, str]:
     """Parse the variables of an EnvironmentFile. Like systemd, ignore other lines, such as those with `export`.
 
     A value consists of any number of quoted parts followed by an unquoted part, in which quotes are literal.
     """
     found: dict[str, str] = {}
-    for entry in _ENTRY.finditer(text_of(content, "#")):
+    for entry in _ENTRY.finditer(decode_text(content, "#")):
         name = (entry["name"] or "").strip()
         if entry["plain"] is not None and _NAME.fullmatch(name):
-            quoted = "".join(map(_unquoted, _PART.findall(entry["quoted"])))
-            found[name] = quoted + _IN_PLAIN.sub(r"\1", entry["plain"].rstrip())
+            quoted = "".join(map(_unquote, _PART.findall(entry["quoted"])))
+            found[name] = quoted + _UNQUOTED_ESCAPE.sub(r"\1", entry["plain"].rstrip())
     return found
 
 
-def exported(content: bytes) -> list[str]:
-    """Return the names of variables declared with `export`, which systemd and `variables` both ignore."""
+def find_exported_variables(content: bytes) -> list[str]:
+    """Return the names of variables declared with `export`, which systemd and `parse_environment_file` both ignore."""
     names = (
-        (entry["name"] or "").split() for entry in _ENTRY.finditer(text_of(content, "#")) if entry["plain"] is not None
+        (entry["name"] or "").split()
+        for entry in _ENTRY.finditer(decode_text(content, "#"))
+        if entry["plain"] is not None
     )
     return [words[-1] for words in names if words[:-1] == ["export"] and _NAME.fullmatch(words[-1])]
 
 
-def _unquoted(part: str) -> str:
-    return part[1:-1] if part[0] == "'" else _IN_QUOTES.sub(r"\1", part[1:-1])
+def _unquote(part: str) -> str:
+    return part[1:-1] if part[0] == "'" else _QUOTED_ESCAPE.sub(r"\1", part[1:-1])

@@ -18,14 +18,14 @@ def remove_comments(text: str) -> str:
     return _COMMENT.sub("", text)
 
 
-def pages() -> dict[str, str]:
+def load_manual_pages() -> dict[str, str]:
     """Return the text of every manual page, keyed by a name such as `rules/disk_room`."""
     files = {str(path.relative_to(_DIRECTORY).with_suffix("")): path for path in _DIRECTORY.rglob("*.md")}
     files.setdefault("changelog", _DIRECTORY.parent / "CHANGELOG.md")
     return {name: path.read_text("utf-8") for name, path in sorted(files.items())}
 
 
-def find(known: dict[str, str], page: str) -> str:
+def get_manual_text(known: dict[str, str], page: str) -> str:
     """Return a manual page, or only the section named after `#`. Raises NotFoundError.
 
     `page` may also be a path, such as `docs/hosts.md`.
@@ -40,18 +40,18 @@ def find(known: dict[str, str], page: str) -> str:
         raise NotFoundError(f"page {name} not found", field="page", value=page, remedy="`shardlift docs` lists them")
     if not section:
         return text.rstrip()
-    found = headings(text)
+    found = parse_headings(text)
     for at, (line, level, title) in enumerate(found):
-        if anchor(title) == section:
+        if make_heading_anchor(title) == section:
             end = next((later for later, deep, _ in found[at + 1 :] if deep <= level), None)
             return "\n".join(text.splitlines()[line:end]).rstrip()
-    sections = ", ".join(anchor(title) for _, _, title in found[1:])
+    sections = ", ".join(make_heading_anchor(title) for _, _, title in found[1:])
     raise NotFoundError(
         f"the page {name} has no section {section}", field="page", value=page, remedy=f"use: {sections}"
     )
 
 
-def headings(text: str) -> list[tuple[int, int, str]]:
+def parse_headings(text: str) -> list[tuple[int, int, str]]:
     """Return the line number, level and title of each Markdown heading, ignoring code blocks."""
     found, code = [], False
     for number, line in enumerate(text.splitlines()):
@@ -62,6 +62,6 @@ def headings(text: str) -> list[tuple[int, int, str]]:
     return found
 
 
-def anchor(title: str) -> str:
+def make_heading_anchor(title: str) -> str:
     """Convert a heading to its link anchor, as GitHub and GitLab do."""
     return re.sub(r"[^\w\- ]", "", title.lower()).replace(" ", "-")

@@ -13,13 +13,19 @@ from urllib.parse import urlsplit
 from pydantic import Field, ValidationError, ValidationInfo, field_validator, model_validator
 from pydantic_settings import BaseSettings, SettingsConfigDict
 
-from shardlift.config.environment_file import exported, variables
-from shardlift.config.home import SYSTEM_HOME, SYSTEM_SETTINGS, default_home, home_named, warn
-from shardlift.config.reading import content_of
+from shardlift.config.environment_file import find_exported_variables, parse_environment_file
+from shardlift.config.state_dir import (
+    SYSTEM_SETTINGS,
+    SYSTEM_STATE_DIR,
+    get_default_state_dir,
+    resolve_state_dir,
+    warn_once,
+)
+from shardlift.config.text_files import read_file_or_stdin
 from shardlift.errors import UsageError
-from shardlift.model.values import listed, spelled
-from shardlift.model.values.numbers import duration, rate, size, whole_days
-from shardlift.model.values.paths import expanded
+from shardlift.model.values import normalize_keyword, parse_comma_list
+from shardlift.model.values.numbers import parse_duration, parse_rate, parse_retention_days, parse_size
+from shardlift.model.values.paths import expand_path
 
 # Renamed settings. The old variables still work, with a warning.
 OLD_NAMES = {
@@ -39,20 +45,20 @@ _OTHER_NAMES = frozenset(
 
 
 # Value parsers, by the suffix of the setting's name. The suffix gives the default unit.
-_UNITS: Mapping[str, Callable[[str], object]] = {
-    "_per_s": rate,
-    "_s": duration,
-    "_days": whole_days,
-    "_mib": lambda text: size(text, "mib"),
-    "_bytes": size,
-    "_file": expanded,
-    "ssh_config": expanded,
-    "java_homes": lambda text: ":".join(map(expanded, text.split(":"))),
-    "home": home_named,
-    "notify_format": spelled,
+_PARSERS: Mapping[str, Callable[[str], object]] = {
+    "_per_s": parse_rate,
+    "_s": parse_duration,
+    "_days": parse_retention_days,
+    "_mib": lambda text: parse_size(text, "mib"),
+    "_bytes": parse_size,
+    "_file": expand_path,
+    "ssh_config": expand_path,
+    "java_homes": lambda text: ":".join(map(expand_path, text.split(":"))),
+    "home": resolve_state_dir,
+    "notify_format": normalize_keyword,
 }
 
-_RECEIVERS = {
+_URL_SETTINGS = {
     "audit_syslog": (("udp", "tcp", "unix"), "udp://logs:514, tcp://logs:514 or unix:///dev/log"),
     "audit_url": (("http", "https"), "https://logs.example.com/shardlift"),
     "notify_url": (("http", "https"), "https://hooks.example.com/shardlift"),
@@ -60,7 +66,7 @@ _RECEIVERS = {
     "smtp_url": (("smtp", "smtps"), "smtps://user:password@mail.example.com"),
 }
 # Errors omit these values, because they can contain passwords.
-_SECRET_URLS = _RECEIVERS.keys() - {"audit_syslog"}
+_SECRET_URLS = _URL_SETTINGS.keys() - {"audit_syslog"}
 
 
 class Settings(BaseSettings):
@@ -69,7 +75,7 @@ class Settings(BaseSettings):
     model_config = SettingsConfigDict(env_prefix="SHARDLIFT_", frozen=True, extra="ignore", env_ignore_empty=True)
 
     home: Path = Field(
-        default_factory=default_home,
+        default_factory=get_default_state_dir,
         description="state directory, which holds the database, images, local nodes and credentials",
     )
     database_url: str = Field(
@@ -274,14 +280,16 @@ class Settings(BaseSettings):
         named = ((name, os.environ.get(name) or in_file.get(name)) for name in OLD_NAMES)
         old = {name: value for name, value in named if value not in (None, "")}
         for name in old:
-            warn(f"the setting {name} has been renamed to {_variable(OLD_NAMES[name])}; please update it")
+            warn_once(
+                f"the setting {name} has been renamed to {_format_variable_name(OLD_NAMES[name])}; please update it"
+            )
         return {OLD_NAMES[name]: value for name, value in old.items()} | given
 
     @field_validator("*", mode="before")
     @classmethod
-    def _read(cls, value: object, info: ValidationInfo) -> object:
+    def _parse_value(cls, value: object, info: ValidationInfo) -> object:
         """Parse a string setting, converting units and expanding `~` in paths."""
-        read = next((read for end, read in _UNITS.items() if str(info.field_name).endswith(end)), None)
+        read = next((read for end, read in _PARSERS.items() if str(info.field_name).endswith(end)), None)
         return read(value) if read is not None and isinstance(value, str) and value else value
 
     @field_validator("oidc_client_secret_file")
@@ -294,7 +302,7 @@ class Settings(BaseSettings):
     @field_validator("trusted_proxies")
     @classmethod
     def _check_proxies(cls, value: str) -> str:
-        for part in listed(value):
+        for part in parse_comma_list(value):
             try:
                 ip_network(part, strict=False)
             except ValueError:
@@ -303,10 +311,10 @@ class Settings(BaseSettings):
                 ) from None
         return value
 
-    @field_validator(*_RECEIVERS)
+    @field_validator(*_URL_SETTINGS)
     @classmethod
-    def _check_receiver(cls, value: str, info: ValidationInfo) -> str:
-        schemes, example = _RECEIVERS[str(info.field_name)]
+    def _check_url(cls, value: str, info: ValidationInfo) -> str:
+        schemes, example = _URL_SETTINGS[str(info.field_name)]
         try:
             to = urlsplit(value)
             usable = to.scheme in schemes and (to.path if to.scheme == "unix" else to.hostname and to.port != 0)
@@ -318,19 +326,19 @@ class Settings(BaseSettings):
             raise ValueError(f"{value!r} is not a URL such as {example}")
         return value
 
-    def names_in(self, field: str) -> frozenset[str]:
+    def get_names(self, field: str) -> frozenset[str]:
         """Return the names in a comma-separated setting."""
-        return frozenset(listed(getattr(self, field)))
+        return frozenset(parse_comma_list(getattr(self, field)))
 
     @property
     def proxy_networks(self) -> tuple[IPv4Network | IPv6Network, ...]:
         """The trusted proxies as networks; a single address becomes a network of one."""
-        return tuple(ip_network(part, strict=False) for part in listed(self.trusted_proxies))
+        return tuple(ip_network(part, strict=False) for part in parse_comma_list(self.trusted_proxies))
 
     @property
     def zone_names(self) -> frozenset[str]:
         """The zones that nodes may move to, in addition to those of the project's clusters."""
-        return frozenset(listed(self.zones))
+        return frozenset(parse_comma_list(self.zones))
 
     @property
     def database_path(self) -> Path:
@@ -357,26 +365,28 @@ class Settings(BaseSettings):
         return self.home / "nodes"
 
 
-def _variable(field: object) -> str:
+def _format_variable_name(field: object) -> str:
     return f"SHARDLIFT_{field}".upper()
 
 
-def warn_of_unknown(names: Iterable[str]) -> None:
+def warn_about_unknown_settings(names: Iterable[str]) -> None:
     """Print a warning for each unrecognized `SHARDLIFT_*` variable."""
-    known = {_variable(field) for field in Settings.model_fields}
+    known = {_format_variable_name(field) for field in Settings.model_fields}
     for name in sorted({name.upper() for name in names} - known - _OTHER_NAMES - OLD_NAMES.keys()):
         if name.startswith("SHARDLIFT_"):
             near = get_close_matches(name, known, 1)
             hint = f"did you mean {near[0]}?" if near else "`shardlift docs settings` lists all settings"
-            warn(f"unknown setting {name}; {hint}")
+            warn_once(f"unknown setting {name}; {hint}")
 
 
-def _of_service() -> Mapping[str, str]:
-    content = content_of(SYSTEM_SETTINGS, "file")
+def _load_service_settings() -> Mapping[str, str]:
+    content = read_file_or_stdin(SYSTEM_SETTINGS, "file")
     try:
-        for name in exported(content):
-            warn(f"systemd and Shardlift ignore {name} in {SYSTEM_SETTINGS}; remove the word export from that line")
-        return variables(content)
+        for name in find_exported_variables(content):
+            warn_once(
+                f"systemd and Shardlift ignore {name} in {SYSTEM_SETTINGS}; remove the word export from that line"
+            )
+        return parse_environment_file(content)
     except ValueError as error:
         raise UsageError(
             f"{SYSTEM_SETTINGS} cannot be read: {error}", field="file", remedy="save the file as UTF-8"
@@ -389,9 +399,12 @@ def load_settings(**overrides: object) -> Settings:
     The service's settings file also applies when the service's state directory is used. Raises UsageError with the name
     and value of an invalid variable.
     """
-    of_service = "home" not in overrides and Path(os.environ.get("SHARDLIFT_HOME") or default_home()) == SYSTEM_HOME
-    in_file = _of_service() if of_service and SYSTEM_SETTINGS.exists() else {}
-    warn_of_unknown((*os.environ, *in_file))
+    is_service = (
+        "home" not in overrides
+        and Path(os.environ.get("SHARDLIFT_HOME") or get_default_state_dir()) == SYSTEM_STATE_DIR
+    )
+    in_file = _load_service_settings() if is_service and SYSTEM_SETTINGS.exists() else {}
+    warn_about_unknown_settings((*os.environ, *in_file))
     given: dict[str, object] = {
         name.removeprefix("SHARDLIFT_").lower(): value
         for name, value in in_file.items()
@@ -402,7 +415,7 @@ def load_settings(**overrides: object) -> Settings:
     except ValidationError as error:
         first = error.errors()[0]
         field = first["loc"][0] if first["loc"] else "*"
-        name = _variable(field)
+        name = _format_variable_name(field)
         raise UsageError(
             f"invalid value for the setting {name}: {first['msg'].removeprefix('Value error, ')}",
             field=name,

@@ -21,7 +21,7 @@ _PAUSE_MAX_S = 1.0
 
 
 @dataclass(frozen=True, slots=True)
-class Call:
+class ClientRequest:
     """An HTTP request that can be sent to any node. Retries use `again_path` instead of `path`."""
 
     method: str
@@ -32,7 +32,7 @@ class Call:
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class RequestResult:
     """The result of an HTTP request, including its retries.
 
     `status`: 0 if there was no response.
@@ -50,7 +50,7 @@ class Outcome:
         return HTTPStatus.OK <= self.status < HTTPStatus.MULTIPLE_CHOICES
 
     @property
-    def at_once(self) -> bool:
+    def is_first_try_success(self) -> bool:
         return self.ok and not self.errors
 
     def __str__(self) -> str:
@@ -78,61 +78,65 @@ class ClusterClient:
             raise ValueError("a cluster client needs at least one node")
         self._urls = tuple(urls)
         self._deadline_s = deadline_s
-        self._turn = itertools.count()
+        self._request_counter = itertools.count()
         self._tls, self._timeout = tls, aiohttp.ClientTimeout(connect=timeout_s, sock_read=timeout_s)
-        self._login = login and {"Authorization": "Basic " + base64.b64encode(":".join(login).encode()).decode()}
+        self._auth_headers = login and {"Authorization": "Basic " + base64.b64encode(":".join(login).encode()).decode()}
 
     async def __aenter__(self) -> Self:
         # Not httpx: it scans every open connection on each request, which uses a whole core after a stall.
         self._http = aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(limit=200, ssl=self._tls),
             timeout=self._timeout,
-            headers=self._login,
-            middlewares=(_once,),
+            headers=self._auth_headers,
+            middlewares=(_send_without_retry,),
         )
         return self
 
     async def __aexit__(self, *_: object) -> None:
         await self._http.close()
 
-    async def call(self, call: Call, *, good: Callable[[Any], bool] | None = None) -> Outcome:
+    async def send_request(self, call: ClientRequest, *, good: Callable[[Any], bool] | None = None) -> RequestResult:
         """Send a request, retrying until the deadline and on each node at least once. The result lists all errors."""
         errors: list[str] = []
         unsent = False
         pause_s = _PAUSE_S
         end = time.monotonic() + self._deadline_s
-        first = next(self._turn)
+        first = next(self._request_counter)
         for attempt in itertools.count():
             url = self._urls[(first + attempt) % len(self._urls)]
-            outcome = await self.ask(url, call, again=attempt > 0)
+            outcome = await self.send_to_node(url, call, again=attempt > 0)
             unsent = unsent or (attempt == 0 and outcome.unsent)
             if outcome.ok and good is not None and not good(outcome.body):
-                outcome = Outcome(0, outcome.body, (f"{url}: the response is incomplete",))
+                outcome = RequestResult(0, outcome.body, (f"{url}: the response is incomplete",))
             errors += outcome.errors
             tried_enough = attempt + 1 >= len(self._urls) and time.monotonic() + pause_s > end
-            if outcome.ok or tried_enough or not _worth_another_try(outcome.status, call):
-                return Outcome(outcome.status, outcome.body, tuple(errors), unsent)
+            if outcome.ok or tried_enough or not _is_retryable(outcome.status, call):
+                return RequestResult(outcome.status, outcome.body, tuple(errors), unsent)
             if (attempt + 1) % len(self._urls) == 0:
                 await asyncio.sleep(pause_s)
                 pause_s = min(pause_s * 2, _PAUSE_MAX_S)
         raise AssertionError("the loop above always returns")
 
-    async def ask(self, url: str, call: Call, *, again: bool = False) -> Outcome:
+    async def send_to_node(self, url: str, call: ClientRequest, *, again: bool = False) -> RequestResult:
         """Send a request once to the given node. `again` marks it as a retry."""
         path = call.again_path if again and call.again_path is not None else call.path
         headers = {"Content-Type": call.content_type} if call.body is not None else {}
         try:
-            async with self._http.request(call.method, url + path, data=call.body, headers=headers) as answer:
-                body = json.loads(await answer.read() or b"null")
+            async with self._http.request(call.method, url + path, data=call.body, headers=headers) as response:
+                body = json.loads(await response.read() or b"null")
         except (aiohttp.ClientError, OSError) as error:
             unsent = isinstance(error, aiohttp.ClientConnectorError)
-            return Outcome(0, None, (f"{url}: {type(error).__name__} {error}".rstrip(),), unsent)
+            return RequestResult(0, None, (f"{url}: {type(error).__name__} {error}".rstrip(),), unsent)
         except ValueError:
-            return Outcome(0, None, (f"{url}: the response is not JSON",))
-        return Outcome(answer.status, body, () if answer.ok else (f"{url}: {answer.status} {str(body)[:200]}",))
+            return RequestResult(0, None, (f"{url}: the response is not JSON",))
+        return RequestResult(
+            response.status, body, () if response.ok else (f"{url}: {response.status} {str(body)[:200]}",)
+        )
 
 
-async def _once(request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:
+async def _send_without_retry(
+    request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType
+) -> aiohttp.ClientResponse:
     """Prevent aiohttp from silently retrying after a dropped connection, so that the failure is counted."""
     try:
         return await send(request)
@@ -142,7 +146,7 @@ async def _once(request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType)
         raise aiohttp.ClientConnectionError(str(error)) from None
 
 
-def _worth_another_try(status: int, call: Call) -> bool:
+def _is_retryable(status: int, call: ClientRequest) -> bool:
     """Return whether a retry may help: after no response, an overload or a server error.
 
     A conflict on an ID that only this request uses is also retried. If a primary stops during a create, the engine

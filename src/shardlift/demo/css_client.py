@@ -14,8 +14,8 @@ import httpx
 
 from shardlift.errors import ShardliftError
 from shardlift.model.requests import Credentials
-from shardlift.server.auth.signing import sign
-from shardlift.text.readable import duration
+from shardlift.server.auth.signing import sign_request
+from shardlift.text.formatting import format_duration
 
 _TIMEOUT_S = 120.0
 _POLL_S = 0.5  # the API reports progress only through polling
@@ -54,10 +54,10 @@ class CssClient:
     async def __aexit__(self, *_: object) -> None:
         await self._http.aclose()
 
-    async def upgrade(self, cluster_id: str, image_id: str) -> str:
+    async def start_upgrade(self, cluster_id: str, image_id: str) -> str:
         """Start upgrading all nodes, and return the upgrade type under which the image is offered."""
         for upgrade_type in ("same", "cross", "cross-engine"):
-            offered = await self._call("GET", f"{cluster_id}/target/{upgrade_type}/images")
+            offered = await self._send_request("GET", f"{cluster_id}/target/{upgrade_type}/images")
             if any(image["id"] == image_id for image in offered["imageInfoList"]):
                 body = {
                     "target_image_id": image_id,
@@ -66,43 +66,46 @@ class CssClient:
                     "cluster_load_check": False,
                     "agency": "css_upgrade_agency",
                 }
-                await self._call("POST", f"{cluster_id}/inst-type/all/image/upgrade", body)
+                await self._send_request("POST", f"{cluster_id}/inst-type/all/image/upgrade", body)
                 return upgrade_type
         raise CssError(f"no upgrade type offers image {image_id} for cluster {cluster_id}")
 
-    async def follow(self, cluster_id: str, say: Callable[[str], None], *, timeout_s: float) -> str:
+    async def follow_upgrade(self, cluster_id: str, echo: Callable[[str], None], *, timeout_s: float) -> str:
         """Report progress and per-node durations until the latest upgrade ends, then return its status."""
         since_s = time.monotonic()
-        end_s, said = since_s + timeout_s, set[str]()
+        end_s, reported = since_s + timeout_s, set[str]()
         while time.monotonic() < end_s:
-            task = (await self._call("GET", f"{cluster_id}/upgrade/detail"))["detailList"][0]
+            task = (await self._send_request("GET", f"{cluster_id}/upgrade/detail"))["detailList"][0]
             total, done = task["totalNodes"].split(","), list(filter(None, task["completedNodes"].split(",")))
             for number, node in enumerate(done, 1):
-                if node not in said:
-                    said.add(node)
-                    say(f"{node} finished after {duration(time.monotonic() - since_s)}: {number} of {len(total)} nodes")
+                if node not in reported:
+                    reported.add(node)
+                    echo(
+                        f"{node} finished after {format_duration(time.monotonic() - since_s)}: "
+                        f"{number} of {len(total)} nodes"
+                    )
                     since_s = time.monotonic()
             for step in task["currentNodeDetail"]:
                 line = f"{task['currentNodeName']}: {step['name']} ..."
-                if step["status"] == "RUNNING" and line not in said:
-                    said.add(line)
-                    say(line)
+                if step["status"] == "RUNNING" and line not in reported:
+                    reported.add(line)
+                    echo(line)
             if task["status"] != "RUNNING":
                 return str(task["status"])
             await asyncio.sleep(_POLL_S)
         raise CssError(f"the upgrade is still RUNNING after {timeout_s:.0f} s")
 
-    async def _call(self, method: str, path: str, body: Mapping[str, object] | None = None) -> dict[str, Any]:
+    async def _send_request(self, method: str, path: str, body: Mapping[str, object] | None = None) -> dict[str, Any]:
         url, content = self._base + path, b"" if body is None else json.dumps(body).encode()
         who, headers = self._credentials, {"Content-Type": "application/json"}
-        signed = sign(method, url, ak=who.ak, sk=who.sk, now=datetime.now(UTC), headers=headers, body=content)
+        signed = sign_request(method, url, ak=who.ak, sk=who.sk, now=datetime.now(UTC), headers=headers, body=content)
         try:
-            answer = await self._http.request(method, url, content=content, headers=signed)
-            document = answer.json() if answer.content else {}
+            response = await self._http.request(method, url, content=content, headers=signed)
+            document = response.json() if response.content else {}
         except httpx.TransportError as error:
             raise CssError(f"{method} {path}: no response: {type(error).__name__} {error}".rstrip()) from error
         except ValueError:
             raise CssError(f"{method} {path}: the response is not JSON") from None
-        if not answer.is_success:
-            raise CssError(f"{method} {path}: {answer.status_code} {document.get('externalMessage', document)}")
+        if not response.is_success:
+            raise CssError(f"{method} {path}: {response.status_code} {document.get('externalMessage', document)}")
         return dict(document)

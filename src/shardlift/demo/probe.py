@@ -14,11 +14,11 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from shardlift.demo.client import Call, ClusterClient, Outcome
+from shardlift.demo.client import ClientRequest, ClusterClient, RequestResult
 
 _IN_FLIGHT_MAX = 2000
 _KEPT_ERRORS_MAX = 20
-_WARM = 40
+_WARMUP_WRITES = 40
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,7 +30,7 @@ class Rates:
 
 
 @dataclass(slots=True)
-class Tally:
+class RequestStats:
     """Statistics for one request type: writes or searches.
 
     `met_down`: first attempts whose connection was refused, as happens while a node is upgraded.
@@ -48,14 +48,14 @@ class Tally:
     failures: list[str] = field(default_factory=list)
     _last_good_at: float | None = None
 
-    def begin(self, now: float) -> None:
+    def start_timer(self, now: float) -> None:
         """Start measuring the time until the first successful request."""
         self._last_good_at = now
 
-    def note(self, outcome: Outcome, due: float, now: float) -> None:
+    def record_result(self, outcome: RequestResult, due: float, now: float) -> None:
         if outcome.unsent:
             self.met_down += 1
-        elif not outcome.at_once:
+        elif not outcome.is_first_try_success:
             self.first_try_failed += 1
             if len(self.errors) < _KEPT_ERRORS_MAX and str(outcome) not in self.errors:
                 self.errors.append(str(outcome))
@@ -66,21 +66,21 @@ class Tally:
             return
         self.good += 1
         self.latencies_s.append(now - due)
-        self.note_gap(now)
+        self.record_gap(now)
 
-    def note_gap(self, now: float) -> None:
+    def record_gap(self, now: float) -> None:
         if self._last_good_at is not None:
             self.longest_gap_s = max(self.longest_gap_s, now - self._last_good_at)
         self._last_good_at = now
 
-    def latency_s(self, quantile: float) -> float:
+    def get_latency_s(self, quantile: float) -> float:
         """Return a latency quantile (0.5 is the median), or 0.0 if no request succeeded."""
         ordered = sorted(self.latencies_s)
         return ordered[min(int(quantile * len(ordered)), len(ordered) - 1)] if ordered else 0.0
 
 
 @dataclass(frozen=True, slots=True)
-class Written:
+class ProbeDocument:
     """A document written by the probe. `number` is used to verify its content."""
 
     index: str
@@ -97,10 +97,10 @@ class Probe:
 
     def __init__(self, client: ClusterClient, indices: Sequence[str], rates: Rates | None = None) -> None:
         self.run_id = uuid.uuid4().hex
-        self.writes = Tally()
-        self.searches = Tally()
-        self.acknowledged: list[Written] = []
-        self.doubtful: list[Written] = []
+        self.writes = RequestStats()
+        self.searches = RequestStats()
+        self.acknowledged: list[ProbeDocument] = []
+        self.doubtful: list[ProbeDocument] = []
         self.warm = asyncio.Event()
         """Set once the warm-up writes are acknowledged. Earlier gaps are not meaningful."""
         self._client = client
@@ -110,64 +110,66 @@ class Probe:
     async def run(self, stop: asyncio.Event) -> None:
         """Run until `stop` is set and all pending requests have finished."""
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._at_rate(self._rates.writes, self.writes, self._write, stop))
-            group.create_task(self._at_rate(self._rates.searches, self.searches, self._search, stop))
+            group.create_task(self._send_at_rate(self._rates.writes, self.writes, self._write, stop))
+            group.create_task(self._send_at_rate(self._rates.searches, self.searches, self._search, stop))
 
-    async def _at_rate(
-        self, per_s: float, tally: Tally, act: Callable[[int], Awaitable[Outcome]], stop: asyncio.Event
+    async def _send_at_rate(
+        self, per_s: float, tally: RequestStats, act: Callable[[int], Awaitable[RequestResult]], stop: asyncio.Event
     ) -> None:
-        async def one(number: int, due: float) -> None:
+        async def send_and_record(number: int, due: float) -> None:
             outcome = await act(number)
-            tally.note(outcome, due, time.monotonic())
+            tally.record_result(outcome, due, time.monotonic())
 
-        begin = time.monotonic()
-        tally.begin(begin)
+        start = time.monotonic()
+        tally.start_timer(start)
         running: set[asyncio.Task[None]] = set()
         try:
             while not stop.is_set():
-                due = begin + tally.sent / per_s
-                await _until(due, stop)
+                due = start + tally.sent / per_s
+                await _wait_until(due, stop)
                 if stop.is_set():
                     break
                 if (
                     len(running) >= _IN_FLIGHT_MAX
                 ):  # limits memory; the next calls start late, and their latency shows it
                     await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
-                task = asyncio.create_task(one(tally.sent, due))
+                task = asyncio.create_task(send_and_record(tally.sent, due))
                 running.add(task)
                 task.add_done_callback(running.discard)
                 tally.sent += 1
             if running:
                 await asyncio.wait(running)
             if tally.good < tally.sent:
-                tally.note_gap(time.monotonic())
+                tally.record_gap(time.monotonic())
         finally:
             for task in running:
                 task.cancel()
 
-    async def _write(self, number: int) -> Outcome:
-        written = Written(self._indices[number % len(self._indices)], f"{self.run_id}-{number}", number)
+    async def _write(self, number: int) -> RequestResult:
+        written = ProbeDocument(self._indices[number % len(self._indices)], f"{self.run_id}-{number}", number)
         path = f"/{written.index}/_doc/{written.id}"
         body = json.dumps({"run": self.run_id, "number": number, "body": f"probe {number} of a client"}).encode()
-        outcome = await self._client.call(Call("PUT", path + "?op_type=create", body, again_path=path))
+        outcome = await self._client.send_request(ClientRequest("PUT", path + "?op_type=create", body, again_path=path))
         (self.acknowledged if outcome.ok else self.doubtful).append(written)
-        if len(self.acknowledged) >= _WARM:
+        if len(self.acknowledged) >= _WARMUP_WRITES:
             self.warm.set()
         return outcome
 
-    async def _search(self, number: int) -> Outcome:
+    async def _search(self, number: int) -> RequestResult:
         index = self._indices[number % len(self._indices)]
         body = json.dumps({"size": 3, "query": {"match": {"body": "client"}}}).encode()
-        return await self._client.call(Call("POST", f"/{index}/_search", body), good=_complete)
+        return await self._client.send_request(
+            ClientRequest("POST", f"/{index}/_search", body), good=_is_complete_response
+        )
 
 
-def _complete(answer: Any) -> bool:
+def _is_complete_response(answer: Any) -> bool:
     """Return whether all shards responded to the search. Otherwise documents may be missing."""
     shards = answer.get("_shards", {}) if isinstance(answer, dict) else {}
     return bool(shards.get("total")) and shards.get("failed") == 0 and not answer.get("timed_out")
 
 
-async def _until(due: float, stop: asyncio.Event) -> None:
+async def _wait_until(due: float, stop: asyncio.Event) -> None:
     """Wait until `due` on the monotonic clock, or until `stop` is set."""
     left_s = due - time.monotonic()
     if left_s > 0:

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from shardlift.demo.stage import Probed
+from shardlift.demo.environment import LoadTestResult
 from shardlift.model import Image, StepStatus, Strategy, SubStep, Task
-from shardlift.text.readable import duration
+from shardlift.text.formatting import format_duration
 
 
 @dataclass(frozen=True, slots=True)
-class Report:
+class DemoReport:
     """The results of one upgrade under load."""
 
     source: str
@@ -18,7 +18,7 @@ class Report:
     strategy: Strategy
     task: Task
     status: str
-    results: Probed[str]
+    results: LoadTestResult[str]
 
     @property
     def problems(self) -> tuple[str, ...]:
@@ -31,7 +31,7 @@ class Report:
         }
         if wrong:
             found.append(f"these nodes do not run {self.target.version}: {wrong}")
-        return (*found, *_client_problems(self.results))
+        return (*found, *_list_client_problems(self.results))
 
     @property
     def sentence(self) -> str:
@@ -41,13 +41,13 @@ class Report:
         results = self.results
         return (
             f"Shardlift upgraded {len(results.versions)} nodes from {self.source} to {self.target.reference} in "
-            f"{duration(results.wall_s)}: all {results.loaded + results.verified.acknowledged:,} documents were "
+            f"{format_duration(results.wall_s)}: all {results.loaded + results.verified.acknowledged:,} documents were "
             "found, and no request failed after retries."
         )
 
-    def figures(self) -> list[tuple[str, str, object]]:
+    def list_metrics(self) -> list[tuple[str, str, object]]:
         """Return a (JSON name, label, value) tuple for each metric, in display order."""
-        boots = boots_s(self.task)
+        boots = sum_boot_times_s(self.task)
         return [
             ("from", "from", self.source),
             ("to", "to", self.target.reference),
@@ -57,11 +57,11 @@ class Report:
             ("boots_s", "sum of engine boots, s", round(boots, 1)),
             ("wall_per_boots", "wall time / boots", round(self.results.wall_s / boots, 2) if boots else None),
             ("bytes_moved", "bytes moved", self.task.bytes_moved),
-            *_client_figures(self.results),
+            *_list_client_metrics(self.results),
         ]
 
 
-def boots_s(task: Task) -> float:
+def sum_boot_times_s(task: Task) -> float:
     """Return the total boot time in seconds, measured for each node from process start to first HTTP response."""
     return sum(
         (row.end - row.begin).total_seconds()
@@ -70,7 +70,7 @@ def boots_s(task: Task) -> float:
     )
 
 
-def _client_problems(results: Probed[str]) -> list[str]:
+def _list_client_problems(results: LoadTestResult[str]) -> list[str]:
     found = []
     if results.verified.lost:
         found.append(f"lost acknowledged documents: {len(results.verified.lost)}, e.g. {results.verified.lost[:3]}")
@@ -84,7 +84,7 @@ def _client_problems(results: Probed[str]) -> list[str]:
     return found
 
 
-def _client_figures(results: Probed[str]) -> list[tuple[str, str, object]]:
+def _list_client_metrics(results: LoadTestResult[str]) -> list[tuple[str, str, object]]:
     writes, searches = results.probe.writes, results.probe.searches
     both = (writes, searches)
     return [
@@ -96,11 +96,11 @@ def _client_figures(results: Probed[str]) -> list[tuple[str, str, object]]:
             sum(tally.first_try_failed for tally in both),
         ),
         ("failed_after_retry", "failed after retries on other nodes", sum(tally.failed for tally in both)),
-        ("write_p50_ms", "write latency p50, ms", _ms(writes.latency_s(0.5))),
-        ("write_p99_ms", "write latency p99, ms", _ms(writes.latency_s(0.99))),
-        ("search_p99_ms", "search latency p99, ms", _ms(searches.latency_s(0.99))),
-        ("write_gap_ms", "longest gap between successful writes, ms", _ms(writes.longest_gap_s)),
-        ("search_gap_ms", "longest gap between successful searches, ms", _ms(searches.longest_gap_s)),
+        ("write_p50_ms", "write latency p50, ms", _to_ms(writes.get_latency_s(0.5))),
+        ("write_p99_ms", "write latency p99, ms", _to_ms(writes.get_latency_s(0.99))),
+        ("search_p99_ms", "search latency p99, ms", _to_ms(searches.get_latency_s(0.99))),
+        ("write_gap_ms", "longest gap between successful writes, ms", _to_ms(writes.longest_gap_s)),
+        ("search_gap_ms", "longest gap between successful searches, ms", _to_ms(searches.longest_gap_s)),
         ("acknowledged", "documents acknowledged", results.verified.acknowledged),
         ("found", "of them found on every copy", results.verified.found),
         ("loaded", "documents loaded before", results.loaded),
@@ -109,7 +109,7 @@ def _client_figures(results: Probed[str]) -> list[tuple[str, str, object]]:
     ]
 
 
-def failing_step(task: Task) -> list[str]:
+def describe_failed_steps(task: Task) -> list[str]:
     """Return lines that describe each failed sub-step and its evidence."""
     lines = []
     for row in task.steps:
@@ -121,5 +121,5 @@ def failing_step(task: Task) -> list[str]:
     return lines
 
 
-def _ms(seconds: float) -> float:
+def _to_ms(seconds: float) -> float:
     return round(seconds * 1000, 1)

@@ -15,20 +15,20 @@ from pathlib import Path
 
 from shardlift.errors import DriverError
 
-_START_S = 60.0
-_STOP_S = 30.0
+_START_TIMEOUT_S = 60.0
+_STOP_TIMEOUT_S = 30.0
 _LOG_LINES = 30
 
 
 @asynccontextmanager
-async def serving(home: Path) -> AsyncIterator[str]:
+async def run_demo_server(state_dir: Path) -> AsyncIterator[str]:
     """Run the server on a free port of 127.0.0.1, yield its URL, and stop it at the end.
 
     The server has its own session, so that Ctrl-C reaches only the demo, which then stops the server.
     Raises DriverError with the end of the log if the server does not start.
     """
-    log = home / "serve.log"
-    environment = {**os.environ, "SHARDLIFT_HOME": str(home)}
+    log = state_dir / "serve.log"
+    environment = {**os.environ, "SHARDLIFT_HOME": str(state_dir)}
     with log.open("ab") as sink:
         process = await asyncio.create_subprocess_exec(
             *(sys.executable, "-m", "shardlift", "serve", "--host", "127.0.0.1", "--port", "0"),
@@ -39,43 +39,43 @@ async def serving(home: Path) -> AsyncIterator[str]:
             start_new_session=True,
         )
     try:
-        yield await _url(process, home)
+        yield await _wait_for_url(process, state_dir)
     finally:
-        await _stop(process)
+        await _stop_server(process)
 
 
-def log_tail(home: Path) -> str:
+def read_log_tail(state_dir: Path) -> str:
     """Return the last lines of the server's log."""
     try:
-        return "\n".join((home / "serve.log").read_text("utf-8", "replace").splitlines()[-_LOG_LINES:])
+        return "\n".join((state_dir / "serve.log").read_text("utf-8", "replace").splitlines()[-_LOG_LINES:])
     except OSError:
         return ""
 
 
-async def _url(process: asyncio.subprocess.Process, home: Path) -> str:
+async def _wait_for_url(process: asyncio.subprocess.Process, state_dir: Path) -> str:
     """Wait until the server has written its URL to `serve.json`."""
-    end = time.monotonic() + _START_S
+    end = time.monotonic() + _START_TIMEOUT_S
     pause_s = 0.02
     while time.monotonic() < end and process.returncode is None:
         with contextlib.suppress(OSError, ValueError, KeyError):
-            said = json.loads((home / "serve.json").read_text("utf-8"))
-            if said["pid"] == process.pid:
-                return str(said["url"])
+            info = json.loads((state_dir / "serve.json").read_text("utf-8"))
+            if info["pid"] == process.pid:
+                return str(info["url"])
         await asyncio.sleep(pause_s)
         pause_s = min(pause_s * 1.5, 0.5)
     problem = (
-        f"is not ready after {_START_S:.0f} s"
+        f"is not ready after {_START_TIMEOUT_S:.0f} s"
         if process.returncode is None
         else f"exited with code {process.returncode}"
     )
-    raise DriverError(f"`shardlift serve` {problem}; the end of its log:\n{log_tail(home)}")
+    raise DriverError(f"`shardlift serve` {problem}; the end of its log:\n{read_log_tail(state_dir)}")
 
 
-async def _stop(process: asyncio.subprocess.Process) -> None:
+async def _stop_server(process: asyncio.subprocess.Process) -> None:
     with contextlib.suppress(ProcessLookupError):
         process.send_signal(signal.SIGTERM)
     try:
-        await asyncio.wait_for(process.wait(), _STOP_S)
+        await asyncio.wait_for(process.wait(), _STOP_TIMEOUT_S)
     except TimeoutError:
         with contextlib.suppress(ProcessLookupError):
             process.kill()

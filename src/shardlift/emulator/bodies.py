@@ -5,7 +5,7 @@ from __future__ import annotations
 from starlette.types import Message, Receive
 
 
-class Body:
+class ReplayableBody:
     """An ASGI receive callable that buffers messages so that they can be read a second time."""
 
     def __init__(self, receive: Receive) -> None:
@@ -17,5 +17,5 @@ class Body:
         self._messages.append(message)
         return message
 
-    async def again(self) -> Message:
+    async def replay(self) -> Message:
         return self._messages.pop(0) if self._messages else await self._receive()

@@ -7,12 +7,12 @@ from typing import Annotated, Protocol, cast
 from fastapi import APIRouter, Query, Request
 from pydantic import BaseModel, Field
 
-from shardlift.access.rights import Level, Right, serves
-from shardlift.emulator.calls import CALLS, check_call
-from shardlift.emulator.identity import CALL, Account
-from shardlift.emulator.journal import Journal, RequestDocument
+from shardlift.access.permissions import AccessLevel, Permission, authorize_as
+from shardlift.emulator.calls import CALLS, validate_operation_name
+from shardlift.emulator.identity import TOKEN_OPERATION, Account
+from shardlift.emulator.journal import RequestDocument, RequestJournal
 from shardlift.server.errors import NOT_PERMITTED, ApiError
-from shardlift.server.native.access import SignedIn
+from shardlift.server.native.access import CallerDep
 
 router = APIRouter(prefix="/api/v1/emulator", tags=["native"])
 
@@ -21,7 +21,7 @@ class _Emulation(Protocol):
     """The interface of the running emulator that these routes use."""
 
     account: Account | None
-    journal: Journal
+    journal: RequestJournal
 
     async def reset(self) -> None: ...
 
@@ -34,39 +34,41 @@ class RequestList(BaseModel):
     requests: list[RequestDocument] = Field(description="The requests")
 
 
-async def _emulation(request: Request, caller: SignedIn) -> _Emulation:
+async def _get_emulation(request: Request, caller: CallerDep) -> _Emulation:
     """Return the running emulator if the caller is in its project or has a higher access level."""
-    found = cast("_Emulation", request.app.state.emulation)
-    if found.account is None or (caller.level <= Level.PROJECT and caller.project_id != found.account.project_id):
+    emulation = cast("_Emulation", request.app.state.emulation)
+    if emulation.account is None or (
+        caller.level <= AccessLevel.PROJECT and caller.project_id != emulation.account.project_id
+    ):
         raise ApiError(NOT_PERMITTED)
-    return found
+    return emulation
 
 
 @router.get("/requests", summary="List recorded requests")
-@serves(Right.READ)
+@authorize_as(Permission.READ)
 async def list_requests(
     request: Request,
-    caller: SignedIn,
+    caller: CallerDep,
     call: Annotated[str | None, Query(description="Only this operation, such as `upgrade_core`")] = None,
 ) -> RequestList:
     """Includes request bodies and response statuses."""
-    journal = (await _emulation(request, caller)).journal
-    check_call(call, (*CALLS, CALL))
-    found = [one for one in journal.requests if call in {None, one.call}]
-    return RequestList(total=len(found), dropped=journal.dropped, requests=found)
+    journal = (await _get_emulation(request, caller)).journal
+    validate_operation_name(call, (*CALLS, TOKEN_OPERATION))
+    entries = [entry for entry in journal.requests if call in {None, entry.call}]
+    return RequestList(total=len(entries), dropped=journal.dropped, requests=entries)
 
 
 @router.delete("/requests", summary="Clear recorded requests")
-@serves(Right.ADD_FAULTS)
-async def clear_requests(request: Request, caller: SignedIn) -> dict[str, str]:
+@authorize_as(Permission.ADD_FAULTS)
+async def clear_requests(request: Request, caller: CallerDep) -> dict[str, str]:
     """Clusters, tasks and faults are kept."""
-    (await _emulation(request, caller)).journal.clear()
+    (await _get_emulation(request, caller)).journal.clear()
     return {}
 
 
 @router.post("/reset", summary="Reset the emulator")
-@serves(Right.ADD_FAULTS)
-async def reset(request: Request, caller: SignedIn) -> dict[str, str]:
+@authorize_as(Permission.ADD_FAULTS)
+async def reset(request: Request, caller: CallerDep) -> dict[str, str]:
     """Resets clusters, tasks, faults, images, keys and the journal. The URL, IDs and secrets are kept."""
-    await (await _emulation(request, caller)).reset()
+    await (await _get_emulation(request, caller)).reset()
     return {}

@@ -9,27 +9,27 @@ from typing import Annotated, Any
 
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field
 
-from shardlift.access.rights import Right, guarded, needs
-from shardlift.emulator.calls import check_call
+from shardlift.access.permissions import Permission, deny_by_default, needs_permission
+from shardlift.emulator.calls import validate_operation_name
 from shardlift.errors import UsageError
-from shardlift.execution.backend import Backend
-from shardlift.hosts.kinds import kind_of
+from shardlift.execution.backend import ClusterBackend
+from shardlift.hosts.kinds import get_cluster_type
 from shardlift.model import Cluster, Fault, FaultKind
-from shardlift.server.backends import Backends
+from shardlift.server.backends import CompositeBackend
 from shardlift.service.service import Service
-from shardlift.service.tasks.chosen_nodes import one_node
+from shardlift.service.tasks.node_selection import resolve_node
 from shardlift.simulator import faults
 from shardlift.simulator.clusters import SimulatedCluster, SimulatedClusters
 from shardlift.text.remedy import advise
 
-_STATUS = 500
+_DEFAULT_STATUS = 500
 _BODY_MAX_BYTES = 16_384
-_ANSWER = ("status", "message", "code", "body")
-_EXCLUDED = {"cut": _ANSWER, "body": ("message", "code")}
+_RESPONSE_FIELDS = ("status", "message", "code", "body")
+_CONFLICTING_FIELDS = {"cut": _RESPONSE_FIELDS, "body": ("message", "code")}
 # Required and optional fields for each kind of fault.
 _FIELDS: Mapping[FaultKind, tuple[frozenset[str], frozenset[str]]] = {
     FaultKind.STEP: (frozenset({"order"}), frozenset({"node", "times", "message"})),
-    FaultKind.CALL: (frozenset({"call"}), frozenset({*_ANSWER, "times", "lost", "delay_s", "cut"})),
+    FaultKind.CALL: (frozenset({"call"}), frozenset({*_RESPONSE_FIELDS, "times", "lost", "delay_s", "cut"})),
     FaultKind.SLOW: (frozenset({"node", "factor"}), frozenset()),
     FaultKind.NO_START: (frozenset({"node"}), frozenset({"times"})),
     FaultKind.DIES: (frozenset({"node"}), frozenset()),
@@ -38,13 +38,13 @@ _FIELDS: Mapping[FaultKind, tuple[frozenset[str], frozenset[str]]] = {
 }
 
 
-def _printable(text: str) -> str:
+def _validate_printable(text: str) -> str:
     if not text.isprintable():
         raise ValueError("must contain only printable characters")
     return text
 
 
-def _small(body: object) -> object:
+def _validate_body_size(body: object) -> object:
     text = json.dumps(body, allow_nan=False, ensure_ascii=False)
     if len(text.encode()) > _BODY_MAX_BYTES:
         raise ValueError(f"must be at most {_BODY_MAX_BYTES} bytes")
@@ -70,7 +70,7 @@ class FaultRequest(BaseModel):
         pattern=r"^[A-Za-z0-9._-]{1,64}$",
         description="call: the error code; by default, derived from the status",
     )
-    body: Annotated[Any, AfterValidator(_small)] = Field(
+    body: Annotated[Any, AfterValidator(_validate_body_size)] = Field(
         default=None, description="call: a complete replacement response body, as text or any JSON"
     )
     delay_s: float | None = Field(
@@ -88,34 +88,34 @@ class FaultRequest(BaseModel):
         strict=True,
         description="Number of occurrences. By default, step and call occur once, and no-start until you clear it",
     )
-    message: Annotated[str, Field(min_length=1, max_length=500), AfterValidator(_printable)] | None = Field(
+    message: Annotated[str, Field(min_length=1, max_length=500), AfterValidator(_validate_printable)] | None = Field(
         default=None, description="step, call: the error message"
     )
     lost: bool | None = Field(default=None, strict=True, description="call: execute the request, but drop the response")
 
 
-@guarded
-class Faults:
+@deny_by_default
+class FaultService:
     """Service for adding, listing and clearing the faults of a simulated cluster."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
 
-    @needs(Right.ADD_FAULTS)
+    @needs_permission(Permission.ADD_FAULTS)
     async def add(self, ref: str, request: FaultRequest, project_id: str | None = None) -> Fault:
         """Inject a fault. Raises UsageError if a field is invalid or the cluster is not simulated."""
-        cluster = await self._service.cluster(ref, project_id)
-        simulated = self._simulated(cluster)
-        _check(request)
+        cluster = await self._service.load_cluster(ref, project_id)
+        simulated = self._get_simulated_cluster(cluster)
+        _validate_request(request)
         once = request.kind in {FaultKind.STEP, FaultKind.CALL}
         fault = Fault(
             id=secrets.token_hex(4),
             kind=request.kind,
             added_at=self._service.clock.now(),
-            node=None if request.node is None else _node_name(cluster, request.node),
+            node=None if request.node is None else _resolve_node_name(cluster, request.node),
             order=request.order,
             call=request.call,
-            status=_status(request),
+            status=_get_error_status(request),
             factor=request.factor,
             times=1 if request.times is None and once else request.times,
             message=request.message,
@@ -125,27 +125,28 @@ class Faults:
             delay_s=request.delay_s,
             cut=bool(request.cut),
         )
-        faults.add(simulated, fault)
+        faults.add_fault(simulated, fault)
         return fault
 
-    @needs(Right.READ)
-    async def listed(self, ref: str, project_id: str | None = None) -> tuple[Fault, ...]:
+    @needs_permission(Permission.READ)
+    async def list_active(self, ref: str, project_id: str | None = None) -> tuple[Fault, ...]:
         """Return the active faults, oldest first."""
-        return faults.listed(self._simulated(await self._service.cluster(ref, project_id)))
+        return faults.list_faults(self._get_simulated_cluster(await self._service.load_cluster(ref, project_id)))
 
-    @needs(Right.ADD_FAULTS)
+    @needs_permission(Permission.ADD_FAULTS)
     async def clear(self, ref: str, fault_id: str | None, project_id: str | None = None) -> tuple[Fault, ...]:
         """Clear one fault, or all if `fault_id` is None, and undo their effects.
 
         Returns the cleared faults. Raises NotFoundError.
         """
-        return faults.clear(
-            self._simulated(await self._service.cluster(ref, project_id)), fault_id and fault_id.lower()
+        return faults.clear_faults(
+            self._get_simulated_cluster(await self._service.load_cluster(ref, project_id)),
+            fault_id and fault_id.lower(),
         )
 
-    def _simulated(self, cluster: Cluster) -> SimulatedCluster:
-        clusters = simulated_clusters(self._service.backend)
-        if kind_of(cluster.driver).real or clusters is None:
+    def _get_simulated_cluster(self, cluster: Cluster) -> SimulatedCluster:
+        clusters = get_simulated_clusters(self._service.backend)
+        if get_cluster_type(cluster.driver).real or clusters is None:
             raise UsageError(
                 f"{cluster.name} runs on real nodes, but only simulated clusters can have faults",
                 field="cluster",
@@ -155,18 +156,22 @@ class Faults:
         return clusters.get(cluster.id)
 
 
-def simulated_clusters(backend: Backend) -> SimulatedClusters | None:
+def get_simulated_clusters(backend: ClusterBackend) -> SimulatedClusters | None:
     """Return the backend's simulated clusters, or None for a test backend."""
-    return backend.simulated if isinstance(backend, Backends) else None
+    return backend.simulated if isinstance(backend, CompositeBackend) else None
 
 
-def _status(request: FaultRequest) -> int | None:
+def _get_error_status(request: FaultRequest) -> int | None:
     """Return the HTTP status that a fault causes, or None if it causes no error response."""
-    only_late = request.delay_s and not request.lost and all(getattr(request, name) is None for name in _ANSWER)
-    return None if request.kind is not FaultKind.CALL or request.cut or only_late else request.status or _STATUS
+    delay_only = (
+        request.delay_s and not request.lost and all(getattr(request, name) is None for name in _RESPONSE_FIELDS)
+    )
+    return (
+        None if request.kind is not FaultKind.CALL or request.cut or delay_only else request.status or _DEFAULT_STATUS
+    )
 
 
-def _check(request: FaultRequest) -> None:
+def _validate_request(request: FaultRequest) -> None:
     required, optional = _FIELDS[request.kind]
     given = request.model_dump(exclude_none=True, exclude={"kind", "cluster"})
     for name in sorted(required - given.keys()):
@@ -183,7 +188,7 @@ def _check(request: FaultRequest) -> None:
             value=given[name],
             remedy=f"it accepts {', '.join(sorted(required | optional))}",
         )
-    for name, other in ((name, other) for name, others in _EXCLUDED.items() for other in others):
+    for name, other in ((name, other) for name, others in _CONFLICTING_FIELDS.items() for other in others):
         if given.get(name) not in (None, False) and other in given:
             raise UsageError(
                 f"{other} cannot be combined with {name} in one fault",
@@ -191,13 +196,13 @@ def _check(request: FaultRequest) -> None:
                 value=given[other],
                 remedy="omit one of them",
             )
-    check_call(request.call)
+    validate_operation_name(request.call)
 
 
-def _node_name(cluster: Cluster, ref: str) -> str:
+def _resolve_node_name(cluster: Cluster, ref: str) -> str:
     """Resolve a node name, ID or position to the node's name.
 
     Faults cannot harm real nodes, so a position is accepted regardless of the numbers in the node names.
     """
     positions = {str(position): node for position, node in enumerate(cluster.nodes, 1)}
-    return (cluster.find(ref) or positions.get(ref) or one_node(cluster, ref, "node", UsageError)).name
+    return (cluster.find_node(ref) or positions.get(ref) or resolve_node(cluster, ref, "node", UsageError)).name

@@ -8,17 +8,17 @@ from fastapi import APIRouter, FastAPI, Path, Query
 from pydantic import BaseModel, Field
 from starlette.middleware import Middleware
 
-from shardlift.access.rights import Right, serves
-from shardlift.emulator.answers import AnswerFaults
-from shardlift.emulator.fault_requests import FaultRequest, Faults, simulated_clusters
+from shardlift.access.permissions import Permission, authorize_as
+from shardlift.emulator.fault_middleware import FaultInjectionMiddleware
+from shardlift.emulator.fault_requests import FaultRequest, FaultService, get_simulated_clusters
 from shardlift.errors import NotFoundError
 from shardlift.model import Fault, FaultKind
 from shardlift.server.app import create_app
-from shardlift.server.bodies import native_parsed
-from shardlift.server.docs import NATIVE_ERRORS, body_of
-from shardlift.server.names import is_name
-from shardlift.server.native.access import SignedIn, located
-from shardlift.server.native.schemas.base import iso_time
+from shardlift.server.bodies import parse_native_body
+from shardlift.server.docs import NATIVE_ERRORS, build_body_spec
+from shardlift.server.names import is_valid_ref
+from shardlift.server.native.access import CallerDep, resolve_caller_cluster
+from shardlift.server.native.schemas.base import format_iso_time
 from shardlift.service.service import Service
 
 router = APIRouter(prefix="/api/v1/faults", tags=["native"])
@@ -60,60 +60,62 @@ class FaultList(BaseModel):
 ClusterName = Annotated[str, Query(description="ID or name of a simulated cluster")]
 
 
-@router.post("", summary="Add a fault to a simulated cluster", status_code=201, openapi_extra=body_of(FaultBody))
-@serves(Faults.add)
-async def add_fault(caller: SignedIn) -> FaultDocument:
+@router.post(
+    "", summary="Add a fault to a simulated cluster", status_code=201, openapi_extra=build_body_spec(FaultBody)
+)
+@authorize_as(FaultService.add)
+async def add_fault(caller: CallerDep) -> FaultDocument:
     """The fault takes effect immediately. Real clusters cannot have faults."""
-    body = native_parsed(FaultBody, caller.body)
-    found = await located(body.cluster, caller)
-    return fault_document(await Faults(caller.service).add(found.cluster.id, body, caller.scope))
+    body = parse_native_body(FaultBody, caller.body)
+    found = await resolve_caller_cluster(body.cluster, caller)
+    return serialize_fault(await FaultService(caller.service).add(found.cluster.id, body, caller.scope))
 
 
 @router.get("", summary="List the faults of a simulated cluster")
-@serves(Right.READ)
-async def list_faults(caller: SignedIn, cluster: ClusterName) -> FaultList:
+@authorize_as(Permission.READ)
+async def list_faults(caller: CallerDep, cluster: ClusterName) -> FaultList:
     """All active faults, oldest first."""
-    found = await located(cluster, caller)
-    return fault_list(await Faults(caller.service).listed(found.cluster.id, caller.scope))
+    found = await resolve_caller_cluster(cluster, caller)
+    return serialize_faults(await FaultService(caller.service).list_active(found.cluster.id, caller.scope))
 
 
 @router.delete("", summary="Clear all faults of a simulated cluster")
-@serves(Faults.clear)
-async def clear_faults(caller: SignedIn, cluster: ClusterName) -> FaultList:
+@authorize_as(FaultService.clear)
+async def clear_faults(caller: CallerDep, cluster: ClusterName) -> FaultList:
     """Repairs their effects, and returns the cleared faults."""
-    found = await located(cluster, caller)
-    return fault_list(await Faults(caller.service).clear(found.cluster.id, None, caller.scope))
+    found = await resolve_caller_cluster(cluster, caller)
+    return serialize_faults(await FaultService(caller.service).clear(found.cluster.id, None, caller.scope))
 
 
 @router.delete("/{fault_id}", summary="Clear one fault")
-@serves(Faults.clear)
+@authorize_as(FaultService.clear)
 async def clear_fault(
-    caller: SignedIn, cluster: ClusterName, fault_id: Annotated[str, Path(description="Fault ID")]
+    caller: CallerDep, cluster: ClusterName, fault_id: Annotated[str, Path(description="Fault ID")]
 ) -> FaultList:
     """Repairs its effects, and returns the cleared fault."""
-    found = await located(cluster, caller)
-    if not is_name(fault_id):
+    found = await resolve_caller_cluster(cluster, caller)
+    if not is_valid_ref(fault_id):
         raise NotFoundError("fault not found", remedy="GET /api/v1/faults lists them")
-    return fault_list(await Faults(caller.service).clear(found.cluster.id, fault_id, caller.scope))
+    return serialize_faults(await FaultService(caller.service).clear(found.cluster.id, fault_id, caller.scope))
 
 
-def fault_document(fault: Fault) -> FaultDocument:
+def serialize_fault(fault: Fault) -> FaultDocument:
     """Convert a fault to the document used in API responses and `--json` output."""
-    same = {name: getattr(fault, name) for name in FaultDocument.model_fields.keys() - {"fault_id", "added_at"}}
-    return FaultDocument(fault_id=fault.id, added_at=iso_time(fault.added_at), **same)
+    copied = {name: getattr(fault, name) for name in FaultDocument.model_fields.keys() - {"fault_id", "added_at"}}
+    return FaultDocument(fault_id=fault.id, added_at=format_iso_time(fault.added_at), **copied)
 
 
-def fault_list(found: tuple[Fault, ...]) -> FaultList:
-    return FaultList(total=len(found), faults=[fault_document(fault) for fault in found])
+def serialize_faults(faults: tuple[Fault, ...]) -> FaultList:
+    return FaultList(total=len(faults), faults=[serialize_fault(fault) for fault in faults])
 
 
 def create_app_with_faults(service: Service) -> FastAPI:
     """Create the application for `shardlift serve`, with fault injection for simulated clusters."""
     app = create_app(service)
     app.include_router(router, responses=NATIVE_ERRORS)
-    clusters = simulated_clusters(service.backend)
+    clusters = get_simulated_clusters(service.backend)
     if clusters is not None:
         # Insert just outside the innermost middleware, which handles polls, so that injected responses also get a
         # request ID and an audit record.
-        app.user_middleware.insert(-1, Middleware(AnswerFaults, clusters=clusters))
+        app.user_middleware.insert(-1, Middleware(FaultInjectionMiddleware, clusters=clusters))
     return app

@@ -11,14 +11,14 @@ from fastapi import APIRouter, Request
 from fastapi.responses import JSONResponse
 from pydantic import AliasPath, BaseModel, Field
 
-from shardlift.access.rights import Right, serves
+from shardlift.access.permissions import Permission, authorize_as
 from shardlift.server.auth.callers import read_body
-from shardlift.server.bodies import css_parsed
+from shardlift.server.bodies import parse_css_body
 from shardlift.server.errors import UNAUTHENTICATED, ApiError
 
-TOKENS, CALL = "/v3/auth/tokens", "create_token"
-_VALID = timedelta(hours=24)
-_USER = ("auth", "identity", "password", "user")
+TOKENS_PATH, TOKEN_OPERATION = "/v3/auth/tokens", "create_token"
+_TOKEN_TTL = timedelta(hours=24)
+_USER_PATH = ("auth", "identity", "password", "user")
 
 router = APIRouter(include_in_schema=False)
 
@@ -34,43 +34,43 @@ class Account:
 
 
 class _SignIn(BaseModel):
-    user: Annotated[str, Field(validation_alias=AliasPath(*_USER, "name"))]
-    password: Annotated[str, Field(validation_alias=AliasPath(*_USER, "password"))]
-    domain: Annotated[str, Field(validation_alias=AliasPath(*_USER, "domain", "name"))] = "emulated"
+    user: Annotated[str, Field(validation_alias=AliasPath(*_USER_PATH, "name"))]
+    password: Annotated[str, Field(validation_alias=AliasPath(*_USER_PATH, "password"))]
+    domain: Annotated[str, Field(validation_alias=AliasPath(*_USER_PATH, "domain", "name"))] = "emulated"
     project: Annotated[str, Field(validation_alias=AliasPath("auth", "scope", "project", "name"))] = "emulated"
 
 
 @router.get("/v3")
-@serves(Right.SIGN_IN)
+@authorize_as(Permission.SIGN_IN)
 async def version(request: Request) -> dict[str, Any]:
     """Return the identity API version document, which OpenStack clients request first."""
     return {"version": {"id": "v3.6", "status": "stable", "links": [{"rel": "self", "href": f"{request.base_url}v3"}]}}
 
 
-@router.post(TOKENS)
-@serves(Right.SIGN_IN)
+@router.post(TOKENS_PATH)
+@authorize_as(Permission.SIGN_IN)
 async def create_token(request: Request) -> JSONResponse:
-    asked = css_parsed(_SignIn, await read_body(request))
+    sign_in = parse_css_body(_SignIn, await read_body(request))
     account: Account | None = request.app.state.emulation.account
-    given = f"{asked.user}\n{asked.password}".encode(errors="replace")
+    given = f"{sign_in.user}\n{sign_in.password}".encode(errors="replace")
     if account is None or not secrets.compare_digest(given, f"{account.user}\n{account.password}".encode()):
-        wrong = "The username or password is incorrect."
-        raise ApiError(UNAUTHENTICATED, wrong, {"error": {"code": 401, "title": "Unauthorized", "message": wrong}})
-    now, domain = datetime.now(UTC), {"id": account.project_id, "name": asked.domain}
-    region = asked.project.partition("_")[0]  # a project's name is, or starts with, its region
-    places = {"identity": "v3", "css": f"v1.0/{account.project_id}"}
+        message = "The username or password is incorrect."
+        raise ApiError(UNAUTHENTICATED, message, {"error": {"code": 401, "title": "Unauthorized", "message": message}})
+    now, domain = datetime.now(UTC), {"id": account.project_id, "name": sign_in.domain}
+    region = sign_in.project.partition("_")[0]  # a project's name is, or starts with, its region
+    paths = {"identity": "v3", "css": f"v1.0/{account.project_id}"}
     token = {
         "methods": ["password"],
         "issued_at": f"{now:%Y-%m-%dT%H:%M:%S.%fZ}",
-        "expires_at": f"{now + _VALID:%Y-%m-%dT%H:%M:%S.%fZ}",
+        "expires_at": f"{now + _TOKEN_TTL:%Y-%m-%dT%H:%M:%S.%fZ}",
         "user": {"id": account.project_id, "name": account.user, "domain": domain},
-        "project": {"id": account.project_id, "name": asked.project, "domain": domain},
+        "project": {"id": account.project_id, "name": sign_in.project, "domain": domain},
         "roles": [],
-        "catalog": [_service(kind, region, f"{request.base_url}{path}") for kind, path in places.items()],
+        "catalog": [_build_catalog_entry(kind, region, f"{request.base_url}{path}") for kind, path in paths.items()],
     }
     return JSONResponse({"token": token}, 201, {"X-Subject-Token": account.token})
 
 
-def _service(kind: str, region: str, url: str) -> dict[str, object]:
+def _build_catalog_entry(kind: str, region: str, url: str) -> dict[str, object]:
     endpoint = {"id": kind, "interface": "public", "region": region, "region_id": region, "url": url}
     return {"id": kind, "name": kind, "type": kind, "endpoints": [endpoint]}

@@ -14,13 +14,13 @@ from pydantic_core import to_json
 from starlette.requests import ClientDisconnect
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from shardlift.emulator.answers import WAS_CUT
-from shardlift.emulator.bodies import Body
-from shardlift.emulator.calls import call_of
-from shardlift.emulator.identity import CALL, TOKENS
+from shardlift.emulator.bodies import ReplayableBody
+from shardlift.emulator.calls import find_operation_name
+from shardlift.emulator.fault_middleware import CONNECTION_DROPPED
+from shardlift.emulator.identity import TOKEN_OPERATION, TOKENS_PATH
 from shardlift.server.auth.callers import read_body
 from shardlift.server.errors import ApiError
-from shardlift.server.native.schemas.base import iso_time
+from shardlift.server.native.schemas.base import format_iso_time
 
 _REQUESTS_MAX = 10_000
 _BODY_MAX_BYTES = 16 * 1024
@@ -43,7 +43,7 @@ class RequestDocument(BaseModel):
     status: int | None = Field(description="Response status; null if there was no response")
 
 
-class Journal:
+class RequestJournal:
     """A bounded log of recent requests, oldest first. `dropped` counts the evicted requests."""
 
     def __init__(self) -> None:
@@ -59,13 +59,13 @@ class Journal:
         self.dropped = 0
 
 
-class Recording:
+class JournalMiddleware:
     """Middleware that records each request in the journal before the response is sent.
 
     Requests to the native API and the web UI are ignored.
     """
 
-    def __init__(self, app: ASGIApp, *, journal: Journal) -> None:
+    def __init__(self, app: ASGIApp, *, journal: RequestJournal) -> None:
         self._app = app
         self._journal = journal
 
@@ -73,34 +73,34 @@ class Recording:
         if scope["type"] != "http" or not scope["path"].startswith(("/v1", "/v2", "/v3")):
             await self._app(scope, receive, send)
             return
-        body, content, signs_in = Body(receive), b"", scope["path"] == TOKENS
+        body, content, is_sign_in = ReplayableBody(receive), b"", scope["path"] == TOKENS_PATH
         request = Request(scope, body)
         with suppress(ApiError, ClientDisconnect):  # the route will hit the same error
             content = await read_body(request)
         entry = RequestDocument(
-            at=iso_time(datetime.now(UTC)),
-            call=CALL if signs_in else call_of(scope),
+            at=format_iso_time(datetime.now(UTC)),
+            call=TOKEN_OPERATION if is_sign_in else find_operation_name(scope),
             method=request.method,
             path=scope["path"],
             query=dict(request.query_params),
             headers={name: value for name, value in request.headers.items() if name not in _SECRET_HEADERS},
-            body=None if signs_in else _parsed(content[:_BODY_MAX_BYTES].decode(errors="replace")),
+            body=None if is_sign_in else _parse_body(content[:_BODY_MAX_BYTES].decode(errors="replace")),
             status=None,
         )
         self._journal.add(entry)
 
-        async def answer(message: Message) -> None:
-            if message["type"] == "http.response.start" and WAS_CUT not in scope:
+        async def send_and_record_status(message: Message) -> None:
+            if message["type"] == "http.response.start" and CONNECTION_DROPPED not in scope:
                 entry.status = message["status"]
             await send(message)
 
-        await self._app(scope, body.again, answer)
+        await self._app(scope, body.replay, send_and_record_status)
 
 
-def _parsed(text: str) -> object:
+def _parse_body(text: str) -> object:
     try:
-        found = json.loads(text)
-        to_json(found)  # deep nesting or invalid Unicode fails here instead of breaking the whole list
+        parsed = json.loads(text)
+        to_json(parsed)  # deep nesting or invalid Unicode fails here instead of breaking the whole list
     except (ValueError, RecursionError):
         return text or None
-    return found
+    return parsed

@@ -16,10 +16,10 @@ if TYPE_CHECKING:
     from shardlift.emulator.testing import Emulator
 
 _MARKER = "css_emulator"
-_OWN = {"SHARDLIFT_HOME", "SHARDLIFT_HOST", "SHARDLIFT_PORT"}  # the emulator sets these itself
+_IGNORED_VARIABLES = {"SHARDLIFT_HOME", "SHARDLIFT_HOST", "SHARDLIFT_PORT"}  # the emulator sets these itself
 
 
-class _Shared(NamedTuple):
+class _SharedEmulator(NamedTuple):
     """A running emulator, the environment variables it started with, and the exit stack that stops it."""
 
     css: Emulator
@@ -27,7 +27,7 @@ class _Shared(NamedTuple):
     stack: ExitStack
 
 
-_running: dict[pytest.Config, dict[str, _Shared]] = {}  # keyed by pytest run, then by options
+_running: dict[pytest.Config, dict[str, _SharedEmulator]] = {}  # keyed by pytest run, then by options
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -46,13 +46,13 @@ def _css_emulator(request: pytest.FixtureRequest) -> Iterator[Emulator]:
     options = {name: value for marker in markers for name, value in marker.kwargs.items()}
     running, key = _running.setdefault(request.config, {}), repr(sorted(options.items()))
     variables = {name: value for name, value in os.environ.items() if name.upper().startswith("SHARDLIFT_")}
-    variables = {name: value for name, value in variables.items() if name not in _OWN}
+    variables = {name: value for name, value in variables.items() if name not in _IGNORED_VARIABLES}
     if key in running and running[key].variables != variables:
         running.pop(key).stack.close()
     if key not in running:
         stack = ExitStack()
         request.config.add_cleanup(stack.close)
-        running[key] = _Shared(stack.enter_context(emulator(**options)), variables, stack)
+        running[key] = _SharedEmulator(stack.enter_context(emulator(**options)), variables, stack)
     yield running[key].css
     renew(running[key].css)
 

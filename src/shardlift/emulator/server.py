@@ -13,38 +13,38 @@ from pathlib import Path
 from fastapi import FastAPI
 from starlette.middleware import Middleware
 
-from shardlift.background.loops import Loops, running
+from shardlift.background.loops import Loops, run_loops
 from shardlift.config.settings import Settings
 from shardlift.emulator import control, identity
 from shardlift.emulator.faults import create_app_with_faults
-from shardlift.emulator.images import own_images, patch_of
-from shardlift.emulator.journal import Journal, Recording
-from shardlift.emulator.start import Start, require_simulated
+from shardlift.emulator.images import create_patch_image, parse_custom_images
+from shardlift.emulator.initial_state import InitialState, require_simulated
+from shardlift.emulator.journal import JournalMiddleware, RequestJournal
 from shardlift.errors import ShardliftError, UsageError
-from shardlift.hosts.kinds import kind_of
-from shardlift.images.catalogue import Catalogue
+from shardlift.hosts.kinds import get_cluster_type
+from shardlift.images.catalog import ImageCatalog
 from shardlift.model import Cluster, InstanceType, Simulation, SnapshotState, Strategy
-from shardlift.model.requests import CreateCluster, Credentials, NodeGroup
+from shardlift.model.requests import CreateClusterRequest, Credentials, NodeGroup
 from shardlift.model.values.addresses import build_url
 from shardlift.server.backends import open_backend
-from shardlift.server.connections import Server, listen
+from shardlift.server.connections import HttpServer, create_listener
 from shardlift.server.docs import NATIVE_ERRORS
-from shardlift.server.serve import Work
+from shardlift.server.serve import WorkerFactory
 from shardlift.service.home.profile import read_credentials
-from shardlift.service.opening import open_service
 from shardlift.service.service import Service
+from shardlift.service.startup import open_service
 
 IMAGE = "opensearch:2.19.4"
 NAME = "emulated"
 # How often the runner polls for new tasks. Emulated upgrades take only seconds.
-_REST_S = 0.05
+_POLL_INTERVAL_S = 0.05
 _LEASE_S = 60.0
-_NODES = 3
-_SNAPSHOT = "at-the-start"
+_STRICT_NODES_MIN = 3
+_SNAPSHOT_NAME = "at-the-start"
 
 
 @dataclass(frozen=True, slots=True)
-class Shape:
+class EmulatorOptions:
     """Options for the emulator's cluster and API behavior.
 
     `strict`: reject every request that CSS rejects.
@@ -66,7 +66,7 @@ class Shape:
 
 
 @dataclass(frozen=True, slots=True)
-class Ready:
+class ConnectionDetails:
     """The URL, credentials and IDs that a client needs to use the emulator.
 
     `sk` and `token` are secrets of a project that has only simulated clusters.
@@ -83,7 +83,7 @@ class Ready:
     password: str
     home: Path | None = None
 
-    def environment(self) -> Mapping[str, str]:
+    def to_environment(self) -> Mapping[str, str]:
         """Return the environment variables that CSS clients and the README use."""
         home = {} if self.home is None else {"SHARDLIFT_HOME": str(self.home)}
         return home | {
@@ -99,68 +99,76 @@ class Ready:
             "HUAWEICLOUD_SDK_SK": self.sk,
         }
 
-    def exports(self) -> str:
+    def format_exports(self) -> str:
         """Format the environment variables as shell `export` statements."""
-        return "".join(f"export {name}={shlex.quote(value)}\n" for name, value in self.environment().items())
+        return "".join(f"export {name}={shlex.quote(value)}\n" for name, value in self.to_environment().items())
 
 
-def with_zones(settings: Settings, shape: Shape) -> Settings:
+def add_cluster_zones(settings: Settings, options: EmulatorOptions) -> Settings:
     """Return a copy of the settings that includes the cluster's zones, so that nodes can move back to them."""
-    return settings.model_copy(update={"zones": ",".join(sorted(settings.zone_names | {*shape.zones}))})
+    return settings.model_copy(update={"zones": ",".join(sorted(settings.zone_names | {*options.zones}))})
 
 
-def strict_nodes(zones: Sequence[str]) -> int:
+def get_min_data_nodes(zones: Sequence[str]) -> int:
     """Return the minimum number of data nodes that CSS requires for an upgrade: two per zone, at least three."""
-    return max(2 * len(zones), _NODES)
+    return max(2 * len(zones), _STRICT_NODES_MIN)
 
 
 class Emulation:
     """A running emulator, with its application, background worker and state for tests."""
 
-    def __init__(self, shape: Shape, work: Work) -> None:
-        self._shape = shape
+    def __init__(self, shape: EmulatorOptions, work: WorkerFactory) -> None:
+        self._options = shape
         self._work = work
-        self.journal = Journal()
+        self.journal = RequestJournal()
         self.account: identity.Account | None = None
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
         self._service: Service
-        self._start: Start
-        self._working: asyncio.Task[None]
+        self._initial_state: InitialState
+        self._worker_task: asyncio.Task[None]
 
-    def app(self, service: Service) -> FastAPI:
+    def create_app(self, service: Service) -> FastAPI:
         self._service = service
         app = create_app_with_faults(service)
-        app.state.emulation, app.state.strict = self, self._shape.strict
+        app.state.emulation, app.state.strict = self, self._options.strict
         app.include_router(control.router, responses=NATIVE_ERRORS)
         app.include_router(identity.router)
-        app.user_middleware.insert(0, Middleware(Recording, journal=self.journal))
+        app.user_middleware.insert(0, Middleware(JournalMiddleware, journal=self.journal))
         return app
 
     @asynccontextmanager
-    async def working(self, service: Service) -> AsyncIterator[None]:
+    async def run_worker(self, service: Service) -> AsyncIterator[None]:
         self._service = service
-        await self._begin_work()
+        await self._start_worker()
         try:
             yield
         finally:
-            await self._end_work()
+            await self._stop_worker()
 
-    async def make_ready(self, credentials: Credentials, home: Path | None = None) -> Ready:
+    async def prepare_cluster(self, credentials: Credentials, home: Path | None = None) -> ConnectionDetails:
         """Create the cluster, or reuse the one from an earlier run in this state directory. Raises UsageError."""
-        service, shape, project_id = self._service, self._shape, credentials.project_id
-        image = await self._add_images()
-        cluster = await _known(service, project_id) or await service.create_cluster(
-            CreateCluster(
-                project_id, NAME, image, shape.groups, shape.zones, "sim", shape.strategy, None, shape.simulation
+        service, options, project_id = self._service, self._options, credentials.project_id
+        image = await self._add_custom_images()
+        cluster = await _find_existing_cluster(service, project_id) or await service.create_cluster(
+            CreateClusterRequest(
+                project_id,
+                NAME,
+                image,
+                options.groups,
+                options.zones,
+                "sim",
+                options.strategy,
+                None,
+                options.simulation,
             )
         )
-        await self.offer_patch(cluster)
-        if shape.snapshot:
-            await _take_snapshot(service, cluster)
-        async with self._resting():  # a task from an earlier run may be active
-            self._start = await Start.of(service)
-        self.account = identity.Account(shape.user, shape.password or credentials.sk, project_id, credentials.token)
-        return Ready(
+        await self.ensure_patch_image(cluster)
+        if options.snapshot:
+            await _ensure_snapshot(service, cluster)
+        async with self._pause_worker():  # a task from an earlier run may be active
+            self._initial_state = await InitialState.from_service(service)
+        self.account = identity.Account(options.user, options.password or credentials.sk, project_id, credentials.token)
+        return ConnectionDetails(
             url=credentials.url,
             project_id=project_id,
             ak=credentials.ak,
@@ -173,80 +181,84 @@ class Emulation:
             home=home,
         )
 
-    async def offer_patch(self, cluster: Cluster) -> None:
+    async def ensure_patch_image(self, cluster: Cluster) -> None:
         """Add a newer image of a simulated cluster's version to the catalog, unless one exists."""
         service, backend = self._service, self._service.backend
-        if kind_of(cluster.driver).real or any(node.image_id != cluster.image_id for node in cluster.nodes):
+        if get_cluster_type(cluster.driver).real or any(node.image_id != cluster.image_id for node in cluster.nodes):
             return  # a cluster with mixed images must finish its upgrade first
-        async with self._turn:
-            if not await service.targets(cluster.id, "same"):
-                patch = patch_of(backend.image(cluster.image_id), backend.images(), service.clock.now())
-                await asyncio.to_thread(Catalogue(service.settings.images_path).put, patch)
+        async with self._lock:
+            if not await service.list_targets(cluster.id, "same"):
+                patch = create_patch_image(
+                    backend.get_image(cluster.image_id), backend.list_images(), service.clock.now()
+                )
+                await asyncio.to_thread(ImageCatalog(service.settings.images_path).save_image, patch)
 
     async def reset(self) -> None:
         """Restore the emulator's initial state, even while a task is running.
 
         Raises RefusedError if there is a real cluster or a shared database.
         """
-        async with self._turn:
+        async with self._lock:
             await require_simulated(self._service)
-            async with self._resting():
-                await self._start.restore(self._service)
+            async with self._pause_worker():
+                await self._initial_state.restore(self._service)
                 self.journal.clear()
 
     @asynccontextmanager
-    async def _resting(self) -> AsyncIterator[None]:
-        await self._end_work()
+    async def _pause_worker(self) -> AsyncIterator[None]:
+        await self._stop_worker()
         try:
             yield
         finally:
-            await self._begin_work()
+            await self._start_worker()
 
-    async def _add_images(self) -> str:
+    async def _add_custom_images(self) -> str:
         """Add the custom images to the catalog, and return the image ID for the cluster.
 
         An `engine:version` reference does not resolve to a custom image.
         """
-        backend, asked = self._service.backend, self._shape.image
-        own = own_images(self._shape.images, backend.images())
-        first = next((one for one in own if asked in {one.id, one.display_name}), None) or backend.image(asked)
-        for image in own:
-            await asyncio.to_thread(Catalogue(self._service.settings.images_path).put, image)
+        backend, requested = self._service.backend, self._options.image
+        custom = parse_custom_images(self._options.images, backend.list_images())
+        first = next((one for one in custom if requested in {one.id, one.display_name}), None) or backend.get_image(
+            requested
+        )
+        for image in custom:
+            await asyncio.to_thread(ImageCatalog(self._service.settings.images_path).save_image, image)
         return first.id
 
-    async def _begin_work(self) -> None:
+    async def _start_worker(self) -> None:
         """Start the background worker in its own asyncio task, detached from the context of a reset request."""
-        begun = asyncio.get_running_loop().create_future()
+        started = asyncio.get_running_loop().create_future()
 
-        async def work() -> None:
+        async def run_until_canceled() -> None:
             async with self._work(self._service):
-                begun.set_result(None)
+                started.set_result(None)
                 await asyncio.Event().wait()
 
-        self._working = asyncio.create_task(work(), context=contextvars.Context())
-        for ended in (await asyncio.wait({begun, self._working}, return_when=asyncio.FIRST_COMPLETED))[0]:
-            ended.result()
+        self._worker_task = asyncio.create_task(run_until_canceled(), context=contextvars.Context())
+        for done in (await asyncio.wait({started, self._worker_task}, return_when=asyncio.FIRST_COMPLETED))[0]:
+            done.result()
 
-    async def _end_work(self) -> None:
-        while self._working.cancel():  # repeat: the worker keeps running if an error masks the cancellation
-            await asyncio.wait({self._working}, timeout=1)
-        if not self._working.cancelled():
-            self._working.result()
+    async def _stop_worker(self) -> None:
+        while self._worker_task.cancel():  # repeat: the worker keeps running if an error masks the cancellation
+            await asyncio.wait({self._worker_task}, timeout=1)
+        if not self._worker_task.cancelled():
+            self._worker_task.result()
 
 
-async def _take_snapshot(service: Service, cluster: Cluster) -> None:
+async def _ensure_snapshot(service: Service, cluster: Cluster) -> None:
     """Take a snapshot of all indices, unless the cluster already has a snapshot."""
-    clock = service.backend.clock(cluster, service.clock)
+    clock = service.backend.get_clock(cluster, service.clock)
     if not await service.snapshots.list(cluster):
-        await service.snapshots.create(cluster, _SNAPSHOT)
-    while any(one.seen.state is SnapshotState.RUNNING for one in await service.snapshots.list(cluster)):
+        await service.snapshots.create(cluster, _SNAPSHOT_NAME)
+    while any(snapshot.seen.state is SnapshotState.RUNNING for snapshot in await service.snapshots.list(cluster)):
         await clock.sleep(1)
 
 
-async def _known(service: Service, project_id: str) -> Cluster | None:
-    page = await service.clusters(project_id)
+async def _find_existing_cluster(service: Service, project_id: str) -> Cluster | None:
+    page = await service.list_clusters(project_id)
     found = next((cluster for cluster in page.items if cluster.name == NAME), None)
-    if found is not None and kind_of(found.driver).real:
+    if found is not None and get_cluster_type(found.driver).real:
         raise UsageError(
             f"the cluster {NAME} in this state directory has real nodes",
             field="--home",
@@ -256,13 +268,15 @@ async def _known(service: Service, project_id: str) -> Cluster | None:
     return found
 
 
-async def credentials_of(service: Service) -> Credentials:
+async def load_service_credentials(service: Service) -> Credentials:
     """Read the credentials file in the state directory."""
     return await asyncio.to_thread(read_credentials, service.settings.credentials_path)
 
 
 @asynccontextmanager
-async def emulating(settings: Settings, shape: Shape) -> AsyncIterator[tuple[Service, Ready]]:
+async def run_emulator(
+    settings: Settings, options: EmulatorOptions
+) -> AsyncIterator[tuple[Service, ConnectionDetails]]:
     """Run the API and the task runner in the current event loop, with an in-memory cluster.
 
     `settings.home` contains the database, so it should be in memory too.
@@ -270,19 +284,19 @@ async def emulating(settings: Settings, shape: Shape) -> AsyncIterator[tuple[Ser
     backend = open_backend(settings, in_memory=True)
     # No other process can take over an in-memory cluster, so its lease rarely needs renewing.
     leases = {"cluster_lease_s": _LEASE_S, "cluster_lease_renew_s": _LEASE_S / 4}
-    settings = with_zones(settings, shape).model_copy(update=leases)
+    settings = add_cluster_zones(settings, options).model_copy(update=leases)
     async with open_service(settings, backend=backend, role="serve", alone=True) as service:
         credentials = await service.create_project(NAME)
-        emulation = Emulation(shape, _driving)
-        async with _answering(emulation.app(service), settings) as url, emulation.working(service):
-            yield service, await emulation.make_ready(replace(credentials, url=url))
+        emulation = Emulation(options, _run_background_loops)
+        async with _serve_app(emulation.create_app(service), settings) as url, emulation.run_worker(service):
+            yield service, await emulation.prepare_cluster(replace(credentials, url=url))
 
 
 @asynccontextmanager
-async def _answering(app: FastAPI, settings: Settings) -> AsyncIterator[str]:
-    with listen(settings) as listener:
+async def _serve_app(app: FastAPI, settings: Settings) -> AsyncIterator[str]:
+    with create_listener(settings) as listener:
         url = build_url(settings.host, listener.getsockname()[1])
-        server = Server(app, listener, settings)
+        server = HttpServer(app, listener, settings)
         serving = asyncio.create_task(server.serve())
         listening = asyncio.create_task(server.listening.wait())
         try:
@@ -296,5 +310,5 @@ async def _answering(app: FastAPI, settings: Settings) -> AsyncIterator[str]:
             await asyncio.gather(serving, return_exceptions=True)
 
 
-def _driving(service: Service) -> AbstractAsyncContextManager[None]:
-    return running(service, service.runner(rest_s=_REST_S), Loops.RUNNER | Loops.SNAPSHOTS)
+def _run_background_loops(service: Service) -> AbstractAsyncContextManager[None]:
+    return run_loops(service, service.create_runner(rest_s=_POLL_INTERVAL_S), Loops.RUNNER | Loops.SNAPSHOTS)

@@ -24,19 +24,19 @@ from typing import Any
 import structlog
 
 from shardlift.config.settings import OLD_NAMES, Settings
-from shardlift.emulator.homes import temporary_home
-from shardlift.emulator.server import IMAGE, NAME, Ready, Shape, emulating, strict_nodes
+from shardlift.emulator.server import IMAGE, NAME, ConnectionDetails, EmulatorOptions, get_min_data_nodes, run_emulator
+from shardlift.emulator.state_dirs import create_temp_state_dir
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.model import InstanceType, Simulation, Strategy
 from shardlift.model.requests import NodeGroup
-from shardlift.store.copying import Rows, put_back, rows_now
+from shardlift.store.copying import Rows, dump_rows, restore_rows
 from shardlift.store.database import Database
 
 SPEED = 600.0
-_START_S = 60.0
-_STOP_S = 30.0
-_CALL_S = 75.0
-_WITHOUT_PROXY = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+_START_TIMEOUT_S = 60.0
+_STOP_TIMEOUT_S = 30.0
+_REQUEST_TIMEOUT_S = 75.0
+_NO_PROXY_OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 _CLUSTERS_MAX = 1000
 # Tests poll in tight loops and try many invalid keys. A test that needs a 429 injects a fault.
 _UNLIMITED = {"key_rate_per_s": 0, "refused_rate_per_s": 0, "project_streams_max": 10_000}
@@ -46,8 +46,8 @@ class _Default(int):
     """An integer default value that can be distinguished from an explicit argument."""
 
 
-_NODES = _Default(3)
-_threads: dict[str, _Thread] = {}  # running emulators by URL
+_DEFAULT_NODES = _Default(3)
+_threads: dict[str, _ServerThread] = {}  # running emulators by URL
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -91,23 +91,25 @@ class Emulator:
 
     def faults(self, cluster_id: str | None = None) -> list[dict[str, Any]]:
         """Return the active faults."""
-        found: list[dict[str, Any]] = self.call("GET", f"/api/v1/faults?{self._query(cluster_id)}")["faults"]
+        found: list[dict[str, Any]] = self.call("GET", f"/api/v1/faults?{self._build_query_string(cluster_id)}")[
+            "faults"
+        ]
         return found
 
     def clear_faults(self, cluster_id: str | None = None) -> None:
         """Clear all of the cluster's faults and undo their effects."""
-        self.call("DELETE", f"/api/v1/faults?{self._query(cluster_id)}")
+        self.call("DELETE", f"/api/v1/faults?{self._build_query_string(cluster_id)}")
 
     def wait_task(self, task_id: str, timeout_s: float = 60) -> dict[str, Any]:
         """Wait for a task to finish and return its native API document. Raises ShardliftError on timeout."""
         path = f"/api/v1/tasks/{urllib.parse.quote(task_id)}"
-        end_s = time.monotonic() + timeout_s
-        task, left_s = self.call("GET", path), None
+        deadline_s = time.monotonic() + timeout_s
+        task, remaining_s = self.call("GET", path), None
         while task["status"] == "RUNNING":
-            if left_s == 0:  # the last request started after the deadline
+            if remaining_s == 0:  # the last request started after the deadline
                 raise ShardliftError(f"task {task_id} is still running after {timeout_s:.0f} s: {task['blocked_by']}")
-            left_s = max(int(end_s - time.monotonic()), 0)
-            task = self.call("GET", f"{path}?after_revision={task['revision']}&wait_s={min(left_s, 30)}")
+            remaining_s = max(int(deadline_s - time.monotonic()), 0)
+            task = self.call("GET", f"{path}?after_revision={task['revision']}&wait_s={min(remaining_s, 30)}")
         return task
 
     def call(self, method: str, path: str, body: Mapping[str, object] | None = None) -> dict[str, Any]:
@@ -122,8 +124,8 @@ class Emulator:
             headers={"X-Auth-Token": self.token, "Content-Type": "application/json"},
         )
         try:
-            with _WITHOUT_PROXY.open(request, timeout=_CALL_S) as response:
-                answer: dict[str, Any] = json.loads(response.read() or b"{}")
+            with _NO_PROXY_OPENER.open(request, timeout=_REQUEST_TIMEOUT_S) as response:
+                result: dict[str, Any] = json.loads(response.read() or b"{}")
         except urllib.error.HTTPError as error:
             with error:
                 details = json.load(error)
@@ -133,16 +135,16 @@ class Emulator:
                 value=details.get("value"),
                 remedy=details.get("remedy"),
             ) from None
-        return answer
+        return result
 
-    def _query(self, cluster_id: str | None) -> str:
+    def _build_query_string(self, cluster_id: str | None) -> str:
         return urllib.parse.urlencode({"cluster": cluster_id or self.cluster_id})
 
 
 @contextmanager
 def emulator(
     *,
-    nodes: int = _NODES,
+    nodes: int = _DEFAULT_NODES,
     zones: Sequence[str] = ("zone-a", "zone-b", "zone-c"),
     image: str = IMAGE,
     strategy: Strategy = Strategy.DRAIN,
@@ -161,10 +163,14 @@ def emulator(
     the fields of `Settings`, including their deprecated names. Raises ShardliftError if the server fails to start or
     stop.
     """
-    settings = {_present(name): value for name, value in settings.items()}
-    shape = Shape(
+    settings = {_resolve_setting_name(name): value for name, value in settings.items()}
+    options = EmulatorOptions(
         image=image,
-        groups=(NodeGroup(InstanceType.ESS, strict_nodes(zones) if strict and nodes is _NODES else int(nodes)),),
+        groups=(
+            NodeGroup(
+                InstanceType.ESS, get_min_data_nodes(zones) if strict and nodes is _DEFAULT_NODES else int(nodes)
+            ),
+        ),
         zones=tuple(zones),
         strategy=strategy,
         simulation=Simulation(data_bytes=data_bytes, speed=speed),
@@ -174,14 +180,14 @@ def emulator(
         user=user,
         password=password,
     )
-    _quiet()
-    with temporary_home() as home:
-        given = {"clusters_max": _CLUSTERS_MAX, "project_clusters_max": _CLUSTERS_MAX, **_UNLIMITED, **settings}
-        thread = _Thread(Settings(**{**given, "home": home, "host": "127.0.0.1", "port": 0}), shape)  # type: ignore[arg-type]
+    _configure_quiet_logging()
+    with create_temp_state_dir() as state_dir:
+        overrides = {"clusters_max": _CLUSTERS_MAX, "project_clusters_max": _CLUSTERS_MAX, **_UNLIMITED, **settings}
+        thread = _ServerThread(Settings(**{**overrides, "home": state_dir, "host": "127.0.0.1", "port": 0}), options)  # type: ignore[arg-type]
         ready = thread.begin()
         _threads[ready.url] = thread
         try:
-            yield Emulator(**{one.name: getattr(ready, one.name) for one in dataclasses.fields(Emulator)})
+            yield Emulator(**{field.name: getattr(ready, field.name) for field in dataclasses.fields(Emulator)})
         finally:
             del _threads[ready.url]
             thread.end()
@@ -193,7 +199,7 @@ def renew(css: Emulator) -> None:
     _threads[css.url].empty_audit_log()
 
 
-def _present(name: str) -> str:
+def _resolve_setting_name(name: str) -> str:
     """Return the current name of a setting, warning if the given name is deprecated or unknown."""
     new = OLD_NAMES.get(f"SHARDLIFT_{name.upper()}", name)
     if new != name:
@@ -207,7 +213,7 @@ def _present(name: str) -> str:
     return new
 
 
-def _quiet() -> None:
+def _configure_quiet_logging() -> None:
     """Log only warnings and above to the current stderr, unless structlog is already configured."""
     if not structlog.is_configured():
         structlog.configure(
@@ -221,40 +227,40 @@ def _quiet() -> None:
         )
 
 
-class _Thread:
+class _ServerThread:
     """The thread that runs the server. Startup and shutdown have timeouts, so that tests cannot hang."""
 
-    def __init__(self, settings: Settings, shape: Shape) -> None:
+    def __init__(self, settings: Settings, shape: EmulatorOptions) -> None:
         self._settings = settings
-        self._shape = shape
+        self._options = shape
         self._started = threading.Event()
-        self._ready: Ready | None = None
+        self._ready: ConnectionDetails | None = None
         self._error: BaseException | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._over: asyncio.Event | None = None
-        self._first_audit_log: tuple[Database, Rows]
+        self._stop_requested: asyncio.Event | None = None
+        self._initial_audit_log: tuple[Database, Rows]
         self._thread = threading.Thread(target=self._run, name="shardlift-emulator", daemon=True)
 
-    def begin(self) -> Ready:
+    def begin(self) -> ConnectionDetails:
         self._thread.start()
-        started = self._started.wait(_START_S)
+        started = self._started.wait(_START_TIMEOUT_S)
         if self._error is not None:
-            self._thread.join(_STOP_S)
+            self._thread.join(_STOP_TIMEOUT_S)
             raise self._error
         if not started or self._ready is None:
-            raise ShardliftError(f"the emulator did not start within {_START_S:.0f} s")
+            raise ShardliftError(f"the emulator did not start within {_START_TIMEOUT_S:.0f} s")
         return self._ready
 
     def empty_audit_log(self) -> None:
         assert self._loop is not None, "it has begun"
-        asyncio.run_coroutine_threadsafe(put_back(*self._first_audit_log), self._loop).result(_CALL_S)
+        asyncio.run_coroutine_threadsafe(restore_rows(*self._initial_audit_log), self._loop).result(_REQUEST_TIMEOUT_S)
 
     def end(self) -> None:
-        if self._loop is not None and self._over is not None:
-            self._loop.call_soon_threadsafe(self._over.set)
-        self._thread.join(_STOP_S)
+        if self._loop is not None and self._stop_requested is not None:
+            self._loop.call_soon_threadsafe(self._stop_requested.set)
+        self._thread.join(_STOP_TIMEOUT_S)
         if self._thread.is_alive():
-            raise ShardliftError(f"the emulator did not stop within {_STOP_S:.0f} s")
+            raise ShardliftError(f"the emulator did not stop within {_STOP_TIMEOUT_S:.0f} s")
 
     def _run(self) -> None:
         try:
@@ -265,9 +271,9 @@ class _Thread:
             self._started.set()
 
     async def _serve(self) -> None:
-        self._loop, self._over = asyncio.get_running_loop(), asyncio.Event()
-        async with emulating(self._settings, self._shape) as (service, ready):
-            self._first_audit_log = service.store.database, await rows_now(service.store.database, audit=True)
+        self._loop, self._stop_requested = asyncio.get_running_loop(), asyncio.Event()
+        async with run_emulator(self._settings, self._options) as (service, ready):
+            self._initial_audit_log = service.store.database, await dump_rows(service.store.database, audit=True)
             self._ready = ready
             self._started.set()
-            await self._over.wait()
+            await self._stop_requested.wait()

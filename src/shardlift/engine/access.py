@@ -11,21 +11,21 @@ from http import HTTPStatus
 from urllib.parse import urlsplit
 
 from shardlift.engine.calls import Call, CallError
-from shardlift.engine.transport import TooLargeError, Transport, redirects, remedy_for
+from shardlift.engine.transport import ResponseTooLargeError, Transport, advise_on_status, is_redirect_status
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.model import Access
-from shardlift.model.values.addresses import address, with_port
-from shardlift.system.pem import pem_of, present
-from shardlift.system.tls import default_context
+from shardlift.model.values.addresses import format_host_port, format_url_with_port
+from shardlift.system.pem import convert_to_pem, load_pem_cert_chain
+from shardlift.system.tls import create_default_tls_context
 
-_CONNECT_S = 10.0
-_REFUSED = {HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN}
+_CONNECT_TIMEOUT_S = 10.0
+_AUTH_FAILURES = {HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN}
 _UNAVAILABLE = {HTTPStatus.BAD_GATEWAY, HTTPStatus.SERVICE_UNAVAILABLE, HTTPStatus.GATEWAY_TIMEOUT}
 _NAME = Call("GET", "/_cluster/health", {"local": "true", "filter_path": "cluster_name"})
 _EXPIRED, _NOT_YET_VALID, _WRONG_NAME, _WRONG_ADDRESS = 10, 9, 62, 64  # OpenSSL's X509_V_ERR_*
 
 
-def tls_context(access: Access) -> ssl.SSLContext | None:
+def create_tls_context(access: Access) -> ssl.SSLContext | None:
     """Create the TLS context for a cluster, or return None for plain HTTP.
 
     Connects once if a pinned certificate has not been fetched yet. Raises UsageError if a certificate is unusable.
@@ -33,36 +33,36 @@ def tls_context(access: Access) -> ssl.SSLContext | None:
     first = next((url for url in access.urls if url.startswith("https:")), None)
     if first is None:
         return None
-    context = default_context()
+    context = create_default_tls_context()
     if access.unverified:
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    elif (pinned := with_pinned(access).pinned_pem) is not None:
-        context = _pinned(pinned)
+    elif (pinned := resolve_pinned_certificate(access).pinned_pem) is not None:
+        context = _create_pinned_context(pinned)
     elif access.ca_pem is not None:
-        _trust(context, access.ca_pem)
+        _load_ca_certificates(context, access.ca_pem)
         context.check_hostname = access.compose is None  # Docker has already selected the container
     if access.client_pem is not None:
-        _present(context, access.client_pem)
+        _load_client_identity(context, access.client_pem)
     return context
 
 
-def _trust(context: ssl.SSLContext, pem: str) -> None:
+def _load_ca_certificates(context: ssl.SSLContext, pem: str) -> None:
     try:
-        context.load_verify_locations(cadata=pem_of(pem.encode()))
+        context.load_verify_locations(cadata=convert_to_pem(pem.encode()))
     except (ssl.SSLError, ValueError) as error:
         raise UsageError(
-            f"the CA file has no usable certificate: {_reason(error)}",
+            f"the CA file has no usable certificate: {_describe_error(error)}",
             field="--ca",
             remedy="specify a PEM file that contains -----BEGIN CERTIFICATE-----; Elasticsearch creates "
             "config/certs/http_ca.crt",
         ) from None
 
 
-def _present(context: ssl.SSLContext, pem: str) -> None:
+def _load_client_identity(context: ssl.SSLContext, pem: str) -> None:
     try:
-        present(context, pem_of(pem.encode()))
+        load_pem_cert_chain(context, convert_to_pem(pem.encode()))
     except (ssl.SSLError, ValueError) as error:
-        reason = _reason(error) if "PRIVATE KEY-----" in pem else "the file has no private key"
+        reason = _describe_error(error) if "PRIVATE KEY-----" in pem else "the file has no private key"
         raise UsageError(
             f"the client certificate cannot be used: {reason}",
             field="--client-cert",
@@ -70,7 +70,7 @@ def _present(context: ssl.SSLContext, pem: str) -> None:
         ) from None
 
 
-def with_pinned(access: Access) -> Access:
+def resolve_pinned_certificate(access: Access) -> Access:
     """Return the connection settings with the pinned certificate, fetching it from the server if necessary.
 
     Raises UsageError if no certificate in the server's chain matches the fingerprint.
@@ -78,10 +78,10 @@ def with_pinned(access: Access) -> Access:
     first = next((url for url in access.urls if url.startswith("https:")), None)
     if first is None or access.fingerprint is None or access.pinned_pem is not None:
         return access
-    return replace(access, pinned_pem=_certificate(first, access.fingerprint))
+    return replace(access, pinned_pem=_fetch_certificate(first, access.fingerprint))
 
 
-def _pinned(pem: str) -> ssl.SSLContext:
+def _create_pinned_context(pem: str) -> ssl.SSLContext:
     """Create a TLS context that trusts only the given certificate and those signed by it."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False  # a host name check adds nothing once the certificate is pinned
@@ -90,12 +90,12 @@ def _pinned(pem: str) -> ssl.SSLContext:
     return context
 
 
-def _certificate(url: str, fingerprint: str) -> str:
-    chain = served_chain(url)
+def _fetch_certificate(url: str, fingerprint: str) -> str:
+    chain = fetch_certificate_chain(url)
     digests = [hashlib.sha256(certificate).hexdigest() for certificate in chain]
     if fingerprint not in digests:
         raise UsageError(
-            f"no certificate of {with_port(url)} has this fingerprint",
+            f"no certificate of {format_url_with_port(url)} has this fingerprint",
             field="--fingerprint",
             value=fingerprint,
             remedy=f"the server certificate has the fingerprint {digests[0]}; verify it on the node before you use it",
@@ -103,88 +103,92 @@ def _certificate(url: str, fingerprint: str) -> str:
     return ssl.DER_cert_to_PEM_cert(chain[digests.index(fingerprint)])
 
 
-def served_chain(url: str) -> list[bytes]:
+def fetch_certificate_chain(url: str) -> list[bytes]:
     """Return the server's certificate chain, leaf first. Raises UsageError if the TLS connection fails."""
     parts = urlsplit(url)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     try:
         with (
-            socket.create_connection((parts.hostname or "", parts.port or 443), _CONNECT_S) as plain,
+            socket.create_connection((parts.hostname or "", parts.port or 443), _CONNECT_TIMEOUT_S) as plain,
             context.wrap_socket(plain, server_hostname=parts.hostname) as secure,
         ):
             # This method is public since Python 3.13, and available on `_sslobj` since 3.10.
             sent = secure._sslobj.get_unverified_chain()  # type: ignore[attr-defined]  # noqa: SLF001
             return [ssl.PEM_cert_to_DER_cert(certificate.public_bytes()) for certificate in sent]
     except OSError as error:
-        raise unreachable(url, error) from None
+        raise diagnose_connection_error(url, error) from None
 
 
-def unreachable(url: str, error: BaseException) -> UsageError:
+def diagnose_connection_error(url: str, error: BaseException) -> UsageError:
     """Convert a connection failure to a UsageError with the likely cause and a remedy."""
-    parts, place, tried = urlsplit(url), address(url), with_port(url)
+    parts, host_port, tried = urlsplit(url), format_host_port(url), format_url_with_port(url)
     if isinstance(error, ssl.SSLCertVerificationError):
-        return _untrusted(url, error)
+        return _make_certificate_error(url, error)
     if isinstance(error, ssl.SSLError):
-        reason = f"{tried} does not support HTTPS: {_reason(error)}"
+        reason = f"{tried} does not support HTTPS: {_describe_error(error)}"
         remedy = f"try http://{parts.netloc}{parts.path}"
     elif isinstance(error, socket.gaierror):
         reason, remedy = (
-            f"the host name {parts.hostname!r} does not resolve, so Shardlift cannot reach {place}",
+            f"the host name {parts.hostname!r} does not resolve, so Shardlift cannot reach {host_port}",
             "check the name, or specify a node's IP address",
         )
     elif isinstance(error, ConnectionRefusedError):
-        reason = f"nothing is listening at {place}"
+        reason = f"nothing is listening at {host_port}"
         remedy = "check the port (usually 9200), and `network.host` in the node's configuration"
     elif isinstance(error, TimeoutError):
-        reason = f"{place} did not respond within {_CONNECT_S:.0f} s"
+        reason = f"{host_port} did not respond within {_CONNECT_TIMEOUT_S:.0f} s"
         remedy = "check that no firewall blocks connections from this machine"
-    elif isinstance(error, TooLargeError):
+    elif isinstance(error, ResponseTooLargeError):
         reason, remedy = f"{tried} sent a response that never ends", "check that it is the URL of a node"
     elif parts.scheme == "http":
-        reason = f"{tried} closed the connection: {_reason(error)}"
+        reason = f"{tried} closed the connection: {_describe_error(error)}"
         remedy = f"if the cluster uses TLS, specify https://{parts.netloc}{parts.path}"
     else:
-        reason, remedy = f"{tried} closed the connection: {_reason(error)}", "check the URL, and the node's log"
+        reason, remedy = f"{tried} closed the connection: {_describe_error(error)}", "check the URL, and the node's log"
     if isinstance(error, ConnectionRefusedError | TimeoutError) and not parts.port:
-        usual = parts._replace(netloc=f"{place.rpartition(':')[0]}:9200").geturl()
+        usual = parts._replace(netloc=f"{host_port.rpartition(':')[0]}:9200").geturl()
         remedy = f"the URL has no port, and nodes usually listen on 9200: try {usual}"
     return UsageError(reason, field="URL", value=url, remedy=remedy)
 
 
-async def cluster_name(transport: Transport) -> str:
+async def fetch_cluster_name(transport: Transport) -> str:
     """Return the cluster name, and prefer the responding URL from now on. Raises UsageError or EngineError."""
     failure: ShardliftError | None = None
-    for url in transport.order():
+    for url in transport.list_endpoints():
         try:
-            answer = await transport.send(url, _NAME, timeout_s=_CONNECT_S)
+            response = await transport.send(url, _NAME, timeout_s=_CONNECT_TIMEOUT_S)
         except CallError as error:
-            if error.status in _REFUSED:
-                await transport.ask(_NAME)  # raises EngineError with the reason and a remedy
+            if error.status in _AUTH_FAILURES:
+                await transport.request(_NAME)  # raises EngineError with the reason and a remedy
             if error.cause is not None:
-                failure = unreachable(url, _cause(error.cause))
-            elif redirects(error.status):
-                failure = UsageError(str(error), field="URL", value=url, remedy=remedy_for(error.status))
+                failure = diagnose_connection_error(url, _unwrap_client_error(error.cause))
+            elif is_redirect_status(error.status):
+                failure = UsageError(str(error), field="URL", value=url, remedy=advise_on_status(error.status))
             else:
-                failure = _unavailable(url, error.status) if error.status in _UNAVAILABLE else _no_engine(url)
+                failure = (
+                    _make_unavailable_error(url, error.status)
+                    if error.status in _UNAVAILABLE
+                    else _make_unknown_server_error(url)
+                )
         else:
-            if isinstance(answer, Mapping) and "cluster_name" in answer:
-                transport.answered(url)
-                return str(answer["cluster_name"])
-            failure = _no_engine(url)
+            if isinstance(response, Mapping) and "cluster_name" in response:
+                transport.record_response(url)
+                return str(response["cluster_name"])
+            failure = _make_unknown_server_error(url)
     assert failure is not None, "a transport has at least one URL"
     raise failure
 
 
-def _cause(error: object) -> BaseException:
+def _unwrap_client_error(error: object) -> BaseException:
     """Return the underlying TLS or OS error of an aiohttp exception."""
     found = getattr(error, "certificate_error", None) or getattr(error, "os_error", None) or error
     return found if isinstance(found, BaseException) else OSError(str(found))
 
 
-def _no_engine(url: str) -> UsageError:
+def _make_unknown_server_error(url: str) -> UsageError:
     return UsageError(
-        f"{with_port(url)} responded, but it is neither Elasticsearch nor OpenSearch",
+        f"{format_url_with_port(url)} responded, but it is neither Elasticsearch nor OpenSearch",
         field="URL",
         value=url,
         remedy="specify the URL of the REST API (usually port 9200, not the port of Kibana or Dashboards), including "
@@ -192,16 +196,16 @@ def _no_engine(url: str) -> UsageError:
     )
 
 
-def _unavailable(url: str, status: int) -> UsageError:
+def _make_unavailable_error(url: str, status: int) -> UsageError:
     return UsageError(
-        f"{with_port(url)} returned {status}: a proxy cannot reach any node, or the node is still starting",
+        f"{format_url_with_port(url)} returned {status}: a proxy cannot reach any node, or the node is still starting",
         field="URL",
         value=url,
         remedy="specify the URL of a running node, or try again when the nodes have started",
     )
 
 
-def _untrusted(url: str, error: ssl.SSLCertVerificationError) -> UsageError:
+def _make_certificate_error(url: str, error: ssl.SSLCertVerificationError) -> UsageError:
     if error.verify_code == _EXPIRED:
         reason = "has expired"
         remedy = "renew it on the node; until then, use --fingerprint or --insecure to accept it"
@@ -215,10 +219,10 @@ def _untrusted(url: str, error: ssl.SSLCertVerificationError) -> UsageError:
         remedy = (
             "specify the CA certificate with --ca FILE (Elasticsearch: config/certs/http_ca.crt), or use --fingerprint"
         )
-    return UsageError(f"the certificate of {with_port(url)} {reason}", field="URL", value=url, remedy=remedy)
+    return UsageError(f"the certificate of {format_url_with_port(url)} {reason}", field="URL", value=url, remedy=remedy)
 
 
-def _reason(error: BaseException) -> str:
+def _describe_error(error: BaseException) -> str:
     if type(error) is ValueError:  # raised by Shardlift, so the message needs no cleanup
         return str(error)
     text = str(getattr(error, "reason", None) or getattr(error, "strerror", None) or error)

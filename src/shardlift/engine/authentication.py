@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 
 from shardlift.engine.calls import Call, join_fields
-from shardlift.engine.parse import Json, flat_value
-from shardlift.model import HostSeen, NodeSeen
+from shardlift.engine.parsers import Json, format_setting_value
+from shardlift.model import ObservedHost, ObservedNode
 from shardlift.model.authentication import AuthenticationMethod
 
 _API_PREFIXES = {"opensearch-security": "_plugins", "opendistro_security": "_opendistro"}
@@ -37,12 +37,12 @@ _REALMS = "xpack.security.authc.realms."
 _INTERNAL_REALMS = frozenset({"file", "native"})
 
 
-def find_api_prefix(nodes: Iterable[NodeSeen]) -> str | None:
+def find_api_prefix(nodes: Iterable[ObservedNode]) -> str | None:
     """Return the path prefix of the security plugin's API, or None without that plugin. OpenSearch accepts both."""
     return min((_API_PREFIXES[p.name] for node in nodes for p in node.plugins if p.name in _API_PREFIXES), default=None)
 
 
-def security_config_call(prefix: str) -> Call:
+def build_security_config_call(prefix: str) -> Call:
     """Build the request for the security configuration. It returns 400 if the plugin is disabled or TLS-only."""
     path = f"/{prefix}/_security/api/securityconfig"
     return Call("GET", path, {"filter_path": ",".join(_FIELDS)}, answers=frozenset({400}))
@@ -54,13 +54,13 @@ def parse_domains(body: Json) -> tuple[AuthenticationMethod, ...]:
         return ()
     dynamic = body["config"]["dynamic"]
     methods, backends = [], set()
-    for name, domain in _select_enabled(dynamic.get("authc", {})):
+    for name, domain in _select_enabled_domains(dynamic.get("authc", {})):
         authenticator = _parse_type(domain.get("http_authenticator", {}), "noop")
         backend = _parse_type(domain.get("authentication_backend", {}), "internal")
         backends.add(backend)
         kind = backend if authenticator == "basic" else authenticator
         methods.append(AuthenticationMethod(name, kind, internal=kind == "internal"))
-    for name, domain in _select_enabled(dynamic.get("authz", {})):
+    for name, domain in _select_enabled_domains(dynamic.get("authz", {})):
         source = domain.get("authorization_backend", {})
         backend = _parse_type(source, "noop")
         traits = (
@@ -72,7 +72,7 @@ def parse_domains(body: Json) -> tuple[AuthenticationMethod, ...]:
     return tuple(methods)
 
 
-def _select_enabled(domains: Json) -> list[tuple[str, Json]]:
+def _select_enabled_domains(domains: Json) -> list[tuple[str, Json]]:
     return [(name, domain) for name, domain in sorted(domains.items()) if domain.get("http_enabled", True)]
 
 
@@ -83,16 +83,16 @@ def _parse_type(part: Json, default: str) -> str:
 
 def _find_ldap_traits(config: Json) -> Iterator[str]:
     """Yield how the plugin reads the groups of a user who logged in through LDAP. The defaults are the plugin's."""
-    searches = flat_value(config.get("rolesearch_enabled", True)) != "false"
-    if searches or "memberof" not in flat_value(config.get("userrolename", "memberOf")).lower():
+    searches = format_setting_value(config.get("rolesearch_enabled", True)) != "false"
+    if searches or "memberof" not in format_setting_value(config.get("userrolename", "memberOf")).lower():
         return
-    if flat_value(config.get("resolve_nested_roles", False)) == "true":
+    if format_setting_value(config.get("resolve_nested_roles", False)) == "true":
         yield "ldap_nested_member_of"
-    elif flat_value(config.get("rolename", "name")).lower() != "dn":  # a DN needs no lookup
+    elif format_setting_value(config.get("rolename", "name")).lower() != "dn":  # a DN needs no lookup
         yield "ldap_member_of"
 
 
-def parse_realms(hosts: Iterable[HostSeen]) -> tuple[AuthenticationMethod, ...]:
+def parse_realms(hosts: Iterable[ObservedHost]) -> tuple[AuthenticationMethod, ...]:
     """Return the realms that are enabled on at least one Elasticsearch node."""
     realms = {realm for host in hosts for realm in _find_realms(host.settings)}
     return tuple(sorted(realms, key=lambda realm: (realm.name, realm.type)))

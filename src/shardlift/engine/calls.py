@@ -12,9 +12,9 @@ from shardlift.model import Health, IndexBody, Move, ShardCopy
 T = TypeVar("T")
 
 _VOTING_TIMEOUT = "4s"  # an election takes about one second
-_FLUSH_PATIENCE_S = 120.0
-STATE_PATIENCE_S = 50.0  # the master serializes all mappings, even though the filter drops them
-_PAUSE_S = 120
+_FLUSH_TIMEOUT_S = 120.0
+STATE_TIMEOUT_S = 50.0  # the master serializes all mappings, even though the filter drops them
+_UPGRADE_MODE_TIMEOUT_S = 120
 _SCROLL = "10m"
 _MISSING = frozenset({404})
 _NAMES_LENGTH_MAX = 3000  # the HTTP request line is limited to 4096 characters
@@ -42,7 +42,7 @@ class Call:
     empty: bool = False
 
 
-class Ask(Protocol):
+class Requester(Protocol):
     """A callable that sends a request and parses the response. Raises EngineError."""
 
     def __call__(self, call: Call, read: Callable[[Any], T], /) -> Awaitable[T]: ...
@@ -100,7 +100,7 @@ _STATS_FIELDS = (
     "indices.indexing.index_time_in_millis",
 )
 # Operations that fail if a node restarts. Resize covers shrink, split and clone; 6.8 has a separate name for shrink.
-_WORK = ("*reindex*", "*byquery*", "*forcemerge*", "*resize*", "*shrink*")
+_RESTART_SENSITIVE_ACTIONS = ("*reindex*", "*byquery*", "*forcemerge*", "*resize*", "*shrink*")
 
 
 def join_fields(prefix: str, names: tuple[str, ...]) -> str:
@@ -136,7 +136,7 @@ NODES = Call(
     "GET", "/_nodes/jvm,os,plugins,settings", {"filter_path": join_fields("nodes.*.", _NODE_FIELDS), "timeout": "3s"}
 )
 # The address, process ID and paths of each node. Only includes settings from the configuration file, not defaults.
-PLACES = Call(
+NODE_LOCATIONS = Call(
     "GET",
     "/_nodes/http,jvm,settings",
     {"filter_path": "nodes.*.name,nodes.*.http.publish_address,nodes.*.jvm.pid,nodes.*.settings.path", "timeout": "3s"},
@@ -192,7 +192,7 @@ JOBS = Call(
     "GET",
     "/_cluster/state/metadata",
     {"filter_path": join_fields("metadata.", _JOB_FIELDS)},
-    patience_s=STATE_PATIENCE_S,
+    patience_s=STATE_TIMEOUT_S,
     master=True,
 )
 VOTING = Call("GET", "/_cluster/state/metadata", {"filter_path": "metadata.cluster_coordination"}, master=True)
@@ -226,7 +226,7 @@ RUNNING_WORK = Call(
     "GET",
     "/_tasks",
     {
-        "actions": ",".join(_WORK),
+        "actions": ",".join(_RESTART_SENSITIVE_ACTIONS),
         "group_by": "none",
         "timeout": "3s",
         "filter_path": join_fields("tasks.", ("node", "id", "action", "parent_task_id")) + ",node_failures.type",
@@ -239,7 +239,7 @@ _RETAINED_FIELDS = ("docs.count", "store.size_in_bytes", "seq_no.global_checkpoi
 CLIENT_REQUESTS = Call("GET", "/_tasks", {"nodes": "_local", "actions": "indices:data/*", "group_by": "none"})
 
 
-def metadata(*, templates: bool) -> Call:
+def build_metadata_call(*, templates: bool) -> Call:
     """Build the request for the cluster state metadata.
 
     The response lists all indices, including hidden and protected ones, regardless of the account's index permissions.
@@ -248,15 +248,15 @@ def metadata(*, templates: bool) -> Call:
     # Beats puts about a thousand field names in this setting of each index, and no rule needs it.
     wanted = f"{join_fields('metadata.', fields)},-metadata.indices.*.settings.*default_field"
     params = {"flat_settings": "true", "filter_path": wanted}
-    return Call("GET", "/_cluster/state/metadata", params, patience_s=STATE_PATIENCE_S, master=True)
+    return Call("GET", "/_cluster/state/metadata", params, patience_s=STATE_TIMEOUT_S, master=True)
 
 
-def heard_of(node: str) -> Call:
+def build_node_ping_call(node: str) -> Call:
     """Build a request that pings a node through any other node. The node is listed only if it responds in time."""
     return Call("GET", f"/_nodes/{quote(node, safe='')}/none", {"filter_path": "nodes.*.version", "timeout": "2s"})
 
 
-def retained(node: str) -> Call:
+def build_retention_leases_call(node: str) -> Call:
     return Call(
         "GET",
         f"/_nodes/{quote(node, safe='')}/stats/indices/docs,store",
@@ -264,7 +264,7 @@ def retained(node: str) -> Call:
     )
 
 
-def health(*, wait_stable: bool, wait_status: Health | None, timeout_s: float, wait_nodes: int = 0) -> Call:
+def build_health_call(*, wait_stable: bool, wait_status: Health | None, timeout_s: float, wait_nodes: int = 0) -> Call:
     """Build a cluster health request. If the wait times out, the response is 408 or 200 with `timed_out` set."""
     params: dict[str, str] = {}
     if wait_stable:
@@ -280,7 +280,7 @@ def health(*, wait_stable: bool, wait_status: Health | None, timeout_s: float, w
     return Call("GET", "/_cluster/health", params, answers=frozenset({408}), wait_s=timeout_s, master=True)
 
 
-def put_setting(layer: str, key: str, value: str | None) -> Call:
+def build_put_setting_call(layer: str, key: str, value: str | None) -> Call:
     return Call("PUT", "/_cluster/settings", body={layer: {key: value}}, master=True)
 
 
@@ -292,13 +292,16 @@ REMOVE_ARCHIVED = Call(
 )
 
 
-def set_upgrade_mode(feature: str, *, on: bool) -> Call:
+def build_upgrade_mode_call(feature: str, *, on: bool) -> Call:
     """Build the request that sets upgrade mode for `ml` or `transform`. It returns once all jobs have paused."""
-    path, params = f"/_{feature}/set_upgrade_mode", {"enabled": str(on).lower(), "timeout": f"{_PAUSE_S}s"}
-    return Call("POST", path, params, patience_s=_PAUSE_S)
+    path, params = (
+        f"/_{feature}/set_upgrade_mode",
+        {"enabled": str(on).lower(), "timeout": f"{_UPGRADE_MODE_TIMEOUT_S}s"},
+    )
+    return Call("POST", path, params, patience_s=_UPGRADE_MODE_TIMEOUT_S)
 
 
-def exclude_from_voting(by: str, node: str) -> Call:
+def build_voting_exclusion_call(by: str, node: str) -> Call:
     """Build a voting exclusion request, which returns once the node has left the voting configuration.
 
     `by` is `node_names` or `node_ids`.
@@ -306,13 +309,13 @@ def exclude_from_voting(by: str, node: str) -> Call:
     return Call("POST", "/_cluster/voting_config_exclusions", {by: node, "timeout": _VOTING_TIMEOUT}, empty=True)
 
 
-def exclude_from_voting_first(node: str) -> Call:
+def build_legacy_voting_exclusion_call(node: str) -> Call:
     """Build a voting exclusion request for Elasticsearch 7.0 to 7.7."""
     path = f"/_cluster/voting_config_exclusions/{quote(node, safe='')}"
     return Call("POST", path, {"timeout": _VOTING_TIMEOUT}, empty=True)
 
 
-def explain(copy: ShardCopy, node: str | None) -> Call:
+def build_allocation_explain_call(copy: ShardCopy, node: str | None) -> Call:
     """Build an allocation explain request. `node` is the shard copy's node, or None if it is unassigned."""
     body: dict[str, object] = {"index": copy.index, "shard": copy.shard, "primary": copy.primary}
     if node is not None:
@@ -320,59 +323,63 @@ def explain(copy: ShardCopy, node: str | None) -> Call:
     return Call("POST", "/_cluster/allocation/explain", body=body)
 
 
-def flush(*, synced: bool) -> Call:
+def build_flush_call(*, synced: bool) -> Call:
     """Build a flush request.
 
     A synced flush returns 409 if a shard copy is being written to, which only means that the copy gets no sync marker.
     """
     path = "/_flush/synced" if synced else "/_flush"
-    return Call("POST", path, answers=frozenset({409}), patience_s=_FLUSH_PATIENCE_S)
+    return Call("POST", path, answers=frozenset({409}), patience_s=_FLUSH_TIMEOUT_S)
 
 
-def index(name: str) -> Call:
-    return Call("GET", _index(name), {"flat_settings": "true"}, answers=_MISSING, master=True)
+def build_get_index_call(name: str) -> Call:
+    return Call("GET", _format_index_path(name), {"flat_settings": "true"}, answers=_MISSING, master=True)
 
 
-def marked_indices(pattern: str) -> Call:
+def build_index_markers_call(pattern: str) -> Call:
     """Build the request for the `_meta` marker in the mappings of indices created by Shardlift."""
     fields = {"expand_wildcards": "all", "filter_path": "*.mappings._meta.shardlift"}
     return Call("GET", f"/{quote(pattern, safe=',*')}/_mapping", fields, master=True)
 
 
-def create_index(body: IndexBody) -> Call:
+def build_create_index_call(body: IndexBody) -> Call:
     """Build a create index request. A duplicate request fails with 400."""
-    return Call("PUT", _index(body.name), body={"settings": body.settings, "mappings": body.mappings}, master=True)
+    return Call(
+        "PUT", _format_index_path(body.name), body={"settings": body.settings, "mappings": body.mappings}, master=True
+    )
 
 
-def delete_index(name: str) -> Call:
-    return Call("DELETE", _index(name), answers=_MISSING, master=True)
+def build_delete_index_call(name: str) -> Call:
+    return Call("DELETE", _format_index_path(name), answers=_MISSING, master=True)
 
 
-def put_index_settings(name: str, settings: Mapping[str, object]) -> Call:
-    return Call("PUT", f"{_index(name)}/_settings", body=settings, master=True)
+def build_put_index_settings_call(name: str, settings: Mapping[str, object]) -> Call:
+    return Call("PUT", f"{_format_index_path(name)}/_settings", body=settings, master=True)
 
 
-def block_writes(name: str) -> Call:
+def build_write_block_call(name: str) -> Call:
     """Build the request that adds a write block to an index.
 
     The engine waits up to about 30 s for in-flight writes, and reports whether they have finished.
     """
-    return Call("PUT", f"{_index(name)}/_block/write", patience_s=_FLUSH_PATIENCE_S, master=True)
+    return Call("PUT", f"{_format_index_path(name)}/_block/write", patience_s=_FLUSH_TIMEOUT_S, master=True)
 
 
-def refresh(name: str) -> Call:
-    return Call("POST", f"{_index(name)}/_refresh", patience_s=_FLUSH_PATIENCE_S)
+def build_refresh_call(name: str) -> Call:
+    return Call("POST", f"{_format_index_path(name)}/_refresh", patience_s=_FLUSH_TIMEOUT_S)
 
 
-def small_search(name: str) -> Call:
-    return Call("GET", f"{_index(name)}/_search", {"size": "0", "terminate_after": "1", "request_cache": "false"})
+def build_test_search_call(name: str) -> Call:
+    return Call(
+        "GET", f"{_format_index_path(name)}/_search", {"size": "0", "terminate_after": "1", "request_cache": "false"}
+    )
 
 
-def count(name: str) -> Call:
-    return Call("GET", f"{_index(name)}/_count", patience_s=_FLUSH_PATIENCE_S)
+def build_count_call(name: str) -> Call:
+    return Call("GET", f"{_format_index_path(name)}/_count", patience_s=_FLUSH_TIMEOUT_S)
 
 
-def reindex(old: str, new: str, per_second: int, *, types: bool) -> Call:
+def build_reindex_call(old: str, new: str, per_second: int, *, types: bool) -> Call:
     """Build a reindex request that copies only the documents missing from the new index.
 
     Set `types` if the engine still has mapping types. An engine without the reindex module returns 400 or 405.
@@ -406,65 +413,67 @@ REINDEX_TASKS = Call(
 )
 
 
-def reindex_task(task: str) -> Call:
+def build_get_task_call(task: str) -> Call:
     return Call("GET", f"/_tasks/{quote(task, safe='')}", answers=_MISSING)
 
 
-def reindex_slices(task: str) -> Call:
+def build_reindex_slices_call(task: str) -> Call:
     """Build the request that lists the running slices of a reindex task."""
     params = {"parent_task_id": task, "actions": "*data/write/reindex", "detailed": "true", "group_by": "none"}
     return Call("GET", "/_tasks", {**params, "filter_path": "tasks.status"})
 
 
-def rethrottle(task: str, per_second: int) -> Call:
+def build_rethrottle_call(task: str, per_second: int) -> Call:
     path = f"/_reindex/{quote(task, safe='')}/_rethrottle"
     return Call("POST", path, {"requests_per_second": str(per_second)}, answers=_MISSING)
 
 
-def cancel_task(task: str) -> Call:
+def build_cancel_task_call(task: str) -> Call:
     return Call("POST", f"/_tasks/{quote(task, safe='')}/_cancel", answers=_MISSING)
 
 
-def update_aliases(actions: list[dict[str, object]]) -> Call:
+def build_update_aliases_call(actions: list[dict[str, object]]) -> Call:
     return Call("POST", "/_aliases", body={"actions": actions}, master=True)
 
 
-def data_stream(name: str) -> Call:
+def build_get_data_stream_call(name: str) -> Call:
     return Call("GET", f"/_data_stream/{quote(name, safe='')}")
 
 
-def rollover(name: str) -> Call:
-    return Call("POST", f"{_index(name)}/_rollover", master=True)
+def build_rollover_call(name: str) -> Call:
+    return Call("POST", f"{_format_index_path(name)}/_rollover", master=True)
 
 
-def rollover_info(name: str) -> Call:
+def build_rollover_info_call(name: str) -> Call:
     fields = {"filter_path": "metadata.indices.*.rollover_info.*.time"}
-    return Call("GET", f"/_cluster/state/metadata{_index(name)}", fields, master=True)
+    return Call("GET", f"/_cluster/state/metadata{_format_index_path(name)}", fields, master=True)
 
 
-def modify_data_stream(actions: list[dict[str, object]]) -> Call:
+def build_modify_data_stream_call(actions: list[dict[str, object]]) -> Call:
     return Call("POST", "/_data_stream/_modify", body={"actions": actions})
 
 
-def first_page(old: str, size: int) -> Call:
+def build_open_scroll_call(old: str, size: int) -> Call:
     """Build the request that opens a scroll and returns its first page."""
     body = {"size": size, "sort": ["_doc"], "track_total_hits": True}
-    return Call("POST", f"{_index(old)}/_search", {"scroll": _SCROLL}, body=body, patience_s=_FLUSH_PATIENCE_S)
+    return Call(
+        "POST", f"{_format_index_path(old)}/_search", {"scroll": _SCROLL}, body=body, patience_s=_FLUSH_TIMEOUT_S
+    )
 
 
-def next_page(scroll: str) -> Call:
-    return Call("POST", "/_search/scroll", body={"scroll": _SCROLL, "scroll_id": scroll}, patience_s=_FLUSH_PATIENCE_S)
+def build_next_page_call(scroll: str) -> Call:
+    return Call("POST", "/_search/scroll", body={"scroll": _SCROLL, "scroll_id": scroll}, patience_s=_FLUSH_TIMEOUT_S)
 
 
-def create_documents(new: str, lines: str) -> Call:
-    return Call("POST", f"{_index(new)}/_bulk", body=lines, patience_s=_FLUSH_PATIENCE_S)
+def build_bulk_call(new: str, lines: str) -> Call:
+    return Call("POST", f"{_format_index_path(new)}/_bulk", body=lines, patience_s=_FLUSH_TIMEOUT_S)
 
 
-def _index(name: str) -> str:
+def _format_index_path(name: str) -> str:
     return f"/{quote(name, safe='')}"
 
 
-def recoveries(fields: tuple[str, ...] = _RECOVERY_FIELDS, *, hidden_and_closed: bool) -> Call:
+def build_recoveries_call(fields: tuple[str, ...] = _RECOVERY_FIELDS, *, hidden_and_closed: bool) -> Call:
     """Build the request for the recoveries of existing shard copies. Hidden indices require `hidden_and_closed`."""
     params = {"filter_path": join_fields(_RECOVERY, fields)}
     if hidden_and_closed:
@@ -472,7 +481,7 @@ def recoveries(fields: tuple[str, ...] = _RECOVERY_FIELDS, *, hidden_and_closed:
     return Call("GET", "/_recovery", params)
 
 
-def _without_state(*, metric: bool) -> dict[str, str]:
+def _build_metric_params(*, metric: bool) -> dict[str, str]:
     """Return the parameter that omits the cluster state from a reroute response, if `metric` is true.
 
     Elasticsearch 9 never returns the state, and logs any use of the parameter.
@@ -480,21 +489,21 @@ def _without_state(*, metric: bool) -> dict[str, str]:
     return {"metric": "none"} if metric else {}
 
 
-def retry_failed(*, metric: bool) -> Call:
-    params = {"retry_failed": "true", **_without_state(metric=metric), "filter_path": "acknowledged"}
+def build_retry_failed_call(*, metric: bool) -> Call:
+    params = {"retry_failed": "true", **_build_metric_params(metric=metric), "filter_path": "acknowledged"}
     return Call("POST", "/_cluster/reroute", params, master=True)
 
 
-def moves(moves: tuple[Move, ...], *, dry_run: bool, metric: bool) -> Call:
+def build_reroute_call(moves: tuple[Move, ...], *, dry_run: bool, metric: bool) -> Call:
     """Build a reroute request that moves shard copies.
 
     Because of the explain parameter, the engine returns 200 even if it rejects some moves, and starts the others.
     """
     commands = [
-        {"move": {"index": one.index, "shard": one.shard, "from_node": one.source, "to_node": one.target}}
-        for one in moves
+        {"move": {"index": move.index, "shard": move.shard, "from_node": move.source, "to_node": move.target}}
+        for move in moves
     ]
-    params = {"explain": "true", **_without_state(metric=metric), "filter_path": "explanations"}
+    params = {"explain": "true", **_build_metric_params(metric=metric), "filter_path": "explanations"}
     if dry_run:
         params["dry_run"] = "true"
     return Call("POST", "/_cluster/reroute", params, body={"commands": commands}, master=True)

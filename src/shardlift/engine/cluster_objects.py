@@ -12,17 +12,17 @@ from http import HTTPStatus
 from typing import TypeVar
 from urllib.parse import quote
 
-from shardlift.engine import calls, parse
-from shardlift.engine.calls import Ask, Call
-from shardlift.engine.transport import Json, error_reason
+from shardlift.engine import calls, parsers
+from shardlift.engine.calls import Call, Requester
+from shardlift.engine.transport import Json, format_engine_error
 from shardlift.errors import EngineError
 from shardlift.model import EngineKind
 from shardlift.model.cluster_objects import Body, ClusterObjects, IndexLinks, ObjectKind
 
 T = TypeVar("T")
 
-_PATIENCE_S = 50.0  # the master serializes all mappings, even though the filter drops them
-_REFUSALS = frozenset({400, 404, 405, 409, 500})  # every other node would respond in the same way
+_EXTRA_TIMEOUT_S = 50.0  # the master serializes all mappings, even though the filter drops them
+_NON_RETRYABLE_STATUSES = frozenset({400, 404, 405, 409, 500})  # every other node would respond in the same way
 _SEARCH_SIZE_MAX = 10_000
 _STATE_FIELDS = (
     "templates", "index_template", "component_template", "ingest", "search_pipeline", "stored_scripts",
@@ -38,115 +38,121 @@ STATE = Call(
     "GET",
     "/_cluster/state/metadata",
     {"flat_settings": "true", "filter_path": ",".join(f"metadata.{name}" for name in _STATE_FIELDS)},
-    patience_s=_PATIENCE_S,
+    patience_s=_EXTRA_TIMEOUT_S,
     master=True,
 )
 # Without the plugin, OpenSearch responds with 400.
 ISM_POLICIES = Call("GET", "/_plugins/_ism/policies", {"size": str(_SEARCH_SIZE_MAX)}, answers=frozenset({400}))
-ISM_MANAGED = Call("GET", "/_plugins/_ism/explain", {"size": str(_SEARCH_SIZE_MAX)}, patience_s=_PATIENCE_S)
+ISM_MANAGED = Call("GET", "/_plugins/_ism/explain", {"size": str(_SEARCH_SIZE_MAX)}, patience_s=_EXTRA_TIMEOUT_S)
 
 
 class RestObjects:
-    """REST implementation of `engine.protocol.Objects`.
+    """REST implementation of `engine.protocol.ObjectsApi`.
 
     The callback passed to the constructor reports whether requests may include closed indices.
     """
 
-    def __init__(self, ask: Ask, closed_count: Callable[[], Awaitable[bool]]) -> None:
-        self._ask = ask
-        self._closed_count = closed_count
+    def __init__(self, ask: Requester, closed_count: Callable[[], Awaitable[bool]]) -> None:
+        self._fetch = ask
+        self._supports_closed_indices = closed_count
 
     async def read(self, engine: EngineKind) -> ClusterObjects:
         unreadable: list[str] = []
 
-        async def if_readable(call: Call, read: Callable[[Json], T], what: str) -> T | None:
+        async def fetch_optional(call: Call, read: Callable[[Json], T], what: str) -> T | None:
             try:
-                return await self._ask(call, read)
+                return await self._fetch(call, read)
             except EngineError:  # usually 403, but the ISM index itself may be damaged
                 unreadable.append(what)
                 return None
 
-        found = await self._ask(STATE, objects_of)
-        call = aliases_call(hidden=await self._closed_count())
-        defined = await if_readable(call, alias_definitions, "alias definitions") or {}
+        found = await self._fetch(STATE, parse_cluster_objects)
+        call = build_aliases_call(hidden=await self._supports_closed_indices())
+        defined = await fetch_optional(call, parse_alias_definitions, "alias definitions") or {}
         aliases = {
             owner: {name: defined.get(owner, {}).get(name) for name in names} for owner, names in found.aliases.items()
         }
         definitions, managed = dict(found.definitions), None
         if engine is EngineKind.OPENSEARCH and (
-            policies := await if_readable(ISM_POLICIES, ism_policies, "ISM policies")
+            policies := await fetch_optional(ISM_POLICIES, parse_ism_policies, "ISM policies")
         ):
             definitions[ObjectKind.ISM_POLICY] = policies
-            managed = await if_readable(ISM_MANAGED, ism_managed, "ISM assignments")
+            managed = await fetch_optional(ISM_MANAGED, parse_ism_assignments, "ISM assignments")
         return replace(
             found, definitions=definitions, aliases=aliases, ism_policies=managed or {}, unreadable=tuple(unreadable)
         )
 
     async def create(self, kind: ObjectKind, name: str, body: Body) -> None:
-        await self._change(create_call(kind, name, body))
+        await self._apply_change(build_create_object_call(kind, name, body))
 
     async def update_aliases(self, actions: Sequence[Body]) -> None:
-        await self._change(replace(calls.update_aliases([dict(one) for one in actions]), answers=_REFUSALS))
+        await self._apply_change(
+            replace(
+                calls.build_update_aliases_call([dict(action) for action in actions]), answers=_NON_RETRYABLE_STATUSES
+            )
+        )
 
     async def set_ism_policy(self, index: str, policy: str | None) -> None:
-        problem = await self._ask(ism_assignment_call(index, policy), ism_failure)
+        problem = await self._fetch(build_ism_assignment_call(index, policy), parse_ism_failure)
         if problem and "does not have a policy" not in problem:
             raise EngineError(problem, status=HTTPStatus.BAD_REQUEST.value)
 
-    async def _change(self, call: Call) -> None:
-        if problem := await self._ask(call, refusal_reason):
+    async def _apply_change(self, call: Call) -> None:
+        if problem := await self._fetch(call, parse_rejection_reason):
             raise EngineError(problem, status=HTTPStatus.BAD_REQUEST.value)
 
 
-def aliases_call(*, hidden: bool) -> Call:
-    return Call("GET", "/_alias", {"expand_wildcards": "all"} if hidden else {}, patience_s=_PATIENCE_S)
+def build_aliases_call(*, hidden: bool) -> Call:
+    return Call("GET", "/_alias", {"expand_wildcards": "all"} if hidden else {}, patience_s=_EXTRA_TIMEOUT_S)
 
 
-def create_call(kind: ObjectKind, name: str, body: Body) -> Call:
+def build_create_object_call(kind: ObjectKind, name: str, body: Body) -> Call:
     params = {"create": "true"} if kind in _TEMPLATES else {}
     path = f"/{kind.path.format(quote(name, safe=''))}"
-    return Call("PUT", path, params, body, answers=_REFUSALS, patience_s=_PATIENCE_S)
+    return Call("PUT", path, params, body, answers=_NON_RETRYABLE_STATUSES, patience_s=_EXTRA_TIMEOUT_S)
 
 
-def ism_assignment_call(index: str, policy: str | None) -> Call:
+def build_ism_assignment_call(index: str, policy: str | None) -> Call:
     action, body = ("remove", None) if policy is None else ("add", {"policy_id": policy})
     return Call("POST", f"/_plugins/_ism/{action}/{quote(index, safe='')}", body=body)
 
 
-def refusal_reason(body: Json) -> str:
-    return error_reason(body, "") if "error" in body else ""
+def parse_rejection_reason(body: Json) -> str:
+    return format_engine_error(body, "") if "error" in body else ""
 
 
-def objects_of(state: Json) -> ClusterObjects:
+def parse_cluster_objects(state: Json) -> ClusterObjects:
     """Parse the objects in the cluster state metadata, which has alias names but no alias definitions."""
     metadata = state.get("metadata", {})
     indices, streams = metadata.get("indices", {}), metadata.get("data_stream", {})
-    aliases = {name: dict.fromkeys(one["aliases"]) for name, one in indices.items() if one.get("aliases")}
-    for alias, one in streams.get("data_stream_aliases", {}).items():
-        for stream in one["data_streams"]:
+    aliases = {name: dict.fromkeys(entry["aliases"]) for name, entry in indices.items() if entry.get("aliases")}
+    for alias, entry in streams.get("data_stream_aliases", {}).items():
+        for stream in entry["data_streams"]:
             aliases.setdefault(stream, {})[alias] = None
     return ClusterObjects(
-        definitions=_definitions(metadata),
+        definitions=_parse_definitions(metadata),
         aliases=aliases,
         data_streams={
-            name: tuple(index["index_name"] for index in one["indices"])
-            for name, one in streams.get("data_stream", {}).items()
+            name: tuple(index["index_name"] for index in entry["indices"])
+            for name, entry in streams.get("data_stream", {}).items()
         },
-        indices={name: _links(one) for name, one in indices.items()},
+        indices={name: _parse_index_links(entry) for name, entry in indices.items()},
     )
 
 
-def _definitions(metadata: Json) -> dict[ObjectKind, Mapping[str, Body]]:
+def _parse_definitions(metadata: Json) -> dict[ObjectKind, Mapping[str, Body]]:
     """Return the object definitions by kind and name.
 
     Only `policy` is kept from an ILM entry, because the entry also contains its author's credentials.
     """
     policies = metadata.get("index_lifecycle", {}).get("policies", {})
     found = {
-        ObjectKind.STORED_SCRIPT: {name: {"script": one} for name, one in metadata.get("stored_scripts", {}).items()},
-        ObjectKind.INGEST_PIPELINE: _pipelines(metadata.get("ingest", {})),
-        ObjectKind.SEARCH_PIPELINE: _pipelines(metadata.get("search_pipeline", {})),
-        ObjectKind.ILM_POLICY: {name: {"policy": one["policy"]} for name, one in policies.items()},
+        ObjectKind.STORED_SCRIPT: {
+            name: {"script": entry} for name, entry in metadata.get("stored_scripts", {}).items()
+        },
+        ObjectKind.INGEST_PIPELINE: _parse_pipelines(metadata.get("ingest", {})),
+        ObjectKind.SEARCH_PIPELINE: _parse_pipelines(metadata.get("search_pipeline", {})),
+        ObjectKind.ILM_POLICY: {name: {"policy": entry["policy"]} for name, entry in policies.items()},
         ObjectKind.COMPONENT_TEMPLATE: metadata.get("component_template", {}).get("component_template", {}),
         ObjectKind.INDEX_TEMPLATE: metadata.get("index_template", {}).get("index_template", {}),
         ObjectKind.LEGACY_TEMPLATE: metadata.get("templates", {}),
@@ -158,28 +164,28 @@ def _definitions(metadata: Json) -> dict[ObjectKind, Mapping[str, Body]]:
     }
 
 
-def _pipelines(section: Json) -> dict[str, Body]:
-    return {one["id"]: one["config"] for one in section.get("pipeline", ())}
+def _parse_pipelines(section: Json) -> dict[str, Body]:
+    return {pipeline["id"]: pipeline["config"] for pipeline in section.get("pipeline", ())}
 
 
-def _links(index: Json) -> IndexLinks:
-    settings = {key: parse.flat_value(value) for key, value in index.get("settings", {}).items()}
+def _parse_index_links(index: Json) -> IndexLinks:
+    settings = {key: parsers.format_setting_value(value) for key, value in index.get("settings", {}).items()}
     return IndexLinks(settings, max((one["time"] for one in index.get("rollover_info", {}).values()), default=None))
 
 
-def alias_definitions(body: Json) -> dict[str, Mapping[str, Body]]:
+def parse_alias_definitions(body: Json) -> dict[str, Mapping[str, Body]]:
     return {owner: one["aliases"] for owner, one in body.items()}
 
 
-def ism_policies(body: Json) -> dict[str, Body]:
+def parse_ism_policies(body: Json) -> dict[str, Body]:
     return {one["_id"]: {"policy": one["policy"]} for one in body.get("policies", ())}
 
 
-def ism_managed(body: Json) -> dict[str, str]:
+def parse_ism_assignments(body: Json) -> dict[str, str]:
     """Return the ISM policy ID of each managed index, ignoring the total count in the response."""
     return {name: one["policy_id"] for name, one in body.items() if isinstance(one, dict) and one.get("policy_id")}
 
 
-def ism_failure(body: Json) -> str:
+def parse_ism_failure(body: Json) -> str:
     """Return the failure reasons in an ISM response, whose status is 200 even if nothing changed."""
     return "; ".join(one["reason"] for one in body["failed_indices"])

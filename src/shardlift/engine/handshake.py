@@ -14,47 +14,49 @@ from cryptography import x509
 from shardlift.engine.relay import Relay
 from shardlift.system.deadlines import active_timeout
 
-_AT_ONCE = 20
-_ONE_S, _ALL_S = 3.0, 10.0
+_CONCURRENCY = 20
+_HANDSHAKE_TIMEOUT_S, _TOTAL_TIMEOUT_S = 3.0, 10.0
 
 
-async def served_until(
+async def fetch_expiry_dates(
     urls: Iterable[str], tls: ssl.SSLContext | None, relay: Relay | None = None
 ) -> dict[str, datetime]:
     """Return the certificate expiry date for each URL, omitting plain HTTP and servers that time out.
 
     Nothing is sent after the handshake, so the credentials are not exposed.
     """
-    left = (url for url in urls if url.startswith("https:"))
+    pending = (url for url in urls if url.startswith("https:"))
     found: dict[str, datetime] = {}
 
-    async def work() -> None:
-        for url in left:
+    async def run_worker() -> None:
+        for url in pending:
             with suppress(OSError, ValueError):
-                async with active_timeout(_ONE_S):
-                    found[url] = x509.load_der_x509_certificate(await _served(url, tls, relay)).not_valid_after_utc
+                async with active_timeout(_HANDSHAKE_TIMEOUT_S):
+                    found[url] = x509.load_der_x509_certificate(
+                        await _fetch_certificate(url, tls, relay)
+                    ).not_valid_after_utc
 
     if tls is not None:
         with suppress(TimeoutError):
-            async with active_timeout(_ALL_S):
-                await asyncio.gather(*(work() for _ in range(_AT_ONCE)))
+            async with active_timeout(_TOTAL_TIMEOUT_S):
+                await asyncio.gather(*(run_worker() for _ in range(_CONCURRENCY)))
     return found
 
 
-async def _served(url: str, tls: ssl.SSLContext | None, relay: Relay | None) -> bytes:
+async def _fetch_certificate(url: str, tls: ssl.SSLContext | None, relay: Relay | None) -> bytes:
     """Fetch the server certificate, retrying without verification if it is invalid, for example expired.
 
     The `tls` context is tried first, because the server may require its client certificate.
     """
     try:
-        return await _handshake(url, tls, relay)
+        return await _perform_handshake(url, tls, relay)
     except ssl.SSLCertVerificationError:
-        curious = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        curious.check_hostname, curious.verify_mode = False, ssl.CERT_NONE
-        return await _handshake(url, curious, relay)
+        unverified = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        unverified.check_hostname, unverified.verify_mode = False, ssl.CERT_NONE
+        return await _perform_handshake(url, unverified, relay)
 
 
-async def _handshake(url: str, tls: ssl.SSLContext | None, relay: Relay | None) -> bytes:
+async def _perform_handshake(url: str, tls: ssl.SSLContext | None, relay: Relay | None) -> bytes:
     parts = urlsplit(url)
     loop = asyncio.get_running_loop()
     host, port = parts.hostname or "", parts.port or 443

@@ -13,14 +13,14 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
 from shardlift.engine import calls
-from shardlift.errors import EngineError, may_pass
+from shardlift.errors import EngineError, is_retryable
 
-_RESTART_S = 2.0  # no engine starts faster than this
+_MIN_RESTART_S = 2.0  # no engine starts faster than this
 _TIMEOUT_S = 3.0
 _NO_CLUSTER = "_na_"  # reported by a node that has not joined a cluster yet
 
 
-class Identity:
+class ClusterIdentity:
     """Tracks which nodes belong to the cluster.
 
     `send` sends one request to one node and raises CallError on failure. If no cluster UUID is given, the one reported
@@ -31,86 +31,90 @@ class Identity:
         self._nodes = nodes
         self._send = send
         self._cluster = cluster_uuid
-        self._learning = asyncio.Lock()
-        self._answered_s: dict[str, float] = {}
+        self._discovery_lock = asyncio.Lock()
+        self._last_response_s: dict[str, float] = {}
 
-    async def cluster_uuid(self) -> str | None:
+    async def fetch_cluster_uuid(self) -> str | None:
         """Return the cluster UUID, or None if no node reports it. Raises EngineError if the nodes disagree."""
-        async with self._learning:
+        async with self._discovery_lock:
             if self._cluster is None:
-                self._cluster = await self._learn()
+                self._cluster = await self._discover_cluster_uuid()
         return self._cluster
 
-    async def is_stray(self, node: str) -> bool:
+    async def is_in_other_cluster(self, node: str) -> bool:
         """Return whether the node is reachable but reports a different cluster UUID."""
-        return await self._named_by(node) not in {None, _NO_CLUSTER, await self.cluster_uuid()}
+        return await self._fetch_reported_uuid(node) not in {None, _NO_CLUSTER, await self.fetch_cluster_uuid()}
 
-    def answered(self, node: str) -> None:
+    def record_response(self, node: str) -> None:
         """Record the time of a cluster member's latest response."""
-        self._answered_s[node] = asyncio.get_running_loop().time()
+        self._last_response_s[node] = asyncio.get_running_loop().time()
 
-    async def require(self, node: str, timeout_s: float) -> None:
+    async def require_membership(self, node: str, timeout_s: float) -> None:
         """Raise CallError unless the node belongs to the cluster, or the account cannot read the cluster UUID."""
-        if self._is_known(node) or (wanted := await self.cluster_uuid()) is None or self._is_known(node):
+        if (
+            self._is_recently_verified(node)
+            or (expected := await self.fetch_cluster_uuid()) is None
+            or self._is_recently_verified(node)
+        ):
             return
         try:
-            found = _cluster_in(await self._send(node, calls.IDENTITY, timeout_s=timeout_s))
+            found = _parse_cluster_uuid(await self._send(node, calls.IDENTITY, timeout_s=timeout_s))
         except calls.CallError as error:
-            if not may_pass(error.status):
+            if not is_retryable(error.status):
                 return  # the account is not allowed to read the UUID
             raise
-        if found not in {None, wanted}:
+        if found not in {None, expected}:
             state = (
                 "has not joined the cluster"
                 if found == _NO_CLUSTER
                 else "is responding, but belongs to a different cluster"
             )
             raise calls.CallError(f"{node} {state}")
-        self.answered(node)
+        self.record_response(node)
 
-    def _is_known(self, node: str) -> bool:
+    def _is_recently_verified(self, node: str) -> bool:
         """Return whether the node responded too recently to have restarted since."""
-        return asyncio.get_running_loop().time() - self._answered_s.get(node, -_RESTART_S) < _RESTART_S
+        return asyncio.get_running_loop().time() - self._last_response_s.get(node, -_MIN_RESTART_S) < _MIN_RESTART_S
 
-    async def _learn(self) -> str | None:
+    async def _discover_cluster_uuid(self) -> str | None:
         """Query all nodes for their cluster UUID, returning as soon as a majority agrees."""
-        named: dict[str, str] = {}
+        uuids: dict[str, str] = {}
 
-        async def ask(node: str) -> None:
-            found = await self._named_by(node)
+        async def query_node(node: str) -> None:
+            found = await self._fetch_reported_uuid(node)
             if found not in {None, _NO_CLUSTER}:
-                named[node] = str(found)
+                uuids[node] = str(found)
 
-        asked = [asyncio.ensure_future(ask(node)) for node in self._nodes]
+        tasks = [asyncio.ensure_future(query_node(node)) for node in self._nodes]
         try:
-            for one in asyncio.as_completed(asked):
-                await one
-                if any(2 * count > len(self._nodes) for count in Counter(named.values()).values()):
+            for future in asyncio.as_completed(tasks):
+                await future
+                if any(2 * count > len(self._nodes) for count in Counter(uuids.values()).values()):
                     break
         finally:
-            for left in asked:
-                left.cancel()
-            await asyncio.gather(*asked, return_exceptions=True)
-        cluster = _most_named(named)
-        for node, found in named.items():
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+        cluster = _find_most_common_uuid(uuids)
+        for node, found in uuids.items():
             if found == cluster:
-                self.answered(node)
+                self.record_response(node)
         return cluster
 
-    async def _named_by(self, node: str) -> str | None:
+    async def _fetch_reported_uuid(self, node: str) -> str | None:
         """Return the cluster UUID that the node reports, or None if it is unreachable or denies access."""
         try:
-            return _cluster_in(await self._send(node, calls.IDENTITY, timeout_s=_TIMEOUT_S))
+            return _parse_cluster_uuid(await self._send(node, calls.IDENTITY, timeout_s=_TIMEOUT_S))
         except calls.CallError:
             return None
 
 
-def _cluster_in(answer: object) -> str | None:
-    found = answer.get("cluster_uuid") if isinstance(answer, Mapping) else None
+def _parse_cluster_uuid(response: object) -> str | None:
+    found = response.get("cluster_uuid") if isinstance(response, Mapping) else None
     return found if isinstance(found, str) else None
 
 
-def _most_named(clusters: Mapping[str, str]) -> str | None:
+def _find_most_common_uuid(clusters: Mapping[str, str]) -> str | None:
     """Return the cluster UUID reported by the most nodes. Raises EngineError on a tie."""
     counts = Counter(clusters.values()).most_common(2)
     if len(counts) > 1 and counts[0][1] == counts[1][1]:

@@ -8,25 +8,25 @@ from collections.abc import Mapping
 from typing import Any
 from urllib.parse import quote
 
-from shardlift.engine import calls, parse, samples
-from shardlift.engine.copying import Copying
+from shardlift.engine import calls, parsers, samples
+from shardlift.engine.client_reindex import ClientReindexer
 from shardlift.engine.read_filters import detect_read_filters
-from shardlift.engine.transport import Json, Transport, error_reason
+from shardlift.engine.transport import Json, Transport, format_engine_error
 from shardlift.errors import EngineError
 from shardlift.model import WRITE_BLOCK, EngineKind, IndexBody, ReindexTask, Version
 from shardlift.model.read_filters import ReadFilters
-from shardlift.text.printed import request
+from shardlift.text.quoting import request
 
 _STATUS_REFUSED = 400
-_FIRST_BLOCK = Version(7, 9, 0)  # `_block/write`, which waits for writes; OpenSearch has always had it
-_WRITES_S = 30.0  # matches the engine's own timeout for in-flight writes
-_LOOK_S = 0.2
+_FIRST_BLOCK_API = Version(7, 9, 0)  # `_block/write`, which waits for writes; OpenSearch has always had it
+_WRITES_TIMEOUT_S = 30.0  # matches the engine's own timeout for in-flight writes
+_POLL_INTERVAL_S = 0.2
 _SAMPLE_SIZE = 10
-_MADE = "rebuilt-*,.rebuilt-*"  # matches the names from `planning.reindexing.new_name`
+_REBUILT_PATTERN = "rebuilt-*,.rebuilt-*"  # matches the names from `planning.reindexing.new_name`
 
 
 class RestIndices:
-    """REST implementation of `engine.protocol.Indices`.
+    """REST implementation of `engine.protocol.IndicesApi`.
 
     Minimal distributions have no `_reindex`. For those, documents are copied client-side, and copying stops if this
     process exits.
@@ -35,70 +35,70 @@ class RestIndices:
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
         self._numbers = itertools.count(1)
-        self._own: dict[str, Copying] = {}
+        self._reindexers: dict[str, ClientReindexer] = {}
 
-    async def read(self, name: str) -> IndexBody | None:
-        return parse.index_body(await self._transport.ask(calls.index(name)), name)
+    async def fetch_index(self, name: str) -> IndexBody | None:
+        return parsers.parse_index_body(await self._transport.request(calls.build_get_index_call(name)), name)
 
-    async def marked(self) -> tuple[IndexBody, ...]:
-        found = await self._transport.ask(calls.marked_indices(_MADE))
+    async def list_rebuilt_indices(self) -> tuple[IndexBody, ...]:
+        found = await self._transport.request(calls.build_index_markers_call(_REBUILT_PATTERN))
         return tuple(IndexBody(name, mappings=body["mappings"]) for name, body in found.items())
 
     async def create(self, body: IndexBody) -> None:
         try:
-            await self._transport.ask(calls.create_index(body))
+            await self._transport.request(calls.build_create_index_call(body))
         except EngineError as error:  # the request may be sent twice if the first response is lost
             if error.status != _STATUS_REFUSED or "already_exists" not in error.message:
                 raise
 
     async def delete(self, name: str) -> None:
-        await self._transport.ask(calls.delete_index(name))
+        await self._transport.request(calls.build_delete_index_call(name))
 
     async def put_settings(self, name: str, settings: Mapping[str, object]) -> None:
-        await self._transport.ask(calls.put_index_settings(name, settings))
+        await self._transport.request(calls.build_put_index_settings_call(name, settings))
 
     async def block_writes(self, name: str) -> None:
-        oldest = min(await self._versions())
-        if parse.engine_of(oldest) is EngineKind.ELASTICSEARCH and oldest < _FIRST_BLOCK:
-            answer = await self._transport.ask(calls.put_index_settings(name, {WRITE_BLOCK: "true"}))
+        oldest = min(await self._fetch_versions())
+        if parsers.infer_engine(oldest) is EngineKind.ELASTICSEARCH and oldest < _FIRST_BLOCK_API:
+            response = await self._transport.request(calls.build_put_index_settings_call(name, {WRITE_BLOCK: "true"}))
             waited = False
         else:
-            answer = await self._transport.ask(calls.block_writes(name))
-            waited = bool(answer.get("indices"))  # the engine does not wait if the index was already blocked
-        if not answer["acknowledged"] or not all(one["blocked"] for one in answer.get("indices", ())):
+            response = await self._transport.request(calls.build_write_block_call(name))
+            waited = bool(response.get("indices"))  # the engine does not wait if the index was already blocked
+        if not response["acknowledged"] or not all(one["blocked"] for one in response.get("indices", ())):
             raise EngineError(f"the engine did not confirm the write block on {name} for every shard")
         if not waited:
-            await self._writes_end(name)
+            await self._wait_for_writes(name)
 
-    async def _writes_end(self, name: str) -> None:
+    async def _wait_for_writes(self, name: str) -> None:
         """Wait for in-flight writes that were accepted before the write block reached all nodes."""
         clock = asyncio.get_running_loop().time
-        end_s = clock() + _WRITES_S
-        left, overdue = await self._writes(name), False
-        while left:
+        deadline_s = clock() + _WRITES_TIMEOUT_S
+        pending, overdue = await self._fetch_write_tasks(name), False
+        while pending:
             if overdue:
                 raise EngineError(f"writes to {name} are still in progress")
-            await asyncio.sleep(_LOOK_S)
-            overdue = clock() >= end_s
-            left &= await self._writes(name)
+            await asyncio.sleep(_POLL_INTERVAL_S)
+            overdue = clock() >= deadline_s
+            pending &= await self._fetch_write_tasks(name)
 
-    async def _writes(self, name: str) -> frozenset[str]:
-        found = await self._transport.ask(calls.WRITE_TASKS)
+    async def _fetch_write_tasks(self, name: str) -> frozenset[str]:
+        found = await self._transport.request(calls.WRITE_TASKS)
         if "node_failures" in found:
             raise EngineError("GET /_tasks: a node did not list its tasks")
-        return parse.writes_to(found, name)
+        return parsers.parse_write_tasks(found, name)
 
     async def count(self, name: str) -> int:
-        await self._transport.ask(calls.refresh(name))
-        found = await self._transport.ask(calls.count(name))
+        await self._transport.request(calls.build_refresh_call(name))
+        found = await self._transport.request(calls.build_count_call(name))
         if found["_shards"]["failed"]:
             raise EngineError(f"{request('GET /{}/_count', name)}: {found['_shards']['failed']} shards did not respond")
         if not found["_shards"]["successful"]:
             raise EngineError(f"{request('GET /{}/_count', name)}: no shard responded", status=_STATUS_REFUSED)
         return int(found["count"])
 
-    async def count_stored(self, name: str, primaries: int) -> int:
-        stored = stored_documents(await self._transport.ask(stored_documents_call(name)))
+    async def count_stored_documents(self, name: str, primaries: int) -> int:
+        stored = parse_document_counts(await self._transport.request(build_document_stats_call(name)))
         if len(stored) != primaries:
             raise EngineError(
                 f"{request('GET /{}/_stats', name)}: only {len(stored)} of {primaries} primaries responded"
@@ -106,86 +106,90 @@ class RestIndices:
         return sum(stored.values())
 
     async def has_only_empty_documents(self, name: str) -> bool:
-        hits = samples.hits(await self._transport.ask(samples.documents_call(name, _SAMPLE_SIZE, scroll=False)))
+        hits = samples.parse_hits(
+            await self._transport.request(samples.build_search_call(name, _SAMPLE_SIZE, scroll=False))
+        )
         return bool(hits) and not any(hit.get("_source") for hit in hits)
 
-    async def read_filters(self) -> ReadFilters:
+    async def fetch_read_filters(self) -> ReadFilters:
         return await detect_read_filters(self._transport)
 
-    async def begin_reindex(self, old: str, new: str, per_second: int) -> str:
-        types = max(await self._versions()).major in {1, 7}
-        answer = await self._transport.ask(calls.reindex(old, new, per_second, types=types))
-        if "task" in answer:
-            return str(answer["task"])
-        reason = error_reason(answer, answer)
+    async def start_reindex(self, old: str, new: str, per_second: int) -> str:
+        types = max(await self._fetch_versions()).major in {1, 7}
+        response = await self._transport.request(calls.build_reindex_call(old, new, per_second, types=types))
+        if "task" in response:
+            return str(response["task"])
+        reason = format_engine_error(response, response)
         if "uri [/_reindex" not in reason:
-            raise EngineError(f"POST /_reindex: {reason}", status=answer.get("status"))
+            raise EngineError(f"POST /_reindex: {reason}", status=response.get("status"))
         task = f"own-{next(self._numbers)}"
-        self._own[task] = Copying(self._transport, old, new, per_second)
+        self._reindexers[task] = ClientReindexer(self._transport, old, new, per_second)
         return task
 
-    async def find_reindex(self, new: str) -> str | None:
-        own = next((task for task, one in self._own.items() if one.new == new and one.state.running), None)
+    async def find_reindex_task(self, new: str) -> str | None:
+        own = next((task for task, one in self._reindexers.items() if one.new == new and one.state.running), None)
         if own is not None:
             return own
-        found = await self._transport.ask(calls.REINDEX_TASKS)
+        found = await self._transport.request(calls.REINDEX_TASKS)
         if "node_failures" in found:  # a reindex task may still be running on the failed node
             raise EngineError("GET /_tasks: a node did not list its tasks")
-        return parse.reindex_into(found, new)
+        return parsers.find_reindex_task_id(found, new)
 
-    async def reindex_task(self, task: str) -> ReindexTask:
-        if task in self._own:
-            return self._own[task].state
-        found = parse.reindex_task(await self._transport.ask(calls.reindex_task(task)))
+    async def fetch_reindex_task(self, task: str) -> ReindexTask:
+        if task in self._reindexers:
+            return self._reindexers[task].state
+        found = parsers.parse_reindex_task(await self._transport.request(calls.build_get_task_call(task)))
         if not found.running:
             return found
-        return parse.with_slices(found, await self._transport.ask(calls.reindex_slices(task)))
+        return parsers.add_slice_progress(found, await self._transport.request(calls.build_reindex_slices_call(task)))
 
     async def rethrottle(self, task: str, per_second: int) -> None:
-        if task in self._own:
-            self._own[task].per_second = per_second
+        if task in self._reindexers:
+            self._reindexers[task].per_second = per_second
         else:
-            await self._transport.ask(calls.rethrottle(task, per_second))
+            await self._transport.request(calls.build_rethrottle_call(task, per_second))
 
     async def cancel_reindex(self, task: str) -> None:
-        if task in self._own:
-            await self._own[task].stop()
+        if task in self._reindexers:
+            await self._reindexers[task].stop()
         else:
-            await self._transport.ask(calls.cancel_task(task))
+            await self._transport.request(calls.build_cancel_task_call(task))
 
     async def replace(self, old: str, new: str, aliases: Mapping[str, Mapping[str, Any]]) -> None:
         added: list[dict[str, object]] = [
             {"add": {"index": new, "alias": alias, **fields}} for alias, fields in aliases.items()
         ]
-        await self._transport.ask(calls.update_aliases([{"remove_index": {"index": old}}, *added]))
+        await self._transport.request(calls.build_update_aliases_call([{"remove_index": {"index": old}}, *added]))
 
-    async def write_index(self, data_stream: str) -> str:
-        found = await self._transport.ask(calls.data_stream(data_stream))
+    async def fetch_write_index(self, data_stream: str) -> str:
+        found = await self._transport.request(calls.build_get_data_stream_call(data_stream))
         return str(found["data_streams"][0]["indices"][-1]["index_name"])
 
     async def rollover(self, name: str, index: str) -> None:
-        if await self.rolled_over_ms(index) is None:
+        if await self.fetch_rollover_time_ms(index) is None:
             # Every rollover creates an index, so never retry on another node if the response is lost.
-            node = self._transport.order()[0]
-            await self._transport.ask_node(node, calls.rollover(name), timeout_s=self._transport.timeout_s)
+            node = self._transport.list_endpoints()[0]
+            await self._transport.query_node(node, calls.build_rollover_call(name), timeout_s=self._transport.timeout_s)
 
-    async def rolled_over_ms(self, name: str) -> int | None:
-        return parse.rolled_over_ms(await self._transport.ask(calls.rollover_info(name)))
+    async def fetch_rollover_time_ms(self, name: str) -> int | None:
+        return parsers.parse_rollover_time_ms(await self._transport.request(calls.build_rollover_info_call(name)))
 
-    async def replace_in_stream(self, data_stream: str, old: str, new: str) -> None:
+    async def replace_backing_index(self, data_stream: str, old: str, new: str) -> None:
         actions = (("remove_backing_index", old), ("add_backing_index", new))
-        await self._transport.ask(
-            calls.modify_data_stream([{what: {"data_stream": data_stream, "index": index}} for what, index in actions])
+        await self._transport.request(
+            calls.build_modify_data_stream_call(
+                [{action: {"data_stream": data_stream, "index": index}} for action, index in actions]
+            )
         )
 
     async def close(self) -> None:
         """Stop all client-side reindex tasks."""
-        for one in self._own.values():
-            await one.stop()
+        for reindexer in self._reindexers.values():
+            await reindexer.stop()
 
-    async def _versions(self) -> frozenset[Version]:
+    async def _fetch_versions(self) -> frozenset[Version]:
         try:
-            found = parse.versions(await self._transport.ask(calls.VERSIONS))
+            found = parsers.parse_versions(await self._transport.request(calls.VERSIONS))
         except (LookupError, TypeError, ValueError):
             found = frozenset()
         if not found:
@@ -193,12 +197,12 @@ class RestIndices:
         return found
 
 
-def stored_documents_call(name: str) -> calls.Call:
+def build_document_stats_call(name: str) -> calls.Call:
     fields = calls.join_fields("indices.*.shards.*.", ("routing.primary", "routing.state", "docs.count"))
     return calls.Call("GET", f"/{quote(name, safe='')}/_stats/docs", {"level": "shards", "filter_path": fields})
 
 
-def stored_documents(body: Json) -> dict[str, int]:
+def parse_document_counts(body: Json) -> dict[str, int]:
     """Return the document count of each active primary. The statistics omit unassigned and failed shards."""
     return {
         shard: copy["docs"]["count"]

@@ -20,7 +20,7 @@ class NodeNames:
         self.ids = dict(ids)
         self.renamed: dict[str, str] = {}
 
-    def translate(self, response: Any) -> None:
+    def translate_names(self, response: Any) -> None:
         """Replace the names in a response that lists nodes by ID."""
         nodes = response.get("nodes") if self.ids and isinstance(response, dict) else None
         if not isinstance(nodes, dict):
@@ -38,5 +38,5 @@ class NodeNames:
         """Return the name or ID that selects this node in a request."""
         return self.ids[name] if name in self.renamed else name
 
-    def to_stored(self, reported: str) -> str:
+    def to_stored_name(self, reported: str) -> str:
         return next((name for name, current in self.renamed.items() if current == reported), reported)

@@ -11,39 +11,39 @@ from shardlift.model import (
     EngineKind,
     Explanation,
     Health,
-    HealthSeen,
     IndexBody,
     Move,
     MoveVerdict,
-    NodeSeen,
     Observation,
+    ObservedHealth,
+    ObservedNode,
+    ObservedRepository,
+    ObservedSnapshot,
     Recovery,
     ReindexTask,
-    RepositorySeen,
-    RetainedCopy,
+    RetentionLease,
     ShardCopy,
-    SnapshotSeen,
-    VotingSeen,
+    VotingConfig,
 )
 from shardlift.model.abandoned_history import AbandonedHistory
 from shardlift.model.backups import Mount
 from shardlift.model.cluster_objects import Body, ClusterObjects, ObjectKind
-from shardlift.model.comparison import Described, Query
+from shardlift.model.comparison import IndexMetadata, Query
 from shardlift.model.read_filters import ReadFilters
-from shardlift.model.restore import Contents, NameKind, RestoreOrder, RestoresSeen
+from shardlift.model.restore import NameKind, ObservedRestores, RestoreSpec, SnapshotContents
 from shardlift.model.verification import NO_VERIFICATIONS, Verifications
 
 
-class Indices(Protocol):
+class IndicesApi(Protocol):
     """Index management and reindexing operations for a cluster.
 
     All methods are safe to retry, and raise EngineError like those of `Engine`.
     """
 
-    async def read(self, name: str) -> IndexBody | None:
+    async def fetch_index(self, name: str) -> IndexBody | None:
         """Return the index with this exact name, or None if it does not exist or the name is an alias."""
 
-    async def marked(self) -> tuple[IndexBody, ...]:
+    async def list_rebuilt_indices(self) -> tuple[IndexBody, ...]:
         """Return the name and `_meta` of every index created by Shardlift."""
 
     async def create(self, body: IndexBody) -> None:
@@ -61,7 +61,7 @@ class Indices(Protocol):
     async def count(self, name: str) -> int:
         """Refresh the index, and count the documents that the account can see."""
 
-    async def count_stored(self, name: str, primaries: int) -> int:
+    async def count_stored_documents(self, name: str, primaries: int) -> int:
         """Return the document count from the primary shard statistics, as of the last refresh.
 
         The count includes nested documents and is not affected by security filters. Raises EngineError unless every
@@ -71,16 +71,16 @@ class Indices(Protocol):
     async def has_only_empty_documents(self, name: str) -> bool:
         """Return whether a sample search finds documents but returns none of their fields."""
 
-    async def read_filters(self) -> ReadFilters:
+    async def fetch_read_filters(self) -> ReadFilters:
         """Return the security filters that hide documents or fields from the account."""
 
-    async def begin_reindex(self, old: str, new: str, per_second: int) -> str:
+    async def start_reindex(self, old: str, new: str, per_second: int) -> str:
         """Start copying the documents missing from the new index, throttled to `per_second`. Return the task ID."""
 
-    async def find_reindex(self, new: str) -> str | None:
+    async def find_reindex_task(self, new: str) -> str | None:
         """Return the ID of a running task that reindexes into the given index, or None."""
 
-    async def reindex_task(self, task: str) -> ReindexTask:
+    async def fetch_reindex_task(self, task: str) -> ReindexTask:
         """Return the progress of a running or finished reindex task."""
 
     async def rethrottle(self, task: str, per_second: int) -> None:
@@ -92,35 +92,35 @@ class Indices(Protocol):
     async def replace(self, old: str, new: str, aliases: Mapping[str, Mapping[str, Any]]) -> None:
         """Atomically delete the old index and add the aliases to the new one."""
 
-    async def write_index(self, data_stream: str) -> str:
+    async def fetch_write_index(self, data_stream: str) -> str:
         """Return the write index of a data stream."""
 
     async def rollover(self, name: str, index: str) -> None:
         """Roll over a data stream or alias, unless `index` has already been rolled over."""
 
-    async def rolled_over_ms(self, name: str) -> int | None:
+    async def fetch_rollover_time_ms(self, name: str) -> int | None:
         """Return when the index was rolled over, in epoch milliseconds, or None if it never was."""
 
-    async def replace_in_stream(self, data_stream: str, old: str, new: str) -> None:
+    async def replace_backing_index(self, data_stream: str, old: str, new: str) -> None:
         """Atomically replace a backing index of a data stream. The old index is not deleted."""
 
 
-class Restores(Protocol):
+class RestoresApi(Protocol):
     """Snapshot restore operations for a cluster. The methods raise EngineError like those of `Engine`."""
 
-    async def holders(self, snapshot: str, uuid: str = "") -> Mapping[str, str]:
+    async def locate_snapshot(self, snapshot: str, uuid: str = "") -> Mapping[str, str]:
         """Map each readable repository that contains the named snapshot to the snapshot's UUID.
 
         If `uuid` is given, only snapshots with that UUID match.
         """
 
-    async def contents(self, repository: str, snapshot: str) -> Contents:
+    async def fetch_contents(self, repository: str, snapshot: str) -> SnapshotContents:
         """Return the contents of a finished snapshot."""
 
-    async def names(self) -> Mapping[str, NameKind]:
+    async def list_names(self) -> Mapping[str, NameKind]:
         """Return the names of all indices, aliases and data streams."""
 
-    async def begin(self, order: RestoreOrder) -> None:
+    async def start_restore(self, order: RestoreSpec) -> None:
         """Start a restore without waiting for it to finish. A rejection raises EngineError with status 400.
 
         The engine overwrites closed indices, and rejects a duplicate request.
@@ -129,14 +129,14 @@ class Restores(Protocol):
     async def set_closed(self, index: str, *, closed: bool) -> None:
         """Close or open an index, without waiting for its shards."""
 
-    async def seen(self) -> RestoresSeen:
+    async def fetch_progress(self) -> ObservedRestores:
         """Return the progress of all indices restored from snapshots, including those restored by other clients."""
 
-    async def lacking(self, engine: EngineKind) -> tuple[str, ...]:
+    async def find_missing_privileges(self, engine: EngineKind) -> tuple[str, ...]:
         """Return the restore and rollback privileges that the account lacks, as far as the engine reports them."""
 
 
-class Objects(Protocol):
+class ObjectsApi(Protocol):
     """Operations on a cluster's templates, pipelines, stored scripts, lifecycle policies and aliases.
 
     The methods raise EngineError like those of `Engine`, with status 400 for a rejected definition.
@@ -155,16 +155,16 @@ class Objects(Protocol):
         """Attach an ISM policy to the index. None detaches its policy, if it has one."""
 
 
-class Samples(Protocol):
+class SamplesApi(Protocol):
     """Read access to sample data for version comparisons. The methods raise EngineError like those of `Engine`."""
 
-    def described(self, names: Sequence[str]) -> AsyncIterator[Described]:
+    def iter_index_metadata(self, names: Sequence[str]) -> AsyncIterator[IndexMetadata]:
         """Yield the metadata of the given indices, fetched in batches. Missing indices are skipped."""
 
-    def documents(self, index: str) -> AsyncGenerator[list[dict[str, Any]]]:
+    def scroll_documents(self, index: str) -> AsyncGenerator[list[dict[str, Any]]]:
         """Yield the index's documents as search hits, in pages of about 1 MiB. The caller must close the generator."""
 
-    async def searches(self) -> list[Query]:
+    async def fetch_running_searches(self) -> list[Query]:
         """Return the currently running searches, as serialized by the engine."""
 
 
@@ -179,10 +179,10 @@ class Engine(Protocol):
     request. Nodes are identified by `node.name`, which is also their name in Shardlift.
     """
 
-    indices: Indices
-    restores: Restores
-    objects: Objects
-    samples: Samples | None = None  # a simulated cluster has no documents
+    indices: IndicesApi
+    restores: RestoresApi
+    objects: ObjectsApi
+    samples: SamplesApi | None = None  # a simulated cluster has no documents
 
     async def observe(
         self,
@@ -199,57 +199,57 @@ class Engine(Protocol):
         `Cluster.verifications` with this option.
         """
 
-    async def nodes(self) -> tuple[NodeSeen, ...]:
+    async def fetch_nodes(self) -> tuple[ObservedNode, ...]:
         """Return the nodes known to the elected master, with versions but no disk or load statistics. This is cheap."""
 
-    async def nodes_with_load(self) -> tuple[NodeSeen, ...]:
+    async def fetch_nodes_with_load(self) -> tuple[ObservedNode, ...]:
         """Return the nodes with disk and load statistics.
 
         This takes three requests and involves every node, so avoid frequent polling.
         """
 
-    async def places(self) -> Mapping[str, tuple[str, int, Mapping[str, str]]]:
+    async def fetch_node_locations(self) -> Mapping[str, tuple[str, int, Mapping[str, str]]]:
         """Return each node's HTTP address (host and port), process ID and directories, by node name."""
 
-    async def elected(self) -> str | None:
+    async def fetch_elected_master(self) -> str | None:
         """Return the name of the elected master, or None if there is none."""
 
-    async def answers(self, node: str) -> bool:
+    async def is_reachable(self, node: str) -> bool:
         """Return whether the node responds to HTTP within 2 s. Never raises.
 
         If its address is unknown, as for a spare node, it is checked through another node.
         """
 
-    async def search_through(self, node: str, index: str) -> None:
+    async def send_test_search(self, node: str, index: str) -> None:
         """Send a minimal search to the node. It stops at the first document of each shard and returns no hits."""
 
-    async def snapshot_runs(self) -> bool:
+    async def is_snapshot_running(self) -> bool:
         """Return whether a snapshot is in progress."""
 
-    async def is_stray(self, node: str) -> bool:
+    async def is_in_other_cluster(self, node: str) -> bool:
         """Return whether the node is reachable but belongs to a different cluster."""
 
-    async def health(
+    async def fetch_health(
         self,
         *,
         wait_stable: bool = False,
         wait_status: Health | None = None,
         wait_nodes: int = 0,
         timeout_s: float = 0,
-    ) -> HealthSeen:
+    ) -> ObservedHealth:
         """Return the cluster health, waiting up to `timeout_s` for the given conditions.
 
         `wait_stable`: wait until no shard is relocating or initializing, and no cluster task is queued.
         `wait_nodes`: wait until the cluster has at least this many nodes.
         """
 
-    async def shards(self) -> tuple[ShardCopy, ...]:
+    async def fetch_shards(self) -> tuple[ShardCopy, ...]:
         """Return every shard copy in the master's routing table, without sizes."""
 
-    async def settings(self, *, defaults: bool = False) -> ClusterSettings:
+    async def fetch_settings(self, *, defaults: bool = False) -> ClusterSettings:
         """Return the flat persistent and transient cluster settings, and optionally the elected master's defaults."""
 
-    async def configured(self, key: str) -> Mapping[str, str | None]:
+    async def fetch_node_setting(self, key: str) -> Mapping[str, str | None]:
         """Return the value of an `indices.*` setting in each responding node's configuration file, by node name."""
 
     async def put_setting(self, layer: str, key: str, value: str | None) -> None:
@@ -258,7 +258,7 @@ class Engine(Protocol):
     async def remove_archived_settings(self) -> None:
         """Remove all archived cluster settings. The engine requires both layers to be cleared in one request."""
 
-    async def voting(self) -> VotingSeen | None:
+    async def fetch_voting_config(self) -> VotingConfig | None:
         """Return the voting configuration and its exclusions, or None for an engine that has none (6.8)."""
 
     async def exclude_from_voting(self, node: str) -> bool:
@@ -270,25 +270,25 @@ class Engine(Protocol):
     async def clear_voting_exclusions(self) -> None:
         """Remove all voting exclusions, without waiting until the nodes have left."""
 
-    async def jobs(self) -> frozenset[str]:
+    async def fetch_active_features(self) -> frozenset[str]:
         """Return the Elasticsearch features (`ml`, `transform`) that have running jobs and are not in upgrade mode."""
 
     async def set_upgrade_mode(self, feature: str, *, on: bool) -> None:
         """Pause or resume a feature's jobs. When pausing, return once all jobs have paused."""
 
-    async def explain(self, copy: ShardCopy) -> Explanation:
+    async def explain_allocation(self, copy: ShardCopy) -> Explanation:
         """Return the engine's explanation of a shard copy's allocation, including whether it can move."""
 
-    async def retry_failed(self) -> None:
+    async def retry_failed_allocations(self) -> None:
         """Retry the allocation of shard copies that have exceeded their retry limit."""
 
-    async def try_moves(self, moves: tuple[Move, ...]) -> tuple[MoveVerdict, ...]:
+    async def validate_moves(self, moves: tuple[Move, ...]) -> tuple[MoveVerdict, ...]:
         """Check whether the engine would allow each shard move (`_cluster/reroute?dry_run&explain`).
 
         Nothing is moved. Pass at most 100 moves per call.
         """
 
-    async def move(self, moves: tuple[Move, ...]) -> tuple[MoveVerdict, ...]:
+    async def move_shards(self, moves: tuple[Move, ...]) -> tuple[MoveVerdict, ...]:
         """Start the shard moves that the engine allows (`_cluster/reroute?explain`), and return each move's result.
 
         Pass at most 100 moves per call. Raises EngineError if a copy is not started on its source node.
@@ -297,13 +297,13 @@ class Engine(Protocol):
     async def flush(self) -> None:
         """Flush all indices to minimize differences between shard copies. Uses a synced flush on older engines."""
 
-    async def retained(self, node: str) -> tuple[RetainedCopy, ...]:
+    async def fetch_retention_leases(self, node: str) -> tuple[RetentionLease, ...]:
         """Return the retention leases of a node's shard copies, omitting copies without a lease or without peers."""
 
-    async def in_flight(self, node: str) -> int | None:
+    async def count_in_flight_requests(self, node: str) -> int | None:
         """Return the number of in-flight data and search requests on the node, or None if unknown."""
 
-    async def recoveries(self) -> tuple[Recovery, ...]:
+    async def fetch_recoveries(self) -> tuple[Recovery, ...]:
         """Return the peer recoveries of existing shard copies, with the bytes transferred by each."""
 
     async def add_repository(self, name: str, settings: Mapping[str, str]) -> None:
@@ -312,14 +312,14 @@ class Engine(Protocol):
         Raises EngineError if a node cannot write to its `location`.
         """
 
-    async def repository_definitions(self) -> Mapping[str, Mapping[str, object]]:
-        """Return each repository's type and settings by name, in the format that `register_again` accepts.
+    async def fetch_repository_definitions(self) -> Mapping[str, Mapping[str, object]]:
+        """Return each repository's type and settings by name, in the format that `reregister_repository` accepts.
 
         The engines hide secret settings in all responses. `access_key` and `secret_key` are therefore missing if an S3
         repository defines them inline (deprecated) instead of in the keystore.
         """
 
-    async def register_again(self, name: str, definition: Mapping[str, object]) -> None:
+    async def reregister_repository(self, name: str, definition: Mapping[str, object]) -> None:
         """Unregister a repository and register it again, so that the engine reloads its contents.
 
         Store the definition first, because a crash can leave the repository unregistered. A repository is left
@@ -333,17 +333,19 @@ class Engine(Protocol):
         Return why they cannot, or an empty string. Raises EngineError if the verification could not run.
         """
 
-    async def repositories(self) -> tuple[RepositorySeen, ...]:
+    async def list_repositories(self) -> tuple[ObservedRepository, ...]:
         """List the snapshot repositories without reading their contents."""
 
-    async def snapshots(self, repository: str, detailed: Collection[str] | None = None) -> tuple[SnapshotSeen, ...]:
+    async def list_snapshots(
+        self, repository: str, detailed: Collection[str] | None = None
+    ) -> tuple[ObservedSnapshot, ...]:
         """List a repository's snapshots, including running ones. The result is empty if it does not exist.
 
         `detailed` limits which snapshots need times, shard counts and a version. The engine reads one file per snapshot
         for these details, which is slow.
         """
 
-    async def mounts(self) -> tuple[Mount, ...]:
+    async def list_mounted_indices(self) -> tuple[Mount, ...]:
         """List the indices mounted as searchable snapshots."""
 
     async def take_snapshot(self, repository: str, name: str, indices: str, *, partial: bool = False) -> None:

@@ -9,13 +9,13 @@ from __future__ import annotations
 import re
 from http import HTTPStatus
 
-from shardlift.engine import parse
+from shardlift.engine import parsers
 from shardlift.engine.calls import Call
-from shardlift.engine.transport import Json, Transport, error_reason
+from shardlift.engine.transport import Json, Transport, format_engine_error
 from shardlift.errors import EngineError
 from shardlift.model import EngineKind
 from shardlift.model.read_filters import FilterKind, ReadFilter, ReadFilters
-from shardlift.text.readable import some
+from shardlift.text.formatting import format_names
 
 _API_PREFIXES = {"opensearch-security": "/_plugins/_security", "opendistro_security": "/_opendistro/_security"}
 _OTHER_SECURITY_PLUGINS = re.compile(r"search-?guard|readonlyrest")
@@ -35,15 +35,15 @@ PLUGINS = Call("GET", "/_nodes/plugins", {"filter_path": "nodes.*.version,nodes.
 PRIVILEGES = Call("GET", "/_security/user/_privileges", answers=_ERRORS)
 
 
-def account_call(prefix: str) -> Call:
+def build_account_call(prefix: str) -> Call:
     return Call("GET", f"{prefix}/authinfo", {"filter_path": "roles"}, answers=_ERRORS)
 
 
-def certificate_call(prefix: str) -> Call:
+def build_whoami_call(prefix: str) -> Call:
     return Call("GET", f"{prefix}/whoami", {"filter_path": "is_admin"}, answers=_ERRORS)
 
 
-def roles_call(prefix: str) -> Call:
+def build_roles_call(prefix: str) -> Call:
     """Build the request for role definitions. The response omits hidden roles."""
     return Call("GET", f"{prefix}/api/roles", {"filter_path": "*.index_permissions,*.static"}, answers=_ERRORS)
 
@@ -51,7 +51,7 @@ def roles_call(prefix: str) -> Call:
 async def detect_read_filters(transport: Transport) -> ReadFilters:
     """Return the account's filters. Raises EngineError if the cluster is unreachable."""
     try:
-        return await _detect(transport)
+        return await _detect_filters(transport)
     except EngineError as error:
         if error.may_pass:
             raise
@@ -60,44 +60,44 @@ async def detect_read_filters(transport: Transport) -> ReadFilters:
         return ReadFilters(unknown=f"the cluster sent an unexpected response ({type(error).__name__}: {error})")
 
 
-async def _detect(transport: Transport) -> ReadFilters:
-    nodes = await transport.ask(PLUGINS)
-    plugins = plugin_names(nodes)
+async def _detect_filters(transport: Transport) -> ReadFilters:
+    nodes = await transport.request(PLUGINS)
+    plugins = parse_plugin_names(nodes)
     if other := sorted(filter(_OTHER_SECURITY_PLUGINS.match, plugins)):
         return ReadFilters(unknown=f"Shardlift cannot read the roles of the plugin {other[0]}")
     for plugin, prefix in _API_PREFIXES.items():
         if plugin in plugins:
-            return await _detect_with_plugin(transport, prefix)
-    if parse.engine_of(min(parse.versions(nodes))) is EngineKind.OPENSEARCH:
+            return await _detect_plugin_filters(transport, prefix)
+    if parsers.infer_engine(min(parsers.parse_versions(nodes))) is EngineKind.OPENSEARCH:
         return ReadFilters()
-    return filters_in_privileges(await transport.ask(PRIVILEGES))
+    return parse_privilege_filters(await transport.request(PRIVILEGES))
 
 
-async def _detect_with_plugin(transport: Transport, prefix: str) -> ReadFilters:
-    account = await transport.ask(call := account_call(prefix))
+async def _detect_plugin_filters(transport: Transport, prefix: str) -> ReadFilters:
+    account = await transport.request(call := build_account_call(prefix))
     if "error" in account:
         return _interpret_error(call, account)
     roles = frozenset(account["roles"]) - _STATIC_ROLES
-    if not roles or await _uses_admin_certificate(transport, prefix):
+    if not roles or await _has_admin_certificate(transport, prefix):
         return ReadFilters()
-    return filters_in_roles(roles, await transport.ask(roles_call(prefix)))
+    return parse_role_filters(roles, await transport.request(build_roles_call(prefix)))
 
 
-async def _uses_admin_certificate(transport: Transport, prefix: str) -> bool:
+async def _has_admin_certificate(transport: Transport, prefix: str) -> bool:
     """Return whether the client authenticates with the admin certificate, which bypasses all roles."""
     try:
-        return (await transport.ask(certificate_call(prefix))).get("is_admin") is True
+        return (await transport.request(build_whoami_call(prefix))).get("is_admin") is True
     except EngineError as error:
         if error.status == HTTPStatus.FORBIDDEN:  # the plain-text response to a request without TLS
             return False
         raise
 
 
-def plugin_names(body: Json) -> frozenset[str]:
+def parse_plugin_names(body: Json) -> frozenset[str]:
     return frozenset(plugin["name"] for node in body["nodes"].values() for plugin in node.get("plugins", ()))
 
 
-def filters_in_roles(roles: frozenset[str], body: Json) -> ReadFilters:
+def parse_role_filters(roles: frozenset[str], body: Json) -> ReadFilters:
     """Return the filters of the given OpenSearch roles. `body` is the role definitions or an error response."""
     readable = sorted(name for name in roles if isinstance(body.get(name), dict) and "static" in body[name])
     known = tuple(
@@ -108,11 +108,11 @@ def filters_in_roles(roles: frozenset[str], body: Json) -> ReadFilters:
         if permission.get(key)
     )
     unreadable = tuple(sorted(roles.difference(readable)))
-    unknown = f"the account cannot read the definitions of its roles {some(unreadable)}" if unreadable else ""
+    unknown = f"the account cannot read the definitions of its roles {format_names(unreadable)}" if unreadable else ""
     return ReadFilters(known, unknown, unreadable)
 
 
-def filters_in_privileges(body: Json) -> ReadFilters:
+def parse_privilege_filters(body: Json) -> ReadFilters:
     """Return the filters of an Elasticsearch account.
 
     The engine omits a field filter that grants no field at all; see `RestIndices.has_only_empty_documents`. It does not
@@ -131,5 +131,5 @@ def filters_in_privileges(body: Json) -> ReadFilters:
 
 
 def _interpret_error(call: Call, body: Json) -> ReadFilters:
-    reason = error_reason(body, "")
+    reason = format_engine_error(body, "")
     return ReadFilters() if _UNSECURED.search(reason) else ReadFilters(unknown=f"{call.method} {call.path}: {reason}")

@@ -12,11 +12,11 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Any, TypeVar
 
-from shardlift.engine.authentication import find_api_prefix, parse_domains, parse_realms, security_config_call
-from shardlift.engine.calls import JVM_ARGUMENTS, MOUNTS, STATS, Ask, Call
-from shardlift.engine.parse import Json, data_mounts, flat_value, started_by_image
+from shardlift.engine.authentication import build_security_config_call, find_api_prefix, parse_domains, parse_realms
+from shardlift.engine.calls import JVM_ARGUMENTS, MOUNTS, STATS, Call, Requester
+from shardlift.engine.parsers import Json, detect_container_nodes, format_setting_value, parse_data_mounts
 from shardlift.errors import EngineError
-from shardlift.model import Deprecation, EngineKind, HostSeen, NodeSeen, Readiness, TemplateSeen, Version
+from shardlift.model import Deprecation, EngineKind, ObservedHost, ObservedNode, ObservedTemplate, Readiness, Version
 
 T = TypeVar("T")
 
@@ -48,15 +48,17 @@ AGENTS = Call("GET", "/_nodes/_local/stats/http", {"filter_path": "nodes.*.http.
 SECURITY = Call("GET", "/_plugins/_security/api/validate", answers=frozenset({400, 500}))
 
 
-async def read_readiness(ask: Ask, nodes: tuple[NodeSeen, ...], known: tuple[TemplateSeen, ...]) -> Readiness:
+async def fetch_readiness(
+    fetch: Requester, nodes: tuple[ObservedNode, ...], known: tuple[ObservedTemplate, ...]
+) -> Readiness:
     """Fetch the upgrade readiness data. `known` contains the templates already read from the cluster state."""
     unread: dict[str, str] = {}
 
-    async def optional(call: Call, read: Callable[[Any], T], *, wanted: bool) -> T | None:
+    async def fetch_optional(call: Call, read: Callable[[Any], T], *, wanted: bool) -> T | None:
         if not wanted:
             return None
         try:
-            return await ask(call, read)
+            return await fetch(call, read)
         except EngineError as error:
             unread[DEPRECATIONS.path if call is DEPRECATIONS_6 else call.path] = error.message
             return None
@@ -65,24 +67,24 @@ async def read_readiness(ask: Ask, nodes: tuple[NodeSeen, ...], known: tuple[Tem
     secured = any(plugin.name == _SECURITY_PLUGIN for node in nodes for plugin in node.plugins)
     only_6 = all(node.version.major < _FIRST_WITHOUT_XPACK_PREFIX for node in nodes)
     before_bug = any(node.engine is EngineKind.OPENSEARCH and node.version < _FIRST_NESTED_SORT_BUG for node in nodes)
-    containers = {node.name for node in nodes if node.installed_as == "docker" or node.named_by_container}
-    undecided = any(node.may_be_container and node.name not in containers for node in nodes)
-    containers |= await optional(JVM_ARGUMENTS, started_by_image, wanted=undecided) or set()
+    containers = {node.name for node in nodes if node.installed_as == "docker" or node.is_named_after_container}
+    undecided = any(node.is_possibly_containerized and node.name not in containers for node in nodes)
+    containers |= await fetch_optional(JVM_ARGUMENTS, detect_container_nodes, wanted=undecided) or set()
     mounts, formats, nested = await asyncio.gather(
-        optional(MOUNTS, data_mounts, wanted=bool(containers)),
-        optional(DATE_FORMATS, date_formats, wanted=elasticsearch and only_6),
-        optional(NESTED, has_nested_documents, wanted=before_bug),
+        fetch_optional(MOUNTS, parse_data_mounts, wanted=bool(containers)),
+        fetch_optional(DATE_FORMATS, parse_date_formats, wanted=elasticsearch and only_6),
+        fetch_optional(NESTED, has_nested_documents, wanted=before_bug),
     )
     prefix = find_api_prefix(nodes)
     found, hosts, expiry, agents, old_security, domains = await asyncio.gather(
-        optional(DEPRECATIONS_6, deprecations_of_6, wanted=elasticsearch)
+        fetch_optional(DEPRECATIONS_6, parse_v6_deprecations, wanted=elasticsearch)
         if only_6
-        else optional(DEPRECATIONS, deprecations, wanted=elasticsearch),
-        optional(HOSTS, hosts_of, wanted=True),
-        optional(CERTIFICATES, expiry_of, wanted=elasticsearch),
-        optional(AGENTS, agents_of, wanted=elasticsearch),
-        optional(SECURITY, is_old_security, wanted=secured),
-        optional(security_config_call(prefix or ""), parse_domains, wanted=prefix is not None),
+        else fetch_optional(DEPRECATIONS, parse_deprecations, wanted=elasticsearch),
+        fetch_optional(HOSTS, parse_hosts, wanted=True),
+        fetch_optional(CERTIFICATES, parse_certificate_expiry, wanted=elasticsearch),
+        fetch_optional(AGENTS, parse_user_agents, wanted=elasticsearch),
+        fetch_optional(SECURITY, is_legacy_security_format, wanted=secured),
+        fetch_optional(build_security_config_call(prefix or ""), parse_domains, wanted=prefix is not None),
     )
     realms = None if hosts is None else parse_realms(hosts)
     # Every node has this setting, but `xpack.security.hide_settings` can remove any from the response.
@@ -104,33 +106,33 @@ async def read_readiness(ask: Ask, nodes: tuple[NodeSeen, ...], known: tuple[Tem
     )
 
 
-async def lasting_searches(ask: Ask, nodes: tuple[NodeSeen, ...], stats: Json) -> dict[str, int]:
+async def count_long_lived_searches(fetch: Requester, nodes: tuple[ObservedNode, ...], stats: Json) -> dict[str, int]:
     """Return the number of open scroll and point-in-time contexts, by node name.
 
     Elasticsearch counts points in time only as part of all search contexts, most of which last milliseconds. The recent
     node statistics in `stats` are therefore compared with a second sample.
     """
-    first = open_searches(stats)
-    again = await ask(STATS, open_searches) if first else {}
+    first = count_idle_search_contexts(stats)
+    again = await fetch(STATS, count_idle_search_contexts) if first else {}
     counts = {node.name: min(first.get(node.id, 0), again.get(node.id, 0)) for node in nodes}
     return {name: count for name, count in counts.items() if count}
 
 
-def open_searches(stats: Json) -> dict[str, int]:
+def count_idle_search_contexts(stats: Json) -> dict[str, int]:
     """Return the number of idle search contexts by node ID, omitting nodes that have none."""
     found = {}
     for node_id, node in stats.get("nodes", {}).items():
         search = node.get("indices", {}).get("search", {})
         contexts, scrolls = search.get("open_contexts", 0), search.get("scroll_current", 0)
-        working = search.get("query_current", 0) + search.get("fetch_current", 0)
-        points = search.get("point_in_time_current", max(0, contexts - scrolls - working))
+        active = search.get("query_current", 0) + search.get("fetch_current", 0)
+        points = search.get("point_in_time_current", max(0, contexts - scrolls - active))
         # OpenSearch keeps counting a point in time indefinitely if its index is deleted.
-        if lasting := min(scrolls + points, contexts):
-            found[node_id] = lasting
+        if idle := min(scrolls + points, contexts):
+            found[node_id] = idle
     return found
 
 
-def templates(state: Json) -> tuple[TemplateSeen, ...]:
+def parse_templates(state: Json) -> tuple[ObservedTemplate, ...]:
     """Return the legacy, composable and component templates that have settings, from the cluster state metadata."""
     metadata = state.get("metadata", {})
     composable = {
@@ -138,60 +140,63 @@ def templates(state: Json) -> tuple[TemplateSeen, ...]:
         for kind in ("index_template", "component_template")
     }
     return tuple(
-        TemplateSeen(f"{path}/{name}", {**dict(_flat(found[name].get("settings", {}))), **_vectors(found[name])})
+        ObservedTemplate(
+            f"{path}/{name}",
+            {**dict(_flatten_settings(found[name].get("settings", {}))), **_extract_vector_engine(found[name])},
+        )
         for path, found in ({"_template": metadata.get("templates", {})} | composable).items()
         for name in sorted(found)
     )
 
 
-def date_formats(state: Json) -> dict[str, tuple[str, ...]]:
+def parse_date_formats(state: Json) -> dict[str, tuple[str, ...]]:
     """Return the date formats in the mappings of each legacy template, by its name."""
     found = state.get("metadata", {}).get("templates", {})
-    return {name: tuple(sorted({*_formats(one)})) for name, one in sorted(found.items())}
+    return {name: tuple(sorted({*_collect_formats(one)})) for name, one in sorted(found.items())}
 
 
-def _formats(part: object) -> Iterator[str]:
+def _collect_formats(part: object) -> Iterator[str]:
     """Recursively yield the format strings in a mapping, including those in lists of dynamic templates."""
-    inner = part.values() if isinstance(part, Mapping) else part if isinstance(part, list) else ()
-    for one in inner:
-        yield from [one] if isinstance(one, str) else _formats(one)
+    children = part.values() if isinstance(part, Mapping) else part if isinstance(part, list) else ()
+    for child in children:
+        yield from [child] if isinstance(child, str) else _collect_formats(child)
 
 
 def has_nested_documents(stats: Json) -> bool:
     return any(node["indices"]["segments"]["fixed_bit_set_memory_in_bytes"] for node in stats.get("nodes", {}).values())
 
 
-def _vectors(template: Json) -> dict[str, str]:
+def _extract_vector_engine(template: Json) -> dict[str, str]:
     """Return a template's vector engine as a pseudo-setting. A deprecated engine takes precedence."""
-    found = {value for key, value in _flat(template.get("mappings", {})) if key.endswith(".method.engine")}
+    found = {value for key, value in _flatten_settings(template.get("mappings", {})) if key.endswith(".method.engine")}
     return {"knn_vector.method.engine": max(found)} if found else {}
 
 
-def _flat(settings: Json, prefix: str = "") -> Iterator[tuple[str, str]]:
+def _flatten_settings(settings: Json, prefix: str = "") -> Iterator[tuple[str, str]]:
     # The engine ignores `flat_settings` for composable templates.
     for key, value in settings.items():
         if isinstance(value, Mapping):
-            yield from _flat(value, f"{prefix}{key}.")
+            yield from _flatten_settings(value, f"{prefix}{key}.")
         else:
-            yield prefix + key, flat_value(value)
+            yield prefix + key, format_setting_value(value)
 
 
-def deprecations(body: Json) -> tuple[Deprecation, ...]:
+def parse_deprecations(body: Json) -> tuple[Deprecation, ...]:
     """Parse `_migration/deprecations`. Releases before 7.15 do not report what a rolling upgrade resolves."""
     return tuple(
-        _deprecation(group, subject, entry)
+        _parse_deprecation(group, subject, entry)
         for group, found in body.items()
         for subject, entries in (found.items() if isinstance(found, Mapping) else (("", found),))
         for entry in entries
     )
 
 
-def deprecations_of_6(body: Json) -> tuple[Deprecation, ...]:
+def parse_v6_deprecations(body: Json) -> tuple[Deprecation, ...]:
     """Parse Elasticsearch 6 deprecations. Those about node settings can be resolved while the node is stopped."""
-    return tuple(replace(one, in_passing=one.group == "node_settings") for one in deprecations(body))
+    return tuple(replace(one, in_passing=one.group == "node_settings") for one in parse_deprecations(body))
 
 
-def _deprecation(group: str, subject: str, entry: Json) -> Deprecation:
+def _parse_deprecation(group: str, subject: str, entry: Json) -> Deprecation:
     meta = entry.get("_meta", {})
     return Deprecation(
         group=group,
@@ -211,12 +216,12 @@ def _deprecation(group: str, subject: str, entry: Json) -> Deprecation:
     )
 
 
-def hosts_of(body: Json) -> tuple[HostSeen, ...]:
+def parse_hosts(body: Json) -> tuple[ObservedHost, ...]:
     found = (
-        HostSeen(
+        ObservedHost(
             node=node["name"],
-            settings={key: flat_value(value) for key, value in node.get("settings", {}).items()},
-            java=_feature_release(node.get("jvm", {}).get("version")),
+            settings={key: format_setting_value(value) for key, value in node.get("settings", {}).items()},
+            java=_parse_java_release(node.get("jvm", {}).get("version")),
             own_java=node.get("jvm", {}).get("using_bundled_jdk") is not True,
             collectors=frozenset(node.get("jvm", {}).get("gc_collectors", ())),
         )
@@ -225,7 +230,7 @@ def hosts_of(body: Json) -> tuple[HostSeen, ...]:
     return tuple(sorted(found, key=lambda host: host.node))
 
 
-def _feature_release(version: str | None) -> int | None:
+def _parse_java_release(version: str | None) -> int | None:
     """Return the feature release of a Java version, such as 21 for `21.0.8` or 8 for `1.8.0_292`."""
     if version is None:
         return None
@@ -233,17 +238,17 @@ def _feature_release(version: str | None) -> int | None:
     return int(rest.partition(".")[0]) if first == "1" else int(first.partition("-")[0])
 
 
-def expiry_of(body: Json) -> dict[str, datetime]:
+def parse_certificate_expiry(body: Json) -> dict[str, datetime]:
     """Return the expiry dates of the node's own certificates, by file. Old CAs in a file are harmless and ignored."""
     return {entry["path"]: datetime.fromisoformat(entry["expiry"]) for entry in body if entry["has_private_key"]}
 
 
-def agents_of(body: Json) -> frozenset[str]:
+def parse_user_agents(body: Json) -> frozenset[str]:
     clients = (client for node in body.get("nodes", {}).values() for client in node["http"]["clients"])
     return frozenset(client["agent"] for client in clients if "agent" in client)
 
 
-def is_old_security(body: Json) -> bool:
+def is_legacy_security_format(body: Json) -> bool:
     """Return whether the security configuration has the legacy format. Raises ValueError on an unknown response."""
     if "no handler found" in str(body.get("error")):  # the plugin is disabled, or this is OpenSearch 3
         return False

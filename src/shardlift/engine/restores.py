@@ -15,17 +15,21 @@ from http import HTTPStatus
 from urllib.parse import quote
 
 from shardlift.engine import snapshots
-from shardlift.engine.calls import STATE_PATIENCE_S, Ask, Call, recoveries
-from shardlift.engine.transport import Json, error_reason, missing_privilege
+from shardlift.engine.calls import STATE_TIMEOUT_S, Call, Requester, build_recoveries_call
+from shardlift.engine.transport import Json, extract_missing_privilege, format_engine_error
 from shardlift.errors import EngineError
 from shardlift.model import EngineKind
-from shardlift.model.restore import Contents, IndexRestore, NameKind, RestoreOrder, RestoresSeen
+from shardlift.model.restore import IndexRestore, NameKind, ObservedRestores, RestoreSpec, SnapshotContents
 
-_PATIENCE_S = 30.0
-_REFUSALS = frozenset({400, 404, 409, 500})  # every other node would respond in the same way
+_EXTRA_TIMEOUT_S = 30.0
+_NON_RETRYABLE_STATUSES = frozenset({400, 404, 409, 500})  # every other node would respond in the same way
 _PROBLEM_MAX = 300
-_NOTHING = "#shardlift-asks-for-a-privilege"  # a repository name cannot contain #
-_NEEDED = ("cluster:admin/snapshot/restore", "cluster:admin/repository/delete", "cluster:admin/repository/put")
+_PROBE_NAME = "#shardlift-asks-for-a-privilege"  # a repository name cannot contain #
+_REQUIRED_PRIVILEGES = (
+    "cluster:admin/snapshot/restore",
+    "cluster:admin/repository/delete",
+    "cluster:admin/repository/put",
+)
 _COPY_FIELDS = (
     "primary", "recovery_source.type", "recovery_source.snapshot", "unassigned_info.allocation_status",
     "unassigned_info.details", "unassigned_info.failed_attempts",
@@ -41,7 +45,7 @@ NAMES = Call(
     "GET",
     "/_cluster/state/metadata",
     {"filter_path": ",".join(f"metadata.{name}" for name in _NAME_FIELDS)},
-    patience_s=STATE_PATIENCE_S,
+    patience_s=STATE_TIMEOUT_S,
     master=True,
 )
 WAITING = Call(
@@ -51,92 +55,109 @@ WAITING = Call(
     master=True,
 )
 # Without security, Elasticsearch responds with one of these errors.
-PRIVILEGES = Call("GET", "/_security/user/_has_privileges", body={"cluster": [*_NEEDED]}, answers=_REFUSALS | {405})
-MAY_DELETE = Call("DELETE", f"/_snapshot/{quote(_NOTHING)}", answers=_REFUSALS | {403}, master=True)
+PRIVILEGES = Call(
+    "GET",
+    "/_security/user/_has_privileges",
+    body={"cluster": [*_REQUIRED_PRIVILEGES]},
+    answers=_NON_RETRYABLE_STATUSES | {405},
+)
+MAY_DELETE = Call("DELETE", f"/_snapshot/{quote(_PROBE_NAME)}", answers=_NON_RETRYABLE_STATUSES | {403}, master=True)
 
 
 class RestRestores:
-    """REST implementation of `engine.protocol.Restores`.
+    """REST implementation of `engine.protocol.RestoresApi`.
 
     The callback passed to the constructor reports whether requests may include closed indices.
     """
 
-    def __init__(self, ask: Ask, closed_count: Callable[[], Awaitable[bool]]) -> None:
-        self._ask = ask
-        self._closed_count = closed_count
+    def __init__(self, ask: Requester, closed_count: Callable[[], Awaitable[bool]]) -> None:
+        self._fetch = ask
+        self._supports_closed_indices = closed_count
 
-    async def holders(self, snapshot: str, uuid: str = "") -> Mapping[str, str]:
-        async def look(repository: str) -> tuple[str, str | None]:
-            call = replace(snapshots.snapshots_call(repository), answers=_REFUSALS)
-            one = (await self._ask(call, snapshots.listed)).get(snapshot)
+    async def locate_snapshot(self, snapshot: str, uuid: str = "") -> Mapping[str, str]:
+        async def search_repository(repository: str) -> tuple[str, str | None]:
+            call = replace(snapshots.build_list_snapshots_call(repository), answers=_NON_RETRYABLE_STATUSES)
+            one = (await self._fetch(call, snapshots.parse_snapshot_list)).get(snapshot)
             return repository, None if one is None else one.uuid
 
-        known = await self._ask(snapshots.REPOSITORIES, snapshots.repositories)
-        found = await asyncio.gather(*(look(one.name) for one in known))
-        return {repository: its for repository, its in found if its is not None and uuid in {"", its}}
+        known = await self._fetch(snapshots.REPOSITORIES, snapshots.parse_repositories)
+        found = await asyncio.gather(*(search_repository(one.name) for one in known))
+        return {
+            repository: found_uuid
+            for repository, found_uuid in found
+            if found_uuid is not None and uuid in {"", found_uuid}
+        }
 
-    async def contents(self, repository: str, snapshot: str) -> Contents:
-        found = await self._ask(contents_call(repository, snapshot), contents)
+    async def fetch_contents(self, repository: str, snapshot: str) -> SnapshotContents:
+        found = await self._fetch(build_contents_call(repository, snapshot), parse_contents)
         with suppress(EngineError):  # the engine reads a file for each shard, which can take minutes
-            return replace(found, sizes=await self._ask(sizes_call(repository, snapshot), sizes))
+            return replace(
+                found, sizes=await self._fetch(build_index_sizes_call(repository, snapshot), parse_index_sizes)
+            )
         return found
 
-    async def names(self) -> Mapping[str, NameKind]:
-        return await self._ask(NAMES, names)
+    async def list_names(self) -> Mapping[str, NameKind]:
+        return await self._fetch(NAMES, parse_names)
 
-    async def begin(self, order: RestoreOrder) -> None:
-        if (refused := await self._ask(restore_call(order), refusal)) is not None:
-            raise refused
+    async def start_restore(self, order: RestoreSpec) -> None:
+        if (error := await self._fetch(build_restore_call(order), parse_restore_error)) is not None:
+            raise error
 
     async def set_closed(self, index: str, *, closed: bool) -> None:
-        call = close_call(index, closed=closed, waits=not closed or await self._closed_count())
+        call = build_open_or_close_call(index, closed=closed, waits=not closed or await self._supports_closed_indices())
         # Closing flushes each shard. A corrupt one fails at that point, so only a second request can succeed.
-        if not (await self._ask(call, acknowledged) or (closed and await self._ask(call, acknowledged))):
+        if not (await self._fetch(call, is_acknowledged) or (closed and await self._fetch(call, is_acknowledged))):
             raise EngineError(f"the engine did not confirm {call.method} {call.path}")
 
-    async def seen(self) -> RestoresSeen:
+    async def fetch_progress(self) -> ObservedRestores:
         """Return the restore progress. A primary that starts between the two requests still counts as pending."""
-        routing = await self._ask(WAITING, waiting)
-        begun = await self._ask(recoveries(_RECOVERY_FIELDS, hidden_and_closed=await self._closed_count()), recovering)
+        routing = await self._fetch(WAITING, parse_pending_restores)
+        started = await self._fetch(
+            build_recoveries_call(_RECOVERY_FIELDS, hidden_and_closed=await self._supports_closed_indices()),
+            parse_snapshot_recoveries,
+        )
         found = []
-        for index, one in sorted(routing.items()):
-            other = begun.get(index)
-            if other is not None and one.snapshot in {"", other.snapshot}:
+        for index, restore in sorted(routing.items()):
+            recovery = started.get(index)
+            if recovery is not None and restore.snapshot in {"", recovery.snapshot}:
                 found.append(
                     replace(
-                        one, snapshot=other.snapshot, done_bytes=other.done_bytes, started_at_ms=other.started_at_ms
+                        restore,
+                        snapshot=recovery.snapshot,
+                        done_bytes=recovery.done_bytes,
+                        started_at_ms=recovery.started_at_ms,
                     )
                 )
-            elif one.snapshot:
-                found.append(one)
-        return RestoresSeen(tuple(found), tuple(sorted(routing)))
+            elif restore.snapshot:
+                found.append(restore)
+        return ObservedRestores(tuple(found), tuple(sorted(routing)))
 
-    async def lacking(self, engine: EngineKind) -> tuple[str, ...]:
+    async def find_missing_privileges(self, engine: EngineKind) -> tuple[str, ...]:
         """Return the restore and rollback privileges that the account lacks.
 
         OpenSearch has no privilege check API, so this tries to unregister a repository that cannot exist. The restore
         privilege cannot be probed this way, because the security plugin denies every restore of a missing snapshot.
         """
         if engine is EngineKind.ELASTICSEARCH:
-            return await self._ask(PRIVILEGES, unprivileged)
-        return await self._ask(MAY_DELETE, forbidden)
+            return await self._fetch(PRIVILEGES, parse_missing_privileges)
+        return await self._fetch(MAY_DELETE, parse_denied_privilege)
 
 
 # Requests
 
 
-def contents_call(repository: str, snapshot: str) -> Call:
+def build_contents_call(repository: str, snapshot: str) -> Call:
     params = {"filter_path": ",".join(f"snapshots.{name}" for name in _CONTENT_FIELDS)}
-    return Call("GET", _path(repository, snapshot), params, patience_s=_PATIENCE_S, master=True)
+    return Call("GET", _format_snapshot_path(repository, snapshot), params, patience_s=_EXTRA_TIMEOUT_S, master=True)
 
 
-def sizes_call(repository: str, snapshot: str) -> Call:
+def build_index_sizes_call(repository: str, snapshot: str) -> Call:
     params = {"filter_path": "snapshots.indices.*.stats.total.size_in_bytes"}
-    path = f"{_path(repository, snapshot)}/_status"
-    return Call("GET", path, params, answers=_REFUSALS, patience_s=_PATIENCE_S, master=True)
+    path = f"{_format_snapshot_path(repository, snapshot)}/_status"
+    return Call("GET", path, params, answers=_NON_RETRYABLE_STATUSES, patience_s=_EXTRA_TIMEOUT_S, master=True)
 
 
-def restore_call(order: RestoreOrder) -> Call:
+def build_restore_call(order: RestoreSpec) -> Call:
     """Build a restore request. The engine creates the indices atomically, and responds before restoring their data."""
     body: dict[str, object] = {
         "indices": [*order.names] or ["-*"],  # an empty list would mean all
@@ -148,51 +169,49 @@ def restore_call(order: RestoreOrder) -> Call:
         body["feature_states"] = [*order.feature_states] or ["none"]
     if order.pattern:
         body |= {"rename_pattern": order.pattern, "rename_replacement": order.replacement}
-    path = f"{_path(order.repository, order.snapshot)}/_restore"
-    return Call("POST", path, body=body, answers=_REFUSALS, patience_s=STATE_PATIENCE_S, master=True)
+    path = f"{_format_snapshot_path(order.repository, order.snapshot)}/_restore"
+    return Call("POST", path, body=body, answers=_NON_RETRYABLE_STATUSES, patience_s=STATE_TIMEOUT_S, master=True)
 
 
-def close_call(index: str, *, closed: bool, waits: bool) -> Call:
+def build_open_or_close_call(index: str, *, closed: bool, waits: bool) -> Call:
     """Build the request that opens or closes an index.
 
     Set `waits` if the engine waits for active shards by default. The wait is then disabled, because a damaged index
     never gets any.
     """
     path = f"/{quote(index, safe='')}/{'_close' if closed else '_open'}"
-    return Call(
-        "POST", path, {"wait_for_active_shards": "0"} if waits else {}, patience_s=STATE_PATIENCE_S, master=True
-    )
+    return Call("POST", path, {"wait_for_active_shards": "0"} if waits else {}, patience_s=STATE_TIMEOUT_S, master=True)
 
 
-def _path(repository: str, snapshot: str) -> str:
+def _format_snapshot_path(repository: str, snapshot: str) -> str:
     return f"/_snapshot/{quote(repository, safe='')}/{quote(snapshot, safe='')}"
 
 
-# Response parsers. They raise the same errors as those in `engine.parse`.
+# Response parsers. They raise the same errors as those in `engine.parsers`.
 
 
-def contents(body: Json) -> Contents:
-    (one,) = body["snapshots"]
-    return Contents(
-        tuple(sorted(one.get("indices", ()))),
-        tuple(sorted(one.get("data_streams", ()))),
-        frozenset(failure["index"] for failure in one.get("failures", ())),
-        failures=tuple(failure["reason"] for failure in one.get("failures", ())),
-        global_state=one.get("include_global_state", True),
-        feature_states={state["feature_name"]: tuple(state["indices"]) for state in one.get("feature_states", ())},
+def parse_contents(body: Json) -> SnapshotContents:
+    (snapshot,) = body["snapshots"]
+    return SnapshotContents(
+        tuple(sorted(snapshot.get("indices", ()))),
+        tuple(sorted(snapshot.get("data_streams", ()))),
+        frozenset(failure["index"] for failure in snapshot.get("failures", ())),
+        failures=tuple(failure["reason"] for failure in snapshot.get("failures", ())),
+        global_state=snapshot.get("include_global_state", True),
+        feature_states={state["feature_name"]: tuple(state["indices"]) for state in snapshot.get("feature_states", ())},
     )
 
 
-def acknowledged(body: Json) -> bool:
+def is_acknowledged(body: Json) -> bool:
     return bool(body["acknowledged"])
 
 
-def sizes(body: Json) -> dict[str, int]:
-    (one,) = body["snapshots"]
-    return {name: index["stats"]["total"]["size_in_bytes"] for name, index in one["indices"].items()}
+def parse_index_sizes(body: Json) -> dict[str, int]:
+    (snapshot,) = body["snapshots"]
+    return {name: index["stats"]["total"]["size_in_bytes"] for name, index in snapshot["indices"].items()}
 
 
-def names(state: Json) -> dict[str, NameKind]:
+def parse_names(state: Json) -> dict[str, NameKind]:
     """Return the kind of every index, alias and data stream name.
 
     Elasticsearch lists data stream aliases alongside the data streams.
@@ -206,15 +225,15 @@ def names(state: Json) -> dict[str, NameKind]:
     return found
 
 
-def refusal(body: Json) -> EngineError | None:
+def parse_restore_error(body: Json) -> EngineError | None:
     """Return the error in a restore response, or None.
 
     The status is set to 400, because the engine reports most rejections as 500 although they are permanent.
     """
-    return EngineError(error_reason(body, ""), status=HTTPStatus.BAD_REQUEST.value) if "error" in body else None
+    return EngineError(format_engine_error(body, ""), status=HTTPStatus.BAD_REQUEST.value) if "error" in body else None
 
 
-def waiting(state: Json) -> dict[str, IndexRestore]:
+def parse_pending_restores(state: Json) -> dict[str, IndexRestore]:
     """Return the restore state of every index in the routing table.
 
     The snapshot name is set only while a primary is waiting for it. If a primary cannot be allocated to any node, its
@@ -223,48 +242,50 @@ def waiting(state: Json) -> dict[str, IndexRestore]:
     found = {}
     for name, index in state.get("routing_table", {}).get("indices", {}).items():
         copies = [copy for shard in index["shards"].values() for copy in shard]
-        left = [one for one in copies if one["primary"] and one.get("recovery_source", {}).get("type") == "SNAPSHOT"]
-        infos = [one.get("unassigned_info", {}) for one in left]
+        pending = [one for one in copies if one["primary"] and one.get("recovery_source", {}).get("type") == "SNAPSHOT"]
+        infos = [one.get("unassigned_info", {}) for one in pending]
         failed = [info for info in infos if info.get("allocation_status") == "deciders_no"]
-        said = next((info["details"] for info in failed if "failed_attempts" in info), "")
+        details = next((info["details"] for info in failed if "failed_attempts" in info), "")
         found[name] = IndexRestore(
             index=name,
-            snapshot=left[0]["recovery_source"]["snapshot"] if left else "",
+            snapshot=pending[0]["recovery_source"]["snapshot"] if pending else "",
             shards=len(index["shards"]),
-            left=len(left),
+            left=len(pending),
             failed=len(failed),
-            problem=_innermost(said),
-            node_id=node[1] if (node := re.match(r"failed shard on node \[([\w-]+)\]", said)) else "",
+            problem=_extract_root_cause(details),
+            node_id=node[1] if (node := re.match(r"failed shard on node \[([\w-]+)\]", details)) else "",
         )
     return found
 
 
-def _innermost(details: str) -> str:
+def _extract_root_cause(details: str) -> str:
     """Return the root cause in an exception message. Newer releases include a full stack trace."""
     cause = details.replace("\nCaused by: ", "; nested: ").rpartition("; nested: ")[2]
     return cause.partition("\n")[0].strip("; ")[:_PROBLEM_MAX]
 
 
-def recovering(body: Json) -> dict[str, IndexRestore]:
+def parse_snapshot_recoveries(body: Json) -> dict[str, IndexRestore]:
     """Return the indices in a recovery API response that have shards recovered from a snapshot."""
     found = {}
     for name, index in body.items():
-        if shards := [one for one in index["shards"] if "snapshot" in one.get("source", {})]:
+        if shards := [shard for shard in index["shards"] if "snapshot" in shard.get("source", {})]:
             found[name] = IndexRestore(
                 index=name,
                 snapshot=shards[0]["source"]["snapshot"],
                 shards=len(shards),
-                done_bytes=sum(one["index"]["size"]["recovered_in_bytes"] for one in shards),
-                started_at_ms=min(one["start_time_in_millis"] for one in shards),
+                done_bytes=sum(shard["index"]["size"]["recovered_in_bytes"] for shard in shards),
+                started_at_ms=min(shard["start_time_in_millis"] for shard in shards),
             )
     return found
 
 
-def unprivileged(body: Json) -> tuple[str, ...]:
+def parse_missing_privileges(body: Json) -> tuple[str, ...]:
     return tuple(name for name, has in sorted(body.get("cluster", {}).items()) if not has)
 
 
-def forbidden(body: Json) -> tuple[str, ...]:
+def parse_denied_privilege(body: Json) -> tuple[str, ...]:
     """Return the missing privilege named in a 403 response, or an empty tuple."""
-    privilege = missing_privilege(error_reason(body, "")) if body.get("status") == HTTPStatus.FORBIDDEN else None
+    privilege = (
+        extract_missing_privilege(format_engine_error(body, "")) if body.get("status") == HTTPStatus.FORBIDDEN else None
+    )
     return () if privilege is None else (privilege,)

@@ -58,7 +58,7 @@ _ELASTICSEARCH_UPGRADE: _Role = {
 }
 
 # A rollback re-registers the repositories. For a restore, the security plugin requires write permission.
-_OPENSEARCH_WAY_BACK: _Role = {
+_OPENSEARCH_RECOVERY: _Role = {
     "cluster_permissions": [
         "cluster:admin/repository/put",
         "cluster:admin/repository/delete",
@@ -96,27 +96,27 @@ _SAMPLES: Mapping[EngineKind, _Role] = {
 }
 
 
-def comparison_role(engine: EngineKind) -> dict[str, object]:
+def get_comparison_role(engine: EngineKind) -> dict[str, object]:
     """Return the role that a comparison needs in addition to the read-only role. It can read all documents."""
     return dict(_SAMPLES[engine])
 
 
-def restore_role(engine: EngineKind) -> dict[str, object]:
+def get_restore_role(engine: EngineKind) -> dict[str, object]:
     """Return the role needed to replace indices and recreate aliases, templates, pipelines and policies."""
     return dict(_RESTORE[engine])
 
 
-def way_back_role(engine: EngineKind) -> dict[str, object] | None:
+def get_recovery_role(engine: EngineKind) -> dict[str, object] | None:
     """Return the additional role for restores and rollbacks, or None if the upgrade role covers both."""
-    return dict(_OPENSEARCH_WAY_BACK) if engine is EngineKind.OPENSEARCH else None
+    return dict(_OPENSEARCH_RECOVERY) if engine is EngineKind.OPENSEARCH else None
 
 
-def role_of(engine: EngineKind, *, upgrades: bool = False, samples: bool = False) -> dict[str, object]:
+def build_role(engine: EngineKind, *, upgrades: bool = False, samples: bool = False) -> dict[str, object]:
     """Build a role definition for the engine's security API.
 
-    `upgrades` adds the permissions to upgrade the cluster. `samples` adds those from `comparison_role`.
+    `upgrades` adds the permissions to upgrade the cluster. `samples` adds those from `get_comparison_role`.
     """
     opensearch = engine is EngineKind.OPENSEARCH
-    role, more = (_OPENSEARCH, _OPENSEARCH_UPGRADE) if opensearch else (_ELASTICSEARCH, _ELASTICSEARCH_UPGRADE)
-    parts = [role, *[more] * upgrades, *[_SAMPLES[engine]] * samples]
-    return {key: [one for part in parts for one in part[key]] for key in role}
+    role, upgrade = (_OPENSEARCH, _OPENSEARCH_UPGRADE) if opensearch else (_ELASTICSEARCH, _ELASTICSEARCH_UPGRADE)
+    parts = [role, *[upgrade] * upgrades, *[_SAMPLES[engine]] * samples]
+    return {key: [entry for part in parts for entry in part[key]] for key in role}

@@ -12,7 +12,7 @@ from typing import Any, cast
 
 from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError
-from shardlift.model import ClusterSettings, HealthSeen, Observation, ShardCopy
+from shardlift.model import ClusterSettings, Observation, ObservedHealth, ShardCopy
 
 NOT_RECOVERED = "the cluster state is not recovered yet"
 GATEWAY_REMEDY = "start all nodes, or wait for gateway.recover_after_time to pass, then try again"
@@ -25,28 +25,28 @@ class RecoveryGuard:
     """
 
     @property
-    def _unguarded(self) -> Engine:
+    def _unguarded_engine(self) -> Engine:
         return cast("Engine", super())
 
-    async def settings(self, *, defaults: bool = False) -> ClusterSettings:
-        settings = await self._unguarded.settings(defaults=defaults)
+    async def fetch_settings(self, *, defaults: bool = False) -> ClusterSettings:
+        settings = await self._unguarded_engine.fetch_settings(defaults=defaults)
         if settings.persistent or settings.transient:
             return settings
-        _require_recovered(await self._unguarded.health())
-        return await self._unguarded.settings(defaults=defaults)
+        _require_recovered_state(await self._unguarded_engine.fetch_health())
+        return await self._unguarded_engine.fetch_settings(defaults=defaults)
 
-    async def shards(self) -> tuple[ShardCopy, ...]:
-        if shards := await self._unguarded.shards():
+    async def fetch_shards(self) -> tuple[ShardCopy, ...]:
+        if shards := await self._unguarded_engine.fetch_shards():
             return shards
-        _require_recovered(await self._unguarded.health())
-        return await self._unguarded.shards()
+        _require_recovered_state(await self._unguarded_engine.fetch_health())
+        return await self._unguarded_engine.fetch_shards()
 
     async def observe(self, **options: Any) -> Observation:
-        seen = await self._unguarded.observe(**options)
-        _require_recovered(seen.health)  # an observation reads the health first
+        seen = await self._unguarded_engine.observe(**options)
+        _require_recovered_state(seen.health)  # an observation reads the health first
         return seen
 
 
-def _require_recovered(health: HealthSeen) -> None:
-    if not health.state_recovered:
+def _require_recovered_state(health: ObservedHealth) -> None:
+    if not health.is_state_recovered:
         raise EngineError(NOT_RECOVERED, remedy=GATEWAY_REMEDY, status=HTTPStatus.SERVICE_UNAVAILABLE.value)

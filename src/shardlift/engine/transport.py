@@ -27,28 +27,30 @@ import aiohttp
 from yarl import URL
 
 from shardlift.engine.calls import ALIVE, Call, CallError
-from shardlift.engine.handshake import served_until
-from shardlift.engine.identity import Identity
+from shardlift.engine.handshake import fetch_expiry_dates
+from shardlift.engine.identity import ClusterIdentity
 from shardlift.engine.node_names import NodeNames
 from shardlift.engine.relay import RELAY_SETUP_S, Relay, RelayConnector
-from shardlift.errors import EngineError, may_pass
+from shardlift.errors import EngineError, is_retryable
 from shardlift.system.deadlines import Stopwatch, active_timeout
-from shardlift.text.printed import printable
+from shardlift.text.quoting import to_printable
 from shardlift.text.remedy import advise
 
 Json = Any
-"""Decoded JSON, which `engine.parse` validates and converts to model objects."""
+"""Decoded JSON, which `engine.parsers` validates and converts to model objects."""
 
-_PAUSE_FIRST_S = 0.05
-_PAUSE_MAX_S = 1.0
+_INITIAL_BACKOFF_S = 0.05
+_MAX_BACKOFF_S = 1.0
 _CONNECTIONS = 10  # per node
 _LENGTH_MAX = 500
-_ANSWER_MAX = 256 << 20
-_LARGE = 1 << 20  # characters; larger responses are decoded in a thread to avoid blocking other clusters
+_MAX_RESPONSE_BYTES = 256 << 20
+_LARGE_RESPONSE_LENGTH = (
+    1 << 20
+)  # characters; larger responses are decoded in a thread to avoid blocking other clusters
 _MASTER_SHARE = 0.8  # fraction of an attempt's timeout; the rest lets the engine's "no master" error arrive
 
 
-class TooLargeError(aiohttp.ClientPayloadError):
+class ResponseTooLargeError(aiohttp.ClientPayloadError):
     """A response exceeded the size limit. A broken or malicious node could otherwise send an endless one."""
 
 
@@ -81,26 +83,26 @@ class Transport:
             )
         self.timeout_s = request_timeout_s
         self._last_good = next(iter(endpoints))
-        self._urls = {name: _base(url) for name, url in endpoints.items()}
+        self._urls = {name: _normalize_base_url(url) for name, url in endpoints.items()}
         self.sends_credentials = authorization is not None
-        login = {} if authorization is None else {"Authorization": authorization}
-        self._headers = {"Content-Type": "application/json", "User-Agent": "shardlift", **login}
+        auth = {} if authorization is None else {"Authorization": authorization}
+        self._headers = {"Content-Type": "application/json", "User-Agent": "shardlift", **auth}
         self._tls = tls
         self._relay = relay
         self.names = NodeNames(node_ids or {})
         self._session: aiohttp.ClientSession | None = None
         self._closed = False
-        self.identity = Identity(tuple(endpoints), self.send, cluster_uuid)
+        self.identity = ClusterIdentity(tuple(endpoints), self.send, cluster_uuid)
 
-    async def ask(self, call: Call) -> Json:
+    async def request(self, call: Call) -> Json:
         """Send a request with failover, and return the JSON response. Raises EngineError with each node's failure."""
         if call.wait_s:
             # Find a live node with a short request first, so that a dead host cannot use up the long poll's timeout.
-            await self.ask(ALIVE)
+            await self.request(ALIVE)
         with Stopwatch() as stopwatch:
-            return await _Attempt(self, call, stopwatch).run()
+            return await _FailoverRequest(self, call, stopwatch).run()
 
-    async def ask_node(self, name: str, call: Call, *, timeout_s: float) -> Json:
+    async def query_node(self, name: str, call: Call, *, timeout_s: float) -> Json:
         """Send a request to a specific node, without retries. Raises EngineError on failure."""
         if name not in self._urls:
             raise EngineError(f"{call.method} {call.path}: Shardlift has no address for the node {name}")
@@ -113,34 +115,36 @@ class Transport:
         """Send the call once to one node. Raises CallError."""
         params: dict[str, object] = dict(call.params)
         if wait_s is not None:
-            params["timeout"] = _millis(wait_s)
+            params["timeout"] = _format_millis(wait_s)
         if call.master:
-            params["master_timeout"] = _millis(max(0.1, (timeout_s - (wait_s or 0)) * _MASTER_SHARE))
+            params["master_timeout"] = _format_millis(max(0.1, (timeout_s - (wait_s or 0)) * _MASTER_SHARE))
         url = URL(f"{self._urls[name]}{call.path}?{urlencode(params)}", encoded=True)
         try:
             async with active_timeout(timeout_s + (RELAY_SETUP_S if self._relay else 0)):
-                status, target, text = await self._exchange(call, url)
+                status, target, text = await self._send_http_request(call, url)
         except (aiohttp.ClientError, OSError, UnicodeError) as error:
-            raise CallError(f"{name} {_no_answer(error, timeout_s)}", cause=error) from None
-        good = HTTPStatus.OK <= status < HTTPStatus.MULTIPLE_CHOICES
-        if good and call.empty and not text:
+            raise CallError(f"{name} {_describe_connection_failure(error, timeout_s)}", cause=error) from None
+        success = HTTPStatus.OK <= status < HTTPStatus.MULTIPLE_CHOICES
+        if success and call.empty and not text:
             return {}
-        if redirects(status):
-            raise CallError(f"{name} returned {status}, with a redirect to {_place(url, target)}", status)
+        if is_redirect_status(status):
+            raise CallError(
+                f"{name} returned {status}, with a redirect to {_format_redirect_target(url, target)}", status
+            )
         try:
-            body = await asyncio.to_thread(json.loads, text) if len(text) > _LARGE else json.loads(text)
+            body = await asyncio.to_thread(json.loads, text) if len(text) > _LARGE_RESPONSE_LENGTH else json.loads(text)
         except (ValueError, RecursionError):
-            if good:
+            if success:
                 raise CallError(f"{name} returned a response that is not JSON") from None
             body = None
-        if good or (status in call.answers and isinstance(body, Mapping)):
-            self.names.translate(body)
+        if success or (status in call.answers and isinstance(body, Mapping)):
+            self.names.translate_names(body)
             return body
         if status == HTTPStatus.UNAUTHORIZED and not self.sends_credentials:
             raise CallError(f"{name} requires authentication", status)
-        raise CallError(_refusal(name, status, error_reason(body, text)), status)
+        raise CallError(_describe_error_response(name, status, format_engine_error(body, text)), status)
 
-    async def _exchange(self, call: Call, url: URL) -> tuple[int, str, str]:
+    async def _send_http_request(self, call: Call, url: URL) -> tuple[int, str, str]:
         """Send an HTTP request, and return the status, `Location` header and body of the response."""
         if self._closed:  # concurrent requests outlive a failed one, and a new session would leak
             raise aiohttp.ClientConnectionError
@@ -155,32 +159,32 @@ class Transport:
         )
         sent = json.dumps(call.body) if isinstance(call.body, Mapping) else call.body
         data = None if sent is None else sent.encode("utf-8", "surrogatepass")
-        async with self._session.request(call.method, url, data=data, allow_redirects=False) as answer:
+        async with self._session.request(call.method, url, data=data, allow_redirects=False) as response:
             body = bytearray()
-            async for part in answer.content.iter_any():
+            async for part in response.content.iter_any():
                 body += part
-                if len(body) > _ANSWER_MAX:
+                if len(body) > _MAX_RESPONSE_BYTES:
                     body.clear()
-                    raise TooLargeError
-            return answer.status, answer.headers.get("Location", ""), body.decode("utf-8", "surrogatepass")
+                    raise ResponseTooLargeError
+            return response.status, response.headers.get("Location", ""), body.decode("utf-8", "surrogatepass")
 
-    async def certificates(self) -> dict[str, datetime]:
+    async def fetch_certificate_expiry(self) -> dict[str, datetime]:
         """Return the certificate expiry date for each HTTPS URL."""
-        return await served_until(self._urls.values(), self._tls, self._relay)
+        return await fetch_expiry_dates(self._urls.values(), self._tls, self._relay)
 
-    def order(self) -> tuple[str, ...]:
+    def list_endpoints(self) -> tuple[str, ...]:
         """Return the endpoint names in failover order, starting with the one that responded last."""
         names = tuple(self._urls)
-        at = names.index(self._last_good)
-        return names[at:] + names[:at]
+        position = names.index(self._last_good)
+        return names[position:] + names[:position]
 
-    def knows(self, name: str) -> bool:
+    def has_endpoint(self, name: str) -> bool:
         """Return whether the node's address is known."""
         return name in self._urls
 
-    def answered(self, name: str) -> None:
+    def record_response(self, name: str) -> None:
         self._last_good = name
-        self.identity.answered(name)
+        self.identity.record_response(name)
 
     async def close(self) -> None:
         self._closed = True
@@ -188,7 +192,7 @@ class Transport:
             await self._session.close()
 
 
-class _Attempt:
+class _FailoverRequest:
     """A request that tries each node in turn and collects their failures."""
 
     def __init__(self, transport: Transport, call: Call, stopwatch: Stopwatch) -> None:
@@ -196,105 +200,108 @@ class _Attempt:
         self._call = call
         self._stopwatch = stopwatch
         self._wait_until = call.wait_s or 0.0
-        self._until = self._wait_until + call.patience_s + transport.timeout_s
-        self._answers: dict[str, str] = {}
+        self._deadline_s = self._wait_until + call.patience_s + transport.timeout_s
+        self._failures: dict[str, str] = {}
         self._status: int | None = None
         self._remedy: str | None = None
 
     async def run(self) -> Json:
-        pause_s = _PAUSE_FIRST_S
+        pause_s = _INITIAL_BACKOFF_S
         while True:  # bounded by the deadline
             alive = False
-            for name, share in self._shares():
+            for name, share in self._allocate_timeouts():
                 try:
-                    answer = await self._send(name, share)
+                    response = await self._send(name, share)
                 except CallError as error:
-                    self._judge(name, error)
-                    alive = alive or not (_refused(error.cause) or _untrusted(error.cause))
+                    self._handle_failure(name, error)
+                    alive = alive or not (_is_connection_refused(error.cause) or _is_certificate_error(error.cause))
                 else:
-                    self._transport.answered(name)
-                    return answer
-            if not alive or self._left() <= pause_s:
+                    self._transport.record_response(name)
+                    return response
+            if not alive or self._get_remaining_s() <= pause_s:
                 break
             await asyncio.sleep(pause_s)
-            pause_s = min(pause_s * 2, _PAUSE_MAX_S)
-        answers = "; ".join(self._answers.values())
-        raise EngineError(f"{self._what()}: no node responded: {answers}", status=self._status, remedy=self._remedy)
+            pause_s = min(pause_s * 2, _MAX_BACKOFF_S)
+        failures = "; ".join(self._failures.values())
+        raise EngineError(
+            f"{self._describe_request()}: no node responded: {failures}", status=self._status, remedy=self._remedy
+        )
 
     async def _send(self, name: str, share_s: float) -> Json:
-        await self._transport.identity.require(name, min(share_s, self._transport.timeout_s))
+        await self._transport.identity.require_membership(name, min(share_s, self._transport.timeout_s))
         now = self._stopwatch.elapsed_s()
         wait_s = None if self._call.wait_s is None else max(0.0, self._wait_until - now)
         return await self._transport.send(name, self._call, timeout_s=share_s, wait_s=wait_s)
 
-    def _shares(self) -> Iterator[tuple[str, float]]:
+    def _allocate_timeouts(self) -> Iterator[tuple[str, float]]:
         """Yield each node with its timeout in seconds: half of the remaining time, or all of it for the last node.
 
         `wait_s` and `patience_s` are added on top, and the first node may use them in full.
         """
-        order = self._transport.order()
-        for at, name in enumerate(order):
+        order = self._transport.list_endpoints()
+        for position, name in enumerate(order):
             now = self._stopwatch.elapsed_s()
-            held = max(0.0, self._wait_until - now) + self._call.patience_s
-            spare = max(0.1, self._left() - held)
-            yield name, held + (spare if at == len(order) - 1 else spare / 2)
+            extra_s = max(0.0, self._wait_until - now) + self._call.patience_s
+            remaining_s = max(0.1, self._get_remaining_s() - extra_s)
+            yield name, extra_s + (remaining_s if position == len(order) - 1 else remaining_s / 2)
 
-    def _judge(self, name: str, error: CallError) -> None:
+    def _handle_failure(self, name: str, error: CallError) -> None:
         """Record a node's failure. Raises EngineError if retrying on another node would not help."""
         reason, status = str(error), error.status
-        if isinstance(error.cause, TooLargeError):
+        if isinstance(error.cause, ResponseTooLargeError):
             raise EngineError(
-                f"{self._what()}: {reason}", remedy="please report this, with the number of nodes and indices"
+                f"{self._describe_request()}: {reason}",
+                remedy="please report this, with the number of nodes and indices",
             ) from None
-        if not may_pass(status):
-            self._transport.answered(name)
-            remedy = remedy_for(status, sent_credentials=self._transport.sends_credentials)
-            raise EngineError(f"{self._what()}: {reason}", status=status, remedy=remedy) from None
-        if _untrusted(error.cause):
+        if not is_retryable(status):
+            self._transport.record_response(name)
+            remedy = advise_on_status(status, sent_credentials=self._transport.sends_credentials)
+            raise EngineError(f"{self._describe_request()}: {reason}", status=status, remedy=remedy) from None
+        if _is_certificate_error(error.cause):
             self._remedy = "renew an expired certificate; if it is new, adopt the cluster again with its CA file"
         # The last attempt may have almost no time left, so its timeout must not replace the node's earlier error.
-        if name not in self._answers or not isinstance(error.cause, TimeoutError):
-            self._answers[name] = reason
+        if name not in self._failures or not isinstance(error.cause, TimeoutError):
+            self._failures[name] = reason
         self._status = status if status is not None else self._status
 
-    def _left(self) -> float:
-        return self._until - self._stopwatch.elapsed_s()
+    def _get_remaining_s(self) -> float:
+        return self._deadline_s - self._stopwatch.elapsed_s()
 
-    def _what(self) -> str:
+    def _describe_request(self) -> str:
         return f"{self._call.method} {self._call.path}"
 
 
-def _base(url: str) -> str:
+def _normalize_base_url(url: str) -> str:
     """Normalize a base URL. Plain HTTP without an explicit port defaults to 9200."""
     found = URL(url)
     return str(found.with_port(9200) if (found.scheme, found.explicit_port) == ("http", None) else found).rstrip("/")
 
 
-def _refused(cause: Exception | None) -> bool:
+def _is_connection_refused(cause: Exception | None) -> bool:
     """Return whether the connection was refused or the host is unreachable, in which case retrying is pointless."""
     return isinstance(cause, OSError) and cause.errno in (errno.ECONNREFUSED, errno.EHOSTUNREACH, errno.ENETUNREACH)
 
 
-def _untrusted(cause: Exception | None) -> TypeGuard[aiohttp.ClientConnectorCertificateError]:
+def _is_certificate_error(cause: Exception | None) -> TypeGuard[aiohttp.ClientConnectorCertificateError]:
     return isinstance(cause, aiohttp.ClientConnectorCertificateError)
 
 
-def redirects(status: int | None) -> bool:
+def is_redirect_status(status: int | None) -> bool:
     return status is not None and HTTPStatus.MULTIPLE_CHOICES <= status < HTTPStatus.BAD_REQUEST
 
 
-def _place(asked: URL, target: str) -> str:
+def _format_redirect_target(request_url: URL, target: str) -> str:
     """Return the target URL of a redirect, without the parts that could contain secrets."""
     try:
-        place = asked.join(URL(target)).with_user(None).with_query(None).with_fragment(None)
+        location = request_url.join(URL(target)).with_user(None).with_query(None).with_fragment(None)
     except ValueError:
         return "an invalid URL"
-    return printable(place)[:_LENGTH_MAX]
+    return to_printable(location)[:_LENGTH_MAX]
 
 
-def remedy_for(status: int | None, *, sent_credentials: bool = True) -> str | None:
+def advise_on_status(status: int | None, *, sent_credentials: bool = True) -> str | None:
     """Return the remedy for a redirect, 401 or 403 response, or None for any other status."""
-    if redirects(status):
+    if is_redirect_status(status):
         return "Shardlift does not follow redirects: specify the engine's own URL, with https if it uses TLS"
     if status == HTTPStatus.UNAUTHORIZED and not sent_credentials:
         return (
@@ -311,27 +318,27 @@ def remedy_for(status: int | None, *, sent_credentials: bool = True) -> str | No
     return None
 
 
-def missing_privilege(reason: str) -> str | None:
+def extract_missing_privilege(reason: str) -> str | None:
     """Return the denied action in an error message, such as `cluster:monitor/state`, or None."""
     found = re.search(r"(?:action|no permissions for) \[((?:[^\[\]]|\[\w+\])+)\]", reason)
     return found[1] if found else None
 
 
-def _no_answer(cause: Exception, timeout_s: float) -> str:
+def _describe_connection_failure(cause: Exception, timeout_s: float) -> str:
     if isinstance(cause, TimeoutError):
         return f"did not respond within {timeout_s:.1f} s"
-    if isinstance(cause, TooLargeError):
-        return f"sent a response larger than {_ANSWER_MAX >> 20} MiB"
-    if _untrusted(cause):
-        why = getattr(cause.certificate_error, "verify_message", None) or cause.certificate_error
-        return f"has a certificate that Shardlift does not trust ({printable(why)})"
+    if isinstance(cause, ResponseTooLargeError):
+        return f"sent a response larger than {_MAX_RESPONSE_BYTES >> 20} MiB"
+    if _is_certificate_error(cause):
+        reason = getattr(cause.certificate_error, "verify_message", None) or cause.certificate_error
+        return f"has a certificate that Shardlift does not trust ({to_printable(reason)})"
     if alert := re.search(r"(?:tlsv13?|sslv3|ssl/tls) alert ([a-z ]*[a-z])", str(cause)):
         return f"refused the TLS connection ({alert[1]})"
-    return f"{'refused' if _refused(cause) else 'dropped'} the connection"
+    return f"{'refused' if _is_connection_refused(cause) else 'dropped'} the connection"
 
 
-def _refusal(name: str, status: int, reason: str) -> str:
-    if status == HTTPStatus.FORBIDDEN and (action := missing_privilege(reason)):
+def _describe_error_response(name: str, status: int, reason: str) -> str:
+    if status == HTTPStatus.FORBIDDEN and (action := extract_missing_privilege(reason)):
         return f"the account lacks the privilege {action}"
     return (
         f"{name} rejected the credentials"
@@ -340,17 +347,17 @@ def _refusal(name: str, status: int, reason: str) -> str:
     )
 
 
-def _millis(seconds: float) -> str:
+def _format_millis(seconds: float) -> str:
     """Format seconds as an engine time value, such as `1500ms`."""
     return f"{int(seconds * 1000)}ms"
 
 
-def error_reason(info: object, fallback: object) -> str:
+def format_engine_error(info: object, fallback: object) -> str:
     """Format an error response as `type: reason`, plus its root cause if different, in at most 500 characters."""
     error = info.get("error") if isinstance(info, Mapping) else None
     if isinstance(error, Mapping):
-        text = _line(error)
-        if (cause := _line(_innermost(error))) not in text:
+        text = _format_cause(error)
+        if (cause := _format_cause(_find_root_cause(error))) not in text:
             text = f"{text}, caused by {cause}"
     else:
         text = str(error or fallback)
@@ -358,12 +365,12 @@ def error_reason(info: object, fallback: object) -> str:
     return text if len(text) <= _LENGTH_MAX else text[: _LENGTH_MAX - 3] + "..."
 
 
-def _line(error: Mapping[str, object]) -> str:
+def _format_cause(error: Mapping[str, object]) -> str:
     kind, reason = error.get("type"), error.get("reason")
     return f"{kind}: {reason}" if reason else str(kind)
 
 
-def _innermost(error: Mapping[str, object]) -> Mapping[str, object]:
+def _find_root_cause(error: Mapping[str, object]) -> Mapping[str, object]:
     for _ in range(10):  # real responses never nest causes more deeply
         if isinstance(cause := error.get("caused_by"), Mapping):
             error = cause

@@ -14,7 +14,7 @@ import structlog
 from shardlift.engine.protocol import Engine
 from shardlift.model import ClusterSettings
 from shardlift.planning.rules.archived_settings import ARCHIVED, describe_setting
-from shardlift.releases.removed_settings import removed_in
+from shardlift.releases.removed_settings import find_removed_setting
 from shardlift.store.journal import Journal
 
 _log = structlog.get_logger(__name__)
@@ -29,14 +29,14 @@ async def remove_archived_settings(
 
     `expected`: the cluster's settings before the upgrade. If one is archived now, the target has dropped it.
     """
-    if not settings.archived:
+    if not settings.archived_keys:
         return False
-    newest = max(await engine.nodes(), key=lambda node: node.release)
-    names = (key.removeprefix(ARCHIVED) for key in settings.archived)
-    if not all(name in expected or removed_in(name, newest.engine, newest.version) for name in names):
+    newest = max(await engine.fetch_nodes(), key=lambda node: node.release)
+    names = (key.removeprefix(ARCHIVED) for key in settings.archived_keys)
+    if not all(name in expected or find_removed_setting(name, newest.engine, newest.version) for name in names):
         return False
     for layer in ("persistent", "transient"):
-        for key, value in settings.layer(layer).items():
+        for key, value in settings.get_layer(layer).items():
             if key.startswith(ARCHIVED):
                 described = describe_setting(key.removeprefix(ARCHIVED), value, newest.engine, newest.version)
                 await journal.record_archived(task_id, layer, key, described)

@@ -11,50 +11,50 @@ from typing import Protocol
 from shardlift.config.settings import Settings
 from shardlift.engine.protocol import Engine
 from shardlift.hosts.protocol import Hosts, Provisioner
-from shardlift.load_balancers.opening import open_load_balancer
+from shardlift.load_balancers.factory import open_load_balancer
 from shardlift.load_balancers.protocol import LoadBalancer
 from shardlift.model import Cluster, Image, NewHost, Simulation, TrafficHook
 from shardlift.system.clock import Clock
 
 
-class Images(Protocol):
+class ImageLookup(Protocol):
     """An image catalog. Simulated nodes can run any image without its archive."""
 
-    def all(self) -> tuple[Image, ...]: ...
+    def list_images(self) -> tuple[Image, ...]: ...
 
-    def plain(self, ref: str, engine: str = "") -> str: ...
+    def normalize_reference(self, ref: str, engine: str = "") -> str: ...
 
     def find(self, ref: str) -> Image: ...
 
 
-class Backend(ABC):
+class ClusterBackend(ABC):
     """Access to external systems for the runner and the service. The default methods suit real clusters."""
 
-    catalogue: Images
+    catalogue: ImageLookup
 
     @abstractmethod
-    def engine(self, cluster: Cluster) -> Engine:
+    def open_engine(self, cluster: Cluster) -> Engine:
         """Return a client for the REST API of the cluster. The caller closes it."""
 
     @abstractmethod
-    def driver(self, name: str) -> Provisioner:
+    def get_driver(self, name: str) -> Provisioner:
         """Return the driver with this name. Raises UsageError if there is none."""
 
-    def hosts(self, cluster: Cluster) -> Hosts:
+    def get_cluster_driver(self, cluster: Cluster) -> Hosts:
         """Return the driver for the nodes of this cluster."""
-        return self.driver(cluster.driver)
+        return self.get_driver(cluster.driver)
 
-    def images(self) -> tuple[Image, ...]:
+    def list_images(self) -> tuple[Image, ...]:
         """Return all images in order of preference."""
-        return self.catalogue.all()
+        return self.catalogue.list_images()
 
-    def image(self, ref: str) -> Image:
+    def get_image(self, ref: str) -> Image:
         """Return an image by its ID, display name or `engine:version`. Raises NotFoundError."""
         return self.catalogue.find(ref)
 
-    def target(self, cluster: Cluster, ref: str) -> Image:
+    def get_target_image(self, cluster: Cluster, ref: str) -> Image:
         """Look up a target image. A bare version such as `3.4.0` refers to the cluster's current engine."""
-        return self.image(self.catalogue.plain(ref, cluster.engine))
+        return self.get_image(self.catalogue.normalize_reference(ref, cluster.engine))
 
     def register_cluster(self, cluster: Cluster, simulation: Simulation | None) -> None:
         """Prepare for a new cluster, before its first node exists. Raises UsageError if that is impossible.
@@ -63,15 +63,15 @@ class Backend(ABC):
         """
         return
 
-    def clock(self, cluster: Cluster, real: Clock) -> Clock:
+    def get_clock(self, cluster: Cluster, real: Clock) -> Clock:
         """Return the clock to use for operations on the cluster. Cluster leases always use the real clock."""
         return real
 
-    def load_balancer(self, cluster: Cluster, hook: TrafficHook, settings: Settings) -> LoadBalancer:
+    def get_load_balancer(self, cluster: Cluster, hook: TrafficHook, settings: Settings) -> LoadBalancer:
         """Return a client for the load balancer that this hook describes."""
         return open_load_balancer(hook, settings)
 
-    def relocated(self, cluster: Cluster, name: str, address: str, host: NewHost | None) -> Cluster:
+    def replace_node_address(self, cluster: Cluster, name: str, address: str, host: NewHost | None) -> Cluster:
         """Return a copy of the cluster with the node at its new address. `host` is its new host in the plan."""
         nodes = (replace(node, address=address) if node.name == name else node for node in cluster.nodes)
         return replace(cluster, nodes=tuple(nodes))
@@ -81,5 +81,5 @@ class Backend(ABC):
         return
 
     def on_step_event(self, cluster: Cluster, what: str, node: str, order: int) -> None:
-        """Handle an `executor.Event`. An error raised for the `begun` event fails that sub-step."""
+        """Handle an `executor.StepEvent`. An error raised for the `begun` event fails that sub-step."""
         return

@@ -10,7 +10,7 @@ from shardlift.engine.protocol import Engine
 from shardlift.errors import ShardliftError
 from shardlift.execution.load_balancer import ClusterLoadBalancer
 from shardlift.execution.undo_log import UndoLog
-from shardlift.hosts.protocol import Driver, Hosts, Keeper, Machines, Provisioner, able
+from shardlift.hosts.protocol import Driver, Hosts, MachineDriver, Provisioner, RollbackDriver, require_capability
 from shardlift.model import (
     Cluster,
     Finding,
@@ -25,17 +25,17 @@ from shardlift.model import (
     Wait,
 )
 from shardlift.planning.rules.rule_input import RuleInput
-from shardlift.store.journal import Control, Journal
+from shardlift.store.journal import Journal, TaskControlState
 from shardlift.system.clock import Clock
 from shardlift.system.deadlines import Deadline
 from shardlift.text.remedy import get_commands
 
-_PAUSE_FIRST_S = 0.1
-_PAUSE_LAST_S = 2.0
+_MIN_POLL_INTERVAL_S = 0.1
+_MAX_POLL_INTERVAL_S = 2.0
 # Poll often during a boot: the whole task is waiting, and a refused connection costs the node nothing.
-BOOT_PAUSE_S = 0.2
+BOOT_POLL_INTERVAL_S = 0.2
 # Observing the whole cluster puts load on it. Wait this many seconds for each second that an observation took.
-READING_REST = 9
+POLL_IDLE_FACTOR = 9
 
 
 class StepFailedError(ShardliftError):
@@ -83,20 +83,20 @@ class SuspendedError(ShardliftError):
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class StepResult:
     """The result of a successful sub-step: a one-sentence description and JSON-serializable evidence."""
 
     desc: str
     evidence: Mapping[str, object] = field(default_factory=dict)
 
 
-ONLY_RESTARTED = Outcome("Not needed: the node is only restarted.")
+ONLY_RESTARTED = StepResult("Not needed: the node is only restarted.")
 _FROM_LOG = {"log", "cause", "jvm_option"}  # evidence that is too long for the message, or already part of it
 
 
-def failure_report(error: ShardliftError, more: Mapping[str, object]) -> tuple[str, dict[str, object]]:
+def build_failure_report(error: ShardliftError, extra: Mapping[str, object]) -> tuple[str, dict[str, object]]:
     """Return the description and evidence of a failed sub-step, including any extra evidence given."""
-    evidence: dict[str, object] = {**more, "error": error.message}
+    evidence: dict[str, object] = {**extra, "error": error.message}
     parts = [error.message]
     if isinstance(error, StepFailedError):
         evidence |= error.evidence
@@ -127,7 +127,7 @@ class ClusterContext:
     relocated: Callable[[str, str, NewHost | None], Cluster]
 
 
-async def _keep_rate(_moving: bool) -> None:
+async def _skip_rate_adjustment(_moving: bool) -> None:
     return None
 
 
@@ -145,7 +145,7 @@ class StepContext:
     `check_lease`: raises FencedError if the lease is lost. Call it before each change to the cluster or a host.
     `relocate`: records the node's new address.
     `also_away`: other nodes that are down at the same time, such as the rest of the batch.
-    `other_program`: a host command that may still be running; see `program_in`.
+    `other_program`: a host command that may still be running; see `get_host_command_progress`.
     `approval_wait`: the approval wait that an earlier process recorded in this sub-step.
     `upgraded_batches`: the names of the nodes that this task has upgraded, by batch.
     `restarts`: the task only restarts nodes.
@@ -169,7 +169,7 @@ class StepContext:
     evidence_of: Callable[[SubStep], Mapping[str, object]]
     report: Callable[[Mapping[str, object]], Awaitable[None]]
     count_recoveries: Callable[[], Awaitable[None]]
-    control: Callable[[], Awaitable[Control]]
+    control: Callable[[], Awaitable[TaskControlState]]
     check_lease: Callable[[], None]
     relocate: Callable[[str], Awaitable[None]]
     policy: Policy = field(default_factory=Policy)
@@ -179,7 +179,7 @@ class StepContext:
     upgraded_batches: tuple[frozenset[str], ...] = ()
     restarts: bool = False
     rejects: str | None = None
-    adjust_rate: Callable[[bool], Awaitable[None]] = _keep_rate
+    adjust_rate: Callable[[bool], Awaitable[None]] = _skip_rate_adjustment
     recheck_stop: Callable[[], Awaitable[bool]] = _skip_recheck
 
     @property
@@ -196,37 +196,37 @@ class StepContext:
 
         Its capabilities were checked at admission, but the cluster may have been adopted again since then.
         """
-        return able(self.hosts, Driver, "work")
+        return require_capability(self.hosts, Driver, "work")
 
     @property
-    def machines(self) -> Machines:
-        return able(self.hosts, Machines, "reboot or move nodes")
+    def machine_driver(self) -> MachineDriver:
+        return require_capability(self.hosts, MachineDriver, "reboot or move nodes")
 
     @property
     def provisioner(self) -> Provisioner:
-        return able(self.hosts, Provisioner, "add nodes")
+        return require_capability(self.hosts, Provisioner, "add nodes")
 
     @property
-    def keeper(self) -> Keeper:
-        return able(self.hosts, Keeper, "save rollback data")
+    def rollback_driver(self) -> RollbackDriver:
+        return require_capability(self.hosts, RollbackDriver, "save rollback data")
 
     @property
-    def zone(self) -> str:
+    def target_zone(self) -> str:
         """The node's zone after the upgrade."""
         return self.plan.to_zone or self.node.zone
 
     @property
-    def away(self) -> frozenset[str]:
+    def down_nodes(self) -> frozenset[str]:
         """The names of all nodes that are down at the same time, including this one."""
         return self.also_away | {self.node.name}
 
     @property
-    def replaced(self) -> bool:
+    def needs_replacement(self) -> bool:
         """Whether the node's image, zone or data changes. Otherwise it is only restarted."""
-        changed = self.plan.fresh_data or self.zone != self.node.zone or self.node.image_id != self.image.id
+        changed = self.plan.fresh_data or self.target_zone != self.node.zone or self.node.image_id != self.image.id
         return changed and not self.restarts
 
-    def upgraded(self, seen: Observation) -> frozenset[str]:
+    def get_upgraded_nodes(self, observation: Observation) -> frozenset[str]:
         """Return the nodes that this task or an earlier one has upgraded, which will not be evacuated again.
 
         Regular nodes are identified by their image. Spare nodes are not in the cluster's node list, so they are
@@ -235,49 +235,51 @@ class StepContext:
         images = {node.name: node.image_id for node in self.cluster.nodes}
         target = self.image.engine, self.image.version
         running = frozenset(
-            one.name
-            for one in seen.nodes
-            if (one.engine, one.version) == target and images.get(one.name, self.image.id) == self.image.id
+            member.name
+            for member in observation.nodes
+            if (member.engine, member.version) == target and images.get(member.name, self.image.id) == self.image.id
         )
         before = frozenset(name for batch in self.upgraded_batches for name in batch)
-        return (before | (running if len(running) < len(seen.nodes) else frozenset())) - self.away
+        return (before | (running if len(running) < len(observation.nodes) else frozenset())) - self.down_nodes
 
-    async def rule_input(self, seen: Observation) -> RuleInput:
-        own = await self.undo_log.own_tokens()
+    async def build_rule_input(self, seen: Observation) -> RuleInput:
+        own = await self.undo_log.load_own_exclusions()
         return RuleInput(
             seen=seen, cluster=self.cluster, image=self.image, strategy=self.strategy, node=self.node, own_tokens=own
         )
 
-    async def unless_aborted(self, when: str) -> None:
+    async def raise_if_aborted(self, when: str) -> None:
         """Raise AbortedError if an abort was requested. Call this only where the task can safely end."""
         if (await self.control()).aborting:
             raise AbortedError(f"an operator aborted the task {when}")
 
-    async def rounds(self, timeout_s: float | Deadline, *, pause_last_s: float = _PAUSE_LAST_S) -> AsyncIterator[float]:
+    async def poll_until_timeout(
+        self, timeout_s: float | Deadline, *, pause_last_s: float = _MAX_POLL_INTERVAL_S
+    ) -> AsyncIterator[float]:
         """Drive a polling loop: yield the seconds remaining, with growing delays of up to `pause_last_s`.
 
         Use this when there is no notification for the awaited event, and break out of the loop once it has happened.
         The last iteration starts after the deadline and yields 0. It must make a new observation.
         """
         deadline = timeout_s if isinstance(timeout_s, Deadline) else Deadline(timeout_s, self.clock.elapsed_s)
-        pause_s = _PAUSE_FIRST_S
+        pause_s = _MIN_POLL_INTERVAL_S
         while True:
             self.check_lease()
-            yield (left_s := deadline.left_s())
+            yield (left_s := deadline.get_remaining_s())
             if not left_s:
                 return
             await self.clock.sleep(min(pause_s, left_s))
             pause_s = min(pause_s * 1.5, pause_last_s)
 
 
-Step = Callable[[StepContext], Awaitable[Outcome]]
+Step = Callable[[StepContext], Awaitable[StepResult]]
 Steps = Mapping[SubStep, Step]
 
 
-def not_needed(why: str) -> Step:
+def make_skipped_step(reason: str) -> Step:
     """Return a no-op sub-step that reports why it is not needed."""
 
-    async def skip(_ctx: StepContext) -> Outcome:
-        return Outcome(f"Not needed: {why}.")
+    async def skip(_ctx: StepContext) -> StepResult:
+        return StepResult(f"Not needed: {reason}.")
 
     return skip

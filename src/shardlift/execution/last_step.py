@@ -17,16 +17,16 @@ from shardlift.store.journal import Journal
 Rows = dict[tuple[str, int], StepRow]
 
 
-def rows_of(task: Task) -> Rows:
+def index_step_rows(task: Task) -> Rows:
     """Return the task's sub-step rows, keyed by node and order.
 
     A last sub-step that is still open counts as SUCCESS, because its work is done.
     """
-    done = (replace(row, status=StepStatus.SUCCESS) if row.work_done else row for row in task.steps)
+    done = (replace(row, status=StepStatus.SUCCESS) if row.is_work_done else row for row in task.steps)
     return {(row.node, row.order): row for row in done}
 
 
-def is_last(rows: Rows, node: str, order: int) -> bool:
+def is_last_step(rows: Rows, node: str, order: int) -> bool:
     """Return whether this is the task's final sub-step and all others are done."""
     others = (row for key, row in rows.items() if key != (node, order))
     return order == SubStep.TASK_STATUS_UPDATE and all(row.status is StepStatus.SUCCESS for row in others)
@@ -43,36 +43,36 @@ class LastStep:
     waiting_for: str = ""
 
     @classmethod
-    def of(cls, journal: Journal, task: Task) -> LastStep:
+    def from_task(cls, journal: Journal, task: Task) -> LastStep:
         """Restore the final sub-step that an earlier executor of the task left open, if any."""
-        row = next((row for row in task.steps if row.work_done), None)
+        row = next((row for row in task.steps if row.is_work_done), None)
         if row is None:
             return cls(journal, task.id)
         return cls(journal, task.id, row.node, str(row.progress[WORK_DONE_AT]), str(row.progress.get("waiting_for")))
 
     @property
-    def ended(self) -> tuple[str, Mapping[str, object]] | None:
+    def result(self) -> tuple[str, Mapping[str, object]] | None:
         """The node and the evidence to record when the sub-step ends, or None if it is not open."""
         return None if self.node is None else (self.node, {WORK_DONE_AT: self.done_at})
 
-    async def keep_open(self, node: str, at: datetime) -> None:
+    async def mark_work_done(self, node: str, at: datetime) -> None:
         """Record that the last sub-step's work is done, but leave its status as RUNNING."""
         self.node, self.done_at = node, at.isoformat()
-        await self.report(None)
+        await self.report_wait(None)
 
-    async def report(self, waiting_for: str | None) -> None:
+    async def report_wait(self, waiting_for: str | None) -> None:
         """Report what the task is waiting for before it ends. None means that the cluster has to stabilize."""
         waiting_for = waiting_for or "the cluster to stabilize"
         if self.node is None or waiting_for == self.waiting_for:
             return
         self.waiting_for = waiting_for
         progress = {WORK_DONE_AT: self.done_at, "waiting_for": waiting_for}
-        await self.journal.progress(self.task_id, self.node, SubStep.TASK_STATUS_UPDATE, progress)
+        await self.journal.record_progress(self.task_id, self.node, SubStep.TASK_STATUS_UPDATE, progress)
 
-    async def report_spare(self, waiting_for: str | None) -> None:
+    async def report_spare_node_wait(self, waiting_for: str | None) -> None:
         """Report why a spare node has not been removed yet.
 
         The reason is also recorded on the task, because the last sub-step may not be open.
         """
-        await self.journal.waiting(self.task_id, Wait(WaitKind.OTHER, waiting_for) if waiting_for else None)
-        await self.report(waiting_for)
+        await self.journal.record_wait(self.task_id, Wait(WaitKind.OTHER, waiting_for) if waiting_for else None)
+        await self.report_wait(waiting_for)

@@ -45,7 +45,7 @@ class ClusterLoadBalancer:
     unreadable: str | None = None
     _turn: asyncio.Lock = field(default_factory=asyncio.Lock)
 
-    async def remove(self, node: Node, *, downtime: bool = False) -> tuple[str, tuple[str, ...] | None]:
+    async def remove_node(self, node: Node, *, downtime: bool = False) -> tuple[str, tuple[str, ...] | None]:
         """Remove the node from the load balancer, and return the hook's response and the node's pools (empty if none).
 
         May run twice. Nodes are removed one at a time, because the load balancer must keep some unless `downtime` is
@@ -53,36 +53,36 @@ class ClusterLoadBalancer:
         """
         client = self._require_client()
         async with self._turn:
-            removed = await self._removed(node.name)
+            removed = await self._find_removal(node.name)
             if removed is not None:
-                pools = _pools(removed)
+                pools = _parse_pools(removed)
             else:
-                pools = await self._retry(lambda: client.pools(node))
+                pools = await self._retry(lambda: client.list_pools(node))
                 if pools == ():
                     return "it was not sending traffic to the node", pools
                 before = None if pools is None else ",".join(pools)
                 await self.journal.add_change(self.task_id, TRAFFIC, layer="", key="", before=before, ours=node.name)
-            return await self._retry(lambda: client.remove(node, pools, downtime=downtime)), pools
+            return await self._retry(lambda: client.remove_node(node, pools, downtime=downtime)), pools
 
-    async def put_back(self, node: Node) -> str | None:
+    async def restore_node(self, node: Node) -> str | None:
         """Add the node back if Shardlift removed it, and return the hook's response. Raises HookError."""
-        removed = await self._removed(node.name)
+        removed = await self._find_removal(node.name)
         if removed is None:
             return None
         client = self._require_client()
-        answer = await self._retry(lambda: client.put_back(node, _pools(removed)))
-        for change in await self._open():
+        response = await self._retry(lambda: client.restore_node(node, _parse_pools(removed)))
+        for change in await self._load_open_changes():
             if change.ours == node.name:
-                await self.journal.change_restored(change.id, answer)
-        return answer
+                await self.journal.mark_change_restored(change.id, response)
+        return response
 
-    async def restore(self) -> tuple[str, ...]:
+    async def restore_all_nodes(self) -> tuple[str, ...]:
         """Add back every removed node that is up, and return a note for each of the others.
 
         Those stay in the undo log for the next attempt. A rejected canary stays out. Raises EngineError if the cluster
         does not report which nodes are up.
         """
-        changes = await self.journal.but_for_canary(await self._open())
+        changes = await self.journal.omit_canary_exclusions(await self._load_open_changes())
         if not changes:
             return ()
         if self.unreadable is not None:
@@ -90,22 +90,22 @@ class ClusterLoadBalancer:
         if self.client is None:  # the hook was deleted in the meantime, and the user was told which nodes were out
             for change in changes:
                 self.journal.lease.check()
-                await self.journal.change_restored(change.id, "the cluster no longer has a traffic hook")
+                await self.journal.mark_change_restored(change.id, "the cluster no longer has a traffic hook")
             return ()
-        notes, members = [], {member.name for member in await self.engine.nodes()}
+        notes, members = [], {member.name for member in await self.engine.fetch_nodes()}
         for name in dict.fromkeys(change.ours for change in changes):
             node = next((one for one in self.cluster.nodes if one.name == name), None)
-            if node is None or name not in members or not await self.engine.answers(name):
+            if node is None or name not in members or not await self.engine.is_reachable(name):
                 notes.append(f"{name} is down, and stays out of the load balancer until it is up")
                 continue
             try:
-                await self.put_back(node)
+                await self.restore_node(node)
             except HookError as error:
                 notes.append(f"{name} is not back in the load balancer yet ({error.message}); Shardlift will retry")
         return tuple(notes)
 
-    async def sessions(self, node: Node) -> int | None:
-        return await self._require_client().sessions(node)
+    async def count_sessions(self, node: Node) -> int | None:
+        return await self._require_client().count_sessions(node)
 
     async def _retry(self, act: Callable[[], Awaitable[T]]) -> T:
         """Retry a hook call a few times, because a load balancer can be unavailable for a second while it reloads."""
@@ -123,12 +123,12 @@ class ClusterLoadBalancer:
             raise HookError("the cluster has no traffic hook", remedy=advise("set one with `shardlift cluster hook`"))
         return self.client
 
-    async def _removed(self, name: str) -> SettingChange | None:
-        return next((change for change in await self._open() if change.ours == name), None)
+    async def _find_removal(self, name: str) -> SettingChange | None:
+        return next((change for change in await self._load_open_changes() if change.ours == name), None)
 
-    async def _open(self) -> tuple[SettingChange, ...]:
-        return tuple(change for change in await self.journal.open_changes() if change.kind == TRAFFIC)
+    async def _load_open_changes(self) -> tuple[SettingChange, ...]:
+        return tuple(change for change in await self.journal.list_unrestored_changes() if change.kind == TRAFFIC)
 
 
-def _pools(change: SettingChange) -> tuple[str, ...] | None:
+def _parse_pools(change: SettingChange) -> tuple[str, ...] | None:
     return None if change.before is None else tuple(change.before.split(","))

@@ -12,15 +12,15 @@ from dataclasses import replace
 from typing import Any, TypeVar
 
 from shardlift.execution.context import AbortedError, ClusterContext, StepFailedError
-from shardlift.execution.supervision import supervised
+from shardlift.execution.supervision import run_supervised
 from shardlift.hosts.activity import Activities, Activity
 from shardlift.hosts.protocol import Hosts, Provisioner
 from shardlift.model import Cluster, HostReport, Image, Severity, Task, TaskKind, Wait, WaitKind
 from shardlift.model.requests import Intent
 from shardlift.model.task import Preparation
-from shardlift.planning.rules.lists import check_hosts
+from shardlift.planning.rules.registry import check_hosts
 from shardlift.planning.rules.rule_input import RuleInput
-from shardlift.text.readable import some
+from shardlift.text.formatting import format_names
 from shardlift.text.remedy import advise, join_remedies
 
 T = TypeVar("T")
@@ -28,20 +28,20 @@ T = TypeVar("T")
 
 async def prepare_hosts(hosts: Hosts, cluster: Cluster, image: Image, intent: Intent) -> Mapping[str, HostReport]:
     """Stage the image on the hosts, and return their inspection reports."""
-    if intent.installs:
-        await hosts.prepare(image)
-    return await host_reports(hosts, cluster, image, intent)
+    if intent.should_install_image:
+        await hosts.prepare_image(image)
+    return await fetch_host_reports(hosts, cluster, image, intent)
 
 
-async def host_reports(hosts: Hosts, cluster: Cluster, image: Image, intent: Intent) -> Mapping[str, HostReport]:
+async def fetch_host_reports(hosts: Hosts, cluster: Cluster, image: Image, intent: Intent) -> Mapping[str, HostReport]:
     """Return each host's inspection report by node name. Empty if Shardlift does not operate on the hosts."""
-    if intent.policy.operated:
+    if intent.policy.is_operator_managed:
         return {}
     if intent.kind is TaskKind.UPGRADING:
-        return await (hosts.inspect if intent.rehearse else hosts.preview)(cluster.nodes, image)
+        return await (hosts.inspect_hosts if intent.rehearse else hosts.preview_upgrade)(cluster.nodes, image)
     # A node that moves is not restarted on its current host.
     staying = [node for node in cluster.nodes if node.name in (intent.chosen or ()) and node.name not in intent.hosts]
-    reports = await hosts.inspect_start(staying)
+    reports = await hosts.inspect_startup(staying)
     return {name: replace(report, scripted=bool(intent.policy.script)) for name, report in reports.items()}
 
 
@@ -51,13 +51,13 @@ async def prepare_task(context: ClusterContext, task: Task) -> None:
     moves = {node.name: node.host.name for node in task.plan.nodes if node.host}
     rehearse = task.to_prepare is Preparation.REHEARSE
     intent = Intent(task.kind, task.strategy, chosen, hosts=moves, policy=task.policy, rehearse=rehearse)
-    reports = await shown(context, task, prepare_hosts(hosts, cluster, image, intent))
+    reports = await run_with_host_progress(context, task, prepare_hosts(hosts, cluster, image, intent))
     rule_input = RuleInput(
         seen=await context.engine.observe(readiness=True),
         cluster=cluster,
         image=image,
         strategy=task.strategy,
-        image_plugins=await hosts.image_plugins(image),
+        image_plugins=await hosts.list_image_plugins(image),
         kind=task.kind,
         chosen=chosen,
         operated=not isinstance(hosts, Provisioner),
@@ -72,29 +72,29 @@ async def prepare_task(context: ClusterContext, task: Task) -> None:
         )
 
 
-async def shown(context: ClusterContext, task: Task, work: Coroutine[Any, Any, T]) -> T:
+async def run_with_host_progress(context: ClusterContext, task: Task, work: Coroutine[Any, Any, T]) -> T:
     """Run host preparation work while reporting each host's activity on the task. Raises AbortedError."""
     journal, activities = context.journal, Activities()
-    said: Wait | None = None
+    reported: Wait | None = None
 
-    async def tick() -> None:
-        nonlocal said
-        if (await journal.control(task.id)).aborting:
+    async def report_progress() -> None:
+        nonlocal reported
+        if (await journal.load_control_state(task.id)).aborting:
             raise AbortedError("an operator aborted the task while its hosts were being prepared")
-        if (waits := preparing(activities.of(task.cluster_id))) != said:
-            await journal.waiting(task.id, waits)
-            said = waits
+        if (waits := describe_preparation_wait(activities.list_for_cluster(task.cluster_id))) != reported:
+            await journal.record_wait(task.id, waits)
+            reported = waits
 
-    with activities.recording(task.cluster_id):
-        result = await supervised(work, tick)
-    if said is not None:
-        await journal.waiting(task.id, None)
+    with activities.record(task.cluster_id):
+        result = await run_supervised(work, report_progress)
+    if reported is not None:
+        await journal.record_wait(task.id, None)
     return result
 
 
-def preparing(activities: Iterable[Activity] = ()) -> Wait:
+def describe_preparation_wait(activities: Iterable[Activity] = ()) -> Wait:
     """Build the wait status of a task whose hosts are being prepared, listing their current activities."""
-    now = {one.node: one.what for one in activities if not one.ended}
-    by_work = {what: [name for name in now if now[name] == what] for what in now.values()}
-    listed = "; ".join(f"{some(names)}: {what}" for what, names in by_work.items())
-    return Wait(WaitKind.PREPARE, f"its hosts to be prepared{f' ({listed})' if listed else ''}", {"hosts": now})
+    current = {activity.node: activity.what for activity in activities if not activity.ended}
+    by_work = {what: [name for name in current if current[name] == what] for what in current.values()}
+    listed = "; ".join(f"{format_names(names)}: {what}" for what, names in by_work.items())
+    return Wait(WaitKind.PREPARE, f"its hosts to be prepared{f' ({listed})' if listed else ''}", {"hosts": current})

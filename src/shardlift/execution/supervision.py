@@ -14,7 +14,7 @@ _TICK_S = 1.0
 T = TypeVar("T")
 
 
-async def supervised(work: Coroutine[Any, Any, T], tick: Callable[[], Awaitable[None]]) -> T:
+async def run_supervised(work: Coroutine[Any, Any, T], tick: Callable[[], Awaitable[None]]) -> T:
     """Run `work` while calling `tick` every second.
 
     If `tick` raises, the work is canceled and can clean up. A StoreError is the exception: the next tick tries again.

@@ -11,19 +11,19 @@ from typing import TypeVar
 import structlog
 
 from shardlift.errors import EngineError
-from shardlift.execution.cluster_settings import hold_cluster
+from shardlift.execution.cluster_settings import apply_task_settings
 from shardlift.execution.context import ClusterContext, StepContext
-from shardlift.execution.host_work.by_program import program_in
-from shardlift.execution.last_step import rows_of
+from shardlift.execution.host_work.host_command import get_host_command_progress
+from shardlift.execution.last_step import index_step_rows
 from shardlift.execution.nodes.resume_state import ResumeState
 from shardlift.execution.undo_log import UndoLog
 from shardlift.model import EXCLUDE_NAME, NodePlan, StepStatus, SubStep, Task, TaskKind, WaitKind
-from shardlift.store.journal import Control
+from shardlift.store.journal import TaskControlState
 
 _log = structlog.get_logger(__name__)
 _ENGINE_ATTEMPTS, _ENGINE_PAUSE_FIRST_S = 5, 0.5
-_LONG_S = 600.0  # after this much work, an error is unrelated to the previous one
-_COUNT_S = 300.0  # a recovery can take hours, and only its byte count shows progress
+_RETRY_RESET_S = 600.0  # after this much work, an error is unrelated to the previous one
+_COUNT_INTERVAL_S = 300.0  # a recovery can take hours, and only its byte count shows progress
 
 T = TypeVar("T")
 
@@ -32,7 +32,7 @@ class NewExecutorNeededError(Exception):
     """The task must continue with a new executor: a node's address changed, or an abort preceded a rejection."""
 
 
-class Stop(Exception):  # noqa: N818  (control flow, not a program error)
+class StopRun(Exception):  # noqa: N818  (control flow, not a program error)
     """Raised to end the run after a sub-step's failure has been recorded in the journal."""
 
     def __init__(self, node: str, step: SubStep, message: str) -> None:
@@ -50,7 +50,7 @@ class TaskRun:
         self.context = context
         self.task = task
         self.undo_log = UndoLog(context.journal, context.engine, task.id, task.plan.removable_settings)
-        self.rows = rows_of(task)
+        self.rows = index_step_rows(task)
         self.resume_state = ResumeState(
             task.id,
             context.cluster,
@@ -59,18 +59,18 @@ class TaskRun:
             context.journal,
             self.rows,
             context.image,
-            task.policy.operated,
+            task.policy.is_operator_managed,
         )
-        self._also_away = {
-            node.name: frozenset(other.name for other in batch if other is not node) | node.spares_away
+        self._also_down = {
+            node.name: frozenset(other.name for other in batch if other is not node) | node.stopped_spares
             for batch in task.plan.batches
             for node in batch
         }
         self._batches = tuple(frozenset(node.name for node in batch) for batch in task.plan.batches)
-        self._number = {name: number for number, batch in enumerate(self._batches) for name in batch}
+        self._batch_index = {name: number for number, batch in enumerate(self._batches) for name in batch}
         self.relocated = False
         self._since_ms = int(task.created_at.timestamp() * 1000)
-        self._count_at_s = context.clock.elapsed_s() + _COUNT_S
+        self._count_at_s = context.clock.elapsed_s() + _COUNT_INTERVAL_S
 
     async def retry(self, work: Callable[[], Awaitable[T]]) -> T:
         """Run `work`, retrying with exponential backoff on EngineError.
@@ -79,62 +79,64 @@ class TaskRun:
         """
         clock, failed = self.context.clock, 0
         while True:  # until success or too many failures
-            begun_s = clock.elapsed_s()
+            start_s = clock.elapsed_s()
             try:
                 return await work()
             except EngineError as error:
-                failed = 1 if clock.elapsed_s() - begun_s > _LONG_S else failed + 1
+                failed = 1 if clock.elapsed_s() - start_s > _RETRY_RESET_S else failed + 1
                 if failed == _ENGINE_ATTEMPTS:
                     raise
                 _log.info("the cluster did not respond, retrying", task=self.task.id, error=error.message)
             await clock.sleep(_ENGINE_PAUSE_FIRST_S * 2 ** (failed - 1))
 
-    async def hold(self) -> None:
+    async def apply_cluster_settings(self) -> None:
         """Apply the cluster settings that stay in effect for the duration of the task."""
-        await hold_cluster(self.undo_log, self.context.engine, self.task.plan)
+        await apply_task_settings(self.undo_log, self.context.engine, self.task.plan)
         canary = next((node for node in self.task.plan.nodes if node.canary and node.drained), None)
-        if canary is None or (await self.context.journal.control(self.task.id)).approved:
+        if canary is None or (await self.context.journal.load_control_state(self.task.id)).approved:
             return
-        if self.done(canary.name, SubStep.DATA_MIGRATION) and not self.done(canary.name, SubStep.CLUSTER_REJOIN):
+        if self.is_step_done(canary.name, SubStep.DATA_MIGRATION) and not self.is_step_done(
+            canary.name, SubStep.CLUSTER_REJOIN
+        ):
             # If the task failed before this retry, Shardlift removed the exclusion with all other settings.
-            await self.undo_log.add_token(EXCLUDE_NAME, canary.name)
+            await self.undo_log.add_list_item(EXCLUDE_NAME, canary.name)
 
-    def done_nodes(self) -> list[str]:
-        return [name for name in self.task.total if self.done(name, SubStep.TASK_STATUS_UPDATE)]
+    def list_finished_nodes(self) -> list[str]:
+        return [name for name in self.task.total if self.is_step_done(name, SubStep.TASK_STATUS_UPDATE)]
 
-    def done(self, node: str, step: SubStep) -> bool:
+    def is_step_done(self, node: str, step: SubStep) -> bool:
         return self.rows[node, step].status is StepStatus.SUCCESS
 
-    async def count_recoveries(self) -> None:
-        seen = await self.context.engine.recoveries()
-        mine = [(one.key, one.bytes) for one in seen if one.started_at_ms >= self._since_ms]
-        if mine:
-            await self.context.journal.add_recoveries(self.task.id, mine)
+    async def record_recoveries(self) -> None:
+        recoveries = await self.context.engine.fetch_recoveries()
+        recent = [(one.key, one.bytes) for one in recoveries if one.started_at_ms >= self._since_ms]
+        if recent:
+            await self.context.journal.add_recoveries(self.task.id, recent)
 
-    async def relocate(self, plan: NodePlan, address: str) -> None:
+    async def record_node_address(self, plan: NodePlan, address: str) -> None:
         moved = self.context.relocated(plan.name, address, plan.host)
-        await self.context.journal.node_moved(moved.node(plan.name), moved.access)
+        await self.context.journal.record_node_move(moved.get_node(plan.name), moved.access)
         self.relocated = True
 
     def create_context(self, plan: NodePlan, step: SubStep, must_finish: Callable[[], bool]) -> StepContext:
         context, task_id = self.context, self.task.id
 
-        async def report(progress: Mapping[str, object]) -> None:
-            await context.journal.progress(task_id, plan.name, step, progress)
+        async def report_progress(progress: Mapping[str, object]) -> None:
+            await context.journal.record_progress(task_id, plan.name, step, progress)
             if "shards_left" in progress and context.clock.elapsed_s() >= self._count_at_s:
-                self._count_at_s = context.clock.elapsed_s() + _COUNT_S
+                self._count_at_s = context.clock.elapsed_s() + _COUNT_INTERVAL_S
                 with suppress(EngineError):
-                    await self.count_recoveries()
+                    await self.record_recoveries()
 
-        async def control() -> Control:
-            now = await context.journal.control(task_id)
-            return replace(now, aborting=False) if must_finish() and step <= SubStep.NODE_SHUTDOWN else now
+        async def load_control() -> TaskControlState:
+            current = await context.journal.load_control_state(task_id)
+            return replace(current, aborting=False) if must_finish() and step <= SubStep.NODE_SHUTDOWN else current
 
         row = self.rows[plan.name, step]
         return StepContext(
             task_id=task_id,
             cluster=context.cluster,
-            node=context.cluster.node(plan.name),
+            node=context.cluster.get_node(plan.name),
             plan=plan,
             strategy=self.task.strategy,
             image=context.image,
@@ -145,15 +147,15 @@ class TaskRun:
             undo_log=self.undo_log,
             load_balancer=context.load_balancer,
             evidence_of=lambda earlier: self.rows[plan.name, earlier].evidence,
-            report=report,
-            count_recoveries=self.count_recoveries,
-            control=control,
+            report=report_progress,
+            count_recoveries=self.record_recoveries,
+            control=load_control,
             check_lease=context.journal.lease.check,
-            relocate=partial(self.relocate, plan),
+            relocate=partial(self.record_node_address, plan),
             policy=self.task.policy,
-            also_away=self._also_away[plan.name],
-            other_program=program_in(row.progress),
+            also_away=self._also_down[plan.name],
+            other_program=get_host_command_progress(row.progress),
             approval_wait=row.waits if row.waits is not None and row.waits.kind is WaitKind.APPROVAL else None,
             restarts=self.task.kind is TaskKind.REBOOTING,
-            upgraded_batches=self._batches[: self._number[plan.name]],
+            upgraded_batches=self._batches[: self._batch_index[plan.name]],
         )

@@ -34,32 +34,32 @@ class Activities:
     """The host activities of the requests that this process is handling, by cluster."""
 
     def __init__(self) -> None:
-        self._of_cluster: dict[str, list[Activity]] = {}
+        self._by_cluster: dict[str, list[Activity]] = {}
 
-    def of(self, cluster_id: str) -> tuple[Activity, ...]:
-        return tuple(self._of_cluster.get(cluster_id, ()))
+    def list_for_cluster(self, cluster_id: str) -> tuple[Activity, ...]:
+        return tuple(self._by_cluster.get(cluster_id, ()))
 
     @contextmanager
-    def recording(self, cluster_id: str) -> Iterator[None]:
-        """Collect the activities that the block reports with `doing`. They are discarded when it exits."""
-        mine: list[Activity] = []
-        self._of_cluster.setdefault(cluster_id, mine)
-        token = _recorded.set(mine)
+    def record(self, cluster_id: str) -> Iterator[None]:
+        """Collect the activities that the block reports with `track_activity`. They are discarded when it exits."""
+        activities: list[Activity] = []
+        self._by_cluster.setdefault(cluster_id, activities)
+        token = _recorded.set(activities)
         try:
             yield
         finally:
             _recorded.reset(token)
-            if self._of_cluster.get(cluster_id) is mine:
-                del self._of_cluster[cluster_id]
+            if self._by_cluster.get(cluster_id) is activities:
+                del self._by_cluster[cluster_id]
 
 
 @contextmanager
-def doing(node: str, what: str) -> Iterator[Activity]:
+def track_activity(node: str, description: str) -> Iterator[Activity]:
     """Report an activity on the node's host for the duration of the block.
 
     Has no effect unless the current request is recording activities.
     """
-    activity = Activity(node, what)
+    activity = Activity(node, description)
     if (recorded := _recorded.get()) is not None:
         recorded.append(activity)
     try:

@@ -8,7 +8,7 @@ from shardlift.model.cluster import COMPOSE, COMPOSE_SSH, HERE
 
 
 @dataclass(frozen=True, slots=True)
-class Kind:
+class ClusterType:
     """The static properties of a cluster type.
 
     `created`: Shardlift creates and deletes these clusters, with up to `nodes_max` nodes. All others are adopted.
@@ -30,22 +30,22 @@ class Kind:
     compose: bool = False
 
     @property
-    def local(self) -> bool:
+    def is_local(self) -> bool:
         """Whether the nodes run on the same machine as the state directory."""
         return self.created or self.bound
 
 
 KINDS = {
-    "local": Kind(created=True, nodes_max=200),
-    "sim": Kind(created=True, nodes_max=1000, real=False),
-    ADOPTED: Kind(canary=True, by_hand=True),
-    SSH: Kind(canary=True, sited=True),
-    HERE: Kind(canary=True, bound=True),
-    COMPOSE: Kind(canary=True, bound=True, compose=True),
-    COMPOSE_SSH: Kind(canary=True, sited=True, compose=True),
+    "local": ClusterType(created=True, nodes_max=200),
+    "sim": ClusterType(created=True, nodes_max=1000, real=False),
+    ADOPTED: ClusterType(canary=True, by_hand=True),
+    SSH: ClusterType(canary=True, sited=True),
+    HERE: ClusterType(canary=True, bound=True),
+    COMPOSE: ClusterType(canary=True, bound=True, compose=True),
+    COMPOSE_SSH: ClusterType(canary=True, sited=True, compose=True),
 }
 CREATED_KINDS = tuple(name for name, kind in KINDS.items() if kind.created)
-LOCAL_KINDS = tuple(name for name, kind in KINDS.items() if kind.local)
+LOCAL_KINDS = tuple(name for name, kind in KINDS.items() if kind.is_local)
 
 
 def select_driver(access: Access) -> str:
@@ -57,7 +57,7 @@ def select_driver(access: Access) -> str:
     return HERE if access.ssh.machine else SSH
 
 
-def kind_of(driver: str) -> Kind:
+def get_cluster_type(driver: str) -> ClusterType:
     if driver not in KINDS:
         raise UsageError(
             f"unknown driver {driver!r}",

@@ -1,7 +1,7 @@
 """The interfaces through which Shardlift manages the files and processes on a node's host.
 
-`Hosts` only inspects nodes. A `Driver` also stops, changes and starts them. `Machines`, `Provisioner`, `Revertible` and
-`Keeper` each add one capability.
+`Hosts` only inspects nodes. A `Driver` also stops, changes and starts them. `MachineDriver`, `Provisioner`,
+`RevertDriver` and `RollbackDriver` each add one capability.
 """
 
 # ruff: noqa: ARG002  # the methods name their arguments for those that implement them
@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from typing import Protocol, TypeVar, cast
 
 from shardlift.errors import DriverError
-from shardlift.hosts.at_once import on_each
+from shardlift.hosts.concurrency import map_concurrently
 from shardlift.model import (
     Finding,
     ForcedZones,
@@ -22,13 +22,13 @@ from shardlift.model import (
     Image,
     NewHost,
     Node,
-    NodeSeen,
-    PluginSeen,
+    ObservedNode,
+    ObservedPlugin,
     Rehearsal,
     Version,
 )
-from shardlift.model.comparison import Reply, Request, Room
-from shardlift.system.program import Ended
+from shardlift.model.comparison import Reply, Request, SandboxCapacity
+from shardlift.system.subprocesses import ProgramResult
 from shardlift.text.log_cause import find_cause
 
 
@@ -37,7 +37,7 @@ class HostUnreachableError(DriverError):
 
 
 @dataclass(frozen=True, slots=True)
-class Completed:
+class CompletedCommand:
     """The result of a command that finished on a host. A lost connection raises HostUnreachableError instead.
 
     If a signal terminated the command, `code` is 128 plus the signal number.
@@ -60,15 +60,15 @@ class Host(Protocol):
 
     name: str
 
-    async def run(self, argv: Sequence[str], *, stdin: bytes = b"", timeout_s: float) -> Completed:
+    async def run(self, argv: Sequence[str], *, stdin: bytes = b"", timeout_s: float) -> CompletedCommand:
         """Run the command as the login user."""
 
-    async def as_root(self, argv: Sequence[str], *, stdin: bytes = b"", timeout_s: float) -> Completed:
+    async def run_as_root(self, argv: Sequence[str], *, stdin: bytes = b"", timeout_s: float) -> CompletedCommand:
         """Run the command as root."""
 
 
 @dataclass(frozen=True, slots=True)
-class ProcessSeen:
+class EngineProcess:
     """A running engine process, identified by its PID and start time because the kernel reuses PIDs."""
 
     pid: int
@@ -76,7 +76,7 @@ class ProcessSeen:
 
 
 @dataclass(frozen=True, slots=True)
-class Stopped:
+class StopResult:
     """The result of stopping a process. `already`: it was not running. `killed`: it timed out after SIGTERM."""
 
     already: bool
@@ -90,12 +90,12 @@ class Backup:
 
     digest: str
     files: tuple[str, ...]
-    plugins: tuple[PluginSeen, ...]
+    plugins: tuple[ObservedPlugin, ...]
     links: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
-class Restored:
+class ConfigRestoreResult:
     """The result of restoring a node's configuration.
 
     `already`: an earlier call had already done the work.
@@ -111,7 +111,7 @@ class Restored:
 
 
 @dataclass(frozen=True, slots=True)
-class Foreseen:
+class MovePreview:
     """The findings and file changes that a set of node moves would produce.
 
     Diffs are keyed by node, with passwords masked. `staying`: on its current host. `arriving`: on its new host.
@@ -125,16 +125,16 @@ class Foreseen:
 class Sandbox(ABC):
     """An isolated single-node engine on a node's host, with that node's plugins and word lists.
 
-    It is reachable only through `Sandbox.ask`. Methods raise DriverError, whose message never contains request or
-    response data.
+    It is reachable only through `Sandbox.send_requests`. Methods raise DriverError, whose message never contains
+    request or response data.
     """
 
     @abstractmethod
-    async def room(self) -> Room:
+    async def fetch_capacity(self) -> SandboxCapacity:
         """Return the host resources available for the sandbox. Read-only."""
 
     @abstractmethod
-    async def bring(self, image: Image) -> None:
+    async def stage_release(self, image: Image) -> None:
         """Stage a release on the host, unless the node already has it."""
 
     @abstractmethod
@@ -148,7 +148,7 @@ class Sandbox(ABC):
         """
 
     @abstractmethod
-    async def ask(self, requests: Sequence[Request], *, each_s: int) -> list[Reply]:
+    async def send_requests(self, requests: Sequence[Request], *, each_s: int) -> list[Reply]:
         """Send requests sequentially. An empty list only renews the idle deadline.
 
         Returns as many leading responses as fit in 4 MiB, and at least one. The next request may also have been sent.
@@ -162,8 +162,8 @@ class Sandbox(ABC):
 class Hosts(ABC):
     """The host queries available for every cluster. Methods raise DriverError with a cause and remedy.
 
-    `inspects`: the hosts can be inspected. This leaves files on them until `Hosts.tidy`, so concurrent requests would
-    interfere.
+    `inspects`: the hosts can be inspected. This leaves files on them until `Hosts.clean_up`, so concurrent requests
+    would interfere.
     `by_hand`: an operator may do the host work instead of Shardlift.
     `prepares_at_once`: image preparation completes immediately.
     """
@@ -171,38 +171,40 @@ class Hosts(ABC):
     inspects, by_hand, prepares_at_once = False, True, False
 
     @abstractmethod
-    async def process(self, node: Node) -> ProcessSeen | None:
+    async def find_process(self, node: Node) -> EngineProcess | None:
         """Return the node's running process, or None. Also finds an engine that was started manually."""
 
-    async def processes(self, nodes: Sequence[Node], members: Mapping[str, NodeSeen]) -> Sequence[ProcessSeen | None]:
+    async def find_processes(
+        self, nodes: Sequence[Node], members: Mapping[str, ObservedNode]
+    ) -> Sequence[EngineProcess | None]:
         """Return the process of each node. `members`: the current cluster members, by name."""
-        return await on_each(nodes, self.process)
+        return await map_concurrently(nodes, self.find_process)
 
     @abstractmethod
-    async def log_tail(self, node: Node, lines: int = 40) -> tuple[str, ...]:
+    async def read_log_tail(self, node: Node, lines: int = 40) -> tuple[str, ...]:
         """Return the last lines that the engine has logged or printed, oldest first. May be empty."""
 
     async def explain_exit(self, node: Node) -> str:
         """Return why the engine's last start failed, as one line without passwords. Empty if nothing records it."""
-        return find_cause(await self.log_tail(node))
+        return find_cause(await self.read_log_tail(node))
 
     @abstractmethod
-    async def prepare(self, image: Image) -> None:
+    async def prepare_image(self, image: Image) -> None:
         """Download, verify and unpack the image on the host. Shardlift calls this before it stops any node."""
 
     @abstractmethod
-    async def image_ready(self, image: Image, node: Node | None = None) -> bool:
+    async def is_image_ready(self, image: Image, node: Node | None = None) -> bool:
         """Return whether the image has been prepared on the node's host, or on all hosts if no node is given."""
 
-    async def java_problem(self, image: Image) -> str | None:
+    async def find_java_problem(self, image: Image) -> str | None:
         """Return why no JVM on the host can run the image, or None if one can."""
         return None
 
-    async def image_plugins(self, image: Image) -> tuple[PluginSeen, ...] | None:
+    async def list_image_plugins(self, image: Image) -> tuple[ObservedPlugin, ...] | None:
         """Return the plugins in a prepared image, or None if unknown."""
         return None
 
-    async def inspect(self, nodes: Collection[Node], rehearse: Image | None = None) -> Mapping[str, HostReport]:
+    async def inspect_hosts(self, nodes: Collection[Node], rehearse: Image | None = None) -> Mapping[str, HostReport]:
         """Inspect each node's host for an upgrade. Return reports by node name, or nothing without host access.
 
         The only side effect is a package index refresh. If an image is given, also test-start a copy of each node with
@@ -210,11 +212,11 @@ class Hosts(ABC):
         """
         return {}
 
-    async def preview(self, nodes: Collection[Node], image: Image) -> Mapping[str, HostReport]:
+    async def preview_upgrade(self, nodes: Collection[Node], image: Image) -> Mapping[str, HostReport]:
         """Inspect the hosts for an upgrade to this image, without a rehearsal. The image need not be prepared."""
-        return await self.inspect(nodes)
+        return await self.inspect_hosts(nodes)
 
-    async def inspect_start(self, nodes: Collection[Node]) -> Mapping[str, HostReport]:
+    async def inspect_startup(self, nodes: Collection[Node]) -> Mapping[str, HostReport]:
         """Check only whether each node can restart. Return reports by node name, or nothing without host access.
 
         Read-only, and queries no package repository. If a host cannot be queried, its report contains the reason and no
@@ -223,14 +225,14 @@ class Hosts(ABC):
         return {}
 
     @abstractmethod
-    async def survey(self, node: Node, host: str) -> NewHost:
+    async def inspect_new_host(self, node: Node, host: str) -> NewHost:
         """Inspect the host that a node would move to. Raises DriverError if the node cannot move there."""
 
-    def sandbox(self, node: Node, *, key: str) -> Sandbox:
+    def get_sandbox(self, node: Node, *, key: str) -> Sandbox:
         """Return a comparison sandbox on the node's host. Available only if `inspects` is true."""
         raise DriverError("the hosts of this cluster have no sandbox", remedy="adopt it with --ssh")
 
-    async def tidy(self, *, key: str, hosts: Collection[str] = ()) -> None:
+    async def clean_up(self, *, key: str, hosts: Collection[str] = ()) -> None:
         """Remove everything that a finished task left on the hosts.
 
         `hosts`: the addresses of hosts that nodes moved to or were planned to move to.
@@ -242,11 +244,11 @@ class Driver(Hosts):
     """Hosts that Shardlift manages directly: over SSH, locally or in the simulator.
 
     Every method is idempotent. `key` is a task ID that links repeated calls from the same task. Drivers with more
-    capabilities also inherit from `Machines`, `Provisioner`, `Revertible` or `Keeper`.
+    capabilities also inherit from `MachineDriver`, `Provisioner`, `RevertDriver` or `RollbackDriver`.
     """
 
     @abstractmethod
-    async def start(self, node: Node, *, bootstrap: tuple[str, ...] = ()) -> ProcessSeen:
+    async def start(self, node: Node, *, bootstrap: tuple[str, ...] = ()) -> EngineProcess:
         """Start the engine unless it is running, without waiting for HTTP. Never starts it twice, even after a crash.
 
         `bootstrap`: the names of the initial master nodes, only for a cluster's first start.
@@ -263,7 +265,7 @@ class Driver(Hosts):
 
     async def is_unchanged(self, node: Node, *, key: str) -> bool:
         """Return whether a failed installation has finished and is known to have left the node's release unchanged."""
-        return await self.current_image(node) == node.image_id
+        return await self.fetch_image_id(node) == node.image_id
 
     async def confirm_data_paths(self, node: Node, *, key: str, node_id: str) -> None:
         """Raise DriverError unless the node's data paths are verified and can be emptied. Call before stopping the
@@ -279,53 +281,55 @@ class Driver(Hosts):
         """Update shared files and Kibana or Dashboards after all nodes run the same version."""
 
     @abstractmethod
-    async def stop(self, node: Node, *, timeout_s: float) -> Stopped:
+    async def stop(self, node: Node, *, timeout_s: float) -> StopResult:
         """Send SIGTERM and wait up to `timeout_s`. If the process is still running, send SIGKILL and wait 10 s more."""
 
     @abstractmethod
-    async def backup(self, node: Node, *, key: str) -> Backup:
+    async def back_up_config(self, node: Node, *, key: str) -> Backup:
         """Back up the node's configuration and its list of plugins, once per key. Later calls return the same backup.
 
-        If someone changes the configuration before `restore` has rebuilt it, a later call updates the backup.
+        If someone changes the configuration before `restore_config` has rebuilt it, a later call updates the backup.
         """
 
     @abstractmethod
-    async def current_image(self, node: Node) -> str | None:
+    async def fetch_image_id(self, node: Node) -> str | None:
         """Return the ID of the image installed for the node, or None if it has no engine."""
 
     @abstractmethod
-    async def installed_version(self, node: Node) -> Version | None:
+    async def fetch_installed_version(self, node: Node) -> Version | None:
         """Return the version that the node would start with, according to the files on the host, or None if unknown."""
 
     @abstractmethod
-    async def switch(self, node: Node, image: Image, *, key: str, fresh_data: bool) -> bool:
+    async def switch_image(self, node: Node, image: Image, *, key: str, fresh_data: bool) -> bool:
         """Switch a stopped node to this image with one atomic rename. With `fresh_data`, also empty its data directory.
 
-        The old data stays on the host until `discard`. Returns False if an earlier call already did this. Raises
-        DriverError if the node is running.
+        The old data stays on the host until `discard_old_data`. Returns False if an earlier call already did this.
+        Raises DriverError if the node is running.
         """
 
     @abstractmethod
-    async def restore(self, node: Node, image: Image, *, key: str, zone: str | None = None) -> Restored:
+    async def restore_config(
+        self, node: Node, image: Image, *, key: str, zone: str | None = None
+    ) -> ConfigRestoreResult:
         """Adapt the node's configuration to the image. Requires a backup with the same key.
 
         `zone`: the node's new zone, or None to keep the configured one.
         """
 
     @abstractmethod
-    async def plugins(self, node: Node) -> tuple[PluginSeen, ...]:
+    async def list_plugins(self, node: Node) -> tuple[ObservedPlugin, ...]:
         """Return the plugins of the node's current engine, sorted by name."""
 
     @abstractmethod
     async def run_script(
         self, node: Node, script: bytes, *, key: str, environment: Mapping[str, str], timeout_s: float
-    ) -> Ended:
+    ) -> ProgramResult:
         """Run an operator's script on the host of the node, never as root unless Shardlift logs in as root.
 
         It runs once per key. After a failure, the next call runs it again.
         """
 
-    async def script_and_reboot_done(self, node: Node, *, key: str, script: bool, reboot: bool) -> bool:
+    async def is_host_maintenance_done(self, node: Node, *, key: str, script: bool, reboot: bool) -> bool:
         """Return whether the task's script is known to have succeeded and the host to have rebooted. Read-only.
 
         `script`, `reboot`: which of the two the task requires.
@@ -333,40 +337,41 @@ class Driver(Hosts):
         return False
 
     @abstractmethod
-    async def discard(self, node: Node, *, key: str) -> None:
+    async def discard_old_data(self, node: Node, *, key: str) -> None:
         """Delete the old data and the script stored for this key, after work on the node has finished."""
 
-    async def prepare_return(self, node: Node, image: Image, *, upgrade: str) -> None:
+    async def prepare_rejection(self, node: Node, image: Image, *, upgrade: str) -> None:
         """Stage the node's previous image on its host, and require the backup made by the `upgrade` task.
 
         The node may be running.
         """
-        await self.prepare(image)
+        await self.prepare_image(image)
 
-    async def take_back(self, node: Node, image: Image, *, key: str, upgrade: str) -> Restored:
+    async def revert_canary(self, node: Node, image: Image, *, key: str, upgrade: str) -> ConfigRestoreResult:
         """Revert a stopped node to its pre-upgrade image, with an empty data directory.
 
         Plugins, settings, JVM options and the keystore are restored from the backup for `upgrade`, without the initial
-        master nodes setting. A backup for `key` is also required. The newer data stays on the host until `discard`.
+        master nodes setting. A backup for `key` is also required. The newer data stays on the host until
+        `discard_old_data`.
 
         Empty the data directory last: after a failure, the new version may be started again and must not find it empty.
         """
-        changed = await self.switch(node, image, key=key, fresh_data=False)
-        changed |= await self.switch(node, image, key=key, fresh_data=True)
-        return Restored(already=not changed, translated=(), kept=())
+        changed = await self.switch_image(node, image, key=key, fresh_data=False)
+        changed |= await self.switch_image(node, image, key=key, fresh_data=True)
+        return ConfigRestoreResult(already=not changed, translated=(), kept=())
 
 
-class Machines(Driver):
+class MachineDriver(Driver):
     """A driver for nodes on dedicated machines. It can reboot hosts and move nodes between them."""
 
-    async def foresee_moves(
+    async def preview_moves(
         self, hosts: Mapping[str, NewHost], to_zones: Mapping[str, str], forced: ForcedZones | None
-    ) -> Foreseen:
+    ) -> MovePreview:
         """Return the findings and file changes for moving these nodes in the given order. Read-only."""
-        return Foreseen()
+        return MovePreview()
 
     @abstractmethod
-    async def move_in(self, node: Node, host: NewHost, *, key: str, zone: str | None) -> None:
+    async def prepare_new_host(self, node: Node, host: NewHost, *, key: str, zone: str | None) -> None:
         """Install the node's release, plugins, configuration, keystore and certificates on the new host.
 
         The node does not move yet. A copy of it is test-started there in a sandbox without a network, unless one has
@@ -375,13 +380,15 @@ class Machines(Driver):
         """
 
     @abstractmethod
-    async def follow_move(self, node: Node, host: NewHost, *, key: str) -> tuple[str, ...]:
+    async def update_seed_hosts(self, node: Node, host: NewHost, *, key: str) -> tuple[str, ...]:
         """Write the new address into the configuration of all other nodes. Return the diffs."""
 
-    async def follow_return(self, node: Node, host: NewHost, *, key: str) -> None:
+    async def revert_seed_hosts(self, node: Node, host: NewHost, *, key: str) -> None:
         """Restore the old address in the other nodes' configuration after the node has returned to its old host."""
 
-    async def write_forced(self, forced: ForcedZones, to_zones: Mapping[str, str], *, key: str) -> tuple[str, ...]:
+    async def write_forced_zones(
+        self, forced: ForcedZones, to_zones: Mapping[str, str], *, key: str
+    ) -> tuple[str, ...]:
         """Update the forced awareness zones in every file that sets them.
 
         Return a message for each node that failed.
@@ -393,7 +400,7 @@ class Machines(Driver):
         """Enable or disable the node on the host at its address. An enabled node starts when the host boots."""
 
     @abstractmethod
-    async def reboot_problem(self, nodes: Collection[Node]) -> str | None:
+    async def find_reboot_problem(self, nodes: Collection[Node]) -> str | None:
         """Return why these nodes' hosts cannot be rebooted one at a time, or None if they can."""
 
     @abstractmethod
@@ -405,28 +412,28 @@ class Provisioner(Driver):
     """A driver for nodes that Shardlift creates. It can add and delete nodes, and transfer their data directories."""
 
     @abstractmethod
-    async def allocate(self, count: int, taken: frozenset[str]) -> tuple[tuple[str, int, int], ...]:
+    async def allocate_endpoints(self, count: int, taken: frozenset[str]) -> tuple[tuple[str, int, int], ...]:
         """Return (address, HTTP port, transport port) for each new node. No address is in `taken`."""
 
     @abstractmethod
-    async def create(self, node: Node, image: Image, *, seeds: tuple[Node, ...], heap_mib: int) -> None:
+    async def create_node(self, node: Node, image: Image, *, seeds: tuple[Node, ...], heap_mib: int) -> None:
         """Create the node's files: configuration, data, logs, engine link. `seeds` are all nodes of its cluster."""
 
     @abstractmethod
-    async def hand_over(self, source: Node, target: Node, *, key: str) -> bool:
+    async def transfer_data(self, source: Node, target: Node, *, key: str) -> bool:
         """Move the data directory of `source` to `target`, leaving `source` with an empty one.
 
         Uses a single rename, once per key, and returns False if an earlier call already did it. Raises DriverError if
         either node is running, or if `switch` with `fresh_data` has not emptied `target`. If `target` has been started
-        since then, its new data also stays on the host until `discard`.
+        since then, its new data also stays on the host until `discard_old_data`.
         """
 
     @abstractmethod
-    async def snapshot_folder(self, node: Node) -> str:
+    async def ensure_snapshot_dir(self, node: Node) -> str:
         """Return the cluster's shared snapshot directory, creating it if necessary."""
 
     @abstractmethod
-    async def delete(self, node: Node) -> None:
+    async def delete_node(self, node: Node) -> None:
         """Stop the node if it runs, and delete all its files."""
 
 
@@ -434,7 +441,7 @@ class CannotRevertError(DriverError):
     """The old engine is unavailable or has already failed to start. The node's files are unchanged."""
 
 
-class Revertible(Driver):
+class RevertDriver(Driver):
     """A driver that can revert a single node to its old version."""
 
     @abstractmethod
@@ -445,29 +452,30 @@ class Revertible(Driver):
         """
 
 
-class Keeper(Driver):
+class RollbackDriver(Driver):
     """A driver that can save rollback data, so that all nodes can be rolled back to the old version together.
 
-    `key` is the upgrade's ID. Rollback data survives `discard` and `Hosts.tidy`; only `free_kept` deletes it. Once the
-    release is saved, no method relies on `Node.image_id`, because the database may have either the old or the new one.
+    `key` is the upgrade's ID. Rollback data survives `discard_old_data` and `Hosts.clean_up`; only
+    `delete_rollback_data` deletes it. Once the release is saved, no method relies on `Node.image_id`, because the
+    database may have either the old or the new one.
     """
 
     @abstractmethod
-    async def keep_problems(self, nodes: Collection[Node]) -> Mapping[str, str]:
+    async def check_rollback_support(self, nodes: Collection[Node]) -> Mapping[str, str]:
         """Return why hosts cannot store rollback data, by node name: no hard links, or no source for the old package.
 
         Each message includes the cause and the remedy. Leaves no files behind.
         """
 
     @abstractmethod
-    async def keep_release(self, node: Node, *, key: str) -> None:
+    async def save_rollback_release(self, node: Node, *, key: str) -> None:
         """Save the running package or engine, the plugins, the configuration and the keystore. The node may be running.
 
         Called only before `switch` for this key. Each call replaces what an earlier one saved.
         """
 
     @abstractmethod
-    async def keep_data(self, node: Node, *, key: str) -> int:
+    async def save_rollback_data(self, node: Node, *, key: str) -> int:
         """Save each data directory of the stopped node in a subdirectory, and return the total size in bytes.
 
         Lucene files are hard-linked and all others are copied. Each saved tree is either complete or absent, even after
@@ -476,7 +484,7 @@ class Keeper(Driver):
         """
 
     @abstractmethod
-    async def verify_kept(self, node: Node, *, key: str) -> Version | None:
+    async def verify_rollback_data(self, node: Node, *, key: str) -> Version | None:
         """Raise DriverError unless the saved release and data are complete, unchanged and belong to this node.
 
         Return the version of the saved release, or None if the host cannot determine it.
@@ -490,7 +498,7 @@ class Keeper(Driver):
         return Rehearsal(starts=None, cause="the hosts of this cluster have no sandbox")
 
     @abstractmethod
-    async def data_untouched(self, node: Node, *, key: str) -> bool:
+    async def is_data_untouched(self, node: Node, *, key: str) -> bool:
         """Return True only if no engine has opened or created a shard copy since the rollback data was saved.
 
         The node may be running. Directories that the new version only moved, or that a rollback restored, count as
@@ -498,26 +506,27 @@ class Keeper(Driver):
         """
 
     @abstractmethod
-    async def return_to_kept(self, node: Node, *, key: str, attempt: str) -> None:
+    async def restore_rollback_data(self, node: Node, *, key: str, attempt: str) -> None:
         """Restore a stopped node's saved release and a copy of its saved data. The rollback data stays unchanged.
 
         Also works on a partially upgraded node. Repeating a completed `attempt` does nothing. After the first change,
-        only `start` can start the engine, even after a reboot. The newer data stays on the host until `free_kept`.
+        only `start` can start the engine, even after a reboot. The newer data stays on the host until
+        `delete_rollback_data`.
         """
 
     @abstractmethod
-    async def free_kept(self, node: Node, *, key: str) -> None:
+    async def delete_rollback_data(self, node: Node, *, key: str) -> None:
         """Delete the rollback data for this key, and any data that a rollback set aside. The node may be running."""
 
 
-_Able = TypeVar("_Able", bound=Hosts)
+_DriverT = TypeVar("_DriverT", bound=Hosts)
 
 
-def able(hosts: Hosts, ability: Callable[[], _Able], to: str) -> _Able:
+def require_capability(hosts: Hosts, ability: Callable[[], _DriverT], to: str) -> _DriverT:
     """Return `hosts` as the given driver type, or raise DriverError if it lacks that capability.
 
     `to` describes the operation for the error message.
     """
     if not isinstance(hosts, cast("type", ability)):  # mypy rejects an abstract class as `type[...]`
         raise DriverError(f"Shardlift cannot {to} on the hosts of this cluster", remedy="do it manually on the hosts")
-    return cast("_Able", hosts)
+    return cast("_DriverT", hosts)

@@ -13,7 +13,7 @@ from httptools import HttpParserError, HttpResponseParser
 
 from shardlift.errors import DriverError
 from shardlift.hosts.configuration.yaml_settings import SettingsFile
-from shardlift.model.comparison import Reply, Request, decides_answers
+from shardlift.model.comparison import Reply, Request, can_affect_results
 
 _WARNING = re.compile(r'299 \S{1,200} "((?:[^"\\]|\\.)*)"')
 _ESCAPE = re.compile(r"\\(.)")
@@ -26,8 +26,8 @@ async def exchange_requests(
 
     The callback runs the relay script with the given input and timeout, and returns its output.
     """
-    relayed = await relay(b"".join(_sent(one) + b"\0" for one in requests), each_s * len(requests) + 60)
-    replies = await asyncio.to_thread(lambda: [_reply(one) for one in relayed.split(b"\0")[:-1]])
+    relayed = await relay(b"".join(_serialize_request(one) + b"\0" for one in requests), each_s * len(requests) + 60)
+    replies = await asyncio.to_thread(lambda: [_parse_response(one) for one in relayed.split(b"\0")[:-1]])
     if not bool(requests) <= len(replies) <= len(requests):
         raise DriverError(
             f"{host}: the sandbox responded to {len(replies)} of {len(requests)} requests",
@@ -38,12 +38,12 @@ async def exchange_requests(
 
 def select_query_settings(own: bytes, name: str) -> bytes:
     """Return a settings file with only the node settings that affect query results. The agent adds the rest."""
-    found = {key: one for key, one in SettingsFile(own, name).settings.items() if decides_answers(key)}
+    found = {key: one for key, one in SettingsFile(own, name).settings.items() if can_affect_results(key)}
     values = {key: one.words[0] if len(one.words) == 1 else list(one.words) for key, one in found.items() if one.words}
     return "".join(f"{key}: {json.dumps(value)}\n" for key, value in values.items()).encode() or b"{}\n"
 
 
-def _sent(request: Request) -> bytes:
+def _serialize_request(request: Request) -> bytes:
     """Serialize an HTTP request with a unique X-Opaque-Id, because the engine repeats a warning only for a new ID."""
     body = (request.body if isinstance(request.body, str) else json.dumps(request.body)) if request.body else ""
     content = body.encode()
@@ -58,13 +58,13 @@ def _sent(request: Request) -> bytes:
     return "\r\n".join((*head, "", "")).encode() + content
 
 
-class _Parts:
+class _ResponseCollector:
     """HTTP parser callbacks that collect a response's warnings and body."""
 
     def __init__(self) -> None:
         self.warnings: list[str] = []
         self.body = bytearray()
-        self.whole = False
+        self.is_complete = False
 
     def on_header(self, name: bytes, value: bytes) -> None:
         if name.lower() == b"warning" and (found := _WARNING.match(value.decode(errors="replace"))):
@@ -74,15 +74,15 @@ class _Parts:
         self.body += body
 
     def on_message_complete(self) -> None:
-        self.whole = True
+        self.is_complete = True
 
 
-def _reply(raw: bytes) -> Reply:
-    parts: Any = _Parts()
+def _parse_response(raw: bytes) -> Reply:
+    parts: Any = _ResponseCollector()
     parser = HttpResponseParser(parts)
     try:
         parser.feed_data(raw)
-        if not parts.whole:
+        if not parts.is_complete:
             return Reply(too_large=bool(parts.body))
         body = json.loads(parts.body.decode(errors="replace") or "{}")
     except (HttpParserError, ValueError, RecursionError):

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 from typing import IO, cast
 
-from shardlift.config.home import open_folder
+from shardlift.config.state_dir import make_dirs
 from shardlift.errors import DriverError, UsageError
 from shardlift.model import EngineKind, Version
 
@@ -33,10 +33,10 @@ _LISTING_MAX_BYTES = 32 * 1024**2
 _LINK_MAX_BYTES = 4096
 _BLOCK_BYTES = 1024 * 1024
 _ENCRYPTED = 0x1
-_FOLDER_MODE = 0o755  # engines list their own directories
+_DIRECTORY_MODE = 0o755  # engines list their own directories
 # The errors of zipfile, tarfile and their decompressors for a damaged archive. An OSError counts only without an errno,
 # because otherwise it comes from the disk.
-_DAMAGED = (
+_CORRUPTION_ERRORS = (
     *(zipfile.BadZipFile, tarfile.TarError, zlib.error, struct.error),
     *(EOFError, ValueError, OverflowError, RuntimeError),
 )
@@ -54,7 +54,7 @@ class _Entry:
     raw: zipfile.ZipInfo | tarfile.TarInfo
 
 
-class _Metered:
+class _LimitedReader:
     """A file wrapper that limits how many bytes the archive library can read.
 
     zipfile reads the whole member list in one call, and tarfile reads names of any length, so a small archive can make
@@ -76,23 +76,23 @@ class _Metered:
         return content
 
 
-class _Opened:
+class _ArchiveReader:
     """A common interface to open zip and tar archives."""
 
-    def __init__(self, source: zipfile.ZipFile | tarfile.TarFile, meter: _Metered) -> None:
+    def __init__(self, source: zipfile.ZipFile | tarfile.TarFile, meter: _LimitedReader) -> None:
         self._source = source
         self._meter = meter
 
-    def entries(self) -> Iterator[_Entry]:
+    def iter_entries(self) -> Iterator[_Entry]:
         """Yield all archive members. Raises ValueError if their number or total size exceeds the limit."""
         total_bytes = 0
-        for count, entry in enumerate(self._entries(), 1):
+        for count, entry in enumerate(self._iter_members(), 1):
             total_bytes += entry.size_bytes
             if total_bytes > _UNPACKED_MAX_BYTES or count > _ENTRIES_MAX:
                 raise ValueError(f"it unpacks to more than {_UNPACKED_MAX_BYTES} bytes or {_ENTRIES_MAX} files")
             yield entry
 
-    def _entries(self) -> Iterator[_Entry]:
+    def _iter_members(self) -> Iterator[_Entry]:
         if isinstance(self._source, zipfile.ZipFile):
             for info in self._source.infolist():
                 if info.flag_bits & _ENCRYPTED:
@@ -102,7 +102,9 @@ class _Opened:
                         f"{info.filename!r} uses compression method {info.compress_type} instead of deflate"
                     )
                 mode = info.external_attr >> 16
-                yield _Entry(info.filename, mode, info.file_size, info.is_dir(), self._link(info, mode), info)
+                yield _Entry(
+                    info.filename, mode, info.file_size, info.is_dir(), self._read_link_target(info, mode), info
+                )
             return
         for member in self._source:
             if not (member.isfile() or member.isdir() or member.issym()):
@@ -110,7 +112,7 @@ class _Opened:
             link = member.linkname if member.issym() else None
             yield _Entry(member.name, member.mode, member.size, member.isdir(), link, member)
 
-    def _link(self, info: zipfile.ZipInfo, mode: int) -> str | None:
+    def _read_link_target(self, info: zipfile.ZipInfo, mode: int) -> str | None:
         """Return the target of a symbolic link in a zip, which is the member's content."""
         if not stat.S_ISLNK(mode):
             return None
@@ -139,20 +141,20 @@ def is_gzip(path: Path) -> bool:
 
 
 @contextmanager
-def _opened(path: Path) -> Iterator[_Opened]:
+def _open_archive(path: Path) -> Iterator[_ArchiveReader]:
     """Open an archive. Raises a DriverError that includes the file name if it is corrupt or unsafe."""
     try:
         with path.open("rb") as file:
             if zipfile.is_zipfile(path):
-                meter = _Metered(file)
+                meter = _LimitedReader(file)
                 with zipfile.ZipFile(cast("IO[bytes]", meter)) as source:
-                    yield _Opened(source, meter)
+                    yield _ArchiveReader(source, meter)
                 return
             with gzip.GzipFile(fileobj=file) if is_gzip(path) else file as plain:
-                meter = _Metered(cast("IO[bytes]", plain))
+                meter = _LimitedReader(cast("IO[bytes]", plain))
                 with tarfile.TarFile(fileobj=cast("IO[bytes]", meter)) as tar:
-                    yield _Opened(tar, meter)
-    except (*_DAMAGED, OSError) as error:
+                    yield _ArchiveReader(tar, meter)
+    except (*_CORRUPTION_ERRORS, OSError) as error:
         if isinstance(error, OSError) and error.errno is not None:
             raise
         raise DriverError(
@@ -163,8 +165,8 @@ def _opened(path: Path) -> Iterator[_Opened]:
 
 def read_release(path: Path) -> tuple[EngineKind, Version]:
     """Return engine and version, from the name of the archive's core jar. Raises UsageError if it has no such jar."""
-    with _opened(path) as archive:
-        for entry in archive.entries():
+    with _open_archive(path) as archive:
+        for entry in archive.iter_entries():
             match = _CORE_JAR.search(entry.name)
             if match is not None:
                 return EngineKind(match[1]), Version.parse(match[2])
@@ -178,8 +180,8 @@ def read_release(path: Path) -> tuple[EngineKind, Version]:
 
 def read_plugin(path: Path) -> tuple[str, str, str] | None:
     """Return a plugin's directory name, engine and required version, or None if the archive is not a plugin."""
-    with _opened(path) as archive:
-        for entry in archive.entries():
+    with _open_archive(path) as archive:
+        for entry in archive.iter_entries():
             if not _PLUGIN.fullmatch(entry.name):
                 continue
             with archive.open(entry) as content:
@@ -191,51 +193,51 @@ def read_plugin(path: Path) -> tuple[str, str, str] | None:
     return None
 
 
-def digest(path: Path) -> str:
+def compute_file_sha256(path: Path) -> str:
     """Return a file's SHA-256 digest in lowercase hex."""
     with path.open("rb") as source:
         return hashlib.file_digest(source, "sha256").hexdigest()
 
 
-def unpacked_bytes(path: Path) -> int:
+def measure_unpacked_size(path: Path) -> int:
     """Return the archive's unpacked size in bytes. Raises DriverError if it exceeds the limit."""
-    with _opened(path) as archive:
-        return sum(entry.size_bytes for entry in archive.entries())
+    with _open_archive(path) as archive:
+        return sum(entry.size_bytes for entry in archive.iter_entries())
 
 
-def unpack(path: Path, into: Path) -> None:
+def unpack_archive(path: Path, into: Path) -> None:
     """Extract an archive into the new directory `into`, stripping a single top-level directory.
 
     Files are world-readable and programs world-executable, because nodes run as other users. Raises DriverError if a
     member's path or link points outside the directory; the caller must then delete it.
     """
-    with _opened(path) as archive:
-        entries = list(archive.entries())
-        tops = {parts[0] for entry in entries if (parts := _safe_parts(entry.name))}
+    with _open_archive(path) as archive:
+        entries = list(archive.iter_entries())
+        tops = {parts[0] for entry in entries if (parts := _split_safe_path(entry.name))}
         strip = 1 if len(tops) == 1 and "lib" not in tops else 0
-        open_folder(into, _FOLDER_MODE)
+        make_dirs(into, _DIRECTORY_MODE)
         for entry in entries:
-            parts = _safe_parts(entry.name)[strip:]
+            parts = _split_safe_path(entry.name)[strip:]
             if parts:
-                _write(archive, entry, into, parts)
+                _extract_entry(archive, entry, into, parts)
 
 
-def _safe_parts(name: str) -> tuple[str, ...]:
+def _split_safe_path(name: str) -> tuple[str, ...]:
     path = PurePosixPath(name)
     if path.is_absolute() or ".." in path.parts or "\\" in name or "\0" in name:
         raise ValueError(f"the path {name!r} points outside the archive")
     return path.parts
 
 
-def _write(archive: _Opened, entry: _Entry, into: Path, parts: tuple[str, ...]) -> None:
+def _extract_entry(archive: _ArchiveReader, entry: _Entry, into: Path, parts: tuple[str, ...]) -> None:
     target = into.joinpath(*parts)
     # A symlink among the parents could escape the directory. Only internal links are created, but reject it anyway.
     if any(parent.is_symlink() for parent in list(target.parents)[: len(parts) - 1]):
         raise ValueError(f"the path {entry.name!r} goes through a symbolic link")
     if entry.is_dir:
-        open_folder(target, _FOLDER_MODE)
+        make_dirs(target, _DIRECTORY_MODE)
         return
-    open_folder(target.parent, _FOLDER_MODE)
+    make_dirs(target.parent, _DIRECTORY_MODE)
     if entry.link is not None:
         inside = (target.parent / entry.link).resolve()
         if PurePosixPath(entry.link).is_absolute() or not inside.is_relative_to(into.resolve()):

@@ -17,7 +17,7 @@ import httpx
 from shardlift.config.settings import load_settings
 from shardlift.errors import DriverError
 from shardlift.model import Image
-from shardlift.system.tls import client_context
+from shardlift.system.tls import create_client_tls_context
 from shardlift.text.remedy import advise
 
 Progress = Callable[[int, int], None]
@@ -28,24 +28,24 @@ _ARCHIVE_MAX_BYTES = 8 * 1024**3
 _TRIES, _PAUSE_MAX_S = 4, 60  # when the server is busy
 
 
-def fetch(image: Image, target: Path, progress: Progress | None) -> None:
+def fetch_archive(image: Image, target: Path, progress: Progress | None) -> None:
     """Write the image's archive to `target`. Raises DriverError if it cannot be downloaded."""
     if image.path is not None:
         link_or_copy(Path(image.path), target)
         return
-    urls = [image.url] if image.url else list(maven_urls(_maven_path(image.coordinates or "")))
+    urls = [image.url] if image.url else list(iter_maven_urls(_build_maven_path(image.coordinates or "")))
     for url in urls:
         try:
             _download(image, url, target, progress)
         except (httpx.HTTPError, httpx.InvalidURL) as error:
             missing = isinstance(error, httpx.HTTPStatusError) and error.response.status_code == HTTPStatus.NOT_FOUND
             if not missing or url == urls[-1]:
-                raise _unreachable(image, cause_of(error)) from error
+                raise _build_download_error(image, describe_download_error(error)) from error
         else:
             return
 
 
-def maven_urls(path: str) -> Iterator[str]:
+def iter_maven_urls(path: str) -> Iterator[str]:
     """Yield a file's URL in each of the default Maven repositories."""
     from jgo.maven import MavenContext  # noqa: PLC0415 - slow to import, and rarely needed
 
@@ -53,9 +53,11 @@ def maven_urls(path: str) -> Iterator[str]:
         yield f"{repository}/{path}"
 
 
-def client() -> httpx.Client:
+def create_http_client() -> httpx.Client:
     """Create an HTTP client that uses the system trust store, like all other connections, instead of bundled CAs."""
-    return httpx.Client(follow_redirects=True, timeout=_READ_TIMEOUT_S, verify=client_context(load_settings()))
+    return httpx.Client(
+        follow_redirects=True, timeout=_READ_TIMEOUT_S, verify=create_client_tls_context(load_settings())
+    )
 
 
 def link_or_copy(source: Path, target: Path) -> None:
@@ -68,56 +70,56 @@ def link_or_copy(source: Path, target: Path) -> None:
     shutil.copyfile(source, target)
 
 
-def cached(image: Image, cache: Path) -> Path | None:
+def find_cached_archive(image: Image, cache: Path) -> Path | None:
     """Look up an archive in a cache directory by digest, Maven path or file name. Return None if it is missing."""
     names = [image.sha256, f"{image.sha256}.zip", f"{image.sha256}.tar.gz"]
     if image.coordinates is not None:
-        path = _maven_path(image.coordinates)
+        path = _build_maven_path(image.coordinates)
         names += [path, path.rpartition("/")[2]]
     return next((cache / name for name in names if (cache / name).is_file()), None)
 
 
-def _maven_path(coordinates: str) -> str:
+def _build_maven_path(coordinates: str) -> str:
     group, artifact, version, packaging = coordinates.split(":")
     return f"{group.replace('.', '/')}/{artifact}/{version}/{artifact}-{version}.{packaging}"
 
 
 def _download(image: Image, url: str, target: Path, progress: Progress | None) -> None:
-    with client() as http:
+    with create_http_client() as http:
         for attempt in range(1, _TRIES + 1):
-            with http.stream("GET", url) as answer:
-                if answer.status_code == HTTPStatus.TOO_MANY_REQUESTS and attempt < _TRIES:
-                    wanted = answer.headers.get("retry-after", "")
-                    time.sleep(min(int(wanted) if wanted.isdecimal() else 2**attempt, _PAUSE_MAX_S))
+            with http.stream("GET", url) as response:
+                if response.status_code == HTTPStatus.TOO_MANY_REQUESTS and attempt < _TRIES:
+                    retry_after = response.headers.get("retry-after", "")
+                    time.sleep(min(int(retry_after) if retry_after.isdecimal() else 2**attempt, _PAUSE_MAX_S))
                     continue
-                answer.raise_for_status()
-                total = int(answer.headers.get("content-length", 0))
+                response.raise_for_status()
+                total = int(response.headers.get("content-length", 0))
                 with target.open("wb") as sink:
-                    for block in answer.iter_bytes():
+                    for block in response.iter_bytes():
                         sink.write(block)
                         if sink.tell() > _ARCHIVE_MAX_BYTES:
-                            raise _unreachable(image, f"{url} sent more than {_ARCHIVE_MAX_BYTES} bytes")
+                            raise _build_download_error(image, f"{url} sent more than {_ARCHIVE_MAX_BYTES} bytes")
                         if progress is not None:
-                            progress(answer.num_bytes_downloaded, total)
+                            progress(response.num_bytes_downloaded, total)
                 return
 
 
-def cause_of(error: BaseException) -> str:
+def describe_download_error(error: BaseException) -> str:
     """Describe why a download failed, with specific advice for an untrusted CA, as is common with corporate proxies."""
     if isinstance(error, httpx.HTTPStatusError):
         return f"{error.request.url} returned {error.response.status_code} {error.response.reason_phrase}"
-    below: BaseException | None = error
-    while below is not None:
-        if isinstance(below, ssl.SSLCertVerificationError):
+    cause: BaseException | None = error
+    while cause is not None:
+        if isinstance(cause, ssl.SSLCertVerificationError):
             return (
-                f"the server's certificate is signed by an untrusted CA ({below.verify_message}). Add that CA to the "
+                f"the server's certificate is signed by an untrusted CA ({cause.verify_message}). Add that CA to the "
                 "system trust store, or set SHARDLIFT_TLS_CA_FILE to its file"
             )
-        below = below.__cause__ or below.__context__
+        cause = cause.__cause__ or cause.__context__
     return str(error) or type(error).__name__
 
 
-def _unreachable(image: Image, cause: str) -> DriverError:
+def _build_download_error(image: Image, cause: str) -> DriverError:
     return DriverError(
         f"Shardlift cannot download {image.reference}: {cause}",
         remedy="check the network and proxy settings, then pull again; or, without a network, "

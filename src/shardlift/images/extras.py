@@ -10,9 +10,9 @@ import zipfile
 from dataclasses import dataclass
 from pathlib import Path
 
-from shardlift.config.home import PRIVATE, open_folder, path_part
+from shardlift.config.state_dir import PRIVATE_DIR_MODE, make_dirs, validate_path_component
 from shardlift.errors import UsageError
-from shardlift.images.archive import read_plugin, unpack
+from shardlift.images.archive import read_plugin, unpack_archive
 
 _PACKAGE = re.compile(r"(opensearch|elasticsearch)[-_](\d+\.\d+\.\d+)(?:[-_. ].*)?\.(deb|rpm)", re.ASCII)
 _MAGIC = {"deb": b"!<arch>\ndebian-binary", "rpm": b"\xed\xab\xee\xdb"}  # deb(5), and the lead of an rpm file
@@ -28,7 +28,7 @@ class Extra:
     name: str
 
 
-def read_extra(file: Path) -> Extra | None:
+def identify_extra_file(file: Path) -> Extra | None:
     """Identify a file as a package or plugin, or return None if it is neither. Raises UsageError if it is invalid."""
     if file.suffix.lower() in (".deb", ".rpm"):
         match = _PACKAGE.fullmatch(file.name.lower())
@@ -44,20 +44,20 @@ def read_extra(file: Path) -> Extra | None:
     found = read_plugin(file) if zipfile.is_zipfile(file) else None
     if found is None:
         return None
-    folder, engine, version = found
-    if not _PLUGIN_NAME.fullmatch(folder):
-        raise UsageError(f"{file} contains a plugin with an invalid name: {folder}", field="file", value=str(file))
-    return Extra(f"{engine}:{version}", folder)
+    dir_name, engine, version = found
+    if not _PLUGIN_NAME.fullmatch(dir_name):
+        raise UsageError(f"{file} contains a plugin with an invalid name: {dir_name}", field="file", value=str(file))
+    return Extra(f"{engine}:{version}", dir_name)
 
 
 def _require_package(file: Path, kind: str) -> None:
     """Raise UsageError unless the file starts with the magic bytes of this package format."""
     with file.open("rb") as source:
-        begin = source.read(_SHOWN_BYTES)
-    if not begin.startswith(_MAGIC[kind]):
-        why = f"it starts with {begin.decode('latin-1')!a}" if begin else "it is empty"
+        header = source.read(_SHOWN_BYTES)
+    if not header.startswith(_MAGIC[kind]):
+        reason = f"it starts with {header.decode('latin-1')!a}" if header else "it is empty"
         raise UsageError(
-            f"{file} is not a {kind} package: {why}", field="file", value=str(file), remedy="download it again"
+            f"{file} is not a {kind} package: {reason}", field="file", value=str(file), remedy="download it again"
         )
 
 
@@ -67,10 +67,10 @@ class Extras:
     def __init__(self, images_path: Path) -> None:
         self._root = images_path / "extras"
 
-    def keep(self, extra: Extra, file: Path) -> None:
+    def store_file(self, extra: Extra, file: Path) -> None:
         """Store a package or plugin. A plugin is converted to a tar archive to extract into the engine's directory."""
-        target = self._path(extra)
-        open_folder(target.parent, PRIVATE)
+        target = self._get_path(extra)
+        make_dirs(target.parent, PRIVATE_DIR_MODE)
         with tempfile.TemporaryDirectory(prefix="new.", dir=target.parent) as scratch:
             fresh = Path(scratch) / "file"
             if extra.name in ("deb", "rpm"):
@@ -80,32 +80,36 @@ class Extras:
             fresh.replace(target)
 
     def find(self, reference: str, name: str) -> Path | None:
-        path = self._path(Extra(reference, name))
+        path = self._get_path(Extra(reference, name))
         return path if path.is_file() else None
 
-    def all(self, engine: str) -> tuple[tuple[str, str], ...]:
+    def list_files(self, engine: str) -> tuple[tuple[str, str], ...]:
         """Return the version and name of every stored file for this engine."""
         files = sorted(self._root.glob(f"{engine}-*/*"))
         return tuple((file.parent.name.removeprefix(f"{engine}-"), file.name) for file in files if file.is_file())
 
-    def _path(self, extra: Extra) -> Path:
-        return self._root / path_part(extra.reference.replace(":", "-"), "image") / path_part(extra.name, "file")
+    def _get_path(self, extra: Extra) -> Path:
+        return (
+            self._root
+            / validate_path_component(extra.reference.replace(":", "-"), "image")
+            / validate_path_component(extra.name, "file")
+        )
 
 
 def _pack_plugin(file: Path, name: str, scratch: Path, target: Path) -> None:
     """Pack a plugin in the layout of the engine's installer, with separate directories for programs and settings."""
     plugin = scratch / "plugins" / name
     plugin.parent.mkdir()
-    unpack(file, plugin)
+    unpack_archive(file, plugin)
     with tarfile.open(target, "w") as archive:
         for part in ("bin", "config"):
             if (plugin / part).is_dir():
-                archive.add(plugin / part, f"{part}/{name}", filter=_of_root)
+                archive.add(plugin / part, f"{part}/{name}", filter=_set_root_owner)
                 shutil.rmtree(plugin / part)
-        archive.add(plugin, f"plugins/{name}", filter=_of_root)
+        archive.add(plugin, f"plugins/{name}", filter=_set_root_owner)
 
 
-def _of_root(entry: tarfile.TarInfo) -> tarfile.TarInfo:
+def _set_root_owner(entry: tarfile.TarInfo) -> tarfile.TarInfo:
     entry.uid = entry.gid = 0
     entry.uname = entry.gname = "root"
     return entry

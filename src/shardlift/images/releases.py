@@ -8,28 +8,28 @@ from collections.abc import Iterable
 import httpx
 
 from shardlift.errors import DriverError
-from shardlift.images.download import cause_of, client, maven_urls
+from shardlift.images.download import create_http_client, describe_download_error, iter_maven_urls
 from shardlift.model import EngineKind, Version
 
 _VERSION = re.compile("<version>([^<]+)</version>")
 
 
-def listed_releases(engine: EngineKind) -> tuple[Version, ...]:
+def fetch_published_releases(engine: EngineKind) -> tuple[Version, ...]:
     """Return the engine releases listed in the Maven repository. Raises DriverError if there are none."""
     names: list[str] = []
-    with client() as http:
-        for url in maven_urls(f"org/{engine}/distribution/integ-test-zip/{engine}/maven-metadata.xml"):
+    with create_http_client() as http:
+        for url in iter_maven_urls(f"org/{engine}/distribution/integ-test-zip/{engine}/maven-metadata.xml"):
             try:
-                answer = http.get(url).raise_for_status()
+                response = http.get(url).raise_for_status()
             except httpx.HTTPError as error:
-                raise _unlisted(engine, cause_of(error)) from error
-            names += _VERSION.findall(answer.text)
+                raise _build_listing_error(engine, describe_download_error(error)) from error
+            names += _VERSION.findall(response.text)
     if not names:
-        raise _unlisted(engine, "its list is empty")
+        raise _build_listing_error(engine, "its list is empty")
     return tuple(Version.parse(name) for name in names if "-" not in name)  # without alpha, beta and rc
 
 
-def newer_releases(listed: Iterable[Version], known: Iterable[Version]) -> tuple[Version, ...]:
+def select_newer_releases(listed: Iterable[Version], known: Iterable[Version]) -> tuple[Version, ...]:
     """Return the latest patch release of each minor version that the catalog should add, newest first.
 
     A release qualifies if it is newer than the catalog's releases of the same minor version or, if there are none, of
@@ -40,14 +40,14 @@ def newer_releases(listed: Iterable[Version], known: Iterable[Version]) -> tuple
     found = []
     for (major, minor), release in newest.items():
         line = [one for one in known if (one.major, one.minor) == (major, minor)]
-        rivals = line or [one for one in known if one.major == major] or known
-        if release > max(rivals):
+        baseline = line or [one for one in known if one.major == major] or known
+        if release > max(baseline):
             found.append(release)
     return tuple(sorted(found, reverse=True))
 
 
-def _unlisted(engine: EngineKind, why: str) -> DriverError:
+def _build_listing_error(engine: EngineKind, reason: str) -> DriverError:
     return DriverError(
-        f"the Maven repository lists no {engine} releases: {why}",
+        f"the Maven repository lists no {engine} releases: {reason}",
         remedy="check the network and proxy settings, then try again",
     )

@@ -15,10 +15,10 @@ from pathlib import Path
 
 from filelock import Timeout
 
-from shardlift.config.home import PRIVATE, file_lock, open_folder, path_part
+from shardlift.config.state_dir import PRIVATE_DIR_MODE, create_file_lock, make_dirs, validate_path_component
 from shardlift.errors import BusyError, DriverError
-from shardlift.images.archive import digest, unpack, unpacked_bytes
-from shardlift.images.download import Progress, cached, fetch, link_or_copy
+from shardlift.images.archive import compute_file_sha256, measure_unpacked_size, unpack_archive
+from shardlift.images.download import Progress, fetch_archive, find_cached_archive, link_or_copy
 from shardlift.images.extras import Extras
 from shardlift.model import EngineKind, Image, Version
 from shardlift.text.remedy import advise
@@ -60,23 +60,23 @@ class ImageStore:
         self._cache = cache or (Path(named) if named else None)
         self.extras = Extras(images_path)
 
-    def archive_path(self, image: Image) -> Path:
-        return self._root / "archives" / path_part(image.sha256, "sha256")
+    def get_archive_path(self, image: Image) -> Path:
+        return self._root / "archives" / validate_path_component(image.sha256, "sha256")
 
-    def engine_path(self, image_id: str) -> Path:
-        return self._root / "engines" / path_part(image_id, "image")
+    def get_engine_path(self, image_id: str) -> Path:
+        return self._root / "engines" / validate_path_component(image_id, "image")
 
     def is_pulled(self, image: Image) -> bool:
         """Return whether this host has the verified archive, or the engine unpacked from it."""
-        return image.sha256 != "" and (self.archive_path(image).is_file() or self.is_unpacked(image))
+        return image.sha256 != "" and (self.get_archive_path(image).is_file() or self.is_unpacked(image))
 
     def is_unpacked(self, image: Image) -> bool:
-        return _marker(self.engine_path(image.id)).get("sha256") == image.sha256
+        return _read_marker(self.get_engine_path(image.id)).get("sha256") == image.sha256
 
-    def unpacked(self, image_id: str) -> UnpackedImage:
+    def load_unpacked_image(self, image_id: str) -> UnpackedImage:
         """Return the unpacked image with this ID. Raises DriverError if it is not unpacked."""
-        path = self.engine_path(image_id)
-        marker = _marker(path)
+        path = self.get_engine_path(image_id)
+        marker = _read_marker(path)
         if not marker:
             raise DriverError(
                 f"the image {image_id} is not unpacked at {path} on this host",
@@ -100,8 +100,8 @@ class ImageStore:
                 f"the catalog has no archive for {image.reference}",
                 remedy=advise("download the vendor's archive for Linux, and run `shardlift image add FILE`"),
             )
-        target = self.archive_path(image)
-        with self._exclusive(image):
+        target = self.get_archive_path(image)
+        with self._lock_image(image):
             if not target.is_file():
                 self._pull(image, target, progress)
         if progress is not None:
@@ -109,7 +109,7 @@ class ImageStore:
             progress(size, size)
         return target
 
-    def tar(self, image: Image) -> Path:
+    def pull_tar_archive(self, image: Image) -> Path:
         """Pull the verified archive for remote hosts.
 
         Raises DriverError for a zip, because they can unpack only tar.
@@ -127,41 +127,41 @@ class ImageStore:
 
         The digest is verified again, because the archive may have been downloaded long ago.
         """
-        target = self.engine_path(image.id)
+        target = self.get_engine_path(image.id)
         if self.is_unpacked(image):
             return target
-        with self._exclusive(image):
+        with self._lock_image(image):
             if not self.is_unpacked(image):
                 self._unpack(image, target)
         return target
 
     def _pull(self, image: Image, target: Path, progress: Progress | None) -> None:
-        self._need_room(image.size_bytes, image)
-        held = cached(image, self._cache) if self._cache is not None else None
-        with self._scratch(image) as scratch:
+        self._require_disk_space(image.size_bytes, image)
+        cached_file = find_cached_archive(image, self._cache) if self._cache is not None else None
+        with self._create_temp_dir(image) as scratch:
             fresh = scratch / "archive"
-            if held is not None and digest(held) == image.sha256:
-                link_or_copy(held, fresh)
+            if cached_file is not None and compute_file_sha256(cached_file) == image.sha256:
+                link_or_copy(cached_file, fresh)
             else:
-                fetch(image, fresh, progress)
-            _verify(image, fresh)
-            open_folder(target.parent, PRIVATE)
+                fetch_archive(image, fresh, progress)
+            _verify_digest(image, fresh)
+            make_dirs(target.parent, PRIVATE_DIR_MODE)
             with fresh.open("rb") as written:
                 os.fsync(written.fileno())
             fresh.replace(target)
 
     def _unpack(self, image: Image, target: Path) -> None:
-        archive = self.archive_path(image)
+        archive = self.get_archive_path(image)
         if not archive.is_file():
             raise DriverError(
                 f"this host has no archive of {image.reference}",
                 remedy=advise("run `shardlift image pull {}`", image.reference),
             )
-        _verify(image, archive)
-        self._need_room(unpacked_bytes(archive), image)
-        with self._scratch(image) as scratch:
+        _verify_digest(image, archive)
+        self._require_disk_space(measure_unpacked_size(archive), image)
+        with self._create_temp_dir(image) as scratch:
             fresh = scratch / "engine"
-            unpack(archive, fresh)
+            unpack_archive(archive, fresh)
             marker = {
                 "id": image.id,
                 "sha256": image.sha256,
@@ -174,19 +174,19 @@ class ImageStore:
             }
             (fresh / MARKER).write_text(json.dumps(marker), "utf-8")
             (fresh / MARKER).chmod(0o644)
-            open_folder(target.parent)
+            make_dirs(target.parent)
             if target.exists():  # without a marker: not ours, or made by a version of Shardlift that wrote no marker
                 shutil.rmtree(target)
             fresh.rename(target)
 
     @contextmanager
-    def _exclusive(self, image: Image) -> Iterator[None]:
+    def _lock_image(self, image: Image) -> Iterator[None]:
         """Hold the image's inter-process lock. File system errors are converted to DriverError."""
-        name = path_part(image.id, "image")
+        name = validate_path_component(image.id, "image")
         try:
-            open_folder(self._root)
-            open_folder(self._root / "cache", PRIVATE)
-            with file_lock(self._root / "cache" / f"{name}.lock").acquire(timeout=_LOCK_TIMEOUT_S):
+            make_dirs(self._root)
+            make_dirs(self._root / "cache", PRIVATE_DIR_MODE)
+            with create_file_lock(self._root / "cache" / f"{name}.lock").acquire(timeout=_LOCK_TIMEOUT_S):
                 yield
         except Timeout:
             raise BusyError(
@@ -203,19 +203,19 @@ class ImageStore:
             ) from error
 
     @contextmanager
-    def _scratch(self, image: Image) -> Iterator[Path]:
+    def _create_temp_dir(self, image: Image) -> Iterator[Path]:
         """Yield a temporary directory. The caller holds the image lock, so older ones are stale and are removed."""
-        home = self._root / "cache"
-        for left in home.glob(f"{image.id}.*.tmp"):
-            if "." not in left.name[len(image.id) + 1 : -len(".tmp")]:  # else it belongs to an image with a longer id
-                shutil.rmtree(left, ignore_errors=True)
-        path = Path(tempfile.mkdtemp(prefix=f"{image.id}.", suffix=".tmp", dir=home))
+        cache_dir = self._root / "cache"
+        for stale in cache_dir.glob(f"{image.id}.*.tmp"):
+            if "." not in stale.name[len(image.id) + 1 : -len(".tmp")]:  # else it belongs to an image with a longer id
+                shutil.rmtree(stale, ignore_errors=True)
+        path = Path(tempfile.mkdtemp(prefix=f"{image.id}.", suffix=".tmp", dir=cache_dir))
         try:
             yield path
         finally:
             shutil.rmtree(path, ignore_errors=True)
 
-    def _need_room(self, size_bytes: int, image: Image) -> None:
+    def _require_disk_space(self, size_bytes: int, image: Image) -> None:
         free = shutil.disk_usage(self._root).free
         if free < size_bytes + _SPARE_BYTES:
             raise DriverError(
@@ -224,7 +224,7 @@ class ImageStore:
             )
 
 
-def _marker(path: Path) -> dict[str, object]:
+def _read_marker(path: Path) -> dict[str, object]:
     try:
         data = json.loads((path / MARKER).read_text("utf-8"))
     except (OSError, ValueError):
@@ -232,8 +232,8 @@ def _marker(path: Path) -> dict[str, object]:
     return data if isinstance(data, dict) else {}
 
 
-def _verify(image: Image, file: Path) -> None:
-    found = digest(file)
+def _verify_digest(image: Image, file: Path) -> None:
+    found = compute_file_sha256(file)
     if found == image.sha256:
         return
     file.unlink()

@@ -9,35 +9,35 @@ from contextlib import suppress
 from functools import partial
 
 from shardlift.errors import HookError
-from shardlift.load_balancers.protocol import WithoutStatus
-from shardlift.model import Node, TrafficAction, filled, values_of
+from shardlift.load_balancers.protocol import WriteOnlyLoadBalancer
+from shardlift.model import Node, TrafficAction, fill_placeholders, get_placeholder_values
 from shardlift.system.deadlines import active_timeout
 from shardlift.system.pausing import limit_pause
-from shardlift.system.program import USUAL_UMASK, said, visible_environment
+from shardlift.system.subprocesses import DEFAULT_UMASK, format_output_suffix, get_child_environment
 from shardlift.text.remedy import advise
 
 _KEPT_BYTES = 2000
 _CHUNK_BYTES = 16_384
 
 
-class CommandHook(WithoutStatus):
+class CommandHook(WriteOnlyLoadBalancer):
     """A hook that runs `argv` with placeholders expanded. It must exit with code 0 within `timeout_s`."""
 
     def __init__(self, argv: tuple[str, ...], timeout_s: float) -> None:
         self._argv = argv
         self._timeout_s = timeout_s
 
-    async def order(self, node: Node, action: TrafficAction) -> str:
+    async def perform_action(self, node: Node, action: TrafficAction) -> str:
         with limit_pause(0):  # the program would keep running, so it is killed when the cluster lease is in doubt
             return await self._run(node, action)
 
     async def _run(self, node: Node, action: TrafficAction) -> str:
-        values = values_of(node, action)
-        argv = [filled(part, values) for part in self._argv]
-        for part, word in zip(self._argv, argv, strict=True):
-            if word.startswith("-") and not part.startswith("-"):
+        values = get_placeholder_values(node, action)
+        argv = [fill_placeholders(part, values) for part in self._argv]
+        for part, arg in zip(self._argv, argv, strict=True):
+            if arg.startswith("-") and not part.startswith("-"):
                 raise HookError(
-                    f"the traffic hook {argv[0]} would treat the name {word} as an option",
+                    f"the traffic hook {argv[0]} would treat the name {arg} as an option",
                     remedy=f"add a prefix to the placeholder, such as --node={part}",
                 )
         try:
@@ -46,10 +46,10 @@ class CommandHook(WithoutStatus):
                 stdin=asyncio.subprocess.DEVNULL,
                 stdout=asyncio.subprocess.PIPE,
                 stderr=asyncio.subprocess.STDOUT,
-                env=visible_environment(),
+                env=get_child_environment(),
                 start_new_session=True,
                 # uvloop has no `umask`. This function is safe here, because it takes no lock that a thread could hold.
-                preexec_fn=partial(os.umask, USUAL_UMASK),
+                preexec_fn=partial(os.umask, DEFAULT_UMASK),
             )
         except OSError as error:
             raise HookError(
@@ -59,13 +59,13 @@ class CommandHook(WithoutStatus):
         tail = bytearray()
         try:
             async with active_timeout(self._timeout_s):
-                await _read(process, tail)
+                await _read_output_tail(process, tail)
                 code: int | None = await process.wait()
         except TimeoutError:
             code = None
         finally:
-            await _ended(process)
-        output = said(tail.decode("utf-8", "replace"))
+            await _kill_process_group(process)
+        output = format_output_suffix(tail.decode("utf-8", "replace"))
         if code is None:
             raise HookError(
                 f"the traffic hook {argv[0]} did not {action} {node.name} within {self._timeout_s:g} s{output}",
@@ -79,7 +79,7 @@ class CommandHook(WithoutStatus):
         return f"{argv[0]} exited with code 0"
 
 
-async def _read(process: asyncio.subprocess.Process, tail: bytearray) -> None:
+async def _read_output_tail(process: asyncio.subprocess.Process, tail: bytearray) -> None:
     """Read all output, and keep only the last bytes."""
     assert process.stdout is not None, "we opened a pipe for it"
     while chunk := await process.stdout.read(_CHUNK_BYTES):
@@ -87,7 +87,7 @@ async def _read(process: asyncio.subprocess.Process, tail: bytearray) -> None:
         del tail[:-_KEPT_BYTES]
 
 
-async def _ended(process: asyncio.subprocess.Process) -> None:
+async def _kill_process_group(process: asyncio.subprocess.Process) -> None:
     with suppress(ProcessLookupError, PermissionError):
         os.killpg(process.pid, signal.SIGKILL)
     await asyncio.shield(process.wait())

@@ -19,16 +19,16 @@ from shardlift.model import Node
 from shardlift.system.deadlines import active_timeout
 from shardlift.text.remedy import advise
 
-_ANSWER_MAX_BYTES = 8 << 20
+_RESPONSE_MAX_BYTES = 8 << 20
 _RUNNING = 2
 # The maintenance and drain flags. 0x04 (originally `disabled` in the configuration) and 0x40 (host name set at runtime)
 # do not stop traffic.
 _OUT_OF_TRAFFIC = 0x3B
-_LOOK_FIRST_S, _LOOK_LAST_S = 0.05, 0.5
+_POLL_MIN_S, _POLL_MAX_S = 0.05, 0.5
 
 
 @dataclass(frozen=True, slots=True)
-class Server:
+class HaproxyServer:
     """One row of `show servers state`. `forced`: the state was set administratively, for example to `drain`."""
 
     backend: str
@@ -39,7 +39,7 @@ class Server:
     forced: bool
 
     @property
-    def serving(self) -> bool:
+    def is_serving(self) -> bool:
         return self.running and not self.forced
 
     @property
@@ -59,49 +59,59 @@ class Haproxy:
         self._backends = backends
         self._timeout_s = timeout_s
 
-    async def pools(self, node: Node) -> tuple[str, ...] | None:
-        async with self._bounded():
-            return tuple(server.backend for server in self._of(node, await self._servers()) if not server.forced)
+    async def list_pools(self, node: Node) -> tuple[str, ...] | None:
+        async with self._enforce_timeout():
+            return tuple(
+                server.backend
+                for server in self._find_node_servers(node, await self._fetch_servers())
+                if not server.forced
+            )
 
-    async def remove(self, node: Node, pools: tuple[str, ...] | None, *, downtime: bool = False) -> str:
-        async with self._bounded():
-            known = await self._servers()
-            servers = [server for server in self._of(node, known) if pools is None or server.backend in pools]
+    async def remove_node(self, node: Node, pools: tuple[str, ...] | None, *, downtime: bool = False) -> str:
+        async with self._enforce_timeout():
+            known = await self._fetch_servers()
+            servers = [
+                server for server in self._find_node_servers(node, known) if pools is None or server.backend in pools
+            ]
             for server in () if downtime else servers:
-                if not any(one.serving for one in known if one.backend == server.backend and one != server):
+                if not any(one.is_serving for one in known if one.backend == server.backend and one != server):
                     raise HookError(
                         f"{node.name} is the last working server in the HAProxy backend {server.backend}",
                         remedy=advise("find out why the others are down (`show servers state`), then try again"),
                     )
             for server in servers:
-                await self._set(server, "drain")
-            await self._until(servers, lambda server: server.forced)
-            return f"HAProxy is draining {_names(servers)}"
+                await self._set_server_state(server, "drain")
+            await self._wait_for_state(servers, lambda server: server.forced)
+            return f"HAProxy is draining {_format_server_names(servers)}"
 
-    async def put_back(self, node: Node, pools: tuple[str, ...] | None) -> str:
-        servers: list[Server] = []
+    async def restore_node(self, node: Node, pools: tuple[str, ...] | None) -> str:
+        servers: list[HaproxyServer] = []
         try:
             async with active_timeout(self._timeout_s):
-                known = await self._servers()
-                servers = [server for server in self._of(node, known) if pools is None or server.backend in pools]
+                known = await self._fetch_servers()
+                servers = [
+                    server
+                    for server in self._find_node_servers(node, known)
+                    if pools is None or server.backend in pools
+                ]
                 for server in servers:
-                    await self._set(server, "ready")
-                await self._until(servers, lambda server: server.serving)
+                    await self._set_server_state(server, "ready")
+                await self._wait_for_state(servers, lambda server: server.is_serving)
         except TimeoutError:
-            why = f": {_names(servers)} is `ready`, but its health check fails" if servers else ""
+            detail = f": {_format_server_names(servers)} is `ready`, but its health check fails" if servers else ""
             raise HookError(
-                f"HAProxy is still not sending traffic to {node.name} after {self._timeout_s:g} s{why}",
+                f"HAProxy is still not sending traffic to {node.name} after {self._timeout_s:g} s{detail}",
                 remedy="check the server's health check in the HAProxy log, then try again",
             ) from None
-        return f"HAProxy is sending traffic to {_names(servers)} again"
+        return f"HAProxy is sending traffic to {_format_server_names(servers)} again"
 
-    async def sessions(self, node: Node) -> int | None:
-        async with self._bounded():
-            paths = {server.path for server in self._of(node, await self._servers())}
-            answers = [await self._send(f"show stat {backend} 4 -1") for backend in self._backends]
-            return sum(_sessions(answer, paths) for answer in answers)
+    async def count_sessions(self, node: Node) -> int | None:
+        async with self._enforce_timeout():
+            paths = {server.path for server in self._find_node_servers(node, await self._fetch_servers())}
+            responses = [await self._send_command(f"show stat {backend} 4 -1") for backend in self._backends]
+            return sum(_count_sessions(response, paths) for response in responses)
 
-    def _of(self, node: Node, known: Iterable[Server]) -> list[Server]:
+    def _find_node_servers(self, node: Node, known: Iterable[HaproxyServer]) -> list[HaproxyServer]:
         found = []
         for backend in self._backends:
             here = [server for server in known if server.backend == backend]
@@ -116,28 +126,28 @@ class Haproxy:
             found += servers
         return found
 
-    async def _servers(self) -> tuple[Server, ...]:
-        found: list[Server] = []
+    async def _fetch_servers(self) -> tuple[HaproxyServer, ...]:
+        found: list[HaproxyServer] = []
         for backend in self._backends:
-            found += _parsed(await self._send(f"show servers state {backend}"), backend)
+            found += _parse_server_states(await self._send_command(f"show servers state {backend}"), backend)
         return tuple(found)
 
-    async def _set(self, server: Server, state: str) -> None:
-        refusal = (await self._send(f"set server {server.path} state {state}")).strip()
+    async def _set_server_state(self, server: HaproxyServer, state: str) -> None:
+        refusal = (await self._send_command(f"set server {server.path} state {state}")).strip()
         if refusal:
             raise HookError(
                 f"HAProxy did not set {server.path} to {state}: {refusal[:200]}",
                 remedy="set `level admin` on the socket in the HAProxy configuration, then try again",
             )
 
-    async def _until(self, servers: list[Server], good: Callable[[Server], bool]) -> None:
+    async def _wait_for_state(self, servers: list[HaproxyServer], predicate: Callable[[HaproxyServer], bool]) -> None:
         """Poll until HAProxy reports the expected state. The caller must enforce a timeout."""
-        paths, pause_s = {server.path for server in servers}, _LOOK_FIRST_S
-        while not all(good(server) for server in await self._servers() if server.path in paths):
+        paths, pause_s = {server.path for server in servers}, _POLL_MIN_S
+        while not all(predicate(server) for server in await self._fetch_servers() if server.path in paths):
             await asyncio.sleep(pause_s)
-            pause_s = min(pause_s * 1.5, _LOOK_LAST_S)
+            pause_s = min(pause_s * 1.5, _POLL_MAX_S)
 
-    async def _send(self, command: str) -> str:
+    async def _send_command(self, command: str) -> str:
         try:
             if self._socket.startswith("/"):
                 reader, writer = await asyncio.open_unix_connection(self._socket)
@@ -153,7 +163,7 @@ class Haproxy:
         try:
             writer.write(f"{command}\n".encode())
             await writer.drain()
-            answer = await _all_of(reader)
+            response = await _read_response(reader)
         except OSError as error:
             raise HookError(
                 f"HAProxy closed the connection at {self._socket}: {error.strerror or type(error).__name__}",
@@ -163,10 +173,10 @@ class Haproxy:
             writer.close()
             with suppress(OSError):
                 await writer.wait_closed()
-        return answer.decode("utf-8", "replace")
+        return response.decode("utf-8", "replace")
 
     @asynccontextmanager
-    async def _bounded(self) -> AsyncIterator[None]:
+    async def _enforce_timeout(self) -> AsyncIterator[None]:
         try:
             async with active_timeout(self._timeout_s):
                 yield
@@ -177,28 +187,28 @@ class Haproxy:
             ) from None
 
 
-async def _all_of(reader: asyncio.StreamReader) -> bytes:
-    answer = bytearray()
+async def _read_response(reader: asyncio.StreamReader) -> bytes:
+    response = bytearray()
     while chunk := await reader.read(65_536):
-        answer += chunk
-        if len(answer) > _ANSWER_MAX_BYTES:
-            raise HookError(f"the HAProxy response is larger than {_ANSWER_MAX_BYTES >> 20} MiB")
-    return bytes(answer)
+        response += chunk
+        if len(response) > _RESPONSE_MAX_BYTES:
+            raise HookError(f"the HAProxy response is larger than {_RESPONSE_MAX_BYTES >> 20} MiB")
+    return bytes(response)
 
 
-def _parsed(answer: str, backend: str) -> list[Server]:
+def _parse_server_states(response: str, backend: str) -> list[HaproxyServer]:
     """Parse `show servers state` output: a version, a header line starting with `#`, then one line per server."""
-    _, mark, table = answer.partition("#")
+    _, mark, table = response.partition("#")
     head, *lines = table.splitlines() or [""]
     if not mark:
         raise HookError(
-            f"HAProxy did not list the servers of {backend}: {answer.strip()[:200]}",
+            f"HAProxy did not list the servers of {backend}: {response.strip()[:200]}",
             remedy="check that HAProxy has a backend with that name",
         )
     rows = [dict(zip(head.split(), line.split(), strict=False)) for line in lines if line.strip()]
     try:
         return [
-            Server(
+            HaproxyServer(
                 backend=row["be_name"],
                 name=row["srv_name"],
                 address=row["srv_addr"],
@@ -212,9 +222,9 @@ def _parsed(answer: str, backend: str) -> list[Server]:
         raise HookError(f"unexpected HAProxy response for {backend}", remedy="use HAProxy 2.2 or newer") from None
 
 
-def _sessions(answer: str, paths: set[str]) -> int:
+def _count_sessions(response: str, paths: set[str]) -> int:
     """Count running and queued sessions of these servers in the CSV of `show stat`."""
-    rows = csv.DictReader(io.StringIO(answer.removeprefix("# ")))
+    rows = csv.DictReader(io.StringIO(response.removeprefix("# ")))
     try:
         return sum(
             int(row["scur"] or 0) + int(row["qcur"] or 0) for row in rows if f"{row['pxname']}/{row['svname']}" in paths
@@ -223,5 +233,5 @@ def _sessions(answer: str, paths: set[str]) -> int:
         raise HookError("unexpected format of the HAProxy statistics", remedy="use HAProxy 2.2 or newer") from None
 
 
-def _names(servers: list[Server]) -> str:
+def _format_server_names(servers: list[HaproxyServer]) -> str:
     return ", ".join(server.path for server in servers) or "no server"

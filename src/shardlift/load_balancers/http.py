@@ -8,13 +8,13 @@ from urllib.parse import quote
 import httpx
 
 from shardlift.errors import HookError
-from shardlift.load_balancers.protocol import WithoutStatus
-from shardlift.model import Node, TrafficAction, TrafficHook, filled, values_of
-from shardlift.model.values.addresses import address
+from shardlift.load_balancers.protocol import WriteOnlyLoadBalancer
+from shardlift.model import Node, TrafficAction, TrafficHook, fill_placeholders, get_placeholder_values
+from shardlift.model.values.addresses import format_host_port
 from shardlift.system.deadlines import active_timeout
 
 
-class HttpHook(WithoutStatus):
+class HttpHook(WriteOnlyLoadBalancer):
     """A hook that sends a small JSON document to a URL. It requires a 2xx response and does not follow redirects.
 
     Messages never include the response body, the headers or the URL's path and query, which can contain secrets.
@@ -28,12 +28,12 @@ class HttpHook(WithoutStatus):
         self._verify = verify
         self._transport = transport
 
-    async def order(self, node: Node, action: TrafficAction) -> str:
+    async def perform_action(self, node: Node, action: TrafficAction) -> str:
         hook = self._hook
-        values = values_of(node, action)
-        url = filled(hook.url, values, lambda value: quote(value, safe=""))
+        values = get_placeholder_values(node, action)
+        url = fill_placeholders(hook.url, values, lambda value: quote(value, safe=""))
         failed = f"the traffic hook {hook.target} did not {action} {node.name}"
-        place = address(url)
+        endpoint = format_host_port(url)
         try:
             # httpx's timeouts would include time spent suspended. The response is closed without being read.
             async with (
@@ -45,17 +45,18 @@ class HttpHook(WithoutStatus):
                     verify=self._verify,
                     transport=self._transport,
                 ) as client,
-                client.stream(hook.method, url, json=values, headers=dict(hook.headers)) as answer,
+                client.stream(hook.method, url, json=values, headers=dict(hook.headers)) as response,
             ):
-                status = answer.status_code
+                status = response.status_code
         except (TimeoutError, httpx.TimeoutException):
             raise HookError(
-                f"{failed}: no response within {hook.timeout_s:g} s", remedy=f"check that {place} works, then try again"
+                f"{failed}: no response within {hook.timeout_s:g} s",
+                remedy=f"check that {endpoint} works, then try again",
             ) from None
         except (httpx.HTTPError, httpx.InvalidURL, OSError) as error:
             raise HookError(
                 f"{failed}: Shardlift cannot reach it ({type(error).__name__})",
-                remedy=f"check that {place} is reachable from this machine, then try again",
+                remedy=f"check that {endpoint} is reachable from this machine, then try again",
             ) from None
         if not httpx.codes.is_success(status):
             more = ", but Shardlift does not follow redirects" if httpx.codes.is_redirect(status) else ""

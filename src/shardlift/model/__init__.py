@@ -1,77 +1,91 @@
 """Immutable data types shared by all packages. This package does no file I/O and imports no other layer."""
 
-from shardlift.model.access import Access, SshLogin
+from shardlift.model.access import Access, SshAccess
 from shardlift.model.cluster import ADOPTED, SSH, Cluster, ClusterStatus, InstanceType, Node, Strategy
-from shardlift.model.disk import WATERMARK_LOW, free_at_low, size_bytes, thresholds_enabled, watermark_low
-from shardlift.model.dry_run import DiskPeak, Forecast, Inflow, NodeForecast, Stuck
+from shardlift.model.disk import (
+    WATERMARK_LOW,
+    get_low_watermark,
+    get_low_watermark_headroom,
+    is_disk_threshold_enabled,
+    parse_size_setting,
+)
+from shardlift.model.dry_run import DiskPeak, Forecast, Inflow, NodeForecast, StuckCopies
 from shardlift.model.finding import Finding, Severity
 from shardlift.model.hooks import (
+    DEFAULT_HOOK_TYPES,
     PLACEHOLDERS,
-    USUAL_TYPES,
     HookKind,
     Leftovers,
     TrafficAction,
     TrafficHook,
-    filled,
-    values_of,
+    fill_placeholders,
+    get_placeholder_values,
 )
-from shardlift.model.host_report import HostReport, Installed, Rehearsal
-from shardlift.model.image import EngineKind, Image, Version, java_words
-from shardlift.model.kept import Kept
+from shardlift.model.host_report import HostReport, InstalledPackage, Rehearsal
+from shardlift.model.image import EngineKind, Image, Version, format_java_requirement
 from shardlift.model.observation import (
-    BackupSeen,
     ClusterSettings,
     CopyState,
     Decision,
     Explanation,
     Health,
-    HealthSeen,
-    IndexSeen,
     Move,
     MoveVerdict,
-    NodeSeen,
     Observation,
-    PluginSeen,
+    ObservedBackup,
+    ObservedHealth,
+    ObservedIndex,
+    ObservedNode,
+    ObservedPlugin,
     Recovery,
-    RetainedCopy,
+    RetentionLease,
     ShardCopy,
-    VotingSeen,
+    VotingConfig,
 )
 from shardlift.model.plan import (
     ALLOCATION_ENABLE,
-    AWARE_OF,
     AWARENESS,
+    AWARENESS_ATTRIBUTES,
     AZ_MIGRATE,
     BALANCE,
+    DEFAULT_ZONE_ATTRIBUTE,
     EXCLUDE_ID,
     EXCLUDE_NAME,
     MULTI_AZ_CHANGE,
-    OWN_ZONE_ATTRIBUTE,
     REBALANCE,
     RECOVERIES,
     FinalBalancing,
     ForcedZones,
-    Leaving,
     NewHost,
     NodePlan,
+    OutgoingCopies,
     Plan,
     ZoneChange,
-    forced_setting,
+    get_forced_awareness_key,
 )
-from shardlift.model.policy import Gates, OnBreach, Policy, Window, next_opening, open_at
-from shardlift.model.readiness import Deprecation, HostSeen, Readiness, TemplateSeen
+from shardlift.model.policy import BreachAction, Gates, Policy, Window, get_next_window_start, is_window_open
+from shardlift.model.readiness import Deprecation, ObservedHost, ObservedTemplate, Readiness
 from shardlift.model.reindexing import WRITE_BLOCK, IndexBody, Rebuild, ReindexPlan, ReindexTask
+from shardlift.model.rollback_data import RollbackData
 from shardlift.model.simulation import SPEED, SPEED_MAX, Fault, FaultKind, Simulation
 from shardlift.model.snapshot import (
     FREQUENCIES,
-    RepositorySeen,
+    ObservedRepository,
+    ObservedSnapshot,
     Snapshot,
-    SnapshotSeen,
     SnapshotSettings,
     SnapshotState,
     parse_period,
 )
-from shardlift.model.sub_step import AT_ONCE, SubStep
-from shardlift.model.task import WORK_DONE_AT, StepRow, StepStatus, Task, TaskKind, TaskStatus, partial_account
+from shardlift.model.sub_step import PARALLEL_SUB_STEPS, SubStep
+from shardlift.model.task import (
+    WORK_DONE_AT,
+    StepRow,
+    StepStatus,
+    Task,
+    TaskKind,
+    TaskStatus,
+    describe_partial_progress,
+)
 from shardlift.model.upgrade_path import Hop, PlannedHop, UpgradePath, UpgradePathStatus
-from shardlift.model.wait import Wait, WaitAction, WaitKind, commands_for, paused
+from shardlift.model.wait import Wait, WaitAction, WaitKind, build_wait_commands, make_pause_wait

@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any
 
-from shardlift.model.snapshot import SnapshotSeen
+from shardlift.model.snapshot import ObservedSnapshot
 
 Definition = Mapping[str, Any]
 """The request body that registers a repository."""
@@ -43,20 +43,20 @@ class AbandonedHistory:
         """A directory name that cannot have existed before this rollback."""
         return f"{DIRECTORY_PREFIX}{self.task_id[:8]}"
 
-    def affects(self, location: str, snapshots: Collection[SnapshotSeen]) -> bool:
-        if any(one.started_at and self.since <= one.started_at < self.until for one in snapshots):
+    def has_affected_location(self, location: str, snapshots: Collection[ObservedSnapshot]) -> bool:
+        if any(snapshot.started_at and self.since <= snapshot.started_at < self.until for snapshot in snapshots):
             return True
         return location not in self.clean and (self.exposed is None or location in self.exposed)
 
 
-def locate(definition: Definition) -> str:
+def get_repository_location(definition: Definition) -> str:
     """Return where a repository stores its files."""
     settings = definition.get("settings", {})
     return posixpath.normpath("/".join(str(settings[key]) for key in _LOCATION_KEYS if settings.get(key)))
 
 
-def affected_since(
-    histories: Sequence[AbandonedHistory], location: str, snapshots: Collection[SnapshotSeen]
+def find_unsafe_period_start(
+    histories: Sequence[AbandonedHistory], location: str, snapshots: Collection[ObservedSnapshot]
 ) -> datetime | None:
     """Return the time from which snapshots at this location are unsafe, or None if all are safe.
 
@@ -66,24 +66,24 @@ def affected_since(
     for history in reversed(histories):
         if history.directory in location:
             break
-        if history.affects(location, snapshots):
+        if history.has_affected_location(location, snapshots):
             since = history.since
     return since
 
 
-def taken_since(since: datetime, snapshots: Collection[SnapshotSeen]) -> list[str]:
+def list_snapshots_since(since: datetime, snapshots: Collection[ObservedSnapshot]) -> list[str]:
     """Return the names of the snapshots that started at or after `since`, or whose start time is unknown."""
     return sorted(one.name for one in snapshots if one.started_at is None or one.started_at >= since)
 
 
-def mark_unsafe(
-    histories: Sequence[AbandonedHistory], location: str, snapshots: Collection[SnapshotSeen]
-) -> list[SnapshotSeen]:
+def mark_unsafe_snapshots(
+    histories: Sequence[AbandonedHistory], location: str, snapshots: Collection[ObservedSnapshot]
+) -> list[ObservedSnapshot]:
     """Return a repository's snapshots with `unsafe` set where it applies.
 
     Snapshots without details are left unchanged, because they never count as backups.
     """
-    since = affected_since(histories, location, snapshots)
+    since = find_unsafe_period_start(histories, location, snapshots)
     return [
         replace(one, unsafe=True) if since and one.started_at and one.started_at >= since else one for one in snapshots
     ]

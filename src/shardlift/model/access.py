@@ -14,7 +14,7 @@ DOCKER_CLIENT_VARIABLES = (
 
 
 @dataclass(frozen=True, slots=True)
-class SshLogin:
+class SshAccess:
     """The SSH settings for a cluster's hosts. Keys always come from the SSH configuration or agent.
 
     `user`: None to use the SSH configuration's user.
@@ -89,7 +89,7 @@ class Access:
     fingerprint: str | None = None
     unverified: bool = False
     pinned_pem: str | None = None
-    ssh: SshLogin | None = None
+    ssh: SshAccess | None = None
     cluster_uuid: str | None = None
     spare_hosts: Mapping[str, str] = field(default_factory=dict)
     node_ids: Mapping[str, str] = field(default_factory=dict)

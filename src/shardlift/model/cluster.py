@@ -9,7 +9,7 @@ from enum import StrEnum
 
 from shardlift.model.abandoned_history import AbandonedHistory
 from shardlift.model.image import EngineKind, Version
-from shardlift.model.kept import Kept
+from shardlift.model.rollback_data import RollbackData
 from shardlift.model.snapshot import SnapshotSettings
 from shardlift.model.values import Choice
 from shardlift.model.verification import Verifications
@@ -24,14 +24,14 @@ class Strategy(Choice):
     SURGE = "surge"
 
     @property
-    def empties(self) -> bool:
+    def needs_evacuation(self) -> bool:
         """Whether Shardlift evacuates all shard copies before a node stops."""
         return self in {Strategy.DRAIN, Strategy.SURGE}
 
     @property
-    def keeps_data(self) -> bool:
+    def should_keep_data(self) -> bool:
         """Whether a node restarts with its existing data directory."""
-        return not self.empties
+        return not self.needs_evacuation
 
 
 class InstanceType(Choice):
@@ -92,7 +92,7 @@ class Cluster:
     """A stored cluster and its nodes, in order.
 
     `busy_with`: the kind of its unfinished task, or None if idle.
-    `traffic_hook`: the hook without secrets (`TrafficHook.document`), if any.
+    `traffic_hook`: the hook without secrets (`TrafficHook.to_redacted_dict`), if any.
     `access`: the encrypted connection settings of an adopted cluster (`model.Access`).
     `site`: only processes at this site can reach its hosts.
     `kept`: the rollback data on its hosts, if any.
@@ -119,23 +119,25 @@ class Cluster:
     snapshots: SnapshotSettings = field(default_factory=SnapshotSettings)
     access: str | None = field(default=None, repr=False)
     site: str = ""
-    kept: Kept | None = None
+    kept: RollbackData | None = None
     abandoned: tuple[AbandonedHistory, ...] = ()
     verifications: Verifications = field(default_factory=Verifications)
 
-    def node(self, name: str) -> Node:
+    def get_node(self, name: str) -> Node:
         """Return the node with the given name. Raises KeyError if there is none."""
         for node in self.nodes:
             if node.name == name:
                 return node
         raise KeyError(name)
 
-    def find(self, ref: str) -> Node | None:
+    def find_node(self, ref: str) -> Node | None:
         """Return the node with the given ID or name, or None. Legacy node names are also accepted."""
-        found = (node for name in (ref, present_name(ref)) for node in self.nodes if name in (node.id, node.name))
+        found = (
+            node for name in (ref, normalize_node_name(ref)) for node in self.nodes if name in (node.id, node.name)
+        )
         return next(found, None)
 
 
-def present_name(name: str) -> str:
+def normalize_node_name(name: str) -> str:
     """Convert a legacy master or client node name to the current format. Other names are returned unchanged."""
     return name.replace("-ess-master-emn-", "-ess-master-esn-").replace("-ess-client-ecn-", "-ess-client-esn-")

@@ -40,7 +40,7 @@ _PATHS = {
 }
 
 
-def kind_label(kind: str) -> str:
+def format_object_kind(kind: str) -> str:
     """Format an object kind for display, such as "ILM policy" for `ilm_policy`."""
     return kind.replace("_", " ").replace("ilm", "ILM").replace("ism", "ISM")
 
@@ -74,7 +74,7 @@ class ClusterObjects:
     indices: Mapping[str, IndexLinks] = field(default_factory=dict)
     unreadable: tuple[str, ...] = ()
 
-    def of_kind(self, kind: ObjectKind) -> Mapping[str, Body]:
+    def get_definitions(self, kind: ObjectKind) -> Mapping[str, Body]:
         return self.definitions.get(kind, {})
 
     def group_by_alias(self) -> dict[str, dict[str, Body | None]]:

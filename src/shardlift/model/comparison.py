@@ -11,15 +11,15 @@ from dataclasses import astuple, dataclass, field
 from enum import StrEnum, auto
 from typing import Any
 
-_OF_ANSWERS = (
+_RESULT_AFFECTING_SETTINGS = (
     "search.max_buckets", "search.allow_expensive_queries", "search.concurrent_segment_search.", "script.",
     "search.aggs.", "indices.query.", "indices.id_field_data.", "indices.analysis.", "node.store.allow_mmap",
 )  # fmt: skip
 
 
-def decides_answers(setting: str) -> bool:
+def can_affect_results(setting: str) -> bool:
     """Return whether a node or cluster setting can affect query results, and so must be copied to the sandbox."""
-    return setting.startswith(_OF_ANSWERS)
+    return setting.startswith(_RESULT_AFFECTING_SETTINGS)
 
 
 class Origin(StrEnum):
@@ -110,20 +110,20 @@ class Query:
     def source(self) -> Source:
         if self.origin is Origin.MADE and self.objects:
             return Source.OBJECTS
-        return Source.DOCUMENTS if self.writes or self.endpoint == ("_analyze",) else SOURCES[self.origin]
+        return Source.DOCUMENTS if self.is_write or self.endpoint == ("_analyze",) else SOURCES[self.origin]
 
     @property
-    def simulates(self) -> bool:
+    def is_pipeline_simulation(self) -> bool:
         """Whether the query runs documents through an ingest pipeline."""
         return (self.endpoint[0], self.endpoint[-1]) == ("_ingest", "_simulate")
 
     @property
-    def only_validates(self) -> bool:
+    def is_validation_only(self) -> bool:
         """Whether the query only validates an ingest pipeline definition, without input documents."""
-        return self.simulates and self.volatile
+        return self.is_pipeline_simulation and self.volatile
 
     @property
-    def writes(self) -> bool:
+    def is_write(self) -> bool:
         """Whether the query indexes a stored document again."""
         return self.origin is Origin.MADE and self.endpoint[0] == "_doc"
 
@@ -151,7 +151,7 @@ class Reply:
 
 
 @dataclass(frozen=True, slots=True)
-class Room:
+class SandboxCapacity:
     """The resources available for a sandbox on a host.
 
     `problem`: why the host cannot run a sandbox.
@@ -170,7 +170,7 @@ class Room:
 
 
 @dataclass(frozen=True, slots=True)
-class Described:
+class IndexMetadata:
     """An index definition from the cluster state, with flat settings."""
 
     name: str
@@ -180,7 +180,7 @@ class Described:
 
 
 @dataclass(frozen=True, slots=True)
-class Copied:
+class CopiedIndex:
     """An index copied to the sandbox. `snapshot` is empty if its documents were sampled."""
 
     index: str
@@ -189,7 +189,7 @@ class Copied:
 
 
 @dataclass(frozen=True, slots=True)
-class Omitted:
+class Omission:
     """Indices or query file lines that were skipped for the same reason. `names` lists only the first few."""
 
     reason: str
@@ -223,13 +223,13 @@ class Difference:
     scoring: bool = False
 
     @property
-    def by_source(self) -> Mapping[Source, int]:
-        of_data = {Origin.MADE: Source.DOCUMENTS} if self.change in {Change.WRITE, Change.TOKENS} else {}
-        return self.sources or {(SOURCES | of_data)[origin]: count for origin, count in self.queries.items()}
+    def counts_by_source(self) -> Mapping[Source, int]:
+        overrides = {Origin.MADE: Source.DOCUMENTS} if self.change in {Change.WRITE, Change.TOKENS} else {}
+        return self.sources or {(SOURCES | overrides)[origin]: count for origin, count in self.queries.items()}
 
     @property
     def affects_application(self) -> bool:
-        return self.by_source.keys() != {Source.GENERATED}
+        return self.counts_by_source.keys() != {Source.GENERATED}
 
     @property
     def alters_results(self) -> bool:
@@ -263,14 +263,14 @@ class Outcome:
     `compared` counts the queries sent to both versions, by origin. `notes` has further information for the operator.
     """
 
-    copied: tuple[Copied, ...] = ()
-    indices_left_out: tuple[Omitted, ...] = ()
-    queries_left_out: tuple[Omitted, ...] = ()
+    copied: tuple[CopiedIndex, ...] = ()
+    indices_left_out: tuple[Omission, ...] = ()
+    queries_left_out: tuple[Omission, ...] = ()
     compared: Mapping[Origin, int] = field(default_factory=dict)
     differences: tuple[Difference, ...] = ()
     notes: tuple[str, ...] = ()
     tallies: Mapping[Source, Tally] = field(default_factory=dict)
-    objects_left_out: tuple[Omitted, ...] = ()
+    objects_left_out: tuple[Omission, ...] = ()
 
     @property
     def ok(self) -> bool:
@@ -278,10 +278,10 @@ class Outcome:
         return bool(self.compared) and not any(one.change.breaks for one in self.differences)
 
     @property
-    def failed_to_start(self) -> bool:
+    def has_startup_failure(self) -> bool:
         return any(one.change is Change.START for one in self.differences)
 
-    def total(self, sources: Collection[Source]) -> Tally:
+    def sum_tallies(self, sources: Collection[Source]) -> Tally:
         rows = [astuple(tally) for source, tally in self.tallies.items() if source in sources]
         return Tally(*map(sum, zip(*rows, strict=True)))
 
@@ -304,6 +304,6 @@ class Comparison:
     patterns: tuple[str, ...] = ()
     listen_s: float | None = None
     file_digest: str = ""
-    unread: tuple[Omitted, ...] = ()
+    unread: tuple[Omission, ...] = ()
     outcome: Outcome | None = None
     fail_on: tuple[str, ...] = ()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from shardlift.model.cluster import COMPOSE, COMPOSE_SSH, HERE, Cluster
-from shardlift.text.printed import command
+from shardlift.text.quoting import command
 from shardlift.text.remedy import advise
 
 

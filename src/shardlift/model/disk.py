@@ -7,8 +7,8 @@ A watermark is either a usage ratio (`85%`, `0.85`) or a minimum of free space (
 from __future__ import annotations
 
 from shardlift.model.observation import ClusterSettings
-from shardlift.model.values import WrongValueError
-from shardlift.model.values.numbers import size
+from shardlift.model.values import InvalidValueError
+from shardlift.model.values.numbers import parse_size
 
 _DISK = "cluster.routing.allocation.disk."
 WATERMARK_LOW = f"{_DISK}watermark.low"
@@ -17,65 +17,69 @@ _FLOOD = f"{_DISK}watermark.flood_stage"
 _LOW_DEFAULT, _HIGH_DEFAULT, _FLOOD_DEFAULT = "85%", "90%", "95%"  # the same in all versions of both engines
 
 
-def size_bytes(text: str) -> int | None:
+def parse_size_setting(text: str) -> int | None:
     """Convert a size such as `50gb`, `1.5t` or `1024` to bytes, or return None if it is invalid or negative.
 
     Units are powers of 1024.
     """
     try:
-        found = size(text)
-    except WrongValueError:
+        found = parse_size(text)
+    except InvalidValueError:
         return None
     return found if found >= 0 else None
 
 
-def thresholds_enabled(settings: ClusterSettings) -> bool:
+def is_disk_threshold_enabled(settings: ClusterSettings) -> bool:
     """Return whether the engine enforces disk watermarks."""
-    return (settings.effective(f"{_DISK}threshold_enabled") or "true").strip().lower() != "false"
+    return (settings.get_effective_value(f"{_DISK}threshold_enabled") or "true").strip().lower() != "false"
 
 
-def watermark_low(settings: ClusterSettings) -> str:
+def get_low_watermark(settings: ClusterSettings) -> str:
     """Return the effective low watermark as a string."""
-    return (settings.effective(WATERMARK_LOW) or _LOW_DEFAULT).strip()
+    return (settings.get_effective_value(WATERMARK_LOW) or _LOW_DEFAULT).strip()
 
 
-def free_at_low(settings: ClusterSettings, total_bytes: int) -> int | None:
+def get_low_watermark_headroom(settings: ClusterSettings, total_bytes: int) -> int | None:
     """Return the free bytes left on a disk at the low watermark, or None if the setting is invalid."""
-    return _free_at(settings, WATERMARK_LOW, watermark_low(settings), total_bytes)
+    return _compute_headroom(settings, WATERMARK_LOW, get_low_watermark(settings), total_bytes)
 
 
-def free_at_high(settings: ClusterSettings, total_bytes: int) -> int | None:
+def get_high_watermark_headroom(settings: ClusterSettings, total_bytes: int) -> int | None:
     """Return the free bytes left on a disk at the high watermark, or None if the setting is invalid."""
-    return _free_at(settings, _HIGH, (settings.effective(_HIGH) or _HIGH_DEFAULT).strip(), total_bytes)
+    return _compute_headroom(
+        settings, _HIGH, (settings.get_effective_value(_HIGH) or _HIGH_DEFAULT).strip(), total_bytes
+    )
 
 
-def free_at_flood_stage(settings: ClusterSettings, total_bytes: int) -> int | None:
+def get_flood_stage_headroom(settings: ClusterSettings, total_bytes: int) -> int | None:
     """Return the free bytes left on a disk at the flood stage, or None if the setting is invalid.
 
     Above the flood stage, the engine blocks writes to every index with a shard on the node.
     """
-    return _free_at(settings, _FLOOD, (settings.effective(_FLOOD) or _FLOOD_DEFAULT).strip(), total_bytes)
+    return _compute_headroom(
+        settings, _FLOOD, (settings.get_effective_value(_FLOOD) or _FLOOD_DEFAULT).strip(), total_bytes
+    )
 
 
-def _free_at(settings: ClusterSettings, watermark: str, text: str, total_bytes: int) -> int | None:
-    share = _share(text)
-    if share is None:
-        return size_bytes(text)
-    free = total_bytes - int(total_bytes * share)
-    headroom = _headroom(settings, watermark)
+def _compute_headroom(settings: ClusterSettings, watermark: str, text: str, total_bytes: int) -> int | None:
+    ratio = _parse_ratio(text)
+    if ratio is None:
+        return parse_size_setting(text)
+    free = total_bytes - int(total_bytes * ratio)
+    headroom = _get_max_headroom(settings, watermark)
     return free if headroom is None else min(free, headroom)
 
 
-def _headroom(settings: ClusterSettings, watermark: str) -> int | None:
+def _get_max_headroom(settings: ClusterSettings, watermark: str) -> int | None:
     """Return a watermark's `max_headroom` in bytes. The default applies only if the watermark is not set explicitly."""
-    key, set_by_hand = f"{watermark}.max_headroom", {**settings.persistent, **settings.transient}
-    text = set_by_hand.get(key) or ("" if watermark in set_by_hand else settings.defaults.get(key, ""))
-    return size_bytes(text)
+    key, explicit = f"{watermark}.max_headroom", {**settings.persistent, **settings.transient}
+    text = explicit.get(key) or ("" if watermark in explicit else settings.defaults.get(key, ""))
+    return parse_size_setting(text)
 
 
-def _share(text: str) -> float | None:
+def _parse_ratio(text: str) -> float | None:
     try:
-        share = float(text.removesuffix("%")) / 100 if text.endswith("%") else float(text)
+        ratio = float(text.removesuffix("%")) / 100 if text.endswith("%") else float(text)
     except ValueError:
         return None
-    return share if 0 <= share <= 1 else None
+    return ratio if 0 <= ratio <= 1 else None

@@ -8,56 +8,59 @@ from shardlift.model.sub_step import STOPPING, SubStep
 from shardlift.model.task import StepRow, StepStatus, Task, TaskStatus
 
 
-def down_since(task: Task) -> datetime | None:
+def find_downtime_start(task: Task) -> datetime | None:
     """Return when a full-cluster restart began stopping nodes. Return None before that, and for other tasks."""
     rows = task.steps if task.plan.downtime else ()
-    return min((_began(task, row, row.begin) for row in rows if row.begin and _stops(task, row)), default=None)
+    return min(
+        (_get_shutdown_start(task, row, row.begin) for row in rows if row.begin and _has_started_shutdown(task, row)),
+        default=None,
+    )
 
 
-def back_at(task: Task) -> datetime | None:
+def find_downtime_end(task: Task) -> datetime | None:
     """Return when the cluster became available again after the downtime, or None if it has not yet."""
     rows = (row for row in task.steps if row.order == SubStep.CLUSTER_REJOIN) if task.plan.downtime else ()
     return min((row.end for row in rows if row.status is StepStatus.SUCCESS and row.end is not None), default=None)
 
 
-def downtime_s(task: Task, undone: Task | None = None) -> float | None:
+def measure_downtime_s(task: Task, undone: Task | None = None) -> float | None:
     """Return the duration of the downtime in seconds, or None if it has not ended.
 
     For an automatic rollback, this includes the downtime of the failed upgrade `undone`.
     """
-    since, back = down_since(task), back_at(task)
+    start, end = find_downtime_start(task), find_downtime_end(task)
     if task.plan.automatic:
-        since = (down_since(undone) if undone else None) or task.created_at
-    return None if since is None or back is None else (back - since).total_seconds()
+        start = (find_downtime_start(undone) if undone else None) or task.created_at
+    return None if start is None or end is None else (end - start).total_seconds()
 
 
-def in_downtime(task: Task | None) -> bool:
+def is_in_downtime(task: Task | None) -> bool:
     """Return whether a running task has intentionally stopped the cluster, so that querying it would waste time.
 
     An automatic rollback counts from its start, because the failed upgrade has already stopped all nodes.
     """
     if task is None or task.status is not TaskStatus.RUNNING or not task.plan.downtime:
         return False
-    return (task.plan.automatic or down_since(task) is not None) and back_at(task) is None
+    return (task.plan.automatic or find_downtime_start(task) is not None) and find_downtime_end(task) is None
 
 
-def left_down(task: Task) -> bool:
+def has_left_cluster_down(task: Task) -> bool:
     """Return whether the task ended during its downtime without restarting the nodes."""
     rows = task.steps if task.plan.downtime and task.status is not TaskStatus.RUNNING else ()
     stopped = any(row.order == SubStep.NODE_SHUTDOWN and row.status is StepStatus.SUCCESS for row in rows)
-    return stopped and back_at(task) is None
+    return stopped and find_downtime_end(task) is None
 
 
-def _began(task: Task, stop: StepRow, begin: datetime) -> datetime:
+def _get_shutdown_start(task: Task, stop: StepRow, begin: datetime) -> datetime:
     """Return when the latest attempt to shut down a node started.
 
     A sub-step keeps the start time of its first attempt. A retry also repeats the preceding sub-step, so that one's end
     time is used if it is later.
     """
-    return max(begin, task.steps_of(stop.node)[SubStep.CONFIGURATION_BACKUP].end or begin)
+    return max(begin, task.get_node_steps(stop.node)[SubStep.CONFIGURATION_BACKUP].end or begin)
 
 
-def _stops(task: Task, row: StepRow) -> bool:
+def _has_started_shutdown(task: Task, row: StepRow) -> bool:
     if row.order != SubStep.NODE_SHUTDOWN or row.status is StepStatus.WAITING:
         return False
     return row.status is StepStatus.SUCCESS or STOPPING in row.progress or not task.policy.by_hand

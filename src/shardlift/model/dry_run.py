@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 from shardlift.model.cluster import Strategy
 from shardlift.model.observation import Decision, Move
-from shardlift.model.plan import FinalBalancing, Leaving
+from shardlift.model.plan import FinalBalancing, OutgoingCopies
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +51,7 @@ class NodeForecast:
 
 
 @dataclass(frozen=True, slots=True)
-class Stuck:
+class StuckCopies:
     """Shard copies of one index that cannot move off a node.
 
     `decider`: the allocation decider that is mainly responsible.
@@ -93,14 +93,14 @@ class Forecast:
 
     strategy: Strategy
     nodes: tuple[NodeForecast, ...]
-    stuck: tuple[Stuck, ...]
+    stuck: tuple[StuckCopies, ...]
     unlisted_held: int
     unlisted_kept: int
     peaks: tuple[DiskPeak, ...]
     first_moves: tuple[Move, ...]
     waiting: int
     exhaustive: bool
-    leaving: Mapping[str, Leaving] = field(default_factory=dict)
+    leaving: Mapping[str, OutgoingCopies] = field(default_factory=dict)
     balancing: FinalBalancing | None = None
 
     @property

@@ -38,7 +38,7 @@ class Leftovers(Choice):
 
 
 # Dedicated masters serve no clients, so they are not behind load balancers.
-USUAL_TYPES = (InstanceType.ESS, InstanceType.COLD, InstanceType.CLIENT)
+DEFAULT_HOOK_TYPES = (InstanceType.ESS, InstanceType.COLD, InstanceType.CLIENT)
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,11 +47,11 @@ class TrafficHook:
 
     `timeout_s` applies to one hook call, and `in_flight_timeout_s` to the wait for the node's in-flight requests. A
     command uses `argv`; HTTP uses `url`, `method` and `headers`; HAProxy uses `socket` (an absolute path, or HOST:PORT)
-    and `backends`. The URL and headers may contain secrets, so `repr` and `document` omit them.
+    and `backends`. The URL and headers may contain secrets, so `repr` and `to_redacted_dict` omit them.
     """
 
     kind: HookKind
-    types: tuple[InstanceType, ...] = USUAL_TYPES
+    types: tuple[InstanceType, ...] = DEFAULT_HOOK_TYPES
     timeout_s: float = 10.0
     in_flight_timeout_s: float = 60.0
     leftovers: Leftovers = Leftovers.FAIL
@@ -62,7 +62,7 @@ class TrafficHook:
     socket: str = ""
     backends: tuple[str, ...] = ()
 
-    def leads_to(self, node: Node) -> bool:
+    def is_enabled_for(self, node: Node) -> bool:
         """Return whether the load balancer routes traffic to nodes of this node's type."""
         return node.instance_type in self.types
 
@@ -76,16 +76,16 @@ class TrafficHook:
         parts = urlsplit(self.url)
         return f"{self.method} {parts.scheme}://{parts.netloc.rpartition('@')[2].lower()}/..."
 
-    def document(self) -> dict[str, object]:
+    def to_redacted_dict(self) -> dict[str, object]:
         """Serialize the hook without secrets, keeping only the URL's host and port and the header names."""
-        own: dict[HookKind, dict[str, object]] = {
+        details: dict[HookKind, dict[str, object]] = {
             HookKind.COMMAND: {"command": list(self.argv)},
             HookKind.HTTP: {"url": self.target, "headers": [name for name, _ in self.headers]},
             HookKind.HAPROXY: {"socket": self.socket, "backends": list(self.backends)},
         }
         return {
             "kind": str(self.kind),
-            **own[self.kind],
+            **details[self.kind],
             "types": [str(one) for one in self.types],
             "timeout_s": self.timeout_s,
             "in_flight_timeout_s": self.in_flight_timeout_s,
@@ -93,10 +93,10 @@ class TrafficHook:
         }
 
 
-def values_of(node: Node, action: TrafficAction) -> dict[str, str]:
+def get_placeholder_values(node: Node, action: TrafficAction) -> dict[str, str]:
     return {"node": node.name, "address": node.address, "port": str(node.http_port), "action": str(action)}
 
 
-def filled(template: str, values: dict[str, str], encode: Callable[[str], str] = str) -> str:
+def fill_placeholders(template: str, values: dict[str, str], encode: Callable[[str], str] = str) -> str:
     """Replace the placeholders in a template. Placeholders inside the substituted values are not expanded."""
     return _PLACEHOLDER.sub(lambda found: encode(values[found[1]]), template)

@@ -6,7 +6,7 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from enum import Flag, auto
 
-from shardlift.text.printed import command
+from shardlift.text.quoting import command
 from shardlift.text.remedy import advise
 
 

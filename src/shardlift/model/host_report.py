@@ -8,11 +8,11 @@ from dataclasses import dataclass, field
 from shardlift.model.finding import Finding
 from shardlift.model.host_programs import MissingPrograms
 from shardlift.model.image import EngineKind, Version
-from shardlift.model.observation import PluginSeen
+from shardlift.model.observation import ObservedPlugin
 
 
 @dataclass(frozen=True, slots=True)
-class Installed:
+class InstalledPackage:
     """The engine installation of a systemd unit, as reported by the package manager.
 
     `kind`: deb, rpm, archive or compose.
@@ -124,7 +124,7 @@ class HostReport:
     `unasked`: why the host did not respond. If set, all other fields are empty.
     """
 
-    installed: Installed = Installed("", "", "", "")
+    installed: InstalledPackage = InstalledPackage("", "", "", "")
     masked: bool = False
     enabled: bool = False
     home: str = ""
@@ -136,8 +136,8 @@ class HostReport:
     java_version: str = ""
     free: tuple[tuple[str, int], ...] = ()
     interferes: tuple[str, ...] = ()
-    plugins: tuple[PluginSeen, ...] = ()
-    extra_plugins: tuple[PluginSeen, ...] = ()
+    plugins: tuple[ObservedPlugin, ...] = ()
+    extra_plugins: tuple[ObservedPlugin, ...] = ()
     keystore: str = ""
     edited: tuple[str, ...] = ()
     held: bool = False

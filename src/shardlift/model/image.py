@@ -67,7 +67,7 @@ class Image:
     @property
     def java(self) -> str:
         """The Java requirement, formatted for display."""
-        return java_words(self.java_min, self.java_max, self.java_module)
+        return format_java_requirement(self.java_min, self.java_max, self.java_module)
 
     @property
     def reference(self) -> str:
@@ -75,7 +75,7 @@ class Image:
         return f"{self.engine}:{self.version}"
 
 
-def java_words(java_min: int, java_max: int, java_module: str | None) -> str:
+def format_java_requirement(java_min: int, java_max: int, java_module: str | None) -> str:
     """Format a Java requirement, such as `11 to 21` or `17 to 21 with the module jdk.jlink`."""
     module = f" with the module {java_module}" if java_module else ""
     return f"{java_min} to {java_max}{module}"

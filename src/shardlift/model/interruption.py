@@ -8,13 +8,13 @@ from datetime import datetime
 from shardlift.model.wait import WaitKind
 
 FAILURE = "failure"
-KEPT_WAITS = frozenset({WaitKind.PAUSE, WaitKind.WINDOW, WaitKind.GATES})
+RECORDED_WAITS = frozenset({WaitKind.PAUSE, WaitKind.WINDOW, WaitKind.GATES})
 """The kinds of waits that occur between nodes. All others occur within a sub-step or before the first one."""
 
 
 @dataclass(frozen=True, slots=True)
 class Interruption:
-    """A failed attempt (kind FAILURE) or a wait between nodes (one of `KEPT_WAITS`).
+    """A failed attempt (kind FAILURE) or a wait between nodes (one of `RECORDED_WAITS`).
 
     `until` is when work resumed, or None if it has not yet. For a failure, `reason` is the cause, `order` is the
     sub-step, and `begun_at` is when work on the node started. For a wait, `reason` completes "Waiting for ...".

@@ -96,7 +96,7 @@ class Job:
     def as_path(self) -> UpgradePath:
         """Convert an UPGRADE job to the upgrade path that is shown to clients."""
         status = UpgradePathStatus.ABORTED if self.aborting else UpgradePathStatus(self.status)
-        waits = self._shown_wait() if status is UpgradePathStatus.RUNNING else None
+        waits = self._get_displayed_wait() if status is UpgradePathStatus.RUNNING else None
         tasks = dict(enumerate(self.task_ids))
         return UpgradePath(
             id=self.id,
@@ -114,7 +114,7 @@ class Job:
             group_id=self.group_id,
         )
 
-    def _shown_wait(self) -> Wait | None:
+    def _get_displayed_wait(self) -> Wait | None:
         hop = self.last_hop
         if hop is None or hop.status is TaskStatus.SUCCESS:
             return self.waits

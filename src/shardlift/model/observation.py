@@ -15,7 +15,7 @@ from functools import cached_property
 
 from shardlift.model.image import EngineKind, Version
 from shardlift.model.readiness import Readiness
-from shardlift.model.snapshot import RepositorySeen
+from shardlift.model.snapshot import ObservedRepository
 
 _LEASE_SHARE = 0.05
 _CONTAINER_ID = re.compile(r"[0-9a-f]{12}")
@@ -39,7 +39,7 @@ class CopyState(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class HealthSeen:
+class ObservedHealth:
     """The response to `GET _cluster/health`.
 
     `timed_out`: the requested condition was not met in time.
@@ -58,24 +58,24 @@ class HealthSeen:
     in_flight_fetch: int = 0
 
     @property
-    def stable(self) -> bool:
+    def is_stable(self) -> bool:
         """Whether no shard copy is relocating or initializing."""
         return self.relocating == 0 and self.initializing == 0
 
     @property
-    def state_recovered(self) -> bool:
+    def is_state_recovered(self) -> bool:
         """Whether the cluster state is recovered. Only an unrecovered cluster is red without having any shards."""
         return self.status is not Health.RED or bool(self.active_shards or self.initializing or self.unassigned)
 
 
 @dataclass(frozen=True, slots=True)
-class PluginSeen:
+class ObservedPlugin:
     name: str
     version: str
 
 
 @dataclass(frozen=True, slots=True)
-class NodeSeen:
+class ObservedNode:
     """A cluster member, as reported by the engine. Disk and load statistics are None unless they were fetched.
 
     `id`: stored in the data directory, whereas `ephemeral_id` changes on every process start.
@@ -97,7 +97,7 @@ class NodeSeen:
     version: Version
     roles: frozenset[str]
     attributes: Mapping[str, str]
-    plugins: tuple[PluginSeen, ...]
+    plugins: tuple[ObservedPlugin, ...]
     started_at_ms: int | None = None
     installed_as: str = ""
     unfinished: bool = False
@@ -119,21 +119,23 @@ class NodeSeen:
     reported_name: str = ""
 
     @property
-    def named_by_container(self) -> bool:
+    def is_named_after_container(self) -> bool:
         """Whether the node name is a container ID, which changes whenever the container is recreated."""
         return _CONTAINER_ID.fullmatch(self.reported_name or self.name) is not None
 
     @property
-    def from_package(self) -> bool:
+    def is_package_install(self) -> bool:
         return self.installed_as in {"deb", "rpm"}
 
     @property
-    def may_be_container(self) -> bool:
+    def is_possibly_containerized(self) -> bool:
         """Whether the node might run in a container.
 
         OpenSearch images look like an archive in /usr/share/opensearch.
         """
-        return self.named_by_container or (not self.from_package and self.home == f"/usr/share/{self.engine}")
+        return self.is_named_after_container or (
+            not self.is_package_install and self.home == f"/usr/share/{self.engine}"
+        )
 
     @property
     def release(self) -> tuple[bool, Version]:
@@ -141,16 +143,16 @@ class NodeSeen:
         return self.engine is EngineKind.OPENSEARCH, self.version
 
     @property
-    def exempts_expanded(self) -> bool:
+    def has_auto_expand_exemption(self) -> bool:
         """Whether the node's release ignores allocation awareness for indices that auto-expand to all nodes."""
         return self.version >= _FIRST_EXEMPTING[self.engine]
 
     @property
-    def holds_data(self) -> bool:
+    def is_data_node(self) -> bool:
         return any(role == "data" or role.startswith("data_") for role in self.roles)
 
     @property
-    def only_caches(self) -> bool:
+    def is_dedicated_frozen_node(self) -> bool:
         """Whether the node stores only a snapshot cache.
 
         The cache fills the disk, and the engine ignores that usage.
@@ -158,7 +160,7 @@ class NodeSeen:
         return {role for role in self.roles if role == "data" or role.startswith("data_")} == {"data_frozen"}
 
     @property
-    def master_eligible(self) -> bool:
+    def is_master_eligible(self) -> bool:
         return "master" in self.roles or "cluster_manager" in self.roles
 
     @property
@@ -198,7 +200,7 @@ class ShardCopy:
         return self.index, self.shard
 
     @property
-    def serving(self) -> bool:
+    def is_serving(self) -> bool:
         """Whether this copy could serve the shard on its own.
 
         A relocation source serves until its target takes over.
@@ -207,7 +209,7 @@ class ShardCopy:
 
 
 @dataclass(frozen=True, slots=True)
-class IndexSeen:
+class ObservedIndex:
     """An index, as reported by the engine.
 
     `created_on`: the engine version that created it.
@@ -225,22 +227,22 @@ class IndexSeen:
     system: bool = False
 
     @property
-    def segment_replication(self) -> bool:
+    def has_segment_replication(self) -> bool:
         """Whether replicas copy segments from their primary instead of indexing themselves."""
         return self.settings.get("index.replication.type", "").upper() == "SEGMENT"
 
     @property
-    def expands(self) -> bool:
+    def has_auto_expand_replicas(self) -> bool:
         """Whether the engine chooses the number of replicas (`index.auto_expand_replicas`)."""
         return self.settings.get("index.auto_expand_replicas", "false") != "false"
 
     @property
-    def expands_to_all(self) -> bool:
+    def is_auto_expanded_to_all(self) -> bool:
         """Whether replicas auto-expand to every data node. Such copies exist elsewhere and do not need to move."""
         return self.settings.get("index.auto_expand_replicas", "false").endswith("-all")
 
     @property
-    def searchable_snapshot(self) -> bool:
+    def is_searchable_snapshot(self) -> bool:
         """Whether the index is read-only and served from a snapshot repository.
 
         The store type is `snapshot` in Elasticsearch and `remote_snapshot` in OpenSearch.
@@ -248,24 +250,24 @@ class IndexSeen:
         return self.settings.get("index.store.type", "") in {"snapshot", "remote_snapshot"}
 
     @property
-    def frozen(self) -> bool:
+    def is_frozen(self) -> bool:
         """Whether the index was frozen with the Elasticsearch 7 `_freeze` API, as opposed to the frozen tier."""
-        return self._is_on("index.frozen")
+        return self._is_setting_enabled("index.frozen")
 
     @property
-    def follower(self) -> bool:
+    def is_follower(self) -> bool:
         """Whether the index is a cross-cluster replication follower."""
-        return self._is_on("index.xpack.ccr.following_index")
+        return self._is_setting_enabled("index.xpack.ccr.following_index")
 
     @property
-    def read_only(self) -> bool:
+    def is_verified_read_only(self) -> bool:
         """Whether Elasticsearch has verified that the index is read-only. A 7.x write block is not sufficient."""
-        if self.closed and self._is_on("index.verified_before_close"):
+        if self.closed and self._is_setting_enabled("index.verified_before_close"):
             return True
-        blocked = self._is_on("index.blocks.write") or self._is_on("index.blocks.read_only")
-        return blocked and (self.searchable_snapshot or self._is_on("index.verified_read_only"))
+        blocked = self._is_setting_enabled("index.blocks.write") or self._is_setting_enabled("index.blocks.read_only")
+        return blocked and (self.is_searchable_snapshot or self._is_setting_enabled("index.verified_read_only"))
 
-    def _is_on(self, key: str) -> bool:
+    def _is_setting_enabled(self, key: str) -> bool:
         return self.settings.get(key, "").lower() == "true"
 
 
@@ -281,22 +283,22 @@ class ClusterSettings:
     transient: Mapping[str, str] = field(default_factory=dict)
     defaults: Mapping[str, str] = field(default_factory=dict)
 
-    def layer(self, name: str) -> Mapping[str, str]:
+    def get_layer(self, name: str) -> Mapping[str, str]:
         """Return the `persistent` or `transient` settings."""
         return {"persistent": self.persistent, "transient": self.transient}[name]
 
-    def effective(self, key: str) -> str | None:
+    def get_effective_value(self, key: str) -> str | None:
         """Return a setting's effective value. Transient overrides persistent, which overrides the default."""
         return self.transient.get(key, self.persistent.get(key, self.defaults.get(key)))
 
     @property
-    def archived(self) -> tuple[str, ...]:
+    def archived_keys(self) -> tuple[str, ...]:
         """The archived settings, which the running version does not recognize. They block all settings updates."""
         return tuple(sorted(key for key in {*self.persistent, *self.transient} if key.startswith("archived.")))
 
 
 @dataclass(frozen=True, slots=True)
-class VotingSeen:
+class VotingConfig:
     """The committed voting configuration (node IDs) and its exclusions (node names). Elasticsearch 6.8 has none."""
 
     config_ids: frozenset[str]
@@ -304,7 +306,7 @@ class VotingSeen:
 
 
 @dataclass(frozen=True, slots=True)
-class BackupSeen:
+class ObservedBackup:
     """The latest successful snapshot of an index. `partial` names a newer snapshot with missing shards, if any."""
 
     snapshot: str
@@ -332,34 +334,34 @@ class Observation:
     """
 
     at: datetime
-    health: HealthSeen
-    nodes: tuple[NodeSeen, ...]
+    health: ObservedHealth
+    nodes: tuple[ObservedNode, ...]
     elected: str | None
     shards: tuple[ShardCopy, ...]
-    indices: tuple[IndexSeen, ...]
+    indices: tuple[ObservedIndex, ...]
     settings: ClusterSettings
-    voting: VotingSeen | None
+    voting: VotingConfig | None
     running_snapshots: int | None
     snapshotted: frozenset[str] | None
     running_work: tuple[str, ...] | None = ()
     dangling: tuple[str, ...] | None = ()
-    backups: Mapping[str, BackupSeen] = field(default_factory=dict)
+    backups: Mapping[str, ObservedBackup] = field(default_factory=dict)
     leaving: frozenset[str] = frozenset()
     jobs: frozenset[str] = frozenset()
     readiness: Readiness | None = None
     uncounted: Mapping[str, str] = field(default_factory=dict)
-    repositories: tuple[RepositorySeen, ...] = ()
+    repositories: tuple[ObservedRepository, ...] = ()
     lacking: tuple[str, ...] | None = None
 
     # These lookup tables are built lazily and shared by all rules, because a large cluster has 100,000 shard copies.
 
     @cached_property
-    def members(self) -> Mapping[str, NodeSeen]:
+    def members(self) -> Mapping[str, ObservedNode]:
         """The cluster's nodes, by name."""
         return {node.name: node for node in self.nodes}
 
     @cached_property
-    def by_node(self) -> Mapping[str, tuple[ShardCopy, ...]]:
+    def copies_by_node(self) -> Mapping[str, tuple[ShardCopy, ...]]:
         """The shard copies by node name, omitting empty nodes. A relocating copy is listed under its source."""
         found: dict[str, list[ShardCopy]] = {}
         for copy in self.shards:
@@ -375,11 +377,11 @@ class Observation:
             found.setdefault(copy.group, []).append(copy)
         return {group: tuple(copies) for group, copies in found.items()}
 
-    def node(self, name: str) -> NodeSeen | None:
+    def find_node(self, name: str) -> ObservedNode | None:
         return self.members.get(name)
 
-    def copies_on(self, name: str) -> tuple[ShardCopy, ...]:
-        return self.by_node.get(name, ())
+    def get_node_copies(self, name: str) -> tuple[ShardCopy, ...]:
+        return self.copies_by_node.get(name, ())
 
 
 @dataclass(frozen=True, slots=True)
@@ -431,7 +433,7 @@ class MoveVerdict:
 
 
 @dataclass(frozen=True, slots=True)
-class RetainedCopy:
+class RetentionLease:
     """A shard copy's peer recovery retention lease, which determines whether recovery uses operations or files.
 
     `behind`: the operations that the lease still retains although the copy already has them.
@@ -447,7 +449,7 @@ class RetainedCopy:
     age_s: float | None = None
 
     @property
-    def rebuilt(self) -> bool:
+    def needs_file_recovery(self) -> bool:
         """Whether the shard copy would need a file-based recovery if its node stopped now.
 
         The engine drops the lease of a missing copy once it retains more operations than 10% of the shard's documents

@@ -15,7 +15,7 @@ from shardlift.model.finding import Finding
 
 AZ_MIGRATE, MULTI_AZ_CHANGE = "az_migrate", "multi_az_change"
 AWARENESS = "cluster.routing.allocation.awareness."
-AWARE_OF = f"{AWARENESS}attributes"
+AWARENESS_ATTRIBUTES = f"{AWARENESS}attributes"
 BALANCE = f"{AWARENESS}balance"
 REBALANCE = "cluster.routing.rebalance.enable"
 ALLOCATION_ENABLE = "cluster.routing.allocation.enable"
@@ -23,16 +23,16 @@ EXCLUDE_ID = "cluster.routing.allocation.exclude._id"
 EXCLUDE_NAME = "cluster.routing.allocation.exclude._name"
 RECOVERIES = "cluster.routing.allocation.node_concurrent_recoveries"
 # The zone attribute of nodes created by Shardlift. Plans stored by older releases always use it.
-OWN_ZONE_ATTRIBUTE = "zone"
+DEFAULT_ZONE_ATTRIBUTE = "zone"
 
 
-def forced_setting(attribute: str) -> str:
+def get_forced_awareness_key(attribute: str) -> str:
     """Return the name of the setting that lists the forced values of an awareness attribute."""
     return f"{AWARENESS}force.{attribute}.values"
 
 
 @dataclass(frozen=True, slots=True)
-class Leaving:
+class OutgoingCopies:
     """The shard copies that move off one node before it stops, and their total size."""
 
     copies: int
@@ -75,17 +75,17 @@ class NewHost:
     names: tuple[tuple[str, str], ...] = ()
 
     @property
-    def renamed(self) -> dict[str, str]:
+    def name_map(self) -> dict[str, str]:
         """A mapping from the old host's address and names to those of the new host."""
         return dict(self.names) | {self.source: self.address}
 
     @property
-    def reverted(self) -> dict[str, str]:
+    def reverse_name_map(self) -> dict[str, str]:
         """A mapping from the new host's names to the old ones, for reverting a move.
 
         If several old names map to the same new name, the old address takes precedence, followed by the last name.
         """
-        return {new: old for old, new in self.renamed.items()}
+        return {new: old for old, new in self.name_map.items()}
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,7 +127,7 @@ class NodePlan:
     empties_spare: bool = False
     spare_zone: str | None = None
     host: NewHost | None = None
-    leaving: Leaving | None = None
+    leaving: OutgoingCopies | None = None
     lacks_old_version: bool = False
 
     @property
@@ -136,12 +136,12 @@ class NodePlan:
         return self.spare_zone is not None
 
     @property
-    def creates_spare(self) -> bool:
+    def should_create_spare(self) -> bool:
         """Whether this is the first node to use its spare node, which must therefore be created and started."""
         return self.spare is not None and self.fills == self.spare
 
     @property
-    def spares_away(self) -> frozenset[str]:
+    def stopped_spares(self) -> frozenset[str]:
         """The spare node's name, if it stops together with this node to hand over its data directory."""
         return frozenset({self.spare}) if self.takes_over and self.spare else frozenset()
 
@@ -161,7 +161,7 @@ class ZoneChange:
     final: tuple[tuple[str, tuple[str, ...]], ...]
 
     @property
-    def spreads(self) -> bool:
+    def is_multi_zone(self) -> bool:
         """Whether the request spreads the nodes over several zones, instead of moving them from one zone to another."""
         return self.migrate_type == MULTI_AZ_CHANGE and "," in self.target
 
@@ -181,13 +181,13 @@ class ForcedZones:
     emptied: tuple[str, ...]
     filled: tuple[str, ...]
     configured: tuple[str, ...] = ()
-    attribute: str = OWN_ZONE_ATTRIBUTE
+    attribute: str = DEFAULT_ZONE_ATTRIBUTE
 
     @property
     def setting(self) -> str:
-        return forced_setting(self.attribute)
+        return get_forced_awareness_key(self.attribute)
 
-    def during(self, forced: Iterable[str]) -> tuple[str, ...]:
+    def get_interim_zones(self, forced: Iterable[str]) -> tuple[str, ...]:
         """Return the forced zones while nodes move: `forced` without the zones that lose their data nodes.
 
         The result may be empty, which forces nothing. If the only zone stayed in the list, the engine would still
@@ -195,14 +195,14 @@ class ForcedZones:
         """
         return tuple(zone for zone in forced if zone not in self.emptied)
 
-    def after(self, forced: Iterable[str], here: Collection[str]) -> tuple[str, ...]:
+    def get_final_zones(self, forced: Iterable[str], populated: Collection[str]) -> tuple[str, ...]:
         """Return the forced zones after the last node has moved, given the zones that have data nodes by then.
 
         This is idempotent, so the executor can call it again after a crash.
         """
-        kept = (zone for zone in forced if zone not in self.emptied or zone in here)
-        new = (zone for zone in self.filled if zone in here)
-        return tuple(dict.fromkeys((*kept, *new))) or tuple(sorted(here))
+        kept = (zone for zone in forced if zone not in self.emptied or zone in populated)
+        new = (zone for zone in self.filled if zone in populated)
+        return tuple(dict.fromkeys((*kept, *new))) or tuple(sorted(populated))
 
 
 @dataclass(frozen=True, slots=True)
@@ -233,7 +233,7 @@ class Plan:
     zones: ZoneChange | None = None
     forced: ForcedZones | None = None
     aware: bool = False
-    zone_attribute: str = OWN_ZONE_ATTRIBUTE
+    zone_attribute: str = DEFAULT_ZONE_ATTRIBUTE
     balancing: FinalBalancing | None = None
     balancing_max_s: float | None = None
     downtime: bool = False
@@ -254,7 +254,7 @@ class Plan:
         return next((node for node in self.nodes if node.canary), None)
 
     @property
-    def balances_at_end(self) -> bool:
+    def needs_final_rebalancing(self) -> bool:
         """Whether the engine has shard copies to rebalance after the last node.
 
         With spare nodes it has none, because the last node ends up with the copies of the first one.

@@ -6,13 +6,13 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import UTC, datetime, time, timedelta, tzinfo
 
-from shardlift.model.values import Choice, WrongValueError
+from shardlift.model.values import Choice, InvalidValueError
 from shardlift.model.values.days import DAYS
-from shardlift.model.values.times import DAY_MIN, Hours, hours
-from shardlift.model.values.zones import zone
+from shardlift.model.values.times import DAY_MIN, WeeklyHours, parse_weekly_hours
+from shardlift.model.values.zones import parse_time_zone
 
 
-class OnBreach(Choice):
+class BreachAction(Choice):
     """The action to take when a gate's limit is exceeded. `wait` pauses the task if the wait times out."""
 
     WAIT = "wait"
@@ -33,7 +33,7 @@ class Gates:
     rejections: int | None = None
     heap_percent: float | None = None
     disk_percent: float | None = None
-    on_breach: OnBreach = OnBreach.WAIT
+    on_breach: BreachAction = BreachAction.WAIT
     wait_timeout_s: float = 600
 
     @property
@@ -62,31 +62,31 @@ class Window:
 
         The time zone defaults to UTC. Raises WrongValueError.
         """
-        first, *others = cls.all_of(text)
+        first, *others = cls.parse_all(text)
         if others:
-            raise WrongValueError(f"{text!r} contains more than one window", "specify each window separately")
+            raise InvalidValueError(f"{text!r} contains more than one window", "specify each window separately")
         return first
 
     @classmethod
-    def all_of(cls, text: str) -> tuple[Window, ...]:
+    def parse_all(cls, text: str) -> tuple[Window, ...]:
         """Parse text that may span several windows, such as `fri 22:00 - mon 06:00`. Raises WrongValueError."""
-        return tuple(cls(one.days, one.begin_min, one.end_min, one.zone or "UTC") for one in hours(text))
+        return tuple(cls(one.days, one.begin_min, one.end_min, one.zone or "UTC") for one in parse_weekly_hours(text))
 
     def __str__(self) -> str:
-        return str(Hours(self.days, self.begin_min, self.end_min, self.zone))
+        return str(WeeklyHours(self.days, self.begin_min, self.end_min, self.zone))
 
-    def spans(self, now: datetime) -> list[tuple[datetime, datetime]]:
+    def list_occurrences(self, now: datetime) -> list[tuple[datetime, datetime]]:
         """Return the UTC start and end of each occurrence, from the day before `now` until two weeks after it.
 
         One week is not enough, because daylight saving time can skip a one-hour window.
         """
-        here = zone(self.zone)
-        today = now.astimezone(here).date()
+        tz = parse_time_zone(self.zone)
+        today = now.astimezone(tz).date()
         found = []
-        for ahead in range(-1, 2 * len(DAYS) + 1):
-            day = today + timedelta(days=ahead)
+        for offset in range(-1, 2 * len(DAYS) + 1):
+            day = today + timedelta(days=offset)
             if day.weekday() in self.days:
-                midnight = datetime.combine(day, time(), here)
+                midnight = datetime.combine(day, time(), tz)
                 length_min = (self.end_min - self.begin_min) % DAY_MIN or DAY_MIN
                 # Use wall-clock arithmetic, so that the window follows local time across daylight saving changes.
                 begin = midnight + timedelta(minutes=self.begin_min)
@@ -117,34 +117,34 @@ class Policy:
     downtime: bool = False
 
     @property
-    def operated(self) -> bool:
+    def is_operator_managed(self) -> bool:
         """Whether an operator or a host command performs the host work. In that case, nodes always keep their disks."""
         return self.by_hand or bool(self.host_command)
 
 
-def open_at(windows: Iterable[Window], now: datetime) -> bool:
+def is_window_open(windows: Iterable[Window], now: datetime) -> bool:
     """Return whether a maintenance window is open at the given time, or none is configured."""
     windows = tuple(windows)
-    return not windows or any(begin <= now < end for window in windows for begin, end in window.spans(now))
+    return not windows or any(begin <= now < end for window in windows for begin, end in window.list_occurrences(now))
 
 
-def next_opening(windows: Iterable[Window], now: datetime) -> datetime:
+def get_next_window_start(windows: Iterable[Window], now: datetime) -> datetime:
     """Return when the next maintenance window opens, in UTC, or `now` if one is open or none is configured."""
     windows = tuple(windows)
-    if open_at(windows, now):
+    if is_window_open(windows, now):
         return now
-    return min(begin for window in windows for begin, end in window.spans(now) if now < begin < end)
+    return min(begin for window in windows for begin, end in window.list_occurrences(now) if now < begin < end)
 
 
-def here_words(text: str, now: datetime, here: tzinfo | None = None) -> str | None:
+def describe_window_in_local_time(text: str, now: datetime, here: tzinfo | None = None) -> str | None:
     """Describe a window without a time zone in the zone `here`, which defaults to this machine's.
 
     Return None if the window specifies a time zone, or if local time equals UTC.
     """
-    window = Window.all_of(text)[0]
-    if hours(text)[0].zone:
+    window = Window.parse_all(text)[0]
+    if parse_weekly_hours(text)[0].zone:
         return None
-    begin, end = min(span for span in window.spans(now) if now < span[1])
+    begin, end = min(span for span in window.list_occurrences(now) if now < span[1])
     if not begin.astimezone(here).utcoffset() and not end.astimezone(here).utcoffset():
         return None
     return f"{window} is {begin.astimezone(here):%a %H:%M} to {end.astimezone(here):%a %H:%M} local time"

@@ -13,7 +13,7 @@ from shardlift.model.authentication import AuthenticationMethod
 
 
 @dataclass(frozen=True, slots=True)
-class TemplateSeen:
+class ObservedTemplate:
     """An index template. `path` is its REST path, such as `_index_template/logs`."""
 
     path: str
@@ -43,7 +43,7 @@ class Deprecation:
 
 
 @dataclass(frozen=True, slots=True)
-class HostSeen:
+class ObservedHost:
     """Host information that a node reports through the REST API.
 
     `settings`: the settings in its configuration file.
@@ -86,9 +86,9 @@ class Readiness:
     `unknown_settings`: the nodes that did not report their settings, or that hide their paths.
     """
 
-    templates: tuple[TemplateSeen, ...] = ()
+    templates: tuple[ObservedTemplate, ...] = ()
     deprecations: tuple[Deprecation, ...] | None = None
-    hosts: tuple[HostSeen, ...] = ()
+    hosts: tuple[ObservedHost, ...] = ()
     expiry: Mapping[str, datetime] = field(default_factory=dict)
     old_security: bool | None = None
     agents: frozenset[str] = frozenset()

@@ -26,7 +26,7 @@ class IndexBody:
     data_stream: str | None = None
 
     @property
-    def blocked(self) -> bool:
+    def is_write_blocked(self) -> bool:
         return str(self.settings.get(WRITE_BLOCK)).lower() == "true"
 
     @property

@@ -48,7 +48,7 @@ class NodeGroup:
 
 
 @dataclass(frozen=True, slots=True)
-class CreateCluster:
+class CreateClusterRequest:
     """A request to create a cluster.
 
     `image` is an image ID or a reference such as `opensearch:2.19.4`. Nodes are assigned to `zones` round-robin.
@@ -236,12 +236,12 @@ class Intent(TaskOptions):
     skipped: tuple[Finding, ...] = ()
 
     @property
-    def installs(self) -> bool:
+    def should_install_image(self) -> bool:
         """Whether Shardlift installs the image on the hosts. False for restarts and operator-managed hosts."""
-        return self.kind is not TaskKind.REBOOTING and not self.policy.operated
+        return self.kind is not TaskKind.REBOOTING and not self.policy.is_operator_managed
 
 
-def upgrade_intent(cluster: Cluster, request: UpgradeRequest, *, snapshot_first: bool = False) -> Intent:
+def build_upgrade_intent(cluster: Cluster, request: UpgradeRequest, *, snapshot_first: bool = False) -> Intent:
     """Build the intent for one upgrade hop. With `snapshot_first`, rules may assume that a snapshot will be taken."""
     return Intent(
         kind=TaskKind.UPGRADING,

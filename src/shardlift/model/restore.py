@@ -12,7 +12,7 @@ NO_INDICES = "-*"  # selects only the missing templates, pipelines, scripts, pol
 
 
 @dataclass(frozen=True, slots=True)
-class Contents:
+class SnapshotContents:
     """The contents of a finished snapshot.
 
     `indices`: includes the backing indices of data streams.
@@ -54,7 +54,7 @@ class NameKind(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class RestoreOrder:
+class RestoreSpec:
     """The parameters of a restore request to the engine.
 
     `names`: the exact names of indices and data streams in the snapshot.
@@ -81,7 +81,7 @@ class ObjectName:
 
 
 @dataclass(frozen=True, slots=True)
-class Missing:
+class MissingDependency:
     """A dependency that the application may need but that could not be restored."""
 
     kind: str
@@ -107,7 +107,7 @@ class RestoreReport:
     """
 
     created: tuple[ObjectName, ...] = ()
-    missing: tuple[Missing, ...] = ()
+    missing: tuple[MissingDependency, ...] = ()
     not_needed: tuple[ObjectName, ...] = ()
     suspended: tuple[Suspension, ...] = ()
     warnings: tuple[str, ...] = ()
@@ -142,7 +142,7 @@ class IndexRestore:
 
 
 @dataclass(frozen=True, slots=True)
-class RestoresSeen:
+class ObservedRestores:
     """The restored indices of a cluster, and the names of all its indices.
 
     An index disappears from `restored` once its primaries have relocated or restarted.

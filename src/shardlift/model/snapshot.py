@@ -43,7 +43,7 @@ class VerificationResult:
 
 
 @dataclass(frozen=True, slots=True)
-class SnapshotSeen:
+class ObservedSnapshot:
     """A snapshot, as reported by the engine.
 
     Timestamps are None unless its details were fetched, and `ended_at` is also None while it is running.
@@ -69,7 +69,7 @@ class SnapshotSeen:
 
 
 @dataclass(frozen=True, slots=True)
-class RepositorySeen:
+class ObservedRepository:
     """A snapshot repository, as reported by the engine.
 
     `problem`: why an attempt to read it was incomplete.
@@ -86,7 +86,7 @@ class RepositorySeen:
     unverified: bool = False
 
     @property
-    def failed(self) -> bool:
+    def has_failed_verification(self) -> bool:
         """Whether the repository failed its latest verification."""
         return bool(self.verification and self.verification.failure)
 
@@ -102,7 +102,7 @@ class Snapshot:
     id: str
     description: str
     automatic: bool
-    seen: SnapshotSeen
+    seen: ObservedSnapshot
     skipped: tuple[str, ...] = ()
     verification_error: str = ""
 
@@ -132,7 +132,7 @@ class SnapshotSettings:
     keep_days: int = 7
     frequency: str = "DAY"
 
-    def last_due(self, now: datetime) -> datetime:
+    def get_last_due_time(self, now: datetime) -> datetime:
         """Return the latest time, at or before `now`, when an automatic snapshot was due."""
         hour, zone = parse_period(self.period)
         local = now.astimezone(zone)

@@ -73,4 +73,4 @@ class SubStep(IntEnum):
 
 
 # These sub-steps run in parallel for all nodes in a batch. They do not change any cluster setting.
-AT_ONCE = frozenset({SubStep.NODE_SHUTDOWN, SubStep.NODE_START})
+PARALLEL_SUB_STEPS = frozenset({SubStep.NODE_SHUTDOWN, SubStep.NODE_START})

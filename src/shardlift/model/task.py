@@ -17,8 +17,8 @@ from shardlift.model.image import Image
 from shardlift.model.plan import Plan
 from shardlift.model.policy import Policy
 from shardlift.model.sub_step import SubStep
-from shardlift.model.wait import Wait, WaitKind, paused
-from shardlift.text.readable import some
+from shardlift.model.wait import Wait, WaitKind, make_pause_wait
+from shardlift.text.formatting import format_names
 
 
 class TaskKind(StrEnum):
@@ -32,12 +32,12 @@ class TaskKind(StrEnum):
     REJECTING = "REJECTING"
 
     @property
-    def done_word(self) -> str:
+    def completion_phrase(self) -> str:
         """The phrase that follows `1 of 3 nodes` in a progress message."""
-        return _DONE_WORDS[self]
+        return _COMPLETION_PHRASES[self]
 
 
-_DONE_WORDS = {
+_COMPLETION_PHRASES = {
     TaskKind.UPGRADING: "run {image}",
     TaskKind.AZ_MIGRATION: "are in their new zone",
     TaskKind.REPLACING: "are replaced",
@@ -45,7 +45,7 @@ _DONE_WORDS = {
     TaskKind.ROLLING_BACK: "run {image} again",
     TaskKind.REJECTING: "run {image} again",
 }
-NEW_IMAGE = (TaskKind.UPGRADING, TaskKind.ROLLING_BACK, TaskKind.REJECTING)
+IMAGE_CHANGING_KINDS = (TaskKind.UPGRADING, TaskKind.ROLLING_BACK, TaskKind.REJECTING)
 """The task kinds that change a node's image. Earlier tasks cannot be retried after one of these."""
 
 
@@ -120,7 +120,7 @@ class StepRow:
     revision: int = 0
 
     @property
-    def work_done(self) -> bool:
+    def is_work_done(self) -> bool:
         """Whether the sub-step is RUNNING only because the task has not ended yet."""
         return self.status is StepStatus.RUNNING and WORK_DONE_AT in self.progress
 
@@ -199,22 +199,22 @@ class Task:
 
     @cached_property
     def completed(self) -> tuple[str, ...]:
-        done = self._states
+        done = self._node_states
         return tuple(name for name in self.total if done.get(name, (False, False))[0])
 
     @cached_property
     def current(self) -> tuple[str, ...]:
         """The nodes that are in progress or, for a failed task, the node where it failed."""
-        begun = self._states
-        return tuple(name for name in self.total if begun.get(name) == (False, True))
+        states = self._node_states
+        return tuple(name for name in self.total if states.get(name) == (False, True))
 
     @cached_property
-    def shown_node(self) -> str | None:
+    def displayed_node(self) -> str | None:
         """The node to display. In order of preference: the failed, current, next or last completed node."""
         failed = next((row.node for row in self.steps if row.status is _FAILED), None)
         if failed is not None:
             return failed
-        states, total = self._states, self.total
+        states, total = self._node_states, self.total
         at = [states.get(name, (False, False)) for name in total]
         current = next((name for name, state in zip(total, at, strict=True) if state == (False, True)), None)
         if current is not None:
@@ -231,7 +231,7 @@ class Task:
         if self.status is not TaskStatus.RUNNING:
             return None
         if self.at_rest and self.paused:
-            return self.between_nodes or paused(self.id)
+            return self.between_nodes or make_pause_wait(self.id)
         running = (row for row in self.steps if row.status is _RUNNING)
         waits = self.between_nodes or next((waits for row in running if (waits := row.waits)), None)
         # The sub-step only notices an approval or rejection at its next poll.
@@ -262,7 +262,7 @@ class Task:
         return self.plan.warnings if undecided or self.plan.undoes or self.plan.downtime else ()
 
     @property
-    def may_go_on(self) -> bool:
+    def can_continue(self) -> bool:
         """Whether the task is running or can be retried, and so still needs its files on the hosts."""
         return self.status is TaskStatus.RUNNING or (self.status is TaskStatus.FAILED and not self.aborting)
 
@@ -272,7 +272,7 @@ class Task:
         return str(uuid.uuid5(uuid.NAMESPACE_URL, f"shardlift:rejection:{self.id}"))
 
     @cached_property
-    def succeeded(self) -> tuple[StepRow, ...]:
+    def successful_steps(self) -> tuple[StepRow, ...]:
         return tuple(row for row in self.steps if row.status is _SUCCESS)
 
     @cached_property
@@ -281,7 +281,7 @@ class Task:
         return min((row.begin for row in self.steps if row.begin is not None), default=None)
 
     @property
-    def moved_at(self) -> datetime:
+    def last_progress_at(self) -> datetime:
         """The last time that a sub-step started or ended, or shard data was transferred."""
         times = (self.created_at, self.bytes_moved_at, *(at for row in self.steps for at in (row.begin, row.end)))
         return max(at for at in times if at is not None)
@@ -296,43 +296,43 @@ class Task:
         """The reason why the next node has not started, with the commands that can end the wait."""
         return str(self.between_nodes) if self.between_nodes else None
 
-    def steps_of(self, node: str) -> tuple[StepRow, ...]:
-        return tuple(self._by_node.get(node, ()))
+    def get_node_steps(self, node: str) -> tuple[StepRow, ...]:
+        return tuple(self._steps_by_node.get(node, ()))
 
     @cached_property
-    def _by_node(self) -> Mapping[str, list[StepRow]]:
+    def _steps_by_node(self) -> Mapping[str, list[StepRow]]:
         found: dict[str, list[StepRow]] = defaultdict(list)
         for node, rows in groupby(self.steps, _NODE):
             found[node] += rows
         return found
 
     @cached_property
-    def _states(self) -> Mapping[str, tuple[bool, bool]]:
+    def _node_states(self) -> Mapping[str, tuple[bool, bool]]:
         """For each node, whether all sub-steps have succeeded and whether any has started."""
         return {
             node: (countOf(map(_STATUS, rows), _SUCCESS) == len(rows), any(map(_BEGIN, rows)))
-            for node, rows in self._by_node.items()
+            for node, rows in self._steps_by_node.items()
         }
 
 
-def cause_from(desc: str, evidence: Mapping[str, object]) -> str:
+def get_failure_cause(desc: str, evidence: Mapping[str, object]) -> str:
     """Return why a sub-step failed, preferring the cause from the engine log over Shardlift's error."""
     return str(evidence.get("cause") or evidence.get("error") or desc)
 
 
-def partial_account(task: Task, done: Sequence[str], image: Image | None) -> str:
+def describe_partial_progress(task: Task, done: Sequence[str], image: Image | None) -> str:
     """Describe the progress of a task that ended early: `1 of 3 nodes run opensearch:3.4.0 (a), b, c unchanged`.
 
     `image` is the task's target, or None if it has been removed from the catalog.
     """
-    left = [name for name in task.total if name not in done]
-    named = f" ({some(done)})" if done else ""
-    before = f", {some(left)} unchanged" if left else ""
-    target = task.image_id if image is None else _target_name(task.plan, image)
-    return f"{len(done)} of {len(task.total)} nodes {task.kind.done_word.format(image=target)}{named}{before}"
+    remaining = [name for name in task.total if name not in done]
+    named = f" ({format_names(done)})" if done else ""
+    before = f", {format_names(remaining)} unchanged" if remaining else ""
+    target = task.image_id if image is None else _format_target_name(task.plan, image)
+    return f"{len(done)} of {len(task.total)} nodes {task.kind.completion_phrase.format(image=target)}{named}{before}"
 
 
-def _target_name(plan: Plan, image: Image) -> str:
+def _format_target_name(plan: Plan, image: Image) -> str:
     """Return the target's `engine:version`, or its display name if a node already runs the same version."""
     same = str(image.version) in {node.from_version for node in plan.nodes}
     return image.display_name if same else image.reference

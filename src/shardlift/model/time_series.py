@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from itertools import pairwise
 
-from shardlift.model.observation import NodeSeen
+from shardlift.model.observation import ObservedNode
 
 STEP_S = 15.0
 POINTS_MAX = 240
@@ -15,7 +15,7 @@ GAP_STEPS = 2.5  # points that are more steps apart than this form a gap
 
 
 @dataclass(frozen=True, slots=True)
-class Served:
+class LoadCounters:
     """Node counters for a time interval: shard-level operations, the time spent on them, and rejected requests."""
 
     searches: int = 0
@@ -24,8 +24,8 @@ class Served:
     write_time_ms: int = 0
     refused: int = 0
 
-    def __add__(self, other: Served) -> Served:
-        return Served(*(mine + theirs for mine, theirs in zip(self._counts, other._counts, strict=True)))
+    def __add__(self, other: LoadCounters) -> LoadCounters:
+        return LoadCounters(*(mine + theirs for mine, theirs in zip(self._counts, other._counts, strict=True)))
 
     @property
     def _counts(self) -> tuple[int, ...]:
@@ -41,27 +41,29 @@ class Served:
         return self.write_time_ms / self.writes if self.writes else None
 
     @classmethod
-    def between(cls, earlier: Sequence[NodeSeen], later: Sequence[NodeSeen], since: datetime | None = None) -> Served:
+    def from_samples(
+        cls, earlier: Sequence[ObservedNode], later: Sequence[ObservedNode], since: datetime | None = None
+    ) -> LoadCounters:
         """Compute the load between two samples of node statistics.
 
         `since` is the time of the earlier sample. Without one, the load is counted from node startup. Counters reset
         when a node restarts. A process that started before `since` but is missing from the earlier sample is ignored.
         """
-        processes = {node.ephemeral_id: _counted(node) for node in earlier if node.search_total is not None}
+        processes = {node.ephemeral_id: _get_counters(node) for node in earlier if node.search_total is not None}
         total = cls()
         for node in later:
             before = processes.get(node.ephemeral_id)
             if before is None and (since is None or (node.started_at_ms or 0) >= since.timestamp() * 1000):
-                before = _NOTHING
+                before = _ZERO_COUNTERS
             if before is not None:
-                total += cls(*(max(now - then, 0) for now, then in zip(_counted(node), before, strict=True)))
+                total += cls(*(max(now - then, 0) for now, then in zip(_get_counters(node), before, strict=True)))
         return total
 
 
-_NOTHING = (0, 0, 0, 0, 0)
+_ZERO_COUNTERS = (0, 0, 0, 0, 0)
 
 
-def _counted(node: NodeSeen) -> tuple[int, ...]:
+def _get_counters(node: ObservedNode) -> tuple[int, ...]:
     counts = node.search_total, node.search_time_ms, node.write_total, node.write_time_ms, node.rejected_total
     return tuple(count or 0 for count in counts)
 
@@ -74,7 +76,7 @@ class Point:
     """
 
     at: datetime
-    load: Served | None
+    load: LoadCounters | None
     bytes_moved: int
 
 
@@ -86,44 +88,44 @@ class TimeSeries:
     never downsampled.
     """
 
-    before: Served | None = None
+    before: LoadCounters | None = None
     points: tuple[Point, ...] = ()
     step_s: float = STEP_S
     slowest: Point | None = None
 
-    def with_point(self, point: Point) -> TimeSeries:
+    def add_point(self, point: Point) -> TimeSeries:
         """Return a copy of the series with the point appended, downsampling if necessary."""
-        step_s, points = self.step_s, _joined((*self.points, point), self.step_s)
+        step_s, points = self.step_s, _merge_points((*self.points, point), self.step_s)
         while len(points) > POINTS_MAX:
             step_s *= 2
-            points = _joined(points, step_s)
-        slower = _search_ms(point) > _search_ms(self.slowest)
+            points = _merge_points(points, step_s)
+        slower = _get_search_latency_ms(point) > _get_search_latency_ms(self.slowest)
         return replace(self, points=points, step_s=step_s, slowest=point if slower else self.slowest)
 
     @property
-    def is_whole(self) -> bool:
+    def is_complete(self) -> bool:
         """Whether the load was measured without gaps. A long step may hide a short gap."""
         steps = (later.at - earlier.at for earlier, later in pairwise(self.points))
         seen = all(point.load is not None for point in self.points)
         return seen and all(step.total_seconds() <= GAP_STEPS * self.step_s for step in steps)
 
     @property
-    def total(self) -> Served | None:
+    def total(self) -> LoadCounters | None:
         """The total load of all points, or None if none was measured."""
         loads = [point.load for point in self.points if point.load is not None]
-        return sum(loads, Served()) if loads else None
+        return sum(loads, LoadCounters()) if loads else None
 
 
-def _search_ms(point: Point | None) -> float:
+def _get_search_latency_ms(point: Point | None) -> float:
     found = None if point is None or point.load is None else point.load.search_ms
     return -1 if found is None else found
 
 
-def _joined(points: Iterable[Point], step_s: float) -> tuple[Point, ...]:
+def _merge_points(points: Iterable[Point], step_s: float) -> tuple[Point, ...]:
     """Merge the points that fall into the same time bucket."""
     steps: dict[float, Point] = {}
     for point in points:
         step = point.at.timestamp() // step_s
         known = steps[step].load if step in steps else None
-        steps[step] = point if known is None else replace(point, load=known + (point.load or Served()))
+        steps[step] = point if known is None else replace(point, load=known + (point.load or LoadCounters()))
     return tuple(steps.values())

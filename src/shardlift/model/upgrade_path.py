@@ -92,6 +92,6 @@ class UpgradePath:
         """The ID of the most recent task, or None if none has started."""
         return self.hops[self.begun - 1].task_id if self.begun else None
 
-    def number_of(self, task_id: str) -> int | None:
+    def find_hop_number(self, task_id: str) -> int | None:
         """Return the task's 1-based hop number, or None if it is not part of this path."""
-        return next((at for at, hop in enumerate(self.hops, 1) if hop.task_id == task_id), None)
+        return next((number for number, hop in enumerate(self.hops, 1) if hop.task_id == task_id), None)

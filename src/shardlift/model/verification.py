@@ -14,8 +14,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
 from shardlift.model.abandoned_history import DIRECTORY_PREFIX
-from shardlift.model.snapshot import SnapshotSeen, VerificationResult, VerificationStatus
-from shardlift.text.readable import some
+from shardlift.model.snapshot import ObservedSnapshot, VerificationResult, VerificationStatus
+from shardlift.text.formatting import format_names
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,14 +42,14 @@ class Verifications:
         return None
 
     def add_result(
-        self, repository: str, result: VerificationResult, snapshots: Iterable[SnapshotSeen]
+        self, repository: str, result: VerificationResult, snapshots: Iterable[ObservedSnapshot]
     ) -> Verifications:
         """Return a copy with a new verification result. `snapshots` are those that existed when it started."""
         previous = self.find_result(repository, result.location)
         failed_before = previous.failure if previous else ""
         if result.skipped:  # only a successful verification clears a failure
             return replace(self, results={**self.results, repository: replace(result, failure=failed_before)})
-        present, verified = frozenset(map(_identify, snapshots)), self.verified.get(repository, frozenset())
+        present, verified = frozenset(map(_get_snapshot_key, snapshots)), self.verified.get(repository, frozenset())
         suspect = self.suspect | (present - verified) if result.failure or failed_before else self.suspect
         return Verifications(
             {**self.results, repository: result},
@@ -57,40 +57,45 @@ class Verifications:
             suspect,
         )
 
-    def add_snapshot(self, repository: str, snapshot: SnapshotSeen) -> Verifications:
+    def add_snapshot(self, repository: str, snapshot: ObservedSnapshot) -> Verifications:
         """Return a copy that records a snapshot started immediately after the repository's latest verification."""
-        result, new = self.results[repository], frozenset({_identify(snapshot)})
+        result, new = self.results[repository], frozenset({_get_snapshot_key(snapshot)})
         if result.failure:
             return replace(self, suspect=self.suspect | new)
         if result.skipped:
             return self
         return replace(self, verified={**self.verified, repository: new.union(self.verified.get(repository, ()))})
 
-    def is_suspect(self, snapshot: SnapshotSeen) -> bool:
-        return _identify(snapshot) in self.suspect
+    def is_suspect(self, snapshot: ObservedSnapshot) -> bool:
+        return _get_snapshot_key(snapshot) in self.suspect
 
-    def mark(self, repository: str, location: str, snapshots: Iterable[SnapshotSeen]) -> list[SnapshotSeen]:
+    def mark_snapshots(
+        self, repository: str, location: str, snapshots: Iterable[ObservedSnapshot]
+    ) -> list[ObservedSnapshot]:
         """Return the snapshots of one repository with `verification` set."""
         result, verified = self.find_result(repository, location), self.verified.get(repository, frozenset())
 
-        def mark_one(snapshot: SnapshotSeen) -> SnapshotSeen:
+        def mark_snapshot(snapshot: ObservedSnapshot) -> ObservedSnapshot:
             if (result and result.failure) or self.is_suspect(snapshot):
                 return replace(snapshot, verification=VerificationStatus.FAILED)
-            if result and not result.skipped and _identify(snapshot) in verified:
+            if result and not result.skipped and _get_snapshot_key(snapshot) in verified:
                 return replace(snapshot, verification=VerificationStatus.PASSED)
             return snapshot
 
-        return [mark_one(snapshot) for snapshot in snapshots]
+        return [mark_snapshot(snapshot) for snapshot in snapshots]
 
 
 NO_VERIFICATIONS = Verifications()
 
 
-def describe_unshared(nodes: Iterable[str]) -> str:
+def describe_unshared_storage(nodes: Iterable[str]) -> str:
     """Return the error message for a repository where the given nodes cannot see the master's files."""
-    return f"{some(sorted(nodes))} cannot read the test file of the elected master, so the storage may not be shared"
+    return (
+        f"{format_names(sorted(nodes))} cannot read the test file of the elected master, "
+        "so the storage may not be shared"
+    )
 
 
-def _identify(snapshot: SnapshotSeen) -> str:
+def _get_snapshot_key(snapshot: ObservedSnapshot) -> str:
     """Return a snapshot's UUID, or its name for simulated snapshots from earlier releases, which have none."""
     return snapshot.uuid or snapshot.name

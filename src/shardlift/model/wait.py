@@ -8,7 +8,7 @@ from datetime import datetime
 from enum import StrEnum
 from typing import Any, Self
 
-from shardlift.text.printed import command
+from shardlift.text.quoting import command
 
 
 class WaitKind(StrEnum):
@@ -36,9 +36,11 @@ class WaitKind(StrEnum):
         return cls.OTHER
 
 
-FOR_PEOPLE = frozenset({WaitKind.APPROVAL, WaitKind.HOST, WaitKind.PAUSE, WaitKind.HOP_BLOCKED, WaitKind.HOP_FAILED})
+OPERATOR_WAITS = frozenset(
+    {WaitKind.APPROVAL, WaitKind.HOST, WaitKind.PAUSE, WaitKind.HOP_BLOCKED, WaitKind.HOP_FAILED}
+)
 """The kinds of waits that require operator action."""
-CAN_RETURN = "can_return"
+CAN_REVERT = "can_return"
 """The evidence key of an approval wait that is true if the canary can be reverted to its old version."""
 
 
@@ -76,7 +78,7 @@ _COMMANDS: Mapping[str, tuple[str, ...]] = {
 }
 
 
-def commands_for(actions: Iterable[str], evidence: Mapping[str, object]) -> tuple[str, ...]:
+def build_wait_commands(actions: Iterable[str], evidence: Mapping[str, object]) -> tuple[str, ...]:
     """Return the CLI command for each action, with arguments taken from the wait's evidence.
 
     Unknown actions from a newer server are skipped.
@@ -100,13 +102,13 @@ class Wait:
 
     @property
     def actions(self) -> tuple[WaitAction, ...]:
-        return _ACTIONS.get(self.kind, ()) + ((WaitAction.REJECT,) if self.evidence.get(CAN_RETURN) else ())
+        return _ACTIONS.get(self.kind, ()) + ((WaitAction.REJECT,) if self.evidence.get(CAN_REVERT) else ())
 
     @property
     def commands(self) -> tuple[str, ...]:
         """The commands listed in the evidence, followed by those for the available actions."""
         own = found if isinstance(found := self.evidence.get("commands"), list) else []
-        return tuple(dict.fromkeys((*own, *commands_for(self.actions, self.evidence))))
+        return tuple(dict.fromkeys((*own, *build_wait_commands(self.actions, self.evidence))))
 
     @property
     def rules(self) -> tuple[str, ...]:
@@ -115,7 +117,7 @@ class Wait:
         return tuple(dict.fromkeys(str(one["rule"]) for one in findings)) if isinstance(findings, list) else ()
 
     def __str__(self) -> str:
-        commands = " or ".join(f"`{command}`" for command in commands_for(self.actions, self.evidence))
+        commands = " or ".join(f"`{command}`" for command in build_wait_commands(self.actions, self.evidence))
         return f"{self.reason}; you can run {commands}" if commands else self.reason
 
     def as_progress(self) -> dict[str, object]:
@@ -130,6 +132,6 @@ class Wait:
         return cls(kind, str(reason), evidence) if reason else None
 
 
-def paused(task_id: str) -> Wait:
+def make_pause_wait(task_id: str) -> Wait:
     """Return the wait reason for a task paused by an operator."""
     return Wait(WaitKind.PAUSE, "an operator to resume it", {"task_id": task_id})

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 
-from shardlift.model import Finding, Gates, NodeSeen, Observation, Severity
+from shardlift.model import Finding, Gates, Observation, ObservedNode, Severity
 
 _REMEDY = "find the cause of the load on this node; the gate opens automatically once the value is within its limit"
 _UNKNOWN_REMEDY = (
@@ -16,81 +16,85 @@ _UNKNOWN_REMEDY = (
 )
 
 # Computes a node's metric from two readings. None means unknown, and a negative value means no relevant activity.
-Reading = Callable[[NodeSeen, NodeSeen], float | None]
-_NOTHING = -1.0
+Reading = Callable[[ObservedNode, ObservedNode], float | None]
+_NO_ACTIVITY = -1.0
 
 
-def gate_findings(before: Observation, now: Observation, gates: Gates) -> tuple[Finding, ...]:
+def check_gates(before: Observation, now: Observation, gates: Gates) -> tuple[Finding, ...]:
     """Return a finding for each closed gate and node, in the order of `Gates.limits`.
 
     Counters need both readings of a node. Heap and disk usage need only the current one.
     """
-    return closed_gates(before.members, now.nodes, gates.limits)
+    return check_gate_limits(before.members, now.nodes, gates.limits)
 
 
-def closed_gates(
-    before: Mapping[str, NodeSeen], now: Sequence[NodeSeen], limits: Mapping[str, float]
+def check_gate_limits(
+    before: Mapping[str, ObservedNode], now: Sequence[ObservedNode], limits: Mapping[str, float]
 ) -> tuple[Finding, ...]:
     """Return a finding for each limit that a node does not meet. `before` holds the earlier readings by node name."""
     return tuple(
         finding
         for name, limit in limits.items()
         for member in now
-        for finding in _asked(name, limit, before.get(member.name), member)
+        for finding in _check_gate(name, limit, before.get(member.name), member)
     )
 
 
-def gates_unknown(gates: Gates, why: str) -> tuple[Finding, ...]:
+def report_unknown_gates(gates: Gates, reason: str) -> tuple[Finding, ...]:
     """Return a finding for every gate, for use when the cluster did not respond."""
     return tuple(
-        _closed(name, "cluster", "the cluster did not respond", f"unknown: {why}", _UNKNOWN_REMEDY)
+        _build_gate_finding(name, "cluster", "the cluster did not respond", f"unknown: {reason}", _UNKNOWN_REMEDY)
         for name in gates.limits
     )
 
 
-def _asked(name: str, limit: float, before: NodeSeen | None, now: NodeSeen) -> Iterator[Finding]:
+def _check_gate(name: str, limit: float, before: ObservedNode | None, now: ObservedNode) -> Iterator[Finding]:
     reading, unit = _READINGS[name]
-    if (name in _DATA_NODES_ONLY and not now.holds_data) or (before is None and name in _COUNTED):
+    if (name in _DATA_NODES_ONLY and not now.is_data_node) or (before is None and name in _COUNTER_GATES):
         return
     value = reading(before or now, now)
     if value is None:
-        yield _closed(name, now.name, "the value is unknown", f"unknown, the limit is {limit:g}{unit}", _UNKNOWN_REMEDY)
+        yield _build_gate_finding(
+            name, now.name, "the value is unknown", f"unknown, the limit is {limit:g}{unit}", _UNKNOWN_REMEDY
+        )
     elif value > limit:
-        yield _closed(
+        yield _build_gate_finding(
             name, now.name, "the value exceeds its limit", f"{value:.4g}{unit}, the limit is {limit:g}{unit}", _REMEDY
         )
 
 
-def _closed(name: str, node: str, reason: str, evidence: str, remedy: str) -> Finding:
+def _build_gate_finding(name: str, node: str, reason: str, evidence: str, remedy: str) -> Finding:
     return Finding(_RULES[name], Severity.BLOCK, node, reason, evidence, remedy)
 
 
-def _latency(count: Callable[[NodeSeen], int | None], time_ms: Callable[[NodeSeen], int | None]) -> Reading:
-    def reading(before: NodeSeen, now: NodeSeen) -> float | None:
-        done, took_ms = _grown(count(before), count(now)), _grown(time_ms(before), time_ms(now))
+def _make_latency_reader(
+    count: Callable[[ObservedNode], int | None], time_ms: Callable[[ObservedNode], int | None]
+) -> Reading:
+    def read_latency(before: ObservedNode, now: ObservedNode) -> float | None:
+        done, took_ms = _compute_delta(count(before), count(now)), _compute_delta(time_ms(before), time_ms(now))
         if done is None or took_ms is None:
             return None
-        return _NOTHING if done <= 0 or took_ms < 0 else took_ms / done
+        return _NO_ACTIVITY if done <= 0 or took_ms < 0 else took_ms / done
 
-    return reading
-
-
-def _rejections(before: NodeSeen, now: NodeSeen) -> float | None:
-    grown = _grown(before.rejected_total, now.rejected_total)
-    return None if grown is None else max(grown, _NOTHING)
+    return read_latency
 
 
-def _disk_percent(_before: NodeSeen, now: NodeSeen) -> float | None:
+def _count_rejections(before: ObservedNode, now: ObservedNode) -> float | None:
+    delta = _compute_delta(before.rejected_total, now.rejected_total)
+    return None if delta is None else max(delta, _NO_ACTIVITY)
+
+
+def _compute_disk_percent(_before: ObservedNode, now: ObservedNode) -> float | None:
     if now.disk_used_bytes is None or not now.disk_total_bytes:
         return None
     return 100 * now.disk_used_bytes / now.disk_total_bytes
 
 
-def _grown(before: int | None, now: int | None) -> int | None:
+def _compute_delta(before: int | None, now: int | None) -> int | None:
     return None if before is None or now is None else now - before
 
 
-_COUNTED = frozenset({"search_latency_ms", "write_latency_ms", "rejections"})
+_COUNTER_GATES = frozenset({"search_latency_ms", "write_latency_ms", "rejections"})
 _DATA_NODES_ONLY = frozenset({"search_latency_ms", "write_latency_ms", "disk_percent"})
 _RULES = {
     "search_latency_ms": "gate_search_latency",
@@ -103,9 +107,12 @@ GATES = {rule: name for name, rule in _RULES.items()}
 """Gate names by rule ID."""
 # The reader function and unit of each limit.
 _READINGS: dict[str, tuple[Reading, str]] = {
-    "search_latency_ms": (_latency(lambda node: node.search_total, lambda node: node.search_time_ms), " ms"),
-    "write_latency_ms": (_latency(lambda node: node.write_total, lambda node: node.write_time_ms), " ms"),
-    "rejections": (_rejections, " requests"),
+    "search_latency_ms": (
+        _make_latency_reader(lambda node: node.search_total, lambda node: node.search_time_ms),
+        " ms",
+    ),
+    "write_latency_ms": (_make_latency_reader(lambda node: node.write_total, lambda node: node.write_time_ms), " ms"),
+    "rejections": (_count_rejections, " requests"),
     "heap_percent": (lambda _before, now: now.heap_used_percent, " %"),
-    "disk_percent": (_disk_percent, " %"),
+    "disk_percent": (_compute_disk_percent, " %"),
 }

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from shardlift.model import CopyState, Health, IndexSeen, Observation
-from shardlift.planning.allocation.chooser import Chooser
-from shardlift.planning.allocation.state import Index, State, build_state
+from shardlift.model import CopyState, Health, Observation, ObservedIndex
+from shardlift.planning.allocation.node_selector import NodeSelector
+from shardlift.planning.allocation.state import AllocationIndex, AllocationState, build_allocation_state
 
 _NEW = "INDEX_CREATED"
-_YOUNG_S = 60.0
+_RECENT_S = 60.0
 _SETTLED = frozenset({CopyState.STARTED, CopyState.RELOCATING})
 
 
-def must_observe_again(seen: Observation) -> bool:
+def should_observe_again(seen: Observation) -> bool:
     """Return whether any shard copies are starting.
 
     Cluster health and the shard list come from separate requests, so they can disagree during that time.
@@ -25,9 +25,9 @@ def must_observe_again(seen: Observation) -> bool:
     )
 
 
-def without_new_indices(before: Observation, now: Observation) -> Observation:
+def exclude_new_indices(before: Observation, now: Observation) -> Observation:
     """Remove from an observation the indices created since `before`, and recent ones that are still starting."""
-    old = {index.name for index in before.indices} - _starting(now)
+    old = {index.name for index in before.indices} - _find_starting_indices(now)
     indices = tuple(index for index in now.indices if index.name in old)
     shards = tuple(copy for copy in now.shards if copy.index in old)
     states = [copy.state for copy in shards]
@@ -40,28 +40,28 @@ def without_new_indices(before: Observation, now: Observation) -> Observation:
     return replace(now, indices=indices, shards=shards, health=health)
 
 
-def _starting(seen: Observation) -> set[str]:
+def _find_starting_indices(seen: Observation) -> set[str]:
     """Return the recently created indices whose copies can all be allocated but have not all started."""
     unsettled = [copy for copy in seen.shards if copy.state not in _SETTLED]
-    names = {copy.index for copy in unsettled} & {index.name for index in seen.indices if _young(index, seen)}
+    names = {copy.index for copy in unsettled} & {index.name for index in seen.indices if _is_recent(index, seen)}
     names -= {copy.index for copy in unsettled if copy.node is None and copy.unassigned_reason != _NEW}
     if not names or not seen.nodes:
         return set()
-    state = build_state(seen, (), max(node.release for node in seen.nodes))
-    chooser = Chooser(state)
-    return {name for name in sorted(names) if _placed(state, chooser, state.indices[name])}
+    state = build_allocation_state(seen, (), max(node.release for node in seen.nodes))
+    selector = NodeSelector(state)
+    return {name for name in sorted(names) if _try_allocate_index(state, selector, state.indices[name])}
 
 
-def _young(index: IndexSeen, seen: Observation) -> bool:
+def _is_recent(index: ObservedIndex, seen: Observation) -> bool:
     created_ms = index.settings.get("index.creation_date", "")
-    return created_ms.isdecimal() and abs(seen.at.timestamp() - int(created_ms) / 1000) < _YOUNG_S
+    return created_ms.isdecimal() and abs(seen.at.timestamp() - int(created_ms) / 1000) < _RECENT_S
 
 
-def _placed(state: State, chooser: Chooser, index: Index) -> bool:
+def _try_allocate_index(state: AllocationState, selector: NodeSelector, index: AllocationIndex) -> bool:
     """Allocate the index's unassigned copies in the model, and return whether all of them found a node."""
     waiting = [copy for group in index.groups for copy in group.copies if copy.place is None]
-    for copy in sorted(waiting, key=lambda one: not one.primary):
-        if (place := chooser.choose(copy)) is None:
+    for copy in sorted(waiting, key=lambda one: not one.is_primary):
+        if (place := selector.select_node(copy)) is None:
             return False
-        state.put(copy, place)
+        state.move_copy(copy, place)
     return True

@@ -16,8 +16,8 @@ from shardlift.model import (
     Health,
     Image,
     NodePlan,
-    NodeSeen,
     Observation,
+    ObservedNode,
     Plan,
     ShardCopy,
     Strategy,
@@ -26,17 +26,17 @@ from shardlift.model import (
     TaskStatus,
     Version,
 )
-from shardlift.planning.roles import eligible, holds_data
-from shardlift.planning.safety import shard_names
-from shardlift.text.printed import named, request
-from shardlift.text.readable import counted, some
+from shardlift.planning.roles import is_data_node, is_master_eligible
+from shardlift.planning.safety import format_shard_names
+from shardlift.text.formatting import format_names, pluralize
+from shardlift.text.quoting import quote_name, request
 from shardlift.text.remedy import advise
 
-GO_ON = "approve the canary and finish the upgrade, or restore a snapshot into a new cluster"
+FINISH_UPGRADE_REMEDY = "approve the canary and finish the upgrade, or restore a snapshot into a new cluster"
 
 
 @dataclass(frozen=True, slots=True)
-class Obstacle:
+class RejectionObstacle:
     """A reason why the canary cannot be reverted now. `reason` is a clause that continues a sentence."""
 
     reason: str
@@ -44,97 +44,113 @@ class Obstacle:
 
 
 @dataclass(frozen=True, slots=True)
-class Surroundings:
+class RejectionContext:
     """The cluster state that determines whether a canary can be rejected.
 
     The canary may be missing from `members` if it crashed. `closed` lists the closed indices.
     """
 
-    members: Collection[NodeSeen]
+    members: Collection[ObservedNode]
     shards: Collection[ShardCopy]
     health: Health
     closed: Collection[str] = ()
 
 
-def obstacle(cluster: Cluster, canary: str, old: Image, new_version: str, seen: Surroundings) -> Obstacle | None:
+def find_rejection_obstacle(
+    cluster: Cluster, canary: str, old: Image, new_version: str, seen: RejectionContext
+) -> RejectionObstacle | None:
     """Return the first reason why the canary cannot be reverted to the image `old`, or None."""
     others = [member for member in seen.members if member.name != canary]
     return (
         find_version_obstacle(others, old.engine, old.version, new_version)
-        or _away(cluster, canary, others)
-        or _needed(canary, seen)
+        or _find_missing_node_obstacle(cluster, canary, others)
+        or _find_data_loss_obstacle(canary, seen)
         or _find_closed_index_obstacle(cluster, canary, seen)
     )
 
 
 def find_version_obstacle(
-    others: Collection[NodeSeen], engine: EngineKind, version: Version, new_version: str
-) -> Obstacle | None:
+    others: Collection[ObservedNode], engine: EngineKind, version: Version, new_version: str
+) -> RejectionObstacle | None:
     """Return why the versions of the other nodes rule out reverting the canary to this release, or None."""
     release = engine is EngineKind.OPENSEARCH, version
     if upgraded := [one.name for one in others if one.release > release and str(one.version) == new_version]:
-        return Obstacle(f"{new_version} is also running on {some(upgraded)}, which cannot be reverted", GO_ON)
+        return RejectionObstacle(
+            f"{new_version} is also running on {format_names(upgraded)}, which cannot be reverted",
+            FINISH_UPGRADE_REMEDY,
+        )
     # A new index gets the version of the oldest data node, and no older node can join then.
-    if all(one.release > release for one in others if one.holds_data):
-        return Obstacle(
-            f"no other data node is as old as {engine}:{version}, so the cluster may not let the canary rejoin", GO_ON
+    if all(one.release > release for one in others if one.is_data_node):
+        return RejectionObstacle(
+            f"no other data node is as old as {engine}:{version}, so the cluster may not let the canary rejoin",
+            FINISH_UPGRADE_REMEDY,
         )
     return None
 
 
-def list_unrouted(closed: Iterable[str], shards: Iterable[ShardCopy]) -> list[str]:
+def list_unrouted_indices(closed: Iterable[str], shards: Iterable[ShardCopy]) -> list[str]:
     """Return the indices that were closed before Elasticsearch 7.2. No API shows which nodes store their shards."""
     return sorted({*closed} - {copy.index for copy in shards})
 
 
-def _away(cluster: Cluster, canary: str, others: Collection[NodeSeen]) -> Obstacle | None:
-    there = {canary, *(member.name for member in others)}
-    away = [node for node in cluster.nodes if node.name not in there]
-    if not away:
+def _find_missing_node_obstacle(
+    cluster: Cluster, canary: str, others: Collection[ObservedNode]
+) -> RejectionObstacle | None:
+    present = {canary, *(member.name for member in others)}
+    missing = [node for node in cluster.nodes if node.name not in present]
+    if not missing:
         return None
-    masters = [node.name for node in away if eligible(node, None)]
-    names = masters or [node.name for node in away]
+    masters = [node.name for node in missing if is_master_eligible(node, None)]
+    names = masters or [node.name for node in missing]
     kind = "master-eligible node" if masters else "node"
-    who = f"the {kind} {named(names[0])} is" if len(names) == 1 else f"the {kind}s {some(names)} are"
-    return Obstacle(f"{who} not in the cluster", "start the missing nodes, and wait until GET _cat/nodes lists them")
+    subject = f"the {kind} {quote_name(names[0])} is" if len(names) == 1 else f"the {kind}s {format_names(names)} are"
+    return RejectionObstacle(
+        f"{subject} not in the cluster", "start the missing nodes, and wait until GET _cat/nodes lists them"
+    )
 
 
-def _needed(canary: str, seen: Surroundings) -> Obstacle | None:
-    if held := shard_names({copy.group for copy in seen.shards if copy.node == canary}):
-        return Obstacle(
-            f"the canary holds {counted(len(held), 'shard copy', 'shard copies')} ({some(held)})",
-            f"if GET _cluster/allocation/explain shows that no old node can hold them, {GO_ON}",
+def _find_data_loss_obstacle(canary: str, seen: RejectionContext) -> RejectionObstacle | None:
+    if held := format_shard_names({copy.group for copy in seen.shards if copy.node == canary}):
+        return RejectionObstacle(
+            f"the canary holds {pluralize(len(held), 'shard copy', 'shard copies')} ({format_names(held)})",
+            f"if GET _cluster/allocation/explain shows that no old node can hold them, {FINISH_UPGRADE_REMEDY}",
         )
     if seen.health is Health.RED:
-        return Obstacle(
+        return RejectionObstacle(
             "the cluster is red, and a missing primary may be on the canary's disk",
             "find out why a primary is missing with GET _cluster/allocation/explain, and recover it",
         )
     return None
 
 
-def _find_closed_index_obstacle(cluster: Cluster, canary: str, seen: Surroundings) -> Obstacle | None:
+def _find_closed_index_obstacle(cluster: Cluster, canary: str, seen: RejectionContext) -> RejectionObstacle | None:
     member = next((one for one in seen.members if one.name == canary), None)
-    unrouted = list_unrouted(seen.closed, seen.shards)
-    if not unrouted or not holds_data(cluster.node(canary), member):
+    unrouted = list_unrouted_indices(seen.closed, seen.shards)
+    if not unrouted or not is_data_node(cluster.get_node(canary), member):
         return None
-    more = f" or of {counted(len(unrouted) - 1, 'other closed index', 'other closed indices')}" if unrouted[1:] else ""
-    return Obstacle(
-        f"its disk may have the only copy of the closed index {named(unrouted[0])}{more}",
-        advise("open the index with {}, then try again; or {}", request("POST {}/_open", unrouted[0]), GO_ON),
+    more = (
+        f" or of {pluralize(len(unrouted) - 1, 'other closed index', 'other closed indices')}" if unrouted[1:] else ""
+    )
+    return RejectionObstacle(
+        f"its disk may have the only copy of the closed index {quote_name(unrouted[0])}{more}",
+        advise(
+            "open the index with {}, then try again; or {}",
+            request("POST {}/_open", unrouted[0]),
+            FINISH_UPGRADE_REMEDY,
+        ),
     )
 
 
-def cannot_bootstrap(seen: Observation, canary: str) -> bool:
+def is_bootstrap_impossible(seen: Observation, canary: str) -> bool:
     """Return whether the running canary is known to be unable to form its own cluster with an empty data path."""
-    if (member := seen.node(canary)) is not None and not member.master_eligible:
+    if (member := seen.find_node(canary)) is not None and not member.is_master_eligible:
         return True
     hosts = () if seen.readiness is None else seen.readiness.hosts
     settings = next((host.settings for host in hosts if host.node == canary), {})
     return bool(settings) and not any(key.startswith("cluster.initial_") for key in settings)
 
 
-def rejection_of(upgrade: Task, old_image_id: str, new: Image, now: datetime) -> Task:
+def build_rejection_task(upgrade: Task, old_image_id: str, new: Image, now: datetime) -> Task:
     """Build the task that reverts the canary.
 
     Work on the node has already started, so gates and maintenance windows do not apply.

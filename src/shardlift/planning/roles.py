@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from shardlift.model import InstanceType, Node, NodeSeen
+from shardlift.model import InstanceType, Node, ObservedNode
 from shardlift.planning.rules.rule_input import RuleInput
 
 # Data moves from colder to warmer nodes only by policy, so upgrading colder tiers first leaves nothing there that an
@@ -13,38 +13,38 @@ _MASTER_ROLES = {"master", "cluster_manager"}
 _ALL_ROLES = frozenset({"data", "ingest", "cluster_manager"})
 
 
-def roles(node: Node, member: NodeSeen | None) -> frozenset[str]:
+def get_node_roles(node: Node, member: ObservedNode | None) -> frozenset[str]:
     """Return the roles that the node reports, falling back to its stored roles and then to the engine's defaults."""
     if member is not None:
         return member.roles
     return frozenset(node.roles) or _ALL_ROLES
 
 
-def eligible(node: Node, member: NodeSeen | None) -> bool:
-    return bool(roles(node, member) & _MASTER_ROLES)
+def is_master_eligible(node: Node, member: ObservedNode | None) -> bool:
+    return bool(get_node_roles(node, member) & _MASTER_ROLES)
 
 
-def holds_data(node: Node, member: NodeSeen | None) -> bool:
-    return any(role == "data" or role.startswith("data_") for role in roles(node, member))
+def is_data_node(node: Node, member: ObservedNode | None) -> bool:
+    return any(role == "data" or role.startswith("data_") for role in get_node_roles(node, member))
 
 
-def tier(node: Node, member: NodeSeen | None) -> int:
+def get_tier_rank(node: Node, member: ObservedNode | None) -> int:
     """Return the rank of the node's coldest tier: 0 frozen to 3 hot, 4 other data, 5 no data, 6 dedicated master."""
-    found = roles(node, member)
+    found = get_node_roles(node, member)
     if node.instance_type is InstanceType.COLD:
         return TIERS.index("data_cold")
-    if not holds_data(node, member):
+    if not is_data_node(node, member):
         return _DEDICATED_MASTER if node.instance_type is InstanceType.MASTER else _NO_DATA
     return next((at for at, name in enumerate(TIERS) if name in found), _OTHER_DATA)
 
 
-def expected_data(rule_input: RuleInput) -> frozenset[str]:
+def get_expected_data_nodes(rule_input: RuleInput) -> frozenset[str]:
     """Return the names of all data nodes, including those that are down or not managed by Shardlift."""
-    here = {member.name for member in rule_input.seen.nodes if member.holds_data}
-    return frozenset(here | {node.name for node in rule_input.out if holds_data(node, None)})
+    present = {member.name for member in rule_input.seen.nodes if member.is_data_node}
+    return frozenset(present | {node.name for node in rule_input.missing_nodes if is_data_node(node, None)})
 
 
-def expected_masters(rule_input: RuleInput) -> frozenset[str]:
+def get_expected_masters(rule_input: RuleInput) -> frozenset[str]:
     """Return the names of all master-eligible nodes, including those that are down or not managed by Shardlift."""
-    here = {member.name for member in rule_input.seen.nodes if member.master_eligible}
-    return frozenset(here | {node.name for node in rule_input.out if eligible(node, None)})
+    present = {member.name for member in rule_input.seen.nodes if member.is_master_eligible}
+    return frozenset(present | {node.name for node in rule_input.missing_nodes if is_master_eligible(node, None)})

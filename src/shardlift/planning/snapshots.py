@@ -9,7 +9,7 @@ from shardlift.model import Observation
 
 
 @dataclass(frozen=True, slots=True)
-class LastSnapshots:
+class SnapshotCoverage:
     """A summary of the latest snapshot of each index.
 
     `missing`: the indices without a complete snapshot, or None if unknown.
@@ -28,20 +28,20 @@ class LastSnapshots:
     unverified: tuple[str, ...] = ()
 
 
-def last_snapshots(seen: Observation) -> LastSnapshots:
+def summarize_snapshot_coverage(seen: Observation) -> SnapshotCoverage:
     """Summarize the snapshots that the cluster could be restored from."""
     names = {index.name for index in seen.indices}
     unread = any(one.problem for one in seen.repositories)
     if seen.snapshotted is None or (unread and not names <= seen.snapshotted):
-        return LastSnapshots(len(names), None)
+        return SnapshotCoverage(len(names), None)
     ended = [(one.ended_at, name) for name, one in seen.backups.items() if one.ended_at is not None and name in names]
     at, oldest = min(ended, default=(None, None))
-    return LastSnapshots(
+    return SnapshotCoverage(
         len(names),
         tuple(sorted(names - seen.snapshotted)),
         oldest,
         at,
         unsafe=any(one.unsafe for one in seen.repositories),
-        failed=tuple(one.name for one in seen.repositories if one.failed),
+        failed=tuple(one.name for one in seen.repositories if one.has_failed_verification),
         unverified=tuple(one.name for one in seen.repositories if one.unverified),
     )

@@ -7,41 +7,44 @@ from datetime import date, timedelta
 from functools import cache
 
 from shardlift.model import EngineKind, Version
-from shardlift.releases.data import document
+from shardlift.releases.data import load_toml_file
 
 # The maximum gap between the builds of simultaneous releases, and the minimum gap between patch releases of one line.
-_SAME, _NEXT = timedelta(days=4), timedelta(days=6)
+_SAME_DAY_TOLERANCE, _PATCH_INTERVAL_MIN = timedelta(days=4), timedelta(days=6)
 
 
-def released(engine: EngineKind, version: Version) -> date | None:
+def find_release_date(engine: EngineKind, version: Version) -> date | None:
     """Return the release date of a version, or None if it is unknown."""
-    return _dates(engine).get(version)
+    return _load_release_dates(engine).get(version)
 
 
-def appeared_before(engine: EngineKind, version: Version, other: Version) -> bool:
+def is_released_before(engine: EngineKind, version: Version, other: Version) -> bool:
     """Return whether `version` was definitely released before `other`.
 
     The date of an unknown release is bounded by its neighbors with the same minor version.
     """
-    latest, earliest = _day(engine, version, latest=True), _day(engine, other, latest=False)
-    return latest is not None and earliest is not None and latest + _SAME < earliest
+    latest, earliest = (
+        _estimate_release_date(engine, version, latest=True),
+        _estimate_release_date(engine, other, latest=False),
+    )
+    return latest is not None and earliest is not None and latest + _SAME_DAY_TOLERANCE < earliest
 
 
-def releases(engine: EngineKind) -> Collection[Version]:
-    return _dates(engine).keys()
+def list_known_releases(engine: EngineKind) -> Collection[Version]:
+    return _load_release_dates(engine).keys()
 
 
-def _day(engine: EngineKind, version: Version, *, latest: bool) -> date | None:
+def _estimate_release_date(engine: EngineKind, version: Version, *, latest: bool) -> date | None:
     """Return the release date, or for an unknown release its latest or earliest possible date."""
-    days = _dates(engine)
+    days = _load_release_dates(engine)
     if version in days:
         return days[version]
     line = [one for one in days if (one.major, one.minor) == (version.major, version.minor)]
     if latest:
-        return min((days[one] - _NEXT for one in line if one > version), default=None)
-    return max((days[one] + _NEXT for one in line if one < version), default=None)
+        return min((days[one] - _PATCH_INTERVAL_MIN for one in line if one > version), default=None)
+    return max((days[one] + _PATCH_INTERVAL_MIN for one in line if one < version), default=None)
 
 
 @cache
-def _dates(engine: EngineKind) -> dict[Version, date]:
-    return {Version.parse(name): day for name, day in document("dates.toml")[engine].items()}
+def _load_release_dates(engine: EngineKind) -> dict[Version, date]:
+    return {Version.parse(name): day for name, day in load_toml_file("dates.toml")[engine].items()}

@@ -7,7 +7,7 @@ from datetime import date
 from functools import cache
 
 from shardlift.model import EngineKind, Version
-from shardlift.releases.data import tables
+from shardlift.releases.data import load_toml_tables
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,11 +25,11 @@ class EndOfLife:
     fixes_end: date | None = None
 
 
-def end_of_life(engine: EngineKind, version: Version) -> EndOfLife | None:
+def find_end_of_life(engine: EngineKind, version: Version) -> EndOfLife | None:
     """Return the end-of-life dates for the release's major version, or None if the vendor has published none."""
-    return next((one for one in _lines() if (one.engine, one.major) == (engine, version.major)), None)
+    return next((one for one in _load_end_of_life_dates() if (one.engine, one.major) == (engine, version.major)), None)
 
 
 @cache
-def _lines() -> tuple[EndOfLife, ...]:
-    return tuple(EndOfLife(**table) for table in tables("end_of_life.toml", "line"))
+def _load_end_of_life_dates() -> tuple[EndOfLife, ...]:
+    return tuple(EndOfLife(**table) for table in load_toml_tables("end_of_life.toml", "line"))

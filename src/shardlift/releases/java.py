@@ -17,7 +17,7 @@ _JAVA_RANGES: tuple[tuple[EngineKind, Version, int, int], ...] = (
 )
 
 
-def java_range(engine: EngineKind, version: Version) -> tuple[int, int]:
+def get_supported_java_range(engine: EngineKind, version: Version) -> tuple[int, int]:
     """Return the oldest and newest Java feature releases that the engine version runs on."""
-    fitting = [(low, high) for kind, since, low, high in _JAVA_RANGES if kind is engine and version >= since]
-    return fitting[-1]
+    matching = [(low, high) for kind, since, low, high in _JAVA_RANGES if kind is engine and version >= since]
+    return matching[-1]

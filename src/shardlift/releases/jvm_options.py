@@ -7,11 +7,11 @@ from dataclasses import dataclass
 from functools import cache
 
 from shardlift.model import EngineKind, Version
-from shardlift.releases.data import tables, versions
+from shardlift.releases.data import load_toml_tables, parse_engine_versions
 
 
 @dataclass(frozen=True, slots=True)
-class OldOptions:
+class IncompatibleJvmOptions:
     """An entry in jvm_options.toml. See that file for the meaning of the fields."""
 
     refused: Mapping[EngineKind, Version]
@@ -20,14 +20,14 @@ class OldOptions:
     source: str
 
 
-def refused_options(engine: EngineKind, version: Version) -> tuple[OldOptions, ...]:
+def list_incompatible_jvm_options(engine: EngineKind, version: Version) -> tuple[IncompatibleJvmOptions, ...]:
     """Return the kinds of old `jvm.options` files that prevent this release from starting."""
-    return tuple(one for one in _all() if engine in one.refused and version >= one.refused[engine])
+    return tuple(one for one in _load_entries() if engine in one.refused and version >= one.refused[engine])
 
 
 @cache
-def _all() -> tuple[OldOptions, ...]:
+def _load_entries() -> tuple[IncompatibleJvmOptions, ...]:
     return tuple(
-        OldOptions(versions(table), table.get("collector"), table["what"], table["source"])
-        for table in tables("jvm_options.toml", "file")
+        IncompatibleJvmOptions(parse_engine_versions(table), table.get("collector"), table["what"], table["source"])
+        for table in load_toml_tables("jvm_options.toml", "file")
     )

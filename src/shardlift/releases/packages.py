@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from pathlib import PurePosixPath
 
-from shardlift.model import EngineKind, NodeSeen, Version
+from shardlift.model import EngineKind, ObservedNode, Version
 
 _LAST_OSS = Version(7, 10, 2)  # the last release that also exists without X-Pack, as elasticsearch-oss
 
@@ -42,7 +42,7 @@ DATA_NODE = Product(
 )
 
 
-def product_at(home: str) -> Product | None:
+def detect_product(home: str) -> Product | None:
     """Return the product that owns the engine's home directory, or None.
 
     Path components are matched by prefix, because an archive's directory name ends with a version.
@@ -51,7 +51,7 @@ def product_at(home: str) -> Product | None:
     return next((one for one in (WAZUH, DATA_NODE) if any(part.startswith(one.package) for part in parts)), None)
 
 
-def is_packaged(node: NodeSeen) -> bool:
+def is_vendor_packaged(node: ObservedNode) -> bool:
     """Return whether the node runs from the engine vendor's deb or rpm package.
 
     A repackaged engine reports the same build type, but uses a different directory.
@@ -60,19 +60,19 @@ def is_packaged(node: NodeSeen) -> bool:
     return node.installed_as in {"deb", "rpm"} and PurePosixPath(node.home or home) == home
 
 
-def vendor_package(node: NodeSeen, version: Version) -> str:
+def get_vendor_package_name(node: ObservedNode, version: Version) -> str:
     """Return the name of the vendor's package that provides this version for the node."""
     oss = node.engine is EngineKind.ELASTICSEARCH and node.flavor == "oss" and version <= _LAST_OSS
     return f"{node.engine}-oss" if oss else str(node.engine)
 
 
-def unit_of(node: NodeSeen) -> str | None:
+def find_systemd_unit(node: ObservedNode) -> str | None:
     """Return the systemd unit that the node's package installs, or None if it is unknown."""
-    product = product_at(node.home)
-    return product.package if product else str(node.engine) if is_packaged(node) else None
+    product = detect_product(node.home)
+    return product.package if product else str(node.engine) if is_vendor_packaged(node) else None
 
 
-def config_of(node: NodeSeen) -> str | None:
+def find_config_dir(node: ObservedNode) -> str | None:
     """Return the editable configuration directory of the node's package, or None if it is unknown."""
-    product = product_at(node.home)
-    return product.config or None if product else f"/etc/{node.engine}" if is_packaged(node) else None
+    product = detect_product(node.home)
+    return product.config or None if product else f"/etc/{node.engine}" if is_vendor_packaged(node) else None

@@ -9,7 +9,7 @@ from functools import cache, lru_cache
 from typing import Any
 
 from shardlift.model import EngineKind, Version
-from shardlift.releases.data import tables, versions
+from shardlift.releases.data import load_toml_tables, parse_engine_versions
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,51 +29,53 @@ class RemovedSetting:
     automatic: bool = False
     added_by: str | None = None
 
-    def matches(self, key: str) -> bool:
-        return _pattern(self.name).fullmatch(key) is not None
+    def is_match(self, key: str) -> bool:
+        return _compile_name_pattern(self.name).fullmatch(key) is not None
 
-    def is_gone(self, engine: EngineKind, version: Version) -> bool:
+    def is_removed_in(self, engine: EngineKind, version: Version) -> bool:
         return engine in self.gone and version >= self.gone[engine] and (self.back is None or version < self.back)
 
-    def renamed(self, key: str) -> str:
+    def rename_key(self, key: str) -> str:
         """Return the new name for a matching key, or the key itself if the setting was not renamed."""
-        found = _pattern(self.name).fullmatch(key)
+        found = _compile_name_pattern(self.name).fullmatch(key)
         if self.new is None or found is None:
             return key
-        return _open(self.new).replace("*", "{}").format(*found.groups())
+        return _add_trailing_wildcard(self.new).replace("*", "{}").format(*found.groups())
 
 
-def _open(name: str) -> str:
+def _add_trailing_wildcard(name: str) -> str:
     return f"{name}*" if name.endswith(".") else name
 
 
 @cache
-def _pattern(name: str) -> re.Pattern[str]:
+def _compile_name_pattern(name: str) -> re.Pattern[str]:
     return re.compile(re.escape(name).replace(r"\*", "([^.]+)") + ("((?:(?!: ).)+)" if name.endswith(".") else ""))
 
 
-def removed_in(key: str, engine: EngineKind, version: Version) -> RemovedSetting | None:
+def find_removed_setting(key: str, engine: EngineKind, version: Version) -> RemovedSetting | None:
     """Return the entry for a setting that this release has removed, or None if it is supported or not listed."""
-    return next((one for one in _gone(engine, version) if one.matches(key)), None)
+    return next((one for one in _list_removed_settings(engine, version) if one.is_match(key)), None)
 
 
-def removed_with(key: str, value: str, engine: EngineKind, version: Version) -> RemovedSetting | None:
+def find_removed_setting_value(key: str, value: str, engine: EngineKind, version: Version) -> RemovedSetting | None:
     """Return the removal entry for this exact key and value, falling back to the entry for the key alone."""
-    return removed_in(f"{key}: {value}", engine, version) or removed_in(key, engine, version)
+    return find_removed_setting(f"{key}: {value}", engine, version) or find_removed_setting(key, engine, version)
 
 
 @lru_cache(maxsize=64)
-def _gone(engine: EngineKind, version: Version) -> tuple[RemovedSetting, ...]:
-    return tuple(one for one in all_removed() if one.is_gone(engine, version))
+def _list_removed_settings(engine: EngineKind, version: Version) -> tuple[RemovedSetting, ...]:
+    return tuple(one for one in load_removed_settings() if one.is_removed_in(engine, version))
 
 
 @cache
-def all_removed() -> tuple[RemovedSetting, ...]:
+def load_removed_settings() -> tuple[RemovedSetting, ...]:
     """Return all removed settings in file order. The first match takes precedence."""
-    return tuple(entry for table in tables("removed_settings.toml", "setting") for entry in _entries(table))
+    return tuple(
+        entry for table in load_toml_tables("removed_settings.toml", "setting") for entry in _parse_entries(table)
+    )
 
 
-def _entries(table: Mapping[str, Any]) -> tuple[RemovedSetting, ...]:
+def _parse_entries(table: Mapping[str, Any]) -> tuple[RemovedSetting, ...]:
     rest = {name: value for name, value in table.items() if name not in {"names", "back", *EngineKind}}
-    gone, back = versions(table), Version.parse(table["back"]) if "back" in table else None
+    gone, back = parse_engine_versions(table), Version.parse(table["back"]) if "back" in table else None
     return tuple(RemovedSetting(name=name, gone=gone, back=back, **rest) for name in table["names"])

@@ -12,19 +12,19 @@ from typing import TYPE_CHECKING, cast
 import structlog
 from starlette.types import Scope
 
-from shardlift.access.audit import ACCEPTED, FAILED, REFUSED, SIGN_IN, Act
+from shardlift.access.audit import ACCEPTED, FAILED, REFUSED, SIGN_IN, AuditEntry
 from shardlift.errors import ShardliftError
 from shardlift.server.auth.limits import THROTTLED
 
 if TYPE_CHECKING:
     from shardlift.service.service import Service
 
-CODE = "shardlift.code"  # ASGI scope key for the response's error code
+ERROR_CODE_KEY = "shardlift.code"  # ASGI scope key for the response's error code
 
-_READS = {"GET", "HEAD", "OPTIONS"}
-_CHANGES_NOTHING = ("/checks", "/plan")  # path suffixes of routes that change nothing
+_READ_METHODS = {"GET", "HEAD", "OPTIONS"}
+_READ_ONLY_SUFFIXES = ("/checks", "/plan")  # path suffixes of routes that change nothing
 # The CLI's action names for routes that are named differently.
-_NAMES = {
+_ACTION_NAMES = {
     "upgrade_core": "upgrade",
     "retry_upgrade_task": "retry",
     "update_az": "az_migrate",
@@ -33,32 +33,34 @@ _NAMES = {
     "_restart": "restart",
     "change_policy": "policy",
 }
-_ERRORS_FROM, _FAILURES_FROM = 400, 500
-_SHOWN_MAX = 64
+_CLIENT_ERROR_MIN, _SERVER_ERROR_MIN = 400, 500
+_ID_LENGTH_MAX = 64
 
 _log = structlog.get_logger(__name__)
 
 
-async def write_record(scope: Scope, act: Act, status: int) -> None:
+async def write_audit_record(scope: Scope, entry: AuditEntry, status: int) -> None:
     """Write the audit record for a request with the given response status, if one is required."""
-    if act.action != SIGN_IN:
+    if entry.action != SIGN_IN:
         path = getattr(scope.get("route"), "path", "")
-        reads = scope["method"] in _READS or path.endswith(_CHANGES_NOTHING)
-        if reads or not act.actor or status == THROTTLED.status:
+        is_read = scope["method"] in _READ_METHODS or path.endswith(_READ_ONLY_SUFFIXES)
+        if is_read or not entry.actor or status == THROTTLED.status:
             return
     route = getattr(scope.get("endpoint"), "__name__", "unknown")
-    act.action = act.action or _NAMES.get(route, route)
-    named = scope.get("path_params", {})
+    entry.action = entry.action or _ACTION_NAMES.get(route, route)
+    params = scope.get("path_params", {})
     # The path may name a cluster or task that does not exist. Only the caller's own project sees the record.
-    of_page = named.get("name", "") if scope["path"].startswith("/clusters/") else ""
-    act.cluster_id = act.cluster_id or str(named.get("cluster_id", named.get("cluster", of_page)))[:_SHOWN_MAX]
-    act.task_id = act.task_id or str(named.get("action_id", named.get("task_id", "")))[:_SHOWN_MAX]
-    outcome = ACCEPTED if status < _ERRORS_FROM else REFUSED if status < _FAILURES_FROM else FAILED
+    web_cluster = params.get("name", "") if scope["path"].startswith("/clusters/") else ""
+    entry.cluster_id = (
+        entry.cluster_id or str(params.get("cluster_id", params.get("cluster", web_cluster)))[:_ID_LENGTH_MAX]
+    )
+    entry.task_id = entry.task_id or str(params.get("action_id", params.get("task_id", "")))[:_ID_LENGTH_MAX]
+    outcome = ACCEPTED if status < _CLIENT_ERROR_MIN else REFUSED if status < _SERVER_ERROR_MIN else FAILED
     service = cast("Service", scope["app"].state.service)
-    if act.task_id and not act.cluster_id and act.action != SIGN_IN and act.task_id.isprintable():
+    if entry.task_id and not entry.cluster_id and entry.action != SIGN_IN and entry.task_id.isprintable():
         with suppress(ShardliftError):
-            act.cluster_id = (await service.store.task(act.task_id, act.project_id or None)).cluster_id
+            entry.cluster_id = (await service.store.load_task(entry.task_id, entry.project_id or None)).cluster_id
     try:
-        await service.audit.record(act, outcome, str(scope.get(CODE, "")))
+        await service.audit.record(entry, outcome, str(scope.get(ERROR_CODE_KEY, "")))
     except ShardliftError as error:
-        _log.error("audit_record_lost", action=act.action, actor=act.actor, outcome=outcome, error=error.message)
+        _log.error("audit_record_lost", action=entry.action, actor=entry.actor, outcome=outcome, error=error.message)

@@ -15,9 +15,9 @@ from fastapi.routing import APIRoute
 from starlette.exceptions import HTTPException
 
 from shardlift.errors import ShardliftError, UsageError
-from shardlift.server.audit import CODE
-from shardlift.server.auth.limits import make_limits
-from shardlift.server.bodies import css_problem, first_problem
+from shardlift.server.audit import ERROR_CODE_KEY
+from shardlift.server.auth.limits import create_rate_limits
+from shardlift.server.bodies import describe_first_error, make_css_validation_error
 from shardlift.server.errors import (
     BAD_PARAMETER,
     NO_SUCH_CALL,
@@ -25,13 +25,13 @@ from shardlift.server.errors import (
     SERVER_ERROR,
     WRONG_METHOD,
     ApiError,
-    Row,
-    css_error,
-    native_error,
-    shown,
+    ErrorSpec,
+    quote_client_value,
+    to_css_error,
+    to_native_error,
 )
-from shardlift.server.middleware import RequestGuard
-from shardlift.server.waiting import Waiting
+from shardlift.server.long_requests import ConcurrencyLimiter
+from shardlift.server.middleware import RequestContextMiddleware
 from shardlift.system.clock import Clock, SystemClock
 
 if TYPE_CHECKING:
@@ -52,7 +52,7 @@ _TAGS = [
 _log = structlog.get_logger(__name__)
 
 
-def bare_app(service: Service, clock: Clock | None = None) -> FastAPI:
+def create_bare_app(service: Service, clock: Clock | None = None) -> FastAPI:
     """Create the application without any routes.
 
     The server adds all routes (`app.create_app`), while a CLI command adds only those that it calls.
@@ -64,7 +64,7 @@ def bare_app(service: Service, clock: Clock | None = None) -> FastAPI:
         docs_url=None,  # FastAPI's own pages load scripts from other sites
         redoc_url=None,
         openapi_url=None,
-        generate_unique_id_function=operation_id,
+        generate_unique_id_function=generate_operation_id,
         redirect_slashes=False,  # a redirect would lose the signature
         # By default, FastAPI does a slow environment lookup for this on each request. We have logs and /events.
         telemetry={"tracing": False, "metrics": False, "logs": False},
@@ -75,63 +75,69 @@ def bare_app(service: Service, clock: Clock | None = None) -> FastAPI:
     app.state.emulation = None  # set only by the emulator
     app.state.strict = False  # see `css.strict`
     app.state.logs_errors = True  # False in a command, which reports errors itself
-    app.state.waiting = Waiting(service.settings.project_streams_max, "event streams and long polls of this project")
-    app.state.is_page = lambda _request: False  # the web UI overrides this and sets `error_page`
-    app.state.limits = make_limits(service.settings, app.state.clock.elapsed_s)
-    app.add_exception_handler(ApiError, api_error)
-    app.add_exception_handler(ShardliftError, shardlift_error)
-    app.add_exception_handler(RequestValidationError, _invalid)
-    app.add_exception_handler(HTTPException, _http_error)
-    app.add_middleware(RequestGuard)
+    app.state.waiting = ConcurrencyLimiter(
+        service.settings.project_streams_max, "event streams and long polls of this project"
+    )
+    app.state.is_page = lambda _request: False  # the web UI overrides this and sets `render_error_page`
+    app.state.limits = create_rate_limits(service.settings, app.state.clock.elapsed_s)
+    app.add_exception_handler(ApiError, handle_api_error)
+    app.add_exception_handler(ShardliftError, handle_shardlift_error)
+    app.add_exception_handler(RequestValidationError, _handle_validation_error)
+    app.add_exception_handler(HTTPException, _handle_http_error)
+    app.add_middleware(RequestContextMiddleware)
     return app
 
 
-def operation_id(route: APIRoute) -> str:
+def generate_operation_id(route: APIRoute) -> str:
     return f"{str(route.tags[0]).lower()}_{route.name}" if route.tags else route.name
 
 
-def _is_native(request: Request) -> bool:
+def _is_native_request(request: Request) -> bool:
     return request.url.path.startswith("/api/")
 
 
-def _answer(request: Request, error: ApiError, cause: Exception | None = None) -> Response:
-    request.scope[CODE] = error.row.code
+def _build_error_response(request: Request, error: ApiError, cause: Exception | None = None) -> Response:
+    request.scope[ERROR_CODE_KEY] = error.row.code
     if request.app.state.is_page(request):
         page: Response = request.app.state.error_page(request, cause or error, error.row.status)
         return page
-    return error.response()
+    return error.to_response()
 
 
-async def api_error(request: Request, error: Exception) -> Response:
+async def handle_api_error(request: Request, error: Exception) -> Response:
     assert isinstance(error, ApiError)
-    return _answer(request, error)
+    return _build_error_response(request, error)
 
 
-async def shardlift_error(request: Request, error: Exception) -> Response:
+async def handle_shardlift_error(request: Request, error: Exception) -> Response:
     assert isinstance(error, ShardliftError)
-    answer = native_error(error) if _is_native(request) or request.app.state.is_page(request) else css_error(error)
-    if answer.row.status >= SERVER_ERROR.status and request.app.state.logs_errors:
+    converted = (
+        to_native_error(error)
+        if _is_native_request(request) or request.app.state.is_page(request)
+        else to_css_error(error)
+    )
+    if converted.row.status >= SERVER_ERROR.status and request.app.state.logs_errors:
         _log.error("request_failed", code=error.code, error=error.message)
-    return _answer(request, answer, error)
+    return _build_error_response(request, converted, error)
 
 
-async def _invalid(request: Request, error: Exception) -> Response:
+async def _handle_validation_error(request: Request, error: Exception) -> Response:
     assert isinstance(error, RequestValidationError)
-    if not _is_native(request):
-        return _answer(request, css_problem(error.errors()))
-    field, problem = first_problem(error.errors())
-    return _answer(request, native_error(UsageError(problem, field=field)))
+    if not _is_native_request(request):
+        return _build_error_response(request, make_css_validation_error(error.errors()))
+    field, problem = describe_first_error(error.errors())
+    return _build_error_response(request, to_native_error(UsageError(problem, field=field)))
 
 
-async def _http_error(request: Request, error: Exception) -> Response:
+async def _handle_http_error(request: Request, error: Exception) -> Response:
     """Handle errors raised by FastAPI itself, such as an unknown path or an unsupported method."""
     assert isinstance(error, HTTPException)
     known = {404: NOT_FOUND, 405: WRONG_METHOD}
-    row = known.get(error.status_code, Row(error.status_code, BAD_PARAMETER.code, BAD_PARAMETER.text))
-    detail = "" if row is NOT_FOUND else str(error.detail)
+    spec = known.get(error.status_code, ErrorSpec(error.status_code, BAD_PARAMETER.code, BAD_PARAMETER.text))
+    detail = "" if spec is NOT_FOUND else str(error.detail)
     if error.status_code in known and _CSS_PATH.match(path := request.scope["path"]):
-        row = NO_SUCH_CALL if row is NOT_FOUND else replace(NO_SUCH_CALL, status=row.status)
-        detail = f"You sent {shown(f'{request.method} {path}')}. See /docs for the supported calls."
-    response = _answer(request, ApiError(row, detail))
+        spec = NO_SUCH_CALL if spec is NOT_FOUND else replace(NO_SUCH_CALL, status=spec.status)
+        detail = f"You sent {quote_client_value(f'{request.method} {path}')}. See /docs for the supported calls."
+    response = _build_error_response(request, ApiError(spec, detail))
     response.headers.update(error.headers or {})
     return response

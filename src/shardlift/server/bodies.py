@@ -9,15 +9,15 @@ from typing import Any, TypeVar
 from pydantic import BaseModel, ValidationError
 
 from shardlift.errors import UsageError
-from shardlift.model.values import WrongValueError
-from shardlift.server.errors import BAD_AGENCY, BAD_PARAMETER, NULL_BODY, ApiError, shown
+from shardlift.model.values import InvalidValueError
+from shardlift.server.errors import BAD_AGENCY, BAD_PARAMETER, NULL_BODY, ApiError, quote_client_value
 
 Model = TypeVar("Model", bound=BaseModel)
 
 _FIELDS_DEPTH = 3  # policy, gates, heap_percent
 
 
-def json_body(body: bytes) -> dict[str, Any] | None:
+def parse_json_body(body: bytes) -> dict[str, Any] | None:
     """Parse the body as a JSON object, dropping null values. Return None if it is empty or `null`.
 
     Raises ApiError (400 CSS.0001) if the body is not a JSON object. Raises UsageError, with the field name, for a value
@@ -27,24 +27,24 @@ def json_body(body: bytes) -> dict[str, Any] | None:
         return None
     try:
         value = json.loads(body)
-        wrong = None if _is_json(value) else _culprit("body", value)
+        invalid = None if _is_json_serializable(value) else _find_invalid_field("body", value)
     except (ValueError, RecursionError) as error:
         reason = "nested too deeply" if isinstance(error, RecursionError) else str(error)
         raise ApiError(BAD_PARAMETER, f"The body is not JSON: {reason}.") from None
-    if wrong is not None:
+    if invalid is not None:
         raise UsageError(
-            f"{wrong[0]}: JSON cannot represent {shown(wrong[1])}",
-            field=wrong[0],
+            f"{invalid[0]}: JSON cannot represent {quote_client_value(invalid[1])}",
+            field=invalid[0],
             remedy="send finite numbers and valid Unicode characters",
         )
     if value is None:
         return None
     if not isinstance(value, dict):
-        raise ApiError(BAD_PARAMETER, f"The body must be a JSON object, got {shown(value)}.")
+        raise ApiError(BAD_PARAMETER, f"The body must be a JSON object, got {quote_client_value(value)}.")
     return {key: item for key, item in value.items() if item is not None}
 
 
-def _is_json(value: object) -> bool:
+def _is_json_serializable(value: object) -> bool:
     """Return whether the value is valid JSON, which excludes NaN, infinities and lone surrogates."""
     try:
         json.dumps(value, ensure_ascii=False, allow_nan=False).encode()
@@ -53,51 +53,54 @@ def _is_json(value: object) -> bool:
     return True
 
 
-def _culprit(field: str, value: object) -> tuple[str, object]:
+def _find_invalid_field(field: str, value: object) -> tuple[str, object]:
     """Return the name and value of the field that cannot be represented in JSON.
 
     The search goes only as deep as the request schemas do, so a deeply nested body costs no more than a flat one.
     """
     for _ in range(_FIELDS_DEPTH):
         fields = value.items() if isinstance(value, dict) else ()
-        found = next(((key, item) for key, item in fields if _is_json(key) and not _is_json(item)), None)
+        found = next(
+            ((key, item) for key, item in fields if _is_json_serializable(key) and not _is_json_serializable(item)),
+            None,
+        )
         if found is None:
             break
         field, value = found
     return field, value
 
 
-def css_parsed(model: type[Model], body: bytes, *, required: bool = True) -> Model:
+def parse_css_body(model: type[Model], body: bytes, *, required: bool = True) -> Model:
     """Parse and validate a CSS API request body. Raises ApiError (400)."""
-    value = json_body(body)
+    value = parse_json_body(body)
     if value is None and required:
         raise ApiError(NULL_BODY)
     try:
         return model.model_validate(value or {})
     except ValidationError as error:
-        raise css_problem(error.errors()) from None
+        raise make_css_validation_error(error.errors()) from None
 
 
-def css_problem(errors: Iterable[Mapping[str, Any]]) -> ApiError:
+def make_css_validation_error(errors: Iterable[Mapping[str, Any]]) -> ApiError:
     """Convert validation errors to a CSS API error: CSS.5130 for an invalid agency, otherwise CSS.0001."""
-    agency_first = sorted(errors, key=lambda one: one["loc"][-1:] != ("agency",) or one["type"] == "missing")
-    field, problem = first_problem(agency_first)
+    agency_first = sorted(errors, key=lambda error: error["loc"][-1:] != ("agency",) or error["type"] == "missing")
+    field, problem = describe_first_error(agency_first)
     return ApiError(BAD_AGENCY if field == "agency" else BAD_PARAMETER, problem)
 
 
-def native_parsed(model: type[Model], body: bytes) -> Model:
+def parse_native_body(model: type[Model], body: bytes) -> Model:
     """Parse and validate a native API request body. Raises UsageError with the invalid field."""
     try:
-        return model.model_validate(json_body(body) or {})
+        return model.model_validate(parse_json_body(body) or {})
     except ValidationError as error:
-        field, problem = first_problem(error.errors())
+        field, problem = describe_first_error(error.errors())
         cause = error.errors()[0].get("ctx", {}).get("error")
-        if isinstance(cause, WrongValueError):  # its message already includes the value, unless that is secret
+        if isinstance(cause, InvalidValueError):  # its message already includes the value, unless that is secret
             raise UsageError(f"{field}: {cause.problem}", field=field, remedy=cause.remedy) from None
         raise UsageError(problem, field=field) from None
 
 
-def first_problem(errors: Sequence[Mapping[str, Any]]) -> tuple[str, str]:
+def describe_first_error(errors: Sequence[Mapping[str, Any]]) -> tuple[str, str]:
     """Return the field name and a message for the first validation error."""
     problem = errors[0]
     field = str(problem["loc"][-1]) if problem["loc"] else "body"
@@ -105,4 +108,4 @@ def first_problem(errors: Sequence[Mapping[str, Any]]) -> tuple[str, str]:
         return field, f"{field} is required."
     reason = str(problem["msg"]).removeprefix("Value error, ")
     reason = reason[:1].lower() + reason[1:]
-    return field, f"{field}: {reason}, got {shown(problem.get('input'))}."
+    return field, f"{field}: {reason}, got {quote_client_value(problem.get('input'))}."

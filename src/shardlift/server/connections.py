@@ -28,23 +28,23 @@ import uvicorn
 from shardlift.config.settings import Settings
 from shardlift.errors import UsageError
 from shardlift.model.values.addresses import build_url
-from shardlift.server.http_server import LimitedHttp
-from shardlift.server.names import site_of
-from shardlift.system.tls import TlsFiles, server_context
+from shardlift.server.http_server import LimitedHttpProtocol
+from shardlift.server.names import normalize_client_address
+from shardlift.system.tls import TlsFiles, create_server_tls_context
 
 _DESCRIPTORS_MAX = 65_536  # some subprocesses close every descriptor up to the limit, one by one
 _RESERVED_MIN = 56  # descriptors for files, the database and one cluster's client
 _CONNECTIONS_MIN = 8
 _BACKLOG = 2048
-_PAUSE_S = 0.1
-_SWEEP_S = 1.0
-_LOG_S = 60.0
+_ACCEPT_RETRY_DELAY_S = 0.1
+_SWEEP_INTERVAL_S = 1.0
+_LOG_INTERVAL_S = 60.0
 _NEVER_S = 10**6
 
 _log = structlog.get_logger(__name__)
 
 
-def listen(settings: Settings) -> socket.socket:
+def create_listener(settings: Settings) -> socket.socket:
     """Return a socket that listens on the configured address. Raises UsageError."""
     family = socket.AF_INET6 if ":" in settings.host else socket.AF_INET
     try:
@@ -70,7 +70,7 @@ def raise_descriptor_limit() -> None:
         resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
 
 
-def connections_max(settings: Settings) -> int:
+def get_connection_limit(settings: Settings) -> int:
     """Return the maximum number of connections.
 
     At least half of the file descriptors are reserved for the database and the runner.
@@ -81,7 +81,7 @@ def connections_max(settings: Settings) -> int:
     return min(settings.connections_max, max(soft - max(soft // 2, _RESERVED_MIN), _CONNECTIONS_MIN))
 
 
-class Server(uvicorn.Server):
+class HttpServer(uvicorn.Server):
     """A uvicorn server with connection limits and no signal handlers.
 
     The `listening` event is set once the server accepts connections.
@@ -97,24 +97,25 @@ class Server(uvicorn.Server):
                 log_config=None,
                 log_level="error",  # a client could fill the log with warnings about its requests
                 access_log=False,
-                http=LimitedHttp,
+                http=LimitedHttpProtocol,
                 ws="none",
                 lifespan="off",
                 proxy_headers=bool(proxies),
                 forwarded_allow_ips=proxies,
-                # `Gate` closes idle connections. uvicorn would do so after 5 s, just when many clients poll again.
+                # `ConnectionLimiter` closes idle connections. uvicorn would do so after 5 s, just when many clients
+                # poll again.
                 timeout_keep_alive=_NEVER_S,
                 # Long polls can stay open for a minute, and shutdown should not wait for them.
                 timeout_graceful_shutdown=grace_s,
-                ssl_context_factory=(lambda _config, _default: server_context(files)) if files else None,
+                ssl_context_factory=(lambda _config, _default: create_server_tls_context(files)) if files else None,
             )
         )
         self.listening = asyncio.Event()
         self._listener = listener
         self._settings = settings
-        self._gate: Gate | None = None
+        self._limiter: ConnectionLimiter | None = None
 
-    def address(self) -> str:
+    def get_local_url(self) -> str:
         """Return a URL that local clients can use to reach the server without a DNS lookup."""
         host, port = self._listener.getsockname()[:2]
         host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host)  # noqa: S104  (a lookup, not a bind)
@@ -131,22 +132,22 @@ class Server(uvicorn.Server):
     async def startup(self, sockets: list[socket.socket] | None = None) -> None:
         del sockets  # uvicorn would accept their connections itself
         await super().startup(sockets=[])
-        self._gate = Gate(self._listener, self._protocol, self._settings, self.config.ssl)
+        self._limiter = ConnectionLimiter(self._listener, self._create_protocol, self._settings, self.config.ssl)
         self.listening.set()
 
     async def shutdown(self, sockets: list[socket.socket] | None = None) -> None:
         del sockets
-        assert self._gate is not None, "uvicorn ends only what has started"
-        self._gate.close()
+        assert self._limiter is not None, "uvicorn ends only what has started"
+        self._limiter.close()
         try:
             await super().shutdown(sockets=[self._listener])
         finally:
-            self._gate.abort_all()
+            self._limiter.abort_all()
 
-    def _protocol(self) -> LimitedHttp:
-        kind: Any = self.config.http_protocol_class
-        made: LimitedHttp = kind(config=self.config, server_state=self.server_state, app_state={})
-        return made
+    def _create_protocol(self) -> LimitedHttpProtocol:
+        protocol_class: Any = self.config.http_protocol_class
+        protocol: LimitedHttpProtocol = protocol_class(config=self.config, server_state=self.server_state, app_state={})
+        return protocol
 
 
 @dataclass(eq=False, slots=True)
@@ -155,15 +156,15 @@ class _Connection:
 
     site: str
     client: socket.socket
-    protocol: LimitedHttp
+    protocol: LimitedHttpProtocol
     since_s: float
     waits: bool = True
     request: object = None
     unsent: int = 0
 
-    def note_progress(self, now_s: float) -> None:
+    def update_progress(self, now_s: float) -> None:
         """Reset the idle timer if the client has sent a request or read response data since the last call."""
-        waits, unsent = self.protocol.waits_for_client(), self.protocol.unsent_bytes()
+        waits, unsent = self.protocol.is_waiting_for_client(), self.protocol.count_unsent_bytes()
         if waits != self.waits or self.protocol.cycle is not self.request or 0 < unsent < self.unsent:
             self.since_s = now_s
         self.waits, self.request, self.unsent = waits, self.protocol.cycle, unsent
@@ -180,37 +181,41 @@ class _Connection:
 
 
 @dataclass(slots=True)
-class _Site:
+class _ClientConnections:
     """The connection count for one client address, and its evictable connections, longest-waiting first."""
 
     count: int = 0
     waiting: deque[_Connection] = field(default_factory=deque)
 
 
-class Gate:
+class ConnectionLimiter:
     """Acceptor for a listening socket that enforces the connection limits and client timeouts."""
 
     def __init__(
-        self, listener: socket.socket, make: Callable[[], LimitedHttp], settings: Settings, ssl: SSLContext | None
+        self,
+        listener: socket.socket,
+        make: Callable[[], LimitedHttpProtocol],
+        settings: Settings,
+        ssl: SSLContext | None,
     ) -> None:
         self._listener = listener
-        self._make = make
+        self._protocol_factory = make
         self._tls: dict[str, Any] = {"ssl": ssl} if ssl else {}
         self._proxies = settings.proxy_networks
         self._timeout_s = settings.request_timeout_s
-        self._sweep_s = min(_SWEEP_S, self._timeout_s / 4)
-        self._max = connections_max(settings)
+        self._sweep_s = min(_SWEEP_INTERVAL_S, self._timeout_s / 4)
+        self._max = get_connection_limit(settings)
         # Accept in small batches, so that a new connection is not evicted before its request has been read.
-        self._accepted_at_once = max(1, min(16, self._max // 16))
+        self._accept_batch_size = max(1, min(16, self._max // 16))
         self._connections: dict[_Connection, None] = {}  # used as an ordered set
         self._opening: set[asyncio.Task[Any]] = set()
-        self._sites: dict[str, _Site] = {}
+        self._sites: dict[str, _ClientConnections] = {}
         self._closed = 0
         self._logged_s = float("-inf")
         self._loop = asyncio.get_running_loop()
         listener.setblocking(False)
-        self._resume = self._loop.call_soon(self._accept_more)
-        self._next_sweep = self._loop.call_soon(self._sweep)
+        self._resume = self._loop.call_soon(self._resume_accepting)
+        self._next_sweep = self._loop.call_soon(self._sweep_connections)
 
     def close(self) -> None:
         """Stop accepting connections."""
@@ -223,38 +228,38 @@ class Gate:
         for connection in tuple(self._connections):
             connection.abort()
 
-    def _accept_more(self) -> None:
-        self._loop.add_reader(self._listener, self._accept)
+    def _resume_accepting(self) -> None:
+        self._loop.add_reader(self._listener, self._accept_connections)
 
-    def _accept(self) -> None:
-        for _ in range(self._accepted_at_once):
+    def _accept_connections(self) -> None:
+        for _ in range(self._accept_batch_size):
             try:
                 client, address = self._listener.accept()
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
                 return
             except OSError as error:
                 # Out of file descriptors despite the reserve. Pause, or the event loop would spin.
-                self._warn(f"the system is refusing new connections: {error.strerror}")
-                self._make_room(self._sites.values())
+                self._log_overload(f"the system is refusing new connections: {error.strerror}")
+                self._evict_connection(self._sites.values())
                 self._loop.remove_reader(self._listener)
-                self._resume = self._loop.call_later(_PAUSE_S, self._accept_more)
+                self._resume = self._loop.call_later(_ACCEPT_RETRY_DELAY_S, self._resume_accepting)
                 return
-            self._admit(client, address[0])
+            self._admit_connection(client, address[0])
 
-    def _admit(self, client: socket.socket, address: str) -> None:
-        name = site_of(address)
-        site = self._sites.get(name) or _Site()
+    def _admit_connection(self, client: socket.socket, address: str) -> None:
+        name = normalize_client_address(address)
+        site = self._sites.get(name) or _ClientConnections()
         if site.count >= self._max // 2 and not self._is_proxy(address):
-            fits = self._make_room([site])
+            fits = self._evict_connection([site])
         else:
-            fits = len(self._connections) < self._max or self._make_room(self._sites.values())
+            fits = len(self._connections) < self._max or self._evict_connection(self._sites.values())
         if not fits:
             self._closed += 1
             client.close()
             return
         client.setblocking(False)
-        connection = _Connection(name, client, self._make(), self._loop.time())
-        connection.protocol.lost = partial(self._forget, connection)
+        connection = _Connection(name, client, self._protocol_factory(), self._loop.time())
+        connection.protocol.lost = partial(self._remove_connection, connection)
         self._connections[connection] = None
         self._sites[name] = site
         site.count += 1
@@ -263,18 +268,18 @@ class Gate:
             self._loop.connect_accepted_socket(lambda: connection.protocol, client, **self._tls)
         )
         self._opening.add(opening)
-        opening.add_done_callback(partial(self._opened, connection))
+        opening.add_done_callback(partial(self._on_connection_opened, connection))
 
     def _is_proxy(self, address: str) -> bool:
         return any(ipaddress.ip_address(address) in network for network in self._proxies)
 
-    def _opened(self, connection: _Connection, opening: asyncio.Task[Any]) -> None:
+    def _on_connection_opened(self, connection: _Connection, opening: asyncio.Task[Any]) -> None:
         self._opening.remove(opening)
         if opening.cancelled() or opening.exception() is not None:  # such as a failed TLS handshake
             connection.client.close()
-            self._forget(connection)
+            self._remove_connection(connection)
 
-    def _make_room(self, sites: Iterable[_Site]) -> bool:
+    def _evict_connection(self, sites: Iterable[_ClientConnections]) -> bool:
         """Close the longest-waiting connection of the address that has the most waiting connections.
 
         Returns False if no connection is waiting.
@@ -284,19 +289,19 @@ class Gate:
             while site.waiting:
                 connection = site.waiting.popleft()
                 since_s = connection.since_s
-                connection.note_progress(now_s)
+                connection.update_progress(now_s)
                 if connection not in self._connections or not connection.waits:
                     continue
                 if connection.since_s != since_s:
                     site.waiting.append(connection)  # it just made progress, so evict the others first
                     continue
                 self._closed += 1
-                self._forget(connection)
+                self._remove_connection(connection)
                 connection.abort()
                 return True
         return False
 
-    def _forget(self, connection: _Connection) -> None:
+    def _remove_connection(self, connection: _Connection) -> None:
         if connection in self._connections:
             del self._connections[connection]
             site = self._sites[connection.site]
@@ -304,13 +309,13 @@ class Gate:
             if not site.count:
                 del self._sites[connection.site]
 
-    def _sweep(self) -> None:
+    def _sweep_connections(self) -> None:
         """Close connections whose clients have timed out, and rebuild the eviction queues."""
         now_s = self._loop.time()
         for site in self._sites.values():
             site.waiting.clear()
         for connection in tuple(self._connections):
-            connection.note_progress(now_s)
+            connection.update_progress(now_s)
             # Allow extra time for the API to send its own error response when a body is late.
             if connection.waits and now_s - connection.since_s > self._timeout_s + self._sweep_s:
                 connection.abort()
@@ -318,12 +323,12 @@ class Gate:
             if connection.waits:
                 self._sites[connection.site].waiting.append(connection)
         if self._closed:
-            self._warn(f"closed {self._closed} connections, because at most {self._max} may be open")
-        self._next_sweep = self._loop.call_later(self._sweep_s, self._sweep)
+            self._log_overload(f"closed {self._closed} connections, because at most {self._max} may be open")
+        self._next_sweep = self._loop.call_later(self._sweep_s, self._sweep_connections)
 
-    def _warn(self, reason: str) -> None:
+    def _log_overload(self, reason: str) -> None:
         """Log a warning at most once a minute, so that a connection flood does not flood the log."""
         now_s = self._loop.time()
-        if now_s - self._logged_s > _LOG_S:
+        if now_s - self._logged_s > _LOG_INTERVAL_S:
             _log.warning("too_many_connections", reason=reason, remedy="see `shardlift docs security#limits`")
             self._closed, self._logged_s = 0, now_s

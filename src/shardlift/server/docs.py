@@ -15,13 +15,17 @@ from fastapi.responses import HTMLResponse, Response, StreamingResponse
 from pydantic import BaseModel
 from swagger_ui_bundle import swagger_ui_path
 
-from shardlift.access.rights import Right, serves
+from shardlift.access.permissions import Permission, authorize_as
 from shardlift.server.css.schemas import ErrorBody
 from shardlift.server.native.schemas.checks import NativeErrorBody
 
 _ASSETS = "/docs/assets"
-_TYPES = {"swagger-ui.css": "text/css", "swagger-ui-bundle.js": "text/javascript", "favicon-32x32.png": "image/png"}
-_PIECE_BYTES = 64 * 1024
+_ASSET_MEDIA_TYPES = {
+    "swagger-ui.css": "text/css",
+    "swagger-ui-bundle.js": "text/javascript",
+    "favicon-32x32.png": "image/png",
+}
+_CHUNK_BYTES = 64 * 1024
 # The Content-Security-Policy forbids inline scripts, so all scripts are files.
 _PAGE = f"""<!DOCTYPE html>
 <html lang="en">
@@ -40,7 +44,7 @@ _PAGE = f"""<!DOCTYPE html>
 </html>
 """
 # Without `validatorUrl: null`, Swagger UI would send the document to a validator on the internet.
-_START = """SwaggerUIBundle({
+_START_SCRIPT = """SwaggerUIBundle({
   url: "/openapi.json",
   dom_id: "#swagger-ui",
   deepLinking: true,
@@ -68,25 +72,25 @@ NATIVE_ERRORS: dict[int | str, dict[str, Any]] = {
 }
 
 
-def body_of(model: type[BaseModel]) -> dict[str, Any]:
+def build_body_spec(model: type[BaseModel]) -> dict[str, Any]:
     """Return the OpenAPI `requestBody` entry for a model.
 
     Routes parse their own bodies, because the signature covers the raw bytes.
     """
     schema = model.model_json_schema()
-    schema = _inlined(schema, schema.pop("$defs", {}))
+    schema = _inline_refs(schema, schema.pop("$defs", {}))
     return {"requestBody": {"required": "required" in schema, "content": {"application/json": {"schema": schema}}}}
 
 
-def _inlined(node: Any, definitions: dict[str, Any]) -> Any:
+def _inline_refs(node: Any, definitions: dict[str, Any]) -> Any:
     """Inline a schema's `$ref` definitions, because an OpenAPI document can only reference components."""
     if isinstance(node, list):
-        return [_inlined(item, definitions) for item in node]
+        return [_inline_refs(item, definitions) for item in node]
     if not isinstance(node, dict):
         return node
     if "$ref" in node:
-        return _inlined(definitions[node["$ref"].rpartition("/")[2]], definitions)
-    return {key: _inlined(value, definitions) for key, value in node.items()}
+        return _inline_refs(definitions[node["$ref"].rpartition("/")[2]], definitions)
+    return {key: _inline_refs(value, definitions) for key, value in node.items()}
 
 
 def install_docs(app: FastAPI) -> None:
@@ -94,26 +98,26 @@ def install_docs(app: FastAPI) -> None:
 
     The assets are kept in memory. If each response opened a file, slow clients could exhaust the file descriptors.
     """
-    assets = {name: (Path(swagger_ui_path) / name).read_bytes() for name in _TYPES}
+    assets = {name: (Path(swagger_ui_path) / name).read_bytes() for name in _ASSET_MEDIA_TYPES}
 
-    @serves(Right.READ_DOCUMENTATION)
+    @authorize_as(Permission.READ_DOCUMENTATION)
     async def page() -> HTMLResponse:
         return HTMLResponse(_PAGE)
 
-    @serves(Right.READ_DOCUMENTATION)
+    @authorize_as(Permission.READ_DOCUMENTATION)
     async def start() -> Response:
-        return Response(_START, media_type="text/javascript")
+        return Response(_START_SCRIPT, media_type="text/javascript")
 
-    @serves(Right.READ_DOCUMENTATION)
+    @authorize_as(Permission.READ_DOCUMENTATION)
     async def asset(name: str) -> StreamingResponse:
         if name not in assets:
             raise HTTPException(404)
         length = {"Content-Length": str(len(assets[name]))}
-        return StreamingResponse(_pieces(assets[name]), headers=length, media_type=_TYPES[name])
+        return StreamingResponse(_iter_chunks(assets[name]), headers=length, media_type=_ASSET_MEDIA_TYPES[name])
 
-    @serves(Right.READ_DOCUMENTATION)
+    @authorize_as(Permission.READ_DOCUMENTATION)
     async def document() -> dict[str, Any]:
-        return openapi_document(app)
+        return get_openapi_document(app)
 
     app.add_api_route(_ASSETS + "/{name}", asset, include_in_schema=False, response_class=Response)
     app.add_api_route("/docs", page, include_in_schema=False, response_class=HTMLResponse)
@@ -121,16 +125,16 @@ def install_docs(app: FastAPI) -> None:
     app.add_api_route("/openapi.json", document, include_in_schema=False)
 
 
-async def _pieces(content: bytes) -> AsyncIterator[bytes]:
+async def _iter_chunks(content: bytes) -> AsyncIterator[bytes]:
     """Yield the content in chunks, so that the server buffers only one chunk for a slow client."""
-    for start in range(0, len(content), _PIECE_BYTES):
-        yield content[start : start + _PIECE_BYTES]
+    for start in range(0, len(content), _CHUNK_BYTES):
+        yield content[start : start + _CHUNK_BYTES]
 
 
-def openapi_document(app: FastAPI) -> dict[str, Any]:
+def get_openapi_document(app: FastAPI) -> dict[str, Any]:
     """Return the application's OpenAPI document, generating it on first use."""
     if app.openapi_schema is None:
-        made = get_openapi(
+        schema = get_openapi(
             title=app.title,
             version=app.version,
             description=app.description,
@@ -138,12 +142,12 @@ def openapi_document(app: FastAPI) -> dict[str, Any]:
             openapi_version="3.0.3",
             tags=app.openapi_tags,
         )
-        _drop_errors(made)
-        app.openapi_schema = as_openapi_30(made)
+        _remove_unused_responses(schema)
+        app.openapi_schema = as_openapi_30(schema)
     return app.openapi_schema
 
 
-def _drop_errors(document: dict[str, Any]) -> None:
+def _remove_unused_responses(document: dict[str, Any]) -> None:
     """Remove error responses that never occur: FastAPI's 422, and 409 and 412 for GET operations."""
     for methods in document["paths"].values():
         for method, operation in methods.items():

@@ -8,16 +8,16 @@ from collections.abc import Callable
 
 from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol, RequestResponseCycle
 
-CUT = "shardlift.cut"  # ASGI scope key: a function that drops the connection without a response
+ABORT_CONNECTION_KEY = "shardlift.cut"  # ASGI scope key: a function that drops the connection without a response
 HEAD_MAX_BYTES = 64 * 1024
 _HEAD_TOO_LARGE = f"Request line and headers are larger than {HEAD_MAX_BYTES} bytes."
 URL_MAX_BYTES = 2048  # valid URLs are short; rejecting the signature of a long one takes 100 ms
 _HEADERS_MAX = 100
 _PIPELINE_MAX = 32  # pipelined requests per connection
-_NEW_OBJECTS = 50_000
+_GC_THRESHOLD = 50_000
 
 
-class LimitedHttp(HttpToolsProtocol):
+class LimitedHttpProtocol(HttpToolsProtocol):
     """An HTTP protocol that limits the size of the request line, headers, trailers and chunk extensions.
 
     httptools has no limits of its own. The body is not limited here.
@@ -34,21 +34,21 @@ class LimitedHttp(HttpToolsProtocol):
             self.lost()
             self.lost = None
 
-    def waits_for_client(self) -> bool:
+    def is_waiting_for_client(self) -> bool:
         """Return whether the connection is idle until the client sends or reads more data."""
         cycle: RequestResponseCycle | None = self.cycle  # None until the first request, despite uvicorn's types
         if cycle is None or self.flow.write_paused or self.transport.is_closing():
             return True
         return not self.pipeline and (cycle.response_complete or cycle.more_body)
 
-    def unsent_bytes(self) -> int:
+    def count_unsent_bytes(self) -> int:
         """Return the number of response bytes in the write buffer, excluding the kernel's buffer."""
         transport: asyncio.Transport | None = self.transport  # None during the TLS handshake
         return 0 if transport is None else transport.get_write_buffer_size()
 
     def on_message_begin(self) -> None:
         super().on_message_begin()
-        self.scope[CUT] = self.transport.abort  # type: ignore[literal-required]  # ASGI allows further keys
+        self.scope[ABORT_CONNECTION_KEY] = self.transport.abort  # type: ignore[literal-required]  # ASGI allows further keys
 
     def on_headers_complete(self) -> None:
         head_bytes = len(self.url) + sum(len(name) + len(value) + len(b": \r\n") for name, value in self.headers)
@@ -82,11 +82,11 @@ class LimitedHttp(HttpToolsProtocol):
         super().on_message_complete()
 
 
-def freeze_garbage() -> None:
+def tune_garbage_collector() -> None:
     """Exclude all existing objects from garbage collection, and collect less often. Call this after startup.
 
     Requests produce little garbage, yet the default settings cost a tenth of a small request's time.
     """
     gc.collect()
     gc.freeze()
-    gc.set_threshold(_NEW_OBJECTS, 20, 20)
+    gc.set_threshold(_GC_THRESHOLD, 20, 20)

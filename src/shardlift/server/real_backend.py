@@ -7,75 +7,79 @@ from dataclasses import replace
 from urllib.parse import urlsplit
 
 from shardlift.config.settings import Settings
-from shardlift.engine.rest import RestEngine, open_adopted, open_engine
+from shardlift.engine.rest import RestEngine, open_adopted_engine, open_engine
 from shardlift.errors import DriverError
-from shardlift.execution.backend import Backend
+from shardlift.execution.backend import ClusterBackend
 from shardlift.hosts.compose.connection import ComposeConnection
-from shardlift.hosts.compose.keeper import ComposeKeeper
-from shardlift.hosts.kinds import kind_of
+from shardlift.hosts.compose.rollback_driver import ComposeRollbackDriver
+from shardlift.hosts.kinds import get_cluster_type
 from shardlift.hosts.local.driver import LocalDriver
 from shardlift.hosts.protocol import Hosts
-from shardlift.hosts.rest_only import RestOnlyHosts
+from shardlift.hosts.rest_only_hosts import RestOnlyHosts
 from shardlift.hosts.ssh.agents import HostAgents
 from shardlift.hosts.ssh.driver import RemoteHosts
-from shardlift.images.catalogue import Catalogue
+from shardlift.images.catalog import ImageCatalog
 from shardlift.images.store import ImageStore
 from shardlift.model import Access, Cluster, Image, NewHost
-from shardlift.releases.plain import host_release
+from shardlift.releases.references import resolve_release_reference
 from shardlift.store.encryption import Encryption
-from shardlift.store.hooks import access_of, seal_access
+from shardlift.store.hooks import decrypt_access, encrypt_access
 from shardlift.system.machine import read_machine_id
 
 
-class RealBackend(Backend):
+class RealBackend(ClusterBackend):
     """Backend for local clusters, and for adopted clusters whose credentials are encrypted in the database."""
 
-    def __init__(self, catalogue: Catalogue, settings: Settings) -> None:
-        self.catalogue: Catalogue = catalogue
+    def __init__(self, catalogue: ImageCatalog, settings: Settings) -> None:
+        self.catalogue: ImageCatalog = catalogue
         self._encryption = Encryption(settings.master_key_path)
         self._settings = settings
         self._machine = read_machine_id()
         self._images = ImageStore(settings.images_path)
         self.local = LocalDriver(settings, self._images)
-        self._reached: dict[tuple[str | None, str | None, str], HostAgents] = {}
+        self._host_agents: dict[tuple[str | None, str | None, str], HostAgents] = {}
         self._projects: dict[tuple[str | None, str | None, str], ComposeConnection] = {}
 
-    def engine(self, cluster: Cluster) -> RestEngine:
-        if kind_of(cluster.driver).created:
+    def open_engine(self, cluster: Cluster) -> RestEngine:
+        if get_cluster_type(cluster.driver).created:
             return open_engine(cluster.nodes)
-        access = self._open_access(cluster)
-        relay = None if access.compose is None else self._open_project(access).services.docker.connect
-        return open_adopted(cluster.nodes, access, relay)
+        access = self._decrypt_access(cluster)
+        relay = None if access.compose is None else self._get_compose_connection(access).services.docker.connect
+        return open_adopted_engine(cluster.nodes, access, relay)
 
-    def hosts(self, cluster: Cluster) -> Hosts:
+    def get_cluster_driver(self, cluster: Cluster) -> Hosts:
         """Return the driver for a cluster's hosts. Raises DriverError if this server is not in their network."""
-        if kind_of(cluster.driver).created:
+        if get_cluster_type(cluster.driver).created:
             return self.local
-        if self._settings.database_url and kind_of(cluster.driver).sited and cluster.site != self._settings.site:
+        if (
+            self._settings.database_url
+            and get_cluster_type(cluster.driver).sited
+            and cluster.site != self._settings.site
+        ):
             raise DriverError(
                 f"this server does not manage cluster {cluster.name}, because its SHARDLIFT_SITE is "
                 f"{self._settings.site!r}",
                 remedy=f"run the command on a server whose SHARDLIFT_SITE is {cluster.site!r}",
             )
-        access = self._open_access(cluster)
-        login = access.ssh
-        if login is None:
-            return RestOnlyHosts(lambda: self.engine(cluster))
+        access = self._decrypt_access(cluster)
+        ssh = access.ssh
+        if ssh is None:
+            return RestOnlyHosts(lambda: self.open_engine(cluster))
         if access.compose is not None:
-            return ComposeKeeper(self._open_project(access).services, cluster.nodes, self.catalogue)
-        key = login.user, login.sudo_password, login.machine
-        if key not in self._reached:  # clusters with the same SSH credentials share connections
-            self._reached[key] = HostAgents(login, self._settings)
+            return ComposeRollbackDriver(self._get_compose_connection(access).services, cluster.nodes, self.catalogue)
+        key = ssh.user, ssh.sudo_password, ssh.machine
+        if key not in self._host_agents:  # clusters with the same SSH credentials share connections
+            self._host_agents[key] = HostAgents(ssh, self._settings)
         return RemoteHosts(
-            cluster.nodes, login.units, self._reached[key].agent, self.catalogue, self._images, access=access
+            cluster.nodes, ssh.units, self._host_agents[key].get_agent, self.catalogue, self._images, access=access
         )
 
-    def _open_access(self, cluster: Cluster) -> Access:
+    def _decrypt_access(self, cluster: Cluster) -> Access:
         """Decrypt a cluster's connection settings.
 
         Raises DriverError if it was adopted locally on a different machine, as in a copied state directory.
         """
-        access = access_of(self._encryption, cluster)
+        access = decrypt_access(self._encryption, cluster)
         if access.ssh is not None and access.ssh.machine not in {"", self._machine}:
             raise DriverError(
                 f"cluster {cluster.name} was adopted locally on a different machine",
@@ -83,48 +87,52 @@ class RealBackend(Backend):
             )
         return access
 
-    def _open_project(self, access: Access) -> ComposeConnection:
+    def _get_compose_connection(self, access: Access) -> ComposeConnection:
         assert access.ssh is not None and access.compose is not None, "it is a Compose project"  # noqa: PT018
         key = access.ssh.user, access.ssh.sudo_password, repr((access.compose, access.compose.variables))
         if key not in self._projects:
             self._projects[key] = ComposeConnection(access.ssh, access.compose, self._settings)
         return self._projects[key]
 
-    def relocated(self, cluster: Cluster, name: str, address: str, host: NewHost | None) -> Cluster:
+    def replace_node_address(self, cluster: Cluster, name: str, address: str, host: NewHost | None) -> Cluster:
         """Return the cluster with a node moved to a new address.
 
         Also updates the node's URL in the encrypted connection settings, and removes its new host from the spare hosts.
         """
-        if kind_of(cluster.driver).compose:  # Compose nodes are addressed by service name
+        if get_cluster_type(cluster.driver).compose:  # Compose nodes are addressed by service name
             return cluster
-        access, old = access_of(self._encryption, cluster), cluster.node(name)
-        shown = f"[{address}]" if ":" in address else address
-        url = f"{old.url.partition('://')[0]}://{shown}:{old.http_port}"
-        moved = super().relocated(cluster, name, address, host)
+        access, old = decrypt_access(self._encryption, cluster), cluster.get_node(name)
+        url_host = f"[{address}]" if ":" in address else address
+        url = f"{old.url.partition('://')[0]}://{url_host}:{old.http_port}"
+        moved = super().replace_node_address(cluster, name, address, host)
         nodes = tuple(replace(node, rest_url=url) if node.name == name else node for node in moved.nodes)
-        names = {} if host is None else host.renamed if address == host.address else host.reverted
-        urls = dict.fromkeys(url if known == old.url else _renamed(known, names) for known in access.urls)
-        left = {one: zone for one, zone in access.spare_hosts.items() if one not in {host and host.name, address}}
-        sealed = seal_access(self._encryption, cluster, replace(access, urls=tuple(urls), spare_hosts=left))
+        names = {} if host is None else host.name_map if address == host.address else host.reverse_name_map
+        urls = dict.fromkeys(url if known == old.url else _replace_hostname(known, names) for known in access.urls)
+        spare_hosts = {
+            one: zone for one, zone in access.spare_hosts.items() if one not in {host and host.name, address}
+        }
+        sealed = encrypt_access(self._encryption, cluster, replace(access, urls=tuple(urls), spare_hosts=spare_hosts))
         return replace(moved, nodes=nodes, access=sealed)
 
     async def close(self) -> None:
-        reached: list[HostAgents | ComposeConnection] = [*self._reached.values(), *self._projects.values()]
-        self._reached, self._projects = {}, {}
-        for hosts in reached:
+        connections: list[HostAgents | ComposeConnection] = [*self._host_agents.values(), *self._projects.values()]
+        self._host_agents, self._projects = {}, {}
+        for hosts in connections:
             await hosts.close()
 
-    def driver(self, name: str) -> LocalDriver:
+    def get_driver(self, name: str) -> LocalDriver:
         del name
         return self.local
 
-    def target(self, cluster: Cluster, ref: str) -> Image:
+    def get_target_image(self, cluster: Cluster, ref: str) -> Image:
         """Resolve a target image. Adopted clusters can also use releases that are not in the catalog."""
-        named = self.catalogue.plain(ref, cluster.engine)
-        return (not kind_of(cluster.driver).created and host_release(named, self.images())) or self.image(named)
+        named = self.catalogue.normalize_reference(ref, cluster.engine)
+        return (
+            not get_cluster_type(cluster.driver).created and resolve_release_reference(named, self.list_images())
+        ) or self.get_image(named)
 
 
-def _renamed(url: str, names: Mapping[str, str]) -> str:
+def _replace_hostname(url: str, names: Mapping[str, str]) -> str:
     """Return the URL with its host renamed according to `names`.
 
     If the certificates cover only host names, this is the only URL that works.

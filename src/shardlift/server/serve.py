@@ -19,38 +19,38 @@ from fastapi import FastAPI
 
 import shardlift.server.real_backend  # noqa: F401  (slow to import, and nobody renews leases meanwhile)
 from shardlift import __version__
-from shardlift.background.loops import working
-from shardlift.config.home import no_server, prepare_home, write_file
+from shardlift.background.loops import run_all_loops
 from shardlift.config.settings import Settings
+from shardlift.config.state_dir import hold_server_lock, prepare_state_dir, write_private_file
 from shardlift.errors import UsageError
-from shardlift.execution.executor import Event
+from shardlift.execution.executor import StepEvent
 from shardlift.model.values.addresses import build_url
 from shardlift.server import connections, http_server
 from shardlift.server.app import create_app
 from shardlift.server.backends import open_home_service
-from shardlift.service.home.profile import first_project, follow_server
+from shardlift.service.home.profile import ensure_first_project, update_profile_url
 from shardlift.service.service import Service
 from shardlift.system import tls
-from shardlift.system.start_mark import start_mark
+from shardlift.system.process_identity import read_process_start_mark
 
 _log = structlog.get_logger(__name__)
 
 
-Readied = Callable[[Service, str], Awaitable[None]]
-Work = Callable[[Service], AbstractAsyncContextManager[None]]
+ReadyCallback = Callable[[Service, str], Awaitable[None]]
+WorkerFactory = Callable[[Service], AbstractAsyncContextManager[None]]
 
 
-async def _nothing(_service: Service, _url: str) -> None:
+async def _do_nothing(_service: Service, _url: str) -> None:
     return None
 
 
 def run(
     settings: Settings,
-    observer: Callable[[Event], None] = lambda _event: None,
+    observer: Callable[[StepEvent], None] = lambda _event: None,
     *,
-    readied: Readied = _nothing,
+    readied: ReadyCallback = _do_nothing,
     make_app: Callable[[Service], FastAPI] = create_app,
-    work: Work | None = None,
+    work: WorkerFactory | None = None,
 ) -> int:
     """Serve until SIGINT or SIGTERM, then return 0.
 
@@ -58,19 +58,19 @@ def run(
 
     `readied`: called with the service and its URL once the server is listening. An exception stops the server.
     `make_app`: lets the caller add fault injection for simulated clusters, which this package does not depend on.
-    `work`: replaces the default background worker, `working`.
+    `work`: replaces the default background worker, `run_all_loops`.
     """
-    prepare_home(settings.home)
-    with no_server(settings.home):
+    prepare_state_dir(settings.home)
+    with hold_server_lock(settings.home):
         (settings.home / "serve.json").unlink(missing_ok=True)  # left behind by a killed server
         try:
-            uvloop.run(_serve(settings, work or partial(working, observer=observer), readied, make_app))
+            uvloop.run(_serve(settings, work or partial(run_all_loops, observer=observer), readied, make_app))
         finally:
             (settings.home / "serve.json").unlink(missing_ok=True)
     return 0
 
 
-class _Server(connections.Server):
+class _Server(connections.HttpServer):
     """A server that shuts down on a signal.
 
     Unlike uvicorn, it does not re-raise the signal, because the runner still has to stop.
@@ -89,44 +89,46 @@ class _Server(connections.Server):
             loop.add_signal_handler(number, self.handle_exit, number, None)
         if self._files is not None:
             numbers.append(signal.SIGHUP)
-            loop.add_signal_handler(signal.SIGHUP, self._renew)
+            loop.add_signal_handler(signal.SIGHUP, self._reload_certificate)
         try:
             yield
         finally:
             for number in numbers:
                 loop.remove_signal_handler(number)
 
-    def _renew(self) -> None:
+    def _reload_certificate(self) -> None:
         """Reload the TLS certificate for new connections, keeping the old one if the new one is unusable."""
         assert self._files is not None
         assert self.config.ssl is not None, "uvicorn makes it before it listens"
         try:
-            doubts = tls.reload(self.config.ssl, self._files, self._settings.host, datetime.now(UTC))
+            warnings = tls.reload_certificate(self.config.ssl, self._files, self._settings.host, datetime.now(UTC))
         except (UsageError, OSError) as error:
             _log.error("certificate_not_renewed", error=str(error))
             return
         _log.info("certificate_renewed", file=str(self._files.cert))
-        _warn(doubts)
+        _log_certificate_warnings(warnings)
 
 
-async def _serve(settings: Settings, work: Work, readied: Readied, make_app: Callable[[Service], FastAPI]) -> None:
-    files = tls.server_files(settings)
+async def _serve(
+    settings: Settings, work: WorkerFactory, readied: ReadyCallback, make_app: Callable[[Service], FastAPI]
+) -> None:
+    files = tls.get_server_tls_files(settings)
     if files is not None:
-        _warn(tls.check_files(files, settings.host, datetime.now(UTC)))
+        _log_certificate_warnings(tls.validate_tls_files(files, settings.host, datetime.now(UTC)))
     connections.raise_descriptor_limit()
-    listener = connections.listen(settings)
+    listener = connections.create_listener(settings)
     url = build_url(settings.host, listener.getsockname()[1], tls=files is not None)
     async with open_home_service(settings, role="serve") as service:
-        await service.keys.check()  # fail at startup, not on each request, if the master key is invalid
+        await service.keys.verify_master_key()  # fail at startup, not on each request, if the master key is invalid
         await service.audit.prune()
         if not service.store.database.shared:
-            await service.leases.reap("serve:")  # leases of this state directory's previous server
-        await first_project(service, url)
-        await follow_server(service, url)
+            await service.leases.release_stale_leases("serve:")  # leases of this state directory's previous server
+        await ensure_first_project(service, url)
+        await update_profile_url(service, url)
         server = _Server(make_app(service), listener, settings, files)
         async with work(service):
-            starting = asyncio.create_task(_ready(server, service, url, readied))
-            http_server.freeze_garbage()
+            starting = asyncio.create_task(_announce_when_ready(server, service, url, readied))
+            http_server.tune_garbage_collector()
             try:
                 await server.serve()
             finally:
@@ -136,12 +138,12 @@ async def _serve(settings: Settings, work: Work, readied: Readied, make_app: Cal
         _log.info("stopped")
 
 
-def _warn(doubts: tuple[str, ...]) -> None:
-    for doubt in doubts:
-        _log.warning("certificate", reason=doubt)
+def _log_certificate_warnings(warnings: tuple[str, ...]) -> None:
+    for warning in warnings:
+        _log.warning("certificate", reason=warning)
 
 
-async def _ready(server: _Server, service: Service, url: str, readied: Readied) -> None:
+async def _announce_when_ready(server: _Server, service: Service, url: str, readied: ReadyCallback) -> None:
     """Wait until the server is listening, then announce its address. Any error stops the server."""
     try:
         await server.listening.wait()
@@ -151,7 +153,7 @@ async def _ready(server: _Server, service: Service, url: str, readied: Readied) 
                 reason=f"other machines can reach {url}, and tokens and data are sent unencrypted",
                 remedy="set SHARDLIFT_TLS_CERT_FILE and SHARDLIFT_TLS_KEY_FILE, or listen on 127.0.0.1",
             )
-        _announce(service.settings.home, url, server)
+        _write_server_info(service.settings.home, url, server)
         _notify_systemd()
         _log.info("serving", url=url, docs=f"{url}/docs", home=str(service.settings.home), version=__version__)
         await readied(service, url)
@@ -168,15 +170,15 @@ def _notify_systemd() -> None:
             systemd.sendto(b"READY=1", address.replace("@", "\0", 1))
 
 
-def _announce(home: Path, url: str, server: _Server) -> None:
+def _write_server_info(state_dir: Path, url: str, server: _Server) -> None:
     """Write serve.json, with the server's address and the token that grants the owner all permissions."""
-    served = {
+    info = {
         "pid": os.getpid(),
-        "mark": start_mark(os.getpid()),
+        "mark": read_process_start_mark(os.getpid()),
         "host": socket.gethostname(),
         "since": datetime.now(UTC).isoformat(timespec="seconds"),
         "url": url,
-        "address": server.address(),
+        "address": server.get_local_url(),
         "owner_token": server.owner_token,
     }
-    write_file(home / "serve.json", json.dumps(served))
+    write_private_file(state_dir / "serve.json", json.dumps(info))

@@ -11,34 +11,34 @@ import uvloop
 
 import shardlift.server.real_backend  # noqa: F401  (slow to import, and nobody renews leases meanwhile)
 from shardlift import __version__
-from shardlift.background.loops import working
-from shardlift.config.home import prepare_home
+from shardlift.background.loops import run_all_loops
 from shardlift.config.settings import Settings
+from shardlift.config.state_dir import prepare_state_dir
 from shardlift.errors import UsageError
 from shardlift.server.backends import open_home_service
 
 _log = structlog.get_logger(__name__)
 
 
-def run_worker(settings: Settings, readied: Callable[[], None]) -> int:
+def run_worker(settings: Settings, on_ready: Callable[[], None]) -> int:
     """Run the worker until SIGINT or SIGTERM, then return 0. Raises UsageError without a shared database."""
     if not settings.database_url:
         raise UsageError(
             "a worker requires the PostgreSQL database of its servers, but SHARDLIFT_DATABASE_URL is not set",
             remedy="set it to the same value as for `shardlift serve`; a single server does not need a worker",
         )
-    prepare_home(settings.home)
-    uvloop.run(_work(settings, readied))
+    prepare_state_dir(settings.home)
+    uvloop.run(_run_until_signal(settings, on_ready))
     return 0
 
 
-async def _work(settings: Settings, readied: Callable[[], None]) -> None:
-    ended = asyncio.Event()
+async def _run_until_signal(settings: Settings, on_ready: Callable[[], None]) -> None:
+    stop = asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM):
-        asyncio.get_running_loop().add_signal_handler(number, ended.set)
+        asyncio.get_running_loop().add_signal_handler(number, stop.set)
     async with open_home_service(settings, role="worker") as service:
-        await service.keys.check()  # the master key is needed to authenticate to adopted clusters
-        async with working(service):
+        await service.keys.verify_master_key()  # the master key is needed to authenticate to adopted clusters
+        async with run_all_loops(service):
             _log.info("working", home=str(settings.home), site=settings.site, version=__version__)
-            readied()
-            await ended.wait()
+            on_ready()
+            await stop.wait()

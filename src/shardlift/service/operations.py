@@ -18,20 +18,20 @@ from typing import Any
 
 import structlog
 
-from shardlift.access.audit import FAILED, Act, Audit, acting, current_act
-from shardlift.access.rights import Right, guarded, needs
-from shardlift.errors import BusyError, NotFoundError, ShardliftError, error_of
+from shardlift.access.audit import FAILED, AuditEntry, AuditLog, get_audit_entry, use_audit_entry
+from shardlift.access.permissions import Permission, deny_by_default, needs_permission
+from shardlift.errors import BusyError, NotFoundError, ShardliftError, deserialize_error
 from shardlift.model import Cluster
 from shardlift.model.job import Job, JobKind, JobStatus
 from shardlift.model.requests import UpgradeRequest
-from shardlift.model.values import spelled
+from shardlift.model.values import normalize_keyword
 from shardlift.store.jobs import JobStore
 from shardlift.store.store import Store
 from shardlift.system.clock import Clock
 
 _RUNNING_MAX = 20
-_KEPT_MAX = 200
-_UNDONE_S = 150.0  # A job waits up to two minutes for an unreachable cluster.
+_HISTORY_MAX = 200
+_ABORT_TIMEOUT_S = 150.0  # A job waits up to two minutes for an unreachable cluster.
 _ACTIONS = {JobKind.REINDEX: "cluster.reindex", JobKind.COMPARE: "cluster.compare"}
 
 _log = structlog.get_logger(__name__)
@@ -84,13 +84,13 @@ class Progress:
     aborted: bool = False
     task: asyncio.Task[None] | None = None
 
-    def stage(self, text: str) -> None:
+    def set_stage(self, text: str) -> None:
         """Set the description of the current stage, and reset the byte and document counters."""
         self.operation = replace(
             self.operation, stage=text, done_bytes=None, total_bytes=None, done_documents=None, total_documents=None
         )
 
-    def downloaded(self, done: int, total: int) -> None:
+    def report_download(self, done: int, total: int) -> None:
         """Record download progress in bytes.
 
         Raises ShardliftError to cancel the download if the operation was stopped.
@@ -99,12 +99,12 @@ class Progress:
             raise ShardliftError("the server stopped during the download", remedy="repeat the request")
         self.operation = replace(self.operation, done_bytes=done, total_bytes=total or None)
 
-    def created(self, cluster_id: str) -> None:
+    def set_cluster_id(self, cluster_id: str) -> None:
         """Record the ID of the newly created cluster."""
         self.operation = replace(self.operation, cluster_id=cluster_id)
 
 
-def operation_of(job: Job, subject: str) -> Operation:
+def convert_job_to_operation(job: Job, subject: str) -> Operation:
     """Convert a reindex or comparison job to an operation. An aborted job is reported as failed."""
     progress: Mapping[str, Any] = job.progress
     running = Operation(job.id, _ACTIONS[job.kind], subject, job.created_at, **progress)
@@ -112,13 +112,13 @@ def operation_of(job: Job, subject: str) -> Operation:
         return replace(running, status=OperationStatus.SUCCESS, ended_at=job.ended_at)
     if job.status is JobStatus.RUNNING and (job.error is None or job.comparison):  # Wait for sandbox cleanup.
         return running
-    error = _aborted() if job.error is None else error_of(job.error)
+    error = _make_abort_error() if job.error is None else deserialize_error(job.error)
     return replace(running, status=OperationStatus.FAILED, ended_at=job.ended_at, error=error)
 
 
 def build_job(cluster: Cluster, kind: JobKind, image_id: str, now: datetime) -> Job:
     """Build a job for the current request, which clients can track as an operation."""
-    act = current_act()
+    act = get_audit_entry()
     return Job(
         id=str(uuid.uuid4()),
         cluster_id=cluster.id,
@@ -131,70 +131,71 @@ def build_job(cluster: Cluster, kind: JobKind, image_id: str, now: datetime) -> 
     )
 
 
-def _aborted() -> ShardliftError:
+def _make_abort_error() -> ShardliftError:
     return ShardliftError("an operator aborted the operation", remedy="repeat the request to continue")
 
 
 Work = Callable[[Progress], Awaitable[None]]
 
 
-@guarded
+@deny_by_default
 class Operations:
     """The running and most recently finished operations of this process.
 
-    `show_own` and `abort_own` are for the web UI, which tracks the operations that each caller may see.
+    `show_own_operation` and `abort_own_operation` are for the web UI, which tracks the operations that each caller may
+    see.
     """
 
-    def __init__(self, audit: Audit, clock: Clock, store: Store) -> None:
+    def __init__(self, audit: AuditLog, clock: Clock, store: Store) -> None:
         self._store = store
         self._jobs = JobStore(store.database)
         self._audit = audit
         self._clock = clock
-        self._known: OrderedDict[str, Progress] = OrderedDict()
+        self._progress_by_id: OrderedDict[str, Progress] = OrderedDict()
 
-    @needs(Right.RUN_TASKS)
-    def begin(self, action: str, subject: str, work: Work) -> Operation:
+    @needs_permission(Permission.RUN_TASKS)
+    def start(self, action: str, subject: str, work: Work) -> Operation:
         """Start an operation in the background. Raises BusyError if too many are already running."""
-        running = sum(not one.ended.is_set() for one in self._known.values())
+        running = sum(not one.ended.is_set() for one in self._progress_by_id.values())
         if running >= _RUNNING_MAX:
             raise BusyError(f"{running} operations are already running on this server", remedy="wait for one to finish")
         progress = Progress(Operation(str(uuid.uuid4()), action, subject, self._clock.now()))
-        self._known[progress.operation.id] = progress
-        act = current_act()
+        self._progress_by_id[progress.operation.id] = progress
+        act = get_audit_entry()
         progress.task = asyncio.create_task(self._run(progress, work, None if act is None else replace(act)))
-        ended = [key for key, one in self._known.items() if one.ended.is_set()]
-        for old in ended[: max(0, len(self._known) - _KEPT_MAX)]:
-            del self._known[old]
+        ended = [key for key, one in self._progress_by_id.items() if one.ended.is_set()]
+        for old in ended[: max(0, len(self._progress_by_id) - _HISTORY_MAX)]:
+            del self._progress_by_id[old]
         return progress.operation
 
-    @needs(Right.FOLLOW_OPERATIONS)
+    @needs_permission(Permission.FOLLOW_OPERATIONS)
     async def show(self, operation_id: str, wait_s: float = 0) -> Operation:
-        """Return an operation regardless of who started it. See `show_own`."""
-        return await self.show_own(spelled(operation_id), wait_s)
+        """Return an operation regardless of who started it. See `show_own_operation`."""
+        return await self.show_own_operation(normalize_keyword(operation_id), wait_s)
 
-    @needs(Right.FOLLOW_OPERATIONS)
+    @needs_permission(Permission.FOLLOW_OPERATIONS)
     async def abort(self, operation_id: str) -> Operation:
-        """Abort an operation regardless of who started it. See `abort_own`."""
-        return await self.abort_own(spelled(operation_id))
+        """Abort an operation regardless of who started it. See `abort_own_operation`."""
+        return await self.abort_own_operation(normalize_keyword(operation_id))
 
-    @needs(Right.OPEN_PAGE)
-    async def show_own(self, operation_id: str, wait_s: float = 0) -> Operation:
+    @needs_permission(Permission.OPEN_PAGE)
+    async def show_own_operation(self, operation_id: str, wait_s: float = 0) -> Operation:
         """Wait up to `wait_s` seconds for an operation to finish, then return its state. Raises NotFoundError."""
-        progress = self._known.get(operation_id)
+        progress = self._progress_by_id.get(operation_id)
         if progress is None:
-            return await self._of_job(operation_id, wait_s)
+            return await self._wait_for_job(operation_id, wait_s)
         if wait_s > 0:
             with suppress(TimeoutError):
                 await asyncio.wait_for(progress.ended.wait(), wait_s)
         return progress.operation
 
-    async def _of_job(self, job_id: str, wait_s: float) -> Operation:
+    async def _wait_for_job(self, job_id: str, wait_s: float) -> Operation:
         end_s, mark = self._clock.elapsed_s() + wait_s, None
         while (job := await self._jobs.get(job_id)) is not None and job.kind in _ACTIONS:
-            found = operation_of(job, (await self._store.cluster(job.cluster_id)).name)
+            found = convert_job_to_operation(job, (await self._store.load_cluster(job.cluster_id)).name)
             if found.ended_at is not None or (left_s := end_s - self._clock.elapsed_s()) <= 0:
                 return found
-            mark = await self._store.database.wait_change(mark, left_s)
+            mark = await self._store.database.wait_for_change(mark, left_s)
         raise NotFoundError(
             f"no operation {job_id!r} on this server",
             field="operation",
@@ -202,31 +203,31 @@ class Operations:
             remedy="repeat the request that started it: the server has restarted, or the operation finished long ago",
         )
 
-    @needs(Right.RUN_TASKS)
-    async def abort_own(self, operation_id: str) -> Operation:
+    @needs_permission(Permission.RUN_TASKS)
+    async def abort_own_operation(self, operation_id: str) -> Operation:
         """Abort an operation, wait for its cleanup, and return its state. Raises NotFoundError."""
-        progress = self._known.get(operation_id)
+        progress = self._progress_by_id.get(operation_id)
         if progress is None:
-            await self._of_job(operation_id, 0)
+            await self._wait_for_job(operation_id, 0)
             await self._jobs.abort(operation_id, self._clock.now())
-            return await self._of_job(operation_id, _UNDONE_S)
+            return await self._wait_for_job(operation_id, _ABORT_TIMEOUT_S)
         if progress.task is not None and not progress.ended.is_set():
             progress.stopped = progress.aborted = True
             progress.task.cancel()
             await progress.ended.wait()
         return progress.operation
 
-    @needs(Right.INTERNAL)
+    @needs_permission(Permission.INTERNAL)
     async def close(self) -> None:
         """Cancel all running operations and wait for their cleanup."""
-        tasks = [one.task for one in self._known.values() if one.task is not None and not one.ended.is_set()]
-        for progress in self._known.values():
+        tasks = [one.task for one in self._progress_by_id.values() if one.task is not None and not one.ended.is_set()]
+        for progress in self._progress_by_id.values():
             progress.stopped = True
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
-    async def _run(self, progress: Progress, work: Work, act: Act | None) -> None:
+    async def _run(self, progress: Progress, work: Work, act: AuditEntry | None) -> None:
         """Run an operation and record its result.
 
         The request is already audited, so only a failure is added to the log.
@@ -235,12 +236,12 @@ class Operations:
             "the server stopped before the operation finished", remedy="repeat the request"
         )
         try:
-            with nullcontext() if act is None else acting(act):
+            with nullcontext() if act is None else use_audit_entry(act):
                 await work(progress)
             error = None
         except asyncio.CancelledError:  # Canceled by `abort` or `close`, which wait for the result below.
             if progress.aborted:
-                error = _aborted()
+                error = _make_abort_error()
             _log.warning("operation_stopped", action=progress.operation.action, subject=progress.operation.subject)
         except ShardliftError as failure:
             error = failure

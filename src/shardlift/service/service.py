@@ -8,17 +8,17 @@ from contextlib import suppress
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
-from shardlift.access.agencies import Agencies
-from shardlift.access.audit import ACCEPTED, Audit, actor, note
-from shardlift.access.keys import Keys
-from shardlift.access.rights import Right, guarded, needs
-from shardlift.access.sessions import Sessions
-from shardlift.config.home import home_id
+from shardlift.access.agencies import AgencyService
+from shardlift.access.audit import ACCEPTED, AuditLog, format_actor, set_audit_action
+from shardlift.access.keys import KeyService
+from shardlift.access.permissions import Permission, deny_by_default, needs_permission
+from shardlift.access.sessions import SessionService
 from shardlift.config.settings import Settings
+from shardlift.config.state_dir import load_state_dir_id
 from shardlift.errors import DriverError, EngineError, NotFoundError, RefusedError, UsageError
-from shardlift.execution.backend import Backend
+from shardlift.execution.backend import ClusterBackend
 from shardlift.hosts.activity import Activities
-from shardlift.hosts.kinds import kind_of
+from shardlift.hosts.kinds import get_cluster_type
 from shardlift.model import (
     Access,
     Cluster,
@@ -26,14 +26,14 @@ from shardlift.model import (
     HostReport,
     Image,
     Node,
-    NodeSeen,
+    ObservedNode,
     Task,
     TaskKind,
     TrafficHook,
 )
 from shardlift.model.job import JobKind
 from shardlift.model.requests import (
-    CreateCluster,
+    CreateClusterRequest,
     Credentials,
     Move,
     NodeState,
@@ -43,49 +43,49 @@ from shardlift.model.requests import (
     UpgradeKind,
     UpgradeRequest,
 )
-from shardlift.model.values.names import did_you_mean
-from shardlift.service.clusters.adoption import Adopted, Adoption
-from shardlift.service.clusters.creation import ClusterMaker, validate
-from shardlift.service.clusters.hooks import Hooks, HookSet
+from shardlift.model.values.names import format_name_suggestion
+from shardlift.monitoring.membership import MembershipCache
+from shardlift.monitoring.monitor import Monitor
+from shardlift.monitoring.runner_detection import RunnerDetector
+from shardlift.monitoring.task_changes import TaskChangeFeed
+from shardlift.service.clusters.adoption import Adoption, AdoptionResult
+from shardlift.service.clusters.creation import ClusterLifecycle, validate_create_request
+from shardlift.service.clusters.hooks import HookService, HookUpdate
 from shardlift.service.clusters.repairs import Repairs
 from shardlift.service.clusters.spare_hosts import SpareHosts
 from shardlift.service.home.images import ImageFiles
 from shardlift.service.operations import Operation, Operations, Progress
-from shardlift.service.rights import permit_values
+from shardlift.service.permissions import authorize_request_values
 from shardlift.service.tasks.comparisons import Comparisons
 from shardlift.service.tasks.control import TaskControl
 from shardlift.service.tasks.groups import Groups
-from shardlift.service.tasks.node_work import NodeWork
+from shardlift.service.tasks.node_maintenance import NodeMaintenance
 from shardlift.service.tasks.reindexing import IndexRebuilder
-from shardlift.service.tasks.rejection import Rejection
+from shardlift.service.tasks.rejection import RejectionService
+from shardlift.service.tasks.rollback import RollbackService
 from shardlift.service.tasks.upgrade_checks import UpgradeChecker
 from shardlift.service.tasks.upgrade_paths import UpgradePaths
-from shardlift.service.tasks.upgrade_types import require_host_access, targets
+from shardlift.service.tasks.upgrade_types import filter_upgrade_targets, require_host_access
 from shardlift.service.tasks.upgrades import Upgrades
-from shardlift.service.tasks.way_back import WayBack
 from shardlift.store.audit import AuditStore
 from shardlift.store.database import Database
 from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import HookStore
 from shardlift.store.jobs import JobStore
 from shardlift.store.keys import KeyStore
-from shardlift.store.leases import Leases, despite_late_renewals
-from shardlift.store.references import suggestion, task_id_of
+from shardlift.store.leases import Leases, retry_on_late_renewal
+from shardlift.store.references import resolve_task_id, suggest_cluster_names
 from shardlift.store.sessions import SessionStore
 from shardlift.store.snapshot_objects import SnapshotObjectStore
 from shardlift.store.snapshots import SnapshotStore
 from shardlift.store.store import Store, require_idle
 from shardlift.system.clock import Clock
 from shardlift.text.remedy import advise
-from shardlift.watching.attendance import Attendance
-from shardlift.watching.following import Follower
-from shardlift.watching.monitor import Monitor
-from shardlift.watching.presence import Presences
-from shardlift.work.admission import Admission, Patience
-from shardlift.work.checking.check import require_checkable
-from shardlift.work.checking.reports import CheckReport
-from shardlift.work.restores import Restores
-from shardlift.work.snapshots import Snapshots
+from shardlift.work.admission import Admission, RequestDeadline
+from shardlift.work.checks.check import require_checkable
+from shardlift.work.checks.reports import CheckReport
+from shardlift.work.restores import RestoreService
+from shardlift.work.snapshots import SnapshotService
 
 if TYPE_CHECKING:
     from shardlift.work.runner import Runner
@@ -93,29 +93,31 @@ if TYPE_CHECKING:
 _WAIT_MAX_S = 60.0
 
 
-@guarded
+@deny_by_default
 class Service:
     """The entry point for all requests.
 
     It creates and deletes clusters itself, and leaves tasks and jobs to the runner.
     """
 
-    def __init__(self, database: Database, backend: Backend, settings: Settings, clock: Clock, owner: str) -> None:
+    def __init__(
+        self, database: Database, backend: ClusterBackend, settings: Settings, clock: Clock, owner: str
+    ) -> None:
         self.settings = settings
         self.store = Store(database)
         self.backend = backend
         self.clock = clock
-        kept = KeyStore(database, Encryption(settings.master_key_path))
-        self.keys = Keys(kept, clock)
-        self.agencies = Agencies(kept, clock)
-        self.audit = Audit(
+        key_store = KeyStore(database, Encryption(settings.master_key_path))
+        self.keys = KeyService(key_store, clock)
+        self.agencies = AgencyService(key_store, clock)
+        self.audit = AuditLog(
             AuditStore(database), clock, records_max=settings.audit_records_max, days=settings.audit_days
         )
         self.operations = Operations(self.audit, clock, self.store)
         self.activities = Activities()
         self.image_files = ImageFiles(settings)
         # If the database is not shared, all clusters belong to this state directory.
-        self.sites = (settings.site, home_id(settings.home)) if database.shared else None
+        self.sites = (settings.site, load_state_dir_id(settings.home)) if database.shared else None
         self.leases = Leases(
             database,
             clock,
@@ -125,49 +127,51 @@ class Service:
             project_max=settings.project_clusters_max,
             sites=self.sites,
         )
-        self._control = TaskControl(self.store, clock, settings.project_clusters_max, backend.image)
-        self.follower = Follower(database, self.store, clock, self._with_turn)
-        self.sessions = Sessions(SessionStore(database), clock)
+        self._control = TaskControl(self.store, clock, settings.project_clusters_max, backend.get_image)
+        self.follower = TaskChangeFeed(database, self.store, clock, self._add_queue_position)
+        self.sessions = SessionService(SessionStore(database), clock)
         self.monitor = Monitor(backend, clock)
-        self.presences = Presences(backend, clock)
-        self.attendance = Attendance()
-        self._hooks = Hooks(HookStore(database, kept.encryption), self.store, backend, settings)
-        self._maker = ClusterMaker(
+        self.presences = MembershipCache(backend, clock)
+        self.attendance = RunnerDetector()
+        self._hooks = HookService(HookStore(database, key_store.encryption), self.store, backend, settings)
+        self._lifecycle = ClusterLifecycle(
             self.store, self.leases, backend, settings, clock, site=self.sites[1] if self.sites else ""
         )
-        self.adoption = Adoption(self.store, backend, kept.encryption, clock, settings, held=self.leases.held)
+        self.adoption = Adoption(self.store, backend, key_store.encryption, clock, settings, held=self.leases.hold)
         self.admission = Admission(self.store, self.leases, backend, settings, clock, self.activities)
         self.rebuilder = IndexRebuilder(self.store, backend, clock)
-        objects = SnapshotObjectStore(database, kept.encryption)
-        self.snapshots = Snapshots(SnapshotStore(database), objects, self.store, backend, clock, held=self.leases.held)
-        self.restores = Restores(self.store, objects, self.snapshots, backend, clock, held=self.leases.held)
+        objects = SnapshotObjectStore(database, key_store.encryption)
+        self.snapshots = SnapshotService(
+            SnapshotStore(database), objects, self.store, backend, clock, held=self.leases.hold
+        )
+        self.restores = RestoreService(self.store, objects, self.snapshots, backend, clock, held=self.leases.hold)
         jobs = JobStore(database)
         checker = UpgradeChecker(self.admission, self.snapshots)
         self.upgrades = Upgrades(self.admission, self.adoption, checker, jobs, self.audit)
         self.upgrade_paths = UpgradePaths(self.store, jobs, clock, self._control)
         self.groups = Groups(self.store, jobs)
-        self.spare_hosts = SpareHosts(self.store, backend, kept.encryption, self.leases.held)
-        self._node_work = NodeWork(
+        self.spare_hosts = SpareHosts(self.store, backend, key_store.encryption, self.leases.hold)
+        self._node_work = NodeMaintenance(
             self.store, backend, settings, clock, self.adoption, self.spare_hosts, self.admission
         )
-        self.way_back = WayBack(self.store, backend, clock, self.leases.held, self.activities)
+        self.rollbacks = RollbackService(self.store, backend, clock, self.leases.hold, self.activities)
         self.comparisons = Comparisons(self.store, backend, clock, self.adoption, self.leases.owner)
-        self.repairs = Repairs(self.store, backend, self.leases.held)
+        self.repairs = Repairs(self.store, backend, self.leases.hold)
 
-    @needs(Right.INTERNAL)
-    def runner(self, kinds: Iterable[JobKind] = JobKind, **more: Any) -> Runner:
+    @needs_permission(Permission.INTERNAL)
+    def create_runner(self, kinds: Iterable[JobKind] = JobKind, **more: Any) -> Runner:
         """Create a runner for tasks and for jobs of the given kinds. Keyword arguments are passed to `Runner`."""
-        from shardlift.work.jobs import Jobs  # noqa: PLC0415 - slow to import, and most commands run no task
+        from shardlift.work.jobs import JobProcessor  # noqa: PLC0415 - slow to import, and most commands run no task
         from shardlift.work.runner import Runner  # noqa: PLC0415 - slow to import
 
         stored, private = JobStore(self.store.database), self.comparisons.private
-        jobs = Jobs(frozenset(kinds), stored, self.admission, self.snapshots, self.audit, private)
+        jobs = JobProcessor(frozenset(kinds), stored, self.admission, self.snapshots, self.audit, private)
         parts = {"backend": self.backend, "settings": self.settings, "clock": self.clock, "jobs": jobs, **more}
         return Runner(self.store, self.leases, **parts)
 
     # Projects and keys
 
-    @needs(Right.MANAGE_PROJECTS)
+    @needs_permission(Permission.MANAGE_PROJECTS)
     async def create_project(self, name: str) -> Credentials:
         """Create a project with one access key. The key's secrets are returned only this once."""
         if not name or len(name) > 64 or not name.isprintable() or name == "*":  # noqa: PLR2004  (the column's width)
@@ -179,94 +183,98 @@ class Service:
             )
         return await self.keys.create_project(name)
 
-    @needs(Right.MANAGE_PROJECTS)
-    async def projects(self) -> tuple[Project, ...]:
-        return tuple(Project(*row) for row in await self.store.projects())
+    @needs_permission(Permission.MANAGE_PROJECTS)
+    async def list_projects(self) -> tuple[Project, ...]:
+        return tuple(Project(*row) for row in await self.store.list_projects())
 
-    @needs(Right.MANAGE_PROJECTS)
-    async def project_id(self, ref: str) -> str:
+    @needs_permission(Permission.MANAGE_PROJECTS)
+    async def resolve_project_id(self, ref: str) -> str:
         """Look up a project by ID or name and return its ID. Raises NotFoundError."""
-        projects = await self.projects()
-        found = [one for one in projects if ref in {one.id, one.name}]
-        if found := found or [one for one in projects if one.id == ref.lower()]:
+        projects = await self.list_projects()
+        found = [project for project in projects if ref in {project.id, project.name}]
+        if found := found or [project for project in projects if project.id == ref.lower()]:
             return found[0].id
-        remedy = did_you_mean(ref, [one.name for one in projects]) + advise("`shardlift project list` lists them")
+        remedy = format_name_suggestion(ref, [project.name for project in projects]) + advise(
+            "`shardlift project list` lists them"
+        )
         raise NotFoundError(f"project {ref!r} not found", field="project", value=ref, remedy=remedy)
 
     # Images
 
-    @needs(Right.PULL_IMAGES)
-    def begin_pull(self, ref: str) -> Operation:
+    @needs_permission(Permission.PULL_IMAGES)
+    def start_image_pull(self, ref: str) -> Operation:
         """Download an image in the background. Raises NotFoundError if the image is unknown."""
-        image = self.backend.image(ref)
-        note("image.pull", subject=image.reference)
-        return self.operations.begin("image.pull", image.reference, lambda report: self.image_files.pull(image, report))
+        image = self.backend.get_image(ref)
+        set_audit_action("image.pull", subject=image.reference)
+        return self.operations.start("image.pull", image.reference, lambda report: self.image_files.pull(image, report))
 
-    @needs(Right.SEE)
-    async def targets(self, cluster_id: str, upgrade_type: str, project_id: str | None = None) -> tuple[Image, ...]:
+    @needs_permission(Permission.SEE)
+    async def list_targets(
+        self, cluster_id: str, upgrade_type: str, project_id: str | None = None
+    ) -> tuple[Image, ...]:
         """Return the valid target images for an upgrade type, most recommended first."""
-        cluster = await self.adoption.refreshed(await self.cluster(cluster_id, project_id), keep=False)
-        return targets(cluster, upgrade_type, self.backend.images())
+        cluster = await self.adoption.refresh_versions(await self.load_cluster(cluster_id, project_id), keep=False)
+        return filter_upgrade_targets(cluster, upgrade_type, self.backend.list_images())
 
     # Clusters
 
-    @needs(Right.CREATE_CLUSTERS)
-    async def create_cluster(self, request: CreateCluster) -> Cluster:
-        note("cluster.create", project_id=request.project_id, subject=request.name)
-        made = await self._maker.create(request)
-        note("cluster.create", cluster_id=made.id)
-        return made
+    @needs_permission(Permission.CREATE_CLUSTERS)
+    async def create_cluster(self, request: CreateClusterRequest) -> Cluster:
+        set_audit_action("cluster.create", project_id=request.project_id, subject=request.name)
+        cluster = await self._lifecycle.create(request)
+        set_audit_action("cluster.create", cluster_id=cluster.id)
+        return cluster
 
-    @needs(Right.CREATE_CLUSTERS)
-    def begin_create(self, request: CreateCluster) -> Operation:
+    @needs_permission(Permission.CREATE_CLUSTERS)
+    def start_cluster_creation(self, request: CreateClusterRequest) -> Operation:
         """Create a cluster in the background. Raises UsageError or NotFoundError if the request is invalid."""
-        validate(request)
-        image = self.backend.image(request.image)
-        note("cluster.create", project_id=request.project_id, subject=request.name)
+        validate_create_request(request)
+        image = self.backend.get_image(request.image)
+        set_audit_action("cluster.create", project_id=request.project_id, subject=request.name)
 
         async def create(report: Progress) -> None:
-            if kind_of(request.driver).real:
+            if get_cluster_type(request.driver).real:
                 from shardlift.hosts.local import jvm  # noqa: PLC0415 - slow to import, and rarely needed
 
-                await asyncio.to_thread(jvm.require, image, self.settings)
+                await asyncio.to_thread(jvm.require_jvm, image, self.settings)
                 await self.image_files.pull(image, report)
-            report.stage(f"starting {sum(group.count for group in request.groups)} nodes of {image.reference}")
-            report.created((await self.create_cluster(request)).id)
+            report.set_stage(f"starting {sum(group.count for group in request.groups)} nodes of {image.reference}")
+            report.set_cluster_id((await self.create_cluster(request)).id)
 
-        return self.operations.begin("cluster.create", request.name, create)
+        return self.operations.start("cluster.create", request.name, create)
 
-    @needs(Right.CREATE_CLUSTERS)
-    async def begin_delete(self, cluster: Cluster) -> Operation:
+    @needs_permission(Permission.CREATE_CLUSTERS)
+    async def start_cluster_deletion(self, cluster: Cluster) -> Operation:
         """Delete a cluster in the background. Raises BusyError while a task runs on it."""
-        _may_delete(cluster)
+        _require_deletable(cluster)
         await require_idle(self.store.database, cluster)
 
         async def delete(report: Progress) -> None:
-            report.stage(f"removing {len(cluster.nodes)} nodes and their data")
-            await self._maker.delete(cluster)
+            report.set_stage(f"removing {len(cluster.nodes)} nodes and their data")
+            await self._lifecycle.delete(cluster)
 
-        return self.operations.begin("cluster.delete", cluster.name, delete)
+        return self.operations.start("cluster.delete", cluster.name, delete)
 
-    @needs(Right.ADOPT)
-    async def adopt(self, project_id: str, name: str, access: Access, *, replaces: bool = False) -> Adopted:
+    @needs_permission(Permission.ADOPT)
+    async def adopt(self, project_id: str, name: str, access: Access, *, replaces: bool = False) -> AdoptionResult:
         """Register an existing cluster. The server connects to it with the credentials in `access`."""
-        note("cluster.adopt", project_id=project_id, subject=name)
+        set_audit_action("cluster.adopt", project_id=project_id, subject=name)
         adopted = await self.adoption.adopt(project_id, name, access, replaces=replaces)
-        note("cluster.adopt", cluster_id=adopted.cluster.id)
+        set_audit_action("cluster.adopt", cluster_id=adopted.cluster.id)
         return adopted
 
-    @needs(Right.ADOPT)
-    async def inspect(self, cluster: Cluster) -> Mapping[str, HostReport]:
+    @needs_permission(Permission.ADOPT)
+    async def inspect_hosts(self, cluster: Cluster) -> Mapping[str, HostReport]:
         """Inspect each node's host in preparation for an upgrade. Raises UsageError without host access."""
-        hosts = self.backend.hosts(cluster)
+        hosts = self.backend.get_cluster_driver(cluster)
         require_host_access(cluster, hosts)
-        return await hosts.inspect(cluster.nodes)
+        return await hosts.inspect_hosts(cluster.nodes)
 
-    @needs(Right.ADOPT)
+    @needs_permission(Permission.ADOPT)
     async def forget(self, cluster: Cluster, *, force: bool = False) -> None:
         """Unregister an adopted cluster without modifying it. Raises BusyError while a task is running on it."""
-        note("cluster.forget", project_id=cluster.project_id, cluster_id=cluster.id, subject=cluster.name)
-        if kind_of(cluster.driver).created:
+        set_audit_action("cluster.forget", project_id=cluster.project_id, cluster_id=cluster.id, subject=cluster.name)
+        if get_cluster_type(cluster.driver).created:
             raise UsageError(
                 f"the cluster {cluster.name} was created by Shardlift",
                 field="cluster",
@@ -275,205 +283,217 @@ class Service:
             )
         await require_idle(self.store.database, cluster)
 
-        async def attempt() -> None:
-            async with self.leases.held(cluster.id) as lease:
+        async def forget_under_lease() -> None:
+            async with self.leases.hold(cluster.id) as lease:
                 await self.adoption.forget(cluster, lease, force=force)
 
-        await despite_late_renewals(attempt)
+        await retry_on_late_renewal(forget_under_lease)
 
-    @needs(Right.SEE)
-    async def clusters(
+    @needs_permission(Permission.SEE)
+    async def list_clusters(
         self, project_id: str | None = None, *, start: int = 1, limit: int | None = None
     ) -> Page[Cluster]:
-        total, items = await self.store.clusters(project_id, start, limit)
+        total, items = await self.store.list_clusters(project_id, start, limit)
         return Page(total, items)
 
-    @needs(Right.SEE)
-    async def cluster(self, ref: str, project_id: str | None = None) -> Cluster:
-        return await self.store.cluster(ref, project_id)
+    @needs_permission(Permission.SEE)
+    async def load_cluster(self, ref: str, project_id: str | None = None) -> Cluster:
+        return await self.store.load_cluster(ref, project_id)
 
-    @needs(Right.CREATE_CLUSTERS)
+    @needs_permission(Permission.CREATE_CLUSTERS)
     async def delete_cluster(self, ref: str, project_id: str | None = None) -> None:
-        cluster = await self.cluster(ref, project_id)
-        _may_delete(cluster)
-        await self._maker.delete(cluster)
+        cluster = await self.load_cluster(ref, project_id)
+        _require_deletable(cluster)
+        await self._lifecycle.delete(cluster)
 
-    @needs(Right.NAME_PROGRAMS)
-    async def set_hook(self, ref: str, hook: TrafficHook | None, project_id: str | None = None) -> HookSet:
+    @needs_permission(Permission.NAME_PROGRAMS)
+    async def set_hook(self, ref: str, hook: TrafficHook | None, project_id: str | None = None) -> HookUpdate:
         """Set the traffic hook of an idle cluster, or remove it if `hook` is None.
 
         An HAProxy hook requires the nodes to be configured in HAProxy. Hooks run programs as the server's user, so only
         the owner of the state directory may set one.
         """
-        cluster = await self.cluster(ref, project_id)
-        note("cluster.hook", project_id=cluster.project_id, cluster_id=cluster.id, subject=cluster.name)
+        cluster = await self.load_cluster(ref, project_id)
+        set_audit_action("cluster.hook", project_id=cluster.project_id, cluster_id=cluster.id, subject=cluster.name)
         return await self._hooks.set(cluster, hook)
 
-    @needs(Right.READ)
-    async def node_states(self, cluster: Cluster, spares: Sequence[Node] = ()) -> dict[str, NodeState]:
+    @needs_permission(Permission.READ)
+    async def fetch_node_states(self, cluster: Cluster, spares: Sequence[Node] = ()) -> dict[str, NodeState]:
         """Return the process ID and reported version of each node, including `spares`, by node name."""
         try:
-            return await self._node_states(cluster, spares)
+            return await self._fetch_node_states(cluster, spares)
         except DriverError:
             if cluster.status is ClusterStatus.AVAILABLE:
                 raise
             # Creation or deletion was interrupted, so parts of the cluster may be missing.
             return {node.name: NodeState(None, None, answers=False) for node in (*cluster.nodes, *spares)}
 
-    async def _node_states(self, cluster: Cluster, spares: Sequence[Node]) -> dict[str, NodeState]:
-        members: dict[str, NodeSeen] = {}
-        async with self.backend.engine(cluster) as engine:
+    async def _fetch_node_states(self, cluster: Cluster, spares: Sequence[Node]) -> dict[str, NodeState]:
+        members: dict[str, ObservedNode] = {}
+        async with self.backend.open_engine(cluster) as engine:
             with suppress(EngineError):
-                members = {member.name: member for member in await engine.nodes()}
+                members = {member.name: member for member in await engine.fetch_nodes()}
         nodes = (*cluster.nodes, *spares)
         states = {}
-        for node, process in zip(nodes, await self.backend.hosts(cluster).processes(nodes, members), strict=True):
+        for node, process in zip(
+            nodes, await self.backend.get_cluster_driver(cluster).find_processes(nodes, members), strict=True
+        ):
             version = str(members[node.name].version) if node.name in members else None
             states[node.name] = NodeState(None if process is None else process.pid, version, version is not None)
         return states
 
-    @needs(Right.SEE)
-    def possible_targets(self, cluster: Cluster) -> tuple[Image, ...]:
+    @needs_permission(Permission.SEE)
+    def list_direct_targets(self, cluster: Cluster) -> tuple[Image, ...]:
         """Return the images that the cluster can be upgraded to in a single hop."""
-        images = self.backend.images()
-        return tuple(image for kind in ("same", "cross", "cross-engine") for image in targets(cluster, kind, images))
+        images = self.backend.list_images()
+        return tuple(
+            image
+            for kind in ("same", "cross", "cross-engine")
+            for image in filter_upgrade_targets(cluster, kind, images)
+        )
 
     # Checks and tasks
 
-    @needs(Right.CHECK)
+    @needs_permission(Permission.CHECK)
     async def check(self, request: UpgradeRequest, project_id: str | None = None) -> CheckReport:
         """Check an upgrade that must be a single task (see `Upgrades.check`)."""
         return (await self.upgrades.check(request, project_id, kind=UpgradeKind.TASK)).hops[0].check
 
-    @needs(Right.RUN_TASKS)
+    @needs_permission(Permission.RUN_TASKS)
     async def upgrade(
-        self, request: UpgradeRequest, project_id: str | None = None, *, patience: Patience | None = None
+        self, request: UpgradeRequest, project_id: str | None = None, *, patience: RequestDeadline | None = None
     ) -> Task:
         """Start an upgrade that must be a single task (see `Upgrades.start`)."""
         started = await self.upgrades.start(request, project_id, kind=UpgradeKind.TASK, patience=patience)
         assert started.task is not None, "only a group has none"
         return started.task
 
-    @needs(Right.RUN_TASKS)
-    async def move(self, request: Move, project_id: str | None = None, *, patience: Patience | None = None) -> Task:
+    @needs_permission(Permission.RUN_TASKS)
+    async def start_move(
+        self, request: Move, project_id: str | None = None, *, patience: RequestDeadline | None = None
+    ) -> Task:
         """Check a zone migration, node replacement or restart, then store it as a RUNNING task."""
-        cluster = await self.cluster(request.cluster_id, project_id)
-        permit_values(self.spare_hosts, cluster, request)
-        return await self._node_work.begin(cluster, request, patience)
+        cluster = await self.load_cluster(request.cluster_id, project_id)
+        authorize_request_values(self.spare_hosts, cluster, request)
+        return await self._node_work.start(cluster, request, patience)
 
-    @needs(Right.RUN_TASKS)
+    @needs_permission(Permission.RUN_TASKS)
     async def check_move(self, request: Move, project_id: str | None = None) -> CheckReport:
         """Check a zone migration, node replacement or restart without changing anything."""
-        cluster = await self.cluster(request.cluster_id, project_id)
-        permit_values(self.spare_hosts, cluster, request)
+        cluster = await self.load_cluster(request.cluster_id, project_id)
+        authorize_request_values(self.spare_hosts, cluster, request)
         require_checkable(cluster)
-        with self.activities.recording(cluster.id):
+        with self.activities.record(cluster.id):
             return await self._node_work.check(cluster, request)
 
-    @needs(Right.SEE)
-    async def tasks(
+    @needs_permission(Permission.SEE)
+    async def list_tasks(
         self, cluster_id: str, *, kind: TaskKind | None = None, start: int = 1, limit: int = 10
     ) -> Page[Task]:
-        total, items = await self.store.tasks(cluster_id, kind, start, limit)
-        return Page(total, await self._control.with_turns(items))
+        total, items = await self.store.list_tasks(cluster_id, kind, start, limit)
+        return Page(total, await self._control.add_queue_positions(items))
 
-    @needs(Right.SEE)
-    async def task(self, task_id: str, project_id: str | None = None) -> Task:
+    @needs_permission(Permission.SEE)
+    async def load_task(self, task_id: str, project_id: str | None = None) -> Task:
         """Load a task by ID. Another project's task raises the same NotFoundError as a missing one, just as quickly."""
-        return await self._with_turn(await self.store.task(task_id, project_id))
+        return await self._add_queue_position(await self.store.load_task(task_id, project_id))
 
-    @needs(Right.SEE)
-    async def find_task(self, ref: str, project_id: str | None = None, *, unfinished: bool = False) -> Task:
-        """Look up a task by its ID, or by any other reference that `references.task_id_of` accepts."""
+    @needs_permission(Permission.SEE)
+    async def resolve_task(self, ref: str, project_id: str | None = None, *, unfinished: bool = False) -> Task:
+        """Look up a task by its ID, or by any other reference that `references.resolve_task_id` accepts."""
         with suppress(NotFoundError):
-            return await self.task(ref, project_id)
-        return await self.task(await task_id_of(self.store.database, ref, project_id, unfinished=unfinished))
+            return await self.load_task(ref, project_id)
+        return await self.load_task(await resolve_task_id(self.store.database, ref, project_id, unfinished=unfinished))
 
-    @needs(Right.SEE)
-    async def task_ref(self, task: Task, name: str, project_id: str | None) -> str:
+    @needs_permission(Permission.SEE)
+    async def choose_task_reference(self, task: Task, name: str, project_id: str | None) -> str:
         """Return the cluster name if it resolves to this task within the project, and the task ID otherwise."""
         with suppress(NotFoundError, UsageError):
-            if not name.startswith("-") and await task_id_of(self.store.database, name, project_id) == task.id:
+            if not name.startswith("-") and await resolve_task_id(self.store.database, name, project_id) == task.id:
                 return name
         return task.id
 
-    @needs(Right.SEE)
+    @needs_permission(Permission.SEE)
     async def suggest_cluster(self, ref: str, project_id: str | None) -> str:
-        """Return a hint for an unknown cluster name. See `references.suggestion`."""
-        return await suggestion(self.store.database, ref, project_id)
+        """Return a hint for an unknown cluster name. See `references.suggest_cluster_names`."""
+        return await suggest_cluster_names(self.store.database, ref, project_id)
 
-    @needs(Right.SEE)
-    async def newest_tasks(self, cluster_ids: Sequence[str], *, brief: bool = False) -> dict[str, Task]:
-        """Return the latest task of each cluster, with queue positions. See `Store.newest_tasks`."""
-        found = await self.store.newest_tasks(cluster_ids, brief=brief)
-        return dict(zip(found, await self._control.with_turns(tuple(found.values())), strict=True))
+    @needs_permission(Permission.SEE)
+    async def load_latest_tasks(self, cluster_ids: Sequence[str], *, brief: bool = False) -> dict[str, Task]:
+        """Return the latest task of each cluster, with queue positions. See `Store.load_latest_tasks`."""
+        found = await self.store.load_latest_tasks(cluster_ids, brief=brief)
+        return dict(zip(found, await self._control.add_queue_positions(tuple(found.values())), strict=True))
 
-    @needs(Right.INTERNAL)
-    async def recent_tasks(self, since: datetime) -> tuple[Task, ...]:
+    @needs_permission(Permission.INTERNAL)
+    async def list_recent_tasks(self, since: datetime) -> tuple[Task, ...]:
         """Return the tasks that are running or have ended since the given time, with queue positions."""
-        return await self._control.with_turns(await self.store.recent_tasks(since))
+        return await self._control.add_queue_positions(await self.store.list_recent_tasks(since))
 
-    @needs(Right.READ)
-    async def wait_task(self, task_id: str, after_revision: int, timeout_s: float, token: str = "") -> Task:
+    @needs_permission(Permission.READ)
+    async def wait_for_task_change(self, task_id: str, after_revision: int, timeout_s: float, token: str = "") -> Task:
         """Wait until the task's revision exceeds `after_revision` or the timeout expires, then return the task.
 
-        `timeout_s` is capped at 60 seconds. Raises SignedOutError if `token` (see `Follower`) is no longer valid.
+        `timeout_s` is capped at 60 seconds. Raises SignedOutError if `token` (see `TaskChangeFeed`) is no longer valid.
         """
-        changed = await self.follower.past(task_id, after_revision, min(timeout_s, _WAIT_MAX_S), token)
-        return changed or await self.task(task_id)
+        changed = await self.follower.wait_for_task_change(task_id, after_revision, min(timeout_s, _WAIT_MAX_S), token)
+        return changed or await self.load_task(task_id)
 
-    async def _with_turn(self, task: Task) -> Task:
-        return (await self._control.with_turns((task,)))[0]
+    async def _add_queue_position(self, task: Task) -> Task:
+        return (await self._control.add_queue_positions((task,)))[0]
 
-    @needs(Right.RUN_TASKS)
+    @needs_permission(Permission.RUN_TASKS)
     async def pause(self, task_id: str, project_id: str | None = None) -> Task:
-        return await self._changed("pause", self._control.pause, task_id, project_id)
+        return await self._apply_task_action("pause", self._control.pause, task_id, project_id)
 
-    @needs(Right.RUN_TASKS)
+    @needs_permission(Permission.RUN_TASKS)
     async def resume(self, task_id: str, project_id: str | None = None) -> Task:
-        return await self._changed("resume", self._control.resume, task_id, project_id)
+        return await self._apply_task_action("resume", self._control.resume, task_id, project_id)
 
-    @needs(Right.RUN_TASKS)
+    @needs_permission(Permission.RUN_TASKS)
     async def approve(self, task_id: str, project_id: str | None = None) -> Task:
-        return await self._changed("approve", self._control.approve, task_id, project_id)
+        return await self._apply_task_action("approve", self._control.approve, task_id, project_id)
 
-    @needs(Right.RUN_TASKS)
+    @needs_permission(Permission.RUN_TASKS)
     async def reject(self, task_id: str, project_id: str | None = None) -> Task:
         """Reject the canary. The upgrade ends as FAILED, and a new task (`rejection_id`) reverts the node."""
-        return await self._changed("reject", Rejection(self.store, self.backend).request, task_id, project_id)
+        return await self._apply_task_action(
+            "reject", RejectionService(self.store, self.backend).request_rejection, task_id, project_id
+        )
 
-    @needs(Right.RUN_TASKS)
+    @needs_permission(Permission.RUN_TASKS)
     async def retry(self, task_id: str, project_id: str | None = None) -> Task:
-        return await self._changed("retry", self._control.retry, task_id, project_id)
+        return await self._apply_task_action("retry", self._control.retry, task_id, project_id)
 
-    @needs(Right.RUN_TASKS)
+    @needs_permission(Permission.RUN_TASKS)
     async def abort(self, task_id: str, project_id: str | None = None) -> Task:
-        return await self._changed("abort", self._control.abort, task_id, project_id)
+        return await self._apply_task_action("abort", self._control.abort, task_id, project_id)
 
-    @needs(Right.RUN_TASKS)
+    @needs_permission(Permission.RUN_TASKS)
     async def set_policy(self, task_id: str, change: PolicyChange, project_id: str | None = None) -> Task:
-        return await self._changed("policy", lambda task: self._control.set_policy(task, change), task_id, project_id)
+        return await self._apply_task_action(
+            "policy", lambda task: self._control.set_policy(task, change), task_id, project_id
+        )
 
-    async def _changed(
+    async def _apply_task_action(
         self, action: str, change: Callable[[Task], Awaitable[None]], task_id: str, project_id: str | None
     ) -> Task:
         """Apply an audited change to a task, and return the updated task."""
-        task = await self.task(task_id, project_id)
-        note(action, project_id=task.project_id, cluster_id=task.cluster_id, task_id=task.id)
+        task = await self.load_task(task_id, project_id)
+        set_audit_action(action, project_id=task.project_id, cluster_id=task.cluster_id, task_id=task.id)
         try:
             await change(task)
         except RefusedError as error:
             rows = (await self.audit.list(task.project_id, task_id=task.id)).items if task.aborting else ()
             if by := next((row for row in reversed(rows) if row.action == "abort" and row.outcome == ACCEPTED), None):
-                raise RefusedError(f"{error.message}; {actor(by)} aborted it", remedy=error.remedy) from error
+                raise RefusedError(f"{error.message}; {format_actor(by)} aborted it", remedy=error.remedy) from error
             raise
-        return await self.task(task_id)
+        return await self.load_task(task_id)
 
 
-def _may_delete(cluster: Cluster) -> None:
+def _require_deletable(cluster: Cluster) -> None:
     """Note the deletion request for the audit log, and raise UsageError if the cluster is adopted."""
-    note("cluster.delete", project_id=cluster.project_id, cluster_id=cluster.id, subject=cluster.name)
-    if not kind_of(cluster.driver).created:
+    set_audit_action("cluster.delete", project_id=cluster.project_id, cluster_id=cluster.id, subject=cluster.name)
+    if not get_cluster_type(cluster.driver).created:
         raise UsageError(
             f"Shardlift cannot delete {cluster.name}, because it is an adopted cluster",
             field="cluster",

@@ -5,53 +5,53 @@ from __future__ import annotations
 from shardlift.config.settings import Settings
 from shardlift.engine.protocol import Engine
 from shardlift.errors import NotFoundError
-from shardlift.execution.backend import Backend
+from shardlift.execution.backend import ClusterBackend
 from shardlift.hosts.protocol import Provisioner
 from shardlift.load_balancers.protocol import LoadBalancer
 from shardlift.model import Cluster, Image, TrafficHook
 from shardlift.simulator.driver import SimDriver
 from shardlift.simulator.engine import SimEngine
-from shardlift.simulator.interceptors import Interceptor, NoInterceptor
+from shardlift.simulator.interceptors import Interceptor, NullInterceptor
 from shardlift.simulator.load_balancer import SimulatedLoadBalancer
-from shardlift.simulator.world import World
+from shardlift.simulator.world import SimWorld
 from shardlift.text.remedy import advise
 
 
-class SimBackend(Backend):
+class SimBackend(ClusterBackend):
     """A backend for one simulated cluster and a fixed set of images. Every call goes through `interceptor`."""
 
     def __init__(
         self,
-        world: World,
+        world: SimWorld,
         images: tuple[Image, ...],
         interceptor: Interceptor | None = None,
         driver: SimDriver | None = None,
     ) -> None:
         self.world = world
         self._images = images
-        self._interceptor = interceptor or NoInterceptor()
+        self._interceptor = interceptor or NullInterceptor()
         self._driver = driver or SimDriver(world, self._interceptor)
 
-    def engine(self, cluster: Cluster) -> Engine:
+    def open_engine(self, cluster: Cluster) -> Engine:
         adopted = {node.name: node.address for node in cluster.nodes if node.rest_url is not None}
         return SimEngine(self.world, self._interceptor, addresses=adopted)
 
-    def driver(self, name: str) -> Provisioner:
+    def get_driver(self, name: str) -> Provisioner:
         del name
         return self._driver
 
-    def load_balancer(self, cluster: Cluster, hook: TrafficHook, settings: Settings) -> LoadBalancer:
+    def get_load_balancer(self, cluster: Cluster, hook: TrafficHook, settings: Settings) -> LoadBalancer:
         del cluster, hook, settings
         return SimulatedLoadBalancer(self.world, self._interceptor)
 
-    def images(self) -> tuple[Image, ...]:
+    def list_images(self) -> tuple[Image, ...]:
         return self._images
 
-    def target(self, cluster: Cluster, ref: str) -> Image:
+    def get_target_image(self, cluster: Cluster, ref: str) -> Image:
         del cluster
-        return self.image(ref)
+        return self.get_image(ref)
 
-    def image(self, ref: str) -> Image:
+    def get_image(self, ref: str) -> Image:
         for image in self._images:
             if ref in {image.id, image.reference, image.display_name}:
                 return image

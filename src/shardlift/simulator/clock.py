@@ -15,57 +15,57 @@ class ClusterClock:
     """The simulated time of one cluster, starting at 0. `now` returns the real wall-clock time.
 
     While the cluster is idle, its time runs `speed` times as fast as real time, even if no process is running. Between
-    `begin` and `end`, it advances only when a sleep finishes, to that sleep's deadline.
+    `start_work` and `finish_work`, it advances only when a sleep finishes, to that sleep's deadline.
     """
 
     def __init__(self, speed: float) -> None:
         self.speed = speed
         # The simulated time, and the real time at which it was set.
         self._now_s, self._since_s = 0.0, time.time()
-        self._works = 0
-        self._wakes: list[float] = []
+        self._active_workers = 0
+        self._wake_times_s: list[float] = []
 
     def now(self) -> datetime:
         return datetime.now(UTC)
 
     def elapsed_s(self) -> float:
-        if self._works:
+        if self._active_workers:
             return self._now_s
         return self._now_s + max(time.time() - self._since_s, 0) * self.speed
 
-    def reach(self, now_s: float) -> None:
+    def advance_to(self, now_s: float) -> None:
         """Advance the simulated time to `now_s`. The clock never moves backward."""
         self._now_s, self._since_s = max(self.elapsed_s(), now_s), time.time()
 
-    def begin(self) -> None:
-        """Make simulated time advance only during sleeps, until the matching `end`. Calls can overlap."""
-        if not self._works:
-            self.reach(0)
-        self._works += 1
+    def start_work(self) -> None:
+        """Make simulated time advance only during sleeps, until the matching `finish_work`. Calls can overlap."""
+        if not self._active_workers:
+            self.advance_to(0)
+        self._active_workers += 1
 
-    def end(self) -> None:
-        """Undo one call of `begin`. After the last one, the clock runs freely again."""
-        if self._works == 1:
-            self.reach(0)
-        self._works -= 1
+    def finish_work(self) -> None:
+        """Undo one call of `start_work`. After the last one, the clock runs freely again."""
+        if self._active_workers == 1:
+            self.advance_to(0)
+        self._active_workers -= 1
 
     async def sleep(self, seconds: float) -> None:
         """Sleep for the given number of simulated seconds. Concurrent sleeps finish in deadline order."""
         end_s = self.elapsed_s() + seconds
-        self._wakes.append(end_s)
+        self._wake_times_s.append(end_s)
         try:
-            pause_s = self._pause_s(seconds)
+            pause_s = self._compute_real_delay_s(seconds)
             while True:  # Terminates because each earlier sleep advances the time.
                 await asyncio.sleep(pause_s)
-                if min(self._wakes) >= end_s:
+                if min(self._wake_times_s) >= end_s:
                     break
                 pause_s = (end_s - self.elapsed_s()) / self.speed
             if self.elapsed_s() < end_s:
-                self.reach(end_s)
+                self.advance_to(end_s)
         finally:
-            self._wakes.remove(end_s)
+            self._wake_times_s.remove(end_s)
 
-    def _pause_s(self, seconds: float) -> float:
+    def _compute_real_delay_s(self, seconds: float) -> float:
         """Return the real duration of a sleep, minus the time worked since the last one, to maintain `speed`."""
-        worked_s = time.time() - self._since_s if self._works else 0
+        worked_s = time.time() - self._since_s if self._active_workers else 0
         return min(max(seconds / self.speed - worked_s, 0), seconds / self.speed)

@@ -4,48 +4,48 @@ from __future__ import annotations
 
 from shardlift.engine.protocol import Engine
 from shardlift.errors import DriverError
-from shardlift.execution.backend import Backend, Images
-from shardlift.hosts.protocol import ProcessSeen, Provisioner
+from shardlift.execution.backend import ClusterBackend, ImageLookup
+from shardlift.hosts.protocol import EngineProcess, Provisioner
 from shardlift.model import Cluster, Image, Node, Simulation
 from shardlift.simulator import faults
 from shardlift.simulator.clusters import SimulatedCluster, SimulatedClusters
 from shardlift.simulator.driver import SimDriver
 from shardlift.simulator.engine import SimEngine
-from shardlift.simulator.interceptors import NoInterceptor
-from shardlift.simulator.parts import again
+from shardlift.simulator.entities import make_handover_key
+from shardlift.simulator.interceptors import NullInterceptor
 from shardlift.simulator.restore_calls import SimRestores
-from shardlift.simulator.world import World
+from shardlift.simulator.world import SimWorld
 from shardlift.system.clock import Clock
 
 _HTTP_PORT, _TRANSPORT_PORT = 9200, 9300
 
 
-class ClustersBackend(Backend):
+class ClustersBackend(ClusterBackend):
     """A backend for multiple simulated clusters, each with its own clock."""
 
-    def __init__(self, clusters: SimulatedClusters, images: Images) -> None:
+    def __init__(self, clusters: SimulatedClusters, images: ImageLookup) -> None:
         self.simulated = clusters
         self.catalogue = images
         self._driver = ClustersDriver(clusters)
 
-    def engine(self, cluster: Cluster) -> Engine:
+    def open_engine(self, cluster: Cluster) -> Engine:
         return _Client(self.simulated.get(cluster.id), self.simulated)
 
-    def driver(self, name: str) -> Provisioner:
+    def get_driver(self, name: str) -> Provisioner:
         del name
         return self._driver
 
     def register_cluster(self, cluster: Cluster, simulation: Simulation | None) -> None:
-        if not self.simulated.has(cluster.id):  # An interrupted `cluster create` may have created it.
+        if not self.simulated.has_cluster(cluster.id):  # An interrupted `cluster create` may have created it.
             self.simulated.create(cluster, simulation or Simulation())
 
-    def clock(self, cluster: Cluster, real: Clock) -> Clock:
+    def get_clock(self, cluster: Cluster, real: Clock) -> Clock:
         del real
         return self.simulated.get(cluster.id).clock
 
     def on_step_event(self, cluster: Cluster, what: str, node: str, order: int) -> None:
         if what == "begun":
-            faults.fail_step(self.simulated.get(cluster.id), node, order)
+            faults.trigger_step_fault(self.simulated.get(cluster.id), node, order)
 
 
 class _Client(SimEngine):
@@ -57,17 +57,19 @@ class _Client(SimEngine):
     def __init__(self, cluster: SimulatedCluster, clusters: SimulatedClusters) -> None:
         super().__init__(cluster.world)
         self.restores = SimRestores(
-            self._call,
-            lambda: {one.cluster_id: one.world for one in clusters.loaded() if one.project_id == cluster.project_id},
+            self._simulate_call,
+            lambda: {
+                one.cluster_id: one.world for one in clusters.list_loaded() if one.project_id == cluster.project_id
+            },
         )
         self._clock = cluster.clock
-        self._clock.begin()
+        self._clock.start_work()
         self._open = True
 
     async def close(self) -> None:
         if self._open:
             self._open = False
-            self._clock.end()
+            self._clock.finish_work()
 
 
 class ClustersDriver(SimDriver):
@@ -75,59 +77,59 @@ class ClustersDriver(SimDriver):
 
     def __init__(self, clusters: SimulatedClusters) -> None:
         self._clusters = clusters
-        self._interceptor = NoInterceptor()
+        self._interceptor = NullInterceptor()
 
-    def _world_of(self, node: Node) -> World:
+    def _get_world(self, node: Node) -> SimWorld:
         return self._clusters.get(node.cluster_id).world
 
-    async def prepare(self, image: Image) -> None:
+    async def prepare_image(self, image: Image) -> None:
         del image
 
-    async def image_ready(self, image: Image, node: Node | None = None) -> bool:
+    async def is_image_ready(self, image: Image, node: Node | None = None) -> bool:
         del image, node
         return True
 
-    async def allocate(self, count: int, taken: frozenset[str]) -> tuple[tuple[str, int, int], ...]:
-        addresses = self._clusters.addresses(count, taken)
+    async def allocate_endpoints(self, count: int, taken: frozenset[str]) -> tuple[tuple[str, int, int], ...]:
+        addresses = self._clusters.allocate_addresses(count, taken)
         return tuple((address, _HTTP_PORT, _TRANSPORT_PORT) for address in addresses)
 
-    async def start(self, node: Node, *, bootstrap: tuple[str, ...] = ()) -> ProcessSeen:
-        if bootstrap and self._node(node).pid is None:
-            self._start_all(self._world_of(node))
+    async def start(self, node: Node, *, bootstrap: tuple[str, ...] = ()) -> EngineProcess:
+        if bootstrap and self._get_sim_node(node).pid is None:
+            self._start_all_nodes(self._get_world(node))
         process = await super().start(node, bootstrap=bootstrap)
-        faults.started(self._clusters.get(node.cluster_id), node.name)
+        faults.record_start_attempt(self._clusters.get(node.cluster_id), node.name)
         return process
 
     @staticmethod
-    def _start_all(world: World) -> None:
+    def _start_all_nodes(world: SimWorld) -> None:
         """Start all nodes of a new cluster in a single change, because each change rewrites the cluster's file."""
         world.advance()
         waiting = [one for one in world.nodes.values() if one.pid is None and not one.extra]
-        with world.changing():
+        with world.lock_for_update():
             for one in waiting:
                 world.effects.append(("start", one.name))
                 world.start(one)
 
-    async def discard(self, node: Node, *, key: str) -> None:
+    async def discard_old_data(self, node: Node, *, key: str) -> None:
         """Discard the node's old data and its records of the task, which makes no further calls for it."""
-        await super().discard(node, key=key)
-        world = self._world_of(node)
-        with world.changing():
+        await super().discard_old_data(node, key=key)
+        world = self._get_world(node)
+        with world.lock_for_update():
             simulated = world.nodes[node.name]
             simulated.backups.discard(key)
             simulated.restored.discard(key)
             simulated.taken_over.discard(key)
             simulated.set_aside.pop(key, None)
-            simulated.set_aside.pop(again(key), None)
+            simulated.set_aside.pop(make_handover_key(key), None)
 
-    async def delete(self, node: Node) -> None:
+    async def delete_node(self, node: Node) -> None:
         """Delete a node. Delete the whole cluster if this was its last node or its file is corrupt."""
         try:
-            world = self._world_of(node)
+            world = self._get_world(node)
             if node.name not in world.nodes or world.nodes[node.name].extra:
-                await super().delete(node)
+                await super().delete_node(node)
             else:
-                with world.changing():
+                with world.lock_for_update():
                     # The whole cluster is being deleted, so cancel all scheduled events.
                     world.due.clear()
                     world.elected = None

@@ -12,18 +12,18 @@ from collections.abc import Callable, Iterator, Mapping
 from fnmatch import fnmatchcase
 
 from shardlift.model import CopyState, Decision, EngineKind, Version
-from shardlift.simulator.parts import Copy, SimIndex, SimNode
-from shardlift.simulator.settings import Filters, own_filters, split_list
-from shardlift.simulator.state import ClusterState
+from shardlift.simulator.entities import SimIndex, SimNode, SimShardCopy
+from shardlift.simulator.settings import Filters, get_index_filters, split_list
+from shardlift.simulator.state import SimClusterState
 
 # Starting with these releases, allocation awareness ignores indices that auto-expand to all nodes.
-_EXEMPTS = {EngineKind.ELASTICSEARCH: Version(7, 13, 0), EngineKind.OPENSEARCH: Version(3, 7, 0)}
+_AUTO_EXPAND_EXEMPT_SINCE = {EngineKind.ELASTICSEARCH: Version(7, 13, 0), EngineKind.OPENSEARCH: Version(3, 7, 0)}
 
 Objection = tuple[str, str, str]
 """The decider name, its decision (NO or THROTTLE) and an explanation."""
 
 
-def verdicts(cluster: ClusterState, copy: Copy, node: SimNode) -> list[Decision]:
+def find_allocation_blockers(cluster: SimClusterState, copy: SimShardCopy, node: SimNode) -> list[Decision]:
     """Return the NO and THROTTLE decisions for allocating or moving a shard copy to a node. Empty means allowed."""
     index = cluster.indices[copy.index]
     return [
@@ -33,64 +33,64 @@ def verdicts(cluster: ClusterState, copy: Copy, node: SimNode) -> list[Decision]
     ]
 
 
-def allowed(cluster: ClusterState, copy: Copy, node: SimNode) -> bool:
+def can_allocate(cluster: SimClusterState, copy: SimShardCopy, node: SimNode) -> bool:
     """Return whether a shard copy can be allocated to the node.
 
-    This is faster than `verdicts`, because it starts with the deciders that refuse most often.
+    This is faster than `find_allocation_blockers`, because it starts with the deciders that refuse most often.
     """
     index = cluster.indices[copy.index]
-    return not any(True for rule in _LIKELIEST_FIRST for _ in rule(cluster, index, copy, node))
+    return not any(True for rule in _FAIL_FAST_ORDER for _ in rule(cluster, index, copy, node))
 
 
-def immovable(cluster: ClusterState, copy: Copy) -> bool:
+def is_copy_blocked(cluster: SimClusterState, copy: SimShardCopy) -> bool:
     """Return whether a decider blocks the shard copy regardless of the target node."""
     index = cluster.indices[copy.index]
-    return any(True for rule in _OF_COPY for _ in rule(cluster, index, copy))
+    return any(True for rule in _COPY_DECIDERS for _ in rule(cluster, index, copy))
 
 
-def takes_none(cluster: ClusterState, node: SimNode) -> bool:
+def is_node_blocked(cluster: SimClusterState, node: SimNode) -> bool:
     """Return whether a decider blocks the allocation of every shard copy to the node."""
-    return any(True for rule in _OF_NODE for _ in rule(cluster, node))
+    return any(True for rule in _NODE_DECIDERS for _ in rule(cluster, node))
 
 
-def unsuitable(cluster: ClusterState) -> Iterator[SimNode]:
+def iter_nodes_to_evacuate(cluster: SimClusterState) -> Iterator[SimNode]:
     """Yield the nodes on which no shard copy can remain, because of cluster filters or the high watermark."""
-    rules = cluster.in_force
+    rules = cluster.effective_settings
     filters, high = rules.filters, rules.high_percent
     for node in cluster.nodes.values():
-        if _used_percent(cluster, node, 0) > high or (
-            filters and any(True for _ in _unfit(cluster, "cluster", filters, node))
+        if _compute_disk_percent(cluster, node, 0) > high or (
+            filters and any(True for _ in _check_filters(cluster, "cluster", filters, node))
         ):
             yield node
 
 
-def may_remain(cluster: ClusterState, copy: Copy) -> list[Decision]:
+def find_reasons_to_move(cluster: SimClusterState, copy: SimShardCopy) -> list[Decision]:
     """Return the decisions that force a shard copy off its node: filters, awareness and the high watermark."""
     node = cluster.nodes[copy.node or ""]
     index = cluster.indices[copy.index]
     objections = [*_filter(cluster, index, copy, node), *_awareness(cluster, index, copy, node)]
-    if _used_percent(cluster, node, 0) > cluster.in_force.high_percent:
+    if _compute_disk_percent(cluster, node, 0) > cluster.effective_settings.high_percent:
         objections.append(("disk_threshold", "NO", "the node is above the high watermark"))
     return [Decision(decider, verdict, explanation, node.name) for decider, verdict, explanation in objections]
 
 
-def _data_role(cluster: ClusterState, node: SimNode) -> Iterator[Objection]:
+def _data_role(cluster: SimClusterState, node: SimNode) -> Iterator[Objection]:
     del cluster
-    if not node.holds_data:
+    if not node.is_data_node:
         yield "data_tier", "NO", "the node holds no data"
 
 
-def _same_shard(cluster: ClusterState, index: SimIndex, copy: Copy, node: SimNode) -> Iterator[Objection]:
+def _same_shard(cluster: SimClusterState, index: SimIndex, copy: SimShardCopy, node: SimNode) -> Iterator[Objection]:
     del index
-    for other in cluster.group(copy.group):
+    for other in cluster.get_shard_copies(copy.group):
         if node.name in (other.node, other.target) and (other is not copy or other.node == node.name):
             yield "same_shard", "NO", f"a copy of this shard is already allocated to {node.name}"
             return
 
 
-def _node_version(cluster: ClusterState, index: SimIndex, copy: Copy, node: SimNode) -> Iterator[Objection]:
+def _node_version(cluster: SimClusterState, index: SimIndex, copy: SimShardCopy, node: SimNode) -> Iterator[Objection]:
     del index  # Also applies with segment replication, as on OpenSearch 2.19.
-    primary = cluster.primary(copy.group)
+    primary = cluster.find_primary(copy.group)
     if copy.primary:
         if copy.node is None:
             return
@@ -102,121 +102,126 @@ def _node_version(cluster: ClusterState, index: SimIndex, copy: Copy, node: SimN
         yield "node_version", "NO", f"cannot allocate replica to {node.version}: its primary is on a newer {newer}"
 
 
-def _filter(cluster: ClusterState, index: SimIndex, copy: Copy, node: SimNode) -> Iterator[Objection]:
+def _filter(cluster: SimClusterState, index: SimIndex, copy: SimShardCopy, node: SimNode) -> Iterator[Objection]:
     del copy
-    yield from _unfit(cluster, "cluster", cluster.in_force.filters, node)
-    yield from _unfit(cluster, "index", own_filters(index), node)
+    yield from _check_filters(cluster, "cluster", cluster.effective_settings.filters, node)
+    yield from _check_filters(cluster, "index", get_index_filters(index), node)
 
 
-def _unfit(cluster: ClusterState, scope: str, filters: Filters, node: SimNode) -> Iterator[Objection]:
+def _check_filters(cluster: SimClusterState, scope: str, filters: Filters, node: SimNode) -> Iterator[Objection]:
     for kind, wanted in filters:
         keys = [key for key in wanted if not key.endswith("_tier_preference")]
-        hits = [key for key in keys if _hit(cluster, node, key, wanted[key])]
+        hits = [key for key in keys if _is_filter_match(cluster, node, key, wanted[key])]
         if kind == "exclude" and hits:
-            yield "filter", "NO", f"node matches {_filters(scope, kind, wanted)}"
+            yield "filter", "NO", f"node matches {_format_filters(scope, kind, wanted)}"
         if (kind == "include" and keys and not hits) or (kind == "require" and len(hits) < len(keys)):
-            yield "filter", "NO", f"node does not match {_filters(scope, kind, wanted)}"
+            yield "filter", "NO", f"node does not match {_format_filters(scope, kind, wanted)}"
 
 
-def _filters(scope: str, kind: str, wanted: Mapping[str, str]) -> str:
+def _format_filters(scope: str, kind: str, wanted: Mapping[str, str]) -> str:
     terms = ",".join(f'{key.split(".", 1)[1]}:"{value.replace(",", " OR ")}"' for key, value in wanted.items())
     return f"{scope} setting [{scope}.routing.allocation.{kind}] filters [{terms}]"
 
 
-def _hit(cluster: ClusterState, node: SimNode, key: str, value: str) -> bool:
+def _is_filter_match(cluster: SimClusterState, node: SimNode, key: str, value: str) -> bool:
     attribute = key.split(".", 1)[1]
     built_in = {"_id": node.node_id, "_name": node.name, "_ip": node.address, "_host": node.address}
-    own = built_in.get(attribute) or cluster.attribute(node, attribute) or ""
-    words = split_list(value)
+    actual = built_in.get(attribute) or cluster.get_node_attribute(node, attribute) or ""
+    patterns = split_list(value)
     if attribute == "_id":
-        return own in words
-    return any(fnmatchcase(own, word) for word in words)
+        return actual in patterns
+    return any(fnmatchcase(actual, pattern) for pattern in patterns)
 
 
-def _awareness(cluster: ClusterState, index: SimIndex, copy: Copy, node: SimNode) -> Iterator[Objection]:
-    if index.settings.get("index.auto_expand_replicas", "").endswith("-all") and node.version >= _EXEMPTS[node.engine]:
+def _awareness(cluster: SimClusterState, index: SimIndex, copy: SimShardCopy, node: SimNode) -> Iterator[Objection]:
+    if (
+        index.settings.get("index.auto_expand_replicas", "").endswith("-all")
+        and node.version >= _AUTO_EXPAND_EXEMPT_SINCE[node.engine]
+    ):
         return
-    for name, forced in cluster.in_force.awareness.items():
-        own = cluster.attribute(node, name)
+    for name, forced in cluster.effective_settings.awareness.items():
+        own = cluster.get_node_attribute(node, name)
         if own is None:
             yield "awareness", "NO", f"node does not contain the awareness attribute [{name}]"
             return
-        found = {cluster.attribute(one, name) for one in cluster.nodes.values() if one.up and one.holds_data}
+        found = {cluster.get_node_attribute(one, name) for one in cluster.nodes.values() if one.up and one.is_data_node}
         values = len({*forced, *found} - {None})
         copies = index.replicas + 1
-        most = math.ceil(copies / max(values, 1))
+        limit = math.ceil(copies / max(values, 1))
         count = sum(
-            cluster.attribute(cluster.nodes[place], name) == own
-            for other in cluster.group(copy.group)
+            cluster.get_node_attribute(cluster.nodes[place], name) == own
+            for other in cluster.get_shard_copies(copy.group)
             if other is not copy
             for place in [other.target or other.node]
             if place is not None
         )
-        if count + 1 > most:
+        if count + 1 > limit:
             yield (
                 "awareness",
                 "NO",
-                f"there are [{copies}] copies and [{values}] values of [{name}], at most {most} each",
+                f"there are [{copies}] copies and [{values}] values of [{name}], at most {limit} each",
             )
             return
 
 
-def _shards_limit(cluster: ClusterState, index: SimIndex, copy: Copy, node: SimNode) -> Iterator[Objection]:
+def _shards_limit(cluster: SimClusterState, index: SimIndex, copy: SimShardCopy, node: SimNode) -> Iterator[Objection]:
     limit = int(index.settings.get("index.routing.allocation.total_shards_per_node", "-1"))
     if limit > 0:
-        count = sum(one.index == copy.index and one is not copy for one in cluster.placed_on(node.name))
+        count = sum(one.index == copy.index and one is not copy for one in cluster.get_allocated_copies(node.name))
         if count >= limit:
             setting = f"index setting [index.routing.allocation.total_shards_per_node={limit}]"
             yield "shards_limit", "NO", f"too many shards [{count}] of index [{copy.index}], {setting}"
-    whole = int(cluster.setting("cluster.routing.allocation.total_shards_per_node") or "-1")
-    if 0 < whole <= len(cluster.placed_on(node.name)):
-        setting = f"cluster setting [cluster.routing.allocation.total_shards_per_node={whole}]"
+    cluster_limit = int(cluster.get_setting("cluster.routing.allocation.total_shards_per_node") or "-1")
+    if 0 < cluster_limit <= len(cluster.get_allocated_copies(node.name)):
+        setting = f"cluster setting [cluster.routing.allocation.total_shards_per_node={cluster_limit}]"
         yield "shards_limit", "NO", f"too many shards on the node, {setting}"
 
 
-def _disk_threshold(cluster: ClusterState, index: SimIndex, copy: Copy, node: SimNode) -> Iterator[Objection]:
+def _disk_threshold(
+    cluster: SimClusterState, index: SimIndex, copy: SimShardCopy, node: SimNode
+) -> Iterator[Objection]:
     del copy
-    low = cluster.in_force.low_percent
-    used = _used_percent(cluster, node, index.copy_bytes)
+    low = cluster.effective_settings.low_percent
+    used = _compute_disk_percent(cluster, node, index.copy_bytes)
     if used > low:
         yield "disk_threshold", "NO", f"the node would be {used:.1f}% full, above the low watermark of {low:g}%"
 
 
-def _used_percent(cluster: ClusterState, node: SimNode, more_bytes: int) -> float:
-    return 100 * (cluster.used_bytes(node) + more_bytes) / node.disk_bytes
+def _compute_disk_percent(cluster: SimClusterState, node: SimNode, more_bytes: int) -> float:
+    return 100 * (cluster.get_used_bytes(node) + more_bytes) / node.disk_bytes
 
 
-def _enable(cluster: ClusterState, index: SimIndex, copy: Copy) -> Iterator[Objection]:
-    value = index.settings.get("index.routing.allocation.enable") or cluster.setting(
+def _enable(cluster: SimClusterState, index: SimIndex, copy: SimShardCopy) -> Iterator[Objection]:
+    value = index.settings.get("index.routing.allocation.enable") or cluster.get_setting(
         "cluster.routing.allocation.enable"
     )
     if value == "none" or (value in {"primaries", "new_primaries"} and not copy.primary):
         yield "enable", "NO", f"allocations are restricted by [enable={value}]"
 
 
-def _replica_after_primary(cluster: ClusterState, index: SimIndex, copy: Copy) -> Iterator[Objection]:
+def _replica_after_primary(cluster: SimClusterState, index: SimIndex, copy: SimShardCopy) -> Iterator[Objection]:
     del index
-    primary = cluster.primary(copy.group)
-    if not copy.primary and (primary is None or not primary.serving):
+    primary = cluster.find_primary(copy.group)
+    if not copy.primary and (primary is None or not primary.is_active):
         yield "replica_after_primary_active", "NO", "primary shard for this replica is not yet active"
 
 
-def _snapshot(cluster: ClusterState, index: SimIndex, copy: Copy) -> Iterator[Objection]:
+def _snapshot(cluster: SimClusterState, index: SimIndex, copy: SimShardCopy) -> Iterator[Objection]:
     del index
     if copy.primary and copy.node is not None and copy.group in cluster.snapshotting:
         yield "snapshot_in_progress", "THROTTLE", "waiting for snapshotting of this shard to complete"
 
 
-def _incoming(cluster: ClusterState, node: SimNode) -> Iterator[Objection]:
-    limit, _ = cluster.in_force.recovery_limits
+def _incoming(cluster: SimClusterState, node: SimNode) -> Iterator[Objection]:
+    limit, _ = cluster.effective_settings.recovery_limits
     if sum(move.target == node.name for move in cluster.moves) >= limit:
         yield "throttling", "THROTTLE", f"reached the limit of incoming shard recoveries [{limit}]"
 
 
-def _outgoing(cluster: ClusterState, index: SimIndex, copy: Copy) -> Iterator[Objection]:
+def _outgoing(cluster: SimClusterState, index: SimIndex, copy: SimShardCopy) -> Iterator[Objection]:
     del index
-    _, limit = cluster.in_force.recovery_limits
-    primary = cluster.primary(copy.group)
+    _, limit = cluster.effective_settings.recovery_limits
+    primary = cluster.find_primary(copy.group)
     if primary is not None and primary.node is not None and not (copy.primary and copy.node is None):
         busy = sum(move.source == primary.node for move in cluster.moves)
         if busy >= limit:
@@ -225,37 +230,37 @@ def _outgoing(cluster: ClusterState, index: SimIndex, copy: Copy) -> Iterator[Ob
         yield "throttling", "THROTTLE", "another copy of this shard is being recovered"
 
 
-def _cluster_filter(cluster: ClusterState, node: SimNode) -> Iterator[Objection]:
-    return _unfit(cluster, "cluster", cluster.in_force.filters, node)
+def _cluster_filter(cluster: SimClusterState, node: SimNode) -> Iterator[Objection]:
+    return _check_filters(cluster, "cluster", cluster.effective_settings.filters, node)
 
 
-_Rule = Callable[[ClusterState, SimIndex, Copy, SimNode], Iterator[Objection]]
-_CopyRule = Callable[[ClusterState, SimIndex, Copy], Iterator[Objection]]
-_NodeRule = Callable[[ClusterState, SimNode], Iterator[Objection]]
+_Rule = Callable[[SimClusterState, SimIndex, SimShardCopy, SimNode], Iterator[Objection]]
+_CopyRule = Callable[[SimClusterState, SimIndex, SimShardCopy], Iterator[Objection]]
+_NodeRule = Callable[[SimClusterState, SimNode], Iterator[Objection]]
 
 
-def _of_copy(rule: _CopyRule) -> _Rule:
+def _adapt_copy_decider(rule: _CopyRule) -> _Rule:
     return lambda cluster, index, copy, _node: rule(cluster, index, copy)
 
 
-def _of_node(rule: _NodeRule) -> _Rule:
+def _adapt_node_decider(rule: _NodeRule) -> _Rule:
     return lambda cluster, _index, _copy, node: rule(cluster, node)
 
 
-_OF_COPY: tuple[_CopyRule, ...] = (_outgoing, _enable, _replica_after_primary, _snapshot)
-_OF_NODE: tuple[_NodeRule, ...] = (_incoming, _data_role, _cluster_filter)
+_COPY_DECIDERS: tuple[_CopyRule, ...] = (_outgoing, _enable, _replica_after_primary, _snapshot)
+_NODE_DECIDERS: tuple[_NodeRule, ...] = (_incoming, _data_role, _cluster_filter)
 _DECIDERS: tuple[_Rule, ...] = (
-    _of_node(_data_role),
+    _adapt_node_decider(_data_role),
     _same_shard,
     _node_version,
     _filter,
     _awareness,
     _shards_limit,
     _disk_threshold,
-    _of_copy(_enable),
-    _of_copy(_replica_after_primary),
-    _of_copy(_snapshot),
-    _of_node(_incoming),
-    _of_copy(_outgoing),
+    _adapt_copy_decider(_enable),
+    _adapt_copy_decider(_replica_after_primary),
+    _adapt_copy_decider(_snapshot),
+    _adapt_node_decider(_incoming),
+    _adapt_copy_decider(_outgoing),
 )
-_LIKELIEST_FIRST = tuple(reversed(_DECIDERS))
+_FAIL_FAST_ORDER = tuple(reversed(_DECIDERS))

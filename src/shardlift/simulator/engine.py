@@ -16,62 +16,62 @@ from shardlift.model import (
     EngineKind,
     Explanation,
     Health,
-    HealthSeen,
-    IndexSeen,
     Move,
     MoveVerdict,
-    NodeSeen,
     Observation,
+    ObservedHealth,
+    ObservedIndex,
+    ObservedNode,
+    ObservedRepository,
+    ObservedSnapshot,
     Readiness,
     Recovery,
-    RepositorySeen,
-    RetainedCopy,
+    RetentionLease,
     ShardCopy,
-    SnapshotSeen,
     Version,
-    VotingSeen,
+    VotingConfig,
 )
 from shardlift.model.abandoned_history import AbandonedHistory
-from shardlift.model.backups import Mount, mounts
+from shardlift.model.backups import Mount, find_mounted_indices
 from shardlift.model.verification import NO_VERIFICATIONS, Verifications
 from shardlift.simulator import membership, movement, snapshots
-from shardlift.simulator.deciders import may_remain, verdicts
+from shardlift.simulator.deciders import find_allocation_blockers, find_reasons_to_move
+from shardlift.simulator.entities import SimNode, SimShardCopy
 from shardlift.simulator.indices import SimIndices
-from shardlift.simulator.interceptors import Interceptor, NoInterceptor
+from shardlift.simulator.interceptors import Interceptor, NullInterceptor
 from shardlift.simulator.object_calls import SimObjects
-from shardlift.simulator.parts import Copy, SimNode
 from shardlift.simulator.restore_calls import SimRestores
 from shardlift.simulator.settings import DEFAULT_RATE
-from shardlift.simulator.world import World
+from shardlift.simulator.world import SimWorld
 
 _NO_MASTER = 503
 _DISABLED = 500
 _NOT_FOUND = 400
-_CALL_S = 0.01
-_FIRST_VOTING = 7
-_LEASES_RENEWED_S = 30.0
-_MEMBERS_KEPT = 4096
+_CALL_LATENCY_S = 0.01
+_FIRST_MAJOR_WITH_VOTING = 7
+_LEASE_RENEWAL_S = 30.0
+_NODE_CACHE_SIZE = 4096
 _READY = Readiness(deprecations=(), old_security=False)  # simulated clusters have no templates, files or clients
 _BLOCKED_READS = frozenset({"repositories", "repository_definitions", "snapshots", "snapshot_runs", "recoveries"})
 _WATERMARKS = {"low": "85%", "high": "90%", "flood_stage": "95%"}
 
 
-class _Responses(Engine):
+class _BaseSimEngine(Engine):
     """An engine client that responds from the simulated state.
 
-    Each call goes through `interceptor`, and sleeps for `_CALL_S` after doing its work. `addresses` holds the node
-    addresses that the caller expects; a node whose address has changed does not respond.
+    Each call goes through `interceptor`, and sleeps for `_CALL_LATENCY_S` after doing its work. `addresses` holds the
+    node addresses that the caller expects; a node whose address has changed does not respond.
     """
 
     def __init__(
-        self, world: World, interceptor: Interceptor | None = None, addresses: Mapping[str, str] | None = None
+        self, world: SimWorld, interceptor: Interceptor | None = None, addresses: Mapping[str, str] | None = None
     ) -> None:
         self._addresses = addresses or {}
         self._world = world
-        self._interceptor = interceptor or NoInterceptor()
-        self.indices = SimIndices(self._call)
-        self.restores = SimRestores(self._call)
-        self.objects = SimObjects(self._call)
+        self._interceptor = interceptor or NullInterceptor()
+        self.indices = SimIndices(self._simulate_call)
+        self.restores = SimRestores(self._simulate_call)
+        self.objects = SimObjects(self._simulate_call)
 
     async def observe(
         self,
@@ -82,16 +82,16 @@ class _Responses(Engine):
         verifications: Verifications = NO_VERIFICATIONS,
     ) -> Observation:
         del backups  # Always included, because they are cheap to simulate.
-        async with self._call("observe") as world:
+        async with self._simulate_call("observe") as world:
             seen = Observation(
                 at=world.clock.now(),
-                health=_health(world, timed_out=False),
-                nodes=_members(world),
+                health=_compute_health(world, timed_out=False),
+                nodes=_list_nodes(world),
                 elected=world.elected,
-                shards=_shards(world, sizes=True),
-                indices=_indices(world),
-                settings=_settings(world, _defaults(world)),
-                voting=_voting(world),
+                shards=_list_shards(world, sizes=True),
+                indices=_list_indices(world),
+                settings=_get_settings(world, _get_default_settings(world)),
+                voting=_get_voting_config(world),
                 running_snapshots=int(bool(world.snapshotting)),
                 snapshotted=None,
                 running_work=(),
@@ -99,156 +99,160 @@ class _Responses(Engine):
                 jobs=frozenset(world.jobs - world.upgrade_modes),
                 readiness=_READY if readiness else None,
             )
-            return snapshots.observed(world, seen, abandoned, verifications)
+            return snapshots.add_backup_status(world, seen, abandoned, verifications)
 
-    async def nodes(self) -> tuple[NodeSeen, ...]:
-        async with self._call("nodes") as world:
-            return _members(world)
+    async def fetch_nodes(self) -> tuple[ObservedNode, ...]:
+        async with self._simulate_call("nodes") as world:
+            return _list_nodes(world)
 
-    async def nodes_with_load(self) -> tuple[NodeSeen, ...]:
-        async with self._call("nodes_with_load") as world:
-            return _members(world)
+    async def fetch_nodes_with_load(self) -> tuple[ObservedNode, ...]:
+        async with self._simulate_call("nodes_with_load") as world:
+            return _list_nodes(world)
 
-    async def places(self) -> Mapping[str, tuple[str, int, Mapping[str, str]]]:
-        async with self._call("places") as world:
+    async def fetch_node_locations(self) -> Mapping[str, tuple[str, int, Mapping[str, str]]]:
+        async with self._simulate_call("places") as world:
             return {node.name: (f"{node.address}:9200", node.pid or 0, {}) for node in world.nodes.values() if node.up}
 
-    async def elected(self) -> str | None:
-        async with self._call("elected", master=False) as world:
+    async def fetch_elected_master(self) -> str | None:
+        async with self._simulate_call("elected", master=False) as world:
             return world.elected
 
-    async def answers(self, node: str) -> bool:
+    async def is_reachable(self, node: str) -> bool:
         try:
-            await self._interceptor.before("answers", node, effect=False)
+            await self._interceptor.before_call("answers", node, effect=False)
             self._world.advance()
             known = self._world.nodes[node]
-            answer = (known.serving or (known.stray and known.booted)) and known.pid is not None and not known.hung
-            answer = answer and self._addresses.get(node, known.address) == known.address
-            await self._done("answers", node, effect=False)
+            responds = (known.serving or (known.stray and known.booted)) and known.pid is not None and not known.hung
+            responds = responds and self._addresses.get(node, known.address) == known.address
+            await self._finish_call("answers", node, effect=False)
         except EngineError:
             return False  # The protocol does not allow this method to raise.
-        return answer
+        return responds
 
-    async def search_through(self, node: str, index: str) -> None:
-        if not await self.answers(node):
+    async def send_test_search(self, node: str, index: str) -> None:
+        if not await self.is_reachable(node):
             raise EngineError(f"{node} does not answer a search in {index}")
 
-    async def snapshot_runs(self) -> bool:
-        async with self._call("snapshot_runs") as world:
+    async def is_snapshot_running(self) -> bool:
+        async with self._simulate_call("snapshot_runs") as world:
             return bool(world.snapshotting)
 
-    async def is_stray(self, node: str) -> bool:
+    async def is_in_other_cluster(self, node: str) -> bool:
         try:
-            await self._interceptor.before("is_stray", "", effect=False)
+            await self._interceptor.before_call("is_stray", "", effect=False)
             self._world.advance()
-            stray = self._world.nodes[node].stray and self._world.nodes[node].awake
-            await self._done("is_stray", "", effect=False)
+            stray = self._world.nodes[node].stray and self._world.nodes[node].is_responsive
+            await self._finish_call("is_stray", "", effect=False)
         except EngineError:
             return False  # The protocol does not allow this method to raise.
         return stray
 
-    async def health(
+    async def fetch_health(
         self, *, wait_stable: bool = False, wait_status: Health | None = None, wait_nodes: int = 0, timeout_s: float = 0
-    ) -> HealthSeen:
+    ) -> ObservedHealth:
         """Return the cluster health, waiting up to `timeout_s` seconds for the requested conditions."""
-        await self._interceptor.before("health", "", effect=False)
+        await self._interceptor.before_call("health", "", effect=False)
         clock, until_s = self._world.clock, self._world.clock.elapsed_s() + timeout_s
         while True:  # Bounded by the timeout.
-            world = self._answering()
-            health = _health(world, timed_out=False)
-            wants = (wait_stable and not health.stable) or wait_status not in {None, health.status}
-            wants = wants or health.nodes < wait_nodes
+            world = self._require_available_cluster()
+            health = _compute_health(world, timed_out=False)
+            unmet = (wait_stable and not health.is_stable) or wait_status not in {None, health.status}
+            unmet = unmet or health.nodes < wait_nodes
             left_s = until_s - clock.elapsed_s()
-            if not wants or left_s <= 0:
+            if not unmet or left_s <= 0:
                 break
-            upcoming = world.next_event_s()
+            upcoming = world.get_next_event_time_s()
             pause_s = left_s if upcoming is None else min(left_s, upcoming - clock.elapsed_s())
             await clock.sleep(max(pause_s, 0.001))
-        await self._done("health", "", effect=False)
-        return _health(self._world, timed_out=wants and timeout_s > 0)
+        await self._finish_call("health", "", effect=False)
+        return _compute_health(self._world, timed_out=unmet and timeout_s > 0)
 
-    async def shards(self) -> tuple[ShardCopy, ...]:
-        async with self._call("shards") as world:
-            return _shards(world, sizes=False)
+    async def fetch_shards(self) -> tuple[ShardCopy, ...]:
+        async with self._simulate_call("shards") as world:
+            return _list_shards(world, sizes=False)
 
-    async def settings(self, *, defaults: bool = False) -> ClusterSettings:
-        async with self._call("settings") as world:
-            known = _defaults(world) if defaults else {}
-            return _settings(world, known)
+    async def fetch_settings(self, *, defaults: bool = False) -> ClusterSettings:
+        async with self._simulate_call("settings") as world:
+            known = _get_default_settings(world) if defaults else {}
+            return _get_settings(world, known)
 
-    async def configured(self, key: str) -> Mapping[str, str | None]:
-        async with self._call("configured") as world:
-            return {member.name: world.configured.get(key) for member in _members(world)}
+    async def fetch_node_setting(self, key: str) -> Mapping[str, str | None]:
+        async with self._simulate_call("configured") as world:
+            return {member.name: world.configured.get(key) for member in _list_nodes(world)}
 
     async def put_setting(self, layer: str, key: str, value: str | None) -> None:
-        async with self._call("put_setting", f"{layer} {key}={value}", effect=True) as world:
+        async with self._simulate_call("put_setting", f"{layer} {key}={value}", effect=True) as world:
             world.put_cluster_setting(layer, key, value)
 
     async def remove_archived_settings(self) -> None:
-        async with self._call("put_setting", "archived.*=None", effect=True) as world:
+        async with self._simulate_call("put_setting", "archived.*=None", effect=True) as world:
             for layer in ("persistent", "transient"):
                 world.put_cluster_setting(layer, "archived.*", None)
 
-    async def voting(self) -> VotingSeen | None:
-        async with self._call("voting") as world:
-            return _voting(world)
+    async def fetch_voting_config(self) -> VotingConfig | None:
+        async with self._simulate_call("voting") as world:
+            return _get_voting_config(world)
 
     async def exclude_from_voting(self, node: str) -> bool:
-        async with self._call("exclude_from_voting", node, effect=True) as world:
-            if _before_voting(world):
+        async with self._simulate_call("exclude_from_voting", node, effect=True) as world:
+            if _has_legacy_discovery(world):
                 return False
             membership.exclude_from_voting(world, node)
             return True
 
     async def clear_voting_exclusions(self) -> None:
-        async with self._call("clear_voting_exclusions", effect=True) as world:
+        async with self._simulate_call("clear_voting_exclusions", effect=True) as world:
             membership.clear_exclusions(world)
 
-    async def jobs(self) -> frozenset[str]:
-        async with self._call("jobs") as world:
+    async def fetch_active_features(self) -> frozenset[str]:
+        async with self._simulate_call("jobs") as world:
             return frozenset(world.jobs - world.upgrade_modes)
 
     async def set_upgrade_mode(self, feature: str, *, on: bool) -> None:
-        async with self._call("set_upgrade_mode", f"{feature}={on}", effect=True) as world:
+        async with self._simulate_call("set_upgrade_mode", f"{feature}={on}", effect=True) as world:
             (world.upgrade_modes.add if on else world.upgrade_modes.discard)(feature)
 
-    async def explain(self, copy: ShardCopy) -> Explanation:
-        async with self._call("explain", f"{copy.index}[{copy.shard}]") as world:
-            known = next((one for one in world.group(copy.group) if one.node == copy.node), None)
+    async def explain_allocation(self, copy: ShardCopy) -> Explanation:
+        async with self._simulate_call("explain", f"{copy.index}[{copy.shard}]") as world:
+            known = next((one for one in world.get_shard_copies(copy.group) if one.node == copy.node), None)
             if known is None:
                 raise EngineError(f"explain: no copy of {copy.index}[{copy.shard}] on {copy.node}", status=_NOT_FOUND)
-            return _explained(world, known)
+            return _explain_allocation(world, known)
 
-    async def retry_failed(self) -> None:
-        async with self._call("retry_failed", effect=True):
+    async def retry_failed_allocations(self) -> None:
+        async with self._simulate_call("retry_failed", effect=True):
             """Do nothing: simulated shard allocations never fail."""
 
-    async def try_moves(self, moves: tuple[Move, ...]) -> tuple[MoveVerdict, ...]:
-        async with self._call("try_moves") as world:
-            return tuple(_tried(world, move) for move in moves)
+    async def validate_moves(self, moves: tuple[Move, ...]) -> tuple[MoveVerdict, ...]:
+        async with self._simulate_call("try_moves") as world:
+            return tuple(_evaluate_move(world, move) for move in moves)
 
-    async def move(self, moves: tuple[Move, ...]) -> tuple[MoveVerdict, ...]:
-        async with self._call("move", effect=True) as world:
-            verdicts = tuple(_tried(world, move) for move in moves)
+    async def move_shards(self, moves: tuple[Move, ...]) -> tuple[MoveVerdict, ...]:
+        async with self._simulate_call("move", effect=True) as world:
+            verdicts = tuple(_evaluate_move(world, move) for move in moves)
             for verdict in verdicts:
                 if verdict.allowed:
-                    movement.begin_move(world, verdict.move)
+                    movement.start_manual_move(world, verdict.move)
             return verdicts
 
     async def flush(self) -> None:
-        async with self._call("flush", effect=True):
+        async with self._simulate_call("flush", effect=True):
             return
 
-    async def retained(self, node: str) -> tuple[RetainedCopy, ...]:
-        async with self._call("retained", node, master=False) as world:
-            return tuple(_retained(world, copy) for copy in world.copies_on(node) if len(world.group(copy.group)) > 1)
+    async def fetch_retention_leases(self, node: str) -> tuple[RetentionLease, ...]:
+        async with self._simulate_call("retained", node, master=False) as world:
+            return tuple(
+                _build_retained_copy(world, copy)
+                for copy in world.list_node_copies(node)
+                if len(world.get_shard_copies(copy.group)) > 1
+            )
 
-    async def in_flight(self, node: str) -> int | None:
+    async def count_in_flight_requests(self, node: str) -> int | None:
         self._world.advance()
-        return self._world.requests.get(node, 0) if self._world.nodes[node].working else None
+        return self._world.requests.get(node, 0) if self._world.nodes[node].is_active_member else None
 
-    async def recoveries(self) -> tuple[Recovery, ...]:
-        async with self._call("recoveries") as world:
+    async def fetch_recoveries(self) -> tuple[Recovery, ...]:
+        async with self._simulate_call("recoveries") as world:
             return tuple(
                 Recovery(
                     index=move.copy.index,
@@ -256,7 +260,7 @@ class _Responses(Engine):
                     source=move.source,
                     target=move.target,
                     started_at_ms=move.started_at_ms,
-                    bytes=movement.received_bytes(world, move),
+                    bytes=movement.get_received_bytes(world, move),
                     done=move.done,
                 )
                 for move in (*world.recovered, *world.moves)
@@ -265,80 +269,86 @@ class _Responses(Engine):
     async def add_repository(self, name: str, settings: Mapping[str, str]) -> None:
         """Do nothing: a simulated cluster always has one repository."""
         del settings
-        async with self._call("add_repository", name, effect=True):
+        async with self._simulate_call("add_repository", name, effect=True):
             return
 
-    async def repository_definitions(self) -> Mapping[str, Mapping[str, object]]:
-        async with self._call("repository_definitions") as world:
-            return snapshots.definitions(world)
+    async def fetch_repository_definitions(self) -> Mapping[str, Mapping[str, object]]:
+        async with self._simulate_call("repository_definitions") as world:
+            return snapshots.get_repository_definitions(world)
 
-    async def register_again(self, name: str, definition: Mapping[str, object]) -> None:
-        async with self._call("register_again", name, effect=True) as world:
-            snapshots.register(world, name, definition)
+    async def reregister_repository(self, name: str, definition: Mapping[str, object]) -> None:
+        async with self._simulate_call("register_again", name, effect=True) as world:
+            snapshots.register_repository(world, name, definition)
 
     async def verify_repository(self, name: str) -> str:
-        async with self._call("verify_repository", name) as world:  # Not a change: test files are removed again.
-            return snapshots.verify(world)
+        async with self._simulate_call(
+            "verify_repository", name
+        ) as world:  # Not a change: test files are removed again.
+            return snapshots.verify_repository(world)
 
-    async def repositories(self) -> tuple[RepositorySeen, ...]:
-        async with self._call("repositories") as world:
-            return snapshots.REPOSITORY, *snapshots.archives(world)
+    async def list_repositories(self) -> tuple[ObservedRepository, ...]:
+        async with self._simulate_call("repositories") as world:
+            return snapshots.REPOSITORY, *snapshots.list_read_only_repositories(world)
 
-    async def snapshots(self, repository: str, detailed: Collection[str] | None = None) -> tuple[SnapshotSeen, ...]:
-        async with self._call("snapshots") as world:
-            return snapshots.listed(_with_repository(world), repository, detailed)
+    async def list_snapshots(
+        self, repository: str, detailed: Collection[str] | None = None
+    ) -> tuple[ObservedSnapshot, ...]:
+        async with self._simulate_call("snapshots") as world:
+            return snapshots.list_snapshots(_require_repository_enabled(world), repository, detailed)
 
-    async def mounts(self) -> tuple[Mount, ...]:
-        async with self._call("mounts") as world:
-            return mounts({name: index.settings for name, index in world.indices.items()})
+    async def list_mounted_indices(self) -> tuple[Mount, ...]:
+        async with self._simulate_call("mounts") as world:
+            return find_mounted_indices({name: index.settings for name, index in world.indices.items()})
 
     async def take_snapshot(self, repository: str, name: str, indices: str, *, partial: bool = False) -> None:
-        async with self._call("take_snapshot", f"{repository}/{name}", effect=True) as world:
-            snapshots.begin(_with_repository(world), name, indices, may_be_empty=partial)
+        async with self._simulate_call("take_snapshot", f"{repository}/{name}", effect=True) as world:
+            snapshots.start_snapshot(_require_repository_enabled(world), name, indices, may_be_empty=partial)
 
     async def delete_snapshot(self, repository: str, name: str) -> None:
-        async with self._call("delete_snapshot", f"{repository}/{name}", effect=True) as world:
-            snapshots.delete(_with_repository(world), name)
+        async with self._simulate_call("delete_snapshot", f"{repository}/{name}", effect=True) as world:
+            snapshots.delete_snapshot(_require_repository_enabled(world), name)
 
     async def close(self) -> None:
         return None
 
     @asynccontextmanager
-    async def _call(
+    async def _simulate_call(
         self, call: str, where: str = "", *, effect: bool = False, master: bool = True
-    ) -> AsyncIterator[World]:
-        await self._interceptor.before(call, where, effect=effect)
-        if (effect or call in _BLOCKED_READS) and self._answering(master=master).recovers_at_s is not None:
+    ) -> AsyncIterator[SimWorld]:
+        await self._interceptor.before_call(call, where, effect=effect)
+        if (effect or call in _BLOCKED_READS) and self._require_available_cluster(
+            master=master
+        ).recovers_at_s is not None:
             raise EngineError(
                 "blocked by: [SERVICE_UNAVAILABLE/1/state not recovered / initialized]", status=_NO_MASTER
             )
         if effect:
-            with self._world.changing():
-                yield self._answering(master=master)
+            with self._world.lock_for_update():
+                yield self._require_available_cluster(master=master)
         else:
-            yield self._answering(master=master)
-        await self._done(call, where, effect=effect)
+            yield self._require_available_cluster(master=master)
+        await self._finish_call(call, where, effect=effect)
 
-    async def _done(self, call: str, where: str, *, effect: bool) -> None:
+    async def _finish_call(self, call: str, where: str, *, effect: bool) -> None:
         # Sleep only after the work, so that no time passes between the caller's lease check and the change.
-        await self._interceptor.after(call, where, effect=effect)
-        await self._world.clock.sleep(_CALL_S)
+        await self._interceptor.after_call(call, where, effect=effect)
+        await self._world.clock.sleep(_CALL_LATENCY_S)
 
-    def _answering(self, *, master: bool = True) -> World:
+    def _require_available_cluster(self, *, master: bool = True) -> SimWorld:
         world = self._world
         world.advance()
-        if not any(node.serving and node.working for node in world.nodes.values()):
+        if not any(node.serving and node.is_active_member for node in world.nodes.values()):
             raise EngineError("no node answers")
-        if master and (world.elected is None or not world.nodes[world.elected].working):
+        if master and (world.elected is None or not world.nodes[world.elected].is_active_member):
             raise EngineError("no elected master", status=_NO_MASTER)
         return world
 
 
-class SimEngine(RecoveryGuard, _Responses):
+class SimEngine(RecoveryGuard, _BaseSimEngine):
     """The client for simulated clusters."""
 
 
-def _with_repository(world: World) -> World:
+def _require_repository_enabled(world: SimWorld) -> SimWorld:
     """Return the simulated cluster, or raise EngineError if its snapshot repository is disabled."""
     if world.repository_disabled:
         reason = "the contents of the repository do not match its expected state; it has been disabled"
@@ -346,42 +356,46 @@ def _with_repository(world: World) -> World:
     return world
 
 
-def _before_voting(world: World) -> bool:
+def _has_legacy_discovery(world: SimWorld) -> bool:
     """Return whether any node runs Elasticsearch 6, which has no voting configuration."""
     return any(
-        node.up and node.engine is EngineKind.ELASTICSEARCH and node.version.major < _FIRST_VOTING
+        node.up and node.engine is EngineKind.ELASTICSEARCH and node.version.major < _FIRST_MAJOR_WITH_VOTING
         for node in world.nodes.values()
     )
 
 
-def _voting(world: World) -> VotingSeen | None:
-    return None if _before_voting(world) else VotingSeen(frozenset(world.voters), frozenset(world.voting_excluded))
+def _get_voting_config(world: SimWorld) -> VotingConfig | None:
+    return (
+        None
+        if _has_legacy_discovery(world)
+        else VotingConfig(frozenset(world.voters), frozenset(world.voting_excluded))
+    )
 
 
-def _defaults(world: World) -> dict[str, str]:
+def _get_default_settings(world: SimWorld) -> dict[str, str]:
     watermarks = {f"cluster.routing.allocation.disk.watermark.{key}": value for key, value in _WATERMARKS.items()}
     known = {**watermarks, "indices.recovery.max_bytes_per_sec": DEFAULT_RATE, **world.configured}
     # Like the real engines, omit defaults that are overridden through the API.
     return {key: value for key, value in known.items() if key not in world.persistent and key not in world.transient}
 
 
-def _settings(world: World, defaults: Mapping[str, str]) -> ClusterSettings:
+def _get_settings(world: SimWorld, defaults: Mapping[str, str]) -> ClusterSettings:
     if world.recovers_at_s is not None:
         return ClusterSettings({}, {}, defaults)
     return ClusterSettings(dict(world.persistent), dict(world.transient), defaults)
 
 
-def _health(world: World, *, timed_out: bool) -> HealthSeen:
+def _compute_health(world: SimWorld, *, timed_out: bool) -> ObservedHealth:
     hidden = world.recovers_at_s is not None
     count = {state: 0 if hidden else world.routing.count(state) for state in CopyState}
-    if hidden or any(copy.primary for copy in world.routing.unassigned()):
+    if hidden or any(copy.primary for copy in world.routing.list_unassigned()):
         status = Health.RED
     elif count[CopyState.UNASSIGNED] or count[CopyState.INITIALIZING]:
         status = Health.YELLOW
     else:
         status = Health.GREEN
     members = [node for node in world.nodes.values() if node.up]
-    return HealthSeen(
+    return ObservedHealth(
         status=status,
         nodes=len(members),
         active_shards=count[CopyState.STARTED] + count[CopyState.RELOCATING],
@@ -393,22 +407,22 @@ def _health(world: World, *, timed_out: bool) -> HealthSeen:
     )
 
 
-def _retained(world: World, copy: Copy) -> RetainedCopy:
+def _build_retained_copy(world: SimWorld, copy: SimShardCopy) -> RetentionLease:
     index, docs = world.indices[copy.index], max(copy.documents, 1)
     behind = docs if world.now_s < index.leases_renewed_s else 0
-    age_s = world.now_s - (index.leases_renewed_s - _LEASES_RENEWED_S)
-    return RetainedCopy(copy.index, copy.shard, docs, behind, index.copy_bytes, age_s if age_s >= 0 else None)
+    age_s = world.now_s - (index.leases_renewed_s - _LEASE_RENEWAL_S)
+    return RetentionLease(copy.index, copy.shard, docs, behind, index.copy_bytes, age_s if age_s >= 0 else None)
 
 
-def _shards(world: World, *, sizes: bool) -> tuple[ShardCopy, ...]:
+def _list_shards(world: SimWorld, *, sizes: bool) -> tuple[ShardCopy, ...]:
     if world.recovers_at_s is not None:
         return ()
-    return world.routing.observed(world.copies, world.indices, sizes=sizes)
+    return world.routing.observe_copies(world.copies, world.indices, sizes=sizes)
 
 
-def _indices(world: World) -> tuple[IndexSeen, ...]:
+def _list_indices(world: SimWorld) -> tuple[ObservedIndex, ...]:
     return tuple(
-        IndexSeen(
+        ObservedIndex(
             name=index.name,
             created_on=index.created_on,
             created_by=index.created_by,
@@ -422,12 +436,12 @@ def _indices(world: World) -> tuple[IndexSeen, ...]:
     )
 
 
-def _members(world: World) -> tuple[NodeSeen, ...]:
-    return tuple(_member(world, node) for node in world.nodes.values() if node.up and node.pid is not None)
+def _list_nodes(world: SimWorld) -> tuple[ObservedNode, ...]:
+    return tuple(_observe_node(world, node) for node in world.nodes.values() if node.up and node.pid is not None)
 
 
-def _member(world: World, node: SimNode) -> NodeSeen:
-    return _seen(
+def _observe_node(world: SimWorld, node: SimNode) -> ObservedNode:
+    return _build_node_observation(
         (node.name, node.node_id, node.ephemeral_id, node.address),
         ((world.zone_attribute, node.zone), *world.attributes.get(node.name, {}).items()),
         node.engine,
@@ -435,14 +449,14 @@ def _member(world: World, node: SimNode) -> NodeSeen:
         node.roles,
         started_at_ms=node.started_at_ms,
         disk_bytes=node.disk_bytes,
-        used_bytes=world.used_bytes(node),
+        used_bytes=world.get_used_bytes(node),
         load_1m=node.load_1m,
         writes=node.writes,
     )
 
 
-@lru_cache(maxsize=_MEMBERS_KEPT)
-def _seen(
+@lru_cache(maxsize=_NODE_CACHE_SIZE)
+def _build_node_observation(
     names: tuple[str, str, str, str],
     attributes: tuple[tuple[str, str], ...],
     engine: EngineKind,
@@ -454,10 +468,10 @@ def _seen(
     used_bytes: int,
     load_1m: float,
     writes: int,
-) -> NodeSeen:
+) -> ObservedNode:
     """Build a node observation. It is cached because few nodes of a large cluster change between polls."""
     name, node_id, ephemeral_id, address = names
-    return NodeSeen(
+    return ObservedNode(
         name=name,
         id=node_id,
         ephemeral_id=ephemeral_id,
@@ -484,30 +498,30 @@ def _seen(
     )
 
 
-def _explained(world: World, copy: Copy) -> Explanation:
+def _explain_allocation(world: SimWorld, copy: SimShardCopy) -> Explanation:
     """Simulate `_cluster/allocation/explain`, which skips the deciders for a shard copy that is moving."""
     if copy.state in (CopyState.RELOCATING, CopyState.INITIALIZING):
         return Explanation(copy.index, copy.shard, copy.primary, "yes", ())
-    against_staying = tuple(may_remain(world, copy)) if copy.node is not None else ()
+    against_staying = tuple(find_reasons_to_move(world, copy)) if copy.node is not None else ()
     against_moving: list[Decision] = []
-    answers: list[str] = []
+    results: list[str] = []
     for node in world.nodes.values():
-        if node.up and node.holds_data and node.name != copy.node:
-            here = verdicts(world, copy, node)
-            against_moving += here
-            kinds = {one.verdict for one in here}
-            answers.append("no" if "NO" in kinds else "throttled" if kinds else "yes")
-    answer = next((one for one in ("yes", "throttled") if one in answers), "no")
-    return Explanation(copy.index, copy.shard, copy.primary, answer, (*against_staying, *against_moving))
+        if node.up and node.is_data_node and node.name != copy.node:
+            decisions = find_allocation_blockers(world, copy, node)
+            against_moving += decisions
+            kinds = {one.verdict for one in decisions}
+            results.append("no" if "NO" in kinds else "throttled" if kinds else "yes")
+    result = next((one for one in ("yes", "throttled") if one in results), "no")
+    return Explanation(copy.index, copy.shard, copy.primary, result, (*against_staying, *against_moving))
 
 
-def _tried(world: World, move: Move) -> MoveVerdict:
-    copy = next((one for one in world.group((move.index, move.shard)) if one.node == move.source), None)
+def _evaluate_move(world: SimWorld, move: Move) -> MoveVerdict:
+    copy = next((one for one in world.get_shard_copies((move.index, move.shard)) if one.node == move.source), None)
     target = world.nodes.get(move.target)
     if copy is None:
         decisions = [Decision("move_allocation_command", "NO", f"no such shard on {move.source}", move.target)]
     elif target is None or not target.up:
         decisions = [Decision("move_allocation_command", "NO", "no such node", move.target)]
     else:
-        decisions = verdicts(world, copy, target)
+        decisions = find_allocation_blockers(world, copy, target)
     return MoveVerdict(move, allowed=all(one.verdict != "NO" for one in decisions), decisions=tuple(decisions))

@@ -12,10 +12,10 @@ from shardlift.text.remedy import advise
 FAULTS_MAX = 100
 
 
-def add(cluster: SimulatedCluster, fault: Fault) -> None:
+def add_fault(cluster: SimulatedCluster, fault: Fault) -> None:
     """Inject a fault. Raises UsageError if it cannot be applied, and BusyError if too many are active."""
     world = cluster.world
-    with world.changing():
+    with world.lock_for_update():
         world.advance()
         if len(cluster.faults) >= FAULTS_MAX:
             raise BusyError(
@@ -31,19 +31,19 @@ def add(cluster: SimulatedCluster, fault: Fault) -> None:
                 value=fault.node,
                 remedy="specify one of its nodes",
             )
-        _begin(cluster, fault)
+        _apply_fault(cluster, fault)
         cluster.faults[fault.id] = fault
 
 
-def listed(cluster: SimulatedCluster) -> tuple[Fault, ...]:
+def list_faults(cluster: SimulatedCluster) -> tuple[Fault, ...]:
     """Return the active faults, oldest first."""
     cluster.world.advance()
     return tuple(cluster.faults.values())
 
 
-def clear(cluster: SimulatedCluster, fault_id: str | None) -> tuple[Fault, ...]:
+def clear_faults(cluster: SimulatedCluster, fault_id: str | None) -> tuple[Fault, ...]:
     """Remove one fault or all faults, undo their effects, and return them. Raises NotFoundError."""
-    with cluster.world.changing():
+    with cluster.world.lock_for_update():
         cluster.world.advance()
         if fault_id is not None and fault_id not in cluster.faults:
             raise NotFoundError(
@@ -55,69 +55,69 @@ def clear(cluster: SimulatedCluster, fault_id: str | None) -> tuple[Fault, ...]:
         ended = [fault for fault in cluster.faults.values() if fault_id in {None, fault.id}]
         for fault in ended:
             del cluster.faults[fault.id]
-            _end(cluster, fault)
+            _revert_fault(cluster, fault)
         return tuple(ended)
 
 
-def fail_step(cluster: SimulatedCluster, node: str, order: int) -> None:
+def trigger_step_fault(cluster: SimulatedCluster, node: str, order: int) -> None:
     """Raise DriverError if an injected fault matches this sub-step."""
     cluster.world.advance()
-    fault = next((one for one in cluster.faults.values() if _fails(one, node, order)), None)
+    fault = next((one for one in cluster.faults.values() if _is_fault_for_step(one, node, order)), None)
     if fault is None:
         return
-    with cluster.world.changing():
-        left = _used(cluster, fault)
-    more = "each time" if left is None else f"{left} more times"
+    with cluster.world.lock_for_update():
+        remaining = _consume_fault(cluster, fault)
+    more = "each time" if remaining is None else f"{remaining} more times"
     raise DriverError(
         fault.message or f"fault {fault.id} failed this sub-step",
         remedy="retry the task: this fault has expired"
-        if left == 0
+        if remaining == 0
         else advise("run `shardlift fault clear CLUSTER {}`, then try again; otherwise it fails {}", fault.id, more),
     )
 
 
-def fault_of_call(cluster: SimulatedCluster, call: str) -> Fault | None:
+def consume_call_fault(cluster: SimulatedCluster, call: str) -> Fault | None:
     """Return the fault injected into a CSS API call and count it as triggered, or return None if there is none."""
     cluster.world.advance()
     fault = next((one for one in cluster.faults.values() if one.kind is FaultKind.CALL and one.call == call), None)
     if fault is not None:
-        with cluster.world.changing():
-            _used(cluster, fault)
+        with cluster.world.lock_for_update():
+            _consume_fault(cluster, fault)
     return fault
 
 
-def started(cluster: SimulatedCluster, node: str) -> None:
+def record_start_attempt(cluster: SimulatedCluster, node: str) -> None:
     """Count a start attempt against the node's startup fault, and remove the fault once it is exhausted."""
     fault = next((one for one in cluster.faults.values() if one.kind is FaultKind.NO_START and one.node == node), None)
     if fault is not None and fault.times is not None:
-        with cluster.world.changing():
-            if _used(cluster, fault) == 0:
-                _end(cluster, fault)
+        with cluster.world.lock_for_update():
+            if _consume_fault(cluster, fault) == 0:
+                _revert_fault(cluster, fault)
 
 
-def _fails(fault: Fault, node: str, order: int) -> bool:
+def _is_fault_for_step(fault: Fault, node: str, order: int) -> bool:
     return fault.kind is FaultKind.STEP and fault.order == order and fault.node in {None, node}
 
 
-def _used(cluster: SimulatedCluster, fault: Fault) -> int | None:
+def _consume_fault(cluster: SimulatedCluster, fault: Fault) -> int | None:
     """Decrement a fault's remaining count and return it, or return None if the fault has no limit."""
     if fault.times is None:
         return None
-    left = fault.times - 1
-    if left:
-        cluster.faults[fault.id] = replace(fault, times=left)
+    remaining = fault.times - 1
+    if remaining:
+        cluster.faults[fault.id] = replace(fault, times=remaining)
     else:
         cluster.faults.pop(fault.id, None)
-    return left
+    return remaining
 
 
-def _begin(cluster: SimulatedCluster, fault: Fault) -> None:
+def _apply_fault(cluster: SimulatedCluster, fault: Fault) -> None:
     world, name = cluster.world, fault.node or ""
     node = world.nodes.get(name)
     match fault.kind:
         case FaultKind.SLOW if node is not None:
             node.slowness = fault.factor or 1.0
-            world.changed()
+            world.reroute()
         case FaultKind.NO_START if node is not None:
             node.starts = False
         case FaultKind.DIES if node is not None:
@@ -136,7 +136,7 @@ def _begin(cluster: SimulatedCluster, fault: Fault) -> None:
             return
 
 
-def _end(cluster: SimulatedCluster, fault: Fault) -> None:
+def _revert_fault(cluster: SimulatedCluster, fault: Fault) -> None:
     world, name = cluster.world, fault.node or ""
     others = [one for one in cluster.faults.values() if one.kind is fault.kind and one.node == name]
     if (node := world.nodes.get(name)) is None or (others and fault.kind is not FaultKind.SLOW):
@@ -144,7 +144,7 @@ def _end(cluster: SimulatedCluster, fault: Fault) -> None:
     match fault.kind:
         case FaultKind.SLOW:
             node.slowness = (others[-1].factor or 1.0) if others else 1.0
-            world.changed()
+            world.reroute()
         case FaultKind.NO_START:
             node.starts = True
         case FaultKind.DIES if node.pid is None:

@@ -1,4 +1,4 @@
-"""The simulated implementation of `engine.protocol.Indices`."""
+"""The simulated implementation of `engine.protocol.IndicesApi`."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from shardlift.errors import EngineError
 from shardlift.model import IndexBody, ReindexTask
 from shardlift.model.read_filters import ReadFilters
 from shardlift.simulator import reindexing
-from shardlift.simulator.parts import IndexSpec, SimIndex
-from shardlift.simulator.world import World
+from shardlift.simulator.entities import IndexSpec, SimIndex
+from shardlift.simulator.world import SimWorld
 
 _BAD_REQUEST = 400
 _SHARDS, _REPLICAS = "index.number_of_shards", "index.number_of_replicas"
 
-Calling = Callable[..., AbstractAsyncContextManager[World]]
+CallWrapper = Callable[..., AbstractAsyncContextManager[SimWorld]]
 
 
 class SimIndices:
@@ -25,21 +25,23 @@ class SimIndices:
     Reindexing requires the source and target to have the same number of shards.
     """
 
-    def __init__(self, call: Calling) -> None:
+    def __init__(self, call: CallWrapper) -> None:
         self._call = call
 
-    async def read(self, name: str) -> IndexBody | None:
+    async def fetch_index(self, name: str) -> IndexBody | None:
         async with self._call("read_index", name) as world:
             index = world.indices.get(name)
-            return None if index is None else _body(index)
+            return None if index is None else _build_index_body(index)
 
-    async def marked(self) -> tuple[IndexBody, ...]:
+    async def list_rebuilt_indices(self) -> tuple[IndexBody, ...]:
         async with self._call("marked_indices") as world:
-            return tuple(_body(one) for one in world.indices.values() if "shardlift" in one.mappings.get("_meta", {}))
+            return tuple(
+                _build_index_body(one) for one in world.indices.values() if "shardlift" in one.mappings.get("_meta", {})
+            )
 
     async def create(self, body: IndexBody) -> None:
         async with self._call("create_index", body.name, effect=True) as world:
-            _create(world, body)
+            _create_index(world, body)
 
     async def delete(self, name: str) -> None:
         async with self._call("delete_index", name, effect=True) as world:
@@ -57,34 +59,36 @@ class SimIndices:
 
     async def count(self, name: str) -> int:
         async with self._call("count", name) as world:
-            return reindexing.count(world, name)
+            return reindexing.count_documents(world, name)
 
-    async def count_stored(self, name: str, primaries: int) -> int:  # noqa: ARG002
+    async def count_stored_documents(self, name: str, primaries: int) -> int:  # noqa: ARG002
         async with self._call("count_stored", name) as world:
-            return reindexing.count(world, name)
+            return reindexing.count_documents(world, name)
 
     async def has_only_empty_documents(self, name: str) -> bool:  # noqa: ARG002
         return False
 
-    async def read_filters(self) -> ReadFilters:
+    async def fetch_read_filters(self) -> ReadFilters:
         """Return no filters, because simulated clusters have no security."""
         return ReadFilters()
 
-    async def begin_reindex(self, old: str, new: str, per_second: int) -> str:
+    async def start_reindex(self, old: str, new: str, per_second: int) -> str:
         async with self._call("begin_reindex", f"{old} {new}", effect=True) as world:
-            return reindexing.begin(world, old, new, per_second)
+            return reindexing.start_reindex(world, old, new, per_second)
 
-    async def find_reindex(self, new: str) -> str | None:
+    async def find_reindex_task(self, new: str) -> str | None:
         async with self._call("find_reindex", new) as world:
             found = (task for task, one in world.reindexing.items() if one.running and one.new == new)
             return next(found, None)
 
-    async def reindex_task(self, task: str) -> ReindexTask:
+    async def fetch_reindex_task(self, task: str) -> ReindexTask:
         async with self._call("reindex_task", task) as world:
             found = world.reindexing.get(task)
             if found is None:
                 return ReindexTask(0, 0, running=False, failure="the engine has lost the task")
-            return ReindexTask(int(reindexing.copied(world, found)), found.total, found.running, found.failure)
+            return ReindexTask(
+                int(reindexing.count_copied_documents(world, found)), found.total, found.running, found.failure
+            )
 
     async def rethrottle(self, task: str, per_second: int) -> None:
         async with self._call("rethrottle", task, effect=True) as world:
@@ -105,37 +109,37 @@ class SimIndices:
             world.indices[new].aliases = {name: dict(fields) for name, fields in aliases.items()}
             world.indices[new].used = True
 
-    async def write_index(self, data_stream: str) -> str:
+    async def fetch_write_index(self, data_stream: str) -> str:
         async with self._call("write_index", data_stream) as world:
-            return _newest(world, data_stream).name
+            return _get_write_index(world, data_stream).name
 
     async def rollover(self, name: str, index: str) -> None:
         async with self._call("rollover", name, effect=True) as world:
             if world.indices[index].rolled_over_ms is not None:
                 return
             written = (one for one in world.indices.values() if one.aliases.get(name, {}).get("is_write_index"))
-            newest = next(written, None) or _newest(world, name)
+            newest = next(written, None) or _get_write_index(world, name)
             stem, _, generation = newest.name.rpartition("-")
-            following = f"{stem}-{int(generation) + 1:06}"
-            _create(world, IndexBody(following, _body(newest).settings, newest.mappings))
-            begun = world.indices[following]
-            begun.data_stream, begun.used = newest.data_stream, True
+            next_name = f"{stem}-{int(generation) + 1:06}"
+            _create_index(world, IndexBody(next_name, _build_index_body(newest).settings, newest.mappings))
+            created = world.indices[next_name]
+            created.data_stream, created.used = newest.data_stream, True
             if name in newest.aliases:
-                begun.aliases[name], newest.aliases[name] = {"is_write_index": True}, {"is_write_index": False}
+                created.aliases[name], newest.aliases[name] = {"is_write_index": True}, {"is_write_index": False}
             newest.used, newest.rolled_over_ms = False, int(world.now_s * 1000)
 
-    async def rolled_over_ms(self, name: str) -> int | None:
+    async def fetch_rollover_time_ms(self, name: str) -> int | None:
         async with self._call("rolled_over_ms", name) as world:
             return world.indices[name].rolled_over_ms
 
-    async def replace_in_stream(self, data_stream: str, old: str, new: str) -> None:
+    async def replace_backing_index(self, data_stream: str, old: str, new: str) -> None:
         async with self._call("replace_in_stream", f"{old} {new}", effect=True) as world:
-            if world.indices[old].data_stream != data_stream or _newest(world, data_stream).name == old:
+            if world.indices[old].data_stream != data_stream or _get_write_index(world, data_stream).name == old:
                 raise EngineError(f"POST /_data_stream/_modify: cannot remove [{old}]", status=_BAD_REQUEST)
             world.indices[old].data_stream, world.indices[new].data_stream = None, data_stream
 
 
-def _create(world: World, body: IndexBody) -> None:
+def _create_index(world: SimWorld, body: IndexBody) -> None:
     if body.name in world.indices:
         raise EngineError(f"resource_already_exists_exception: index [{body.name}]", status=_BAD_REQUEST)
     settings = {
@@ -146,12 +150,12 @@ def _create(world: World, body: IndexBody) -> None:
     world.indices[body.name].mappings, world.indices[body.name].used = dict(body.mappings), False
 
 
-def _newest(world: World, data_stream: str) -> SimIndex:
+def _get_write_index(world: SimWorld, data_stream: str) -> SimIndex:
     """Return the write index of a data stream. Indices added to it later lack the `.ds-` prefix and are ignored."""
     found = [one for one in world.indices.values() if one.data_stream == data_stream and one.name.startswith(".ds-")]
     return max(found, key=lambda one: one.name)
 
 
-def _body(index: SimIndex) -> IndexBody:
+def _build_index_body(index: SimIndex) -> IndexBody:
     own = {_SHARDS: str(index.primaries), _REPLICAS: str(index.replicas), "index.uuid": f"uuid-of-{index.name}"}
     return IndexBody(index.name, {**index.settings, **own}, index.mappings, index.aliases, index.data_stream)

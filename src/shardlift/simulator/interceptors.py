@@ -16,18 +16,18 @@ class Interceptor(Protocol):
     Nothing else sleeps before a change, so no time passes between the caller's last lease check and the change.
     """
 
-    async def before(self, call: str, where: str, *, effect: bool) -> None:
+    async def before_call(self, call: str, where: str, *, effect: bool) -> None:
         """Run before the call reads or changes anything."""
 
-    async def after(self, call: str, where: str, *, effect: bool) -> None:
+    async def after_call(self, call: str, where: str, *, effect: bool) -> None:
         """Run after the call has done its work, but before the caller receives the result."""
 
 
-class NoInterceptor:
+class NullInterceptor:
     """An interceptor that lets every call through."""
 
-    async def before(self, call: str, where: str, *, effect: bool) -> None:
+    async def before_call(self, call: str, where: str, *, effect: bool) -> None:
         """Do nothing."""
 
-    async def after(self, call: str, where: str, *, effect: bool) -> None:
+    async def after_call(self, call: str, where: str, *, effect: bool) -> None:
         """Do nothing."""

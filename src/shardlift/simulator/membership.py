@@ -15,102 +15,102 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from shardlift.simulator import folders, movement
-from shardlift.simulator.parts import Due, SimNode
-from shardlift.simulator.state import ClusterState
+from shardlift.simulator import data_dirs, movement
+from shardlift.simulator.entities import ScheduledEvent, SimNode
+from shardlift.simulator.state import SimClusterState
 
-_NOTICED_DEAD_S = 0.5
-_NOTICED_HUNG_S = 30.0
+_DEAD_DETECTION_S = 0.5
+_HUNG_DETECTION_S = 30.0
 _ELECTION_S = 0.8
 # Removing a departed voter takes two cluster state publications: the node list, then the voting configuration.
-_RECONFIGURED_S = 0.3
-_JOIN_AGAIN_S = 1.0
-_START_FAILS_S = 1.0
-_FEWEST_VOTERS = 3
-_ASK = "ask"
+_RECONFIGURATION_S = 0.3
+_JOIN_RETRY_S = 1.0
+_START_FAILURE_S = 1.0
+_VOTERS_MIN = 3
+_JOIN_RETRY_EVENT = "ask"
 
 
-def begin(cluster: ClusterState, node: SimNode) -> None:
-    node.pid = cluster.new_number() + 1000
-    node.ephemeral_id = f"e{cluster.new_number()}"
+def start_process(cluster: SimClusterState, node: SimNode) -> None:
+    node.pid = cluster.allocate_number() + 1000
+    node.ephemeral_id = f"e{cluster.allocate_number()}"
     node.hung = False
-    node.started_at_ms = cluster.wall_ms(cluster.now_s)
+    node.started_at_ms = cluster.to_wall_time_ms(cluster.now_s)
     node.writes = 0
     node.cold, node.remembers = True, False
     pid = node.pid
-    if node.starts and node.fails_with != node.image_id and not folders.too_new(node):
-        cluster.later(node.boot_s * node.slowness, "booted", node.name, pid)
+    if node.starts and node.fails_with != node.image_id and not data_dirs.has_newer_data(node):
+        cluster.schedule_event(node.boot_s * node.slowness, "booted", node.name, pid)
     else:
-        cluster.later(_START_FAILS_S, "start_failed", node.name, pid)
+        cluster.schedule_event(_START_FAILURE_S, "start_failed", node.name, pid)
 
 
-def end(cluster: ClusterState, node: SimNode) -> None:
+def stop_process(cluster: SimClusterState, node: SimNode) -> None:
     """Stop a node's process, keeping its data on disk. The other nodes do not detect this yet."""
-    folders.close(cluster, node)
+    data_dirs.persist_node_state(cluster, node)
     node.pid, node.serving, node.hung, node.booted = None, False, False, False
-    cluster.keep(node)
+    cluster.persist_node_copies(node)
 
 
-def notice(cluster: ClusterState, node: SimNode) -> None:
+def schedule_node_removal(cluster: SimClusterState, node: SimNode) -> None:
     """Schedule the removal of an unresponsive node after the fault detection delay."""
     hung_pid = (node.pid or 0) if node.hung else 0
-    cluster.later(_NOTICED_HUNG_S if node.hung else _NOTICED_DEAD_S, "gone", node.name, hung_pid)
+    cluster.schedule_event(_HUNG_DETECTION_S if node.hung else _DEAD_DETECTION_S, "gone", node.name, hung_pid)
 
 
-def wake(cluster: ClusterState, node: SimNode) -> None:
+def resume_hung_node(cluster: SimClusterState, node: SimNode) -> None:
     """Resume a hung node. If the cluster has removed it, it rejoins with its data."""
     if not node.hung:
         return
     node.hung = False
     if node.up and cluster.elected is None:
-        cluster.later(_ELECTION_S, "elect")  # its vote may complete the majority
-    _ask_again(cluster)
+        cluster.schedule_event(_ELECTION_S, "elect")  # its vote may complete the majority
+    _schedule_join_retry(cluster)
 
 
-def leave(cluster: ClusterState, node: SimNode) -> None:
+def leave_cluster(cluster: SimClusterState, node: SimNode) -> None:
     if not node.up:
         return
-    cluster.keep(node)
+    cluster.persist_node_copies(node)
     node.up = False
-    movement.node_left(cluster, node)
+    movement.handle_node_left(cluster, node)
     if cluster.elected == node.name or not _can_publish(cluster):
         cluster.elected = None
     if cluster.elected is None:
-        cluster.later(_ELECTION_S, "elect")
+        cluster.schedule_event(_ELECTION_S, "elect")
     else:
-        cluster.later(_RECONFIGURED_S, "reconfigure")
+        cluster.schedule_event(_RECONFIGURATION_S, "reconfigure")
     movement.reroute(cluster)
 
 
-def exclude_from_voting(cluster: ClusterState, name: str) -> None:
+def exclude_from_voting(cluster: SimClusterState, name: str) -> None:
     cluster.voting_excluded.add(name)
-    reconfigure(cluster)
-    if cluster.elected == name and any(_able(cluster, node) for node in cluster.nodes.values()):
+    reconfigure_voters(cluster)
+    if cluster.elected == name and any(_is_electable(cluster, node) for node in cluster.nodes.values()):
         cluster.elected = None
-        cluster.later(_ELECTION_S, "elect")
+        cluster.schedule_event(_ELECTION_S, "elect")
 
 
-def clear_exclusions(cluster: ClusterState) -> None:
+def clear_exclusions(cluster: SimClusterState) -> None:
     cluster.voting_excluded.clear()
-    reconfigure(cluster)
+    reconfigure_voters(cluster)
 
 
-def reconfigure(cluster: ClusterState) -> None:
+def reconfigure_voters(cluster: SimClusterState) -> None:
     """Update the voting configuration to match the cluster's nodes, if the master has a majority.
 
     Nodes that are waiting to join retry, because their votes may complete the majority.
     """
-    _ask_again(cluster)
+    _schedule_join_retry(cluster)
     if cluster.elected is None or not _can_publish(cluster):
         return
-    by_id = {node.node_id: node for node in cluster.nodes.values() if node.eligible}
+    by_id = {node.node_id: node for node in cluster.nodes.values() if node.is_master_eligible}
     remaining = [one for one in cluster.voters if one not in by_id or by_id[one].name not in cluster.voting_excluded]
     live = [
         node
         for node in cluster.nodes.values()
-        if node.up and node.eligible and node.name not in cluster.voting_excluded
+        if node.up and node.is_master_eligible and node.name not in cluster.voting_excluded
     ]
-    size = max(_odd(len(live)), min(_FEWEST_VOTERS, _odd(len(remaining))))
+    size = max(_round_down_to_odd(len(live)), min(_VOTERS_MIN, _round_down_to_odd(len(remaining))))
     ids = [node.node_id for node in live]
     first = [one for one in ids if one == cluster.nodes[cluster.elected].node_id]
     order = [*first, *(one for one in remaining if one in ids), *ids, *remaining]
@@ -120,37 +120,37 @@ def reconfigure(cluster: ClusterState) -> None:
         cluster.voters = tuple(wanted)
 
 
-def _can_publish(cluster: ClusterState) -> bool:
+def _can_publish(cluster: SimClusterState) -> bool:
     """Return whether the responsive members have a majority in the voting configuration."""
-    return cluster.quorum_without(())
+    return cluster.has_quorum_without(())
 
 
-def _odd(count: int) -> int:
+def _round_down_to_odd(count: int) -> int:
     return count if count % 2 else max(count - 1, 0)
 
 
-def _able(cluster: ClusterState, node: SimNode) -> bool:
-    return node.awake and node.node_id in cluster.voters and node.name not in cluster.voting_excluded
+def _is_electable(cluster: SimClusterState, node: SimNode) -> bool:
+    return node.is_responsive and node.node_id in cluster.voters and node.name not in cluster.voting_excluded
 
 
-def _elect(cluster: ClusterState) -> str:
+def _elect_master(cluster: SimClusterState) -> str:
     if cluster.elected is not None:
         return ""
-    votes = sum(node.awake and node.node_id in cluster.voters for node in cluster.nodes.values())
-    able = [node for node in cluster.nodes.values() if _able(cluster, node)]
-    if 2 * votes <= len(cluster.voters) or not able:
+    votes = sum(node.is_responsive and node.node_id in cluster.voters for node in cluster.nodes.values())
+    candidates = [node for node in cluster.nodes.values() if _is_electable(cluster, node)]
+    if 2 * votes <= len(cluster.voters) or not candidates:
         return ""
     # A node in the cluster wins over one that has just booted, because its cluster state is newer.
-    elected = min(able, key=lambda node: (not node.up, node.folder.returned))
-    folders.elected(cluster, elected)
+    elected = min(candidates, key=lambda node: (not node.up, node.folder.returned))
+    data_dirs.recover_cluster_state(cluster, elected)
     cluster.elected = elected.name
     elected.up = elected.serving = True
-    reconfigure(cluster)
+    reconfigure_voters(cluster)
     movement.reroute(cluster)
     return f"{cluster.elected} is elected master"
 
 
-def _state_recovered(cluster: ClusterState) -> str:
+def _handle_state_recovery(cluster: SimClusterState) -> str:
     if cluster.recovers_at_s is None or cluster.now_s < cluster.recovers_at_s:
         return ""  # the cluster has restarted again
     cluster.recovers_at_s = None
@@ -158,12 +158,12 @@ def _state_recovered(cluster: ClusterState) -> str:
     return "the cluster state is recovered"
 
 
-def _reconfigured(cluster: ClusterState) -> str:
-    reconfigure(cluster)
+def _handle_reconfiguration(cluster: SimClusterState) -> str:
+    reconfigure_voters(cluster)
     return ""
 
 
-def _gone(cluster: ClusterState, name: str, hung_pid: int) -> str:
+def _handle_node_failure(cluster: SimClusterState, name: str, hung_pid: int) -> str:
     """Remove an unresponsive node from the cluster, unless it was hung and has since resumed or restarted.
 
     `hung_pid` is the ID of the hung process, or 0 if the process had exited.
@@ -171,19 +171,19 @@ def _gone(cluster: ClusterState, name: str, hung_pid: int) -> str:
     node = cluster.nodes[name]
     if not node.up or (hung_pid and not (node.hung and node.pid == hung_pid)):
         return ""
-    leave(cluster, node)
+    leave_cluster(cluster, node)
     return f"{name} has left the cluster"
 
 
-def _booted(cluster: ClusterState, name: str, pid: int) -> str:
+def _handle_node_boot(cluster: SimClusterState, name: str, pid: int) -> str:
     node = cluster.nodes[name]
     if node.pid != pid:
         return ""
     node.booted = True
-    return "" if node.hung else _joins(cluster, name, pid)
+    return "" if node.hung else _join_cluster(cluster, name, pid)
 
 
-def _joins(cluster: ClusterState, name: str, pid: int) -> str:
+def _join_cluster(cluster: SimClusterState, name: str, pid: int) -> str:
     """Add a booted node to the cluster. The node keeps waiting until there is a master with a majority.
 
     If all other nodes are newer, they reject it only if they have a majority without it. Otherwise they could never
@@ -194,44 +194,44 @@ def _joins(cluster: ClusterState, name: str, pid: int) -> str:
         return ""
     if cluster.elected is None:
         # Its vote may complete the majority.
-        _elect(cluster)
-    if cluster.elected is None or not cluster.quorum_awake():
+        _elect_master(cluster)
+    if cluster.elected is None or not cluster.has_responsive_quorum():
         return ""
     others = [one for one in cluster.nodes.values() if one.up and one is not node]
-    if others and _can_publish(cluster) and all(_past(one, node) for one in others):
+    if others and _can_publish(cluster) and all(_has_newer_major_version(one, node) for one in others):
         node.log.append(f"refused to join: all other nodes are newer than {node.version}")
         return f"{node.name} is refused: the cluster is newer"
     node.up = node.serving = True
-    folders.joined(node)
-    reconfigure(cluster)
-    movement.node_joined(cluster, node)
+    data_dirs.sync_cluster_state(node)
+    reconfigure_voters(cluster)
+    movement.handle_node_joined(cluster, node)
     movement.reroute(cluster)
     return f"{node.name} has joined as {node.engine} {node.version}"
 
 
-def _ask_again(cluster: ClusterState) -> None:
+def _schedule_join_retry(cluster: SimClusterState) -> None:
     """Schedule another join attempt for all nodes that are waiting for a master."""
-    if not any(_waits(node) for node in cluster.nodes.values()):
+    if not any(_is_waiting_to_join(node) for node in cluster.nodes.values()):
         return
-    if not any(isinstance(event, Due) and event.name == _ASK for _, _, event in cluster.due):
-        cluster.later(_JOIN_AGAIN_S, _ASK)
+    if not any(isinstance(event, ScheduledEvent) and event.name == _JOIN_RETRY_EVENT for _, _, event in cluster.due):
+        cluster.schedule_event(_JOIN_RETRY_S, _JOIN_RETRY_EVENT)
 
 
-def _asked(cluster: ClusterState) -> str:
-    waiting = [(node.name, node.pid or 0) for node in cluster.nodes.values() if _waits(node)]
-    return "; ".join(line for name, pid in waiting if (line := _joins(cluster, name, pid)))
+def _retry_joins(cluster: SimClusterState) -> str:
+    waiting = [(node.name, node.pid or 0) for node in cluster.nodes.values() if _is_waiting_to_join(node)]
+    return "; ".join(line for name, pid in waiting if (line := _join_cluster(cluster, name, pid)))
 
 
-def _waits(node: SimNode) -> bool:
-    return node.awake and not node.up and not node.stray
+def _is_waiting_to_join(node: SimNode) -> bool:
+    return node.is_responsive and not node.up and not node.stray
 
 
-def _start_failed(cluster: ClusterState, name: str, pid: int) -> str:
+def _handle_start_failure(cluster: SimClusterState, name: str, pid: int) -> str:
     node = cluster.nodes[name]
     if node.pid != pid:
         return ""
     node.pid = None
-    if folders.too_new(node):
+    if data_dirs.has_newer_data(node):
         node.log.append(f"cannot downgrade a node to version [{node.version}]: a newer one has opened its data")
     elif node.fails_with == node.image_id:
         node.folder.opened_by = node.release
@@ -243,17 +243,17 @@ def _start_failed(cluster: ClusterState, name: str, pid: int) -> str:
 
 # These names are stored in simulation files and must not change.
 EVENTS: dict[str, Callable[..., str]] = {
-    "booted": _booted,
-    "start_failed": _start_failed,
-    "gone": _gone,
-    "joins": _joins,  # Appears only in files from earlier releases.
-    _ASK: _asked,
-    "elect": _elect,
-    "reconfigure": _reconfigured,
-    "state_recovered": _state_recovered,
+    "booted": _handle_node_boot,
+    "start_failed": _handle_start_failure,
+    "gone": _handle_node_failure,
+    "joins": _join_cluster,  # Appears only in files from earlier releases.
+    _JOIN_RETRY_EVENT: _retry_joins,
+    "elect": _elect_master,
+    "reconfigure": _handle_reconfiguration,
+    "state_recovered": _handle_state_recovery,
 }
 
 
-def _past(one: SimNode, node: SimNode) -> bool:
+def _has_newer_major_version(other: SimNode, node: SimNode) -> bool:
     """Return whether the first node has a newer major version. OpenSearch is always newer than Elasticsearch."""
-    return (one.release[0], one.version.major) > (node.release[0], node.version.major)
+    return (other.release[0], other.version.major) > (node.release[0], node.version.major)

@@ -13,120 +13,128 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Sequence
 
-from shardlift.model import AWARE_OF, REBALANCE, CopyState
+from shardlift.model import AWARENESS_ATTRIBUTES, REBALANCE, CopyState
 from shardlift.model import Move as Wish
-from shardlift.model.values.numbers import duration
-from shardlift.simulator.deciders import allowed, immovable, may_remain, takes_none, unsuitable
-from shardlift.simulator.parts import Copy, Data, Flow, Group, Move, SimIndex, SimNode
-from shardlift.simulator.settings import own_filters
-from shardlift.simulator.state import ClusterState
+from shardlift.model.values.numbers import parse_duration
+from shardlift.simulator.deciders import (
+    can_allocate,
+    find_reasons_to_move,
+    is_copy_blocked,
+    is_node_blocked,
+    iter_nodes_to_evacuate,
+)
+from shardlift.simulator.entities import ShardData, ShardId, SimIndex, SimNode, SimRecovery, SimShardCopy, TransferRates
+from shardlift.simulator.settings import get_index_filters
+from shardlift.simulator.state import SimClusterState
 
 # Publishing and applying two cluster states: the one that assigns the copy, and the one that starts it.
-_ASSIGNED_S = 0.55
+_ASSIGNMENT_DELAY_S = 0.55
 # The master applies a cluster state after all others. If it is the source, the target's first request comes too early,
 # and the source waits (OpenSearch waitForAssignmentPropagate; Elasticsearch half as long).
-_MASTER_APPLIES_S = 1.0
-_OPENED_S = 0.024
-_MOMENT_S = 1e-6
+_MASTER_APPLY_DELAY_S = 1.0
+_COPY_OVERHEAD_S = 0.024
+_EPSILON_S = 1e-6
 _REPLAY_BYTES = 4096
-_DELAYED_S = 60.0
-_REBALANCES = 2
-_UNEVEN = 2
+_DELAYED_TIMEOUT_S = 60.0
+_CONCURRENT_REBALANCES = 2
+_IMBALANCE_MIN = 2
 
 
-def reroute(cluster: ClusterState) -> None:
+def reroute(cluster: SimClusterState) -> None:
     """Start the recoveries and relocations that the settings require and the deciders allow."""
     if cluster.elected is None or cluster.recovers_at_s is not None:
         return
-    _expand(cluster)
-    for copy in cluster.routing.unassigned():
+    _auto_expand_replicas(cluster)
+    for copy in cluster.routing.list_unassigned():
         if copy.primary:
             _assign_primary(cluster, copy)
-    replicas = [copy for copy in cluster.routing.unassigned() if not copy.primary]
-    holders = _holders(cluster) if replicas else {}
+    replicas = [copy for copy in cluster.routing.list_unassigned() if not copy.primary]
+    holders = _find_nodes_with_data(cluster) if replicas else {}
     for copy in replicas:
         _assign_replica(cluster, copy, holders.get(copy.group, ()))
-    for copy in maybe_unwanted(cluster):
-        if copy.state is CopyState.STARTED and may_remain(cluster, copy):
-            _begin_on_best_node(cluster, copy)
+    for copy in find_relocation_candidates(cluster):
+        if copy.state is CopyState.STARTED and find_reasons_to_move(cluster, copy):
+            _allocate_to_best_node(cluster, copy)
     _rebalance(cluster)
-    _plan_next(cluster)
+    _schedule_transfer_event(cluster)
 
 
-def maybe_unwanted(cluster: ClusterState) -> list[Copy]:
+def find_relocation_candidates(cluster: SimClusterState) -> list[SimShardCopy]:
     """Return the shard copies that may have to leave their nodes, in routing table order.
 
     These are the copies on excluded or full nodes, and those of indices with filters. All copies are returned if
     allocation awareness is enabled, or if the low watermark is above the high one.
     """
-    rules = cluster.in_force
-    if rules.low_percent > rules.high_percent or rules.value(AWARE_OF):
+    rules = cluster.effective_settings
+    if rules.low_percent > rules.high_percent or rules.get(AWARENESS_ATTRIBUTES):
         return [*cluster.copies]
-    found = {copy for node in unsuitable(cluster) for copy in cluster.routing.placed(node.name)}
+    found = {
+        copy for node in iter_nodes_to_evacuate(cluster) for copy in cluster.routing.get_allocated_copies(node.name)
+    }
     for index in cluster.indices.values():
-        if own_filters(index):
+        if get_index_filters(index):
             for shard in range(index.primaries):
-                found.update(cluster.group((index.name, shard)))
+                found.update(cluster.get_shard_copies((index.name, shard)))
     return sorted(found, key=lambda copy: copy.number)
 
 
-def node_left(cluster: ClusterState, node: SimNode) -> None:
+def handle_node_left(cluster: SimClusterState, node: SimNode) -> None:
     """Unassign a departed node's shard copies, promote replicas of its primaries, and cancel its recoveries."""
     for move in [one for one in cluster.moves if node.name in (one.source, one.target, one.copy.node)]:
-        _cancel(cluster, move)
-    for copy in cluster.copies_on(node.name):
+        _cancel_recovery(cluster, move)
+    for copy in cluster.list_node_copies(node.name):
         cluster.routing.put(copy, CopyState.UNASSIGNED, reason="NODE_LEFT")
-        copy.delayed_until_s = cluster.now_s + _delay_s(cluster, copy)
-        cluster.later(_delay_s(cluster, copy), "reroute")
-    for copy in cluster.routing.unassigned():
+        copy.delayed_until_s = cluster.now_s + _get_allocation_delay_s(cluster, copy)
+        cluster.schedule_event(_get_allocation_delay_s(cluster, copy), "reroute")
+    for copy in cluster.routing.list_unassigned():
         if copy.primary:
-            _promote(cluster, copy)
+            _promote_replica(cluster, copy)
 
 
-def node_joined(cluster: ClusterState, node: SimNode) -> None:
+def handle_node_joined(cluster: SimClusterState, node: SimNode) -> None:
     """Remove the data of deleted indices from a joining node's disk."""
     for group in [group for group in node.disk if group not in cluster.shards]:
         del node.disk[group]
 
 
-def _again(cluster: ClusterState) -> str:
+def _handle_reroute(cluster: SimClusterState) -> str:
     reroute(cluster)
     return ""
 
 
-def _delay_s(cluster: ClusterState, copy: Copy) -> float:
+def _get_allocation_delay_s(cluster: SimClusterState, copy: SimShardCopy) -> float:
     text = cluster.indices[copy.index].settings.get("index.unassigned.node_left.delayed_timeout", "")
-    return duration(text) if text else _DELAYED_S
+    return parse_duration(text) if text else _DELAYED_TIMEOUT_S
 
 
-def _promote(cluster: ClusterState, lost: Copy) -> None:
+def _promote_replica(cluster: SimClusterState, lost: SimShardCopy) -> None:
     """Make a started replica the primary. The lost copy becomes an unassigned replica.
 
     The engines choose the replica on the newest node. With segment replication, they choose the oldest (RoutingNodes).
     """
-    able = [copy for copy in cluster.group(lost.group) if copy.serving and not copy.primary]
-    if not able:
+    eligible = [copy for copy in cluster.get_shard_copies(lost.group) if copy.is_active and not copy.primary]
+    if not eligible:
         return
     segments = cluster.indices[lost.index].settings.get("index.replication.type") == "SEGMENT"
-    ranked = sorted(able, key=lambda copy: (cluster.nodes[copy.node or ""].release, copy.node or ""))
+    ranked = sorted(eligible, key=lambda copy: (cluster.nodes[copy.node or ""].release, copy.node or ""))
     chosen = ranked[0 if segments else -1]
     cluster.routing.promote(chosen, lost)
     for move in [one for one in cluster.moves if one.copy.group == lost.group and one.copy is not chosen]:
-        _cancel(cluster, move)
+        _cancel_recovery(cluster, move)
 
 
-def place_new_primary(cluster: ClusterState, copy: Copy) -> bool:
+def place_new_primary(cluster: SimClusterState, copy: SimShardCopy) -> bool:
     """Allocate and start the first copy of a shard. Return False if no node can accept it."""
-    target = _best(cluster, copy)
+    target = _find_best_node(cluster, copy)
     if target is not None:
-        copy.aid = cluster.new_number()
+        copy.aid = cluster.allocate_number()
         cluster.routing.put(copy, CopyState.STARTED, target.name)
         cluster.shards[copy.group].in_sync.add(copy.aid)
-        target.opens_copy()
+        target.mark_data_modified()
     return target is not None
 
 
-def _assign_primary(cluster: ClusterState, copy: Copy) -> None:
+def _assign_primary(cluster: SimClusterState, copy: SimShardCopy) -> None:
     shard = cluster.shards[copy.group]
     if copy.reason == "INDEX_CREATED":
         place_new_primary(cluster, copy)
@@ -137,55 +145,55 @@ def _assign_primary(cluster: ClusterState, copy: Copy) -> None:
             copy.aid, copy.documents = data.aid, data.documents
             cluster.routing.put(copy, CopyState.STARTED, node.name)
             del node.disk[copy.group]
-            node.opens_copy()
+            node.mark_data_modified()
             return
 
 
-def _holders(cluster: ClusterState) -> dict[Group, list[SimNode]]:
+def _find_nodes_with_data(cluster: SimClusterState) -> dict[ShardId, list[SimNode]]:
     """Return, by shard, the nodes that have its data on disk but do not serve it."""
-    found: dict[Group, list[SimNode]] = {}
+    found: dict[ShardId, list[SimNode]] = {}
     for node in cluster.nodes.values():
         for group in node.disk if node.up else ():
             found.setdefault(group, []).append(node)
     return found
 
 
-def _assign_replica(cluster: ClusterState, copy: Copy, holders: Sequence[SimNode]) -> None:
+def _assign_replica(cluster: SimClusterState, copy: SimShardCopy, holders: Sequence[SimNode]) -> None:
     for node in holders:
         # Another copy of the shard may have just claimed the data.
-        if copy.group in node.disk and allowed(cluster, copy, node):
-            _begin(cluster, copy, node)
+        if copy.group in node.disk and can_allocate(cluster, copy, node):
+            _start_recovery(cluster, copy, node)
             return
     if copy.delayed_until_s <= cluster.now_s:
-        _begin_on_best_node(cluster, copy)
+        _allocate_to_best_node(cluster, copy)
 
 
-def begin_move(cluster: ClusterState, wish: Wish) -> None:
+def start_manual_move(cluster: SimClusterState, move: Wish) -> None:
     """Start an explicitly requested shard relocation, ignoring the concurrent recovery limits."""
-    copy = next(one for one in cluster.group((wish.index, wish.shard)) if one.node == wish.source)
-    _begin(cluster, copy, cluster.nodes[wish.target])
-    _plan_next(cluster)
+    copy = next(one for one in cluster.get_shard_copies((move.index, move.shard)) if one.node == move.source)
+    _start_recovery(cluster, copy, cluster.nodes[move.target])
+    _schedule_transfer_event(cluster)
 
 
-def _begin_on_best_node(cluster: ClusterState, copy: Copy) -> None:
-    target = _best(cluster, copy)
+def _allocate_to_best_node(cluster: SimClusterState, copy: SimShardCopy) -> None:
+    target = _find_best_node(cluster, copy)
     if target is not None:
-        _begin(cluster, copy, target)
+        _start_recovery(cluster, copy, target)
 
 
-def _best(cluster: ClusterState, copy: Copy) -> SimNode | None:
+def _find_best_node(cluster: SimClusterState, copy: SimShardCopy) -> SimNode | None:
     """Return the eligible node with the fewest shard copies, or None if there is none."""
-    if immovable(cluster, copy):
+    if is_copy_blocked(cluster, copy):
         return None
     free = [node for node in cluster.nodes.values() if node.up and node.name != copy.node]
-    able = [node for node in free if allowed(cluster, copy, node)]
-    return min(able, key=lambda node: (cluster.tallied(node.name).copies, node.name), default=None)
+    eligible = [node for node in free if can_allocate(cluster, copy, node)]
+    return min(eligible, key=lambda node: (cluster.get_node_usage(node.name).copies, node.name), default=None)
 
 
-def _begin(cluster: ClusterState, copy: Copy, target: SimNode) -> None:
-    primary = cluster.primary(copy.group)
+def _start_recovery(cluster: SimClusterState, copy: SimShardCopy, target: SimNode) -> None:
+    primary = cluster.find_primary(copy.group)
     assert primary is not None, "the decider replica_after_primary_active requires it"
-    target.opens_copy()
+    target.mark_data_modified()
     data = target.disk.get(copy.group)
     if data is not None and not data.leased:
         data = None
@@ -194,30 +202,30 @@ def _begin(cluster: ClusterState, copy: Copy, target: SimNode) -> None:
         cluster.routing.put(copy, CopyState.RELOCATING, copy.node, target.name)
     else:
         cluster.routing.put(copy, CopyState.INITIALIZING, target.name)
-        copy.aid = cluster.new_number() if data is None else data.aid
+        copy.aid = cluster.allocate_number() if data is None else data.aid
         copy.documents = 0 if data is None else data.documents
         target.disk.pop(copy.group, None)
     cluster.moves.append(
-        Move(
+        SimRecovery(
             copy=copy,
             source=primary.node or "",
             target=target.name,
             total_bytes=size,
-            left_bytes=size + cluster.in_force.recovery_rate * _OPENED_S,
-            started_at_ms=cluster.wall_ms(cluster.now_s),
+            left_bytes=size + cluster.effective_settings.recovery_rate * _COPY_OVERHEAD_S,
+            started_at_ms=cluster.to_wall_time_ms(cluster.now_s),
             replay=data is not None,
-            known_s=_known_s(cluster, primary.node, target),
+            known_s=_compute_transfer_start_s(cluster, primary.node, target),
         )
     )
 
 
-def _known_s(cluster: ClusterState, source: str | None, target: SimNode) -> float:
+def _compute_transfer_start_s(cluster: SimClusterState, source: str | None, target: SimNode) -> float:
     """Return the simulated time at which a recovery that starts now receives its first bytes."""
     late = target.cold and source == cluster.elected
-    return cluster.now_s + _ASSIGNED_S + (_MASTER_APPLIES_S if late else 0.0)
+    return cluster.now_s + _ASSIGNMENT_DELAY_S + (_MASTER_APPLY_DELAY_S if late else 0.0)
 
 
-def received_bytes(cluster: ClusterState, move: Move) -> int:
+def get_received_bytes(cluster: SimClusterState, move: SimRecovery) -> int:
     """Return the number of bytes that a recovery has transferred so far."""
     if move.done:
         return move.total_bytes
@@ -226,59 +234,59 @@ def received_bytes(cluster: ClusterState, move: Move) -> int:
     return int(min(max(move.total_bytes - move.left_bytes + sent, 0.0), move.total_bytes))
 
 
-def _flow(cluster: ClusterState) -> Flow:
-    whole = cluster.in_force.recovery_rate
-    flowing = [move for move in cluster.moves if move.known_s <= cluster.now_s + _MOMENT_S]
-    sources = Counter(move.source for move in flowing)
-    targets = Counter(move.target for move in flowing)
+def _compute_transfer_rates(cluster: SimClusterState) -> TransferRates:
+    node_rate = cluster.effective_settings.recovery_rate
+    active = [move for move in cluster.moves if move.known_s <= cluster.now_s + _EPSILON_S]
+    sources = Counter(move.source for move in active)
+    targets = Counter(move.target for move in active)
     rates = {}
-    for move in flowing:
+    for move in active:
         busiest = max(sources[move.source], targets[move.target])
         slowest = max(cluster.nodes[name].slowness for name in (move.source, move.target))
-        rates[move] = whole / busiest / slowest
-    return Flow(cluster.now_s, rates)
+        rates[move] = node_rate / busiest / slowest
+    return TransferRates(cluster.now_s, rates)
 
 
-def _plan_next(cluster: ClusterState) -> None:
+def _schedule_transfer_event(cluster: SimClusterState) -> None:
     """Update the remaining bytes of all recoveries, and schedule an event for the next one to start or finish."""
     flow = cluster.flow
     if flow is not None:
         for move in cluster.moves:
             move.left_bytes -= flow.rates.get(move, 0.0) * (cluster.now_s - flow.since_s)
-    cluster.flow = flow = _flow(cluster)
+    cluster.flow = flow = _compute_transfer_rates(cluster)
     if not cluster.moves:
         return
-    cluster.flow_number = cluster.new_number()  # Invalidates previously scheduled events.
+    cluster.flow_number = cluster.allocate_number()  # Invalidates previously scheduled events.
     ends = [max(move.left_bytes, 0.0) / rate for move, rate in flow.rates.items()]
     begins = [move.known_s - cluster.now_s for move in cluster.moves if move not in flow.rates]
-    cluster.later(min(ends + begins), "flowed", cluster.flow_number)
+    cluster.schedule_event(min(ends + begins), "flowed", cluster.flow_number)
 
 
-def _flowed(cluster: ClusterState, number: int) -> str:
+def _handle_transfer_event(cluster: SimClusterState, number: int) -> str:
     if number != cluster.flow_number or cluster.flow is None:
         return ""
     for move in cluster.moves:
         move.left_bytes -= cluster.flow.rates.get(move, 0.0) * (cluster.now_s - cluster.flow.since_s)
     cluster.flow.since_s = cluster.now_s
     done = [move for move in cluster.moves if move.left_bytes <= 1]
-    lines = [_finish(cluster, move) for move in done if move in cluster.moves]
+    lines = [_finish_recovery(cluster, move) for move in done if move in cluster.moves]
     reroute(cluster)
     return "; ".join(lines)
 
 
-def _finish(cluster: ClusterState, move: Move) -> str:
+def _finish_recovery(cluster: SimClusterState, move: SimRecovery) -> str:
     copy = move.copy
     cluster.moves.remove(move)
     move.done = True
     cluster.nodes[move.target].cold = False
     cluster.recovered.append(move)
     shard = cluster.shards[copy.group]
-    primary = cluster.primary(copy.group)
+    primary = cluster.find_primary(copy.group)
     if copy.state is CopyState.RELOCATING:
         source = copy.node or ""
         cluster.nodes[source].disk.pop(copy.group, None)
         old = copy.aid
-        copy.aid = cluster.new_number()
+        copy.aid = cluster.allocate_number()
         cluster.routing.put(copy, CopyState.STARTED, move.target)
         if primary is not None and not copy.primary:
             copy.documents = primary.documents
@@ -287,7 +295,7 @@ def _finish(cluster: ClusterState, move: Move) -> str:
             # After a primary has moved, the recoveries of its replicas start again.
             for other in [one for one in cluster.moves if one.copy.group == copy.group]:
                 other.left_bytes, other.source = float(other.total_bytes), move.target
-                other.known_s = cluster.now_s + _ASSIGNED_S
+                other.known_s = cluster.now_s + _ASSIGNMENT_DELAY_S
         return f"{copy.label} moved {source} -> {move.target}"
     cluster.routing.put(copy, CopyState.STARTED, copy.node)
     copy.documents = primary.documents if primary is not None else 0
@@ -295,90 +303,100 @@ def _finish(cluster: ClusterState, move: Move) -> str:
     return f"{copy.label} started on {move.target}"
 
 
-def _cancel(cluster: ClusterState, move: Move) -> None:
+def _cancel_recovery(cluster: SimClusterState, move: SimRecovery) -> None:
     cluster.moves.remove(move)
     copy = move.copy
     if copy.state is CopyState.RELOCATING:
         cluster.routing.put(copy, CopyState.STARTED, copy.node)
     elif copy.state is CopyState.INITIALIZING:
         if move.replay:
-            cluster.nodes[move.target].disk[copy.group] = Data(copy.aid, copy.documents)
+            cluster.nodes[move.target].disk[copy.group] = ShardData(copy.aid, copy.documents)
         cluster.routing.put(copy, CopyState.UNASSIGNED, reason="ALLOCATION_FAILED")
 
 
-def _expand(cluster: ClusterState) -> None:
+def _auto_expand_replicas(cluster: SimClusterState) -> None:
     """Apply `auto_expand_replicas` 0-all: one copy for each data node that the filters allow."""
     for index in cluster.indices.values():
-        if not index.expands:
+        if not index.has_auto_expand_replicas:
             continue
-        able = [node for node in cluster.nodes.values() if node.up and node.holds_data and not _filtered(cluster, node)]
-        wanted = max(len(able) - 1, 0)
+        eligible = [
+            node for node in cluster.nodes.values() if node.up and node.is_data_node and not _is_excluded(cluster, node)
+        ]
+        wanted = max(len(eligible) - 1, 0)
         if wanted != index.replicas:
-            set_replicas(cluster, index, wanted, frozenset(node.name for node in able))
+            set_replicas(cluster, index, wanted, frozenset(node.name for node in eligible))
 
 
-def set_replicas(cluster: ClusterState, index: SimIndex, replicas: int, able: frozenset[str] = frozenset()) -> None:
+def set_replicas(
+    cluster: SimClusterState, index: SimIndex, replicas: int, eligible: frozenset[str] = frozenset()
+) -> None:
     """Set an index's replica count. New replicas start unassigned; those on ineligible nodes are removed first."""
     for shard in range(index.primaries):
-        _resize(cluster, index.name, shard, replicas + 1, able)
+        _resize_shard_group(cluster, index.name, shard, replicas + 1, eligible)
     index.replicas = replicas
-    cluster.index_groups()
+    cluster.rebuild_routing_table()
 
 
-def _filtered(cluster: ClusterState, node: SimNode) -> bool:
-    ids, names = (cluster.in_force.value(f"cluster.routing.allocation.exclude.{one}") for one in ("_id", "_name"))
+def _is_excluded(cluster: SimClusterState, node: SimNode) -> bool:
+    ids, names = (
+        cluster.effective_settings.get(f"cluster.routing.allocation.exclude.{one}") for one in ("_id", "_name")
+    )
     return node.node_id in ids.split(",") or node.name in names.split(",")
 
 
-def _resize(cluster: ClusterState, index: str, shard: int, wanted: int, able: frozenset[str]) -> None:
-    copies = cluster.group((index, shard))
+def _resize_shard_group(
+    cluster: SimClusterState, index: str, shard: int, wanted: int, eligible: frozenset[str]
+) -> None:
+    copies = cluster.get_shard_copies((index, shard))
     while len(copies) > wanted:
-        spare = [copy for copy in copies if not copy.primary]
-        gone = min(spare, key=lambda copy: (copy.node is not None, copy.node in able, copy.node or ""))
-        for move in [one for one in cluster.moves if one.copy is gone]:
+        replicas = [copy for copy in copies if not copy.primary]
+        removed = min(replicas, key=lambda copy: (copy.node is not None, copy.node in eligible, copy.node or ""))
+        for move in [one for one in cluster.moves if one.copy is removed]:
             cluster.moves.remove(move)
-        copies.remove(gone)
-        cluster.copies.remove(gone)
+        copies.remove(removed)
+        cluster.copies.remove(removed)
     for _ in range(wanted - len(copies)):
         cluster.copies.append(
-            Copy(index, shard, primary=False, state=CopyState.UNASSIGNED, node=None, reason="REPLICA_ADDED")
+            SimShardCopy(index, shard, primary=False, state=CopyState.UNASSIGNED, node=None, reason="REPLICA_ADDED")
         )
 
 
-def _rebalance(cluster: ClusterState) -> None:
+def _rebalance(cluster: SimClusterState) -> None:
     """Balance the number of copies on the nodes, two moves at a time, once all copies are assigned."""
-    kinds = cluster.setting(REBALANCE) or "all"
+    kinds = cluster.get_setting(REBALANCE) or "all"
     count = cluster.routing.count
     if kinds == "none" or count(CopyState.UNASSIGNED) or count(CopyState.INITIALIZING):
         return
-    limit = int(cluster.setting("cluster.routing.allocation.cluster_concurrent_rebalance") or _REBALANCES)
+    limit = int(
+        cluster.get_setting("cluster.routing.allocation.cluster_concurrent_rebalance") or _CONCURRENT_REBALANCES
+    )
     while count(CopyState.RELOCATING) < limit:
-        nodes = [node for node in cluster.nodes.values() if node.up and node.holds_data]
-        load = {node.name: cluster.tallied(node.name).copies for node in nodes}
-        chosen = _uneven(cluster, kinds, nodes, load)
+        nodes = [node for node in cluster.nodes.values() if node.up and node.is_data_node]
+        load = {node.name: cluster.get_node_usage(node.name).copies for node in nodes}
+        chosen = _find_rebalancing_move(cluster, kinds, nodes, load)
         if chosen is None:
             return
-        _begin(cluster, *chosen)
+        _start_recovery(cluster, *chosen)
 
 
-def _uneven(
-    cluster: ClusterState, kinds: str, nodes: list[SimNode], load: dict[str, int]
-) -> tuple[Copy, SimNode] | None:
+def _find_rebalancing_move(
+    cluster: SimClusterState, kinds: str, nodes: list[SimNode], load: dict[str, int]
+) -> tuple[SimShardCopy, SimNode] | None:
     heaviest = sorted(nodes, key=lambda node: (-load[node.name], node.name))
     for light in sorted(nodes, key=lambda node: (load[node.name], node.name)):
-        if load[heaviest[0].name] - load[light.name] < _UNEVEN:
+        if load[heaviest[0].name] - load[light.name] < _IMBALANCE_MIN:
             break
-        if takes_none(cluster, light):
+        if is_node_blocked(cluster, light):
             continue
         for heavy in heaviest:
-            if load[heavy.name] - load[light.name] < _UNEVEN:
+            if load[heavy.name] - load[light.name] < _IMBALANCE_MIN:
                 break
-            for copy in cluster.copies_on(heavy.name):
+            for copy in cluster.list_node_copies(heavy.name):
                 fits = kinds in ("all", "primaries" if copy.primary else "replicas")
-                if fits and copy.state is CopyState.STARTED and allowed(cluster, copy, light):
+                if fits and copy.state is CopyState.STARTED and can_allocate(cluster, copy, light):
                     return copy, light
     return None
 
 
 # These names are stored in simulation files and must not change.
-EVENTS: dict[str, Callable[..., str]] = {"reroute": _again, "flowed": _flowed}
+EVENTS: dict[str, Callable[..., str]] = {"reroute": _handle_reroute, "flowed": _handle_transfer_event}

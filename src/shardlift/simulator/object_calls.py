@@ -1,4 +1,4 @@
-"""The simulated implementation of `engine.protocol.Objects`. It supports aliases, but not templates or pipelines."""
+"""The simulated implementation of `engine.protocol.ObjectsApi`. It supports aliases, but not templates or pipelines."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from copy import deepcopy
 from shardlift.errors import EngineError
 from shardlift.model import EngineKind
 from shardlift.model.cluster_objects import Body, ClusterObjects, IndexLinks, ObjectKind
-from shardlift.simulator.indices import Calling
+from shardlift.simulator.indices import CallWrapper
 
 _REFUSED = 400
 
@@ -16,7 +16,7 @@ _REFUSED = 400
 class SimObjects:
     """The alias API of a simulated cluster. `call` wraps each request."""
 
-    def __init__(self, call: Calling) -> None:
+    def __init__(self, call: CallWrapper) -> None:
         self._call = call
 
     async def read(self, engine: EngineKind) -> ClusterObjects:

@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from shardlift.errors import EngineError
-from shardlift.simulator.parts import Reindex
-from shardlift.simulator.state import ClusterState
+from shardlift.simulator.entities import SimReindexTask
+from shardlift.simulator.state import SimClusterState
 
-_MOST_PER_S = 50_000
+_MAX_DOCS_PER_S = 50_000
 _DOCUMENT_BYTES = 1024  # The document size in a cluster's initial data.
 _NOT_FOUND = 404
 
 
-def count(cluster: ClusterState, name: str) -> int:
+def count_documents(cluster: SimClusterState, name: str) -> int:
     """Return the number of documents in an index, including both initial data and client writes."""
     index = cluster.indices.get(name)
     if index is None:
@@ -22,64 +22,64 @@ def count(cluster: ClusterState, name: str) -> int:
     return written + index.primaries * (index.copy_bytes // _DOCUMENT_BYTES)
 
 
-def begin(cluster: ClusterState, old: str, new: str, per_second: int) -> str:
+def start_reindex(cluster: SimClusterState, old: str, new: str, per_second: int) -> str:
     """Start a reindex task on the elected master, and return the task ID."""
     node = cluster.elected or ""
-    task = f"{cluster.nodes[node].node_id}:{cluster.new_number()}"
-    cluster.reindexing[task] = Reindex(old, new, node, count(cluster, old), per_second, cluster.now_s)
-    _schedule(cluster, task)
+    task = f"{cluster.nodes[node].node_id}:{cluster.allocate_number()}"
+    cluster.reindexing[task] = SimReindexTask(old, new, node, count_documents(cluster, old), per_second, cluster.now_s)
+    _schedule_completion(cluster, task)
     return task
 
 
-def rethrottle(cluster: ClusterState, task: str, per_second: int) -> None:
-    running = cluster.reindexing.get(task)
-    if running is not None and running.running:
-        running.copied, running.since_s = copied(cluster, running), cluster.now_s
-        running.per_second = per_second
-        _schedule(cluster, task)
+def rethrottle(cluster: SimClusterState, task: str, per_second: int) -> None:
+    reindex = cluster.reindexing.get(task)
+    if reindex is not None and reindex.running:
+        reindex.copied, reindex.since_s = count_copied_documents(cluster, reindex), cluster.now_s
+        reindex.per_second = per_second
+        _schedule_completion(cluster, task)
 
 
-def copied(cluster: ClusterState, running: Reindex) -> float:
+def count_copied_documents(cluster: SimClusterState, reindex: SimReindexTask) -> float:
     """Return the number of documents that a reindex task has copied so far."""
-    if not running.running:
-        return running.copied
-    more = (cluster.now_s - running.since_s) * min(running.per_second, _MOST_PER_S)
-    return min(running.copied + more, running.total)
+    if not reindex.running:
+        return reindex.copied
+    more = (cluster.now_s - reindex.since_s) * min(reindex.per_second, _MAX_DOCS_PER_S)
+    return min(reindex.copied + more, reindex.total)
 
 
-def _schedule(cluster: ClusterState, task: str) -> None:
-    running = cluster.reindexing[task]
-    running.number = cluster.new_number()
-    seconds = (running.total - running.copied) / min(running.per_second, _MOST_PER_S)
-    cluster.later(seconds, "reindexed", task, running.number)
+def _schedule_completion(cluster: SimClusterState, task: str) -> None:
+    reindex = cluster.reindexing[task]
+    reindex.number = cluster.allocate_number()
+    seconds = (reindex.total - reindex.copied) / min(reindex.per_second, _MAX_DOCS_PER_S)
+    cluster.schedule_event(seconds, "reindexed", task, reindex.number)
 
 
-def _ended(cluster: ClusterState, task: str, number: int) -> str:
-    running = cluster.reindexing.get(task)
-    if running is None or running.number != number or not running.running:
+def _finish_reindex(cluster: SimClusterState, task: str, number: int) -> str:
+    reindex = cluster.reindexing.get(task)
+    if reindex is None or reindex.number != number or not reindex.running:
         return ""  # The task was canceled or rethrottled.
-    running.running = False
-    if not cluster.nodes[running.node].up:
+    reindex.running = False
+    if not cluster.nodes[reindex.node].up:
         del cluster.reindexing[task]
-        return f"reindexing of {running.old} was lost with {running.node}"
-    if running.old not in cluster.indices or running.new not in cluster.indices:
-        running.failure = "index_not_found_exception"
-        return f"reindexing of {running.old} failed"
-    running.copied = running.total
-    old, new = cluster.indices[running.old], cluster.indices[running.new]
+        return f"reindexing of {reindex.old} was lost with {reindex.node}"
+    if reindex.old not in cluster.indices or reindex.new not in cluster.indices:
+        reindex.failure = "index_not_found_exception"
+        return f"reindexing of {reindex.old} failed"
+    reindex.copied = reindex.total
+    old, new = cluster.indices[reindex.old], cluster.indices[reindex.new]
     new.copy_bytes = old.copy_bytes
     for shard in range(old.primaries):
         source, target = cluster.shards[old.name, shard], cluster.shards[new.name, shard]
-        holders = [copy for copy in cluster.group((new.name, shard)) if copy.serving]
+        holders = [copy for copy in cluster.get_shard_copies((new.name, shard)) if copy.is_active]
         if not holders:
-            running.failure = f"unavailable_shards_exception: [{new.name}][{shard}]"
+            reindex.failure = f"unavailable_shards_exception: [{new.name}][{shard}]"
             continue
         target.acknowledged, target.in_sync = source.acknowledged, {copy.aid for copy in holders}
         for copy in holders:
             copy.documents = source.acknowledged
-    cluster.index_groups()
-    return f"{running.new} has the documents of {running.old}"
+    cluster.rebuild_routing_table()
+    return f"{reindex.new} has the documents of {reindex.old}"
 
 
 # These names are stored in simulation files and must not change.
-EVENTS: dict[str, Callable[..., str]] = {"reindexed": _ended}
+EVENTS: dict[str, Callable[..., str]] = {"reindexed": _finish_reindex}

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from functools import cached_property
 
-from shardlift.model import AWARE_OF, BALANCE, forced_setting
-from shardlift.simulator.parts import MIB, SimIndex
+from shardlift.model import AWARENESS_ATTRIBUTES, BALANCE, get_forced_awareness_key
+from shardlift.simulator.entities import MIB, SimIndex
 
 _ALLOCATION = "cluster.routing.allocation."
 _RECOVERIES = 2
@@ -20,7 +20,7 @@ Filters = tuple[tuple[str, Mapping[str, str]], ...]
 """The active allocation filters, ordered by kind. Each maps `kind.attribute` to comma-separated values."""
 
 
-class InForce:
+class EffectiveSettings:
     """The effective cluster settings: transient overrides persistent, which overrides the configuration file.
 
     Parsed values are cached, because the deciders read them often.
@@ -32,41 +32,44 @@ class InForce:
         self._layers = dict(configured), dict(persistent), dict(transient)
         self._values = {**configured, **persistent, **transient}
 
-    def holds(self, *layers: Mapping[str, str]) -> bool:
+    def is_current(self, *layers: Mapping[str, str]) -> bool:
         """Return whether the given settings are the ones that this object was built from."""
         return self._layers == layers
 
-    def value(self, key: str) -> str:
+    def get(self, key: str) -> str:
         """Return the value of a setting, or an empty string if it is not set."""
         return self._values.get(key, "")
 
     @cached_property
     def awareness(self) -> Mapping[str, tuple[str, ...]]:
         """The awareness attributes, each with its forced values."""
-        return {name: split_list(self.value(forced_setting(name))) for name in split_list(self.value(AWARE_OF))}
+        return {
+            name: split_list(self.get(get_forced_awareness_key(name)))
+            for name in split_list(self.get(AWARENESS_ATTRIBUTES))
+        }
 
     @cached_property
-    def copies_step(self) -> int:
+    def copy_count_multiple(self) -> int:
         """The number that a new index's copy count must be a multiple of (OpenSearch's AwarenessReplicaBalance)."""
-        return max([1, *map(len, self.awareness.values())]) if self.value(BALANCE) == "true" else 1
+        return max([1, *map(len, self.awareness.values())]) if self.get(BALANCE) == "true" else 1
 
     @cached_property
     def filters(self) -> Filters:
-        return filters_of({key: self._values[key] for key in sorted(self._values)}, _ALLOCATION)
+        return parse_allocation_filters({key: self._values[key] for key in sorted(self._values)}, _ALLOCATION)
 
     @cached_property
     def recovery_limits(self) -> tuple[int, int]:
         """The maximum numbers of concurrent incoming and outgoing recoveries per node."""
-        both = self.value(f"{_ALLOCATION}node_concurrent_recoveries") or str(_RECOVERIES)
+        both = self.get(f"{_ALLOCATION}node_concurrent_recoveries") or str(_RECOVERIES)
         return (
-            int(self.value(f"{_ALLOCATION}node_concurrent_incoming_recoveries") or both),
-            int(self.value(f"{_ALLOCATION}node_concurrent_outgoing_recoveries") or both),
+            int(self.get(f"{_ALLOCATION}node_concurrent_incoming_recoveries") or both),
+            int(self.get(f"{_ALLOCATION}node_concurrent_outgoing_recoveries") or both),
         )
 
     @cached_property
     def recovery_rate(self) -> float:
         """The recovery bandwidth per node, in bytes per second."""
-        text = self.value("indices.recovery.max_bytes_per_sec").lower()
+        text = self.get("indices.recovery.max_bytes_per_sec").lower()
         if text[-2:] in _UNITS:
             return float(text[:-2]) * _UNITS[text[-2:]]
         if text.endswith("b") and text[:-1].strip("0"):
@@ -75,14 +78,14 @@ class InForce:
 
     @cached_property
     def low_percent(self) -> float:
-        return self._percent("low", _LOW_PERCENT)
+        return self._parse_watermark("low", _LOW_PERCENT)
 
     @cached_property
     def high_percent(self) -> float:
-        return self._percent("high", _HIGH_PERCENT)
+        return self._parse_watermark("high", _HIGH_PERCENT)
 
-    def _percent(self, which: str, default: float) -> float:
-        text = self.value(f"{_ALLOCATION}disk.watermark.{which}")
+    def _parse_watermark(self, level: str, default: float) -> float:
+        text = self.get(f"{_ALLOCATION}disk.watermark.{level}")
         return float(text.rstrip("%")) if text.endswith("%") else default
 
 
@@ -90,12 +93,12 @@ def split_list(text: str) -> tuple[str, ...]:
     return tuple(word.strip() for word in text.split(",") if word.strip())
 
 
-def own_filters(index: SimIndex) -> Filters:
+def get_index_filters(index: SimIndex) -> Filters:
     """Return the allocation filters of an index."""
-    return filters_of(index.settings, "index.routing.allocation.")
+    return parse_allocation_filters(index.settings, "index.routing.allocation.")
 
 
-def filters_of(settings: Mapping[str, str], prefix: str) -> Filters:
+def parse_allocation_filters(settings: Mapping[str, str], prefix: str) -> Filters:
     """Return the non-empty allocation filters under a settings prefix, preserving their order."""
     keys = [key for key, value in settings.items() if value and key.startswith(prefix)]
     found = []

@@ -9,28 +9,34 @@ from datetime import UTC, datetime
 from fnmatch import fnmatchcase
 
 from shardlift.errors import EngineError
-from shardlift.model import Observation, RepositorySeen, SnapshotSeen, SnapshotState, backups
-from shardlift.model.abandoned_history import AbandonedHistory, Definition, affected_since, locate, mark_unsafe
-from shardlift.model.verification import Verifications, describe_unshared
+from shardlift.model import Observation, ObservedRepository, ObservedSnapshot, SnapshotState, backups
+from shardlift.model.abandoned_history import (
+    AbandonedHistory,
+    Definition,
+    find_unsafe_period_start,
+    get_repository_location,
+    mark_unsafe_snapshots,
+)
+from shardlift.model.verification import Verifications, describe_unshared_storage
 from shardlift.simulator import movement
-from shardlift.simulator.parts import MIB, SavedIndex, SimIndex
-from shardlift.simulator.state import ClusterState
+from shardlift.simulator.entities import MIB, SavedIndex, SimIndex
+from shardlift.simulator.state import SimClusterState
 
-REPOSITORY = RepositorySeen(backups.REPOSITORY)
+REPOSITORY = ObservedRepository(backups.REPOSITORY)
 _BYTES_PER_S = 40 * MIB  # The engines' default, per data node.
-_LEAST_S = 1.0
+_DURATION_MIN_S = 1.0
 _FORBIDDEN = 403
 _NOT_FOUND = 404
 _CONCURRENT = 503
 
 
-def begin(cluster: ClusterState, name: str, indices: str, *, may_be_empty: bool = False) -> None:
+def start_snapshot(cluster: SimClusterState, name: str, indices: str, *, may_be_empty: bool = False) -> None:
     """Start an incremental snapshot, which skips data that an earlier snapshot contains."""
     if cluster.snapshotting:
         raise EngineError(f"a snapshot is already running: {name}", status=_CONCURRENT)
-    begun_ms = cluster.wall_ms(cluster.now_s)
-    snapshotted = _snapshotted(cluster)
-    chosen = _matching(cluster, indices)
+    start_ms = cluster.to_wall_time_ms(cluster.now_s)
+    snapshotted = _get_snapshotted_indices(cluster)
+    chosen = _resolve_indices(cluster, indices)
     if not chosen and indices != "*" and not may_be_empty:
         raise EngineError(f"no index matches {indices}", status=_NOT_FOUND)
     seconds = (
@@ -39,31 +45,31 @@ def begin(cluster: ClusterState, name: str, indices: str, *, may_be_empty: bool 
     names = tuple(index.name for index in chosen)
     shards = sum(index.primaries for index in chosen)
     version = str(cluster.nodes[cluster.elected].version) if cluster.elected else ""
-    begun = SnapshotSeen(name, SnapshotState.RUNNING, names, _time(begun_ms), None, shards, 0, version)
-    cluster.snapshots[name] = replace(begun, uuid=f"{next(iter(cluster.nodes.values())).node_id}-{begun_ms}")
+    snapshot = ObservedSnapshot(name, SnapshotState.RUNNING, names, _to_datetime(start_ms), None, shards, 0, version)
+    cluster.snapshots[name] = replace(snapshot, uuid=f"{next(iter(cluster.nodes.values())).node_id}-{start_ms}")
     cluster.saved_indices[name] = {
         one.name: SavedIndex(deepcopy(one), [cluster.shards[one.name, at].acknowledged for at in range(one.primaries)])
         for one in chosen
     }
     cluster.snapshotting = frozenset(group for group in cluster.shards if group[0] in names)
-    data_nodes = sum(node.up and node.holds_data for node in cluster.nodes.values())
-    seconds = max(seconds / max(data_nodes, 1), _LEAST_S)
+    data_nodes = sum(node.up and node.is_data_node for node in cluster.nodes.values())
+    seconds = max(seconds / max(data_nodes, 1), _DURATION_MIN_S)
     # Fix the wall-clock end time now, so that every process that runs this event reports the same one.
-    cluster.later(seconds, "snapshot_ended", name, begun_ms + int(seconds * 1000 / cluster.speed))
+    cluster.schedule_event(seconds, "snapshot_ended", name, start_ms + int(seconds * 1000 / cluster.speed))
 
 
-def delete(cluster: ClusterState, name: str) -> None:
+def delete_snapshot(cluster: SimClusterState, name: str) -> None:
     """Delete a snapshot, even if it is running or, as in Elasticsearch, an index is mounted from it."""
-    gone = cluster.snapshots.pop(name, None)
+    deleted = cluster.snapshots.pop(name, None)
     cluster.saved_indices.pop(name, None)
-    if gone is not None and gone.state is SnapshotState.RUNNING:
+    if deleted is not None and deleted.state is SnapshotState.RUNNING:
         cluster.snapshotting = frozenset()
         movement.reroute(cluster)
 
 
-def register(cluster: ClusterState, name: str, definition: Definition) -> None:
+def register_repository(cluster: SimClusterState, name: str, definition: Definition) -> None:
     """Register a read-only repository, or the only writable one. Snapshots stay at the location they were taken in."""
-    location = locate(definition)
+    location = get_repository_location(definition)
     if definition["settings"].get("readonly"):
         cluster.archives[name] = location
         return
@@ -72,87 +78,91 @@ def register(cluster: ClusterState, name: str, definition: Definition) -> None:
     cluster.repository_location, cluster.repository_disabled = location, False
 
 
-def definitions(cluster: ClusterState) -> dict[str, Definition]:
+def get_repository_definitions(cluster: SimClusterState) -> dict[str, Definition]:
     settings = {name: {"location": location, "readonly": "true"} for name, location in cluster.archives.items()}
     settings[REPOSITORY.name] = {"location": cluster.repository_location}
     return {name: {"type": "fs", "settings": one} for name, one in settings.items()}
 
 
-def archives(cluster: ClusterState) -> tuple[RepositorySeen, ...]:
-    return tuple(RepositorySeen(name, read_only=True) for name in cluster.archives)
+def list_read_only_repositories(cluster: SimClusterState) -> tuple[ObservedRepository, ...]:
+    return tuple(ObservedRepository(name, read_only=True) for name in cluster.archives)
 
 
-def stored(cluster: ClusterState, repository: str) -> dict[str, SnapshotSeen]:
+def get_stored_snapshots(cluster: SimClusterState, repository: str) -> dict[str, ObservedSnapshot]:
     """Return a repository's snapshots by name. An unknown repository name refers to the writable repository."""
     archived = cluster.archived.get(cluster.archives.get(repository, ""))
     return cluster.snapshots if archived is None else {one.name: one for one in archived}
 
 
-def observed(
-    cluster: ClusterState, seen: Observation, abandoned: tuple[AbandonedHistory, ...], verifications: Verifications
+def add_backup_status(
+    cluster: SimClusterState, seen: Observation, abandoned: tuple[AbandonedHistory, ...], verifications: Verifications
 ) -> Observation:
     """Return the observation with the backup status of each index added."""
     location, found = cluster.repository_location, cluster.snapshots.values()
     own = replace(
         REPOSITORY,
-        unsafe=affected_since(abandoned, location, found) is not None,
+        unsafe=find_unsafe_period_start(abandoned, location, found) is not None,
         verification=verifications.find_result(REPOSITORY.name, location),
     )
-    marked = verifications.mark(own.name, location, mark_unsafe(abandoned, location, found))
-    return backups.with_backups(seen, (own, *archives(cluster)), {own.name: marked}, {})
+    marked = verifications.mark_snapshots(own.name, location, mark_unsafe_snapshots(abandoned, location, found))
+    return backups.add_backups(seen, (own, *list_read_only_repositories(cluster)), {own.name: marked}, {})
 
 
-def verify(cluster: ClusterState) -> str:
+def verify_repository(cluster: SimClusterState) -> str:
     """Return why repository verification fails, or an empty string. A single-node cluster always passes."""
     if not cluster.may_verify:
         raise EngineError("the account lacks the privilege cluster:admin/repository/verify", status=_FORBIDDEN)
     others = [node.name for node in cluster.nodes.values() if node.up and node.name != cluster.elected]
     if cluster.repository_shared or not others:
         return ""
-    return describe_unshared(others)
+    return describe_unshared_storage(others)
 
 
-def listed(cluster: ClusterState, repository: str, detailed: Collection[str] | None) -> tuple[SnapshotSeen, ...]:
+def list_snapshots(
+    cluster: SimClusterState, repository: str, detailed: Collection[str] | None
+) -> tuple[ObservedSnapshot, ...]:
     """List a repository's snapshots. As in the engines, timestamps and shard counts are included only on request."""
     return tuple(
         one
         if detailed is None or name in detailed
-        else SnapshotSeen(name, one.state, one.indices, None, None, 0, 0, uuid=one.uuid)
-        for name, one in stored(cluster, repository).items()
+        else ObservedSnapshot(name, one.state, one.indices, None, None, 0, 0, uuid=one.uuid)
+        for name, one in get_stored_snapshots(cluster, repository).items()
     )
 
 
-def _snapshotted(cluster: ClusterState) -> set[str]:
+def _get_snapshotted_indices(cluster: SimClusterState) -> set[str]:
     return {index for one in cluster.snapshots.values() if one.state is SnapshotState.SUCCESS for index in one.indices}
 
 
-def _matching(cluster: ClusterState, indices: str) -> list[SimIndex]:
+def _resolve_indices(cluster: SimClusterState, indices: str) -> list[SimIndex]:
     """Return the indices that match comma-separated names and patterns. As in the engines, an unknown name fails."""
-    words = indices.split(",")
-    for word in words:
-        if "*" not in word and word not in cluster.indices:
-            raise EngineError(f"index_not_found_exception: no such index [{word}]", status=_NOT_FOUND)
-    return [index for index in cluster.indices.values() if any(fnmatchcase(index.name, word) for word in words)]
+    patterns = indices.split(",")
+    for pattern in patterns:
+        if "*" not in pattern and pattern not in cluster.indices:
+            raise EngineError(f"index_not_found_exception: no such index [{pattern}]", status=_NOT_FOUND)
+    return [
+        index for index in cluster.indices.values() if any(fnmatchcase(index.name, pattern) for pattern in patterns)
+    ]
 
 
-def _time(millis: int) -> datetime:
+def _to_datetime(millis: int) -> datetime:
     return datetime.fromtimestamp(millis / 1000, UTC)
 
 
-def _ended(cluster: ClusterState, name: str, at_ms: int) -> str:
+def _finish_snapshot(cluster: SimClusterState, name: str, at_ms: int) -> str:
     running = cluster.snapshots.get(name)
     if running is None or running.state is not SnapshotState.RUNNING:
         return ""  # The snapshot was deleted.
-    missing = [group[0] for group in cluster.snapshotting if cluster.primary(group) is None]
+    missing = [group[0] for group in cluster.snapshotting if cluster.find_primary(group) is None]
     for index, saved in cluster.saved_indices.get(name, {}).items():
         saved.complete = index not in missing
     failed = len(missing)
     state = SnapshotState.PARTIAL if failed else SnapshotState.SUCCESS
-    cluster.snapshots[name] = replace(running, state=state, ended_at=_time(at_ms), failed_shards=failed)
+    cluster.snapshots[name] = replace(running, state=state, ended_at=_to_datetime(at_ms), failed_shards=failed)
     cluster.snapshotting = frozenset()
     movement.reroute(cluster)
     return f"snapshot {name} has ended: {state}"
 
 
 # These names are stored in simulation files and must not change.
-EVENTS: dict[str, Callable[..., str]] = {"snapshot_ended": _ended}
+EVENTS: dict[str, Callable[..., str]] = {"snapshot_ended": _finish_snapshot}

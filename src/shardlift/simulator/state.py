@@ -8,29 +8,29 @@ from __future__ import annotations
 import heapq
 from collections.abc import Callable, Collection
 
-from shardlift.model import OWN_ZONE_ATTRIBUTE, CopyState, SnapshotSeen
-from shardlift.simulator.parts import (
-    Copy,
-    Data,
-    Due,
-    Flow,
-    Group,
-    Move,
-    Reindex,
-    Restoring,
+from shardlift.model import DEFAULT_ZONE_ATTRIBUTE, CopyState, ObservedSnapshot
+from shardlift.simulator.entities import (
     SavedIndex,
+    ScheduledEvent,
     Shard,
+    ShardData,
+    ShardId,
     SimIndex,
+    SimIndexRestore,
     SimNode,
+    SimRecovery,
+    SimReindexTask,
+    SimShardCopy,
+    TransferRates,
 )
-from shardlift.simulator.routing import Routing, Tally
-from shardlift.simulator.settings import InForce
+from shardlift.simulator.routing import NodeShardUsage, RoutingTable
+from shardlift.simulator.settings import EffectiveSettings
 from shardlift.system.clock import Clock
 
 Event = Callable[[], str]
 
 
-class ClusterState:
+class SimClusterState:
     """The mutable state of a simulated cluster.
 
     `effects`: all host changes, in order.
@@ -46,12 +46,12 @@ class ClusterState:
     `recovers_at_s`: set while the master delays cluster state recovery after a full-cluster restart.
     """
 
-    def __init__(self, nodes: list[SimNode], indices: list[SimIndex], copies: list[Copy], clock: Clock) -> None:
+    def __init__(self, nodes: list[SimNode], indices: list[SimIndex], copies: list[SimShardCopy], clock: Clock) -> None:
         self.nodes = {node.name: node for node in nodes}
         self.indices = {index.name: index for index in indices}
         self.copies = copies
-        self.shards: dict[Group, Shard] = {copy.group: Shard() for copy in copies}
-        self.zone_attribute = OWN_ZONE_ATTRIBUTE
+        self.shards: dict[ShardId, Shard] = {copy.group: Shard() for copy in copies}
+        self.zone_attribute = DEFAULT_ZONE_ATTRIBUTE
         self.attributes: dict[str, dict[str, str]] = {}
         self.configured: dict[str, str] = {}
         self.persistent: dict[str, str] = {}
@@ -59,23 +59,23 @@ class ClusterState:
         self.voting_excluded: set[str] = set()
         self.jobs: set[str] = set()  # features with running jobs
         self.upgrade_modes: set[str] = set()
-        self.voters: tuple[str, ...] = tuple(node.node_id for node in nodes if node.eligible)
+        self.voters: tuple[str, ...] = tuple(node.node_id for node in nodes if node.is_master_eligible)
         self.elected: str | None = None
         self.without_clients: set[str] = set()
         self.requests: dict[str, int] = {}
         self.effects: list[tuple[str, str]] = []
-        self.moves: list[Move] = []
-        self.recovered: list[Move] = []
-        self.flow: Flow | None = None
+        self.moves: list[SimRecovery] = []
+        self.recovered: list[SimRecovery] = []
+        self.flow: TransferRates | None = None
         self.flow_number = 0
-        self.snapshotting: frozenset[Group] = frozenset()
-        self.snapshots: dict[str, SnapshotSeen] = {}
+        self.snapshotting: frozenset[ShardId] = frozenset()
+        self.snapshots: dict[str, ObservedSnapshot] = {}
         self.repository_location = "snapshots"
         self.archives: dict[str, str] = {}  # locations of read-only repositories, by name
-        self.archived: dict[str, list[SnapshotSeen]] = {}  # snapshots at earlier locations
+        self.archived: dict[str, list[ObservedSnapshot]] = {}  # snapshots at earlier locations
         self.saved_indices: dict[str, dict[str, SavedIndex]] = {}  # by snapshot and name
-        self.restores: dict[str, Restoring] = {}
-        self.reindexing: dict[str, Reindex] = {}
+        self.restores: dict[str, SimIndexRestore] = {}
+        self.reindexing: dict[str, SimReindexTask] = {}
         self.failed_writes = 0
         self.returns = self.undone_writes = 0
         self.repository_disabled = False
@@ -85,89 +85,91 @@ class ClusterState:
         self.clock = clock
         self.speed = 1.0
         self.now_s = clock.elapsed_s()
-        self.due: list[tuple[float, int, Due | Event]] = []
+        self.due: list[tuple[float, int, ScheduledEvent | Event]] = []
         self.last_number = 0
         self.write_every_s = 0.0
         self.next_write_s = 0.0
-        self.routing = Routing(copies)
-        self._in_force = InForce({}, {}, {})
+        self.routing = RoutingTable(copies)
+        self._effective_settings = EffectiveSettings({}, {}, {})
 
     # Time and events
 
-    def at(self, seconds: float, event: Event) -> None:
+    def schedule_callback(self, seconds: float, event: Event) -> None:
         """Schedule a callback, which cannot be serialized. It must return a log message or an empty string."""
-        heapq.heappush(self.due, (self.now_s + seconds, self.new_number(), event))
+        heapq.heappush(self.due, (self.now_s + seconds, self.allocate_number(), event))
 
-    def later(self, seconds: float, name: str, *arguments: str | int) -> None:
+    def schedule_event(self, seconds: float, name: str, *arguments: str | int) -> None:
         """Schedule a named, serializable event after a delay in seconds."""
-        heapq.heappush(self.due, (self.now_s + seconds, self.new_number(), Due(name, arguments)))
+        heapq.heappush(self.due, (self.now_s + seconds, self.allocate_number(), ScheduledEvent(name, arguments)))
 
-    def next_event_s(self) -> float | None:
+    def get_next_event_time_s(self) -> float | None:
         """Return the time of the next scheduled event, or None. Client writes are not events."""
         return self.due[0][0] if self.due else None
 
-    def new_number(self) -> int:
+    def allocate_number(self) -> int:
         self.last_number += 1
         return self.last_number
 
-    def wall_ms(self, at_s: float) -> int:
+    def to_wall_time_ms(self, at_s: float) -> int:
         """Convert simulated seconds to a wall-clock timestamp in milliseconds."""
         return int((self.clock.now().timestamp() - (self.clock.elapsed_s() - at_s) / self.speed) * 1000)
 
     # Queries
 
-    def group(self, group: Group) -> list[Copy]:
-        return self.routing.group(group)
+    def get_shard_copies(self, group: ShardId) -> list[SimShardCopy]:
+        return self.routing.get_shard_copies(group)
 
-    def primary(self, group: Group) -> Copy | None:
+    def find_primary(self, group: ShardId) -> SimShardCopy | None:
         """Return the shard's primary copy, or None if it is unassigned."""
-        return next((copy for copy in self.group(group) if copy.primary and copy.node is not None), None)
+        return next((copy for copy in self.get_shard_copies(group) if copy.primary and copy.node is not None), None)
 
-    def copies_on(self, name: str) -> list[Copy]:
-        return self.routing.on(name)
+    def list_node_copies(self, name: str) -> list[SimShardCopy]:
+        return self.routing.list_node_copies(name)
 
-    def placed_on(self, name: str) -> Collection[Copy]:
+    def get_allocated_copies(self, name: str) -> Collection[SimShardCopy]:
         """Return the shard copies that are on the node or relocating to it."""
-        return self.routing.placed(name)
+        return self.routing.get_allocated_copies(name)
 
-    def tallied(self, name: str) -> Tally:
+    def get_node_usage(self, name: str) -> NodeShardUsage:
         """Return the number and total size of the shard copies that are on the node or relocating to it."""
-        return self.routing.tally(name, self.indices)
+        return self.routing.get_node_usage(name, self.indices)
 
-    def used_bytes(self, node: SimNode) -> int:
-        return node.filler_bytes + self.tallied(node.name).bytes
+    def get_used_bytes(self, node: SimNode) -> int:
+        return node.filler_bytes + self.get_node_usage(node.name).bytes
 
-    def setting(self, key: str) -> str:
+    def get_setting(self, key: str) -> str:
         return self.transient.get(key, self.persistent.get(key, self.configured.get(key, "")))
 
-    def attribute(self, node: SimNode, name: str) -> str | None:
+    def get_node_attribute(self, node: SimNode, name: str) -> str | None:
         """Return the value of `node.attr.<name>`, or None if it is not set."""
         return node.zone if name == self.zone_attribute else self.attributes.get(node.name, {}).get(name)
 
     @property
-    def in_force(self) -> InForce:
+    def effective_settings(self) -> EffectiveSettings:
         """The effective cluster settings, cached until a setting changes."""
-        if not self._in_force.holds(self.configured, self.persistent, self.transient):
-            self._in_force = InForce(self.configured, self.persistent, self.transient)
-        return self._in_force
+        if not self._effective_settings.is_current(self.configured, self.persistent, self.transient):
+            self._effective_settings = EffectiveSettings(self.configured, self.persistent, self.transient)
+        return self._effective_settings
 
-    def quorum_without(self, names: Collection[str]) -> bool:
+    def has_quorum_without(self, names: Collection[str]) -> bool:
         """Return whether the active members have a voting majority without the given nodes."""
-        return self._majority({node.node_id for node in self.nodes.values() if node.working and node.name not in names})
+        return self._has_majority(
+            {node.node_id for node in self.nodes.values() if node.is_active_member and node.name not in names}
+        )
 
-    def quorum_awake(self) -> bool:
+    def has_responsive_quorum(self) -> bool:
         """Return whether the responsive nodes have a voting majority, including those that have not joined yet."""
-        return self._majority({node.node_id for node in self.nodes.values() if node.awake})
+        return self._has_majority({node.node_id for node in self.nodes.values() if node.is_responsive})
 
-    def _majority(self, ids: Collection[str]) -> bool:
+    def _has_majority(self, ids: Collection[str]) -> bool:
         return 2 * len({*ids} & {*self.voters}) > len(self.voters)
 
-    def lost(self, *, without: str | None = None) -> dict[Group, int]:
+    def count_lost_writes(self, *, without: str | None = None) -> dict[ShardId, int]:
         """Return the number of acknowledged operations that no longer exist on any disk, by shard.
 
         Data that was set aside counts as existing, except on the node `without`.
         """
-        best: dict[Group, int] = {}
+        best: dict[ShardId, int] = {}
         for copy in self.copies:
             if copy.node is not None and copy.state is not CopyState.INITIALIZING:
                 best[copy.group] = max(best.get(copy.group, 0), copy.documents)
@@ -181,14 +183,14 @@ class ClusterState:
 
     # Updates
 
-    def index_groups(self) -> None:
+    def rebuild_routing_table(self) -> None:
         """Rebuild the routing table's indexes. Required after adding, removing or resizing shard copies."""
-        self.routing.index(self.copies)
+        self.routing.rebuild(self.copies)
 
-    def keep(self, node: SimNode) -> None:
+    def persist_node_copies(self, node: SimNode) -> None:
         """Save a node's shard copies to its disk when it stops serving them."""
         replaying = [move.copy for move in self.moves if move.replay and move.target == node.name]
-        for copy in self.copies_on(node.name):
-            if copy.serving or copy in replaying:
+        for copy in self.list_node_copies(node.name):
+            if copy.is_active or copy in replaying:
                 leased = self.now_s >= self.indices[copy.index].leases_renewed_s
-                node.disk[copy.group] = Data(copy.aid, copy.documents, leased)
+                node.disk[copy.group] = ShardData(copy.aid, copy.documents, leased)

@@ -13,13 +13,13 @@ from contextlib import AbstractContextManager, nullcontext
 
 from shardlift.errors import EngineError
 from shardlift.simulator import membership, movement, reindexing, restores, snapshots
-from shardlift.simulator.parts import Copy, Due, IndexSpec, Shard, SimIndex, SimNode
-from shardlift.simulator.state import ClusterState
+from shardlift.simulator.entities import IndexSpec, ScheduledEvent, Shard, SimIndex, SimNode, SimShardCopy
+from shardlift.simulator.state import SimClusterState
 from shardlift.system.clock import Clock
 
 _BAD_REQUEST, _NO_MASTER = 400, 503
-_KNOWN = ("cluster.routing.", "cluster.max_shards_per_node", "indices.recovery.", "search.", "action.")
-_FULL = 0.97
+_KNOWN_SETTING_PREFIXES = ("cluster.routing.", "cluster.max_shards_per_node", "indices.recovery.", "search.", "action.")
+_DISK_FULL_RATIO = 0.97
 
 _EVENTS: dict[str, Callable[..., str]] = {
     **membership.EVENTS,
@@ -36,15 +36,15 @@ class Storage:
     def refresh(self) -> None:
         """Load any changes that other processes have saved."""
 
-    def exclusive(self) -> AbstractContextManager[None]:
+    def lock_for_update(self) -> AbstractContextManager[None]:
         """Return a context manager that locks out other processes and saves the state on exit, even after an error."""
         return nullcontext()
 
 
-class World(ClusterState):
+class SimWorld(SimClusterState):
     """An event-driven simulation of one cluster. `on_event` receives a short description of each event."""
 
-    def __init__(self, nodes: list[SimNode], indices: list[SimIndex], copies: list[Copy], clock: Clock) -> None:
+    def __init__(self, nodes: list[SimNode], indices: list[SimIndex], copies: list[SimShardCopy], clock: Clock) -> None:
         super().__init__(nodes, indices, copies, clock)
         self.on_event: Callable[[str], None] = lambda _line: None
         self.storage = Storage()
@@ -57,43 +57,43 @@ class World(ClusterState):
         until_s = self.clock.elapsed_s()
         while self.due and self.due[0][0] <= until_s:
             at_s, _, event = heapq.heappop(self.due)
-            self._writes_until(at_s)
+            self._run_due_writes(at_s)
             self.now_s = max(self.now_s, at_s)
-            line = _EVENTS[event.name](self, *event.arguments) if isinstance(event, Due) else event()
+            line = _EVENTS[event.name](self, *event.arguments) if isinstance(event, ScheduledEvent) else event()
             if line:
                 self.on_event(line)
-        self._writes_until(until_s)
+        self._run_due_writes(until_s)
         self.now_s = max(self.now_s, until_s)
 
-    def changing(self) -> AbstractContextManager[None]:
+    def lock_for_update(self) -> AbstractContextManager[None]:
         """Return a context manager for an external change, which locks the simulation and saves it on exit.
 
         The body must not await. Scheduled events need no lock, because each process replays them after loading.
         """
-        return self.storage.exclusive()
+        return self.storage.lock_for_update()
 
     @staticmethod
-    def named(name: str, arguments: Sequence[str | int]) -> Due:
+    def make_event(name: str, arguments: Sequence[str | int]) -> ScheduledEvent:
         """Build an event from its stored name and arguments. Raises KeyError for an unknown name."""
         _EVENTS[name]  # Reject an incompatible file now, not when the event is due.
-        return Due(name, tuple(arguments))
+        return ScheduledEvent(name, tuple(arguments))
 
     # Client writes
 
-    def write_every(self, seconds: float) -> None:
+    def set_write_interval(self, seconds: float) -> None:
         """Set the interval in seconds at which clients write a document to each shard. Use 0 to stop writing."""
         self.write_every_s, self.next_write_s = seconds, self.now_s + seconds
 
     def write(self) -> None:
         """Write one document to each shard. A write counts as acknowledged once every in-sync copy has it."""
-        blocked = self._blocked()
+        blocked = self._has_lost_quorum()
         for group, shard in self.shards.items():
-            if not self.indices[group[0]].writable:
+            if not self.indices[group[0]].is_writable:
                 continue
-            primary = next((copy for copy in self.group(group) if copy.primary and copy.serving), None)
-            others = [copy for copy in self.group(group) if copy.serving and not copy.primary]
+            primary = next((copy for copy in self.get_shard_copies(group) if copy.primary and copy.is_active), None)
+            others = [copy for copy in self.get_shard_copies(group) if copy.is_active and not copy.primary]
             holders = [] if primary is None else [primary, *others]
-            if blocked or primary is None or not all(self.nodes[copy.node or ""].working for copy in holders):
+            if blocked or primary is None or not all(self.nodes[copy.node or ""].is_active_member for copy in holders):
                 # The cluster has not yet detected a hung or dead node, so the write times out.
                 self.failed_writes += 1
                 continue
@@ -104,11 +104,11 @@ class World(ClusterState):
             shard.acknowledged = max(shard.acknowledged + 1, primary.documents)  # New writes must not mask lost ones.
             shard.in_sync = {copy.aid for copy in holders}
 
-    def _blocked(self) -> bool:
+    def _has_lost_quorum(self) -> bool:
         """Return whether there is no master and none can be elected. During an election, requests only wait."""
-        return self.elected is None and not self.quorum_without(())
+        return self.elected is None and not self.has_quorum_without(())
 
-    def _writes_until(self, until_s: float) -> None:
+    def _run_due_writes(self, until_s: float) -> None:
         while self.write_every_s and self.next_write_s <= until_s:
             self.write()
             self.next_write_s += self.write_every_s
@@ -118,40 +118,45 @@ class World(ClusterState):
     def put_cluster_setting(self, layer: str, key: str, value: str | None) -> None:
         """Simulate `PUT _cluster/settings`. A value of None deletes the setting. Raises EngineError (400)."""
         self.advance()
-        if value is not None and not key.startswith(_KNOWN):
+        if value is not None and not key.startswith(_KNOWN_SETTING_PREFIXES):
             raise EngineError(f"PUT /_cluster/settings: unknown setting [{key}]", status=_BAD_REQUEST)
         archived = sorted(one for one in {*self.persistent, *self.transient} if one.startswith("archived."))
         if archived and not key.startswith("archived."):
             raise EngineError(f"PUT /_cluster/settings: unknown setting [{archived[0]}]", status=_BAD_REQUEST)
-        where = {"persistent": self.persistent, "transient": self.transient}[layer]
+        settings = {"persistent": self.persistent, "transient": self.transient}[layer]
         if value is not None:
-            where[key] = value
+            settings[key] = value
         else:
-            for gone in [one for one in where if one == key or (key == "archived.*" and one.startswith("archived."))]:
-                del where[gone]
-        self.changed()
+            for match in [
+                one for one in settings if one == key or (key == "archived.*" and one.startswith("archived."))
+            ]:
+                del settings[match]
+        self.reroute()
 
     def create_index(self, spec: IndexSpec) -> None:
         """Simulate `PUT {index}`. Raises EngineError with status 400, or 503 if there is no master."""
         self.advance()
-        if self._blocked():
+        if self._has_lost_quorum():
             raise EngineError("no elected master", status=_NO_MASTER)
-        self._check_balance(spec.name, spec.replicas, spec.settings.get("index.auto_expand_replicas", "false"))
+        self._check_replica_balance(spec.name, spec.replicas, spec.settings.get("index.auto_expand_replicas", "false"))
         eldest = min((node for node in self.nodes.values() if node.up), key=lambda node: node.release)
         engine, oldest = eldest.engine, eldest.version
-        settings = {"index.creation_date": str(self.wall_ms(self.now_s)), **spec.settings}
+        settings = {"index.creation_date": str(self.to_wall_time_ms(self.now_s)), **spec.settings}
         index = self.indices[spec.name] = SimIndex(
             spec.name, spec.primaries, spec.replicas, spec.copy_bytes, engine, oldest, settings
         )
         for shard in range(spec.primaries):
             self.shards[spec.name, shard] = Shard()
             self.copies += index.build_copies(shard, "INDEX_CREATED")
-        self.index_groups()
-        self.changed()
+        self.rebuild_routing_table()
+        self.reroute()
 
-    def _check_balance(self, name: str, replicas: int, expands: str = "false") -> None:
-        most, step = str(replicas) if expands == "false" else expands.partition("-")[2], self.in_force.copies_step
-        if not name.startswith(".") and most != "all" and (int(most) + 1) % step:
+    def _check_replica_balance(self, name: str, replicas: int, expands: str = "false") -> None:
+        maximum, step = (
+            str(replicas) if expands == "false" else expands.partition("-")[2],
+            self.effective_settings.copy_count_multiple,
+        )
+        if not name.startswith(".") and maximum != "all" and (int(maximum) + 1) % step:
             reason = f"the copies of [{name}] are no multiple of the awareness attributes [{step}]"
             raise EngineError(f"validation_exception: {reason}", status=_BAD_REQUEST)
 
@@ -160,13 +165,13 @@ class World(ClusterState):
         self.advance()
         index = self.indices[name]
         if key == "index.number_of_replicas":
-            self._check_balance(name, int(value or 1))
+            self._check_replica_balance(name, int(value or 1))
             movement.set_replicas(self, index, int(value or 1))
         elif value is None:
             index.settings.pop(key, None)
         else:
             index.settings[key] = value
-        self.changed()
+        self.reroute()
 
     def delete_index(self, name: str) -> None:
         self.advance()
@@ -179,8 +184,8 @@ class World(ClusterState):
             for disk in (node.disk, *node.set_aside.values()):
                 for group in [group for group in disk if group[0] == name]:
                     del disk[group]
-        self.index_groups()
-        self.changed()
+        self.rebuild_routing_table()
+        self.reroute()
 
     def start_snapshot(self) -> None:
         """Mark all primary shards as being snapshotted."""
@@ -190,19 +195,19 @@ class World(ClusterState):
     def end_snapshot(self) -> None:
         self.advance()
         self.snapshotting = frozenset()
-        self.changed()
+        self.reroute()
 
     def fill_disk(self, name: str) -> None:
         self.advance()
         node = self.nodes[name]
-        node.filler_bytes = int(node.disk_bytes * _FULL) - (self.used_bytes(node) - node.filler_bytes)
-        self.changed()
+        node.filler_bytes = int(node.disk_bytes * _DISK_FULL_RATIO) - (self.get_used_bytes(node) - node.filler_bytes)
+        self.reroute()
 
     def free_disk(self, name: str) -> None:
         self.advance()
         node = self.nodes[name]
         node.filler_bytes = node.disk_bytes // 5
-        self.changed()
+        self.reroute()
 
     def repair(self) -> None:
         """Free disk space and clear all host and startup failures, as an operator would after an incident."""
@@ -210,20 +215,20 @@ class World(ClusterState):
         for node in self.nodes.values():
             node.starts, node.fails_with, node.reachable = True, "", True
             node.filler_bytes = min(node.filler_bytes, node.disk_bytes // 5)
-        self.changed()
+        self.reroute()
 
     # Processes
 
     def start(self, node: SimNode) -> None:
         """Start the engine's process. The node joins after `boot_s`."""
         self.advance()
-        membership.begin(self, node)
+        membership.start_process(self, node)
 
     def stop(self, node: SimNode) -> None:
         """Stop a node gracefully, as SIGTERM does. The other nodes detect this immediately."""
         self.advance()
-        membership.end(self, node)
-        membership.leave(self, node)
+        membership.stop_process(self, node)
+        membership.leave_cluster(self, node)
 
     def kill_node(self, name: str) -> None:
         """Kill a node, as SIGKILL does. The other nodes detect this after a short delay."""
@@ -231,8 +236,8 @@ class World(ClusterState):
         node = self.nodes[name]
         if node.pid is None:
             raise KeyError(f"{name} is not running")
-        membership.end(self, node)
-        membership.notice(self, node)
+        membership.stop_process(self, node)
+        membership.schedule_node_removal(self, node)
 
     def kill_host(self, name: str) -> None:
         """Simulate a power failure. The host is unreachable until `repair`, and its node does not restart by itself."""
@@ -247,14 +252,14 @@ class World(ClusterState):
         if node.pid is None or not node.up:
             raise KeyError(f"{name} is not in the cluster")
         node.hung = True
-        membership.notice(self, node)
+        membership.schedule_node_removal(self, node)
 
     def unhang_node(self, name: str) -> None:
         self.advance()
-        membership.wake(self, self.nodes[name])
+        membership.resume_hung_node(self, self.nodes[name])
 
     # Allocation
 
-    def changed(self) -> None:
+    def reroute(self) -> None:
         """Rerun shard allocation. Required after any change that affects it."""
         movement.reroute(self)

@@ -27,18 +27,18 @@ async def read_histories(connection: AsyncConnection, cluster_id: str) -> tuple[
     rollbacks = select(task.c.id, task.c.plan).where(task.c.cluster_id == cluster_id, IS_ROLLBACK)
     found = {}
     for row in (await connection.execute(rollbacks.order_by(task.c.sequence))).all():
-        if row.plan.get("automatic") or (until := await _first_change(connection, row.id)) is None:
+        if row.plan.get("automatic") or (until := await _find_first_change_time(connection, row.id)) is None:
             continue
-        since = await upgraded_at(connection, row.plan["undoes"])
-        evidence = await connection.scalar(select(step.c.evidence).where(_first_step(row.id))) or {}
+        since = await load_upgrade_time(connection, row.plan["undoes"])
+        evidence = await connection.scalar(select(step.c.evidence).where(_filter_first_step(row.id))) or {}
         clean = frozenset(evidence.get(_CLEAN, ()))
         found[row.plan["undoes"]] = AbandonedHistory(row.id, since, until, evidence.get(_EXPOSED), clean)
     return tuple(found.values())
 
 
-async def upgraded_at(connection: AsyncConnection, upgrade_id: str) -> datetime:
+async def load_upgrade_time(connection: AsyncConnection, upgrade_id: str) -> datetime:
     """Return a lower bound for when the new version first started, even if an earlier release pruned the task."""
-    changed = await _first_change(connection, upgrade_id)
+    changed = await _find_first_change_time(connection, upgrade_id)
     created = changed or await connection.scalar(select(task.c.created_at).where(task.c.id == upgrade_id))
     return created or datetime.min.replace(tzinfo=UTC)
 
@@ -46,16 +46,16 @@ async def upgraded_at(connection: AsyncConnection, upgrade_id: str) -> datetime:
 async def record_repositories(
     connection: AsyncConnection, rollback_id: str, exposed: Mapping[str, Sequence[str]] | None, clean: frozenset[str]
 ) -> None:
-    evidence = await connection.scalar(select(step.c.evidence).where(_first_step(rollback_id))) or {}
+    evidence = await connection.scalar(select(step.c.evidence).where(_filter_first_step(rollback_id))) or {}
     evidence = {**evidence, _EXPOSED: exposed, _CLEAN: sorted(clean)}
-    await connection.execute(update(step).where(_first_step(rollback_id)).values(evidence=evidence))
+    await connection.execute(update(step).where(_filter_first_step(rollback_id)).values(evidence=evidence))
 
 
-async def _first_change(connection: AsyncConnection, task_id: str) -> datetime | None:
+async def _find_first_change_time(connection: AsyncConnection, task_id: str) -> datetime | None:
     query = select(func.min(step.c.begin)).where(step.c.task_id == task_id, step.c.order == SubStep.NODE_REPLACEMENT)
     at: datetime | None = await connection.scalar(query)
     return at
 
 
-def _first_step(task_id: str) -> ColumnElement[bool]:
+def _filter_first_step(task_id: str) -> ColumnElement[bool]:
     return (step.c.task_id == task_id) & (step.c.position == 0)

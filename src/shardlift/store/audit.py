@@ -9,14 +9,14 @@ from typing import Any
 from sqlalchemy import ColumnElement, and_, bindparam, delete, func, insert, not_, select, update
 from sqlalchemy.ext.asyncio import AsyncConnection
 
-from shardlift.store.audit_chain import Chains, Verified, chain_of, digest_of
+from shardlift.store.audit_chain import AuditVerificationResult, ChainVerifier, compute_record_digest, get_chain_name
 from shardlift.store.codec import from_row
 from shardlift.store.database import Database
 from shardlift.store.tables import audit, audit_chain, filter_project
 
 # The verification timeout allows for millions of records. Finding surplus records takes a full scan, so pruning is
 # infrequent, and a project can exceed its limits by one sixteenth.
-_VERIFY_S = 3600.0
+_VERIFY_TIMEOUT_S = 3600.0
 _SURPLUS_SHARE = 16
 _SURPLUS_MIN = 16
 _ACCEPTED = audit.c.outcome == "accepted"
@@ -66,7 +66,7 @@ COLUMNS = [audit.c[name] for name in AuditRow.__dataclass_fields__]
 _LOG, _START = "", "start"
 # Also select the highest record ID, in case someone inserted a record with the next ID. `verify` reports that, and
 # logging continues.
-_MARKS = (
+_CHAIN_HEADS = (
     select(audit_chain, select(func.max(audit.c.id)).scalar_subquery().label("highest"))
     .where(audit_chain.c.name.in_(bindparam("names", expanding=True)))
     .order_by(audit_chain.c.name)
@@ -97,19 +97,19 @@ class AuditStore:
             text = getattr(row, name).encode(errors="backslashreplace").decode().replace("\0", "\\x00")
             values[name] = text[: audit.c[name].type.length]  # type: ignore[attr-defined]  # all are String
         row = replace(row, **values)
-        chain = chain_of(row.as_dict())
+        chain = get_chain_name(row.as_dict())
         async with self._database.write() as connection:
-            newest, previous = await lock_log(connection, chain)
+            newest, previous = await lock_audit_log(connection, chain)
             row = replace(row, id=newest + 1, previous=previous or "")
-            row = replace(row, digest=digest_of(row.as_dict()))
+            row = replace(row, digest=compute_record_digest(row.as_dict()))
             await connection.execute(insert(audit), asdict(row))
             mark = {"record_id": row.id, "digest": row.digest}
             await connection.execute(update(audit_chain).where(audit_chain.c.name.in_((_LOG, chain))), mark)
             if previous is None:
                 await connection.execute(insert(audit_chain), {"name": chain, **mark})
             if row.id % max(records_max // _SURPLUS_SHARE, _SURPLUS_MIN) == 0:
-                await _forget(connection, before, row.id)
-                await _shorten(connection, row.project_id, records_max)
+                await _delete_expired_records(connection, before, row.id)
+                await _delete_excess_records(connection, row.project_id, records_max)
 
     async def list(
         self,
@@ -133,48 +133,50 @@ class AuditStore:
             rows = await connection.execute(query)
             return total or 0, tuple(from_row(AuditRow, row) for row in rows)
 
-    async def verify(self) -> Verified:
+    async def verify(self) -> AuditVerificationResult:
         """Verify all records against their digests, ignoring those written before digests were introduced."""
-        chains, count, newest = Chains(), 0, None
-        async with self._database.read(limit_s=_VERIFY_S) as connection:
+        chains, count, newest = ChainVerifier(), 0, None
+        async with self._database.read(limit_s=_VERIFY_TIMEOUT_S) as connection:
             marks = {mark.name: mark for mark in await connection.execute(select(audit_chain))}
             last = {mark.digest: mark for name, mark in marks.items() if name not in (_LOG, _START) and mark.record_id}
             query = select(*COLUMNS).where(audit.c.id > marks[_START].record_id).order_by(audit.c.id)
             # Fetch small batches, so that the process can serve requests in between.
             async for row in await connection.stream(query.execution_options(yield_per=50)):
                 record = from_row(AuditRow, row)
-                if problem := chains.problem(record.as_dict()):
-                    return Verified(count - chains.undigested, newest, problem, record.id, chains.undigested)
+                if problem := chains.check_record(record.as_dict()):
+                    return AuditVerificationResult(
+                        count - chains.undigested, newest, problem, record.id, chains.undigested
+                    )
                 last.pop(record.digest, None)
                 count, newest = count + 1, record.id
         count -= chains.undigested
         if last:
             lost = min(mark.record_id for mark in last.values())
-            return Verified(count, newest, f"record {lost} has been removed", lost, chains.undigested)
-        return Verified(count, newest, undigested=chains.undigested)
+            return AuditVerificationResult(count, newest, f"record {lost} has been removed", lost, chains.undigested)
+        return AuditVerificationResult(count, newest, undigested=chains.undigested)
 
     async def prune(self, records_max: int, before: datetime) -> None:
         async with self._database.write() as connection:
-            newest, _ = await lock_log(connection)
-            await _forget(connection, before, newest)
+            newest, _ = await lock_audit_log(connection)
+            await _delete_expired_records(connection, before, newest)
             projects = await connection.execute(select(audit.c.project_id).distinct())
             for row in projects.all():
-                await _shorten(connection, row.project_id, records_max)
+                await _delete_excess_records(connection, row.project_id, records_max)
 
 
-async def lock_log(connection: AsyncConnection, chain: str = _LOG) -> tuple[int, str | None]:
+async def lock_audit_log(connection: AsyncConnection, chain: str = _LOG) -> tuple[int, str | None]:
     """Lock the audit log against other writers until the transaction ends.
 
     Returns the latest record ID, and the latest digest of `chain` (None for a new chain).
     """
-    found = {mark.name: mark for mark in await connection.execute(_MARKS, {"names": (_LOG, chain)})}
+    found = {mark.name: mark for mark in await connection.execute(_CHAIN_HEADS, {"names": (_LOG, chain)})}
     if chain not in found:  # Another process may have created it while this one waited for the lock.
-        found |= {mark.name: mark for mark in await connection.execute(_MARKS, {"names": (chain,)})}
+        found |= {mark.name: mark for mark in await connection.execute(_CHAIN_HEADS, {"names": (chain,)})}
     newest = max(found[_LOG].record_id, found[_LOG].highest or 0)
     return newest, found[chain].digest if chain in found else None
 
 
-async def _forget(connection: AsyncConnection, before: datetime, newest: int) -> None:
+async def _delete_expired_records(connection: AsyncConnection, before: datetime, newest: int) -> None:
     """Delete records older than `before`, stopping at the first newer one.
 
     This keeps the remaining records contiguous, even if the clock was temporarily wrong.
@@ -185,7 +187,7 @@ async def _forget(connection: AsyncConnection, before: datetime, newest: int) ->
     await connection.execute(update(audit_chain).where(*gone).values(record_id=0))
 
 
-async def _shorten(connection: AsyncConnection, project_id: str, records_max: int) -> None:
+async def _delete_excess_records(connection: AsyncConnection, project_id: str, records_max: int) -> None:
     """Delete a project's oldest records of each kind beyond that kind's limit."""
     for kind, share in _KINDS:
         where = (audit.c.project_id == project_id, kind)

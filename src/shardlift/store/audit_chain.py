@@ -13,11 +13,11 @@ from dataclasses import dataclass
 from hashlib import sha256
 from typing import Any
 
-_NEEDED = frozenset({"id", "project_id", "signin", "outcome", "previous", "digest"})
+_REQUIRED_FIELDS = frozenset({"id", "project_id", "signin", "outcome", "previous", "digest"})
 
 
 @dataclass(frozen=True, slots=True)
-class Verified:
+class AuditVerificationResult:
     """The result of verifying the audit log.
 
     `problem`: why the record `problem_id` failed verification, or empty if all passed.
@@ -31,23 +31,25 @@ class Verified:
     undigested: int = 0
 
 
-def line_of(record: Mapping[str, Any]) -> str:
+def serialize_audit_record(record: Mapping[str, Any]) -> str:
     """Serialize a record as one line of canonical, ASCII-only JSON."""
     return json.dumps(record, sort_keys=True, separators=(",", ":"))
 
 
-def digest_of(record: Mapping[str, Any]) -> str:
+def compute_record_digest(record: Mapping[str, Any]) -> str:
     """Return the SHA-256 hash of the serialized record, excluding its `digest` field."""
-    return sha256(line_of({name: value for name, value in record.items() if name != "digest"}).encode()).hexdigest()
+    return sha256(
+        serialize_audit_record({name: value for name, value in record.items() if name != "digest"}).encode()
+    ).hexdigest()
 
 
-def chain_of(record: Mapping[str, Any]) -> str:
+def get_chain_name(record: Mapping[str, Any]) -> str:
     """Return the name of the record's hash chain, `project/kind`. The kinds match the limits in `store.audit`."""
     kind = "sign_in" if record["signin"] else "accepted" if record["outcome"] == "accepted" else "refused"
     return f"{record['project_id']}/{kind}"
 
 
-class Chains:
+class ChainVerifier:
     """A verifier for audit records, which must be passed in ID order.
 
     An older server that keeps running after a schema migration writes records without digests. These belong to no chain
@@ -58,44 +60,48 @@ class Chains:
         self._newest: dict[str, str] = {}
         self.undigested = 0
 
-    def problem(self, record: Mapping[str, Any]) -> str:
+    def check_record(self, record: Mapping[str, Any]) -> str:
         """Verify the next record. Return a description of the problem, or an empty string if it is valid."""
         if not record["digest"] and not record["previous"]:
             self.undigested += 1
             return ""
-        if digest_of(record) != record["digest"]:
+        if compute_record_digest(record) != record["digest"]:
             return f"record {record['id']} was modified or inserted: its digest does not match its content"
-        before = self._newest.setdefault(chain_of(record), record["previous"])
+        before = self._newest.setdefault(get_chain_name(record), record["previous"])
         if before != record["previous"]:
             return f"a record before record {record['id']} was modified, removed or inserted"
-        self._newest[chain_of(record)] = record["digest"]
+        self._newest[get_chain_name(record)] = record["digest"]
         return ""
 
 
-def verify_lines(lines: Iterable[str]) -> Verified:
+def verify_lines(lines: Iterable[str]) -> AuditVerificationResult:
     """Verify exported audit records, ignoring unrelated lines and syslog prefixes.
 
     An export contains all records, so IDs must be consecutive. Duplicates are allowed, because a record can be sent
     again after a crash.
     """
-    chains, seen, newest = Chains(), dict[int, str](), None
-    for record in filter(None, map(_record_in, lines)):
+    chains, seen, newest = ChainVerifier(), dict[int, str](), None
+    for record in filter(None, map(_parse_record, lines)):
         number = record["id"]
-        if number in seen and seen[number] == record["digest"] and record["digest"] in ("", digest_of(record)):
+        if (
+            number in seen
+            and seen[number] == record["digest"]
+            and record["digest"] in ("", compute_record_digest(record))
+        ):
             continue
         if newest is not None and number != newest + 1:
             problem = f"record {number} follows record {newest}: records are missing or out of order"
         else:
-            problem = chains.problem(record)
+            problem = chains.check_record(record)
         if problem:
-            return Verified(len(seen) - chains.undigested, newest, problem, number, chains.undigested)
+            return AuditVerificationResult(len(seen) - chains.undigested, newest, problem, number, chains.undigested)
         seen[number], newest = record["digest"], number
-    return Verified(len(seen) - chains.undigested, newest, undigested=chains.undigested)
+    return AuditVerificationResult(len(seen) - chains.undigested, newest, undigested=chains.undigested)
 
 
-def _record_in(line: str) -> dict[str, Any] | None:
+def _parse_record(line: str) -> dict[str, Any] | None:
     try:
         found = json.loads(line[line.index("{") :])
     except (ValueError, RecursionError):  # Unrelated or truncated. A truncated record shows up as an ID gap.
         return None
-    return found if isinstance(found, dict) and found.keys() >= _NEEDED and type(found["id"]) is int else None
+    return found if isinstance(found, dict) and found.keys() >= _REQUIRED_FIELDS and type(found["id"]) is int else None

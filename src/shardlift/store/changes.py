@@ -44,7 +44,7 @@ _TOKENS = select(access_key.c.token_sha256, access_key.c.previous_token_sha256, 
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
+class Subscription:
     """The ID of the task or cluster that a client is watching, and the digest of the client's token.
 
     Unused fields are empty strings. For a client that signs its requests, `token` is the digest of its key's token.
@@ -64,19 +64,19 @@ class Revisions:
     `tokens`: the expiry time of each token by digest, or None if it does not expire.
     """
 
-    wanted: Collection[Wanted] = ()
+    wanted: Collection[Subscription] = ()
     revisions: Mapping[str, int] = field(default_factory=dict)
     newest: Mapping[str, Sequence[tuple[str, int]]] = field(default_factory=dict)
     tokens: Mapping[str, datetime | None] = field(default_factory=dict)
 
-    def counts(self, token: str, now: datetime) -> bool:
+    def is_token_valid(self, token: str, now: datetime) -> bool:
         if not token:
             return True
         until = self.tokens.get(token, now)
         return until is None or now < until
 
 
-async def read_revisions(database: Database, wanted: Collection[Wanted]) -> Revisions:
+async def read_revisions(database: Database, wanted: Collection[Subscription]) -> Revisions:
     """Read the current state for all subscriptions, using at most three SQL statements."""
     tasks = {one.task for one in wanted} - {""}
     clusters = {one.cluster for one in wanted} - {""}

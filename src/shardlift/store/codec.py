@@ -13,28 +13,41 @@ from typing import Any, TypeVar
 from pydantic import TypeAdapter
 from sqlalchemy import Column, Row, Select, Table, Text, cast, select
 
-from shardlift.model import Cluster, Kept, Node, Plan, Policy, StepRow, Task, Version, Wait, WaitKind, Window, paused
+from shardlift.model import (
+    Cluster,
+    Node,
+    Plan,
+    Policy,
+    RollbackData,
+    StepRow,
+    Task,
+    Version,
+    Wait,
+    WaitKind,
+    Window,
+    make_pause_wait,
+)
 from shardlift.model.requests import UpgradeRequest
 from shardlift.model.verification import NO_VERIFICATIONS, Verifications
 
 T = TypeVar("T")
 
 # Maps the plan field names that earlier releases stored to their current names.
-_RENAMED = {"rescued": "moves_last_copies", "settling": "balancing", "settling_max_s": "balancing_max_s"}
-_NODES_KEPT = 4096
-_CLUSTERS_KEPT = 256
+_LEGACY_PLAN_FIELDS = {"rescued": "moves_last_copies", "settling": "balancing", "settling_max_s": "balancing_max_s"}
+_NODE_CACHE_SIZE = 4096
+_CLUSTER_CACHE_SIZE = 256
 
 
 @cache
-def _adapter(kind: Any) -> TypeAdapter[Any]:
+def _get_adapter(kind: Any) -> TypeAdapter[Any]:
     """Return the Pydantic adapter for a type. Adapters are built on demand, because each takes milliseconds."""
     return TypeAdapter(kind)
 
 
 def from_row(kind: Callable[..., T], row: Row[Any], **other: object) -> T:
     """Build a dataclass from a database row. Keyword arguments override or add fields."""
-    made: T = _adapter(kind).validate_python({**row._mapping, **other})  # noqa: SLF001  (public API)
-    return made
+    instance: T = _get_adapter(kind).validate_python({**row._mapping, **other})  # noqa: SLF001  (public API)
+    return instance
 
 
 def to_row(table: Table, value: object, **other: object) -> dict[str, object]:
@@ -44,119 +57,124 @@ def to_row(table: Table, value: object, **other: object) -> dict[str, object]:
 
 
 def from_json(kind: Callable[..., T], text: str) -> T:
-    made: T = _adapter(kind).validate_json(text)
-    return made
+    instance: T = _get_adapter(kind).validate_json(text)
+    return instance
 
 
 def to_json(value: object) -> str:
     kind: Any = type(value)
-    return _adapter(kind).dump_json(value).decode()
+    return _get_adapter(kind).dump_json(value).decode()
 
 
-def with_text_of(column: Column[Any]) -> Select[Any]:
+def select_with_raw_json(column: Column[Any]) -> Select[Any]:
     """Select all columns, but return this JSON column as text, so that readers with a cached value skip parsing."""
     return select(*(cast(one, Text).label(one.name) if one is column else one for one in column.table.columns))
 
 
-@lru_cache(maxsize=_NODES_KEPT)
-def node_from(row: Row[Any]) -> Node:
+@lru_cache(maxsize=_NODE_CACHE_SIZE)
+def decode_node(row: Row[Any]) -> Node:
     """Build a node from a row whose roles are JSON text. Cached, because these rows are polled but rarely change."""
     return from_row(Node, row, roles=json.loads(row.roles))
 
 
-def cluster_from(row: Row[Any], nodes: Iterable[Node], busy_with: str | None) -> Cluster:
+def decode_cluster(row: Row[Any], nodes: Iterable[Node], busy_with: str | None) -> Cluster:
     version, snapshots = Version.parse(row.version), row.snapshot_settings or {}
-    other = {"busy_with": busy_with, "snapshots": snapshots, "kept": row.kept and from_json(Kept, row.kept)}
-    verifications = verifications_from(row.repository_verifications)
+    other = {"busy_with": busy_with, "snapshots": snapshots, "kept": row.kept and from_json(RollbackData, row.kept)}
+    verifications = decode_verifications(row.repository_verifications)
     return from_row(Cluster, row, version=version, nodes=tuple(nodes), verifications=verifications, **other)
 
 
-@lru_cache(maxsize=_CLUSTERS_KEPT)
-def verifications_from(text: str | None) -> Verifications:
+@lru_cache(maxsize=_CLUSTER_CACHE_SIZE)
+def decode_verifications(text: str | None) -> Verifications:
     """Parse a cluster's repository verifications. Cached: they can list thousands of snapshots and rarely change."""
     return from_json(Verifications, text) if text else NO_VERIFICATIONS
 
 
-def task_from(row: Row[Any], steps: tuple[StepRow, ...], plan: Plan | None = None) -> Task:
+def decode_task(row: Row[Any], steps: tuple[StepRow, ...], plan: Plan | None = None) -> Task:
     """Build a task from a row whose plan is JSON text. Pass `plan` to avoid parsing it again."""
-    plan = plan or plan_from(json.loads(row.plan))
-    policy, waits = policy_from(row.policy), wait_from(row.waiting_for, row.hold_until)
+    plan = plan or decode_plan(json.loads(row.plan))
+    policy, waits = decode_policy(row.policy), decode_wait(row.waiting_for, row.hold_until)
     return replace(from_row(Task, row, plan=plan, policy=policy, between_nodes=waits), steps=steps)
 
 
-def wait_to_text(waits: Wait | None) -> str | None:
+def encode_wait(waits: Wait | None) -> str | None:
     return None if waits is None else json.dumps(waits.as_progress())
 
 
-def wait_from(text: str | None, until: datetime | None) -> Wait | None:
+def decode_wait(text: str | None, until: datetime | None) -> Wait | None:
     """Parse the stored wait reason of a task or job, either JSON or the plain text of earlier releases."""
     if text is None:
         return None
-    waits = Wait.from_progress(json.loads(text)) if text.startswith("{") else _earlier_wait(text)
+    waits = Wait.from_progress(json.loads(text)) if text.startswith("{") else _parse_legacy_wait(text)
     return None if waits is None else replace(waits, until=until)
 
 
-def _earlier_wait(text: str) -> Wait | None:
+def _parse_legacy_wait(text: str) -> Wait | None:
     """Parse a plain-text wait reason from an earlier release. An idle task can keep one for days."""
-    found = re.search(r"`shardlift task (?:policy|resume) ([\w-]{1,64})", text)
-    if found and text.startswith("its maintenance window"):
-        return Wait(WaitKind.WINDOW, text.partition("; to go on")[0], {"task_id": found[1]})
-    if found and text.startswith("it is paused"):
-        return paused(found[1])
-    if found and text.startswith("paused by its gates, "):
+    match = re.search(r"`shardlift task (?:policy|resume) ([\w-]{1,64})", text)
+    if match and text.startswith("its maintenance window"):
+        return Wait(WaitKind.WINDOW, text.partition("; to go on")[0], {"task_id": match[1]})
+    if match and text.startswith("it is paused"):
+        return make_pause_wait(match[1])
+    if match and text.startswith("paused by its gates, "):
         closed = text.removeprefix("paused by its gates, ").partition(": put right")[0]
         reason = f"an operator to reduce the load and resume the task; its gates were {closed}"
-        return Wait(WaitKind.PAUSE, reason, {"task_id": found[1]})
+        return Wait(WaitKind.PAUSE, reason, {"task_id": match[1]})
     return Wait.from_progress({"waiting_for": text})
 
 
-def spare_from(text: str) -> Node:
+def decode_spare_node(text: str) -> Node:
     """Parse the spare node stored in an undo log entry."""
     return from_json(Node, text)
 
 
-def plan_to_json(plan: Plan) -> dict[str, object]:
+def encode_plan(plan: Plan) -> dict[str, object]:
     """Convert a plan to JSON-serializable data.
 
     A full-cluster restart plan is deliberately unreadable for workers of earlier releases, which would run it as a
     rolling upgrade.
     """
-    document: dict[str, object] = _adapter(Plan).dump_python(plan, mode="json")
+    document: dict[str, object] = _get_adapter(Plan).dump_python(plan, mode="json")
     if plan.downtime:
         document["together"] = document.pop("batches")
     return document
 
 
-def plan_from(data: Mapping[str, Any]) -> Plan:
-    batches = [[_renamed(node) for node in batch] for batch in data.get("together") or data["batches"]]
-    plan: Plan = _adapter(Plan).validate_python({**_renamed(data), "batches": batches})
+def decode_plan(data: Mapping[str, Any]) -> Plan:
+    batches = [[_rename_legacy_fields(node) for node in batch] for batch in data.get("together") or data["batches"]]
+    plan: Plan = _get_adapter(Plan).validate_python({**_rename_legacy_fields(data), "batches": batches})
     return plan
 
 
-def _renamed(data: Mapping[str, Any]) -> dict[str, Any]:
-    return {_RENAMED.get(name, name): value for name, value in data.items()}
+def _rename_legacy_fields(data: Mapping[str, Any]) -> dict[str, Any]:
+    return {_LEGACY_PLAN_FIELDS.get(name, name): value for name, value in data.items()}
 
 
-def policy_to_json(policy: Policy) -> dict[str, object]:
-    return {**_adapter(Policy).dump_python(policy, mode="json"), "windows": [str(window) for window in policy.windows]}
+def encode_policy(policy: Policy) -> dict[str, object]:
+    return {
+        **_get_adapter(Policy).dump_python(policy, mode="json"),
+        "windows": [str(window) for window in policy.windows],
+    }
 
 
-def policy_from(data: Mapping[str, Any]) -> Policy:
+def decode_policy(data: Mapping[str, Any]) -> Policy:
     windows = tuple(Window.parse(text) for text in data.get("windows", ()))
-    policy: Policy = _adapter(Policy).validate_python({**data, "windows": windows})
+    policy: Policy = _get_adapter(Policy).validate_python({**data, "windows": windows})
     return policy
 
 
-def request_to_json(request: UpgradeRequest) -> dict[str, object]:
+def encode_request(request: UpgradeRequest) -> dict[str, object]:
     """Convert an upgrade request to JSON-serializable data.
 
     Path options are omitted, because a job stores them in its `images`, `snapshot` and `reindex` columns.
     """
     omitted = {"policy", "via", "snapshot", "reindex"}
-    document: dict[str, object] = _adapter(UpgradeRequest).dump_python(request, mode="json", exclude=omitted)
-    return document | {"policy": policy_to_json(request.policy)}
+    document: dict[str, object] = _get_adapter(UpgradeRequest).dump_python(request, mode="json", exclude=omitted)
+    return document | {"policy": encode_policy(request.policy)}
 
 
-def request_from(data: Mapping[str, Any]) -> UpgradeRequest:
-    request: UpgradeRequest = _adapter(UpgradeRequest).validate_python({**data, "policy": policy_from(data["policy"])})
+def decode_request(data: Mapping[str, Any]) -> UpgradeRequest:
+    request: UpgradeRequest = _get_adapter(UpgradeRequest).validate_python(
+        {**data, "policy": decode_policy(data["policy"])}
+    )
     return request

@@ -17,14 +17,14 @@ from shardlift.hosts.kinds import LOCAL_KINDS
 from shardlift.model import TaskStatus, Wait, WaitKind
 from shardlift.model.job import JobStatus
 from shardlift.store import schema
-from shardlift.store.codec import wait_to_text
+from shardlift.store.codec import encode_wait
 from shardlift.store.database import Database, StoreError
-from shardlift.store.earlier_paths import move_routes
+from shardlift.store.earlier_paths import convert_routes_to_jobs
 from shardlift.store.tables import audit_chain, cluster, job, metadata, session, task
 
-_BATCH = 500
+_BATCH_SIZE = 500
 # These collations make both databases sort text in byte order.
-_BYTES = {"sqlite": "BINARY", "postgresql": "C"}
+_BINARY_COLLATIONS = {"sqlite": "BINARY", "postgresql": "C"}
 
 Rows = dict[Table, list[dict[str, Any]]]
 
@@ -35,23 +35,23 @@ def copy_rows(source: Connection, target: Connection) -> int:
     Raises UsageError if the target is not empty, and StoreError if a copied row differs.
     """
     for connection in (source, target):
-        _require_newest(connection)
+        _require_current_schema(connection)
     tables = metadata.sorted_tables  # In foreign key dependency order.
     target.execute(delete(audit_chain))  # Remove the seed rows of the new database.
     for table in tables:
-        for rows in source.execute(_all(source, table)).partitions(_BATCH):
+        for rows in source.execute(_select_all_rows(source, table)).partitions(_BATCH_SIZE):
             target.execute(insert(table), [row._asdict() for row in rows])
-    return sum(_compare(source, target, table) for table in tables)
+    return sum(_compare_table(source, target, table) for table in tables)
 
 
-async def rows_now(database: Database, *, audit: bool = False) -> Rows:
-    """Return all rows except the audit log or, with `audit`, only the audit log. `put_back` restores them."""
+async def dump_rows(database: Database, *, audit: bool = False) -> Rows:
+    """Return all rows except the audit log or, with `audit`, only the audit log. `restore_rows` restores them."""
     tables = [table for table in metadata.sorted_tables if table.name.startswith("audit") == audit]
     async with database.read() as connection:
         return {table: [row._asdict() for row in await connection.execute(select(table))] for table in tables}
 
 
-async def put_back(database: Database, rows: Rows) -> None:
+async def restore_rows(database: Database, rows: Rows) -> None:
     """Replace the contents of the given tables with the given rows."""
     async with database.write() as connection:
         for table in reversed(rows):
@@ -65,29 +65,29 @@ def count_rows(connection: Connection) -> int:
     return sum(connection.scalar(select(func.count()).select_from(table)) or 0 for table in metadata.sorted_tables)
 
 
-def _require_newest(connection: Connection) -> None:
+def _require_current_schema(connection: Connection) -> None:
     """Raise StoreError if the schema is from a newer version, whose additional columns would not be copied."""
     version = connection.scalar(text("SELECT version_num FROM alembic_version"))
-    if version != schema.newest():
+    if version != schema.get_latest_revision():
         raise StoreError(
             f"this database belongs to a newer version of Shardlift: its schema is {version} instead of "
-            f"{schema.newest()}",
+            f"{schema.get_latest_revision()}",
             remedy="repeat the command with the newest version that you have installed",
         )
 
 
-def _all(connection: Connection, table: Table) -> Any:
+def _select_all_rows(connection: Connection, table: Table) -> Any:
     """Return a query that streams all rows of a table in primary key order."""
-    bytewise = _BYTES[connection.dialect.name]
+    bytewise = _BINARY_COLLATIONS[connection.dialect.name]
     order = (collate(key, bytewise) if isinstance(key.type, String) else key for key in table.primary_key)
-    return select(table).order_by(*order).execution_options(yield_per=_BATCH)
+    return select(table).order_by(*order).execution_options(yield_per=_BATCH_SIZE)
 
 
-def _compare(source: Connection, target: Connection, table: Table) -> int:
+def _compare_table(source: Connection, target: Connection, table: Table) -> int:
     """Compare a table in both databases and return its row count. Raises StoreError at the first difference."""
     count = 0
     pairs: Iterator[tuple[Row[Any] | None, Row[Any] | None]] = zip_longest(
-        source.execute(_all(source, table)), target.execute(_all(target, table))
+        source.execute(_select_all_rows(source, table)), target.execute(_select_all_rows(target, table))
     )
     for before, after in pairs:
         if before != after:
@@ -99,7 +99,7 @@ def _compare(source: Connection, target: Connection, table: Table) -> int:
     return count
 
 
-def hand_over(connection: Connection, *, homes: Collection[str], home: str, site: str = "") -> None:
+def reassign_clusters(connection: Connection, *, homes: Collection[str], home: str, site: str = "") -> None:
     """Release all cluster leases, and assign the local clusters to this state directory.
 
     `homes`: the previous sites of the local clusters.
@@ -112,7 +112,7 @@ def hand_over(connection: Connection, *, homes: Collection[str], home: str, site
     connection.execute(update(cluster).where(adopted, cluster.c.site == "").values(site=site))
 
 
-def hold_work(connection: Connection, now: datetime) -> tuple[str, ...]:
+def pause_restored_tasks(connection: Connection, now: datetime) -> tuple[str, ...]:
     """Pause all running tasks for operator review, prevent further hops, and return the task IDs.
 
     The clusters may have changed since the backup, so a task that was running then may have ended long ago.
@@ -121,12 +121,12 @@ def hold_work(connection: Connection, now: datetime) -> tuple[str, ...]:
     ids = tuple(connection.execute(select(task.c.id).where(running).order_by(task.c.sequence)).scalars())
     for task_id in ids:
         reason = "an operator to check it against the cluster, because it was restored from a backup"
-        waits = wait_to_text(Wait(WaitKind.PAUSE, reason, {"task_id": task_id}))
+        waits = encode_wait(Wait(WaitKind.PAUSE, reason, {"task_id": task_id}))
         held = {"paused": True, "at_rest": True, "aborting": False, "hold_until": None, "waiting_for": waits}
         connection.execute(update(task).where(task.c.id == task_id).values(**held, revision=task.c.revision + 1))
     # Abort all other jobs, which would start a hop or rebuild an index unattended.
     waiting = select(task.c.id).where(running | (task.c.status == str(TaskStatus.FAILED)))
-    move_routes(connection)
+    convert_routes_to_jobs(connection)
     connection.execute(
         update(job)
         .where(job.c.status == JobStatus.RUNNING, job.c.task_id.is_(None) | job.c.task_id.not_in(waiting))

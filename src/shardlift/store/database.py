@@ -13,8 +13,8 @@ from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
 
 from shardlift.errors import ShardliftError
 
-_POLL_FIRST_S = 0.05
-_POLL_LAST_S = 0.5
+_POLL_INITIAL_S = 0.05
+_POLL_MAX_S = 0.5
 
 
 class StoreError(ShardliftError):
@@ -23,11 +23,11 @@ class StoreError(ShardliftError):
     code = "store"
 
 
-class StalledError(StoreError):
+class DatabaseStalledError(StoreError):
     """Raised when the database has not accepted writes for a while. The condition may be temporary."""
 
 
-STALL_S = 30.0
+STALL_TIMEOUT_S = 30.0
 """How long a request waits for a database that is not accepting writes, in seconds."""
 
 
@@ -58,29 +58,29 @@ class Database(ABC):
         Otherwise, the caller must lock the rows that it relies on (`with_for_update`).
         """
 
-    async def wait_change(self, seen: int | None, timeout_s: float) -> int:
+    async def wait_for_change(self, seen: int | None, timeout_s: float) -> int:
         """Wait until the change counter differs from `seen` or the timeout expires, and return the counter.
 
         Writes from this process end the wait immediately. Writes from other processes are detected by polling with
         backoff.
         """
-        pause_s = _POLL_FIRST_S
+        pause_s = _POLL_INITIAL_S
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):  # One overall deadline, because wakeups can be spurious.
-                while self.mark() == seen:
+                while self.get_change_counter() == seen:
                     with suppress(TimeoutError):
                         async with asyncio.timeout(pause_s), self._changed:
                             await self._changed.wait()
-                    pause_s = min(pause_s * 2, _POLL_LAST_S)
-        return self.mark()
+                    pause_s = min(pause_s * 2, _POLL_MAX_S)
+        return self.get_change_counter()
 
-    async def _wake(self) -> None:
+    async def _notify_waiters(self) -> None:
         """Wake all coroutines in this process that are waiting for a change."""
         async with self._changed:
             self._changed.notify_all()
 
     @abstractmethod
-    def mark(self) -> int:
+    def get_change_counter(self) -> int:
         """Return a number that changes with every commit by any process, including this one. Takes microseconds."""
 
     @abstractmethod
@@ -101,7 +101,7 @@ class Database(ABC):
         return
 
     @asynccontextmanager
-    async def only_one(self, name: str) -> AsyncIterator[None]:
+    async def hold_named_lock(self, name: str) -> AsyncIterator[None]:
         """Acquire and hold a named lock across processes. Raises StoreError if the lock may have been lost.
 
         SQLite needs no lock, because a state directory has only one server.
@@ -109,7 +109,7 @@ class Database(ABC):
         del name
         yield
 
-    async def is_taken(self, name: str) -> bool:
+    async def is_lock_held(self, name: str) -> bool:
         """Return whether another process holds the named lock. Always False for SQLite, which cannot tell."""
         del name
         return False

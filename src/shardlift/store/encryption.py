@@ -25,11 +25,11 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from filelock import Timeout
 from sqlalchemy import Connection, select
 
-from shardlift.config.home import file_lock, write_file
-from shardlift.config.reading import text_of
+from shardlift.config.state_dir import create_file_lock, write_private_file
+from shardlift.config.text_files import decode_text
 from shardlift.errors import BusyError, ShardliftError, UsageError
 from shardlift.store.tables import access_key, cluster
-from shardlift.text.printed import command
+from shardlift.text.quoting import command
 
 _PREFIX = "v1."
 _KEY_BYTES = 32
@@ -56,8 +56,8 @@ class Encryption:
     def __init__(self, path: Path) -> None:
         self.path = path
         self._keys: dict[str, AESGCM] = {}
-        self._first = ""
-        self._seen: tuple[int, int, int] | None = None
+        self._active_key_id = ""
+        self._file_signature: tuple[int, int, int] | None = None
 
     def prepare(self, needed: frozenset[str] = frozenset()) -> str:
         """Load the master keys and return the active key's ID. Create a missing key file if no secret needs it.
@@ -72,11 +72,11 @@ class Encryption:
                     "see `shardlift docs production#lost-master-key`",
                 )
             if not self.path.parent.is_dir():
-                raise self._unwritable("its directory does not exist")
+                raise self._make_write_error("its directory does not exist")
             with self.lock():
                 if not self.path.exists():
-                    self._write([AESGCM.generate_key(bit_length=_KEY_BYTES * 8)])
-        self._load()
+                    self._write_keys([AESGCM.generate_key(bit_length=_KEY_BYTES * 8)])
+        self._reload_keys()
         missing = sorted(needed - self._keys.keys())
         if missing:
             raise self._build_error(
@@ -84,27 +84,27 @@ class Encryption:
                 remedy="use the file that belongs to this state directory; always copy a state directory together "
                 "with its master key",
             )
-        return self._first
+        return self._active_key_id
 
-    def key_ids(self) -> tuple[str, ...]:
+    def list_key_ids(self) -> tuple[str, ...]:
         """Return the IDs of all master keys, starting with the active one."""
-        self._load()
+        self._reload_keys()
         return tuple(self._keys)
 
     def encrypt(self, secret: str, row: str) -> str:
         """Encrypt a secret with the active master key, and bind it to the database row identified by `row`."""
-        self._load()
+        self._reload_keys()
         nonce = os.urandom(_NONCE_BYTES)
-        encrypted = nonce + self._keys[self._first].encrypt(nonce, secret.encode(), row.encode())
-        return f"{_PREFIX}{self._first}.{base64.b64encode(encrypted).decode()}"
+        encrypted = nonce + self._keys[self._active_key_id].encrypt(nonce, secret.encode(), row.encode())
+        return f"{_PREFIX}{self._active_key_id}.{base64.b64encode(encrypted).decode()}"
 
-    def open(self, encrypted: str, row: str) -> str:
+    def decrypt(self, encrypted: str, row: str) -> str:
         """Decrypt a secret. Raises EncryptionError if the key is missing, or the ciphertext or row does not match."""
-        key_id = key_id_of(encrypted)
+        key_id = parse_key_id(encrypted)
         if key_id is None:
             raise EncryptionError(f"the secret of {row} is not encrypted", remedy="start `shardlift serve` once")
         if key_id not in self._keys:
-            self._load()  # another process may have rotated the master key since
+            self._reload_keys()  # another process may have rotated the master key since
         key = self._keys.get(key_id)
         if key is None:
             raise EncryptionError(
@@ -126,22 +126,22 @@ class Encryption:
         Re-encrypt all secrets before calling `end_rotation`. After a crash in between, all secrets can still be
         decrypted, and a later rotation finishes the work.
         """
-        before = self._read()
+        before = self._read_keys()
         new = AESGCM.generate_key(bit_length=_KEY_BYTES * 8)
-        self._write([new, *before][:_KEYS_MAX])
-        self._load()
-        return _id_of(before[0]), _id_of(new)
+        self._write_keys([new, *before][:_KEYS_MAX])
+        self._reload_keys()
+        return _compute_key_id(before[0]), _compute_key_id(new)
 
     def end_rotation(self) -> None:
         """Remove the old master keys from the file. Call this only when no secret needs them."""
-        self._write(self._read()[:1])
-        self._load()
+        self._write_keys(self._read_keys()[:1])
+        self._reload_keys()
 
     @contextmanager
     def lock(self, timeout_s: float = _LOCK_TIMEOUT_S) -> Iterator[None]:
         """Lock the file, so that only one process changes it at a time. Raises BusyError after `timeout_s`."""
         try:
-            lock = file_lock(self.path.with_name(self.path.name + ".lock"))
+            lock = create_file_lock(self.path.with_name(self.path.name + ".lock"))
             lock.acquire(timeout=timeout_s)
         except Timeout:
             raise BusyError(
@@ -149,63 +149,63 @@ class Encryption:
                 remedy="wait for it to finish, then try again",
             ) from None
         except OSError as error:
-            raise self._unwritable(error.strerror or str(error)) from None
+            raise self._make_write_error(error.strerror or str(error)) from None
         try:
             yield
         finally:
             lock.release()
 
-    def _load(self) -> None:
+    def _reload_keys(self) -> None:
         """Reload the key file if it has changed."""
         try:
-            found = self.path.stat()
+            info = self.path.stat()
         except OSError as error:
-            raise self._unusable(error.strerror or str(error)) from None
-        seen = (found.st_ino, found.st_mtime_ns, found.st_size)
-        if seen == self._seen:
+            raise self._make_read_error(error.strerror or str(error)) from None
+        signature = (info.st_ino, info.st_mtime_ns, info.st_size)
+        if signature == self._file_signature:
             return
-        if stat.S_IMODE(found.st_mode) & 0o027:
+        if stat.S_IMODE(info.st_mode) & 0o027:
             raise self._build_error(
                 f"other users can read or change the master key {self.path}",
                 remedy=f"run `{command('chmod 600 {}', self.path)}`; if it may have been exposed, also run "
                 "`shardlift masterkey rotate`",
             )
-        keys = self._read()
-        self._keys = {_id_of(key): AESGCM(key) for key in keys}
-        self._first = _id_of(keys[0])
-        self._seen = seen
+        keys = self._read_keys()
+        self._keys = {_compute_key_id(key): AESGCM(key) for key in keys}
+        self._active_key_id = _compute_key_id(keys[0])
+        self._file_signature = signature
 
-    def _read(self) -> list[bytes]:
+    def _read_keys(self) -> list[bytes]:
         try:
-            text = text_of(self.path.read_bytes(), "#")
+            text = decode_text(self.path.read_bytes(), "#")
         except OSError as error:
-            raise self._unusable(error.strerror or str(error)) from None
+            raise self._make_read_error(error.strerror or str(error)) from None
         except ValueError:
-            raise self._unusable("it is not text") from None
+            raise self._make_read_error("it is not text") from None
         lines = [line.strip() for line in text.splitlines()]
         lines = [line for line in lines if line and not line.startswith("#")]
         if not 0 < len(lines) <= _KEYS_MAX or not all(_LINE.fullmatch(line) for line in lines):
-            raise self._unusable("each line must contain 32 bytes in base64")
+            raise self._make_read_error("each line must contain 32 bytes in base64")
         return [base64.b64decode(line) for line in lines]
 
-    def _write(self, keys: list[bytes]) -> None:
+    def _write_keys(self, keys: list[bytes]) -> None:
         text = _HEADER + "".join(base64.b64encode(key).decode() + "\n" for key in keys)
         try:
-            write_file(self.path, text)
+            write_private_file(self.path, text)
         except OSError as error:
-            raise self._unwritable(error.strerror or str(error)) from None
+            raise self._make_write_error(error.strerror or str(error)) from None
 
-    def _unwritable(self, why: str) -> UsageError:
+    def _make_write_error(self, reason: str) -> UsageError:
         return UsageError(
-            f"Shardlift cannot write the master key {self.path}: {why}",
+            f"Shardlift cannot write the master key {self.path}: {reason}",
             field="SHARDLIFT_MASTER_KEY_FILE",
             value=str(self.path),
             remedy="set SHARDLIFT_MASTER_KEY_FILE to a file in a writable directory",
         )
 
-    def _unusable(self, why: str) -> EncryptionError:
+    def _make_read_error(self, reason: str) -> EncryptionError:
         return self._build_error(
-            f"Shardlift cannot use the master key {self.path}: {why}",
+            f"Shardlift cannot use the master key {self.path}: {reason}",
             remedy="restore the file from your copy; see `shardlift docs production#lost-master-key`",
         )
 
@@ -213,23 +213,23 @@ class Encryption:
         return EncryptionError(message, field="SHARDLIFT_MASTER_KEY_FILE", value=str(self.path), remedy=remedy)
 
 
-def key_id_of(encrypted: str) -> str | None:
+def parse_key_id(encrypted: str) -> str | None:
     """Return the ID of the master key that encrypted a value, or None if the value is not encrypted."""
     parts = encrypted.split(".")
     return parts[1] if encrypted.startswith(_PREFIX) and len(parts) == 3 else None  # noqa: PLR2004
 
 
-def _id_of(key: bytes) -> str:
+def _compute_key_id(key: bytes) -> str:
     return hashlib.sha256(b"shardlift master key id\0" + key).hexdigest()[:16]
 
 
 _ENCRYPTED = (access_key.c.secret, access_key.c.previous_secret, cluster.c.traffic_hook_sealed, cluster.c.access)
 
 
-def key_ids(connection: Connection) -> frozenset[str]:
+def load_used_key_ids(connection: Connection) -> frozenset[str]:
     """Return the IDs of all master keys that the secrets in the database are encrypted with."""
     found: set[str] = set()
     for column in _ENCRYPTED:
         for encrypted in connection.execute(select(column).where(column.is_not(None))).scalars():
-            found |= {key_id} if (key_id := key_id_of(encrypted)) is not None else set()
+            found |= {key_id} if (key_id := parse_key_id(encrypted)) is not None else set()
     return frozenset(found)

@@ -11,10 +11,10 @@ from shardlift.store.abandoned_history import IS_ROLLBACK
 from shardlift.store.database import Database, fetch_value
 from shardlift.store.tables import job, setting_change, task
 
-_AT_ONCE = 20  # Tasks per transaction. Each has up to 13,000 sub-steps, and lease renewals have to wait.
+_BATCH_SIZE = 20  # Tasks per transaction. Each has up to 13,000 sub-steps, and lease renewals have to wait.
 
 
-async def forget_before(database: Database, before: datetime) -> int:
+async def prune_history(database: Database, before: datetime) -> int:
     """Delete tasks and jobs that ended before the given time, and return the number of deleted tasks.
 
     A cluster retains its latest task, tasks with unrestored changes, and tasks created since a retained job. All tasks
@@ -36,7 +36,7 @@ async def forget_before(database: Database, before: datetime) -> int:
         .subquery()
     )
     old = select(task.c.id).join(first, first.c.cluster_id == task.c.cluster_id)
-    old = old.where(task.c.sequence < first.c.sequence).order_by(task.c.sequence).limit(_AT_ONCE)
+    old = old.where(task.c.sequence < first.c.sequence).order_by(task.c.sequence).limit(_BATCH_SIZE)
     async with database.write() as connection:
         await connection.execute(delete(job).where(job.c.ended_at < before, job.c.status != "RUNNING"))
         rollbacks = (await connection.execute(select(task.c.id, task.c.plan).where(IS_ROLLBACK))).all()
@@ -48,11 +48,11 @@ async def forget_before(database: Database, before: datetime) -> int:
             ids = (await connection.scalars(old)).all()
             await connection.execute(delete(task).where(task.c.id.in_(ids)))
         count += len(ids)
-        if len(ids) < _AT_ONCE:
+        if len(ids) < _BATCH_SIZE:
             return count
 
 
-async def give_space_back(database: Database) -> None:
+async def reclaim_space(database: Database) -> None:
     """Shrink the database, unless that would block the journal writes of a running task."""
     running = select(task.c.id).where(task.c.status == str(TaskStatus.RUNNING)).limit(1)
     if await fetch_value(database, running) is None:

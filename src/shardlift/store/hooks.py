@@ -15,7 +15,7 @@ from shardlift.model import Access, Cluster, TrafficHook
 from shardlift.model.containers import advise_adoption
 from shardlift.store.codec import from_json, to_json
 from shardlift.store.database import Database, fetch_value
-from shardlift.store.encryption import Encryption, key_ids
+from shardlift.store.encryption import Encryption, load_used_key_ids
 from shardlift.store.store import find_running_task
 from shardlift.store.tables import cluster, setting_change
 from shardlift.text.remedy import advise
@@ -35,7 +35,11 @@ class HookStore:
         """Return the cluster's hook, or None. Raises EncryptionError if the master key does not decrypt it."""
         query = select(cluster.c.traffic_hook_sealed).where(cluster.c.id == cluster_id)
         encrypted = await fetch_value(self._database, query)
-        return None if encrypted is None else from_json(TrafficHook, self._encryption.open(encrypted, _row(cluster_id)))
+        return (
+            None
+            if encrypted is None
+            else from_json(TrafficHook, self._encryption.decrypt(encrypted, _format_hook_label(cluster_id)))
+        )
 
     async def write(self, cluster_id: str, hook: TrafficHook | None) -> tuple[str, ...]:
         """Store a hook, or remove it if None. Return the nodes that are still removed from the old load balancer.
@@ -55,9 +59,9 @@ class HookStore:
                 )
             values: dict[str, Any] = {"traffic_hook": null(), "traffic_hook_sealed": None}
             if hook is not None:
-                self._encryption.prepare(await connection.run_sync(key_ids))
-                encrypted = self._encryption.encrypt(to_json(hook), _row(cluster_id))
-                values = {"traffic_hook": hook.document(), "traffic_hook_sealed": encrypted}
+                self._encryption.prepare(await connection.run_sync(load_used_key_ids))
+                encrypted = self._encryption.encrypt(to_json(hook), _format_hook_label(cluster_id))
+                values = {"traffic_hook": hook.to_redacted_dict(), "traffic_hook_sealed": encrypted}
             await connection.execute(update(cluster).where(cluster.c.id == cluster_id).values(values))
             out = select(setting_change.c.ours).where(
                 setting_change.c.cluster_id == cluster_id,
@@ -69,30 +73,33 @@ class HookStore:
 
 async def reencrypt_clusters(connection: AsyncConnection, encryption: Encryption) -> None:
     """Re-encrypt all traffic hooks and cluster credentials with the active master key."""
-    for column, row_of in ((cluster.c.traffic_hook_sealed, _row), (cluster.c.access, access_row)):
+    for column, get_label in (
+        (cluster.c.traffic_hook_sealed, _format_hook_label),
+        (cluster.c.access, format_access_label),
+    ):
         query = select(cluster.c.id, column.label("secret")).where(column.is_not(None))
         for row in (await connection.execute(query)).all():
-            encrypted = encryption.encrypt(encryption.open(row.secret, row_of(row.id)), row_of(row.id))
+            encrypted = encryption.encrypt(encryption.decrypt(row.secret, get_label(row.id)), get_label(row.id))
             await connection.execute(update(cluster).where(cluster.c.id == row.id).values({column: encrypted}))
 
 
-def _row(cluster_id: str) -> str:
+def _format_hook_label(cluster_id: str) -> str:
     """Return the associated data that binds an encrypted hook to its cluster."""
     return f"cluster/{cluster_id}/traffic_hook"
 
 
-def access_row(cluster_id: str) -> str:
+def format_access_label(cluster_id: str) -> str:
     """Return the associated data that binds encrypted credentials to their cluster."""
     return f"cluster/{cluster_id}/access"
 
 
-def access_of(encryption: Encryption, found: Cluster) -> Access:
+def decrypt_access(encryption: Encryption, found: Cluster) -> Access:
     """Decrypt the connection settings and credentials of an adopted cluster. Raises EngineError if it has none."""
     if found.access is None:
-        again = advise_adoption(found)
-        raise EngineError(f"Shardlift has no credentials for {found.name}", remedy=f"run `{again}`")
-    return from_json(Access, encryption.open(found.access, access_row(found.id)))
+        adopt_command = advise_adoption(found)
+        raise EngineError(f"Shardlift has no credentials for {found.name}", remedy=f"run `{adopt_command}`")
+    return from_json(Access, encryption.decrypt(found.access, format_access_label(found.id)))
 
 
-def seal_access(encryption: Encryption, found: Cluster, access: Access) -> str:
-    return encryption.encrypt(to_json(access), access_row(found.id))
+def encrypt_access(encryption: Encryption, found: Cluster, access: Access) -> str:
+    return encryption.encrypt(to_json(access), format_access_label(found.id))

@@ -8,11 +8,11 @@ from sqlalchemy import ColumnElement, func, insert, select, update
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from shardlift.model import Wait
-from shardlift.model.interruption import FAILURE, KEPT_WAITS, Interruption
+from shardlift.model.interruption import FAILURE, RECORDED_WAITS, Interruption
 from shardlift.store.codec import from_row
 from shardlift.store.database import Database, fetch_rows
 from shardlift.store.tables import interruption, step
-from shardlift.text.printed import printable
+from shardlift.text.quoting import to_printable
 
 
 async def add_failure(
@@ -21,21 +21,28 @@ async def add_failure(
     begun_at = await connection.scalar(
         select(func.min(step.c.begin)).where(step.c.task_id == task_id, step.c.node == node)
     )
-    values = {"kind": FAILURE, "reason": printable(cause), "at": at, "node": node, "order": order, "begun_at": begun_at}
+    values = {
+        "kind": FAILURE,
+        "reason": to_printable(cause),
+        "at": at,
+        "node": node,
+        "order": order,
+        "begun_at": begun_at,
+    }
     await connection.execute(insert(interruption).values(task_id=task_id, **values))
 
 
 async def set_wait(connection: AsyncConnection, task_id: str, waits: Wait | None, at: datetime) -> None:
     """Close the task's open interruptions and record the new wait. A wait of the same kind simply continues."""
-    kind = str(waits.kind) if waits is not None and waits.kind in KEPT_WAITS else ""
-    lasts: tuple[ColumnElement[bool], ...] = (interruption.c.task_id == task_id, interruption.c.until.is_(None))
-    await connection.execute(update(interruption).where(*lasts, interruption.c.kind != kind).values(until=at))
-    if waits is not None and kind and await connection.scalar(select(interruption.c.id).where(*lasts)) is None:
-        values = {"kind": kind, "reason": printable(waits.reason), "at": at}
+    kind = str(waits.kind) if waits is not None and waits.kind in RECORDED_WAITS else ""
+    is_open: tuple[ColumnElement[bool], ...] = (interruption.c.task_id == task_id, interruption.c.until.is_(None))
+    await connection.execute(update(interruption).where(*is_open, interruption.c.kind != kind).values(until=at))
+    if waits is not None and kind and await connection.scalar(select(interruption.c.id).where(*is_open)) is None:
+        values = {"kind": kind, "reason": to_printable(waits.reason), "at": at}
         await connection.execute(insert(interruption).values(task_id=task_id, **values))
 
 
-async def stored_interruptions(database: Database, task_id: str) -> tuple[Interruption, ...]:
+async def load_interruptions(database: Database, task_id: str) -> tuple[Interruption, ...]:
     """Return a task's interruptions, oldest first. Processes of earlier releases do not record or close them."""
     query = select(interruption).where(interruption.c.task_id == task_id).order_by(interruption.c.id)
     return tuple(from_row(Interruption, row) for row in await fetch_rows(database, query))

@@ -13,19 +13,19 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from shardlift.errors import FencedError
 from shardlift.model import Node, Policy, StepStatus, SubStep, TaskStatus, Wait
-from shardlift.model.task import cause_from
-from shardlift.store.codec import from_row, policy_from, wait_to_text
+from shardlift.model.task import get_failure_cause
+from shardlift.store.codec import decode_policy, encode_wait, from_row
 from shardlift.store.database import Database, fetch_column, fetch_rows, fetch_value
 from shardlift.store.interruptions import add_failure, set_wait
 from shardlift.store.leases import Lease
+from shardlift.store.scheduling import IS_CANARY_EXCLUSION, SPARE
 from shardlift.store.tables import UtcTime, cluster, node, recovery, setting_change, step, task
-from shardlift.store.turns import KEEPS_CANARY_OUT, SPARE
 
 # These statements are built once, because every journal write uses them. PostgreSQL needs the row lock: after a plain
 # SELECT, a stale write could commit after a new claim. The lock does not block lease renewals. SQLAlchemy omits it for
 # SQLite, whose write transactions are exclusive.
 _ARCHIVED, _KEY_MAX = "archived", 256
-_OWN_LEASE = (
+_CHECK_LEASE = (
     select(cluster.c.id)
     .where(
         cluster.c.id == bindparam("lease_cluster"),
@@ -35,14 +35,14 @@ _OWN_LEASE = (
     .with_for_update(read=True, key_share=True)
 )
 # Each journal write does this first. It locks the task, so that revisions follow the order of the commits.
-_REVISED = update(task).where(task.c.id == bindparam("of_task")).values(revision=task.c.revision + 1)
+_BUMP_REVISION = update(task).where(task.c.id == bindparam("of_task")).values(revision=task.c.revision + 1)
 _CONTROL = select(task.c.aborting, task.c.paused, task.c.approved, task.c.rejected, task.c.policy).where(
     task.c.id == bindparam("of_task")
 )
 _REVISION = select(task.c.revision).where(task.c.id == bindparam("of_task")).scalar_subquery()
 _STEPS = update(step).where(step.c.task_id == bindparam("of_task")).values(revision=_REVISION)
 _STEP = _STEPS.where(step.c.node == bindparam("of_node"), step.c.order == bindparam("of_order"))
-_BEGUN = _STEP.values(
+_START_STEP = _STEP.values(
     status=str(StepStatus.RUNNING),
     begin=case(
         (step.c.status == str(StepStatus.RUNNING), func.coalesce(step.c.begin, bindparam("at", type_=UtcTime))),
@@ -52,16 +52,16 @@ _BEGUN = _STEP.values(
     progress=bindparam("new_progress"),
 )
 _RESET = _STEPS.values(status=str(StepStatus.WAITING), end=None, progress={})
-_REOPENED = _RESET.where(
+_REOPEN_STEPS = _RESET.where(
     step.c.node.in_(bindparam("of_nodes", expanding=True)),
     (step.c.order <= bindparam("last")) | (step.c.status == str(StepStatus.RUNNING)),
     step.c.status != str(StepStatus.WAITING),
 )
-_RETURNED = _RESET.values(begin=None).where(
+_RESET_NODE_STEPS = _RESET.values(begin=None).where(
     step.c.node == bindparam("of_node"), step.c.status != str(StepStatus.FAILED)
 )
 _PROGRESS = _STEP.values(progress=bindparam("new_progress"))
-_ENDED = _STEP.values(
+_END_STEP = _STEP.values(
     status=bindparam("new_status"),
     desc=bindparam("new_desc", type_=Text),
     evidence=bindparam("new_evidence"),
@@ -98,7 +98,7 @@ class SettingChange:
 
 
 @dataclass(frozen=True, slots=True)
-class Control:
+class TaskControlState:
     """The current policy and operator requests (abort, pause, approve, reject) of a running task."""
 
     aborting: bool
@@ -114,47 +114,50 @@ class Journal:
     def __init__(self, database: Database, lease: Lease) -> None:
         self._database = database
         self.lease = lease
-        self._counted: dict[str, dict[str, int]] = {}
+        self._recovery_bytes: dict[str, dict[str, int]] = {}
 
     @asynccontextmanager
-    async def _fenced(self) -> AsyncIterator[AsyncConnection]:
+    async def _open_fenced_transaction(self) -> AsyncIterator[AsyncConnection]:
         async with self._database.write(alone=False) as connection:
             lease = self.lease
             own = await connection.scalar(
-                _OWN_LEASE, {"lease_cluster": lease.cluster_id, "lease_epoch": lease.epoch, "lease_owner": lease.owner}
+                _CHECK_LEASE,
+                {"lease_cluster": lease.cluster_id, "lease_epoch": lease.epoch, "lease_owner": lease.owner},
             )
             if own is None:
                 lease.lost = lease.taken = True
-                raise lease.error()
+                raise lease.make_error()
             yield connection
         self.lease.check()
 
     async def _write_rows(self, statement: Executable) -> int:
         """Run one statement under the lease, and return the number of affected rows."""
-        async with self._fenced() as connection:
+        async with self._open_fenced_transaction() as connection:
             return (await connection.execute(statement)).rowcount
 
-    async def begin_step(
+    async def start_step(
         self, task_id: str, name: str, order: int, at: datetime, *, kept: Mapping[str, object] | None = None
     ) -> None:
         """Set a sub-step to RUNNING and count an attempt. The start time is preserved when resuming after a crash.
 
         `kept`: the progress to carry over from an interrupted attempt.
         """
-        await self._update_steps(_BEGUN, task_id, of_node=name, of_order=order, at=at, new_progress=dict(kept or {}))
+        await self._update_steps(
+            _START_STEP, task_id, of_node=name, of_order=order, at=at, new_progress=dict(kept or {})
+        )
 
-    async def reopen(self, task_id: str, names: Sequence[str], *, last: int) -> None:
+    async def reopen_steps(self, task_id: str, names: Sequence[str], *, last: int) -> None:
         """Reset the nodes' sub-steps up to `last`, and any running ones, to WAITING.
 
         As with a retry, start times, attempt counts and evidence are preserved.
         """
-        await self._update_steps(_REOPENED, task_id, of_nodes=list(names), last=last)
+        await self._update_steps(_REOPEN_STEPS, task_id, of_nodes=list(names), last=last)
 
-    async def returned(self, task_id: str, name: str) -> None:
+    async def record_node_revert(self, task_id: str, name: str) -> None:
         """Record that a node was reverted. All of its sub-steps are reset, except the failed one, until a retry."""
-        await self._update_steps(_RETURNED, task_id, of_node=name)
+        await self._update_steps(_RESET_NODE_STEPS, task_id, of_node=name)
 
-    async def progress(self, task_id: str, name: str, order: int, progress: Mapping[str, object]) -> None:
+    async def record_progress(self, task_id: str, name: str, order: int, progress: Mapping[str, object]) -> None:
         await self._update_steps(_PROGRESS, task_id, of_node=name, of_order=order, new_progress=dict(progress))
 
     async def end_step(
@@ -171,20 +174,20 @@ class Journal:
         """Record the sub-step's result. A failure is also stored separately, because a retry overwrites the row."""
         row = {"of_task": task_id, "of_node": name, "of_order": order, "at": at}
         ended = {"new_status": str(status), "new_desc": desc, "new_evidence": dict(evidence)}
-        async with self._fenced() as connection:
-            await connection.execute(_REVISED, {"of_task": task_id})
-            await connection.execute(_ENDED, row | ended)
+        async with self._open_fenced_transaction() as connection:
+            await connection.execute(_BUMP_REVISION, {"of_task": task_id})
+            await connection.execute(_END_STEP, row | ended)
             if status is StepStatus.FAILED:
-                await add_failure(connection, task_id, name, order, cause=cause_from(desc, evidence), at=at)
+                await add_failure(connection, task_id, name, order, cause=get_failure_cause(desc, evidence), at=at)
 
-    async def node_switched(self, node_id: str, image_id: str, zone: str | None) -> None:
+    async def record_node_image(self, node_id: str, image_id: str, zone: str | None) -> None:
         """Record the node's new image, and its new zone unless that is None."""
         values = {"image_id": image_id} | ({} if zone is None else {"zone": zone})
         await self._write_rows(update(node).where(node.c.id == node_id).values(values))
 
-    async def node_moved(self, moved: Node, access: str | None) -> None:
+    async def record_node_move(self, moved: Node, access: str | None) -> None:
         """Record a node's address on its new host, and the cluster's updated connection settings."""
-        async with self._fenced() as connection:
+        async with self._open_fenced_transaction() as connection:
             values = {"address": moved.address, "rest_url": moved.rest_url}
             await connection.execute(update(node).where(node.c.id == moved.id).values(values))
             await connection.execute(update(cluster).where(cluster.c.id == moved.cluster_id).values(access=access))
@@ -204,7 +207,7 @@ class Journal:
         `cluster_image`: the cluster's new (image ID, engine, version).
         `last_step`: the node and evidence of the final sub-step, which becomes SUCCESS in the same transaction.
         """
-        async with self._fenced() as connection:
+        async with self._open_fenced_transaction() as connection:
             await connection.execute(build_task_end(task_id, status, message, at))
             if status is TaskStatus.SUCCESS:  # The task row has the total, and no retry can follow.
                 await connection.execute(delete(recovery).where(recovery.c.task_id == task_id))
@@ -212,42 +215,42 @@ class Journal:
                 (name, evidence), last = last_step, SubStep.TASK_STATUS_UPDATE
                 row = {"of_task": task_id, "of_node": name, "of_order": last.value, "at": at}
                 ended = {"new_status": str(StepStatus.SUCCESS), "new_desc": last.desc, "new_evidence": dict(evidence)}
-                await connection.execute(_ENDED, row | ended)
+                await connection.execute(_END_STEP, row | ended)
             values: dict[str, object] = {"updated_at": at}
             if cluster_image is not None:
                 values |= dict(zip(("image_id", "engine", "version"), cluster_image, strict=True))
             await connection.execute(update(cluster).where(cluster.c.id == self.lease.cluster_id).values(values))
 
-    async def control(self, task_id: str) -> Control:
+    async def load_control_state(self, task_id: str) -> TaskControlState:
         for row in await fetch_rows(self._database, _CONTROL, {"of_task": task_id}):
             rejected = row.rejected and not row.aborting  # An abort takes precedence.
-            return Control(row.aborting, row.paused, row.approved, policy_from(row.policy), rejected)
+            return TaskControlState(row.aborting, row.paused, row.approved, decode_policy(row.policy), rejected)
         raise FencedError(f"the task {task_id} and its cluster were deleted")
 
     async def mark_active(self, task_id: str) -> None:
         """Record that the task is working on a node again. Call this before making any change."""
-        await self._control(task_id, None, at_rest=False, hold_until=None)
+        await self._update_wait_state(task_id, None, at_rest=False, hold_until=None)
 
-    async def prepared(self, task_id: str) -> None:
+    async def mark_prepared(self, task_id: str) -> None:
         """Record that all hosts are prepared and have passed their checks."""
-        await self._control(task_id, None, to_prepare=None)
+        await self._update_wait_state(task_id, None, to_prepare=None)
 
-    async def waiting(self, task_id: str, waits: Wait | None) -> None:
+    async def record_wait(self, task_id: str, waits: Wait | None) -> None:
         """Record why the task is waiting before the next node."""
-        await self._control(task_id, waits)
+        await self._update_wait_state(task_id, waits)
 
-    async def rest(self, task_id: str, waits: Wait, *, pause: bool) -> None:
+    async def mark_idle(self, task_id: str, waits: Wait, *, pause: bool) -> None:
         """Record that the task is idle between two nodes. With `pause`, it waits until an operator resumes it."""
         paused = {"paused": True} if pause else {}
-        await self._control(task_id, waits, at_rest=True, hold_until=waits.until, **paused)
+        await self._update_wait_state(task_id, waits, at_rest=True, hold_until=waits.until, **paused)
 
-    async def _control(self, task_id: str, waits: Wait | None, **values: object) -> None:
-        values |= {"waiting_for": wait_to_text(waits), "revision": task.c.revision + 1}
-        async with self._fenced() as connection:
+    async def _update_wait_state(self, task_id: str, waits: Wait | None, **values: object) -> None:
+        values |= {"waiting_for": encode_wait(waits), "revision": task.c.revision + 1}
+        async with self._open_fenced_transaction() as connection:
             await connection.execute(update(task).where(task.c.id == task_id).values(values))
             await set_wait(connection, task_id, waits, self.lease.clock.now())
 
-    async def restored_keys(self, task_id: str) -> tuple[str, ...]:
+    async def list_restored_settings(self, task_id: str) -> tuple[str, ...]:
         """Return the settings that the task had changed and Shardlift has reverted, sorted.
 
         A setting whose row has a note was changed or removed by someone else, so Shardlift did not revert it.
@@ -268,8 +271,8 @@ class Journal:
         The engine reports all recoveries on every poll. Stored values are read only once per lease, because no other
         process can write them in the meantime.
         """
-        known = self._counted.pop(task_id, None)  # Cached again only after a successful write.
-        async with self._fenced() as connection:
+        known = self._recovery_bytes.pop(task_id, None)  # Cached again only after a successful write.
+        async with self._open_fenced_transaction() as connection:
             if known is None:
                 rows = await connection.execute(
                     select(recovery.c.key, recovery.c.bytes).where(recovery.c.task_id == task_id)
@@ -292,7 +295,7 @@ class Journal:
             await connection.execute(
                 update(task).where(task.c.id == task_id).values(**moved, revision=task.c.revision + 1)
             )
-        self._counted[task_id] = known
+        self._recovery_bytes[task_id] = known
 
     # Undo log
 
@@ -305,17 +308,17 @@ class Journal:
         row = insert(setting_change).values(cluster_id=self.lease.cluster_id, task_id=task_id, kind=kind)
         return row.values({"layer": "", "key": "", "ours": "", "restored": False, "note": ""} | values)
 
-    async def record_archived(self, task_id: str, layer: str, key: str, described: str) -> None:
+    async def record_archived(self, task_id: str, layer: str, key: str, description: str) -> None:
         """Record an archived setting and its value before it is removed. The removal is never reverted."""
-        row = self._build_change(task_id, _ARCHIVED, layer=layer, key=key[:_KEY_MAX], note=described, restored=True)
+        row = self._build_change(task_id, _ARCHIVED, layer=layer, key=key[:_KEY_MAX], note=description, restored=True)
         await self._write_rows(row)
 
-    async def archived(self, task_id: str) -> tuple[str, ...]:
+    async def list_archived_settings(self, task_id: str) -> tuple[str, ...]:
         """Return the descriptions of the archived settings that the task removed."""
         of_task = (setting_change.c.task_id == task_id, setting_change.c.kind == _ARCHIVED)
         return tuple(sorted(set(await fetch_column(self._database, select(setting_change.c.note).where(*of_task)))))
 
-    async def open_changes(self) -> tuple[SettingChange, ...]:
+    async def list_unrestored_changes(self) -> tuple[SettingChange, ...]:
         """Return the cluster's undo log entries that must still be reverted, from all tasks, newest first."""
         query = (
             select(setting_change)
@@ -324,33 +327,33 @@ class Journal:
         )
         return tuple(from_row(SettingChange, row) for row in await fetch_rows(self._database, query))
 
-    async def but_for_canary(self, changes: Sequence[SettingChange]) -> tuple[SettingChange, ...]:
+    async def omit_canary_exclusions(self, changes: Sequence[SettingChange]) -> tuple[SettingChange, ...]:
         """Filter out the changes that keep shards and client traffic off a rejected canary."""
         if not changes:
             return ()
         query = select(setting_change.c.id).join(task, task.c.id == setting_change.c.task_id)
-        query = query.where(setting_change.c.id.in_([change.id for change in changes]), KEEPS_CANARY_OUT)
+        query = query.where(setting_change.c.id.in_([change.id for change in changes]), IS_CANARY_EXCLUSION)
         staying = set(await fetch_column(self._database, query))
         return tuple(change for change in changes if change.id not in staying)
 
-    async def addresses(self) -> frozenset[str]:
+    async def load_node_addresses(self) -> frozenset[str]:
         """Return the addresses of all nodes of all clusters."""
         return frozenset(await fetch_column(self._database, select(node.c.address)))
 
-    async def change_restored(self, change_id: int, note: str) -> None:
+    async def mark_change_restored(self, change_id: int, note: str) -> None:
         await self._write_rows(
             update(setting_change).where(setting_change.c.id == change_id).values(restored=True, note=note)
         )
 
-    async def change_ours(self, change_id: int, ours: str) -> None:
+    async def update_applied_value(self, change_id: int, ours: str) -> None:
         """Record the new value of a setting in its undo log entry. Call this before applying the value."""
         await self._write_rows(update(setting_change).where(setting_change.c.id == change_id).values(ours=ours))
 
-    async def change_before(self, change_id: int, before: str) -> None:
+    async def update_original_value(self, change_id: int, before: str) -> None:
         """Update the value that an undo log entry will restore."""
         await self._write_rows(update(setting_change).where(setting_change.c.id == change_id).values(before=before))
 
-    async def disputed(self, task_id: str, key: str) -> bool:
+    async def has_setting_conflict(self, task_id: str, key: str) -> bool:
         """Return whether the undo log shows that another client changed the setting during the task."""
         query = select(setting_change.c.id).where(
             setting_change.c.task_id == task_id, setting_change.c.key == key, setting_change.c.note != ""
@@ -358,8 +361,8 @@ class Journal:
         return await fetch_value(self._database, query) is not None
 
     async def _update_steps(self, change: Update, task_id: str, **values: Any) -> None:
-        async with self._fenced() as connection:
-            await connection.execute(_REVISED, {"of_task": task_id})
+        async with self._open_fenced_transaction() as connection:
+            await connection.execute(_BUMP_REVISION, {"of_task": task_id})
             await connection.execute(change, {"of_task": task_id} | values)
 
 
@@ -369,13 +372,13 @@ def build_task_end(task_id: str | None, status: TaskStatus, message: str | None,
     return ended.values(hold_until=None, waiting_for=None, revision=task.c.revision + 1)
 
 
-async def changes_of(database: Database, task_id: str) -> tuple[tuple[SettingChange, bool], ...]:
+async def load_undo_log(database: Database, task_id: str) -> tuple[tuple[SettingChange, bool], ...]:
     """Return a task's undo log as (change, is restored) pairs, oldest first."""
     query = select(setting_change).where(setting_change.c.task_id == task_id).order_by(setting_change.c.id)
     return tuple((from_row(SettingChange, row), bool(row.restored)) for row in await fetch_rows(database, query))
 
 
-async def held_settings(database: Database) -> tuple[tuple[str, str, str], ...]:
+async def list_unrestored_settings(database: Database) -> tuple[tuple[str, str, str], ...]:
     """Return (cluster ID, task ID, key) for each setting that Shardlift has changed and not yet restored."""
     query = select(setting_change.c.cluster_id, setting_change.c.task_id, setting_change.c.key).where(
         setting_change.c.restored.is_(False), setting_change.c.key != "", setting_change.c.kind != SPARE

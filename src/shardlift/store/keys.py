@@ -23,7 +23,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from shardlift.errors import NotFoundError, UsageError
 from shardlift.store.codec import from_row
 from shardlift.store.database import Database, fetch_rows, fetch_value, write_rows
-from shardlift.store.encryption import Encryption, key_ids
+from shardlift.store.encryption import Encryption, load_used_key_ids
 from shardlift.store.hooks import reencrypt_clusters
 from shardlift.store.snapshot_objects import reencrypt_snapshot_objects
 from shardlift.store.store import insert_project
@@ -76,7 +76,7 @@ class Key:
     administrator: bool = False
     viewer: bool = False
 
-    def sks(self, now: datetime) -> tuple[str, ...]:
+    def get_valid_secrets(self, now: datetime) -> tuple[str, ...]:
         """Return the secret keys that are valid at `now`, newest first."""
         overlaps = self.previous_until is not None and now < self.previous_until
         return (self.sk, self.previous_sk) if overlaps and self.previous_sk is not None else (self.sk,)
@@ -94,14 +94,14 @@ class KeyStore:
     async def prepare(self) -> None:
         """Load the master key, creating it if there are no secrets yet. Raises EncryptionError if a key is missing."""
         async with self.database.read() as connection:
-            self.encryption.prepare(await connection.run_sync(key_ids))
+            self.encryption.prepare(await connection.run_sync(load_used_key_ids))
 
     async def check(self) -> int:
         """Decrypt every access key to detect a wrong master key at startup. Return the number of access keys."""
         await self.prepare()
         rows = await fetch_rows(self.database, select(access_key))
         for row in rows:
-            self._secrets(row)
+            self._decrypt_key(row)
         return len(rows)
 
     async def reencrypt(self) -> int:
@@ -109,12 +109,12 @@ class KeyStore:
         async with self.database.write() as connection:
             rows = (await connection.execute(select(access_key))).all()
             for row in rows:
-                key = self._secrets(row)
-                previous = key.previous_sk and self._encrypted(row.ak, key.previous_sk, viewer=row.viewer)
+                key = self._decrypt_key(row)
+                previous = key.previous_sk and self._encrypt_secret(row.ak, key.previous_sk, viewer=row.viewer)
                 await connection.execute(
                     update(access_key)
                     .where(access_key.c.ak == row.ak)
-                    .values(secret=self._encrypted(row.ak, key.sk, viewer=row.viewer), previous_secret=previous)
+                    .values(secret=self._encrypt_secret(row.ak, key.sk, viewer=row.viewer), previous_secret=previous)
                 )
             await reencrypt_clusters(connection, self.encryption)
             await reencrypt_snapshot_objects(connection, self.encryption)
@@ -133,7 +133,7 @@ class KeyStore:
     ) -> str:
         """Write a key, and a new project if `project_name` is set. Returns the project's name."""
         async with self.database.write() as connection:
-            self.encryption.prepare(await connection.run_sync(key_ids))
+            self.encryption.prepare(await connection.run_sync(load_used_key_ids))
             if project_name is not None:
                 await insert_project(connection, project_id, project_name, at)
             owner = await connection.scalar(select(project.c.name).where(project.c.id == project_id))
@@ -144,17 +144,17 @@ class KeyStore:
                     value=project_id,
                     remedy=advise("`shardlift project list` lists all projects"),
                 )
-            if await _count(connection, access_key, project_id) >= _PROJECT_KEYS_MAX:
+            if await _count_project_rows(connection, access_key, project_id) >= _PROJECT_KEYS_MAX:
                 raise UsageError(
                     f"a project can have at most {_PROJECT_KEYS_MAX} keys",
                     field="project",
                     value=owner,
                     remedy=advise("revoke an unused one; `shardlift key list` shows when each key was last used"),
                 )
-            await self._insert(connection, project_id, new, name, at, administrator=administrator, viewer=viewer)
+            await self._insert_key(connection, project_id, new, name, at, administrator=administrator, viewer=viewer)
             return str(owner)
 
-    async def add_first(
+    async def add_first_project(
         self, project_id: str, project_name: str, new: NewSecrets, at: datetime, stage: Callable[[], None]
     ) -> bool:
         """Create the first project with an administrator key. Return False if a project already exists.
@@ -164,13 +164,13 @@ class KeyStore:
         async with self.database.write() as connection:
             if await connection.scalar(select(project.c.id).limit(1)) is not None:
                 return False
-            self.encryption.prepare(await connection.run_sync(key_ids))
+            self.encryption.prepare(await connection.run_sync(load_used_key_ids))
             await insert_project(connection, project_id, project_name, at)
-            await self._insert(connection, project_id, new, "", at, administrator=True)
+            await self._insert_key(connection, project_id, new, "", at, administrator=True)
             stage()
             return True
 
-    async def _insert(
+    async def _insert_key(
         self,
         connection: AsyncConnection,
         project_id: str,
@@ -186,8 +186,8 @@ class KeyStore:
                 ak=new.ak,
                 project_id=project_id,
                 name=name,
-                secret=self._encrypted(new.ak, new.sk, viewer=viewer),
-                token_sha256=_stored_digest(new.token, viewer=viewer),
+                secret=self._encrypt_secret(new.ak, new.sk, viewer=viewer),
+                token_sha256=_compute_stored_digest(new.token, viewer=viewer),
                 created_at=at,
                 administrator=administrator,
                 viewer=viewer,
@@ -202,27 +202,27 @@ class KeyStore:
     async def rotate(self, new: NewSecrets, until: datetime, at: datetime, project_id: str | None) -> KeyRow:
         """Replace the secrets of the key `new.ak`. The previous ones expire at `until`, and older ones immediately."""
         async with self.database.write() as connection:
-            self.encryption.prepare(await connection.run_sync(key_ids))
-            row = await _one(connection, new.ak, project_id)
+            self.encryption.prepare(await connection.run_sync(load_used_key_ids))
+            row = await _load_key_row(connection, new.ak, project_id)
             overlaps = until > at
             await connection.execute(
                 update(access_key)
                 .where(access_key.c.ak == new.ak)
                 .values(
-                    secret=self._encrypted(new.ak, new.sk, viewer=row.viewer),
-                    token_sha256=_stored_digest(new.token, viewer=row.viewer),
+                    secret=self._encrypt_secret(new.ak, new.sk, viewer=row.viewer),
+                    token_sha256=_compute_stored_digest(new.token, viewer=row.viewer),
                     previous_secret=row.secret if overlaps else None,
                     previous_token_sha256=row.token_sha256 if overlaps else None,
                     previous_until=until if overlaps else None,
                 )
             )
-            return from_row(KeyRow, await _one(connection, new.ak, project_id))
+            return from_row(KeyRow, await _load_key_row(connection, new.ak, project_id))
 
     async def revoke(self, ak: str, project_id: str | None, *, last: bool) -> KeyRow:
         """Delete the key and its secrets. Deletes a project's last key only if `last` is true."""
         async with self.database.write() as connection:
-            row = from_row(KeyRow, await _one(connection, ak, project_id))
-            if not last and await _count(connection, access_key, row.project_id) == 1:
+            row = from_row(KeyRow, await _load_key_row(connection, ak, project_id))
+            if not last and await _count_project_rows(connection, access_key, row.project_id) == 1:
                 raise UsageError(
                     f"{ak} is the last key of project {row.project}, and its API cannot be used without a key",
                     field="ak",
@@ -232,21 +232,21 @@ class KeyStore:
             await connection.execute(delete(access_key).where(access_key.c.ak == ak))
             return row
 
-    async def owner(self, ak: str) -> str | None:
+    async def find_project_id(self, ak: str) -> str | None:
         """Return the id of the key's project, or None if there is no such key."""
         return await fetch_value(self.database, select(access_key.c.project_id).where(access_key.c.ak == ak))
 
     async def find(self, ak: str) -> Key | None:
         """Return the key with its decrypted secrets. Raises EncryptionError if that fails."""
         rows = await fetch_rows(self.database, select(access_key).where(access_key.c.ak == ak))
-        return self._secrets(rows[0]) if rows else None
+        return self._decrypt_key(rows[0]) if rows else None
 
-    async def find_token(self, token: str, at: datetime) -> tuple[Key, datetime | None] | None:
+    async def find_by_token(self, token: str, at: datetime) -> tuple[Key, datetime | None] | None:
         """Return the key (without secrets) and expiry time for a token, or None if it is not valid at `at`.
 
         The expiry time is None if the token does not expire.
         """
-        digests = [_stored_digest(token, viewer=viewer) for viewer in (False, True)]
+        digests = [_compute_stored_digest(token, viewer=viewer) for viewer in (False, True)]
         query = select(access_key).where(
             or_(access_key.c.token_sha256.in_(digests), access_key.c.previous_token_sha256.in_(digests))
         )
@@ -254,32 +254,32 @@ class KeyStore:
             row = (await connection.execute(query)).one_or_none()
         if row is None:
             return None
-        digest = _stored_digest(token, viewer=row.viewer)
+        digest = _compute_stored_digest(token, viewer=row.viewer)
         found = Key(row.ak, row.project_id, "", None, None, digest, None, row.administrator, row.viewer)
         if row.token_sha256 == digest:
             return found, None
         return (found, row.previous_until) if at < row.previous_until else None
 
-    async def used(self, ak: str, at: datetime, every: timedelta) -> None:
+    async def record_use(self, ak: str, at: datetime, every: timedelta) -> None:
         """Update the key's last-used time, at most once per `every`."""
         stale = or_(access_key.c.last_used_at.is_(None), access_key.c.last_used_at <= at - every)
         await write_rows(self.database, update(access_key).where(access_key.c.ak == ak, stale).values(last_used_at=at))
 
-    async def forget_expired(self, at: datetime) -> None:
+    async def delete_expired_secrets(self, at: datetime) -> None:
         """Delete the previous secrets of rotated keys once they have expired."""
         cleared = update(access_key).values(previous_secret=None, previous_token_sha256=None, previous_until=None)
         await write_rows(self.database, cleared.where(access_key.c.previous_until <= at))
 
-    def _encrypted(self, ak: str, sk: str, *, viewer: bool) -> str:
-        return self.encryption.encrypt(f"{secrets.token_hex(20)} {sk}" if viewer else sk, _row(ak))
+    def _encrypt_secret(self, ak: str, sk: str, *, viewer: bool) -> str:
+        return self.encryption.encrypt(f"{secrets.token_hex(20)} {sk}" if viewer else sk, _format_row_label(ak))
 
-    def _opened(self, row: Row[Any], encrypted: str) -> str:
-        stored = self.encryption.open(encrypted, _row(row.ak))
+    def _decrypt_secret(self, row: Row[Any], encrypted: str) -> str:
+        stored = self.encryption.decrypt(encrypted, _format_row_label(row.ak))
         return stored.rpartition(" ")[2] if row.viewer else stored
 
-    def _secrets(self, row: Row[Any]) -> Key:
-        sk = self._opened(row, row.secret)
-        previous_sk = None if row.previous_secret is None else self._opened(row, row.previous_secret)
+    def _decrypt_key(self, row: Row[Any]) -> Key:
+        sk = self._decrypt_secret(row, row.secret)
+        previous_sk = None if row.previous_secret is None else self._decrypt_secret(row, row.previous_secret)
         return from_row(Key, row, sk=sk, previous_sk=previous_sk)
 
     # Agencies
@@ -294,7 +294,7 @@ class KeyStore:
                     value=name,
                     remedy="delete it first, or choose a different name",
                 )
-            if await _count(connection, agency, project_id) >= _PROJECT_AGENCIES_MAX:
+            if await _count_project_rows(connection, agency, project_id) >= _PROJECT_AGENCIES_MAX:
                 raise UsageError(
                     f"a project can have at most {_PROJECT_AGENCIES_MAX} agencies",
                     field="name",
@@ -305,7 +305,7 @@ class KeyStore:
                 insert(agency).values(project_id=project_id, name=name, actions=list(actions), created_at=at)
             )
 
-    async def agencies(self, project_id: str) -> dict[str, tuple[tuple[str, ...], datetime]]:
+    async def list_agencies(self, project_id: str) -> dict[str, tuple[tuple[str, ...], datetime]]:
         """Return the actions and creation time of each agency in the project, keyed and sorted by name."""
         query = select(agency).where(agency.c.project_id == project_id).order_by(agency.c.name)
         return {row.name: (tuple(row.actions), row.created_at) for row in await fetch_rows(self.database, query)}
@@ -321,27 +321,27 @@ class KeyStore:
             )
 
 
-def token_digest(token: str) -> str:
+def hash_token(token: str) -> str:
     """Return the digest that is stored instead of the token. Tokens have 256 random bits, so no salt is needed."""
     return hashlib.sha256(token.encode()).hexdigest()
 
 
-def _stored_digest(token: str, *, viewer: bool) -> str:
-    digest = token_digest(token)
+def _compute_stored_digest(token: str, *, viewer: bool) -> str:
+    digest = hash_token(token)
     return f"-{digest[1:]}" if viewer else digest
 
 
-def _row(ak: str) -> str:
+def _format_row_label(ak: str) -> str:
     """Return the associated data that binds an encrypted secret to its access key."""
     return f"access_key/{ak}"
 
 
-async def _count(connection: AsyncConnection, table: Any, project_id: str) -> int:
+async def _count_project_rows(connection: AsyncConnection, table: Any, project_id: str) -> int:
     query = select(func.count()).select_from(table).where(table.c.project_id == project_id)
     return await connection.scalar(query) or 0
 
 
-async def _one(connection: AsyncConnection, ak: str, project_id: str | None) -> Row[Any]:
+async def _load_key_row(connection: AsyncConnection, ak: str, project_id: str | None) -> Row[Any]:
     query = _KEYS.where(access_key.c.ak == ak, *filter_project(access_key, project_id))
     row = (await connection.execute(query)).one_or_none()
     if row is None:

@@ -8,7 +8,7 @@ it.
 
 On a busy machine, a renewal can arrive after that point. SQLite is always readable, so the owner then checks the row
 instead of its clock, and continues. With PostgreSQL, the work pauses (`system.pausing`) until a renewal confirms the
-same epoch. Work that cannot pause is stopped, and the runner or `despite_late_renewals` restarts it.
+same epoch. Work that cannot pause is stopped, and the runner or `retry_on_late_renewal` restarts it.
 """
 
 from __future__ import annotations
@@ -25,33 +25,35 @@ import structlog
 from sqlalchemy import select, update
 
 from shardlift.errors import BusyError, FencedError, ShardliftError
-from shardlift.store.database import STALL_S, Database, StalledError, fetch_value
-from shardlift.store.giving_way import give_way
+from shardlift.store.database import STALL_TIMEOUT_S, Database, DatabaseStalledError, fetch_value
+from shardlift.store.preemption import preempt_comparison
+from shardlift.store.scheduling import CLUSTERS_WITH_WORK, LEASE_COLUMNS, build_due_job_params, build_queue_params
 from shardlift.store.tables import cluster
-from shardlift.store.turns import LEASE_COLUMNS, WITH_WORK, due_values, turn_time
 from shardlift.system.clock import Clock
-from shardlift.system.pausing import Gate, can_pause, enable_pausing, pass_gate, ungated_context
+from shardlift.system.pausing import PauseGate, can_pause, create_ungated_context, enable_pausing, pause_if_gate_closed
 
 _log = structlog.get_logger(__name__)
 # The owner trusts its lease for only this fraction of its duration, to allow for clock drift.
-_TRUSTED = 0.75
+_TRUSTED_FRACTION = 0.75
 # Work pauses earlier by this fraction, so that code that has just resumed still passes `Lease.check`.
 _PAUSE_MARGIN = 0.125
 # How long the process counts as overloaded after a late renewal.
 _OVERLOADED_S = 30.0
 # How often an owner with a late renewal polls the row, and how long a new owner waits for it to notice the takeover.
-_LATE_LOOK_S, _TAKEOVER_WAIT_S = 0.1, 0.5
-_RELEASED_S, _CLAIM_POLL_S = 3.0, 0.5
-_GIVEN_WAY_S = 40.0  # Time for a preempted comparison to remove its sandbox.
-_SHORTEST_S = 1e-6  # A shorter wait is a rounding error, and would not advance virtual time.
-_LATE_MAX = 4  # Retries per request.
-_STILL_OURS = "SELECT 1 FROM cluster WHERE id = :id AND epoch = :epoch AND lease_owner = :owner AND lease_until > 0"
+_LATE_POLL_S, _TAKEOVER_WAIT_S = 0.1, 0.5
+_EXPIRY_MARGIN_S, _CLAIM_POLL_S = 3.0, 0.5
+_PREEMPTION_WAIT_S = 40.0  # Time for a preempted comparison to remove its sandbox.
+_WAIT_MIN_S = 1e-6  # A shorter wait is a rounding error, and would not advance virtual time.
+_LATE_RETRIES_MAX = 4  # Retries per request.
+_OWNERSHIP_QUERY = (
+    "SELECT 1 FROM cluster WHERE id = :id AND epoch = :epoch AND lease_owner = :owner AND lease_until > 0"
+)
 
 _T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True)
-class Work:
+class PendingWork:
     """The clusters that have pending work and an available lease, oldest task first.
 
     `interrupted`: clusters where a process had started work on a node.
@@ -68,7 +70,7 @@ class Work:
 
 
 @dataclass(frozen=True, slots=True)
-class _Sighting:
+class _LeaseObservation:
     """A lease's (owner, epoch, expiry), observed unchanged since `since_s` on the local monotonic clock."""
 
     mark: tuple[str | None, int, float]
@@ -102,14 +104,14 @@ class Lease:
     lost: bool = False
     taken: bool = False
     over: bool = False
-    gate: Gate | None = None
+    gate: PauseGate | None = None
 
-    def may_pause(self) -> bool:
+    def can_stay_paused(self) -> bool:
         """Return whether the work could still continue if the database confirmed the lease now."""
         late_s = self.clock.elapsed_s() - self.trusted_until_s
         return self.gate is not None and not self.lost and late_s < self.gate.pause_limit_s
 
-    def certain(self) -> bool:
+    def is_held(self) -> bool:
         """Return whether this process is certain to still hold the lease."""
         if self.lost:
             return False
@@ -117,10 +119,10 @@ class Lease:
 
     def check(self) -> None:
         """Raise FencedError if another process may hold the lease. Call this before each side effect."""
-        if not self.certain():
-            raise self.error()
+        if not self.is_held():
+            raise self.make_error()
 
-    def error(self) -> FencedError:
+    def make_error(self) -> FencedError:
         """Return the exception that explains why the lease was lost."""
         lost = f"this process lost the lease on cluster {self.cluster_id}"
         if self.taken:
@@ -130,11 +132,11 @@ class Lease:
         return LateRenewalError(f"{lost}: the database did not confirm it in time", remedy=remedy)
 
 
-Held = Callable[[str], AbstractAsyncContextManager[Lease]]
-"""The signature of `Leases.held`."""
+LeaseAcquirer = Callable[[str], AbstractAsyncContextManager[Lease]]
+"""The signature of `Leases.hold`."""
 
 
-async def despite_late_renewals(work: Callable[[], Awaitable[_T]]) -> _T:
+async def retry_on_late_renewal(work: Callable[[], Awaitable[_T]]) -> _T:
     """Run a function that acquires a lease, retrying after a late renewal or a database stall.
 
     The function must be safe to repeat.
@@ -143,11 +145,11 @@ async def despite_late_renewals(work: Callable[[], Awaitable[_T]]) -> _T:
     while True:  # Bounded by the number of late renewals and the stall timeout.
         try:
             return await work()
-        except (LateRenewalError, StalledError) as error:
+        except (LateRenewalError, DatabaseStalledError) as error:
             now_s = asyncio.get_running_loop().time()
             late += isinstance(error, LateRenewalError)
-            stalled_s = min(stalled_s, now_s) if isinstance(error, StalledError) else stalled_s
-            if late > _LATE_MAX or now_s - stalled_s > STALL_S:
+            stalled_s = min(stalled_s, now_s) if isinstance(error, DatabaseStalledError) else stalled_s
+            if late > _LATE_RETRIES_MAX or now_s - stalled_s > STALL_TIMEOUT_S:
                 raise
             _log.warning("restarting the request", error=error.message)
 
@@ -175,10 +177,10 @@ class Leases:
         self._lease_s = lease_s
         self._renew_s = renew_s
         self._project_max = project_max
-        self._with_work = WITH_WORK if sites is None else WITH_WORK.where(cluster.c.site.in_(sites))
-        self._seen: dict[str, _Sighting] = {}
-        self._kept: dict[str, tuple[Lease, asyncio.Task[Any]]] = {}
-        self._renewing: asyncio.Task[None] | None = None
+        self._work_query = CLUSTERS_WITH_WORK if sites is None else CLUSTERS_WITH_WORK.where(cluster.c.site.in_(sites))
+        self._observations: dict[str, _LeaseObservation] = {}
+        self._held_leases: dict[str, tuple[Lease, asyncio.Task[Any]]] = {}
+        self._renewal_task: asyncio.Task[None] | None = None
         self._renewed_late_s = -math.inf
         if database.shared:
             enable_pausing()
@@ -186,30 +188,34 @@ class Leases:
     def is_overloaded(self) -> bool:
         """Return whether a renewal is late now, or was late recently."""
         recently = self._clock.elapsed_s() - self._renewed_late_s < _OVERLOADED_S
-        return recently or any(self._is_late(lease) for lease, _ in self._kept.values())
+        return recently or any(self._is_late(lease) for lease, _ in self._held_leases.values())
 
     def _is_late(self, lease: Lease) -> bool:
         return self._clock.elapsed_s() >= lease.trusted_until_s - self._lease_s * _PAUSE_MARGIN
 
-    async def claimable(self) -> tuple[str, ...]:
+    async def list_claimable(self) -> tuple[str, ...]:
         """Return the IDs of clusters that have pending work and an available lease."""
-        work = await self.work()
+        work = await self.find_work()
         return (*work.interrupted, *work.others)
 
-    async def work(self, kinds: Collection[str] | None = None) -> Work:
-        """Find clusters with a runnable task (`TURNS`), a change to revert, or a due job of the given kinds.
+    async def find_work(self, kinds: Collection[str] | None = None) -> PendingWork:
+        """Find clusters with a runnable task (`TASK_QUEUE`), a change to revert, or a due job of the given kinds.
 
         The changes of a paused or waiting task are not reverted.
         """
         now = self._clock.now()
-        values = {**turn_time(now), **due_values(now, kinds, self.owner), "project_max": self._project_max}
+        values = {
+            **build_queue_params(now),
+            **build_due_job_params(now, kinds, self.owner),
+            "project_max": self._project_max,
+        }
         async with self._database.read(urgent=True) as connection:
-            rows = (await connection.execute(self._with_work, values)).all()
+            rows = (await connection.execute(self._work_query, values)).all()
         # Keep the observations of other clusters, because `claim` may be waiting for a dead owner's lease to expire.
-        self._seen |= {row.id: self._sighting(row) for row in rows}
-        free = {row.id: row.begun for row in rows if self._free(row)}
-        held = [self._seen[row.id].since_s for row in rows if row.id not in free]
-        return Work(
+        self._observations |= {row.id: self._observe_lease(row) for row in rows}
+        free = {row.id: row.begun for row in rows if self._is_claimable(row)}
+        held = [self._observations[row.id].since_s for row in rows if row.id not in free]
+        return PendingWork(
             interrupted=tuple(one for one, begun in free.items() if begun),
             others=tuple(one for one, begun in free.items() if not begun),
             next_end_s=min(held, default=math.inf) + self._lease_s,
@@ -230,8 +236,8 @@ class Leases:
         query = select(*LEASE_COLUMNS).where(cluster.c.id.in_(cluster_ids)).order_by(cluster.c.id).with_for_update()
         async with self._database.write(alone=False, urgent=True) as connection:
             rows = (await connection.execute(query)).all()
-            free = {row.id: row for row in rows if self._free(row)}
-            self._seen |= {row.id: self._sighting(row) for row in rows if row.id not in free}
+            free = {row.id: row for row in rows if self._is_claimable(row)}
+            self._observations |= {row.id: self._observe_lease(row) for row in rows if row.id not in free}
             await connection.execute(
                 update(cluster)
                 .where(cluster.c.id.in_(free))
@@ -241,19 +247,21 @@ class Leases:
                     epoch=cluster.c.epoch + 1,
                 )
             )
-        trusted_until_s = before_s + self._lease_s * _TRUSTED
+        trusted_until_s = before_s + self._lease_s * _TRUSTED_FRACTION
         wait_s = 0.0 if self._database.shared else _TAKEOVER_WAIT_S
         return [
             Lease(row.id, self.owner, row.epoch + 1, trusted_until_s, self._clock, wait_s if row.lease_until else 0.0)
             for row in free.values()
         ]
 
-    def _sighting(self, row: Any) -> _Sighting:
+    def _observe_lease(self, row: Any) -> _LeaseObservation:
         mark = (row.lease_owner, row.epoch, row.lease_until)
-        before = self._seen.get(row.id)
-        return before if before is not None and before.mark == mark else _Sighting(mark, self._clock.elapsed_s())
+        before = self._observations.get(row.id)
+        return (
+            before if before is not None and before.mark == mark else _LeaseObservation(mark, self._clock.elapsed_s())
+        )
 
-    def _free(self, row: Any) -> bool:
+    def _is_claimable(self, row: Any) -> bool:
         """Return whether the lease was released, or has not been renewed for its full duration.
 
         This uses local elapsed time instead of the wall-clock time in the row, because clocks differ between machines
@@ -262,9 +270,9 @@ class Leases:
         """
         if row.lease_until == 0:
             return True
-        if row.id in self._kept:  # This process still holds it; the renewal is just late.
+        if row.id in self._held_leases:  # This process still holds it; the renewal is just late.
             return False
-        seen = self._seen.get(row.id)
+        seen = self._observations.get(row.id)
         if seen is None:
             return not self._database.shared and row.lease_until + self._lease_s < self._clock.now().timestamp()
         same = seen.mark == (row.lease_owner, row.epoch, row.lease_until)
@@ -289,33 +297,37 @@ class Leases:
         for lease in leases:
             if lease.cluster_id not in ours:
                 lease.lost = lease.taken = True
-            elif lease.gate is not None and not lease.may_pause():
+            elif lease.gate is not None and not lease.can_stay_paused():
                 lease.lost = True
             else:
-                lease.trusted_until_s = before_s + self._lease_s * _TRUSTED
+                lease.trusted_until_s = before_s + self._lease_s * _TRUSTED_FRACTION
             if lease.gate is not None:
-                lease.gate.wake()
+                lease.gate.wake_waiters()
 
-    async def wait_for(self, cluster_id: str) -> Lease | None:
+    async def acquire(self, cluster_id: str) -> Lease | None:
         """Acquire a lease, waiting long enough for a dead owner's lease to expire. Return None if the owner is alive.
 
         A comparison that holds the lease is preempted.
         """
-        end_s = self._clock.elapsed_s() + self._lease_s + _RELEASED_S
+        end_s = self._clock.elapsed_s() + self._lease_s + _EXPIRY_MARGIN_S
         mark: int | None = None
         while True:  # Bounded by the deadline.
             lease = await self.claim(cluster_id)
-            if lease is None and mark is None and await give_way(self._database, cluster_id, self._clock.now()):
-                end_s += _GIVEN_WAY_S
+            if (
+                lease is None
+                and mark is None
+                and await preempt_comparison(self._database, cluster_id, self._clock.now())
+            ):
+                end_s += _PREEMPTION_WAIT_S
             left_s = end_s - self._clock.elapsed_s()
-            if lease is not None or left_s < _SHORTEST_S:
+            if lease is not None or left_s < _WAIT_MIN_S:
                 return lease
-            mark = await self._database.wait_change(mark, min(left_s, _CLAIM_POLL_S))
+            mark = await self._database.wait_for_change(mark, min(left_s, _CLAIM_POLL_S))
 
     @asynccontextmanager
-    async def held(self, cluster_id: str) -> AsyncIterator[Lease]:
+    async def hold(self, cluster_id: str) -> AsyncIterator[Lease]:
         """Acquire a lease and hold it for the duration of the `with` block. Raises BusyError if it is unavailable."""
-        lease = await self.wait_for(cluster_id)
+        lease = await self.acquire(cluster_id)
         if lease is None:
             raise BusyError(
                 "another process is working on this cluster",
@@ -323,11 +335,11 @@ class Leases:
                 value=cluster_id,
                 remedy="wait until it has finished, then try again",
             )
-        async with self.kept(lease, self._renew_s, pause_max_s=STALL_S):
+        async with self.keep_alive(lease, self._renew_s, pause_max_s=STALL_TIMEOUT_S):
             yield lease
 
     @asynccontextmanager
-    async def kept(self, lease: Lease, renew_s: float, *, pause_max_s: float = math.inf) -> AsyncIterator[Lease]:
+    async def keep_alive(self, lease: Lease, renew_s: float, *, pause_max_s: float = math.inf) -> AsyncIterator[Lease]:
         """Renew a lease every `renew_s` seconds during the `with` block, and release it on exit.
 
         If the lease is lost, the block is canceled and FencedError is raised. A block that deletes the cluster must set
@@ -335,17 +347,17 @@ class Leases:
         """
         body = asyncio.current_task()
         assert body is not None, "a coroutine runs in a task"
-        self._kept[lease.cluster_id] = lease, body
-        lease.still_ours = partial(self._still_ours, lease)
+        self._held_leases[lease.cluster_id] = lease, body
+        lease.still_ours = partial(self._is_still_owner, lease)
         lease.gate = self._create_gate(lease, body)
-        if self._renewing is None:
-            self._renewing = asyncio.create_task(self._renew_kept(renew_s), context=ungated_context())
-        watching = asyncio.create_task(self._watch(lease, body, pause_max_s), context=ungated_context())
+        if self._renewal_task is None:
+            self._renewal_task = asyncio.create_task(self._run_renewal_loop(renew_s), context=create_ungated_context())
+        monitor = asyncio.create_task(self._monitor_lease(lease, body, pause_max_s), context=create_ungated_context())
         try:
-            with nullcontext() if lease.gate is None else lease.gate.applied():
+            with nullcontext() if lease.gate is None else lease.gate.activate():
                 if lease.wait_s:
                     await self._clock.sleep(lease.wait_s)
-                await pass_gate()  # the claim itself may have been slow
+                await pause_if_gate_closed()  # the claim itself may have been slow
                 yield lease
         except asyncio.CancelledError:
             if not lease.lost or body.uncancel():  # Canceled for another reason.
@@ -354,72 +366,72 @@ class Leases:
             return
         finally:
             lease.over = True
-            watching.cancel()
+            monitor.cancel()
             if lease.gate is not None and self._is_late(lease):
                 lease.gate.revoke()  # Stop any asyncio tasks that the block left behind.
-            await self._end(lease)
-        raise lease.error()  # Raised last, because only the release reveals a takeover.
+            await self._stop_renewing_and_release(lease)
+        raise lease.make_error()  # Raised last, because only the release reveals a takeover.
 
-    def _create_gate(self, lease: Lease, body: asyncio.Task[Any]) -> Gate | None:
+    def _create_gate(self, lease: Lease, body: asyncio.Task[Any]) -> PauseGate | None:
         if not self._database.shared or not can_pause():
             return None
-        return Gate(
+        return PauseGate(
             is_open=lambda: lease.over or not (lease.lost or self._is_late(lease)),
             is_lost=lambda: lease.lost,
-            give_up=partial(self._stop, lease, body),
+            give_up=partial(self._cancel_work, lease, body),
         )
 
-    def _still_ours(self, lease: Lease) -> bool:
+    def _is_still_owner(self, lease: Lease) -> bool:
         values = {"id": lease.cluster_id, "epoch": lease.epoch, "owner": lease.owner}
-        return bool(self._database.peek(_STILL_OURS, values))
+        return bool(self._database.peek(_OWNERSHIP_QUERY, values))
 
-    async def _watch(self, lease: Lease, body: asyncio.Task[Any], pause_max_s: float) -> None:
+    async def _monitor_lease(self, lease: Lease, body: asyncio.Task[Any], pause_max_s: float) -> None:
         """Cancel the work as soon as its lease is uncertain, even during a hung renewal, unless it can stay paused."""
         paused_s = 0.0  # Counted in polls, to exclude time during which the process was suspended.
-        while lease.certain() or (lease.may_pause() and paused_s < pause_max_s):
+        while lease.is_held() or (lease.can_stay_paused() and paused_s < pause_max_s):
             left_s = lease.trusted_until_s - self._clock.elapsed_s()
-            paused_s = 0.0 if left_s > 0 else paused_s + _LATE_LOOK_S
-            await asyncio.sleep(min(max(left_s, _LATE_LOOK_S), self._lease_s))
-        self._stop(lease, body)
+            paused_s = 0.0 if left_s > 0 else paused_s + _LATE_POLL_S
+            await asyncio.sleep(min(max(left_s, _LATE_POLL_S), self._lease_s))
+        self._cancel_work(lease, body)
 
-    async def _end(self, lease: Lease) -> None:
-        self._forget(lease)
-        if not self._kept and self._renewing is not None:
-            renewing, self._renewing = self._renewing, None
+    async def _stop_renewing_and_release(self, lease: Lease) -> None:
+        self._untrack_lease(lease)
+        if not self._held_leases and self._renewal_task is not None:
+            renewing, self._renewal_task = self._renewal_task, None
             renewing.cancel()
             with suppress(asyncio.CancelledError):
                 await renewing
         with suppress(ShardliftError):  # On failure, the lease simply expires.
             await self.release(lease)
 
-    async def _renew_kept(self, renew_s: float) -> None:
+    async def _run_renewal_loop(self, renew_s: float) -> None:
         """Periodically renew all held leases, and cancel the work of those that are lost."""
-        begun_s = self._clock.elapsed_s()
+        started_s = self._clock.elapsed_s()
         while True:
             # After a slow renewal, the next one is due immediately.
-            await self._clock.sleep(max(begun_s + renew_s - self._clock.elapsed_s(), 0))
-            begun_s = self._clock.elapsed_s()
-            kept = [lease for lease, _ in self._kept.values()]
+            await self._clock.sleep(max(started_s + renew_s - self._clock.elapsed_s(), 0))
+            started_s = self._clock.elapsed_s()
+            leases = [lease for lease, _ in self._held_leases.values()]
             try:
-                await self.renew(*kept)
+                await self.renew(*leases)
             except Exception as error:  # noqa: BLE001  (the next attempt may succeed; if not, leases expire)
-                _log.warning("leases not renewed", clusters=len(kept), error=str(error))
-            for lease, body in list(self._kept.values()):
+                _log.warning("leases not renewed", clusters=len(leases), error=str(error))
+            for lease, body in list(self._held_leases.values()):
                 if lease.lost:
-                    self._stop(lease, body)
+                    self._cancel_work(lease, body)
 
-    def _stop(self, lease: Lease, body: asyncio.Task[Any]) -> None:
+    def _cancel_work(self, lease: Lease, body: asyncio.Task[Any]) -> None:
         """Mark a lease as lost and cancel its work. Repeated calls have no effect."""
         if not lease.over:
             lease.lost = lease.over = True
-            self._forget(lease)
+            self._untrack_lease(lease)
             body.cancel()
             if lease.gate is not None:
                 lease.gate.revoke()
 
-    def _forget(self, lease: Lease) -> None:
-        if self._kept.get(lease.cluster_id, (None,))[0] is lease:
-            del self._kept[lease.cluster_id]
+    def _untrack_lease(self, lease: Lease) -> None:
+        if self._held_leases.get(lease.cluster_id, (None,))[0] is lease:
+            del self._held_leases[lease.cluster_id]
 
     async def release(self, lease: Lease) -> None:
         """Release the lease if this process still holds it."""
@@ -440,7 +452,7 @@ class Leases:
         )
         return owner
 
-    async def reap(self, prefix: str) -> None:
+    async def release_stale_leases(self, prefix: str) -> None:
         """Release the leases of all owners whose name starts with `prefix`. These owners must be dead.
 
         `serve` calls this after locking its state directory, which proves that the previous server has exited.

@@ -39,21 +39,21 @@ class NoticeStore:
                 if await connection.scalar(select(notice.c.event).where(*same)) is None:
                     await connection.execute(insert(notice).values(asdict(row)))
 
-    async def known(self, task_ids: list[str]) -> set[tuple[str, str]]:
+    async def list_recorded_events(self, task_ids: list[str]) -> set[tuple[str, str]]:
         """Return the (task ID, event) pairs that already have a notification, for the given tasks."""
         query = select(notice.c.task_id, notice.c.event).where(notice.c.task_id.in_(task_ids))
         return {(row.task_id, row.event) for row in await fetch_rows(self._database, query)}
 
-    async def due(self, now: datetime, channel: str) -> list[NoticeRow]:
+    async def list_due(self, now: datetime, channel: str) -> list[NoticeRow]:
         """Return up to 100 notifications that are due for a channel, oldest first."""
         due = (notice.c.next_at <= now, notice.c.channel == channel)
         query = select(notice).where(*due).order_by(notice.c.created_at).limit(100)
         return [from_row(NoticeRow, row) for row in await fetch_rows(self._database, query)]
 
-    async def tried(self, row: NoticeRow, next_at: datetime | None) -> None:
+    async def record_attempt(self, row: NoticeRow, next_at: datetime | None) -> None:
         """Record a delivery attempt. `next_at` is the time of the retry, or None if there is none."""
         same = (notice.c.task_id == row.task_id, notice.c.event == row.event, notice.c.channel == row.channel)
         await write_rows(self._database, update(notice).where(*same).values(attempts=row.attempts + 1, next_at=next_at))
 
-    async def forget(self, before: datetime) -> None:
+    async def prune(self, before: datetime) -> None:
         await write_rows(self._database, delete(notice).where(notice.c.created_at < before))

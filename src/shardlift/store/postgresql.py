@@ -21,10 +21,10 @@ from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, create_async_en
 
 from shardlift.errors import BusyError, UsageError
 from shardlift.store import schema
-from shardlift.store.database import STALL_S, Database, StalledError, StoreError
+from shardlift.store.database import STALL_TIMEOUT_S, Database, DatabaseStalledError, StoreError
 from shardlift.store.tables import audit_chain, metadata
 from shardlift.system.deadlines import active_timeout
-from shardlift.system.pausing import ungated
+from shardlift.system.pausing import defer_pause
 
 _log = structlog.get_logger(__name__)
 
@@ -49,39 +49,39 @@ _SESSION = {
 }
 _LOCK_TIMEOUT_S = 5
 # The transaction timeout. A firewall or a frozen server can keep a connection open without responding.
-_ANSWER_S = 15
+_TRANSACTION_TIMEOUT_S = 15
 _MIGRATION_TIMEOUT_S = 30
 # While a migration waits for a table lock, all other queries wait too. Keep this short, so that leases do not expire.
 _TABLE_TIMEOUT_S = 1
 # Pool sizes for regular and urgent work (one connection for leases, one to find work), and the overflow of each pool.
 # Including the connections that listen and hold locks, a process uses up to 25.
-_POOL, _URGENT_POOL, _MORE = 10, 2, 5
-_AGAIN_S = 1.0
+_POOL, _URGENT_POOL, _POOL_OVERFLOW = 10, 2, 5
+_RETRY_DELAY_S = 1.0
 _PING_S = 2.0
 # The polling interval while change notifications are unavailable.
-_DEAF_S = 0.5
+_FALLBACK_POLL_S = 0.5
 # Shardlift's advisory locks are identified by (this namespace, lock number).
-_LOCKS = 7_431_188
+_LOCK_NAMESPACE = 7_431_188
 _WRITING, _MIGRATING = 1, 2
-_NAMED_LOCKS = _LOCKS + 1
+_NAMED_LOCKS = _LOCK_NAMESPACE + 1
 _HOLDERS = """
     SELECT pid FROM pg_locks JOIN pg_database ON pg_database.oid = database AND datname = current_database()
     WHERE locktype = 'advisory' AND granted AND objsubid = 2 AND classid = %s::oid AND objid = hashtext(%s)::oid
 """
 # How long to wait for other connections to close, in tenths of a second.
-_LEAVE_TRIES = 50
-_OTHERS = (
+_DISCONNECT_POLLS = 50
+_OTHER_CLIENTS = (
     "SELECT DISTINCT coalesce(host(client_addr), 'this one') FROM pg_stat_activity WHERE datname = current_database()"
     " AND application_name = current_setting('application_name') AND pid <> pg_backend_pid()"
 )
 # A process that freezes during a write must not block the others for longer than their leases last.
 _WRITE_ROWS = "SELECT pg_notify('shardlift', %s), set_config('idle_in_transaction_session_timeout', '4s', true)"
 # Requests write exclusively. They wait out a stall, because nothing would retry them.
-_PATIENT = f"set_config('lock_timeout', '{STALL_S:.0f}s', true)"
-_WRITE = f"{_WRITE_ROWS}, {_PATIENT}, pg_advisory_xact_lock({_LOCKS}, {_WRITING})"
+_LONG_LOCK_TIMEOUT = f"set_config('lock_timeout', '{STALL_TIMEOUT_S:.0f}s', true)"
+_WRITE = f"{_WRITE_ROWS}, {_LONG_LOCK_TIMEOUT}, pg_advisory_xact_lock({_LOCK_NAMESPACE}, {_WRITING})"
 
 
-def parameters(url: str) -> str:
+def build_conninfo(url: str) -> str:
     """Convert a URL to a libpq connection string with Shardlift's defaults.
 
     Raises UsageError for an invalid URL. The message omits the URL, which can contain a password.
@@ -96,30 +96,30 @@ def parameters(url: str) -> str:
     return make_conninfo("", **{**_CONNECTION, **given})  # type: ignore[arg-type]  # libpq parameters
 
 
-def _session(lock_timeout_s: float) -> str:
+def _build_session_setup(lock_timeout_s: float) -> str:
     """Return the SQL that configures a session. Poolers reject these settings as connection parameters."""
     settings = _SESSION | {"lock_timeout": f"{lock_timeout_s:.0f}s"}
     return "SELECT " + ", ".join(f"set_config('{name}', '{value}', false)" for name, value in settings.items())
 
 
-def _synchronous(
+def _connect_sync(
     url: str, *, lock_timeout_s: float = _LOCK_TIMEOUT_S, autocommit: bool = False
 ) -> psycopg.Connection[Any]:
-    connection = psycopg.connect(parameters(url), autocommit=True)
-    connection.execute(_session(lock_timeout_s))
+    connection = psycopg.connect(build_conninfo(url), autocommit=True)
+    connection.execute(_build_session_setup(lock_timeout_s))
     connection.autocommit = autocommit
     return connection
 
 
 async def open_connection(url: str, *, autocommit: bool = False) -> psycopg.AsyncConnection[Any]:
     """Open an async connection with Shardlift's timeouts and without pipelining (see `_Cursor`)."""
-    connection = await psycopg.AsyncConnection.connect(parameters(url), autocommit=True, cursor_factory=_Cursor)
-    await connection.execute(_session(_LOCK_TIMEOUT_S))
+    connection = await psycopg.AsyncConnection.connect(build_conninfo(url), autocommit=True, cursor_factory=_Cursor)
+    await connection.execute(_build_session_setup(_LOCK_TIMEOUT_S))
     await connection.set_autocommit(autocommit)
     return connection
 
 
-def require_sessions(one: psycopg.Connection[Any], other: psycopg.Connection[Any]) -> None:
+def require_session_pooling(one: psycopg.Connection[Any], other: psycopg.Connection[Any]) -> None:
     """Raise UsageError if two connections share a server session, which would break locks and notifications."""
     sessions = [connection.execute("SELECT pg_backend_pid()").fetchone() for connection in (one, other, one)]
     if sessions[0] != sessions[2] or sessions[0] == sessions[1]:
@@ -146,7 +146,7 @@ class _Cursor(psycopg.AsyncCursor[Any]):
 class PostgresqlDatabase(Database):
     """A PostgreSQL database shared between processes, which notify each other of commits with LISTEN/NOTIFY.
 
-    A transaction is never paused (`ungated`), because its locks and its connection could block the lease renewal.
+    A transaction is never paused (`defer_pause`), because its locks and its connection could block the lease renewal.
     """
 
     shared = True
@@ -160,60 +160,63 @@ class PostgresqlDatabase(Database):
         )
         self._url = url
         self._name = uuid.uuid4().hex
-        self._mark = 0
-        self._hears = alone  # A single process needs no notifications.
-        self._listening: asyncio.Task[None] | None = None
+        self._change_counter = 0
+        self._sees_all_changes = alone  # A single process needs no notifications.
+        self._listener: asyncio.Task[None] | None = None
 
     def listen(self) -> None:
         """Start listening for commit notifications from other processes."""
-        self._listening = asyncio.create_task(self._listen())
+        self._listener = asyncio.create_task(self._listen())
 
     @asynccontextmanager
     async def read(self, *, urgent: bool = False, limit_s: float | None = None) -> AsyncIterator[AsyncConnection]:
         with _StoreErrors():
             reader = self._urgent_reader if urgent else self._reader
-            async with ungated(), active_timeout(limit_s or _ANSWER_S), reader.connect() as connection:
+            async with defer_pause(), active_timeout(limit_s or _TRANSACTION_TIMEOUT_S), reader.connect() as connection:
                 yield connection
 
     @asynccontextmanager
     async def write(self, *, alone: bool = True, urgent: bool = False) -> AsyncIterator[AsyncConnection]:
         engine = self._urgent if urgent else self._engine
-        async with ungated():
+        async with defer_pause():
             with _StoreErrors():
-                async with active_timeout(STALL_S if alone else _ANSWER_S), engine.begin() as connection:
+                async with (
+                    active_timeout(STALL_TIMEOUT_S if alone else _TRANSACTION_TIMEOUT_S),
+                    engine.begin() as connection,
+                ):
                     await connection.exec_driver_sql(_WRITE if alone else _WRITE_ROWS, (self._name,))
                     yield connection
-            self._mark += 1
-            await self._wake()
+            self._change_counter += 1
+            await self._notify_waiters()
 
-    async def wait_change(self, seen: int | None, timeout_s: float) -> int:
-        async with ungated():
-            if not self._hears:
-                await asyncio.sleep(min(_DEAF_S, timeout_s))
-            return await super().wait_change(seen, timeout_s)
+    async def wait_for_change(self, seen: int | None, timeout_s: float) -> int:
+        async with defer_pause():
+            if not self._sees_all_changes:
+                await asyncio.sleep(min(_FALLBACK_POLL_S, timeout_s))
+            return await super().wait_for_change(seen, timeout_s)
 
-    def mark(self) -> int:
+    def get_change_counter(self) -> int:
         """Return the number of known changes. While notifications are unavailable, every call counts as a change."""
-        if not self._hears:
-            self._mark += 1
-        return self._mark
+        if not self._sees_all_changes:
+            self._change_counter += 1
+        return self._change_counter
 
     async def _listen(self) -> None:
         while True:
             try:
                 async with await open_connection(self._url, autocommit=True) as connection:
                     await connection.execute("LISTEN shardlift")
-                    self._hears = True
-                    self._mark += 1  # Notifications may have been missed.
+                    self._sees_all_changes = True
+                    self._change_counter += 1  # Notifications may have been missed.
                     async for notification in connection.notifies():
                         if notification.payload != self._name:
-                            self._mark += 1
-                            await self._wake()
+                            self._change_counter += 1
+                            await self._notify_waiters()
             except psycopg.Error as error:
-                _log.warning("the database is unreachable", error=_sentence(error))
+                _log.warning("the database is unreachable", error=_summarize_error(error))
             finally:
-                self._hears = False
-            await asyncio.sleep(_AGAIN_S)
+                self._sees_all_changes = False
+            await asyncio.sleep(_RETRY_DELAY_S)
 
     async def lookup(self, statement: str, values: Mapping[str, Any]) -> list[Any]:
         async with self.read() as connection:
@@ -230,38 +233,38 @@ class PostgresqlDatabase(Database):
                 await connection.execute("VACUUM FULL cluster")
 
     @asynccontextmanager
-    async def only_one(self, name: str) -> AsyncIterator[None]:
+    async def hold_named_lock(self, name: str) -> AsyncIterator[None]:
         with _StoreErrors():
             async with await open_connection(self._url, autocommit=True) as connection:
                 # Poll, because a statement that waits for the lock could block VACUUM for days.
-                while not await _taken(connection, name):  # noqa: ASYNC110  (no event to wait for)
-                    await asyncio.sleep(_AGAIN_S)
-                async with _until_lost(connection):
+                while not await _try_advisory_lock(connection, name):  # noqa: ASYNC110  (no event to wait for)
+                    await asyncio.sleep(_RETRY_DELAY_S)
+                async with _cancel_on_disconnect(connection):
                     yield
 
-    async def is_taken(self, name: str) -> bool:
+    async def is_lock_held(self, name: str) -> bool:
         with _StoreErrors():
             async with await open_connection(self._url, autocommit=True) as connection:
                 holders = await connection.execute(_HOLDERS, (_NAMED_LOCKS, name))
                 return await holders.fetchone() is not None
 
     async def close(self) -> None:
-        if self._listening is not None:
-            self._listening.cancel()
+        if self._listener is not None:
+            self._listener.cancel()
             with suppress(asyncio.CancelledError):
-                await self._listening
+                await self._listener
         await self._urgent.dispose()
         await super().close()
 
 
-async def _taken(connection: psycopg.AsyncConnection[Any], name: str) -> bool:
+async def _try_advisory_lock(connection: psycopg.AsyncConnection[Any], name: str) -> bool:
     """Try to acquire the named advisory lock, and return whether that succeeded."""
-    tried = await connection.execute("SELECT pg_try_advisory_lock(%s, hashtext(%s))", (_NAMED_LOCKS, name))
-    return await tried.fetchone() == (True,)
+    cursor = await connection.execute("SELECT pg_try_advisory_lock(%s, hashtext(%s))", (_NAMED_LOCKS, name))
+    return await cursor.fetchone() == (True,)
 
 
 @asynccontextmanager
-async def _until_lost(connection: psycopg.AsyncConnection[Any]) -> AsyncIterator[None]:
+async def _cancel_on_disconnect(connection: psycopg.AsyncConnection[Any]) -> AsyncIterator[None]:
     """Cancel the `with` block and raise StoreError if the connection, and therefore its lock, is lost."""
     body = asyncio.current_task()
     assert body is not None, "a coroutine runs in a task"
@@ -300,47 +303,47 @@ class _StoreErrors:
         cause = error.orig if isinstance(error, DBAPIError) else error
         if isinstance(cause, (psycopg.DataError, UnicodeEncodeError)):
             raise UsageError(
-                f"the database rejected a value: {_sentence(cause)}",
+                f"the database rejected a value: {_summarize_error(cause)}",
                 remedy="use shorter text with only printable characters",
             ) from None
         # Callers handle all other errors, such as a violated constraint.
         if isinstance(cause, TimeoutError):
-            raise StalledError("the database timed out", remedy=_REMEDY) from error
+            raise DatabaseStalledError("the database timed out", remedy=_REMEDY) from error
         if isinstance(cause, psycopg.errors.LockNotAvailable):
-            raise StalledError(f"database error: {_sentence(cause)}", remedy=_REMEDY) from error
+            raise DatabaseStalledError(f"database error: {_summarize_error(cause)}", remedy=_REMEDY) from error
         if isinstance(
             cause, (psycopg.OperationalError, psycopg.InterfaceError, psycopg.InternalError, PoolTimeoutError)
         ):
-            raise StoreError(f"database error: {_sentence(cause)}", remedy=_REMEDY) from error
+            raise StoreError(f"database error: {_summarize_error(cause)}", remedy=_REMEDY) from error
 
 
-def _sentence(error: Exception) -> str:
+def _summarize_error(error: Exception) -> str:
     """Return the first line of an error message, omitting the SQL statement that follows."""
     return str(error).partition("\n")[0] or type(error).__name__
 
 
 @contextmanager
-def transaction(url: str, *, alone: bool = False) -> Iterator[Connection]:
+def open_transaction(url: str, *, alone: bool = False) -> Iterator[Connection]:
     """Open a long transaction with a consistent view of the data, for `store.copying`.
 
     With `alone`, it can write and locks out other Shardlift processes. Raises BusyError if any are connected.
     """
     migrate(url)
-    engine = create_engine("postgresql+psycopg://", creator=lambda: _synchronous(url), poolclass=NullPool)
+    engine = create_engine("postgresql+psycopg://", creator=lambda: _connect_sync(url), poolclass=NullPool)
     options = {"isolation_level": "REPEATABLE READ"}
     with _StoreErrors(), engine.connect().execution_options(**options) as connection, connection.begin():
         connection.exec_driver_sql("SET LOCAL idle_in_transaction_session_timeout = 0")
         if alone:
             # Every process reads this table at startup, so new ones wait until this transaction ends.
             connection.exec_driver_sql("LOCK TABLE alembic_version")
-            _require_alone(connection)
+            _require_no_other_clients(connection)
         yield connection
 
 
 @contextmanager
-def new_database(url: str) -> Iterator[Connection]:
+def populate_database(url: str) -> Iterator[Connection]:
     """Open a transaction for populating an empty database. Raises UsageError if it is not empty."""
-    with transaction(url, alone=True) as connection:
+    with open_transaction(url, alone=True) as connection:
         for table in metadata.sorted_tables:
             # A new database already has seed rows in `audit_chain`.
             if table is not audit_chain and connection.execute(select(table).limit(1)).first() is not None:
@@ -359,29 +362,31 @@ def new_database(url: str) -> Iterator[Connection]:
 
 
 @contextmanager
-def last_use(url: str, home: Path) -> Iterator[Connection]:
+def export_and_retire(url: str, state_dir: Path) -> Iterator[Connection]:
     """Open a transaction for the copy to SQLite, then mark the database so that `migrate` refuses it."""
-    with transaction(url, alone=True) as connection:
+    with open_transaction(url, alone=True) as connection:
         yield connection
         connection.exec_driver_sql("CREATE TABLE copied_to_sqlite (home text)")
-        connection.exec_driver_sql("INSERT INTO copied_to_sqlite VALUES (%s)", (f"{home} on {socket.gethostname()}",))
+        connection.exec_driver_sql(
+            "INSERT INTO copied_to_sqlite VALUES (%s)", (f"{state_dir} on {socket.gethostname()}",)
+        )
 
 
-def _require_alone(connection: Connection) -> None:
+def _require_no_other_clients(connection: Connection) -> None:
     """Raise BusyError if other Shardlift connections remain after a short grace period for exiting processes."""
-    others = connection.exec_driver_sql(_OTHERS).scalars().all()
-    for _ in range(_LEAVE_TRIES):
+    others = connection.exec_driver_sql(_OTHER_CLIENTS).scalars().all()
+    for _ in range(_DISCONNECT_POLLS):
         if not others:
             return
         connection.exec_driver_sql("SELECT pg_stat_clear_snapshot(), pg_sleep(0.1)")
-        others = connection.exec_driver_sql(_OTHERS).scalars().all()
+        others = connection.exec_driver_sql(_OTHER_CLIENTS).scalars().all()
     raise BusyError(
         f"other Shardlift processes are using the PostgreSQL database, from these addresses: {', '.join(others)}",
         remedy="stop every `shardlift serve` and `shardlift worker` that uses this database, then repeat the command",
     )
 
 
-def _require_in_use(connection: psycopg.Connection[Any]) -> None:
+def _require_not_retired(connection: psycopg.Connection[Any]) -> None:
     """Raise UsageError if the contents of this database have been moved to SQLite."""
     if connection.execute("SELECT to_regclass('copied_to_sqlite')").fetchone() == (None,):
         return
@@ -399,26 +404,26 @@ def migrate(url: str) -> None:
 
     Raises BusyError if another process is migrating, and StoreError if the database does not respond.
     """
-    with _StoreErrors(), _synchronous(url, lock_timeout_s=_MIGRATION_TIMEOUT_S, autocommit=True) as lock:
-        with _synchronous(url, autocommit=True) as other:
-            require_sessions(lock, other)
-        version = _version(lock)
-        _require_in_use(lock)
-        if version >= schema.newest():
+    with _StoreErrors(), _connect_sync(url, lock_timeout_s=_MIGRATION_TIMEOUT_S, autocommit=True) as lock:
+        with _connect_sync(url, autocommit=True) as other:
+            require_session_pooling(lock, other)
+        version = _read_schema_version(lock)
+        _require_not_retired(lock)
+        if version >= schema.get_latest_revision():
             return
         try:
-            lock.execute(f"SELECT pg_advisory_lock({_LOCKS}, {_MIGRATING})")
+            lock.execute(f"SELECT pg_advisory_lock({_LOCK_NAMESPACE}, {_MIGRATING})")
         except psycopg.errors.LockNotAvailable:
             raise BusyError(
                 f"another process has been migrating the database schema for {_MIGRATION_TIMEOUT_S} s",
                 remedy="wait for it to finish",
             ) from None
-        if _version(lock) < schema.newest():
-            opened = partial(_synchronous, url, lock_timeout_s=_TABLE_TIMEOUT_S)
-            schema.upgrade(create_engine("postgresql+psycopg://", creator=opened, poolclass=NullPool))
+        if _read_schema_version(lock) < schema.get_latest_revision():
+            creator = partial(_connect_sync, url, lock_timeout_s=_TABLE_TIMEOUT_S)
+            schema.upgrade(create_engine("postgresql+psycopg://", creator=creator, poolclass=NullPool))
 
 
-def _version(connection: psycopg.Connection[Any]) -> str:
+def _read_schema_version(connection: psycopg.Connection[Any]) -> str:
     """Return the schema revision, or an empty string if there is none."""
     if connection.execute("SELECT to_regclass('alembic_version')").fetchone() == (None,):
         return ""
@@ -433,14 +438,16 @@ def connect(url: str, opener: Callable[[], Awaitable[Any]] | None = None) -> Pos
     """
     creator = opener or partial(open_connection, url)
 
-    def engine(size: int) -> AsyncEngine:
-        more = {"async_creator": creator, "pool_size": size, "max_overflow": _MORE, "pool_pre_ping": True}
-        made = create_async_engine("postgresql+psycopg://", **more)
+    def create_pooled_engine(size: int) -> AsyncEngine:
+        options = {"async_creator": creator, "pool_size": size, "max_overflow": _POOL_OVERFLOW, "pool_pre_ping": True}
+        pooled = create_async_engine("postgresql+psycopg://", **options)
         # Use multi-row INSERT statements, because `_Cursor` would need a round trip for each row.
-        made.dialect.use_insertmanyvalues_wo_returning = True
-        return made
+        pooled.dialect.use_insertmanyvalues_wo_returning = True
+        return pooled
 
-    return PostgresqlDatabase(engine(_POOL), engine(_URGENT_POOL), url, alone=opener is not None)
+    return PostgresqlDatabase(
+        create_pooled_engine(_POOL), create_pooled_engine(_URGENT_POOL), url, alone=opener is not None
+    )
 
 
 @asynccontextmanager

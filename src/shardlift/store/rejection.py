@@ -7,11 +7,11 @@ from sqlalchemy import ColumnElement, select, update
 from shardlift.model import StepStatus, SubStep, Task, TaskStatus
 from shardlift.store.database import Database, write_rows
 from shardlift.store.interruptions import add_failure, set_wait
+from shardlift.store.recovery_journal import RecoveryJournal, insert_recovery_task
 from shardlift.store.tables import node, setting_change, step, task
-from shardlift.store.way_back import WayBackJournal, insert_way_back
 
 
-def _runs(task_id: str) -> tuple[ColumnElement[bool], ...]:
+def _filter_running_task(task_id: str) -> tuple[ColumnElement[bool], ...]:
     return task.c.id == task_id, task.c.status == str(TaskStatus.RUNNING), ~task.c.aborting
 
 
@@ -20,33 +20,37 @@ async def request_rejection(database: Database, task_id: str) -> bool:
 
     A paused task is resumed, and bypasses the queue.
     """
-    goes_on = {"paused": False, "at_rest": False, "hold_until": None, "waiting_for": None}
+    resumed = {"paused": False, "at_rest": False, "hold_until": None, "waiting_for": None}
     waits = select(step.c.node).where(step.c.task_id == task_id, step.c.status == str(StepStatus.RUNNING)).exists()
-    rejected = update(task).where(*_runs(task_id), ~task.c.approved, waits)
-    rejected = rejected.values(rejected=True, revision=task.c.revision + 1, **goes_on)
+    rejected = update(task).where(*_filter_running_task(task_id), ~task.c.approved, waits)
+    rejected = rejected.values(rejected=True, revision=task.c.revision + 1, **resumed)
     return await write_rows(database, rejected) == 1
 
 
-class RejectionJournal(WayBackJournal):
+class RejectionJournal(RecoveryJournal):
     """A journal with the additional writes needed to reject a canary."""
 
-    async def reject(self, back: Task, message: str) -> bool:
+    async def reject(self, rejection: Task, message: str) -> bool:
         """Mark the upgrade as permanently FAILED and store the rejection task. Return False if it was aborted first.
 
         The rejection task inherits the open undo log entries: the canary's exclusion and the backup on its host. Until
         it succeeds, the canary is recorded as running the new image.
         """
-        upgrade, at, (canary,) = back.plan.undoes, back.created_at, back.plan.nodes
+        upgrade, at, (canary,) = rejection.plan.undoes, rejection.created_at, rejection.plan.nodes
         assert upgrade is not None, "a rejection undoes an upgrade"
         ended = {"status": str(TaskStatus.FAILED), "fail_message": message, "ended_at": at, "waiting_for": None}
-        turn = update(task).where(*_runs(upgrade), task.c.rejected).values(**ended, revision=task.c.revision + 1)
+        end_upgrade = (
+            update(task)
+            .where(*_filter_running_task(upgrade), task.c.rejected)
+            .values(**ended, revision=task.c.revision + 1)
+        )
         revision = select(task.c.revision).where(task.c.id == upgrade).scalar_subquery()
         image = select(task.c.image_id).where(task.c.id == upgrade).scalar_subquery()
         failed = {"status": str(StepStatus.FAILED), "desc": message, "evidence": {"error": message}, "progress": {}}
         waits = (step.c.task_id == upgrade, step.c.status == str(StepStatus.RUNNING))
-        left = (setting_change.c.task_id == upgrade, ~setting_change.c.restored)
-        async with self._fenced() as connection:
-            if (await connection.execute(turn)).rowcount != 1:
+        unrestored = (setting_change.c.task_id == upgrade, ~setting_change.c.restored)
+        async with self._open_fenced_transaction() as connection:
+            if (await connection.execute(end_upgrade)).rowcount != 1:
                 return False
             await set_wait(connection, upgrade, None, at)
             if (
@@ -54,6 +58,6 @@ class RejectionJournal(WayBackJournal):
             ).rowcount:
                 await add_failure(connection, upgrade, canary.name, SubStep.CLUSTER_REJOIN, cause=message, at=at)
             await connection.execute(update(node).where(node.c.id == canary.node_id).values(image_id=image))
-            await insert_way_back(connection, back)
-            await connection.execute(update(setting_change).where(*left).values(task_id=back.id))
+            await insert_recovery_task(connection, rejection)
+            await connection.execute(update(setting_change).where(*unrestored).values(task_id=rejection.id))
         return True

@@ -16,7 +16,7 @@ class NewerSchemaError(Exception):
     """Raised when the database was written by a newer version of Shardlift."""
 
 
-def newest() -> str:
+def get_latest_revision() -> str:
     """Return the latest schema revision that this version supports."""
     return max(file.name for file in (_MIGRATIONS / "versions").glob("*.py")).partition("_")[0]
 

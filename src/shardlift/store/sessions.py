@@ -40,7 +40,7 @@ class SessionRow:
 
 
 @dataclass(frozen=True, slots=True)
-class Whose:
+class SessionOwner:
     """The owner of sessions: an access key, identified by either of its token digests, or else an account.
 
     Earlier releases do not store an account, so their rows are matched by `person`.
@@ -50,7 +50,7 @@ class Whose:
     account: str
     person: str
 
-    def rows(self) -> ColumnElement[bool]:
+    def build_filter(self) -> ColumnElement[bool]:
         if not self.key_sha256:
             by_name = and_(session.c.account == "", session.c.person == self.person)
             by_account = [session.c.account == self.account] if self.account else []
@@ -75,7 +75,10 @@ class SessionStore:
         """
         limits = [(most_of_link, session.c.link_sha256 == row.link_sha256)] if row.link_sha256 else []
         limits.append(
-            (most_of_one, Whose(row.key_sha256, row.account, row.person).rows() & (session.c.kind == row.kind))
+            (
+                most_of_one,
+                SessionOwner(row.key_sha256, row.account, row.person).build_filter() & (session.c.kind == row.kind),
+            )
         )
         async with self._database.write() as connection:
             await connection.execute(delete(session).where(session.c.until <= now))
@@ -93,35 +96,37 @@ class SessionStore:
         return next(iter(await self.find_all([token_sha256], now)), None)
 
     async def find_all(self, digests: Collection[str], now: datetime) -> list[SessionRow]:
-        return await self._valid(session.c.token_sha256.in_(digests), now)
+        return await self._select_valid_sessions(session.c.token_sha256.in_(digests), now)
 
-    async def of_kinds(self, kinds: Collection[str], whose: Whose | None, now: datetime) -> list[SessionRow]:
+    async def list_by_kind(self, kinds: Collection[str], owner: SessionOwner | None, now: datetime) -> list[SessionRow]:
         """Return the unexpired sessions and links of the given kinds, for one owner or, with None, for all."""
-        return await self._valid(_of_kinds(kinds, whose), now)
+        return await self._select_valid_sessions(_filter_by_kind(kinds, owner), now)
 
-    async def _valid(self, wanted: ColumnElement[bool], now: datetime) -> list[SessionRow]:
-        counts = or_(
+    async def _select_valid_sessions(self, condition: ColumnElement[bool], now: datetime) -> list[SessionRow]:
+        key_is_valid = or_(
             access_key.c.token_sha256 == session.c.key_sha256,
             (access_key.c.previous_token_sha256 == session.c.key_sha256) & (access_key.c.previous_until > now),
         )
         query = (
             select(session, func.coalesce(access_key.c.ak, "").label("ak"))
-            .outerjoin(access_key, counts)
-            .where(wanted, session.c.until > now, or_(session.c.key_sha256 == "", access_key.c.ak.is_not(None)))
+            .outerjoin(access_key, key_is_valid)
+            .where(condition, session.c.until > now, or_(session.c.key_sha256 == "", access_key.c.ak.is_not(None)))
         )
         return [from_row(SessionRow, row) for row in await fetch_rows(self._database, query)]
 
-    async def prolong(self, token_sha256: str, until: datetime) -> None:
+    async def extend_expiry(self, token_sha256: str, until: datetime) -> None:
         statement = update(session).where(session.c.token_sha256 == token_sha256).values(until=until)
         await write_rows(self._database, statement)
 
-    async def remove_all(self, kinds: Collection[str], whose: Whose | None, link_sha256: str | None = None) -> None:
+    async def remove_all(
+        self, kinds: Collection[str], owner: SessionOwner | None, link_sha256: str | None = None
+    ) -> None:
         """Delete the sessions and links of the given kinds, for one owner or, with None, for all.
 
         With `link_sha256`, delete only that link and its sessions.
         """
         of_link = or_(session.c.token_sha256 == link_sha256, session.c.link_sha256 == link_sha256)
-        statement = delete(session).where(_of_kinds(kinds, whose), true() if link_sha256 is None else of_link)
+        statement = delete(session).where(_filter_by_kind(kinds, owner), true() if link_sha256 is None else of_link)
         await write_rows(self._database, statement)
 
     async def remove(self, token_sha256: str) -> bool:
@@ -129,5 +134,5 @@ class SessionStore:
         return await write_rows(self._database, delete(session).where(session.c.token_sha256 == token_sha256)) == 1
 
 
-def _of_kinds(kinds: Collection[str], whose: Whose | None) -> ColumnElement[bool]:
-    return and_(session.c.kind.in_(kinds), true() if whose is None else whose.rows())
+def _filter_by_kind(kinds: Collection[str], owner: SessionOwner | None) -> ColumnElement[bool]:
+    return and_(session.c.kind.in_(kinds), true() if owner is None else owner.build_filter())

@@ -20,7 +20,7 @@ from shardlift.model import Cluster
 from shardlift.model.cluster_objects import ClusterObjects
 from shardlift.store.codec import from_json, to_json
 from shardlift.store.database import Database, fetch_value, write_rows
-from shardlift.store.encryption import Encryption, EncryptionError, key_ids
+from shardlift.store.encryption import Encryption, EncryptionError, load_used_key_ids
 from shardlift.store.tables import snapshot_objects as table
 
 # A snapshot that is no longer listed may be in a rotated repository, or on a share that is not mounted right now.
@@ -44,39 +44,41 @@ class SnapshotObjectStore:
         packed = base64.b64encode(zlib.compress(to_json(replace(objects, indices={})).encode())).decode()
         own = select(table.c.snapshot_uuid).where(table.c.cluster_id == cluster.id).order_by(table.c.saved_at.desc())
         async with self._database.write() as connection:
-            self._encryption.prepare(await connection.run_sync(key_ids))
+            self._encryption.prepare(await connection.run_sync(load_used_key_ids))
             unlisted = [one for one in await connection.scalars(own) if one not in listed]
             for old in (uuid, *unlisted[_UNLISTED_MAX:]):
-                await connection.execute(delete(table).where(_is(cluster.project_id, old)))
-            encrypted = self._encryption.encrypt(packed, _row(cluster.project_id, uuid))
+                await connection.execute(delete(table).where(_filter_snapshot(cluster.project_id, old)))
+            encrypted = self._encryption.encrypt(packed, _format_row_label(cluster.project_id, uuid))
             row = {"snapshot_uuid": uuid, "cluster_id": cluster.id, "saved_at": at, "encrypted": encrypted}
             await connection.execute(insert(table).values(project_id=cluster.project_id, **row))
 
     async def load(self, project_id: str, uuid: str) -> ClusterObjects | None:
         """Return the objects saved with a snapshot, or None. Raises EncryptionError if they cannot be decrypted."""
-        encrypted = await fetch_value(self._database, select(table.c.encrypted).where(_is(project_id, uuid)))
+        encrypted = await fetch_value(
+            self._database, select(table.c.encrypted).where(_filter_snapshot(project_id, uuid))
+        )
         if encrypted is None:
             return None
-        packed = self._encryption.open(encrypted, _row(project_id, uuid))
+        packed = self._encryption.decrypt(encrypted, _format_row_label(project_id, uuid))
         return from_json(ClusterObjects, zlib.decompress(base64.b64decode(packed)).decode())
 
     async def delete(self, project_id: str, uuid: str) -> None:
-        await write_rows(self._database, delete(table).where(_is(project_id, uuid)))
+        await write_rows(self._database, delete(table).where(_filter_snapshot(project_id, uuid)))
 
 
 async def reencrypt_snapshot_objects(connection: AsyncConnection, encryption: Encryption) -> None:
     """Re-encrypt all entries with the active master key, skipping those whose key is lost."""
     for project_id, uuid in (await connection.execute(select(table.c.project_id, table.c.snapshot_uuid))).all():
-        encrypted = await connection.scalar(select(table.c.encrypted).where(_is(project_id, uuid)))
+        encrypted = await connection.scalar(select(table.c.encrypted).where(_filter_snapshot(project_id, uuid)))
         with suppress(EncryptionError):
-            row = _row(project_id, uuid)
-            renewed = encryption.encrypt(encryption.open(str(encrypted), row), row)
-            await connection.execute(update(table).where(_is(project_id, uuid)).values(encrypted=renewed))
+            row = _format_row_label(project_id, uuid)
+            renewed = encryption.encrypt(encryption.decrypt(str(encrypted), row), row)
+            await connection.execute(update(table).where(_filter_snapshot(project_id, uuid)).values(encrypted=renewed))
 
 
-def _is(project_id: str, uuid: str) -> ColumnElement[bool]:
+def _filter_snapshot(project_id: str, uuid: str) -> ColumnElement[bool]:
     return and_(table.c.project_id == project_id, table.c.snapshot_uuid == uuid)
 
 
-def _row(project_id: str, uuid: str) -> str:
+def _format_row_label(project_id: str, uuid: str) -> str:
     return f"snapshot_objects/{project_id}/{uuid}"

@@ -10,13 +10,13 @@ from sqlalchemy import delete, insert, select, update
 
 from shardlift.model import SnapshotSettings
 from shardlift.model.verification import Verifications
-from shardlift.store.codec import to_json, verifications_from
+from shardlift.store.codec import decode_verifications, to_json
 from shardlift.store.database import Database, fetch_rows, fetch_value, write_rows
-from shardlift.store.tables import cluster, in_site, snapshot_note
+from shardlift.store.tables import cluster, filter_site, snapshot_note
 
 
 @dataclass(frozen=True, slots=True)
-class Note:
+class SnapshotNote:
     """Snapshot metadata that the engine does not store."""
 
     description: str = ""
@@ -48,21 +48,21 @@ class SnapshotStore:
     async def enable(self, cluster_id: str) -> None:
         """Enable snapshots for a cluster, leaving its other settings unchanged."""
         async with self._database.write() as connection:
-            mine = cluster.c.id == cluster_id
-            settings = await connection.scalar(select(cluster.c.snapshot_settings).where(mine)) or {}
+            match = cluster.c.id == cluster_id
+            settings = await connection.scalar(select(cluster.c.snapshot_settings).where(match)) or {}
             await connection.execute(
-                update(cluster).where(mine).values(snapshot_settings={**settings, "enabled": True})
+                update(cluster).where(match).values(snapshot_settings={**settings, "enabled": True})
             )
 
-    async def taken(self, cluster_id: str, until: datetime) -> None:
+    async def advance_schedule(self, cluster_id: str, until: datetime) -> None:
         """Record that Shardlift has taken all automatic snapshots due before `until`."""
         statement = update(cluster).where(cluster.c.id == cluster_id).values(snapshots_until=until)
         await write_rows(self._database, statement)
 
-    async def automatic(self, site: str | None = None) -> tuple[AutomaticSnapshots, ...]:
+    async def list_schedules(self, site: str | None = None) -> tuple[AutomaticSnapshots, ...]:
         """Return the schedules of all clusters with automatic snapshots enabled, optionally for one site."""
         query = select(cluster.c.id, cluster.c.snapshot_settings, cluster.c.snapshots_until).where(
-            cluster.c.snapshots_until.is_not(None), in_site(site)
+            cluster.c.snapshots_until.is_not(None), filter_site(site)
         )
         rows = await fetch_rows(self._database, query)
         found = [
@@ -70,30 +70,32 @@ class SnapshotStore:
         ]
         return tuple(one for one in found if one.settings.automatic)
 
-    async def notes(self, cluster_id: str) -> dict[str, Note]:
+    async def load_notes(self, cluster_id: str) -> dict[str, SnapshotNote]:
         """Return the metadata of a cluster's snapshots, by snapshot name."""
         query = select(snapshot_note).where(snapshot_note.c.cluster_id == cluster_id)
-        return {row.name: Note(row.description, row.automatic) for row in await fetch_rows(self._database, query)}
+        return {
+            row.name: SnapshotNote(row.description, row.automatic) for row in await fetch_rows(self._database, query)
+        }
 
-    async def write_note(self, cluster_id: str, name: str, note: Note, others: Collection[str]) -> None:
+    async def write_note(self, cluster_id: str, name: str, note: SnapshotNote, others: Collection[str]) -> None:
         """Store a snapshot's metadata, and delete that of snapshots not in `others`, which no longer exist."""
-        mine = snapshot_note.c.cluster_id == cluster_id
+        match = snapshot_note.c.cluster_id == cluster_id
         async with self._database.write() as connection:
-            await connection.execute(delete(snapshot_note).where(mine, snapshot_note.c.name.not_in([*others])))
+            await connection.execute(delete(snapshot_note).where(match, snapshot_note.c.name.not_in([*others])))
             await connection.execute(insert(snapshot_note).values(cluster_id=cluster_id, name=name, **asdict(note)))
 
-    async def verifications(self, cluster_id: str) -> Verifications:
+    async def load_verifications(self, cluster_id: str) -> Verifications:
         """Return the cluster's stored repository verification results."""
         query = select(cluster.c.repository_verifications).where(cluster.c.id == cluster_id)
-        return verifications_from(await fetch_value(self._database, query))
+        return decode_verifications(await fetch_value(self._database, query))
 
     async def update_verifications(
         self, cluster_id: str, change: Callable[[Verifications], Verifications]
     ) -> Verifications:
         """Apply `change` to the stored verification results atomically, and return the new value."""
-        mine = cluster.c.id == cluster_id
+        match = cluster.c.id == cluster_id
         async with self._database.write() as connection:
-            stored = await connection.scalar(select(cluster.c.repository_verifications).where(mine).with_for_update())
-            changed = change(verifications_from(stored))
-            await connection.execute(update(cluster).where(mine).values(repository_verifications=to_json(changed)))
+            stored = await connection.scalar(select(cluster.c.repository_verifications).where(match).with_for_update())
+            changed = change(decode_verifications(stored))
+            await connection.execute(update(cluster).where(match).values(repository_verifications=to_json(changed)))
         return changed

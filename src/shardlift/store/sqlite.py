@@ -15,13 +15,21 @@ from sqlalchemy import URL, Connection, NullPool, create_engine, event
 from sqlalchemy.exc import DatabaseError
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, create_async_engine
 
-from shardlift.config.home import rename, retire_database
+from shardlift.config.state_dir import rename_durably, retire_database
 from shardlift.errors import UsageError
-from shardlift.store.database import STALL_S, Database, StoreError
-from shardlift.store.sqlite_schema import BUSY_TIMEOUT_S, copy_file, forget_copies, is_empty, is_older, migrate, update
-from shardlift.store.synchronous import OpenGate, SynchronousConnection
+from shardlift.store.database import STALL_TIMEOUT_S, Database, StoreError
+from shardlift.store.sqlite_schema import (
+    BUSY_TIMEOUT_S,
+    copy_database,
+    delete_migration_backups,
+    has_outdated_schema,
+    is_empty,
+    migrate,
+    migrate_with_backup,
+)
+from shardlift.store.sync_connection import NullConnectionHooks, SynchronousConnection
 
-_LOOK_TIMEOUT_S = 0.1
+_LOOKUP_TIMEOUT_S = 0.1
 _FREE_PAGES_MIN = 256  # 1 MiB
 _WRITE = "shardlift_write"
 # Remedies keyed by substrings of SQLite's error messages. The first match wins.
@@ -48,10 +56,10 @@ class SqliteDatabase(Database):
         super().__init__(engine)
         self._path = path
         # Queue writers here, because SQLite's own lock is not fair and could starve a writer until it times out.
-        self._turn = asyncio.Lock()
+        self._write_lock = asyncio.Lock()
         # A read-only connection on the event loop thread: a lookup takes microseconds, but a thread switch about 100.
-        self._watch = sqlite3.connect(path, isolation_level=None, timeout=_LOOK_TIMEOUT_S)
-        self._watch.execute("PRAGMA query_only=ON")
+        self._sync_reader = sqlite3.connect(path, isolation_level=None, timeout=_LOOKUP_TIMEOUT_S)
+        self._sync_reader.execute("PRAGMA query_only=ON")
 
     @asynccontextmanager
     async def read(self, *, urgent: bool = False, limit_s: float | None = None) -> AsyncIterator[AsyncConnection]:
@@ -63,51 +71,51 @@ class SqliteDatabase(Database):
     @asynccontextmanager
     async def write(self, *, alone: bool = True, urgent: bool = False) -> AsyncIterator[AsyncConnection]:
         del alone, urgent  # In SQLite, every write is exclusive and urgent.
-        until_s = asyncio.get_running_loop().time() + STALL_S
+        until_s = asyncio.get_running_loop().time() + STALL_TIMEOUT_S
         with _StoreErrors():
-            async with self._turn, self._engine.connect() as plain:
+            async with self._write_lock, self._engine.connect() as plain:
                 connection = await plain.execution_options(**{_WRITE: True})
-                async with _begun(connection, until_s):
+                async with _begin_with_retry(connection, until_s):
                     yield connection
-        await self._wake()
+        await self._notify_waiters()
 
-    def mark(self) -> int:
+    def get_change_counter(self) -> int:
         """Return SQLite's `data_version`, a counter in shared memory. SQLite has no change notifications."""
         with _StoreErrors():
             # The counter ignores this connection's own commits, but it never writes.
-            return int(self._watch.execute("PRAGMA data_version").fetchone()[0])
+            return int(self._sync_reader.execute("PRAGMA data_version").fetchone()[0])
 
     async def lookup(self, statement: str, values: Mapping[str, Any]) -> list[Any]:
         """Run a query synchronously, blocking the event loop. Fails after 0.1 s if the database is locked."""
         with _StoreErrors():
-            return self._watch.execute(statement, values).fetchall()
+            return self._sync_reader.execute(statement, values).fetchall()
 
     def peek(self, statement: str, values: Mapping[str, Any]) -> list[Any] | None:
         """Run a query synchronously, or return None on error. In WAL mode, writers do not block readers."""
         with suppress(sqlite3.Error):
-            return self._watch.execute(statement, values).fetchall()
+            return self._sync_reader.execute(statement, values).fetchall()
         return None
 
     async def purge(self) -> None:
         """Rewrite the database and its WAL, and delete pre-migration backups. Raises StoreError if it is in use."""
         with _StoreErrors():
-            await asyncio.to_thread(_purge, self._path)
-        await asyncio.to_thread(forget_copies, self._path)
+            await asyncio.to_thread(_vacuum_database, self._path)
+        await asyncio.to_thread(delete_migration_backups, self._path)
 
     async def shrink(self) -> None:
         ((free, pages),) = await self.lookup("SELECT * FROM pragma_freelist_count, pragma_page_count", {})
         if free >= _FREE_PAGES_MIN and 2 * free > pages:
-            async with self._turn:
+            async with self._write_lock:
                 with suppress(StoreError), _StoreErrors():  # In use or disk full: try again next time.
-                    await asyncio.to_thread(_purge, self._path)
+                    await asyncio.to_thread(_vacuum_database, self._path)
 
     async def close(self) -> None:
-        self._watch.close()
+        self._sync_reader.close()
         await super().close()
 
 
 @asynccontextmanager
-async def _begun(connection: AsyncConnection, until_s: float) -> AsyncIterator[None]:
+async def _begin_with_retry(connection: AsyncConnection, until_s: float) -> AsyncIterator[None]:
     """Open a transaction, retrying while the database is locked, until `until_s` on the event loop's clock."""
     async with AsyncExitStack() as stack:
         while True:  # The first attempt that starts after `until_s` is the last.
@@ -118,7 +126,7 @@ async def _begun(connection: AsyncConnection, until_s: float) -> AsyncIterator[N
             except (sqlite3.OperationalError, DatabaseError) as error:
                 if "is locked" not in str(error) or is_last:
                     raise
-            await asyncio.sleep(_LOOK_TIMEOUT_S)
+            await asyncio.sleep(_LOOKUP_TIMEOUT_S)
         yield
 
 
@@ -150,12 +158,12 @@ class _StoreErrors:
         cause = error.orig if isinstance(error, DatabaseError) else error
         # Callers handle all other errors, such as a violated constraint.
         if type(cause) in (sqlite3.OperationalError, sqlite3.DatabaseError):
-            raise StoreError(f"database error: {cause}", remedy=_remedy(str(cause))) from error
+            raise StoreError(f"database error: {cause}", remedy=_suggest_remedy(str(cause))) from error
 
 
-def _remedy(refusal: str) -> str:
-    for words, remedy in _REMEDIES:
-        if any(word in refusal for word in words):
+def _suggest_remedy(message: str) -> str:
+    for fragments, remedy in _REMEDIES:
+        if any(fragment in message for fragment in fragments):
             return remedy
     return "check the log of `shardlift serve`"
 
@@ -174,13 +182,13 @@ def _on_connect(connection: Any, _record: object) -> None:
     cursor.close()
 
 
-def _never_wait(connection: Any, _record: object) -> None:
+def _disable_busy_timeout(connection: Any, _record: object) -> None:
     cursor = connection.cursor()
     cursor.execute("PRAGMA busy_timeout=0")
     cursor.close()
 
 
-def _lock_out(connection: Any, _record: object) -> None:
+def _enable_exclusive_locking(connection: Any, _record: object) -> None:
     connection.execute("PRAGMA locking_mode=EXCLUSIVE")
 
 
@@ -192,7 +200,7 @@ def _on_begin(connection: Connection) -> None:
     cursor.close()
 
 
-def _purge(path: Path) -> None:
+def _vacuum_database(path: Path) -> None:
     connection = sqlite3.connect(path, isolation_level=None, timeout=BUSY_TIMEOUT_S)
     try:
         connection.execute("VACUUM")
@@ -205,24 +213,24 @@ def _purge(path: Path) -> None:
         connection.close()
 
 
-def copy_older(path: Path, to: Path) -> bool:
+def copy_if_outdated(path: Path, to: Path) -> bool:
     """Copy the database without migrating it if its schema is outdated. Return whether it was copied."""
     with _StoreErrors():
-        if not is_older(path):
+        if not has_outdated_schema(path):
             return False
-        copy_file(path, to)
+        copy_database(path, to)
         return True
 
 
 @contextmanager
-def transaction(path: Path, *, alone: bool = False) -> Iterator[Connection]:
+def open_transaction(path: Path, *, alone: bool = False) -> Iterator[Connection]:
     """Open a long transaction with a consistent view of the data, for `store.copying`.
 
     With `alone`, it can write and locks out other processes. Raises StoreError if one has the database open.
     """
     engine = create_engine(URL.create("sqlite", database=str(path)), poolclass=NullPool)
     if alone:
-        event.listen(engine, "connect", _lock_out)
+        event.listen(engine, "connect", _enable_exclusive_locking)
     event.listen(engine, "connect", _on_connect)
     event.listen(engine, "begin", _on_begin)
     with _StoreErrors():
@@ -232,7 +240,7 @@ def transaction(path: Path, *, alone: bool = False) -> Iterator[Connection]:
 
 
 @contextmanager
-def new_database(path: Path) -> Iterator[Connection]:
+def populate_database(path: Path) -> Iterator[Connection]:
     """Open a transaction that atomically creates the database at `path`. Raises UsageError if one exists."""
     if not is_empty(path):
         raise UsageError(
@@ -241,33 +249,33 @@ def new_database(path: Path) -> Iterator[Connection]:
             value=str(path.parent),
             remedy=f"if you do not need it, move the whole state directory: mv {path.parent} {path.parent}.old",
         )
-    with TemporaryDirectory(prefix="shardlift.", dir=path.parent) as folder:
-        new = Path(folder) / path.name
-        with transaction(new, alone=True) as connection:
+    with TemporaryDirectory(prefix="shardlift.", dir=path.parent) as directory:
+        new = Path(directory) / path.name
+        with open_transaction(new, alone=True) as connection:
             yield connection
         log = path.with_name(f"{path.name}-wal")
         if log.exists():  # A stale WAL from a lost database, which SQLite would apply to the new one.
-            rename(log, log.with_name(f"{log.name}.old"))
-        rename(new, path)
+            rename_durably(log, log.with_name(f"{log.name}.old"))
+        rename_durably(new, path)
 
 
 @contextmanager
-def last_use(path: Path) -> Iterator[Connection]:
+def export_and_retire(path: Path) -> Iterator[Connection]:
     """Open a transaction for the copy to PostgreSQL, then rename the file so that it is no longer used."""
     with _StoreErrors():
-        update(path)
-    with transaction(path, alone=True) as connection:
+        migrate_with_backup(path)
+    with open_transaction(path, alone=True) as connection:
         yield connection
     retire_database(path, datetime.now(UTC))
 
 
 def connect(path: Path, opener: Callable[[], SynchronousConnection] | None = None) -> SqliteDatabase:
     """Connect to a database whose schema is up to date. `opener` is an optional custom connection factory."""
-    more: dict[str, Any] = {"connect_args": {"factory": _Connection}} if opener is None else {"creator": opener}
-    engine = create_async_engine(f"sqlite+aiosqlite:///{path}", **more)
+    options: dict[str, Any] = {"connect_args": {"factory": _Connection}} if opener is None else {"creator": opener}
+    engine = create_async_engine(f"sqlite+aiosqlite:///{path}", **options)
     event.listen(engine.sync_engine, "connect", _on_connect)
     if opener is not None:  # Waiting for a lock would block the thread that its holder runs on.
-        event.listen(engine.sync_engine, "connect", _never_wait)
+        event.listen(engine.sync_engine, "connect", _disable_busy_timeout)
     event.listen(engine.sync_engine, "begin", _on_begin)
     return SqliteDatabase(engine, path)
 
@@ -276,13 +284,13 @@ def connect(path: Path, opener: Callable[[], SynchronousConnection] | None = Non
 async def open_database(path: Path, *, served: bool = False, alone: bool = False) -> AsyncIterator[SqliteDatabase]:
     """Open the database at `path`, creating or migrating it if necessary. Only its owner can read the file.
 
-    `served`: this process is the state directory's server (see `sqlite_schema.update`).
+    `served`: this process is the state directory's server (see `sqlite_schema.migrate_with_backup`).
     `alone`: the file is in memory and no other process uses it, so statements never block. They then run on the event
     loop thread, which is much faster than a worker thread.
     """
     with _StoreErrors():
-        await asyncio.to_thread(update, path, served=served)
-    database = connect(path, (lambda: SynchronousConnection(path, OpenGate())) if alone else None)
+        await asyncio.to_thread(migrate_with_backup, path, served=served)
+    database = connect(path, (lambda: SynchronousConnection(path, NullConnectionHooks())) if alone else None)
     try:
         yield database
     finally:

@@ -17,14 +17,14 @@ import structlog
 from filelock import Timeout
 from sqlalchemy import URL, NullPool, create_engine, event
 
-from shardlift.config.home import PRIVATE_FILE, file_lock, rename, unusable_home
+from shardlift.config.state_dir import PRIVATE_FILE_MODE, create_file_lock, make_state_dir_error, rename_durably
 from shardlift.errors import BusyError
 from shardlift.store import schema
 from shardlift.store.database import StoreError
-from shardlift.text.printed import command
+from shardlift.text.quoting import command
 
 BUSY_TIMEOUT_S = 5
-_ALONE_TIMEOUT_S = 2  # Allows for other commands that briefly check the schema at startup.
+_EXCLUSIVE_TIMEOUT_S = 2  # Allows for other commands that briefly check the schema at startup.
 _MIGRATION_TIMEOUT_S = 30
 _log = structlog.get_logger(__name__)
 
@@ -42,9 +42,9 @@ def is_empty(path: Path) -> bool:
         return False
 
 
-def is_older(path: Path) -> bool:
+def has_outdated_schema(path: Path) -> bool:
     """Return whether the database schema is from an older version of Shardlift."""
-    return not is_empty(path) and "" < _state(path)[0] < schema.newest()
+    return not is_empty(path) and "" < _read_schema_state(path)[0] < schema.get_latest_revision()
 
 
 def migrate(path: Path) -> None:
@@ -52,52 +52,52 @@ def migrate(path: Path) -> None:
 
     Raises StoreError if the schema is from a newer version, or if the file system does not support locks.
     """
-    _change(path, keep=False, alone=False)
+    _migrate_under_lock(path, keep=False, alone=False)
 
 
-def update(path: Path, *, served: bool = False) -> None:
+def migrate_with_backup(path: Path, *, served: bool = False) -> None:
     """Create the database, or back it up and migrate its schema. Raises the same errors as `migrate`.
 
     `served` means that this process is the state directory's server. Otherwise, raises BusyError if another process is
     using the database.
     """
-    _change(path, keep=True, alone=not served)
+    _migrate_under_lock(path, keep=True, alone=not served)
 
 
-def _change(path: Path, *, keep: bool, alone: bool) -> None:
+def _migrate_under_lock(path: Path, *, keep: bool, alone: bool) -> None:
     with suppress(sqlite3.OperationalError):  # Locked, probably by a concurrent migration.
         if _is_current(path):
             return
     try:
-        with file_lock(path.with_suffix(".migrate.lock")).acquire(timeout=_MIGRATION_TIMEOUT_S):
+        with create_file_lock(path.with_suffix(".migrate.lock")).acquire(timeout=_MIGRATION_TIMEOUT_S):
             if _is_current(path):  # Another process migrated it in the meantime.
                 return
-            kept = _keep(path, alone=alone) if keep and is_older(path) else None
+            backup = _create_migration_backup(path, alone=alone) if keep and has_outdated_schema(path) else None
             if not path.exists():
-                path.touch(mode=PRIVATE_FILE)  # SQLite would create it readable by other users.
-            _upgrade(path)
+                path.touch(mode=PRIVATE_FILE_MODE)  # SQLite would create it readable by other users.
+            _run_migrations(path)
     except Timeout:
         raise BusyError(
             f"another process has been migrating the schema of {path} for {_MIGRATION_TIMEOUT_S} s",
             remedy="wait for it to finish",
         ) from None
     except OSError as error:
-        raise unusable_home(path.parent, error) from None
+        raise make_state_dir_error(path.parent, error) from None
     except schema.NewerSchemaError as error:
         raise StoreError(
             f"this version of Shardlift cannot read {path}, which was written by a newer version: {error}",
-            remedy=f"reinstall the newer version, or {_other_way(path)}",
+            remedy=f"reinstall the newer version, or {_suggest_downgrade_remedy(path)}",
         ) from None
-    if kept is not None:
+    if backup is not None:
         _log.warning(
             "database_updated",
             reason=f"earlier versions of Shardlift can no longer use {path}",
             remedy="to downgrade before a task has run, stop Shardlift, install the older version, and run: "
-            f"{_way_back(path, kept)}",
+            f"{_format_restore_command(path, backup)}",
         )
 
 
-def _upgrade(path: Path) -> None:
+def _run_migrations(path: Path) -> None:
     """Run pending migrations in one transaction, so that a crash leaves either the old schema or the new one."""
     engine = create_engine(URL.create("sqlite", database=str(path)), poolclass=NullPool)
     event.listen(engine, "connect", lambda connection, _: setattr(connection, "isolation_level", None))
@@ -112,10 +112,10 @@ def _upgrade(path: Path) -> None:
 
 def _is_current(path: Path) -> bool:
     """Return whether the database has the latest schema and its migration has completed."""
-    return not is_empty(path) and _state(path) == (schema.newest(), "wal")
+    return not is_empty(path) and _read_schema_state(path) == (schema.get_latest_revision(), "wal")
 
 
-def _state(path: Path) -> tuple[str, str]:
+def _read_schema_state(path: Path) -> tuple[str, str]:
     """Return the schema revision and the journal mode, or empty strings if the database is corrupt.
 
     Raises OperationalError if another process has locked it.
@@ -134,15 +134,15 @@ def _state(path: Path) -> tuple[str, str]:
 # Pre-migration backups
 
 
-def copy_file(path: Path, to: Path, *, alone: bool = False) -> None:
+def copy_database(path: Path, to: Path, *, alone: bool = False) -> None:
     """Write a consistent copy of the database to a new file that only its owner can read.
 
     With `alone`, raises BusyError if another process is using the database.
     """
-    to.touch(mode=PRIVATE_FILE, exist_ok=False)
-    with closing(sqlite3.connect(path, timeout=_ALONE_TIMEOUT_S, isolation_level=None)) as connection:
+    to.touch(mode=PRIVATE_FILE_MODE, exist_ok=False)
+    with closing(sqlite3.connect(path, timeout=_EXCLUSIVE_TIMEOUT_S, isolation_level=None)) as connection:
         if alone:
-            _require_alone(connection, path)
+            _acquire_exclusive_lock(connection, path)
         connection.execute("VACUUM INTO ?", (str(to),))
     descriptor = os.open(to, os.O_RDONLY)  # SQLite does not flush the copy to disk.
     try:
@@ -151,7 +151,7 @@ def copy_file(path: Path, to: Path, *, alone: bool = False) -> None:
         os.close(descriptor)
 
 
-def _require_alone(connection: sqlite3.Connection, path: Path) -> None:
+def _acquire_exclusive_lock(connection: sqlite3.Connection, path: Path) -> None:
     """Lock out all other processes until this connection closes.
 
     Raises BusyError if a server is running, because a server always has the database open.
@@ -172,30 +172,32 @@ def _require_alone(connection: sqlite3.Connection, path: Path) -> None:
         ) from None
 
 
-def _keep(path: Path, *, alone: bool) -> Path:
+def _create_migration_backup(path: Path, *, alone: bool) -> Path:
     """Atomically create a backup next to the database, and return its path."""
-    kept = path.with_name(f"{path.name}.before-{schema.newest()}")
-    with TemporaryDirectory(prefix="shardlift.", dir=path.parent) as folder:
-        new = Path(folder) / path.name
-        copy_file(path, new, alone=alone)
-        rename(new, kept)
-    return kept
+    backup = path.with_name(f"{path.name}.before-{schema.get_latest_revision()}")
+    with TemporaryDirectory(prefix="shardlift.", dir=path.parent) as directory:
+        new = Path(directory) / path.name
+        copy_database(path, new, alone=alone)
+        rename_durably(new, backup)
+    return backup
 
 
-def forget_copies(path: Path) -> None:
+def delete_migration_backups(path: Path) -> None:
     """Delete the pre-migration backups, which may contain data that was purged from the database."""
-    for kept in path.parent.glob(f"{path.name}.before-*"):
-        kept.unlink(missing_ok=True)
+    for backup in path.parent.glob(f"{path.name}.before-*"):
+        backup.unlink(missing_ok=True)
 
 
-def _way_back(path: Path, kept: Path) -> str:
+def _format_restore_command(path: Path, backup: Path) -> str:
     """Return the shell command that restores a backup. It deletes the newer WAL, which SQLite would replay."""
-    return command("rm -f {} {} && mv {} {}", f"{path}-wal", f"{path}-shm", kept, path)
+    return command("rm -f {} {} && mv {} {}", f"{path}-wal", f"{path}-shm", backup, path)
 
 
-def _other_way(path: Path) -> str:
+def _suggest_downgrade_remedy(path: Path) -> str:
     """Return advice for using this version after a newer one has migrated the database."""
-    for kept in sorted(path.parent.glob(f"{path.name}.before-*")):
-        if "" < _state(kept)[0] <= schema.newest():
-            return f"stop Shardlift and restore the data from before that update: {_way_back(path, kept)}"
+    for backup in sorted(path.parent.glob(f"{path.name}.before-*")):
+        if "" < _read_schema_state(backup)[0] <= schema.get_latest_revision():
+            return (
+                f"stop Shardlift and restore the data from before that update: {_format_restore_command(path, backup)}"
+            )
     return "set SHARDLIFT_HOME to a different directory"

@@ -15,40 +15,40 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from shardlift.errors import BusyError, NotFoundError, RefusedError, UsageError
 from shardlift.model import Cluster, ClusterStatus, Node, Policy, StepStatus, SubStep, Task, TaskKind, TaskStatus
 from shardlift.model.job import JobKind
-from shardlift.model.task import NEW_IMAGE
+from shardlift.model.task import IMAGE_CHANGING_KINDS
 from shardlift.store.abandoned_history import IS_ROLLBACK, read_histories
 from shardlift.store.codec import (
-    cluster_from,
-    node_from,
-    plan_to_json,
-    policy_from,
-    policy_to_json,
-    spare_from,
+    decode_cluster,
+    decode_node,
+    decode_policy,
+    decode_spare_node,
+    encode_plan,
+    encode_policy,
+    encode_wait,
+    select_with_raw_json,
     to_row,
-    wait_to_text,
-    with_text_of,
 )
 from shardlift.store.database import Database, fetch_column, fetch_rows, fetch_value, write_rows
-from shardlift.store.history import give_space_back
+from shardlift.store.history import reclaim_space
+from shardlift.store.scheduling import ACTIVE_JOB, SPARE, TASK_QUEUE, build_queue_params
 from shardlift.store.tables import cluster, filter_project, job, node, project, setting_change, step, task
-from shardlift.store.task_reader import TaskReader, whole
-from shardlift.store.turns import ACTIVE_JOB, SPARE, TURNS, turn_time
+from shardlift.store.task_reader import TaskReader, load_tasks_uncached
 from shardlift.text.remedy import advise
 
-_TASKS, _NODES = with_text_of(task.c.plan), with_text_of(node.c.roles)
+_TASKS, _NODES = select_with_raw_json(task.c.plan), select_with_raw_json(node.c.roles)
 _KINDS = select(task.c.cluster_id, task.c.kind, task.c.status).where(
     task.c.cluster_id.in_(bindparam("clusters", expanding=True))
 )
 _RUNNING_AND_ROLLBACKS = _KINDS.where(task.c.status == str(TaskStatus.RUNNING)).union_all(_KINDS.where(IS_ROLLBACK))
 # A task is superseded by a later one that changes the image, or that is of the same kind and so repeats its work.
 _LATER = task.alias()
-_NEWER = (
+_SUPERSEDING_TASK = (
     select(_LATER.c.id)
     .join(task, task.c.cluster_id == _LATER.c.cluster_id)
     .where(
         task.c.id == bindparam("of_task"),
         _LATER.c.sequence > task.c.sequence,
-        _LATER.c.kind.in_([task.c.kind, *map(str, NEW_IMAGE)]),
+        _LATER.c.kind.in_([task.c.kind, *map(str, IMAGE_CHANGING_KINDS)]),
     )
     .limit(1)
 )
@@ -101,7 +101,7 @@ class Store:
         async with self.database.write() as connection:
             await insert_project(connection, project_id, name, at)
 
-    async def projects(self) -> tuple[tuple[str, str], ...]:
+    async def list_projects(self) -> tuple[tuple[str, str], ...]:
         """Return (id, name) of each project, oldest first."""
         rows = await fetch_rows(self.database, select(project.c.id, project.c.name).order_by(project.c.created_at))
         return tuple((row.id, row.name) for row in rows)
@@ -139,10 +139,10 @@ class Store:
         """Update an existing cluster and replace its nodes. Raises BusyError while a task is running on it."""
         async with self.database.write() as connection:
             if await find_running_task(connection, new.id) is not None:
-                raise busy(new.id)
-            kept = {"traffic_hook", "snapshot_settings", "kept"}
+                raise make_task_conflict_error(new.id)
+            preserved = {"traffic_hook", "snapshot_settings", "kept"}
             values = to_row(cluster, new, version=str(new.version))
-            values = {name: value for name, value in values.items() if name not in kept}
+            values = {name: value for name, value in values.items() if name not in preserved}
             await connection.execute(update(cluster).where(cluster.c.id == new.id).values(values))
             await connection.execute(delete(node).where(node.c.cluster_id == new.id))
             rows = [to_row(node, one, position=position) for position, one in enumerate(new.nodes)]
@@ -153,7 +153,7 @@ class Store:
         query = select(cluster.c.lease_until).where(cluster.c.id == cluster_id)
         return (await fetch_value(self.database, query) or 0) > now.timestamp()
 
-    async def clusters(
+    async def list_clusters(
         self, project_id: str | None, start: int = 1, limit: int | None = None
     ) -> tuple[int, tuple[Cluster, ...]]:
         """Return the total number of clusters and one page of them, newest first. `start` is 1-based."""
@@ -162,38 +162,38 @@ class Store:
             total = await connection.scalar(select(func.count()).select_from(cluster).where(*where))
             query = select(cluster).where(*where).order_by(cluster.c.created_at.desc(), cluster.c.id)
             rows = (await connection.execute(query.offset(start - 1).limit(limit))).all()
-            return total or 0, await _with_nodes(connection, rows)
+            return total or 0, await _load_cluster_details(connection, rows)
 
-    async def cluster(self, ref: str, project_id: str | None = None) -> Cluster:
+    async def load_cluster(self, ref: str, project_id: str | None = None) -> Cluster:
         """Load a cluster by ID or unique name. Raises NotFoundError, also for a cluster in another project."""
         where = [(cluster.c.id == ref.lower()) | (cluster.c.name == ref), *filter_project(cluster, project_id)]
         async with self.database.read() as connection:
             rows = (await connection.execute(select(cluster).where(*where).limit(2))).all()
             exact = [row for row in rows if row.id == ref.lower()]
             if len(exact or rows) != 1:
-                why = f"cluster {ref!r} not found" if not rows else f"several clusters are named {ref!r}"
+                reason = f"cluster {ref!r} not found" if not rows else f"several clusters are named {ref!r}"
                 remedy = advise("`shardlift cluster list` lists all clusters") if not rows else "use the cluster ID"
-                raise NotFoundError(why, field="cluster", value=ref, remedy=remedy)
-            return (await _with_nodes(connection, exact or rows))[0]
+                raise NotFoundError(reason, field="cluster", value=ref, remedy=remedy)
+            return (await _load_cluster_details(connection, exact or rows))[0]
 
     async def remove_cluster(self, cluster_id: str) -> None:
         await write_rows(self.database, delete(cluster).where(cluster.c.id == cluster_id))
-        await give_space_back(self.database)
+        await reclaim_space(self.database)
 
-    async def addresses(self) -> frozenset[str]:
+    async def load_node_addresses(self) -> frozenset[str]:
         """Return the addresses of all nodes of all clusters."""
         return frozenset(await fetch_column(self.database, select(node.c.address)))
 
-    async def zones(self, project_id: str) -> frozenset[str]:
+    async def list_zones(self, project_id: str) -> frozenset[str]:
         """Return the zones of all nodes in the project."""
         query = select(node.c.zone).distinct().join(cluster).where(cluster.c.project_id == project_id)
         return frozenset(await fetch_column(self.database, query))
 
-    async def spares(self, cluster_id: str) -> tuple[Node, ...]:
+    async def list_spare_nodes(self, cluster_id: str) -> tuple[Node, ...]:
         """Return the spare nodes that may exist. Each is recorded before its creation and until after its deletion."""
         open_rows = (setting_change.c.cluster_id == cluster_id, setting_change.c.restored.is_(False))
         query = select(setting_change.c.ours).where(*open_rows, setting_change.c.kind == SPARE)
-        return tuple(map(spare_from, await fetch_column(self.database, query.order_by(setting_change.c.id))))
+        return tuple(map(decode_spare_node, await fetch_column(self.database, query.order_by(setting_change.c.id))))
 
     # Tasks
 
@@ -203,9 +203,9 @@ class Store:
             async with self.database.write() as connection:
                 await insert_task(connection, new)
         except IntegrityError:
-            raise busy(new.cluster_id) from None
+            raise make_task_conflict_error(new.cluster_id) from None
 
-    async def tasks(
+    async def list_tasks(
         self, cluster_id: str, kind: TaskKind | None = None, start: int = 1, limit: int = 10
     ) -> tuple[int, tuple[Task, ...]]:
         """Return the total number of matching tasks and one page of them, newest first. `start` is 1-based."""
@@ -216,9 +216,9 @@ class Store:
             total = await connection.scalar(select(func.count()).select_from(task).where(*where))
             query = _TASKS.where(*where).order_by(task.c.sequence.desc()).offset(start - 1).limit(limit)
             rows = (await connection.execute(query)).all()
-            return total or 0, await self._reader.of_rows(connection, rows)
+            return total or 0, await self._reader.load_tasks(connection, rows)
 
-    async def revisions(
+    async def load_task_revisions(
         self, project_id: str, cluster_id: str, kind: TaskKind, start: int, limit: int
     ) -> tuple[int, dict[str, int]] | None:
         """Return the cluster's task count, and the revisions of one page of tasks by ID, newest first.
@@ -230,11 +230,11 @@ class Store:
         total = await self.database.lookup(_TOTAL, values)  # Count last, to include every listed task.
         return (total[0][0], dict(tasks)) if total else None
 
-    async def known_tasks(self, ids: Sequence[str]) -> tuple[Task, ...]:
+    async def load_tasks_by_id(self, ids: Sequence[str]) -> tuple[Task, ...]:
         """Load tasks in one transaction, in arbitrary order. Unknown IDs are ignored."""
-        return await self._selected(task.c.id.in_(ids)) if ids else ()
+        return await self._select_tasks(task.c.id.in_(ids)) if ids else ()
 
-    async def newest_tasks(self, cluster_ids: Sequence[str], *, brief: bool = False) -> dict[str, Task]:
+    async def load_latest_tasks(self, cluster_ids: Sequence[str], *, brief: bool = False) -> dict[str, Task]:
         """Load each cluster's latest task in one transaction, keyed by cluster ID.
 
         With `brief`, omit the sub-steps of successful tasks, which are too numerous with thousands of clusters.
@@ -242,27 +242,27 @@ class Store:
         if not cluster_ids:
             return {}
         newest = select(func.max(task.c.sequence)).where(task.c.cluster_id.in_(cluster_ids)).group_by(task.c.cluster_id)
-        found = await self._selected(task.c.sequence.in_(newest), brief=brief)
+        found = await self._select_tasks(task.c.sequence.in_(newest), brief=brief)
         return {one.cluster_id: one for one in found}
 
-    async def recent_tasks(self, since: datetime) -> tuple[Task, ...]:
+    async def list_recent_tasks(self, since: datetime) -> tuple[Task, ...]:
         """Return the tasks that are running or have ended since the given time."""
-        return await self._selected((task.c.status == str(TaskStatus.RUNNING)) | (task.c.ended_at >= since))
+        return await self._select_tasks((task.c.status == str(TaskStatus.RUNNING)) | (task.c.ended_at >= since))
 
-    async def running_tasks(self, cluster_id: str) -> tuple[Task, ...]:
+    async def list_running_tasks(self, cluster_id: str) -> tuple[Task, ...]:
         """Return the cluster's running tasks (at most one). Bypasses the cache, because an executor acts on them."""
         query = _TASKS.where(task.c.cluster_id == cluster_id, task.c.status == str(TaskStatus.RUNNING))
         async with self.database.read() as connection:
-            return await whole(connection, (await connection.execute(query)).all())
+            return await load_tasks_uncached(connection, (await connection.execute(query)).all())
 
-    async def _selected(self, *where: ColumnElement[bool], brief: bool = False) -> tuple[Task, ...]:
+    async def _select_tasks(self, *where: ColumnElement[bool], brief: bool = False) -> tuple[Task, ...]:
         async with self.database.read() as connection:
             rows = (await connection.execute(_TASKS.where(*where))).all()
-            return await self._reader.of_rows(connection, rows, brief=brief)
+            return await self._reader.load_tasks(connection, rows, brief=brief)
 
-    async def task(self, task_id: str, project_id: str | None = None) -> Task:
+    async def load_task(self, task_id: str, project_id: str | None = None) -> Task:
         """Load a task by ID. Raises the same NotFoundError whether it is missing or belongs to another project."""
-        for found in await self._selected(task.c.id == task_id, *filter_project(task, project_id)):
+        for found in await self._select_tasks(task.c.id == task_id, *filter_project(task, project_id)):
             return found
         raise NotFoundError(
             f"task {task_id!r} not found",
@@ -281,10 +281,10 @@ class Store:
         """
         try:
             async with self.database.write() as connection:
-                await require_available_in(
+                await require_still_available(
                     connection, select(task.c.cluster_id).where(task.c.id == task_id).scalar_subquery()
                 )
-                done = await connection.execute(
+                result = await connection.execute(
                     update(task)
                     .where(task.c.id == task_id, task.c.status == str(TaskStatus.FAILED), task.c.aborting.is_(False))
                     .values(
@@ -300,9 +300,9 @@ class Store:
                         revision=task.c.revision + 1,
                     )
                 )
-                if done.rowcount != 1:
+                if result.rowcount != 1:
                     return False
-                if (newer := await connection.scalar(_NEWER, {"of_task": task_id})) is not None:
+                if (newer := await connection.scalar(_SUPERSEDING_TASK, {"of_task": task_id})) is not None:
                     raise RefusedError(
                         f"task {task_id} cannot be retried: the newer task {newer} has changed the cluster since",
                         remedy="retry the newer task if it failed; otherwise start a new task",
@@ -323,9 +323,9 @@ class Store:
                 await connection.execute(_RESET_BATCH, {"of_task": task_id})
                 return True
         except IntegrityError:
-            raise busy((await self.task(task_id)).cluster_id) from None
+            raise make_task_conflict_error((await self.load_task(task_id)).cluster_id) from None
 
-    async def request(self, task_id: str, *, paused: bool | None = None, approved: bool | None = None) -> None:
+    async def set_task_flags(self, task_id: str, *, paused: bool | None = None, approved: bool | None = None) -> None:
         """Pause or resume a RUNNING task, or approve its canary unless it was rejected. Ended tasks are ignored."""
         values: dict[str, object] = {} if approved is None else {"approved": approved}
         if paused is not None:
@@ -339,13 +339,15 @@ class Store:
             .values(values | {"revision": task.c.revision + 1}),
         )
 
-    async def places(self, project_ids: Iterable[str], now: datetime) -> dict[str, int]:
+    async def load_queue_positions(self, project_ids: Iterable[str], now: datetime) -> dict[str, int]:
         """Return each queued task's 1-based position within its project, by task ID.
 
         Tasks in progress occupy positions too, but are omitted from the result.
         """
-        query = select(TURNS.c.task_id, TURNS.c.place).where(TURNS.c.project_id.in_(project_ids), ~TURNS.c.begun)
-        return {row.task_id: row.place for row in await fetch_rows(self.database, query, turn_time(now))}
+        query = select(TASK_QUEUE.c.task_id, TASK_QUEUE.c.place).where(
+            TASK_QUEUE.c.project_id.in_(project_ids), ~TASK_QUEUE.c.begun
+        )
+        return {row.task_id: row.place for row in await fetch_rows(self.database, query, build_queue_params(now))}
 
     async def request_abort(self, task_id: str, status: TaskStatus, summary: str) -> bool:
         """Abort a RUNNING task at the next safe point, or end a FAILED task immediately with `status`.
@@ -354,7 +356,7 @@ class Store:
         that has not started. Returns False if the task has already ended.
         """
         async with self.database.write() as connection:
-            done = await connection.execute(
+            result = await connection.execute(
                 update(task)
                 .where(
                     task.c.id == task_id,
@@ -363,7 +365,7 @@ class Store:
                 )
                 .values(aborting=True, rejected=False, revision=task.c.revision + 1)
             )
-            if done.rowcount != 1:
+            if result.rowcount != 1:
                 return False
             await connection.execute(
                 update(task)
@@ -388,11 +390,11 @@ async def insert_task(connection: AsyncConnection, new: Task) -> None:
 
     Raises BusyError if the cluster is being created or deleted.
     """
-    await require_available_in(connection, new.cluster_id)
+    await require_still_available(connection, new.cluster_id)
     rows = [
         {
             "task_id": new.id,
-            "position": at * len(SubStep) + sub,
+            "position": index * len(SubStep) + sub,
             "node": name,
             "order": sub.value,
             "name": sub.title,
@@ -402,15 +404,15 @@ async def insert_task(connection: AsyncConnection, new: Task) -> None:
             "evidence": {},
             "progress": {},
         }
-        for at, name in enumerate(new.total)
+        for index, name in enumerate(new.total)
         for sub in SubStep
     ]
-    values = to_row(task, new, plan=plan_to_json(new.plan), policy=policy_to_json(new.policy))
-    await connection.execute(insert(task).values(values | {"waiting_for": wait_to_text(new.between_nodes)}))
+    values = to_row(task, new, plan=encode_plan(new.plan), policy=encode_policy(new.policy))
+    await connection.execute(insert(task).values(values | {"waiting_for": encode_wait(new.between_nodes)}))
     await connection.execute(insert(step), rows)
 
 
-def busy(cluster_id: str) -> BusyError:
+def make_task_conflict_error(cluster_id: str) -> BusyError:
     """Return the error for a cluster that already has a RUNNING task."""
     return BusyError(
         "another task is running on this cluster",
@@ -420,14 +422,14 @@ def busy(cluster_id: str) -> BusyError:
     )
 
 
-async def _with_nodes(connection: AsyncConnection, rows: Sequence[Row[Any]]) -> tuple[Cluster, ...]:
+async def _load_cluster_details(connection: AsyncConnection, rows: Sequence[Row[Any]]) -> tuple[Cluster, ...]:
     ids = [row.id for row in rows]
     members: dict[str, list[Node]] = defaultdict(list)
     for row in await connection.execute(_NODES.where(node.c.cluster_id.in_(ids)).order_by(node.c.position)):
-        members[row.cluster_id].append(node_from(row))
+        members[row.cluster_id].append(decode_node(row))
     tasks = (await connection.execute(_RUNNING_AND_ROLLBACKS, {"clusters": ids})).all()
     busy = {row.cluster_id: row.kind for row in tasks if row.status == TaskStatus.RUNNING}
-    found = {row.id: cluster_from(row, members[row.id], busy.get(row.id)) for row in rows}
+    found = {row.id: decode_cluster(row, members[row.id], busy.get(row.id)) for row in rows}
     for one in sorted({row.cluster_id for row in tasks if row.kind == TaskKind.ROLLING_BACK}):
         found[one] = replace(found[one], abandoned=await read_histories(connection, one))
     return tuple(found.values())
@@ -441,7 +443,7 @@ async def set_access(database: Database, cluster_id: str, access: str) -> None:
     await write_rows(database, update(cluster).where(cluster.c.id == cluster_id).values(access=access))
 
 
-async def set_created(database: Database, cluster_id: str, at: datetime) -> None:
+async def mark_cluster_available(database: Database, cluster_id: str, at: datetime) -> None:
     await write_rows(database, _build_status_update(cluster_id, ClusterStatus.AVAILABLE, None, at))
 
 
@@ -451,7 +453,7 @@ async def require_idle(database: Database, found: Cluster) -> None:
         await _require_idle(connection, found)
 
 
-async def begin_removal(database: Database, found: Cluster, at: datetime) -> None:
+async def start_cluster_removal(database: Database, found: Cluster, at: datetime) -> None:
     """Mark a cluster as being deleted, so that no task can start. Raises BusyError if it is not idle.
 
     The caller must hold the cluster lease.
@@ -474,7 +476,7 @@ def require_available(name: str, status: ClusterStatus) -> None:
     )
 
 
-def require_free(cluster: Cluster) -> None:
+def require_not_busy(cluster: Cluster) -> None:
     """Raise BusyError unless the cluster is available and no task runs on it."""
     require_available(cluster.name, cluster.status)
     if cluster.busy_with is not None:
@@ -486,7 +488,7 @@ def require_free(cluster: Cluster) -> None:
         )
 
 
-async def require_available_in(connection: AsyncConnection, cluster_id: str | ScalarSelect[str]) -> None:
+async def require_still_available(connection: AsyncConnection, cluster_id: str | ScalarSelect[str]) -> None:
     """Raise BusyError if the cluster is being created or deleted. Call this in the transaction that adds a task."""
     row = (await connection.execute(select(cluster.c.name, cluster.c.status).where(cluster.c.id == cluster_id))).first()
     if row is not None:
@@ -540,7 +542,7 @@ async def set_policy(database: Database, task_id: str, change: Callable[[Policy]
         ).one_or_none()
         if row is None:
             return False
-        values: dict[str, object] = {"policy": policy_to_json(change(policy_from(row.policy)))}
+        values: dict[str, object] = {"policy": encode_policy(change(decode_policy(row.policy)))}
         if approved:
             values["approved"] = True
         if not row.paused:

@@ -215,7 +215,7 @@ cluster = Table(
 )
 
 
-def in_site(site: str | None) -> ColumnElement[bool]:
+def filter_site(site: str | None) -> ColumnElement[bool]:
     """Return the condition that limits a query to the clusters of one site. None means all sites."""
     return true() if site is None else cluster.c.site == site
 

@@ -10,11 +10,11 @@ from sqlalchemy import Row, bindparam, select
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from shardlift.model import StepRow, Task, TaskStatus
-from shardlift.store.codec import from_row, task_from
+from shardlift.store.codec import decode_task, from_row
 from shardlift.store.tables import step
 from shardlift.system.cache import Cache
 
-_STEPS_KEPT = 50_000
+_CACHED_STEPS_MAX = 50_000
 _CHANGED = select(step).where(step.c.task_id == bindparam("of_task"), step.c.revision > bindparam("after"))
 
 
@@ -25,36 +25,36 @@ class TaskReader:
     """
 
     def __init__(self) -> None:
-        self._known: Cache[str, Task] = Cache(_STEPS_KEPT)
+        self._cache: Cache[str, Task] = Cache(_CACHED_STEPS_MAX)
 
-    async def of_rows(
+    async def load_tasks(
         self, connection: AsyncConnection, rows: Sequence[Row[Any]], *, brief: bool = False
     ) -> tuple[Task, ...]:
         """Build tasks from rows, as this transaction sees them. With `brief`, successful tasks have no sub-steps."""
-        found = {row.id: task_from(row, ()) for row in rows if brief and row.status == str(TaskStatus.SUCCESS)}
-        wanted = [(row, self._known.get(row.id)) for row in rows if row.id not in found]
-        new = [row for row, known in wanted if known is None or known.revision > row.revision]
-        found |= {one.id: one for one in await whole(connection, new)}
-        for row, known in wanted:
-            if known is not None and row.id not in found:
-                found[row.id] = await _changed(connection, row, known)
-            self._known.put(row.id, found[row.id], 1 + len(found[row.id].steps))
+        found = {row.id: decode_task(row, ()) for row in rows if brief and row.status == str(TaskStatus.SUCCESS)}
+        wanted = [(row, self._cache.get(row.id)) for row in rows if row.id not in found]
+        new = [row for row, cached in wanted if cached is None or cached.revision > row.revision]
+        found |= {one.id: one for one in await load_tasks_uncached(connection, new)}
+        for row, cached in wanted:
+            if cached is not None and row.id not in found:
+                found[row.id] = await _refresh_task(connection, row, cached)
+            self._cache.put(row.id, found[row.id], 1 + len(found[row.id].steps))
         return tuple(found[row.id] for row in rows)
 
 
-async def whole(connection: AsyncConnection, rows: Sequence[Row[Any]]) -> tuple[Task, ...]:
+async def load_tasks_uncached(connection: AsyncConnection, rows: Sequence[Row[Any]]) -> tuple[Task, ...]:
     """Build tasks from rows, loading all of their sub-steps from the database."""
     steps: dict[str, list[StepRow]] = defaultdict(list)
     query = select(step).where(step.c.task_id.in_([row.id for row in rows])).order_by(step.c.position)
     for row in await connection.execute(query) if rows else ():
         steps[row.task_id].append(from_row(StepRow, row))
-    return tuple(task_from(row, tuple(steps[row.id])) for row in rows)
+    return tuple(decode_task(row, tuple(steps[row.id])) for row in rows)
 
 
-async def _changed(connection: AsyncConnection, row: Row[Any], known: Task) -> Task:
-    if row.revision == known.revision:
-        return task_from(row, known.steps, known.plan)
-    steps = list(known.steps)
-    for one in await connection.execute(_CHANGED, {"of_task": row.id, "after": known.revision}):
-        steps[one.position] = from_row(StepRow, one)
-    return task_from(row, tuple(steps), known.plan)
+async def _refresh_task(connection: AsyncConnection, row: Row[Any], cached: Task) -> Task:
+    if row.revision == cached.revision:
+        return decode_task(row, cached.steps, cached.plan)
+    steps = list(cached.steps)
+    for step_row in await connection.execute(_CHANGED, {"of_task": row.id, "after": cached.revision}):
+        steps[step_row.position] = from_row(StepRow, step_row)
+    return decode_task(row, tuple(steps), cached.plan)

@@ -12,7 +12,7 @@ from shardlift.store.database import Database, fetch_value
 from shardlift.store.tables import course, task
 
 
-async def series_of(database: Database, task_id: str) -> TimeSeries:
+async def load_series(database: Database, task_id: str) -> TimeSeries:
     """Return a task's time series, which is empty if no server has monitored the task."""
     text = await fetch_value(database, select(course.c.content).where(course.c.task_id == task_id))
     return TimeSeries() if text is None else from_json(TimeSeries, text)
@@ -21,9 +21,9 @@ async def series_of(database: Database, task_id: str) -> TimeSeries:
 async def write_series(database: Database, series: Mapping[str, TimeSeries]) -> None:
     """Replace the time series of the given tasks in one transaction, skipping deleted tasks."""
     async with database.write() as connection:
-        there = (await connection.scalars(select(task.c.id).where(task.c.id.in_(series)))).all()
-        await connection.execute(delete(course).where(course.c.task_id.in_(there)))
-        if there:
+        existing = (await connection.scalars(select(task.c.id).where(task.c.id.in_(series)))).all()
+        await connection.execute(delete(course).where(course.c.task_id.in_(existing)))
+        if existing:
             await connection.execute(
-                insert(course), [{"task_id": one, "content": to_json(series[one])} for one in there]
+                insert(course), [{"task_id": task_id, "content": to_json(series[task_id])} for task_id in existing]
             )

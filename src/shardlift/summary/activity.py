@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from shardlift.access.audit import ACCEPTED, FAILED, SIGN_IN
-from shardlift.access.sessions import with_key
+from shardlift.access.sessions import format_user_name
 from shardlift.store.audit import AuditRow
 
 # Maps each description to its audit actions. A request that is refused early is recorded under its route name.
@@ -68,8 +68,8 @@ _REQUESTS = {
     "sign in": f"{SIGN_IN} change_person",
     "sign out": "sign_out",
 }
-_WORDS = {name: words for words, names in _REQUESTS.items() for name in names.split()}
-_DOORS = {"page": "web UI", "native": "API", "css": "CSS API", "command": "command line"}
+_ACTION_DESCRIPTIONS = {name: words for words, names in _REQUESTS.items() for name in names.split()}
+_INTERFACE_LABELS = {"page": "web UI", "native": "API", "css": "CSS API", "command": "command line"}
 _CODES = {
     "invalid value": "CSS.0001 CSS.0006 CSS.0076 CSS.5011 CSS.5012 CSS.5130",
     "not permitted": "CSS.0010",
@@ -79,25 +79,25 @@ _CODES = {
     "an index is not in any snapshot": "CSS.0083",
     "unknown key or invalid signature": "APIGW.0301",
 }
-_WHY = {code: words for words, codes in _CODES.items() for code in codes.split()}
+_REASONS = {code: words for words, codes in _CODES.items() for code in codes.split()}
 
 
-def request_of(action: str) -> str:
+def describe_audit_action(action: str) -> str:
     """Describe an audit action as a verb phrase that can follow "asked to"."""
-    return _WORDS.get(action) or action.replace("_", " ").replace(".", " ")
+    return _ACTION_DESCRIPTIONS.get(action) or action.replace("_", " ").replace(".", " ")
 
 
-def outcome_of(row: AuditRow) -> str:
+def describe_audit_outcome(row: AuditRow) -> str:
     """Describe a record's outcome, such as "refused: not permitted" or "failed". Empty if it was accepted."""
     if row.outcome == ACCEPTED:
         return ""
-    return f"{row.outcome}: {_WHY[row.code]}" if row.code in _WHY and row.outcome != FAILED else row.outcome
+    return f"{row.outcome}: {_REASONS[row.code]}" if row.code in _REASONS and row.outcome != FAILED else row.outcome
 
 
-def door_of(row: AuditRow) -> str:
-    return _DOORS.get(row.door, row.door)
+def describe_audit_interface(row: AuditRow) -> str:
+    return _INTERFACE_LABELS.get(row.door, row.door)
 
 
-def key_named(words: str, keys: Mapping[str, str]) -> str:
+def format_key_label(value: str, keys: Mapping[str, str]) -> str:
     """Format a key ID from `keys` with its name, such as "deploy (key A8DBF45C)". Other values are unchanged."""
-    return with_key(keys[words], words) if words in keys else words
+    return format_user_name(keys[value], value) if value in keys else value

@@ -7,7 +7,7 @@ from datetime import datetime
 from enum import StrEnum, auto
 
 
-class State(StrEnum):
+class SummaryState(StrEnum):
     """The overall state of a summary, ordered from most to least urgent.
 
     The API exposes the lowercase name. The value selects the icon in the web UI.
@@ -42,7 +42,7 @@ class ActionKind(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Action:
+class SummaryAction:
     """An action that an operator can request.
 
     `main`: this is the recommended next step.
@@ -84,7 +84,7 @@ class Step:
     title: str
     text: str = ""
     command: str = ""
-    actions: tuple[Action, ...] = ()
+    actions: tuple[SummaryAction, ...] = ()
     rule: str = ""
     commands: tuple[str, ...] = ()
 
@@ -100,10 +100,10 @@ class Summary:
     `way_back`: the optional choice between finalizing and rolling back, while the hosts have rollback data.
     """
 
-    state: State
+    state: SummaryState
     sentence: str
     detail: str = ""
-    actions: tuple[Action, ...] = ()
+    actions: tuple[SummaryAction, ...] = ()
     facts: tuple[Fact, ...] = ()
     steps: tuple[Step, ...] = ()
     commands: tuple[str, ...] = ()
@@ -124,5 +124,5 @@ class AuditRecord:
     accepted: bool
 
     @property
-    def begins(self) -> bool:
+    def is_start_request(self) -> bool:
         return self.action in {"upgrade", "route.begin", "restart", "replace", "az_migrate", "rollback"}

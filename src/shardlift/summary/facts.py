@@ -5,138 +5,181 @@ from __future__ import annotations
 from datetime import datetime
 
 from shardlift.model import TaskStatus
-from shardlift.model.downtime import left_down
-from shardlift.model.task import NEW_IMAGE
-from shardlift.model.time_series import Served
-from shardlift.planning.snapshots import LastSnapshots
+from shardlift.model.downtime import has_left_cluster_down
+from shardlift.model.task import IMAGE_CHANGING_KINDS
+from shardlift.model.time_series import LoadCounters
+from shardlift.planning.snapshots import SnapshotCoverage
+from shardlift.summary.cluster_state import ClusterProblem, ClusterState
 from shardlift.summary.data import Fact
 from shardlift.summary.phase import Phase
-from shardlift.summary.standing import Standing, Trouble
-from shardlift.summary.wording import ENGINES, count, ms, release, some_are, text, when
-from shardlift.text.readable import some
+from shardlift.summary.wording import (
+    ENGINES,
+    format_count,
+    format_engine_version,
+    format_ms,
+    format_nodes_with_verb,
+    format_time,
+    text,
+)
+from shardlift.text.formatting import format_names
 
-_SLOWER = 1.5  # relative to the baseline latency
-_SLOWER_MS = 20  # the latency must also rise by this much
+_SLOWDOWN_FACTOR = 1.5  # relative to the baseline latency
+_MIN_SLOWDOWN_MS = 20  # the latency must also rise by this much
 
 
-def must_act(standing: Standing, *, may_act: bool, answer: str = "No", why: str = "") -> Fact:
+def build_action_required_fact(standing: ClusterState, *, may_act: bool, answer: str = "No", why: str = "") -> Fact:
     """Return the "Action required" fact. A cluster problem overrides the given value and reason."""
     label = "Action required" if may_act else "Operator action required"
-    if standing.trouble is Trouble.SILENT:
+    if standing.problem is ClusterProblem.SILENT:
         return Fact(label, "Yes", "The cluster is unreachable")
-    if standing.down:
-        return Fact(label, "Yes", text("{} down", some_are(standing.down)))
-    if standing.trouble is Trouble.RED:
+    if standing.down_nodes:
+        return Fact(label, "Yes", text("{} down", format_nodes_with_verb(standing.down_nodes)))
+    if standing.problem is ClusterProblem.RED:
         return Fact(label, "Yes", "The cluster is red")
     if standing.seen.flooded:
-        return Fact(label, "Yes", text("{} out of disk space", some_are(standing.seen.flooded)))
-    if standing.seen.health is None and answer == "No" and not (standing.away or standing.in_downtime):
+        return Fact(label, "Yes", text("{} out of disk space", format_nodes_with_verb(standing.seen.flooded)))
+    if (
+        standing.seen.health is None
+        and answer == "No"
+        and not (standing.expected_down_nodes or standing.is_in_downtime)
+    ):
         return Fact(label, "Unknown", "Querying the cluster")
     return Fact(label, answer, why)
 
 
-def users(standing: Standing) -> Fact:
+def describe_client_impact(standing: ClusterState) -> Fact:
     """Return the fact that reports whether the cluster's clients are affected."""
     label, seen = "Clients affected", standing.seen
-    if standing.serves_without_data:
+    if standing.is_serving_without_data:
         return Fact(label, "Yes", "They can reach an empty node, and their writes to it will be lost")
     if seen.health is None:
-        return Fact(label, *_without_answer(standing))
-    if standing.trouble is Trouble.RED or seen.flooded:
-        lost = f"Searches fail on {count(len(seen.lost), 'index', 'indices')}"
+        return Fact(label, *_describe_unreachable_impact(standing))
+    if standing.problem is ClusterProblem.RED or seen.flooded:
+        lost = f"Searches fail on {format_count(len(seen.lost), 'index', 'indices')}"
         full = Fact(label, "Possibly", "Writes fail on every index with a shard on a full disk")
         return Fact(label, "Yes", lost) if seen.lost else full
     before = None if standing.is_idle else standing.series.before
-    if doubt := _led_away(standing) or (seen.load is not None and _slower(seen.load, before)):
-        return Fact(label, "Possibly", doubt)
-    if standing.down and seen.health.unassigned:
+    if concern := _describe_load_balancer_risk(standing) or (
+        seen.load is not None and _describe_slowdown(seen.load, before)
+    ):
+        return Fact(label, "Possibly", concern)
+    if standing.down_nodes and seen.health.unassigned:
         return Fact(
-            label, "No", f"{count(seen.health.unassigned, 'copy is', 'copies are')} missing: do not stop another node"
+            label,
+            "No",
+            f"{format_count(seen.health.unassigned, 'copy is', 'copies are')} missing: do not stop another node",
         )
-    return Fact(label, "No", _searches(seen.load, before))
+    return Fact(label, "No", _describe_search_latency(seen.load, before))
 
 
-def _without_answer(standing: Standing) -> tuple[str, str]:
-    if standing.in_downtime:
+def _describe_unreachable_impact(standing: ClusterState) -> tuple[str, str]:
+    if standing.is_in_downtime:
         return "Yes", "They get no response until the cluster is back"
     if standing.seen.since is None:
         return "Unknown", "Querying the cluster"
-    if standing.task is not None and left_down(standing.task) and not standing.superseded:
+    if standing.task is not None and has_left_cluster_down(standing.task) and not standing.superseded:
         return "Yes", "They get no response"
     return "Unknown", "Shardlift cannot reach the cluster, so clients may not be able to either"
 
 
-def _led_away(standing: Standing) -> str:
+def _describe_load_balancer_risk(standing: ClusterState) -> str:
     task = standing.task
-    out = task is not None and standing.phase is Phase.FAILED and standing.cluster.traffic_hook and left_down(task)
+    out = (
+        task is not None
+        and standing.phase is Phase.FAILED
+        and standing.cluster.traffic_hook
+        and has_left_cluster_down(task)
+    )
     return "The restart has not finished, so the load balancer may have no nodes" if out else ""
 
 
-def _slower(now: Served, before: Served | None) -> str:
+def _describe_slowdown(now: LoadCounters, before: LoadCounters | None) -> str:
     if now.refused:
-        return f"Nodes recently rejected {count(now.refused, 'request')}"
-    usual = before or Served()
-    for what, took, level in (("Searches", now.search_ms, usual.search_ms), ("Writes", now.write_ms, usual.write_ms)):
-        if took is not None and level is not None and took > max(level * _SLOWER, level + _SLOWER_MS):
-            return text("{} take {} instead of {}", what, ms(took), ms(level))
+        return f"Nodes recently rejected {format_count(now.refused, 'request')}"
+    usual = before or LoadCounters()
+    for what, latency, baseline in (
+        ("Searches", now.search_ms, usual.search_ms),
+        ("Writes", now.write_ms, usual.write_ms),
+    ):
+        if (
+            latency is not None
+            and baseline is not None
+            and latency > max(baseline * _SLOWDOWN_FACTOR, baseline + _MIN_SLOWDOWN_MS)
+        ):
+            return text("{} take {} instead of {}", what, format_ms(latency), format_ms(baseline))
     return ""
 
 
-def _searches(now: Served | None, before: Served | None) -> str:
-    took, level = (now or Served()).search_ms, (before or Served()).search_ms
-    if took is None:
+def _describe_search_latency(now: LoadCounters | None, before: LoadCounters | None) -> str:
+    latency, baseline = (now or LoadCounters()).search_ms, (before or LoadCounters()).search_ms
+    if latency is None:
         return "Every shard has an available copy"
-    if level is None:
-        return text("Searches take {}", ms(took))
-    earlier = "as before" if ms(took) == ms(level) else text("compared with {} before", ms(level))
-    return text("Searches take {}, {}", ms(took), earlier)
+    if baseline is None:
+        return text("Searches take {}", format_ms(latency))
+    earlier = (
+        "as before"
+        if format_ms(latency) == format_ms(baseline)
+        else text("compared with {} before", format_ms(baseline))
+    )
+    return text("Searches take {}, {}", format_ms(latency), earlier)
 
 
-def version(standing: Standing) -> Fact:
+def build_version_fact(standing: ClusterState) -> Fact:
     """Return the cluster's release, or the source and target versions if the task changes it."""
     cluster, task, target = standing.cluster, standing.task, standing.target
-    if task is None or task.kind not in NEW_IMAGE or target is None:
-        return Fact("Version", release(cluster.engine, cluster.version))
+    if task is None or task.kind not in IMAGE_CHANGING_KINDS or target is None:
+        return Fact("Version", format_engine_version(cluster.engine, cluster.version))
     before = next((node.from_version for node in task.plan.nodes if node.from_version), str(cluster.version))
     other = cluster.engine is not target.engine and task.status is not TaskStatus.SUCCESS
     engines = f"{ENGINES[cluster.engine]} to {ENGINES[target.engine]}" if other else ENGINES[target.engine]
     return Fact("Version", f"{before} to {target.version}", engines)
 
 
-def releases(standing: Standing) -> str:
+def describe_node_versions(standing: ClusterState) -> str:
     """Describe the versions that the nodes report, such as "2 nodes run 3.8.0, and 4 nodes run 2.19.4"."""
     found = sorted({node.release for node in standing.seen.nodes}, reverse=True)
     counts = [(sum(node.release == one for node in standing.seen.nodes), one[1]) for one in found]
-    return ", and ".join(f"{count(number, 'node runs', 'nodes run')} {one}" for number, one in counts)
+    return ", and ".join(f"{format_count(number, 'node runs', 'nodes run')} {one}" for number, one in counts)
 
 
-def last_snapshot(saved: LastSnapshots | None, now: datetime) -> Fact:
+def describe_last_snapshot(snapshots: SnapshotCoverage | None, now: datetime) -> Fact:
     label = "Last snapshot"
-    if saved is None or saved.missing is None:
+    if snapshots is None or snapshots.missing is None:
         return Fact(label, "Unknown")
-    if not saved.indices:
+    if not snapshots.indices:
         return Fact(label, "Not needed", "There are no indices")
-    if saved.unsafe:
-        last = "No complete backup" if saved.missing or not saved.oldest_at else when(saved.oldest_at, now)
+    if snapshots.unsafe:
+        last = (
+            "No complete backup"
+            if snapshots.missing or not snapshots.oldest_at
+            else format_time(snapshots.oldest_at, now)
+        )
         return Fact(label, last, "A rollback made a repository unsafe. See shardlift docs snapshots", warns=True)
-    if saved.failed:
-        last = "No complete backup" if saved.missing or not saved.oldest_at else when(saved.oldest_at, now)
-        return Fact(label, last, describe_failed(saved), warns=True)
-    if saved.missing:
-        none = len(saved.missing) == saved.indices
-        lacking = f"{count(len(saved.missing), 'index', 'indices')} of {saved.indices:,}"
+    if snapshots.failed:
+        last = (
+            "No complete backup"
+            if snapshots.missing or not snapshots.oldest_at
+            else format_time(snapshots.oldest_at, now)
+        )
+        return Fact(label, last, describe_failed_repositories(snapshots), warns=True)
+    if snapshots.missing:
+        none = len(snapshots.missing) == snapshots.indices
+        lacking = f"{format_count(len(snapshots.missing), 'index', 'indices')} of {snapshots.indices:,}"
         why = "No index is in a snapshot" if none else f"Not in any snapshot: {lacking}"
         return Fact(label, "None" if none else "Incomplete", why, warns=True)
-    every = "the only index" if saved.indices == 1 else f"all {saved.indices:,} indices"
-    last = when(saved.oldest_at, now) if saved.oldest_at else "Complete"
-    return Fact(label, last, f"It contains {every}{note_unverified(saved)}")
+    every = "the only index" if snapshots.indices == 1 else f"all {snapshots.indices:,} indices"
+    last = format_time(snapshots.oldest_at, now) if snapshots.oldest_at else "Complete"
+    return Fact(label, last, f"It contains {every}{format_unverified_note(snapshots)}")
 
 
-def describe_failed(saved: LastSnapshots) -> str:
+def describe_failed_repositories(snapshots: SnapshotCoverage) -> str:
     """Return a sentence that lists the repositories that failed verification."""
-    return f"{'Repository' if len(saved.failed) == 1 else 'Repositories'} {some(saved.failed)} failed verification"
+    return (
+        f"{'Repository' if len(snapshots.failed) == 1 else 'Repositories'} "
+        f"{format_names(snapshots.failed)} failed verification"
+    )
 
 
-def note_unverified(saved: LastSnapshots) -> str:
+def format_unverified_note(snapshots: SnapshotCoverage) -> str:
     """Return a sentence to append if a backup is unverified, or an empty string."""
-    return ". Its repository is unverified" if saved.unverified else ""
+    return ". Its repository is unverified" if snapshots.unverified else ""

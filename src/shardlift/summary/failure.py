@@ -3,39 +3,42 @@
 from __future__ import annotations
 
 from shardlift.model import StepRow, StepStatus, SubStep, Task
-from shardlift.model.task import cause_from
-from shardlift.summary.wording import cut
+from shardlift.model.task import get_failure_cause
+from shardlift.summary.wording import truncate_cause
 
 _LOG_LINES = 12
 
 
-def first_failure(task: Task | None) -> StepRow | None:
+def find_first_failure(task: Task | None) -> StepRow | None:
     """Return the earliest failed sub-step. Later failures in the same batch may be only its consequences."""
     failed = [row for row in task.steps if row.status is StepStatus.FAILED] if task else []
     return min(failed, key=lambda row: (row.end is None, row.end), default=None)
 
 
-def cause_of(row: StepRow) -> str:
+def get_short_failure_cause(row: StepRow) -> str:
     """Return a sub-step's truncated failure cause, taken from the engine log or else from Shardlift's error."""
-    return cut(whole_cause(row))
+    return truncate_cause(get_full_failure_cause(row))
 
 
-def what_failed(row: StepRow) -> str:
+def describe_failed_step(row: StepRow) -> str:
     """Return a phrase to follow the node name, such as "failed to start"."""
     return "failed to start" if row.order == SubStep.NODE_START else f"failed during {row.name.lower()}"
 
 
-def whole_cause(row: StepRow) -> str:
-    return cause_from(row.desc, row.evidence)
+def get_full_failure_cause(row: StepRow) -> str:
+    return get_failure_cause(row.desc, row.evidence)
 
 
-def log_of(row: StepRow) -> tuple[str, ...]:
+def get_failure_log(row: StepRow) -> tuple[str, ...]:
     log = row.evidence.get("log")
     return tuple(str(line) for line in log) if isinstance(log, list) else ()
 
 
-def around_cause(row: StepRow) -> tuple[str, ...]:
+def get_log_excerpt(row: StepRow) -> tuple[str, ...]:
     """Return the engine log lines around the failure cause, or the last lines if the cause is not found."""
-    log, first = log_of(row), whole_cause(row).partition("; ")[0].partition(" (")[0]  # a cause can span several lines
+    log, first = (
+        get_failure_log(row),
+        get_full_failure_cause(row).partition("; ")[0].partition(" (")[0],
+    )  # a cause can span several lines
     hit = next((at for at in reversed(range(len(log))) if first in log[at]), len(log))
     return log[max(min(hit, len(log) - _LOG_LINES + 2) - 2, 0) :][:_LOG_LINES]

@@ -8,70 +8,80 @@ from datetime import datetime
 
 from shardlift.model import StepStatus, SubStep, Task, WaitKind
 from shardlift.model.interruption import FAILURE, Interruption
-from shardlift.model.task import cause_from
+from shardlift.model.task import get_failure_cause
 from shardlift.service.service import Service
-from shardlift.store.interruptions import stored_interruptions
-from shardlift.summary.pace import Part
-from shardlift.summary.wording import message, named, sentence, span, text
+from shardlift.store.interruptions import load_interruptions
+from shardlift.summary.node_timing import TimelineSegment
+from shardlift.summary.wording import as_message, as_node_name, format_timespan, text, to_sentence
 
 
-async def interruptions_of(service: Service, task: Task) -> list[Interruption]:
+async def list_task_interruptions(service: Service, task: Task) -> list[Interruption]:
     """Return a task's interruptions, oldest first. Failures that older releases did not store come from the journal."""
-    found = list(await stored_interruptions(service.store.database, task.id))
+    found = list(await load_interruptions(service.store.database, task.id))
     known = {(one.node, one.at) for one in found}
     for row in task.steps:
         if row.status is StepStatus.FAILED and row.end is not None and (row.node, row.end) not in known:
-            cause = cause_from(row.desc, row.evidence)
+            cause = get_failure_cause(row.desc, row.evidence)
             found.append(Interruption(FAILURE, cause, row.end, node=row.node, order=row.order, begun_at=row.begin))
-    return sorted((one if one.until else replace(one, until=_end(one, task)) for one in found), key=lambda one: one.at)
+    return sorted(
+        (one if one.until else replace(one, until=_find_end_time(one, task)) for one in found), key=lambda one: one.at
+    )
 
 
-def _end(one: Interruption, task: Task) -> datetime | None:
+def _find_end_time(interruption: Interruption, task: Task) -> datetime | None:
     """Return when an interruption ended: at the start of the next sub-step, or for a wait, when the task ended."""
-    if one.kind == FAILURE and any(row.status is StepStatus.FAILED and row.end == one.at for row in task.steps):
+    if interruption.kind == FAILURE and any(
+        row.status is StepStatus.FAILED and row.end == interruption.at for row in task.steps
+    ):
         return None
-    later = (row.begin for row in task.steps if row.begin is not None and row.begin > one.at)
-    return min(later, default=None if one.kind == FAILURE else task.ended_at)
+    later = (row.begin for row in task.steps if row.begin is not None and row.begin > interruption.at)
+    return min(later, default=None if interruption.kind == FAILURE else task.ended_at)
 
 
-def words_of(one: Interruption) -> str:
+def describe_interruption(interruption: Interruption) -> str:
     """Return an interruption's line in the task history."""
-    if one.kind == FAILURE:
-        where = SubStep(one.order or 0).title.lower()
-        return text("{} failed during {}: {}", named(one.node or ""), where, message(one.reason))
-    if one.until is None:
-        return message(sentence(f"waiting for {one.reason}"))
-    lasted = span((one.until - one.at).total_seconds())
-    if one.kind == WaitKind.WINDOW:
+    if interruption.kind == FAILURE:
+        where = SubStep(interruption.order or 0).title.lower()
+        return text(
+            "{} failed during {}: {}", as_node_name(interruption.node or ""), where, as_message(interruption.reason)
+        )
+    if interruption.until is None:
+        return as_message(to_sentence(f"waiting for {interruption.reason}"))
+    lasted = format_timespan((interruption.until - interruption.at).total_seconds())
+    if interruption.kind == WaitKind.WINDOW:
         return text("Waited {} for the maintenance window", lasted)
-    said = "Paused, and waited" if one.kind == WaitKind.PAUSE else "Waited"
-    return text("{} {} for {}", said, lasted, message(one.reason))
+    verb = "Paused, and waited" if interruption.kind == WaitKind.PAUSE else "Waited"
+    return text("{} {} for {}", verb, lasted, as_message(interruption.reason))
 
 
-def parts_by_node(task: Task, found: Sequence[Interruption], now: datetime) -> dict[str, list[Part]]:
+def build_interruption_segments(
+    task: Task, interruptions: Sequence[Interruption], now: datetime
+) -> dict[str, list[TimelineSegment]]:
     """Convert interruptions to timeline segments by node. A wait is assigned to the node that follows it.
 
     Failures without a retry are omitted, because the journal has them. So is a wait before the first node, which would
     only stretch the time axis.
     """
     begins = [(row.begin, row.node) for row in task.steps if row.order == 0 and row.begin is not None]
-    begins += [(one.begun_at, one.node) for one in found if one.begun_at is not None and one.node]
-    parts: dict[str, list[Part]] = {}
-    for one in found:
+    begins += [(one.begun_at, one.node) for one in interruptions if one.begun_at is not None and one.node]
+    parts: dict[str, list[TimelineSegment]] = {}
+    for one in interruptions:
         at, until = one.at.timestamp(), (one.until or now).timestamp()
         if one.kind == FAILURE:
             if one.node and one.until is not None:
                 own = parts.setdefault(one.node, [])
                 begin = max((one.begun_at or one.at).timestamp(), own[-1].end if own else 0)
-                own += [Part("fail", min(begin, at), at), Part("hold", at, until)]
+                own += [TimelineSegment("fail", min(begin, at), at), TimelineSegment("hold", at, until)]
         elif any(begin < one.at for begin, _ in begins):
             left = (name for name in task.total if name not in task.completed)
             if node := min((pair for pair in begins if pair[0] >= one.at), default=(now, next(left, "")))[1]:
-                parts.setdefault(node, []).append(Part("hold" if one.kind == WaitKind.PAUSE else "held", at, until))
+                parts.setdefault(node, []).append(
+                    TimelineSegment("hold" if one.kind == WaitKind.PAUSE else "held", at, until)
+                )
     return parts
 
 
-def overlaid(parts: Sequence[Part], over: Sequence[Part]) -> tuple[Part, ...]:
+def overlay_segments(parts: Sequence[TimelineSegment], over: Sequence[TimelineSegment]) -> tuple[TimelineSegment, ...]:
     """Merge two lists of timeline segments in time order. Where they overlap, `over` takes precedence."""
     left = list(parts)
     for top in over:

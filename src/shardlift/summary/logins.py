@@ -7,14 +7,14 @@ from shardlift.planning.rules.authentication import UNTESTED, logins_tested
 from shardlift.summary.wording import text
 
 
-def remind_of_logins(upgrade: Task | None, when: str) -> str:
+def format_login_test_reminder(upgrade: Task | None, when: str) -> str:
     """Return a reminder to test the authentication methods that the check could not, or an empty string."""
     findings = () if upgrade is None else upgrade.plan.findings
-    found = next((one for one in findings if one.rule == logins_tested.id), None)
-    if found is None:
+    finding = next((one for one in findings if one.rule == logins_tested.id), None)
+    if finding is None:
         return ""
-    if found.evidence.startswith(UNTESTED):
+    if finding.evidence.startswith(UNTESTED):
         return text(
-            "Shardlift has not tested logins with {}. Test them {}.", found.evidence.removeprefix(UNTESTED), when
+            "Shardlift has not tested logins with {}. Test them {}.", finding.evidence.removeprefix(UNTESTED), when
         )
     return text("Shardlift could not read the authentication methods. Test that users can log in {}.", when)

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from shardlift.model import Task, TaskKind, TaskStatus
-from shardlift.model.downtime import back_at
-from shardlift.model.task import NEW_IMAGE, Mode
-from shardlift.summary.kept_files import NOTHING_LOST, why_returned
-from shardlift.summary.standing import Standing
-from shardlift.summary.wording import NOUNS, count, release, some, text
+from shardlift.model.downtime import find_downtime_end
+from shardlift.model.task import IMAGE_CHANGING_KINDS, Mode
+from shardlift.summary.cluster_state import ClusterState
+from shardlift.summary.rollback_data import NOTHING_LOST, explain_automatic_rollback
+from shardlift.summary.wording import NOUNS, format_count, format_engine_version, format_node_list, text
 
 _VERBS = {
     TaskKind.UPGRADING: ("upgrading", "upgraded"),
@@ -24,27 +24,27 @@ class RollingWording:
     can_pause = True
     is_node_by_node = True
 
-    def __init__(self, standing: Standing, task: Task) -> None:
+    def __init__(self, standing: ClusterState, task: Task) -> None:
         self._standing = standing
         self._task = task
-        self._nodes = count(len(task.total), "node")
+        self._nodes = format_count(len(task.total), "node")
 
     @property
     def target(self) -> str:
         target = self._standing.target
-        return "the new version" if target is None else release(target.engine, target.version)
+        return "the new version" if target is None else format_engine_version(target.engine, target.version)
 
     @property
     def title(self) -> str:
         noun = NOUNS[self._task.kind]
-        has_target = self._task.kind in NEW_IMAGE and self._standing.target is not None
+        has_target = self._task.kind in IMAGE_CHANGING_KINDS and self._standing.target is not None
         return f"{noun} to {self.target}" if has_target else f"{noun} of {self._nodes}"
 
     @property
     def activity(self) -> str:
         """A phrase for the current activity, such as "upgrading node 2 of 3"."""
         total = len(self._task.total)
-        return f"{_VERBS[self._task.kind][0]} node {min(len(self._standing.done) + 1, total)} of {total}"
+        return f"{_VERBS[self._task.kind][0]} node {min(len(self._standing.finished_nodes) + 1, total)} of {total}"
 
     @property
     def result(self) -> str:
@@ -57,7 +57,7 @@ class RollingWording:
 
     def describe_duration(self, took: str) -> str:
         """Return the duration phrase to append to `result`."""
-        return f": {self._nodes} in {took}" if self._task.kind in NEW_IMAGE else f" in {took}"
+        return f": {self._nodes} in {took}" if self._task.kind in IMAGE_CHANGING_KINDS else f" in {took}"
 
     @property
     def result_note(self) -> str:
@@ -70,7 +70,7 @@ class FullRestartWording(RollingWording):
 
     @property
     def activity(self) -> str:
-        return f"{'finishing' if back_at(self._task) else 'preparing'} the {NOUNS[self._task.kind]}"
+        return f"{'finishing' if find_downtime_end(self._task) else 'preparing'} the {NOUNS[self._task.kind]}"
 
 
 class RollbackWording(FullRestartWording):
@@ -80,9 +80,13 @@ class RollbackWording(FullRestartWording):
 
     @property
     def result_note(self) -> str:
-        return why_returned(self._standing) if self._task.plan.automatic else "It has the data from before the upgrade."
+        return (
+            explain_automatic_rollback(self._standing)
+            if self._task.plan.automatic
+            else "It has the data from before the upgrade."
+        )
 
-    def describe_undone(self, target: str, old: str, began: str, _who: str) -> tuple[str, str]:
+    def describe_undone_upgrade(self, target: str, old: str, began: str, _who: str) -> tuple[str, str]:
         """Return the sentence and the detail for the upgrade that this task undoes."""
         state = {TaskStatus.RUNNING: "is being", TaskStatus.SUCCESS: "was"}.get(self._task.status)
         if self._task.plan.automatic:
@@ -111,10 +115,10 @@ class RejectionWording(RollingWording):
     def describe_duration(self, took: str) -> str:
         return f" in {took}"
 
-    def describe_undone(self, _target: str, old: str, began: str, who: str) -> tuple[str, str]:
+    def describe_undone_upgrade(self, _target: str, old: str, began: str, who: str) -> tuple[str, str]:
         state = {TaskStatus.RUNNING: "is being", TaskStatus.SUCCESS: "was"}.get(self._task.status)
         revert = f", and {state} reverted to {old}" if state else ""
-        return text("the canary {} was rejected{}", some(self._task.total), revert), text(
+        return text("the canary {} was rejected{}", format_node_list(self._task.total), revert), text(
             "{} rejected it {}.", who, began
         )
 
@@ -127,5 +131,5 @@ _WORDINGS = {
 }
 
 
-def choose_wording(standing: Standing, task: Task) -> RollingWording:
+def choose_wording(standing: ClusterState, task: Task) -> RollingWording:
     return _WORDINGS[task.mode](standing, task)

@@ -52,7 +52,7 @@ class Phase(StrEnum):
     PATH_BLOCKED = auto()
 
 
-PHASE_WORDS: Mapping[str, str] = {
+PHASE_LABELS: Mapping[str, str] = {
     Phase.PREPARES: "preparing the hosts",
     Phase.RUNS: "running",
     Phase.PAUSES: "pausing",
@@ -81,15 +81,15 @@ _WAITS = {
 }
 
 
-def phase_of(task: Task) -> Phase:
+def get_task_phase(task: Task) -> Phase:
     if task.status is TaskStatus.RUNNING:
-        return _running(task)
+        return _get_running_phase(task)
     if task.status is TaskStatus.SUCCESS:
         return Phase.DONE
     return Phase.FAILED if task.status is TaskStatus.FAILED and not task.aborting else Phase.STOPPED
 
 
-def _running(task: Task) -> Phase:
+def _get_running_phase(task: Task) -> Phase:
     if task.aborting:  # an abort must wait until the operator has restarted a manually stopped node
         return Phase.BY_HAND if task.waits is not None and task.waits.kind is WaitKind.HOST else Phase.ENDS
     if task.paused and task.at_rest:
@@ -101,18 +101,18 @@ def _running(task: Task) -> Phase:
     return Phase.PAUSES if task.paused else Phase.RUNS
 
 
-def away_nodes(task: Task) -> dict[str, Absence]:
+def get_absent_nodes(task: Task) -> dict[str, Absence]:
     """Return the nodes that have not rejoined the cluster yet, with the reason, even if the task has failed."""
     if task.status is TaskStatus.SUCCESS:
         return {}
     repaired = {node.name for node in task.plan.nodes if node.repair}
     names = (repaired | {*task.current}) - {*task.completed}
-    found = ((name, _absence(task, name, repair=name in repaired)) for name in task.total if name in names)
+    found = ((name, _find_absence_reason(task, name, repair=name in repaired)) for name in task.total if name in names)
     return {name: absence for name, absence in found if absence is not None}
 
 
-def _absence(task: Task, node: str, *, repair: bool) -> Absence | None:
-    rows = {row.order: row for row in task.steps_of(node)}
+def _find_absence_reason(task: Task, node: str, *, repair: bool) -> Absence | None:
+    rows = {row.order: row for row in task.get_node_steps(node)}
     done = {order for order, row in rows.items() if row.status is StepStatus.SUCCESS}
     if SubStep.CLUSTER_REJOIN in done:
         return None

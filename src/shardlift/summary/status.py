@@ -5,17 +5,25 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from shardlift.model import Health, NodeSeen, StepStatus, Task, TaskKind, TaskStatus
-from shardlift.planning.estimates.bytes_moved import evacuations
-from shardlift.summary.data import AuditRecord, Fact, State
-from shardlift.summary.facts import users, version
-from shardlift.summary.kept_files import kept_fact
+from shardlift.model import Health, ObservedNode, StepStatus, Task, TaskKind, TaskStatus
+from shardlift.planning.estimates.transfer_progress import iter_evacuation_progress
+from shardlift.summary.cluster_state import ClusterState
+from shardlift.summary.data import AuditRecord, Fact, SummaryState
+from shardlift.summary.facts import build_version_fact, describe_client_impact
 from shardlift.summary.modes import choose_wording
-from shardlift.summary.of_task import doing
 from shardlift.summary.phase import Phase
-from shardlift.summary.standing import Standing
-from shardlift.summary.wording import NOUNS, at_time, count, joined, part_of, size, text
-from shardlift.text.readable import main_roles
+from shardlift.summary.rollback_data import build_rollback_data_fact
+from shardlift.summary.task_summary import describe_node_activity
+from shardlift.summary.wording import (
+    NOUNS,
+    format_byte_progress,
+    format_bytes,
+    format_count,
+    format_time_phrase,
+    join_text,
+    text,
+)
+from shardlift.text.formatting import format_main_roles
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,11 +40,11 @@ class NodeLine:
     heap_percent: int | None
     disk_percent: int | None
     elected: bool
-    state: State | None
+    state: SummaryState | None
     now: str
 
 
-def facts(standing: Standing, records: Sequence[AuditRecord], *, of_task: bool) -> Iterator[Fact]:
+def iter_status_facts(standing: ClusterState, records: Sequence[AuditRecord], *, of_task: bool) -> Iterator[Fact]:
     """Yield the known status facts of a cluster. With `of_task`, include the task even if it has ended."""
     seen, task = standing.seen, standing.task
     if (health := seen.health) is not None:
@@ -46,54 +54,65 @@ def facts(standing: Standing, records: Sequence[AuditRecord], *, of_task: bool) 
             (health.relocating, "relocating"),
         )
         copies = [f"{number:,} {what}" for number, what in numbers if number]
-        used = sum(node.disk_used_bytes or 0 for node in seen.nodes if node.holds_data)
-        parts = (count(len(seen.nodes), "node"), count(health.active_shards, "shard copy", "shard copies"), *copies)
-        expected = health.status is Health.YELLOW and standing.away and not (standing.down or standing.unattended)
+        used = sum(node.disk_used_bytes or 0 for node in seen.nodes if node.is_data_node)
+        parts = (
+            format_count(len(seen.nodes), "node"),
+            format_count(health.active_shards, "shard copy", "shard copies"),
+            *copies,
+        )
+        expected = (
+            health.status is Health.YELLOW
+            and standing.expected_down_nodes
+            and not (standing.down_nodes or standing.unattended)
+        )
         yield Fact(
             "health",
             f"{health.status}{' as expected' if expected else ''}",
-            joined((*parts, used and text("{} used on the data disks", size(used))), ", "),
+            join_text((*parts, used and text("{} used on the data disks", format_bytes(used))), ", "),
         )
-        clients = users(standing)
-        calm = health.status is Health.GREEN and not seen.flooded and standing.is_idle
-        if not calm or (seen.load is not None and (seen.load.searches or seen.load.refused)):
+        clients = describe_client_impact(standing)
+        is_healthy = health.status is Health.GREEN and not seen.flooded and standing.is_idle
+        if not is_healthy or (seen.load is not None and (seen.load.searches or seen.load.refused)):
             yield Fact("clients", f"{clients.why[:1].lower()}{clients.why[1:]}")
-    elif standing.serves_without_data:
-        yield from (Fact("health", "a node is running without its data"), Fact("clients", users(standing).why))
-    elif standing.in_downtime:
+    elif standing.is_serving_without_data:
+        yield from (
+            Fact("health", "a node is running without its data"),
+            Fact("clients", describe_client_impact(standing).why),
+        )
+    elif standing.is_in_downtime:
         yield from (
             Fact("health", "down" if standing.unattended else "down as planned"),
             Fact("clients", "get no response until the cluster is back"),
         )
     if task is not None and (of_task or not standing.is_idle) and standing.phase not in _NO_TASK:
         first = next((one for one in reversed(records) if one.accepted), None)
-        by = f" by {first.who}" if first is not None and first.begins else ""
+        by = f" by {first.who}" if first is not None and first.is_start_request else ""
         changes = task.kind in {TaskKind.UPGRADING, TaskKind.ROLLING_BACK} and standing.target is not None
-        what = f"{NOUNS[task.kind]} from {version(standing).answer}" if changes else NOUNS[task.kind]
-        yield Fact("task", what, text("started {}{}", at_time(task.created_at, standing.now), by))
+        what = f"{NOUNS[task.kind]} from {build_version_fact(standing).answer}" if changes else NOUNS[task.kind]
+        yield Fact("task", what, text("started {}{}", format_time_phrase(task.created_at, standing.now), by))
     if (path := standing.path) is not None and len(path.hops) > 1:
-        step = (path.number_of(task.id) if task else None) or path.begun
-        yield Fact("path", f"hop {step} of {len(path.hops)}" if step else count(len(path.hops), "hop"))
-    told = standing.is_idle and standing.trouble is None and not of_task
-    if not told and (kept := kept_fact(standing)) is not None:
+        step = (path.find_hop_number(task.id) if task else None) or path.begun
+        yield Fact("path", f"hop {step} of {len(path.hops)}" if step else format_count(len(path.hops), "hop"))
+    in_summary = standing.is_idle and standing.problem is None and not of_task
+    if not in_summary and (kept := build_rollback_data_fact(standing)) is not None:
         yield kept
 
 
 _NO_TASK = frozenset({Phase.INCOMPLETE, Phase.PATH_WAITS, Phase.PATH_BLOCKED})
 
 
-def node_lines(standing: Standing, elected: str | None) -> list[NodeLine]:
+def build_node_lines(standing: ClusterState, elected: str | None) -> list[NodeLine]:
     """Return a row for each registered node in order, followed by other members such as a spare node."""
     members, known = {one.name: one for one in standing.seen.nodes}, {one.name: one for one in standing.cluster.nodes}
     task = None if standing.is_idle or standing.phase in _NO_TASK else standing.task
-    work, lines = {} if task is None else _work(standing, task), []
+    work, lines = {} if task is None else _describe_node_progress(standing, task), []
     for name in known | members:
         member, node = members.get(name), known.get(name)
         state, now = work.get(name, (None, ""))
-        if name in standing.down or name in standing.stranded:
-            state, now = State.TROUBLE, joined(("down", now if state is State.TROUBLE else ""), ", ")
+        if name in standing.down_nodes or name in standing.stranded_nodes:
+            state, now = SummaryState.TROUBLE, join_text(("down", now if state is SummaryState.TROUBLE else ""), ", ")
         elif name in standing.seen.flooded:
-            state, now = State.TROUBLE, joined(("above the flood stage", now), ", ")
+            state, now = SummaryState.TROUBLE, join_text(("above the flood stage", now), ", ")
         elif node is None:
             now = "spare node" if task and any(one.spare == name for one in task.plan.nodes) else "not adopted"
         roles = sorted(member.roles) if member else node.roles if node else ()
@@ -101,46 +120,53 @@ def node_lines(standing: Standing, elected: str | None) -> list[NodeLine]:
             NodeLine(
                 name=name,
                 zone=node.zone if node else "",
-                roles=main_roles(roles) if member or roles else "",
+                roles=format_main_roles(roles) if member or roles else "",
                 version=None if member is None else str(member.version),
                 heap_percent=None if member is None else member.heap_used_percent,
-                disk_percent=_disk_percent(member),
+                disk_percent=_get_disk_usage_percent(member),
                 elected=name == elected,
                 state=state,
-                now=joined(("elected master" if name == elected else "", now), ", "),
+                now=join_text(("elected master" if name == elected else "", now), ", "),
             )
         )
     return lines
 
 
-def _work(standing: Standing, task: Task) -> dict[str, tuple[State | None, str]]:
+def _describe_node_progress(standing: ClusterState, task: Task) -> dict[str, tuple[SummaryState | None, str]]:
     """Return the state and activity of each finished, current and next node of a task."""
-    found: dict[str, tuple[State | None, str]] = dict.fromkeys(standing.done, (None, "done"))
-    leaving = {row.node: (gone, left) for row, gone, left in evacuations(task) if row.status is StepStatus.RUNNING}
+    progress: dict[str, tuple[SummaryState | None, str]] = dict.fromkeys(standing.finished_nodes, (None, "done"))
+    leaving = {
+        row.node: (gone, left) for row, gone, left in iter_evacuation_progress(task) if row.status is StepStatus.RUNNING
+    }
     canaries = {node.name for node in task.plan.nodes if node.canary and not task.approved}
-    for name in (one for one in task.current if one not in found):
-        rows = task.steps_of(name)
+    for name in (one for one in task.current if one not in progress):
+        rows = task.get_node_steps(name)
         row = next((one for one in rows if one.status is not StepStatus.SUCCESS), rows[-1])
         gone, left = leaving.get(name, (0, 0))
         if row.status is StepStatus.FAILED:
-            found[name] = State.TROUBLE, f"{row.name.lower()} failed"
+            progress[name] = SummaryState.TROUBLE, f"{row.name.lower()} failed"
         elif task.status is not TaskStatus.RUNNING:
-            found[name] = None, "not finished"
+            progress[name] = None, "not finished"
         elif name in canaries and standing.phase in {Phase.APPROVAL, Phase.PAUSED}:
-            found[name] = State.NEEDS_OPERATOR, "canary, gets no shards"
+            progress[name] = SummaryState.NEEDS_OPERATOR, "canary, gets no shards"
         elif standing.is_interrupted:
-            found[name] = State.NEEDS_OPERATOR, f"interrupted at {row.name.lower()}"
+            progress[name] = SummaryState.NEEDS_OPERATOR, f"interrupted at {row.name.lower()}"
         elif standing.phase is Phase.BY_HAND:
-            found[name] = State.NEEDS_OPERATOR, "waiting for work on its host"
+            progress[name] = SummaryState.NEEDS_OPERATOR, "waiting for work on its host"
         else:
-            found[name] = State.RUNNING, text("evacuating, {}", part_of(gone, gone + left)) if left else doing(row)
-    following = next((name for name in task.total if name not in found), None)
+            progress[name] = (
+                SummaryState.RUNNING,
+                text("evacuating, {}", format_byte_progress(gone, gone + left))
+                if left
+                else describe_node_activity(row),
+            )
+    following = next((name for name in task.total if name not in progress), None)
     if following and task.status is TaskStatus.RUNNING and choose_wording(standing, task).is_node_by_node:
-        found[following] = None, "next"
-    return found
+        progress[following] = None, "next"
+    return progress
 
 
-def _disk_percent(member: NodeSeen | None) -> int | None:
+def _get_disk_usage_percent(member: ObservedNode | None) -> int | None:
     if member is None or member.disk_used_bytes is None or not member.disk_total_bytes:
         return None
     return round(100 * member.disk_used_bytes / member.disk_total_bytes)

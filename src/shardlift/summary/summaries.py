@@ -5,133 +5,160 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from shardlift.access.audit import ACCEPTED, actor
+from shardlift.access.audit import ACCEPTED, format_actor
 from shardlift.model import Cluster, ReindexPlan, StepStatus, Task, TaskKind
 from shardlift.model.requests import Move
+from shardlift.monitoring.monitor import STALE_S, ClusterReading
 from shardlift.service.service import Service
-from shardlift.summary.costs import costs
+from shardlift.summary.check_summary import build_move_verdict, build_upgrade_verdict
+from shardlift.summary.cluster_state import ClusterState
+from shardlift.summary.cluster_summary import (
+    is_blocked_by_old_indices,
+    summarize_cluster_problem,
+    summarize_idle_cluster,
+    summarize_upgrade_path,
+)
+from shardlift.summary.comparison_summary import describe_last_comparison
 from shardlift.summary.data import AuditRecord, Fact, Summary
-from shardlift.summary.failure import cause_of
-from shardlift.summary.kept_files import ways
-from shardlift.summary.logins import remind_of_logins
-from shardlift.summary.of_check import move_verdict, upgrade_verdict
-from shardlift.summary.of_cluster import idle_summary, path_summary, too_old, trouble_summary
-from shardlift.summary.of_comparison import last_comparison
-from shardlift.summary.of_task import task_summary
+from shardlift.summary.estimates import estimate_plan_costs
+from shardlift.summary.failure import get_short_failure_cause
+from shardlift.summary.logins import format_login_test_reminder
 from shardlift.summary.phase import Phase
-from shardlift.summary.standing import Standing
-from shardlift.summary.standings import image_of, with_way_back
-from shardlift.summary.unattended import describe_unattended, summarize_unattended
-from shardlift.summary.way_back import describe_point_of_no_return
-from shardlift.summary.wording import joined
-from shardlift.watching.monitor import OLD_S, Reading
-from shardlift.work.checking.earlier_tasks import usual_node_s
-from shardlift.work.checking.reports import CheckReport
+from shardlift.summary.recovery_options import describe_point_of_no_return
+from shardlift.summary.rollback_data import list_rollback_options
+from shardlift.summary.state_loader import attach_recovery_task, find_target_image
+from shardlift.summary.task_summary import summarize_task
+from shardlift.summary.unattended import describe_unattended_task, summarize_unattended_task
+from shardlift.summary.wording import join_text
+from shardlift.work.checks.reports import CheckReport
+from shardlift.work.checks.task_history import estimate_node_duration_s
 
 _RECORDS_MAX = 200
 
 
-async def of_cluster(service: Service, standing: Standing, *more: Fact, may_act: bool, may_rebuild: bool) -> Summary:
+async def summarize_cluster(
+    service: Service, standing: ClusterState, *more: Fact, may_act: bool, may_rebuild: bool
+) -> Summary:
     """Summarize a cluster's active work, or else the cluster itself. `more` are extra facts for a healthy cluster."""
     if not standing.is_idle:
-        return await of_work(service, standing, may_act=may_act, may_rebuild=may_rebuild)
-    summary = idle_summary(standing, *more) if standing.trouble is None else trouble_summary(standing, may_act=may_act)
-    return replace(summary, way_back=ways(standing, await _find_kept_upgrade(service, standing)))
+        return await summarize_task_or_path(service, standing, may_act=may_act, may_rebuild=may_rebuild)
+    summary = (
+        summarize_idle_cluster(standing, *more)
+        if standing.problem is None
+        else summarize_cluster_problem(standing, may_act=may_act)
+    )
+    return replace(
+        summary, way_back=list_rollback_options(standing, await _find_unfinalized_upgrade(service, standing))
+    )
 
 
-async def of_work(
+async def summarize_task_or_path(
     service: Service,
-    standing: Standing,
+    standing: ClusterState,
     *,
     may_act: bool,
     may_rebuild: bool = False,
     records: Sequence[AuditRecord] | None = None,
 ) -> Summary:
     """Summarize a task or upgrade path. A cluster problem takes priority, unless the task explains it."""
-    summary = await _of_work(service, standing, records, may_act=may_act, may_rebuild=may_rebuild)
+    summary = await _select_summary(service, standing, records, may_act=may_act, may_rebuild=may_rebuild)
     if standing.is_interrupted:
-        summary = summarize_unattended(standing, summary.actions)
+        summary = summarize_unattended_task(standing, summary.actions)
     elif standing.unattended:
-        noun, _ = describe_unattended(standing)
-        summary = replace(summary, detail=joined((f"No process is running this {noun}.", summary.detail)))
-    return replace(summary, way_back=ways(standing, await _find_kept_upgrade(service, standing)))
+        noun, _ = describe_unattended_task(standing)
+        summary = replace(summary, detail=join_text((f"No process is running this {noun}.", summary.detail)))
+    return replace(
+        summary, way_back=list_rollback_options(standing, await _find_unfinalized_upgrade(service, standing))
+    )
 
 
-async def _find_kept_upgrade(service: Service, standing: Standing) -> Task | None:
+async def _find_unfinalized_upgrade(service: Service, standing: ClusterState) -> Task | None:
     """Return the upgrade whose rollback data the hosts have. A restart may have followed it."""
     kept, task = standing.cluster.kept, standing.task
     if kept is None:
         return None
-    return task if task is not None and task.id == kept.task_id else await service.task(kept.task_id)
+    return task if task is not None and task.id == kept.task_id else await service.load_task(kept.task_id)
 
 
-async def _of_work(
-    service: Service, standing: Standing, records: Sequence[AuditRecord] | None, *, may_act: bool, may_rebuild: bool
+async def _select_summary(
+    service: Service, standing: ClusterState, records: Sequence[AuditRecord] | None, *, may_act: bool, may_rebuild: bool
 ) -> Summary:
     phase, task, path = standing.phase, standing.task, standing.path
     if phase is Phase.INCOMPLETE:
-        return idle_summary(standing)
-    told = phase in {Phase.FAILED, Phase.DONE, Phase.BY_HAND} or standing.superseded
-    if standing.trouble is not None and not told:
-        summary = trouble_summary(standing, may_act=may_act)
+        return summarize_idle_cluster(standing)
+    is_explained = phase in {Phase.FAILED, Phase.DONE, Phase.BY_HAND} or standing.superseded
+    if standing.problem is not None and not is_explained:
+        summary = summarize_cluster_problem(standing, may_act=may_act)
         if phase is Phase.APPROVAL and task is not None and task.kind is TaskKind.UPGRADING:
             warning = describe_point_of_no_return(standing.snapshots, standing.now)
-            return replace(summary, detail=joined((summary.detail, warning)))
+            return replace(summary, detail=join_text((summary.detail, warning)))
         return summary
     if path is not None and phase in {Phase.PATH_WAITS, Phase.PATH_BLOCKED}:
-        goal = image_of(service, standing.cluster, path.hops[path.begun].image_id)
-        old = await old_indices(service, standing)
+        goal = find_target_image(service, standing.cluster, path.hops[path.begun].image_id)
+        old = await plan_old_index_rebuild(service, standing)
         indices = len(old.rebuilds) + len(old.findings) if old else None
-        return path_summary(standing, goal, may_act=may_act, may_rebuild=may_rebuild, old_indices=indices)
+        return summarize_upgrade_path(standing, goal, may_act=may_act, may_rebuild=may_rebuild, old_indices=indices)
     assert task is not None, "all other phases have one"
-    summary = task_summary(standing, await records_of(service, task) if records is None else records, may_act=may_act)
-    if phase is Phase.APPROVAL and (logins := remind_of_logins(task, "on the canary before you approve it")):
-        return replace(summary, detail=joined((summary.detail, logins)))
+    summary = summarize_task(
+        standing, await load_task_audit_records(service, task) if records is None else records, may_act=may_act
+    )
+    if phase is Phase.APPROVAL and (logins := format_login_test_reminder(task, "on the canary before you approve it")):
+        return replace(summary, detail=join_text((summary.detail, logins)))
     return summary
 
 
-async def of_task_alone(service: Service, cluster: Cluster, task: Task) -> Summary:
+async def summarize_task_offline(service: Service, cluster: Cluster, task: Task) -> Summary:
     """Summarize a task without querying its cluster."""
     now = service.clock.now()
-    standing = Standing(cluster, Reading(now), now, task, image_of(service, cluster, task.image_id))
-    return await of_work(service, await with_way_back(service, standing), may_act=True)
+    standing = ClusterState(cluster, ClusterReading(now), now, task, find_target_image(service, cluster, task.image_id))
+    return await summarize_task_or_path(service, await attach_recovery_task(service, standing), may_act=True)
 
 
-async def of_upgrade_check(
+async def summarize_upgrade_check(
     service: Service, cluster: Cluster, hops: Sequence[CheckReport], *, snapshot: bool = False, named: bool = True
 ) -> Summary:
-    """Summarize the checks of an upgrade's hops. See `upgrade_verdict` for the options."""
-    goal, causes = service.backend.target(cluster, hops[-1].image_id), {}
+    """Summarize the checks of an upgrade's hops. See `build_upgrade_verdict` for the options."""
+    goal, causes = service.backend.get_target_image(cluster, hops[-1].image_id), {}
     if hops[0].plan is not None and any(node.repair for node in hops[0].plan.nodes):
-        last = (await service.newest_tasks([cluster.id])).get(cluster.id)
-        causes = {row.node: cause_of(row) for row in (last.steps if last else ()) if row.status is StepStatus.FAILED}
-    needs, now = costs(cluster, hops, await usual_node_s(service.store, cluster)), service.clock.now()
-    if service.backend.hosts(cluster).inspects:
-        first = service.backend.target(cluster, hops[0].image_id)
-        needs = (*needs, last_comparison(cluster, first, await service.comparisons.latest(cluster), now))
-    return upgrade_verdict(cluster, goal, hops, now, needs, snapshot=snapshot, named=named, causes=causes)
+        last = (await service.load_latest_tasks([cluster.id])).get(cluster.id)
+        causes = {
+            row.node: get_short_failure_cause(row)
+            for row in (last.steps if last else ())
+            if row.status is StepStatus.FAILED
+        }
+    cost_facts, now = (
+        estimate_plan_costs(cluster, hops, await estimate_node_duration_s(service.store, cluster)),
+        service.clock.now(),
+    )
+    if service.backend.get_cluster_driver(cluster).inspects:
+        first = service.backend.get_target_image(cluster, hops[0].image_id)
+        cost_facts = (
+            *cost_facts,
+            describe_last_comparison(cluster, first, await service.comparisons.list_recent(cluster), now),
+        )
+    return build_upgrade_verdict(cluster, goal, hops, now, cost_facts, snapshot=snapshot, named=named, causes=causes)
 
 
-async def of_move_check(service: Service, cluster: Cluster, request: Move, report: CheckReport) -> Summary:
+async def summarize_move_check(service: Service, cluster: Cluster, request: Move, report: CheckReport) -> Summary:
     """Summarize the check of a restart, replacement or zone change."""
-    needs = costs(cluster, [report], await usual_node_s(service.store, cluster))
-    return move_verdict(cluster, request, report, service.clock.now(), needs)
+    cost_facts = estimate_plan_costs(cluster, [report], await estimate_node_duration_s(service.store, cluster))
+    return build_move_verdict(cluster, request, report, service.clock.now(), cost_facts)
 
 
-async def records_of(service: Service, task: Task) -> list[AuditRecord]:
+async def load_task_audit_records(service: Service, task: Task) -> list[AuditRecord]:
     """Return a task's audit records, newest first."""
     rows = (await service.audit.list(task.project_id, limit=_RECORDS_MAX, task_id=task.id)).items
-    return [AuditRecord(row.at, actor(row), row.action, row.outcome == ACCEPTED) for row in rows]
+    return [AuditRecord(row.at, format_actor(row), row.action, row.outcome == ACCEPTED) for row in rows]
 
 
-async def old_indices(service: Service, standing: Standing) -> ReindexPlan | None:
+async def plan_old_index_rebuild(service: Service, standing: ClusterState) -> ReindexPlan | None:
     """Return the rebuild plan for the old indices that block the upgrade path's next hop, if any."""
     path, cluster = standing.path, standing.cluster
-    if path is None or not too_old(standing):
+    if path is None or not is_blocked_by_old_indices(standing):
         return None
     image_id = path.hops[path.begun].image_id
 
-    async def ask(_last: ReindexPlan | None) -> ReindexPlan:
-        return await service.rebuilder.plan(cluster, service.backend.target(cluster, image_id))
+    async def fetch_plan(_last: ReindexPlan | None) -> ReindexPlan:
+        return await service.rebuilder.plan(cluster, service.backend.get_target_image(cluster, image_id))
 
-    return await service.monitor.kept(("old indices", cluster.id, image_id), ask, OLD_S / 2)
+    return await service.monitor.fetch_cached(("old indices", cluster.id, image_id), fetch_plan, STALE_S / 2)

@@ -10,8 +10,8 @@ from itertools import zip_longest
 from typing import Self
 
 from shardlift.model import EngineKind, TaskKind
-from shardlift.text import readable
-from shardlift.text.printed import printable
+from shardlift.text import formatting
+from shardlift.text.quoting import to_printable
 
 ENGINES = {EngineKind.OPENSEARCH: "OpenSearch", EngineKind.ELASTICSEARCH: "Elasticsearch"}
 NOUNS = {
@@ -59,47 +59,49 @@ class Time:
 Part = str | NodeName | Message | Quantity | Time
 
 
-class Text(str):
+class StructuredText(str):
     """A printable string that retains its typed parts, so that the web UI can show times in the user's time zone.
 
-    Combine instances with `text` and `joined`. An f-string keeps the characters but loses the parts.
+    Combine instances with `text` and `join_text`. An f-string keeps the characters but loses the parts.
     """
 
     __slots__ = ("parts",)
     parts: tuple[Part, ...]
 
     def __new__(cls, *parts: Part) -> Self:
-        made = super().__new__(cls, "".join(printable(one if isinstance(one, str) else one.words) for one in parts))
-        made.parts = parts
-        return made
+        instance = super().__new__(
+            cls, "".join(to_printable(one if isinstance(one, str) else one.words) for one in parts)
+        )
+        instance.parts = parts
+        return instance
 
 
-def text(template: str, *values: object) -> Text:
+def text(template: str, *values: object) -> StructuredText:
     """Substitute a value for each `{}` in the template, preserving the values' typed parts."""
     pieces = zip_longest(template.split("{}"), values, fillvalue="")
-    return Text(*(part for pair in pieces for one in pair for part in _parts(one)))
+    return StructuredText(*(part for pair in pieces for one in pair for part in _get_parts(one)))
 
 
-def joined(values: Iterable[object], between: str = " ") -> Text:
+def join_text(values: Iterable[object], separator: str = " ") -> StructuredText:
     """Join the non-empty values with a separator, preserving their typed parts."""
-    return Text(*[part for one in values if one for part in (between, *_parts(one))][1:])
+    return StructuredText(*[part for one in values if one for part in (separator, *_get_parts(one))][1:])
 
 
-def _parts(value: object) -> tuple[Part, ...]:
-    return value.parts if isinstance(value, Text) else (str(value),)
+def _get_parts(value: object) -> tuple[Part, ...]:
+    return value.parts if isinstance(value, StructuredText) else (str(value),)
 
 
-def message(words: str) -> Text:
-    return Text(Message(words))
+def as_message(content: str) -> StructuredText:
+    return StructuredText(Message(content))
 
 
-def sentence(words: str) -> str:
+def to_sentence(words: str) -> str:
     """Capitalize a message and end it with a period. A leading name keeps its case."""
     first = words.partition(" ")[0]
     return f"{words[:1].upper() if first.isalpha() else words[:1]}{words[1:]}".rstrip(".") + "."
 
 
-def cut(cause: str) -> str:
+def truncate_cause(cause: str) -> str:
     """Truncate a long failure cause, preferably at a word boundary. The log has the full text."""
     words = cause[: _CAUSE_MAX + 1].rpartition(" ")[0]
     return (
@@ -107,91 +109,91 @@ def cut(cause: str) -> str:
     )
 
 
-def release(engine: EngineKind, version: object) -> str:
+def format_engine_version(engine: EngineKind, version: object) -> str:
     return f"{ENGINES[engine]} {version}"
 
 
-def count(number: int, one: str, many: str = "") -> str:
+def format_count(number: int, one: str, many: str = "") -> str:
     """Format a count with its noun, such as "1 copy is" or "2 copies are". The plural defaults to adding an s."""
     return f"{number:,} {one if number == 1 else many or f'{one}s'}"
 
 
-def quantity(words: str) -> Text:
+def as_quantity(content: str) -> StructuredText:
     """Mark a string as a number with a unit."""
-    return Text(Quantity(words))
+    return StructuredText(Quantity(content))
 
 
-def size(size_bytes: float) -> Text:
-    return quantity(readable.size(size_bytes))
+def format_bytes(size_bytes: float) -> StructuredText:
+    return as_quantity(formatting.format_size(size_bytes))
 
 
-def part_of(part_bytes: float, whole_bytes: float) -> Text:
+def format_byte_progress(part_bytes: float, whole_bytes: float) -> StructuredText:
     """Format a partial and a total size, such as "10.9 of 97.7 GiB"."""
-    part, whole = readable.size(part_bytes), readable.size(whole_bytes)
-    return text("{} of {}", quantity(part.removesuffix(f" {whole.partition(' ')[2]}")), quantity(whole))
+    part, whole = formatting.format_size(part_bytes), formatting.format_size(whole_bytes)
+    return text("{} of {}", as_quantity(part.removesuffix(f" {whole.partition(' ')[2]}")), as_quantity(whole))
 
 
-def span(seconds: float) -> Text:
-    return quantity(readable.duration(seconds))
+def format_timespan(seconds: float) -> StructuredText:
+    return as_quantity(formatting.format_duration(seconds))
 
 
-def ms(value: float) -> Text:
-    return quantity(f"{value:.{1 if value < _WHOLE_MS else 0}f} ms")
+def format_ms(value: float) -> StructuredText:
+    return as_quantity(f"{value:.{1 if value < _WHOLE_MS else 0}f} ms")
 
 
-def roughly(seconds: float) -> Text:
+def format_rounded_duration(seconds: float) -> StructuredText:
     """Round a duration to one unit, such as "7 minutes", "3 hours" or "2 days". The minimum is one minute."""
     unit_s, unit = next(
         (unit_s, unit)
         for least_s, unit_s, unit in ((2 * _DAY_S, _DAY_S, "day"), (1.5 * _HOUR_S, _HOUR_S, "hour"), (0, 60, "minute"))
         if max(seconds, 0) >= least_s
     )
-    return quantity(count(max(round(seconds / unit_s), 1), unit))
+    return as_quantity(format_count(max(round(seconds / unit_s), 1), unit))
 
 
-def between(low_s: float, high_s: float) -> Text:
+def format_duration_range(low_s: float, high_s: float) -> StructuredText:
     """Format a range of durations, such as "3 to 12 minutes" or "40 minutes to 3 hours"."""
-    low, high = roughly(low_s), roughly(high_s)
+    low, high = format_rounded_duration(low_s), format_rounded_duration(high_s)
     number, _, unit = low.partition(" ")
     return text("{} to {}", number if unit in high else low, high)
 
 
-def about(seconds: float) -> Text:
-    return text("less than a minute") if seconds < _MINUTE_S else text("about {}", roughly(seconds))
+def format_time_estimate(seconds: float) -> StructuredText:
+    return text("less than a minute") if seconds < _MINUTE_S else text("about {}", format_rounded_duration(seconds))
 
 
-def when(at: datetime, now: datetime, *, dated: bool = False) -> Text:
+def format_time(at: datetime, now: datetime, *, dated: bool = False) -> StructuredText:
     """Format a UTC time as "02:08", "Saturday at 01:00" or "12 Nov 2026 01:00", depending on its distance from now.
 
     `dated` forces the last form. Each form is followed by "UTC".
     """
-    away_s, utc = math.inf if dated else abs((at - now).total_seconds()), at.astimezone(UTC)
-    form, words = "date", f"{utc.day} {utc:%b %Y %H:%M}"
-    if away_s < _DAY_S / 2:
-        form, words = "clock", f"{utc:%H:%M}"
-    elif away_s < 6 * _DAY_S:
-        form, words = "day", f"{utc:%A at %H:%M}"
-    return Text(Time(at, form, words))
+    distance_s, utc = math.inf if dated else abs((at - now).total_seconds()), at.astimezone(UTC)
+    form, formatted = "date", f"{utc.day} {utc:%b %Y %H:%M}"
+    if distance_s < _DAY_S / 2:
+        form, formatted = "clock", f"{utc:%H:%M}"
+    elif distance_s < 6 * _DAY_S:
+        form, formatted = "day", f"{utc:%A at %H:%M}"
+    return StructuredText(Time(at, form, formatted))
 
 
-def at_time(at: datetime, now: datetime) -> Text:
+def format_time_phrase(at: datetime, now: datetime) -> StructuredText:
     """Format a time with its preposition, such as "at 02:08" or "on Saturday at 01:00"."""
-    return text("{} {}", "at" if abs((at - now).total_seconds()) < _DAY_S / 2 else "on", when(at, now))
+    return text("{} {}", "at" if abs((at - now).total_seconds()) < _DAY_S / 2 else "on", format_time(at, now))
 
 
-def named(node: str) -> Text:
+def as_node_name(node: str) -> StructuredText:
     """Mark a string as a node name, so that the web UI does not wrap it at hyphens."""
-    return Text(NodeName(node))
+    return StructuredText(NodeName(node))
 
 
-def some(nodes: Sequence[str]) -> Text:
+def format_node_list(nodes: Sequence[str]) -> StructuredText:
     """Format node names as "a", "a and b", or "a, b, c and 4 more"."""
-    shown = [named(node) for node in nodes[:_NAMES_MAX]]
+    shown = [as_node_name(node) for node in nodes[:_NAMES_MAX]]
     if len(nodes) > _NAMES_MAX:
         shown.append(text("{} more", len(nodes) - _NAMES_MAX))
-    return joined((joined(shown[:-1], ", "), *shown[-1:]), " and ")
+    return join_text((join_text(shown[:-1], ", "), *shown[-1:]), " and ")
 
 
-def some_are(nodes: Sequence[str]) -> Text:
+def format_nodes_with_verb(nodes: Sequence[str]) -> StructuredText:
     """Format node names with the matching verb, as in "a is" or "a and b are"."""
-    return text("{} {}", some(nodes), "is" if len(nodes) == 1 else "are")
+    return text("{} {}", format_node_list(nodes), "is" if len(nodes) == 1 else "are")

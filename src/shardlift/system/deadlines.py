@@ -33,15 +33,15 @@ class Deadline:
         self._end_s = self._read_s + timeout_s
         self._passed = False
 
-    def left_s(self) -> float:
+    def get_remaining_s(self) -> float:
         """Return the seconds until the deadline, or 0 if it has passed."""
         before_s, self._read_s = self._read_s, self._now_s()
         self._end_s += max(self._read_s - before_s - _POLL_GAP_MAX_S, 0)
         return max(round(self._end_s - self._read_s, 6), 0)  # a clock cannot advance by a rounding error
 
-    def missed(self) -> bool:
+    def has_expired(self) -> bool:
         """Return whether the polling loop has timed out. Call this once after each unsuccessful poll."""
-        missed, self._passed = self._passed, not self.left_s()
+        missed, self._passed = self._passed, not self.get_remaining_s()
         return missed
 
 
@@ -59,7 +59,7 @@ class Stopwatch:
         self._counted_s = 0.0
 
     def __enter__(self) -> Self:
-        self._schedule()
+        self._schedule_tick()
         return self
 
     def __exit__(self, *_error: object) -> None:
@@ -71,17 +71,17 @@ class Stopwatch:
         passed_s = self._loop.time() - self._ticked_s
         return self._counted_s + (passed_s if passed_s <= self._interval_s + _LATE_S else _LATE_COUNTS_S)
 
-    def _schedule(self) -> None:
+    def _schedule_tick(self) -> None:
         self._ticked_s = self._loop.time()
         self._interval_s = max(min(self._limit_s - self._counted_s, _TICK_S), _RESOLUTION_S)
-        self._timer = self._loop.call_later(self._interval_s, self._tick)
+        self._timer = self._loop.call_later(self._interval_s, self._on_tick)
 
-    def _tick(self) -> None:
+    def _on_tick(self) -> None:
         self._counted_s = self.elapsed_s()
         if self._limit_s - self._counted_s < _RESOLUTION_S:
             self._on_limit()
         else:
-            self._schedule()
+            self._schedule_tick()
 
 
 @asynccontextmanager

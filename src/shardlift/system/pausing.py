@@ -1,7 +1,7 @@
 """Pauses a task and all tasks that it has started, as SIGSTOP pauses a process.
 
-Work under a cluster lease runs behind a `Gate`. While the gate is closed, none of its tasks resumes from an `await`. So
-the work cannot start a side effect, whether or not it checks the lease first (invariant 2).
+Work under a cluster lease runs behind a `PauseGate`. While the gate is closed, none of its tasks resumes from an
+`await`. So the work cannot start a side effect, whether or not it checks the lease first (invariant 2).
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from contextvars import Context, ContextVar, copy_context
 from functools import partial
 from typing import Any
 
-_gate: ContextVar[Gate | None] = ContextVar("gate", default=None)
+_gate: ContextVar[PauseGate | None] = ContextVar("gate", default=None)
 
 
-class Gate:
-    """Pauses and resumes the current asyncio task (`owner`) and the tasks that it starts inside `applied`.
+class PauseGate:
+    """Pauses and resumes the current asyncio task (`owner`) and the tasks that it starts inside `activate`.
 
     `is_open`: whether the tasks may run now.
     `is_lost`: whether the gate will never open again.
@@ -41,7 +41,7 @@ class Gate:
         return min(self.pause_limits_s, default=math.inf)
 
     @contextmanager
-    def applied(self) -> Iterator[None]:
+    def activate(self) -> Iterator[None]:
         token = _gate.set(self)
         try:
             yield
@@ -52,7 +52,7 @@ class Gate:
         self._waiters.append(asyncio.get_running_loop().create_future())
         return self._waiters[-1]
 
-    def wake(self) -> None:
+    def wake_waiters(self) -> None:
         """Let the paused tasks check the gate again."""
         waiters, self._waiters = self._waiters, []
         for waiter in waiters:
@@ -62,13 +62,13 @@ class Gate:
     def revoke(self) -> None:
         """Cancel each of the other tasks when it next resumes, even if it is shielded."""
         self.revoked = True
-        self.wake()
+        self.wake_waiters()
 
 
-class _Pausable(Coroutine[Any, Any, Any]):
+class _PausableCoroutine(Coroutine[Any, Any, Any]):
     """A coroutine wrapper that checks the task's gate each time before it resumes."""
 
-    def __init__(self, inner: Coroutine[Any, Any, Any], gate: Gate | None) -> None:
+    def __init__(self, inner: Coroutine[Any, Any, Any], gate: PauseGate | None) -> None:
         self._inner = inner
         self._deferred: Callable[[], Any] | None = None
         # A task that starts after the revocation is part of the cleanup.
@@ -116,7 +116,9 @@ class _Pausable(Coroutine[Any, Any, Any]):
 
 def _create_task(loop: asyncio.AbstractEventLoop, coro: Any, **options: Any) -> asyncio.Task[Any]:
     context = options.get("context")
-    return asyncio.Task(_Pausable(coro, _gate.get() if context is None else context.get(_gate)), loop=loop, **options)
+    return asyncio.Task(
+        _PausableCoroutine(coro, _gate.get() if context is None else context.get(_gate)), loop=loop, **options
+    )
 
 
 def enable_pausing() -> None:
@@ -129,28 +131,28 @@ def enable_pausing() -> None:
 def can_pause() -> bool:
     """Return whether a new gate could control the current task. A task has at most one gate."""
     task = asyncio.current_task()
-    return task is not None and isinstance(task.get_coro(), _Pausable) and _gate.get() is None
+    return task is not None and isinstance(task.get_coro(), _PausableCoroutine) and _gate.get() is None
 
 
-def get_gate() -> Gate | None:
+def get_gate() -> PauseGate | None:
     """Return the gate of the current task."""
     return _gate.get()
 
 
-def ungated_context() -> Context:
+def create_ungated_context() -> Context:
     """Return a context that is never paused, for a shared task that has no side effects of its own."""
     context = copy_context()
     context.run(_gate.set, None)
     return context
 
 
-async def pass_gate() -> None:
+async def pause_if_gate_closed() -> None:
     if (gate := _gate.get()) is not None and (gate.revoked or not gate.is_open()):
         await asyncio.sleep(0)
 
 
 @asynccontextmanager
-async def ungated() -> AsyncIterator[None]:
+async def defer_pause() -> AsyncIterator[None]:
     """Postpone a pause until the end of the block, which must not act on a cluster or host."""
     if _gate.get() is None:
         yield
@@ -160,7 +162,7 @@ async def ungated() -> AsyncIterator[None]:
         yield
     finally:
         _gate.reset(token)
-        await pass_gate()
+        await pause_if_gate_closed()
 
 
 @contextmanager

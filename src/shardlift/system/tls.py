@@ -13,16 +13,16 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes, PublicKeyTypes
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat, load_pem_private_key
 
-from shardlift.config.reading import content_of
 from shardlift.config.settings import Settings
+from shardlift.config.text_files import read_file_or_stdin
 from shardlift.errors import UsageError
-from shardlift.system.pem import pem_of, present
-from shardlift.text.printed import command
+from shardlift.system.pem import convert_to_pem, load_pem_cert_chain
+from shardlift.text.quoting import command
 
 _CERT = "SHARDLIFT_TLS_CERT_FILE"
 _KEY = "SHARDLIFT_TLS_KEY_FILE"
 _CA = "SHARDLIFT_TLS_CA_FILE"
-_SOON = timedelta(days=14)
+_EXPIRY_WARNING = timedelta(days=14)
 _ANY_ADDRESS = {"0.0.0.0", "::", ""}  # noqa: S104  (only compared, never bound)
 
 
@@ -34,7 +34,7 @@ class TlsFiles:
     key: Path
 
 
-def server_files(settings: Settings) -> TlsFiles | None:
+def get_server_tls_files(settings: Settings) -> TlsFiles | None:
     """Return the configured certificate and key files, or None for plain HTTP. Raises UsageError if only one is set."""
     given = {_CERT: settings.tls_cert_file, _KEY: settings.tls_key_file}
     if not any(given.values()):
@@ -50,54 +50,54 @@ def server_files(settings: Settings) -> TlsFiles | None:
     return TlsFiles(Path(settings.tls_cert_file), Path(settings.tls_key_file))
 
 
-def check_files(files: TlsFiles, host: str, now: datetime) -> tuple[str, ...]:
+def validate_tls_files(files: TlsFiles, host: str, now: datetime) -> tuple[str, ...]:
     """Check a certificate and its key, and return warnings such as imminent expiry. Raises UsageError if unusable."""
-    cert = _certificate(files.cert)
-    key = _private_key(files.key)
-    if _public(cert.public_key()) != _public(key.public_key()):
+    cert = _load_certificate(files.cert)
+    key = _load_private_key(files.key)
+    if _encode_public_key(cert.public_key()) != _encode_public_key(key.public_key()):
         raise UsageError(
             f"the private key in {files.key} does not match the certificate in {files.cert}",
             field=_KEY,
             value=str(files.key),
             remedy=f"set {_KEY} to the certificate's own key; the server's certificate must come first in its file",
         )
-    doubts = []
+    warnings = []
     if now > cert.not_valid_after_utc:
-        doubts.append(
+        warnings.append(
             f"the certificate expired at {cert.not_valid_after_utc:%Y-%m-%d %H:%M} UTC: clients will reject it"
         )
-    elif now > cert.not_valid_after_utc - _SOON:
-        doubts.append(f"the certificate expires at {cert.not_valid_after_utc:%Y-%m-%d %H:%M} UTC")
+    elif now > cert.not_valid_after_utc - _EXPIRY_WARNING:
+        warnings.append(f"the certificate expires at {cert.not_valid_after_utc:%Y-%m-%d %H:%M} UTC")
     if now < cert.not_valid_before_utc:
-        doubts.append(f"the certificate is not valid before {cert.not_valid_before_utc:%Y-%m-%d %H:%M} UTC")
-    if host not in _ANY_ADDRESS and not _covers(cert, host):
-        doubts.append(f"the certificate is not valid for {host}: clients that use this address will reject it")
+        warnings.append(f"the certificate is not valid before {cert.not_valid_before_utc:%Y-%m-%d %H:%M} UTC")
+    if host not in _ANY_ADDRESS and not _is_valid_for_host(cert, host):
+        warnings.append(f"the certificate is not valid for {host}: clients that use this address will reject it")
     if stat.S_IMODE(files.key.stat().st_mode) & 0o007:
-        doubts.append(f"the private key is world-readable: chmod 600 {files.key}")
-    return tuple(doubts)
+        warnings.append(f"the private key is world-readable: chmod 600 {files.key}")
+    return tuple(warnings)
 
 
-def reload(context: ssl.SSLContext, files: TlsFiles, host: str, now: datetime) -> tuple[str, ...]:
+def reload_certificate(context: ssl.SSLContext, files: TlsFiles, host: str, now: datetime) -> tuple[str, ...]:
     """Load a renewed certificate for new connections, and return its warnings.
 
-    Raises UsageError like `check_files`, in which case the old certificate stays in use.
+    Raises UsageError like `validate_tls_files`, in which case the old certificate stays in use.
     """
-    doubts = check_files(files, host, now)
-    _load(context, files)
-    return doubts
+    warnings = validate_tls_files(files, host, now)
+    _load_cert_chain(context, files)
+    return warnings
 
 
-def server_context(files: TlsFiles) -> ssl.SSLContext:
+def create_server_tls_context(files: TlsFiles) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    _load(context, files)
+    _load_cert_chain(context, files)
     return context
 
 
-def _load(context: ssl.SSLContext, files: TlsFiles) -> None:
-    present(context, pem_of(files.cert.read_bytes()), pem_of(files.key.read_bytes()))
+def _load_cert_chain(context: ssl.SSLContext, files: TlsFiles) -> None:
+    load_pem_cert_chain(context, convert_to_pem(files.cert.read_bytes()), convert_to_pem(files.key.read_bytes()))
 
 
-def default_context() -> ssl.SSLContext:
+def create_default_tls_context() -> ssl.SSLContext:
     """Create an SSL context that trusts the system CAs and behaves the same on every Python version.
 
     Since 3.13, Python rejects CAs that lack newer extensions. Many operators' CAs lack them, and the engines accept
@@ -108,20 +108,20 @@ def default_context() -> ssl.SSLContext:
     return context
 
 
-def client_context(settings: Settings) -> ssl.SSLContext:
+def create_client_tls_context(settings: Settings) -> ssl.SSLContext:
     """Create the SSL context for Shardlift's own clients, which trust the system CAs and SHARDLIFT_TLS_CA_FILE."""
-    context = default_context()
+    context = create_default_tls_context()
     if settings.tls_ca_file:
         path = Path(settings.tls_ca_file)
-        _certificate(path, _CA)
-        context.load_verify_locations(cadata=pem_of(path.read_bytes()))
+        _load_certificate(path, _CA)
+        context.load_verify_locations(cadata=convert_to_pem(path.read_bytes()))
     return context
 
 
-def _certificate(path: Path, field: str = _CERT) -> x509.Certificate:
-    content = content_of(path, field)
+def _load_certificate(path: Path, field: str = _CERT) -> x509.Certificate:
+    content = read_file_or_stdin(path, field)
     try:
-        return x509.load_pem_x509_certificates(pem_of(content, str(path)).encode())[0]
+        return x509.load_pem_x509_certificates(convert_to_pem(content, str(path)).encode())[0]
     except (ValueError, IndexError) as error:
         raise UsageError(
             f"{path} contains no PEM certificate: {error}",
@@ -131,10 +131,10 @@ def _certificate(path: Path, field: str = _CERT) -> x509.Certificate:
         ) from None
 
 
-def _private_key(path: Path) -> PrivateKeyTypes:
-    data = content_of(path, _KEY)
+def _load_private_key(path: Path) -> PrivateKeyTypes:
+    data = read_file_or_stdin(path, _KEY)
     try:
-        return load_pem_private_key(pem_of(data, str(path)).encode(), password=None)
+        return load_pem_private_key(convert_to_pem(data, str(path)).encode(), password=None)
     except TypeError:
         raise UsageError(
             f"the private key in {path} is encrypted, and `shardlift serve` cannot prompt for its password",
@@ -152,11 +152,11 @@ def _private_key(path: Path) -> PrivateKeyTypes:
         ) from None
 
 
-def _public(key: PublicKeyTypes) -> bytes:
+def _encode_public_key(key: PublicKeyTypes) -> bytes:
     return key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
 
 
-def _covers(cert: x509.Certificate, host: str) -> bool:
+def _is_valid_for_host(cert: x509.Certificate, host: str) -> bool:
     try:
         names = cert.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except x509.ExtensionNotFound:

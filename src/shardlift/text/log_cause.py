@@ -11,9 +11,9 @@ import signal
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from shardlift.text.log_entries import CAUSED_BY, Entry, split_entries
+from shardlift.text.log_entries import CAUSED_BY, LogEntry, split_entries
 from shardlift.text.log_secrets import mask_passwords
-from shardlift.text.printed import printable
+from shardlift.text.quoting import to_printable
 
 _LENGTH_MAX, _LINE_MAX, _PLAIN_LINES = 400, 2000, 3
 _SHELL_SIGNAL = 128  # shells, launchers and Docker report a signal as 128 plus its number
@@ -38,14 +38,14 @@ _OPTION = re.compile(r"Unrecognized VM option '([\w+-]+)")
 
 
 @dataclass(frozen=True, slots=True)
-class Exit:
+class ProcessExit:
     """The exit status of a process. `status` follows shell conventions, and is None if unknown."""
 
     status: int | None = None
     out_of_memory: bool = False
 
     @classmethod
-    def by_signal(cls, number: int, *, out_of_memory: bool = False) -> Exit:
+    def from_signal(cls, number: int, *, out_of_memory: bool = False) -> ProcessExit:
         return cls(_SHELL_SIGNAL + number, out_of_memory)
 
     @property
@@ -53,7 +53,7 @@ class Exit:
         return _SIGNALS.get((self.status or 0) - _SHELL_SIGNAL, "")
 
 
-def explain_exit(ended: Exit, *outputs: Sequence[str]) -> str:
+def explain_exit(ended: ProcessExit, *outputs: Sequence[str]) -> str:
     """Return why a process exited, or an empty string if that is unknown.
 
     `outputs` must cover only the current start, and the first one that contains a cause is used. A kill takes
@@ -62,7 +62,7 @@ def explain_exit(ended: Exit, *outputs: Sequence[str]) -> str:
     if ended.out_of_memory:
         return "the kernel's OOM killer killed the process because it ran out of memory"
     if crash := next(filter(None, map(_find_crash, outputs)), ""):
-        return shorten(crash)
+        return sanitize_log_text(crash)
     if ended.signal_name:
         guess = ", possibly by the kernel's OOM killer" if ended.signal_name == "SIGKILL" else ""
         return f"the process was killed with {ended.signal_name}{guess}"
@@ -76,7 +76,7 @@ def explain_exit(ended: Exit, *outputs: Sequence[str]) -> str:
 def find_cause(log: Sequence[str], *, has_exited: bool = True) -> str:
     """Return the last error in a log, or an empty string. Unstructured lines count only right before an exit."""
     if crash := _find_crash(log):
-        return shorten(crash)
+        return sanitize_log_text(crash)
     is_last, plain = has_exited, ""
     for entry in reversed(split_entries(log)):
         if entry.level and not entry.is_error:
@@ -85,19 +85,19 @@ def find_cause(log: Sequence[str], *, has_exited: bool = True) -> str:
             is_last = False
         elif lines := _remove_noise(entry.lines):
             if entry.is_error or entry.has_trace:
-                return shorten(_describe(entry, lines))
-            plain = plain or (shorten(_describe(entry, lines)) if is_last else "")
+                return sanitize_log_text(_describe_entry(entry, lines))
+            plain = plain or (sanitize_log_text(_describe_entry(entry, lines)) if is_last else "")
     return plain
 
 
-def shorten(cause: str) -> str:
+def sanitize_log_text(cause: str) -> str:
     """Reduce log text to one short, printable line with passwords masked."""
-    return printable(" ".join(mask_passwords(cause[:_LINE_MAX]).split()))[:_LENGTH_MAX]
+    return to_printable(" ".join(mask_passwords(cause[:_LINE_MAX]).split()))[:_LENGTH_MAX]
 
 
-def refused_option(line: str) -> str:
+def find_rejected_jvm_option(line: str) -> str:
     """Return the JVM option that a log line reports as unrecognized, or an empty string."""
-    return found[1] if (found := _OPTION.search(line)) else ""
+    return match[1] if (match := _OPTION.search(line)) else ""
 
 
 def _find_crash(log: Sequence[str]) -> str:
@@ -119,39 +119,39 @@ def _remove_noise(lines: Sequence[str]) -> list[str]:
     return [mask_passwords(line) for line, below in pairs if "^" not in {line, below} and not _NOISE.match(line)]
 
 
-def _describe(entry: Entry, lines: Sequence[str]) -> str:
+def _describe_entry(entry: LogEntry, lines: Sequence[str]) -> str:
     """Return the innermost exception with context from the outer ones, or the message if there is no exception."""
     chain: list[list[str]] = []
     for line in lines:
         if line.startswith(CAUSED_BY):
             chain.append([line.partition(": ")[2]])
-        elif not chain and (found := _EXCEPTION.match(line)):
-            chain.append([found[1]])
+        elif not chain and (match := _EXCEPTION.match(line)):
+            chain.append([match[1]])
         elif chain:
             chain[-1].append(line)
     if not chain:
-        return _join(lines if entry.level else _select_last(lines))
-    *outer, inner = map(_join, chain)
+        return _join_lines(lines if entry.level else _select_last_lines(lines))
+    *outer, inner = map(_join_lines, chain)
     repeated = chain[-1][0] or inner  # an outer exception often quotes the inner one
-    messages = dict.fromkeys(_remove_classes(one.partition(repeated)[0]).rstrip(": ") for one in outer)
+    messages = dict.fromkeys(_strip_class_names(one.partition(repeated)[0]).rstrip(": ") for one in outer)
     context = [one for one in messages if one not in inner]
     return f"{inner} ({': '.join(context)})" if context else inner
 
 
-def _select_last(lines: Sequence[str]) -> Sequence[str]:
+def _select_last_lines(lines: Sequence[str]) -> Sequence[str]:
     """Return the last plain lines. If one of them reads like an error, omit the progress messages before it."""
     last = lines[-_PLAIN_LINES:]
     return last[next((at for at, line in enumerate(last) if _PROBLEM.search(line)), 0) :]
 
 
-def _remove_classes(exception: str) -> str:
+def _strip_class_names(exception: str) -> str:
     at = 0
-    while found := _CLASS.match(exception, at):
-        at = found.end()
+    while match := _CLASS.match(exception, at):
+        at = match.end()
     message = exception[at:].partition("; nested: ")[0]
-    return found[1] if (found := _BRACKETED.match(message)) else message
+    return match[1] if (match := _BRACKETED.match(message)) else message
 
 
-def _join(lines: Sequence[str]) -> str:
+def _join_lines(lines: Sequence[str]) -> str:
     *first, last = dict.fromkeys(lines)
     return " ".join((*(line if line.endswith((":", ";", ".")) else f"{line};" for line in first), last))

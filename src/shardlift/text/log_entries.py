@@ -20,7 +20,7 @@ CAUSED_BY = ("Caused by: ", "Likely root cause: ")
 
 
 @dataclass(slots=True)
-class Entry:
+class LogEntry:
     """A log record or a run of plain lines, with its exceptions but without their stack frames.
 
     `level` is empty for plain lines.
@@ -35,42 +35,46 @@ class Entry:
         return self.level in {"ERROR", "FATAL"}
 
 
-def split_entries(log: Sequence[str]) -> list[Entry]:
+def split_entries(log: Sequence[str]) -> list[LogEntry]:
     """Return the entries, oldest first. Standard error may be mixed in, and the first entry may be incomplete."""
-    entries: list[Entry] = []
+    entries: list[LogEntry] = []
     after_frame = is_closed = False
-    lines = [_COLOR.sub("", line) for line in _join_json(log) if line.strip()]
+    lines = [_COLOR.sub("", line) for line in _join_multiline_json(log) if line.strip()]
     for line, following in zip(lines, [*lines[1:], ""], strict=False):
         if record := _parse_json(line):
             entries.append(record)
             after_frame, is_closed = False, True
         elif found := _RECORD.match(line):
-            entries.append(Entry(found[2], [found[3]]))
+            entries.append(LogEntry(found[2], [found[3]]))
             after_frame = is_closed = False
         elif _FRAME.match(line):
             after_frame = True
             for entry in entries[-1:]:
                 entry.has_trace = True
         else:
-            if not entries or is_closed or not _continues(entries[-1], line, following, after_frame=after_frame):
-                entries.append(Entry())
+            if (
+                not entries
+                or is_closed
+                or not _is_continuation_line(entries[-1], line, following, after_frame=after_frame)
+            ):
+                entries.append(LogEntry())
             entries[-1].lines.append(line)
             after_frame = is_closed = False
     return entries
 
 
-def select_recent(log: Sequence[str], period_s: float) -> list[str]:
+def select_recent_lines(log: Sequence[str], period_s: float) -> list[str]:
     """Return the lines logged within `period_s` seconds of the last record.
 
     Measuring from the last record makes the result independent of the log's time zone.
     """
-    lines = list(_join_json(log))
-    times = [(at, time_s) for at, line in enumerate(lines) if (time_s := _read_time(line)) is not None]
+    lines = list(_join_multiline_json(log))
+    times = [(at, time_s) for at, line in enumerate(lines) if (time_s := _parse_timestamp(line)) is not None]
     first = next((at for at, time_s in times if times[-1][1] - time_s <= period_s), len(lines))
     return lines[first:]
 
 
-def _read_time(line: str) -> float | None:
+def _parse_timestamp(line: str) -> float | None:
     found = _RECORD.match(line) or _JSON_TIME.search(line)
     try:
         return datetime.fromisoformat(found[1]).replace(tzinfo=UTC).timestamp() if found else None
@@ -78,7 +82,7 @@ def _read_time(line: str) -> float | None:
         return None
 
 
-def _continues(entry: Entry, line: str, following: str, *, after_frame: bool) -> bool:
+def _is_continuation_line(entry: LogEntry, line: str, following: str, *, after_frame: bool) -> bool:
     """Return whether a plain line continues the entry. Below ERROR level, only an exception continues a record."""
     if line.startswith(CAUSED_BY):
         return True
@@ -89,7 +93,7 @@ def _continues(entry: Entry, line: str, following: str, *, after_frame: bool) ->
     return len(entry.lines) == 1 and _FRAME.match(following) is not None and not line.startswith("Exception in thread")
 
 
-def _join_json(log: Sequence[str]) -> Iterator[str]:
+def _join_multiline_json(log: Sequence[str]) -> Iterator[str]:
     """Yield the log lines, rejoining the JSON stack traces that Elasticsearch 7 and OpenSearch split across lines."""
     parts: list[str] = []
     for line in log:
@@ -100,7 +104,7 @@ def _join_json(log: Sequence[str]) -> Iterator[str]:
     yield "".join(parts)
 
 
-def _parse_json(line: str) -> Entry | None:
+def _parse_json(line: str) -> LogEntry | None:
     if not line.startswith("{"):
         return None
     try:
@@ -113,7 +117,7 @@ def _parse_json(line: str) -> Entry | None:
         text = text.replace("\n\tSuppressed: java.nio.file.FileSystem", "\nCaused by: java.nio.file.FileSystem")
     lines = [one for one in text.splitlines() if one.strip()]
     kept = [one for one in lines if not _FRAME.match(one)]
-    return Entry(_find_level(fields), kept, has_trace=len(kept) < len(lines))
+    return LogEntry(_find_level(fields), kept, has_trace=len(kept) < len(lines))
 
 
 def _find_level(fields: Mapping[str, object]) -> str:

@@ -43,7 +43,7 @@ def advise(template: str, *values: object) -> Remedy:
     remaining, parts = iter(values), []
     for position, span in enumerate(template.split("`")):
         first, *others = span.split("{}")
-        fill = quote_word if position % 2 and span.startswith("shardlift ") else _to_text
+        fill = quote_shell_argument if position % 2 and span.startswith("shardlift ") else _to_text
         part = join_remedies("", (first, *(one for rest in others for one in (fill(next(remaining)), rest))))
         is_command = position % 2 and (part.count(" ") > 1 or part.startswith("shardlift "))
         parts.append(Remedy(part, [str(part)]) if is_command else part)
@@ -84,15 +84,15 @@ def list_findings(document: Mapping[str, Any]) -> list[dict[str, Any]]:
     return [{**one, "commands": [line for line in commands if line in one["remedy"]]} for one in findings]
 
 
-def quote_word(word: object) -> str:
+def quote_shell_argument(word: object) -> str:
     """Quote one argument for a shell, escaping unprintable characters."""
     text = str(word)
     if text.isprintable():
         return shlex.quote(text)
-    return f"$'{''.join(map(_escaped, text))}'"  # the shell expands these escapes to bytes
+    return f"$'{''.join(map(_escape_char, text))}'"  # the shell expands these escapes to bytes
 
 
-def _escaped(one: str) -> str:
+def _escape_char(one: str) -> str:
     if one.isprintable():
         return f"\\{one}" if one in "'\\" else one
     return "".join(f"\\{byte:03o}" for byte in one.encode("utf-8", "surrogatepass"))

@@ -17,31 +17,31 @@ from collections.abc import Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from dataclasses import dataclass, replace
 
-from shardlift.access.rights import Right, guarded, needs
+from shardlift.access.permissions import Permission, deny_by_default, needs_permission
 from shardlift.config.settings import Settings
 from shardlift.errors import BusyError, DriverError, RefusedError, ShardliftError, UsageError
-from shardlift.execution.backend import Backend
-from shardlift.execution.preparation import prepare_hosts, preparing
+from shardlift.execution.backend import ClusterBackend
+from shardlift.execution.preparation import describe_preparation_wait, prepare_hosts
 from shardlift.hosts.activity import Activities
 from shardlift.model import Cluster, Finding, Image, Plan, Task, TaskKind, TaskStatus
 from shardlift.model.requests import Intent
 from shardlift.model.task import Preparation
-from shardlift.planning.plan.batches import why_alone
-from shardlift.planning.rules.archived_settings import removable_settings
+from shardlift.planning.plan.batches import explain_single_node_batches
+from shardlift.planning.rules.archived_settings import list_removable_settings
 from shardlift.planning.rules.rule_input import RuleInput
-from shardlift.store.leases import Lease, Leases, despite_late_renewals
+from shardlift.store.leases import Lease, Leases, retry_on_late_renewal
 from shardlift.store.snapshots import SnapshotStore
-from shardlift.store.store import Store, require_free, require_idle
+from shardlift.store.store import Store, require_idle, require_not_busy
 from shardlift.system.clock import Clock
-from shardlift.text.readable import folded
-from shardlift.work.checking.check import check_before_hosts, check_intent, check_rules
-from shardlift.work.checking.earlier_tasks import with_usual_time
-from shardlift.work.checking.reports import CheckReport
+from shardlift.text.formatting import collapse_findings
+from shardlift.work.checks.check import check_cluster_rules, check_intent, check_rules
+from shardlift.work.checks.reports import CheckReport
+from shardlift.work.checks.task_history import add_node_duration_estimate
 from shardlift.work.repository_verification import RepositoryVerifier
 
-Keep = Callable[[Task], Awaitable[None]]
+SaveTask = Callable[[Task], Awaitable[None]]
 
-_WISHES = {
+_ACTION_PHRASES = {
     TaskKind.UPGRADING: "be upgraded to {image}",
     TaskKind.AZ_MIGRATION: "change zones",
     TaskKind.REPLACING: "replace the node",
@@ -49,7 +49,7 @@ _WISHES = {
 }
 
 
-class Patience:
+class RequestDeadline:
     """The time until which a client waits for its response.
 
     `seconds` counts from now. `gone` returns whether the client has closed its connection.
@@ -57,38 +57,38 @@ class Patience:
 
     def __init__(self, seconds: float, gone: Callable[[], Awaitable[bool]] | None = None) -> None:
         self.until = asyncio.get_running_loop().time() + seconds
-        self._gone = gone
+        self._is_disconnected = gone
 
-    async def require_client(self) -> None:
+    async def require_client_connected(self) -> None:
         """Raise ShardliftError if the client has disconnected, because it would assume that nothing was started."""
-        if self._gone is not None and await self._gone():
+        if self._is_disconnected is not None and await self._is_disconnected():
             raise ShardliftError(
                 "the client disconnected before the response, so no task was started", remedy="repeat the request"
             )
 
 
-@guarded
+@deny_by_default
 @dataclass(frozen=True)
 class Admission:
     """Validates requests and stores them as tasks. `activities` tracks the progress of host preparation."""
 
     store: Store
     leases: Leases
-    backend: Backend
+    backend: ClusterBackend
     settings: Settings
     clock: Clock
     activities: Activities
 
-    @needs(Right.RUN_TASKS)
-    async def admit(
+    @needs_permission(Permission.RUN_TASKS)
+    async def admit_task(
         self,
         cluster: Cluster,
         image: Image,
         intent: Intent,
         *,
-        keep: Keep | None = None,
+        keep: SaveTask | None = None,
         lease: Lease | None = None,
-        patience: Patience | None = None,
+        patience: RequestDeadline | None = None,
         on_check: Callable[[CheckReport], None] = lambda _report: None,
     ) -> Task:
         """Check a request, then store and return a RUNNING task. Raises RefusedError or BusyError.
@@ -97,19 +97,21 @@ class Admission:
         `lease`: the cluster lease, if the caller already holds it.
         `on_check`: receives the complete check on which the task is based.
         """
-        require_free(cluster)
-        intent = replace(intent, rehearse=intent.installs and intent.rehearse is not False)
-        intent = await with_usual_time(self.store, cluster, intent)
+        require_not_busy(cluster)
+        intent = replace(intent, rehearse=intent.should_install_image and intent.rehearse is not False)
+        intent = await add_node_duration_estimate(self.store, cluster, intent)
         cluster = await self.verify_backups(cluster, intent)
-        hosts, draft = self.backend.hosts(cluster), None
-        with self.activities.recording(cluster.id):
-            if not intent.policy.operated and (hosts.inspects or (intent.installs and not hosts.prepares_at_once)):
-                report, rule_input = await check_before_hosts(self.backend, self.clock, cluster, image, intent)
-                draft = self._task(cluster, intent, report, rule_input)
+        hosts, draft = self.backend.get_cluster_driver(cluster), None
+        with self.activities.record(cluster.id):
+            if not intent.policy.is_operator_managed and (
+                hosts.inspects or (intent.should_install_image and not hosts.prepares_at_once)
+            ):
+                report, rule_input = await check_cluster_rules(self.backend, self.clock, cluster, image, intent)
+                draft = self._build_task(cluster, intent, report, rule_input)
 
-            async def attempt() -> Task:
-                async with self._alone_on_hosts(cluster, lease) as held:
-                    task, check = await self._prepared(
+            async def try_admit() -> Task:
+                async with self._lock_hosts(cluster, lease) as held:
+                    task, check = await self._prepare_and_check(
                         cluster, image, intent, draft=draft, lease=held, patience=patience
                     )
                     if check is not None:
@@ -120,10 +122,10 @@ class Admission:
                     await (keep or self.store.add_task)(task)
                 return task
 
-            task = await (despite_late_renewals(attempt) if lease is None else attempt())
-        return await self.store.task(task.id)
+            task = await (retry_on_late_renewal(try_admit) if lease is None else try_admit())
+        return await self.store.load_task(task.id)
 
-    @needs(Right.RUN_TASKS)
+    @needs_permission(Permission.RUN_TASKS)
     async def verify_backups(self, cluster: Cluster, intent: Intent) -> Cluster:
         """Verify the repositories if the task relies on a snapshot, and return the cluster with the results.
 
@@ -133,27 +135,27 @@ class Admission:
         with_downtime = intent.kind is TaskKind.UPGRADING and intent.policy.downtime
         if cluster.busy_with or not (intent.backup_check or intent.snapshot_first or with_downtime):
             return cluster
-        async with self.backend.engine(cluster) as engine:
+        async with self.backend.open_engine(cluster) as engine:
             verifier = RepositoryVerifier(SnapshotStore(self.store.database), self.clock, cluster, engine)
             return replace(cluster, verifications=await verifier.verify_all())
 
-    @needs(Right.RUN_TASKS)
-    async def rehearse(self, cluster: Cluster, image: Image, intent: Intent) -> CheckReport:
+    @needs_permission(Permission.RUN_TASKS)
+    async def check_with_rehearsal(self, cluster: Cluster, image: Image, intent: Intent) -> CheckReport:
         """Run a check that includes a rehearsal, staging the image on the hosts and removing it afterwards."""
 
-        async def attempt() -> CheckReport:
-            async with self._alone_on_hosts(cluster, None) as lease:
+        async def try_rehearsal() -> CheckReport:
+            async with self._lock_hosts(cluster, None) as lease:
                 await require_idle(self.store.database, cluster)  # the cleanup would remove a task's image
                 try:
-                    await self.backend.hosts(cluster).prepare(image)
+                    await self.backend.get_cluster_driver(cluster).prepare_image(image)
                     return await check_intent(self.backend, self.clock, cluster, image, intent)
                 finally:
-                    await self._tidy_hosts(cluster, lease)
+                    await self._remove_staged_packages(cluster, lease)
 
-        with self.activities.recording(cluster.id):
-            return await despite_late_renewals(attempt)
+        with self.activities.record(cluster.id):
+            return await retry_on_late_renewal(try_rehearsal)
 
-    async def _prepared(
+    async def _prepare_and_check(
         self,
         cluster: Cluster,
         image: Image,
@@ -161,7 +163,7 @@ class Admission:
         *,
         draft: Task | None,
         lease: Lease | None,
-        patience: Patience | None,
+        patience: RequestDeadline | None,
     ) -> tuple[Task, CheckReport | None]:
         """Prepare the hosts and check all rules, then return the task and its report.
 
@@ -173,43 +175,44 @@ class Admission:
         try:
             try:
                 async with limit:
-                    reports = await prepare_hosts(self.backend.hosts(cluster), cluster, image, intent)
+                    reports = await prepare_hosts(self.backend.get_cluster_driver(cluster), cluster, image, intent)
                     check, rule_input = await check_rules(
                         self.backend, self.clock, cluster, image, intent, reports=reports, new_hosts=new_hosts
                     )
-                    task = self._task(cluster, intent, check, rule_input)
+                    task = self._build_task(cluster, intent, check, rule_input)
             except TimeoutError:
                 if draft is None or not limit.expired():
                     raise
                 to_prepare = Preparation.REHEARSE if intent.rehearse else Preparation.INSPECT
-                task = replace(draft, to_prepare=to_prepare, between_nodes=preparing())
+                task = replace(draft, to_prepare=to_prepare, between_nodes=describe_preparation_wait())
             if patience is not None:
-                await patience.require_client()
+                await patience.require_client_connected()
         except (ShardliftError, asyncio.CancelledError):
-            await self._tidy_hosts(cluster, lease)
+            await self._remove_staged_packages(cluster, lease)
             raise
         return task, check
 
-    def _alone_on_hosts(self, cluster: Cluster, lease: Lease | None) -> AbstractAsyncContextManager[Lease | None]:
+    def _lock_hosts(self, cluster: Cluster, lease: Lease | None) -> AbstractAsyncContextManager[Lease | None]:
         """Take the cluster lease if needed, so that a concurrent request cannot remove packages staged over SSH."""
-        takes = lease is None and self.backend.hosts(cluster).inspects
-        return self.leases.held(cluster.id) if takes else nullcontext(lease)
+        needs_lease = lease is None and self.backend.get_cluster_driver(cluster).inspects
+        return self.leases.hold(cluster.id) if needs_lease else nullcontext(lease)
 
-    async def _tidy_hosts(self, cluster: Cluster, lease: Lease | None) -> None:
+    async def _remove_staged_packages(self, cluster: Cluster, lease: Lease | None) -> None:
         """Remove the staged image from SSH hosts, unless a new task needs it or the lease may have been lost."""
-        if lease is None or not self.backend.hosts(cluster).inspects:
+        if lease is None or not self.backend.get_cluster_driver(cluster).inspects:
             return
         with suppress(BusyError, DriverError):
-            require_free(await self.store.cluster(cluster.id))
-            if lease.certain():
-                await self.backend.hosts(cluster).tidy(key="no-task")
+            require_not_busy(await self.store.load_cluster(cluster.id))
+            if lease.is_held():
+                await self.backend.get_cluster_driver(cluster).clean_up(key="no-task")
 
-    def _task(self, cluster: Cluster, intent: Intent, report: CheckReport, rule_input: RuleInput) -> Task:
+    def _build_task(self, cluster: Cluster, intent: Intent, report: CheckReport, rule_input: RuleInput) -> Task:
         """Create a task from a check report. Raises RefusedError if a rule blocks it."""
-        plan = required_plan(cluster, rule_input.image, report, intent.kind)
+        plan = require_plan(cluster, rule_input.image, report, intent.kind)
         if intent.needs_batches and len(plan.batches) == len(plan.nodes) > 1:
             raise UsageError(
-                f"batch_size is {intent.batch_size}, but no two nodes can stop together: {why_alone(rule_input)}",
+                f"batch_size is {intent.batch_size}, but no two nodes can stop together: "
+                f"{explain_single_node_batches(rule_input)}",
                 field="batch_size",
                 value=intent.batch_size,
                 remedy="omit it; see `shardlift docs strategies#batches` for when nodes can form a batch",
@@ -225,8 +228,8 @@ class Admission:
             plan=replace(
                 plan,
                 balancing_max_s=self.settings.rejoin_timeout_s,
-                findings=_folded(report.findings),
-                removable_settings=removable_settings(rule_input) if intent.kind is TaskKind.UPGRADING else (),
+                findings=_collapse_warnings(report.findings),
+                removable_settings=list_removable_settings(rule_input) if intent.kind is TaskKind.UPGRADING else (),
             ),
             agency=intent.agency,
             created_at=self.clock.now(),
@@ -239,15 +242,17 @@ class Admission:
         )
 
 
-def _folded(warnings: Iterable[Finding]) -> tuple[Finding, ...]:
+def _collapse_warnings(warnings: Iterable[Finding]) -> tuple[Finding, ...]:
     """Collapse repeated warnings for storage, because the same one can apply to thousands of indices."""
-    return tuple(map(Finding.from_dict, folded((one.as_dict() for one in warnings), "`shardlift check --json`")))
+    return tuple(
+        map(Finding.from_dict, collapse_findings((one.as_dict() for one in warnings), "`shardlift check --json`"))
+    )
 
 
-def required_plan(cluster: Cluster, image: Image, report: CheckReport, kind: TaskKind) -> Plan:
+def require_plan(cluster: Cluster, image: Image, report: CheckReport, kind: TaskKind) -> Plan:
     """Return the check report's plan, or raise RefusedError if a rule blocks it."""
     if report.plan is None:
-        wish = _WISHES[kind].format(image=image.reference)
+        action = _ACTION_PHRASES[kind].format(image=image.reference)
         remedy = "; ".join(dict.fromkeys(finding.remedy for finding in report.blocking))
-        raise RefusedError(f"cluster {cluster.name} cannot {wish} now", report.blocking, remedy=remedy)
+        raise RefusedError(f"cluster {cluster.name} cannot {action} now", report.blocking, remedy=remedy)
     return report.plan

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import suppress
 
-from shardlift.engine.protocol import Indices
+from shardlift.engine.protocol import IndicesApi
 from shardlift.errors import EngineError
 from shardlift.model import IndexBody
 from shardlift.planning.paths.copy_evidence import CopyObstacle, find_filter_obstacle, find_visibility_obstacle
 
 
-async def find_copy_obstacles(indices: Indices, bodies: Sequence[IndexBody]) -> dict[str, CopyObstacle]:
+async def find_copy_obstacles(indices: IndicesApi, bodies: Sequence[IndexBody]) -> dict[str, CopyObstacle]:
     """Return the problems that would prevent copying the indices, by index name.
 
     To keep planning fast with many indices, only those with plugin-like names are searched. The rebuild itself checks
@@ -19,7 +19,7 @@ async def find_copy_obstacles(indices: Indices, bodies: Sequence[IndexBody]) -> 
     """
     if not bodies:
         return {}
-    filters, found = await indices.read_filters(), {}
+    filters, found = await indices.fetch_read_filters(), {}
     for body in bodies:
         obstacle = find_filter_obstacle(body, filters)
         if obstacle is None and body.name.startswith(".") and body.data_stream is None:
@@ -30,10 +30,10 @@ async def find_copy_obstacles(indices: Indices, bodies: Sequence[IndexBody]) -> 
     return found
 
 
-async def check_visibility(indices: Indices, index: IndexBody) -> CopyObstacle | None:
+async def check_visibility(indices: IndicesApi, index: IndexBody) -> CopyObstacle | None:
     """Return an obstacle if the account cannot read any of the index. Roles do not show that an index is protected."""
     visible = await indices.count(index.name)
-    stored = await indices.count_stored(index.name, index.primaries)
+    stored = await indices.count_stored_documents(index.name, index.primaries)
     if stored and not visible:  # a client may have just added the first document
         visible = await indices.count(index.name)
     only_empty = await indices.has_only_empty_documents(index.name)

@@ -12,12 +12,12 @@ from shardlift.model.job import Job
 from shardlift.store.jobs import JobJournal, JobStore
 from shardlift.text.remedy import get_commands
 from shardlift.work.admission import Admission
-from shardlift.work.comparison.private import Private
-from shardlift.work.snapshots import Snapshots
+from shardlift.work.comparison.sensitive_values import SensitiveValueCache
+from shardlift.work.snapshots import SnapshotService
 
-AGAIN_S = 30.0
+RETRY_DELAY_S = 30.0
 """Seconds before a blocked hop is retried."""
-AFTER_FAILURE_S = 3600.0
+LONG_RETRY_DELAY_S = 3600.0
 """Seconds before a retry of work that is expensive for the hosts or the cluster, such as a failed rehearsal."""
 
 
@@ -29,29 +29,29 @@ class JobContext:
     journal: JobJournal
     jobs: JobStore
     admission: Admission
-    snapshots: Snapshots
-    private: Private
+    snapshots: SnapshotService
+    private: SensitiveValueCache
 
-    def in_s(self, seconds: float) -> datetime:
+    def get_time_after(self, seconds: float) -> datetime:
         return self.admission.clock.now() + timedelta(seconds=seconds)
 
-    def next_image(self, job: Job) -> Image | None:
+    def find_next_image(self, job: Job) -> Image | None:
         """Return the image of the next hop, or None if all hops have started."""
         left = job.images[len(job.task_ids) :]
-        return self.admission.backend.target(self.cluster, left[0]) if left else None
+        return self.admission.backend.get_target_image(self.cluster, left[0]) if left else None
 
-    def blocked(self, image: Image, reason: str, again_s: float, **evidence: object) -> Wait:
+    def make_blocked_status(self, image: Image, reason: str, again_s: float, **evidence: object) -> Wait:
         """Build the wait status of a hop that is blocked until an operator acts."""
         names = {"cluster": self.cluster.name, "image": image.reference}
         evidence |= {"commands": list(commands)} if (commands := get_commands(reason)) else {}
-        return Wait(WaitKind.HOP_BLOCKED, reason, names | evidence, self.in_s(again_s))
+        return Wait(WaitKind.HOP_BLOCKED, reason, names | evidence, self.get_time_after(again_s))
 
-    async def unless_aborted(self, job: Job) -> None:
+    async def raise_if_aborted(self, job: Job) -> None:
         """Raise AbortedError if the job was aborted after the runner loaded it."""
-        now = await self.jobs.get(job.id)
-        if now is None or now.aborting:
+        current = await self.jobs.get(job.id)
+        if current is None or current.aborting:
             raise AbortedError("an operator aborted the job")
 
 
-def with_remedy(error: ShardliftError) -> str:
+def format_error_with_remedy(error: ShardliftError) -> str:
     return error.message + "; remedy: " + error.remedy if error.remedy else error.message

@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 
 import structlog
 
-from shardlift.access.audit import FAILED, Act, Audit
+from shardlift.access.audit import FAILED, AuditEntry, AuditLog
 from shardlift.errors import FencedError, ShardliftError
 from shardlift.execution.context import AbortedError
 from shardlift.model import Wait, WaitKind
@@ -20,61 +20,68 @@ from shardlift.store.database import StoreError
 from shardlift.store.jobs import JobJournal, JobStore
 from shardlift.store.leases import Lease
 from shardlift.work.admission import Admission
-from shardlift.work.comparison.private import Private
-from shardlift.work.comparison.stage import compare, remove_sandbox
-from shardlift.work.job_context import AGAIN_S, JobContext
-from shardlift.work.old_indices import give_up_rebuilds, old_indices, rebuild_indices
-from shardlift.work.path_snapshots import finish_hop_snapshot, snapshot_first
-from shardlift.work.snapshots import Snapshots
-from shardlift.work.stages import its_turn, last_hop, next_hop
+from shardlift.work.comparison.sensitive_values import SensitiveValueCache
+from shardlift.work.comparison.stage import clean_up_comparison, run_comparison_stage
+from shardlift.work.job_context import RETRY_DELAY_S, JobContext
+from shardlift.work.old_indices import cancel_rebuilds, rebuild_incompatible_indices, rebuild_indices
+from shardlift.work.path_snapshots import finish_hop_snapshot, take_initial_snapshot
+from shardlift.work.snapshots import SnapshotService
+from shardlift.work.stages import start_next_hop, wait_for_previous_hop, wait_for_previous_job
 
 STAGES: Mapping[JobKind, tuple[Callable[[JobContext, Job], Awaitable[Wait | None]], ...]] = {
-    JobKind.UPGRADE: (its_turn, last_hop, snapshot_first, old_indices, finish_hop_snapshot, next_hop),
+    JobKind.UPGRADE: (
+        wait_for_previous_job,
+        wait_for_previous_hop,
+        take_initial_snapshot,
+        rebuild_incompatible_indices,
+        finish_hop_snapshot,
+        start_next_hop,
+    ),
     JobKind.REINDEX: (rebuild_indices,),
-    JobKind.COMPARE: (compare,),
+    JobKind.COMPARE: (run_comparison_stage,),
 }
 
 _log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True)
-class Jobs:
+class JobProcessor:
     """Advances jobs of the given `kinds` for a runner, and also ends aborted jobs of any other kind."""
 
     kinds: frozenset[JobKind]
     stored: JobStore
     admission: Admission
-    snapshots: Snapshots
-    audit: Audit
-    private: Private
+    snapshots: SnapshotService
+    audit: AuditLog
+    private: SensitiveValueCache
 
-    async def advance_due(self, lease: Lease, kind: JobKind) -> None:
+    async def advance_due_jobs(self, lease: Lease, kind: JobKind) -> None:
         """Advance the jobs of this kind that are due on the leased cluster."""
         store, clock = self.admission.store, self.admission.clock
-        for job in await self.stored.due(lease, self.kinds, clock.now()):
+        for job in await self.stored.list_due(lease, self.kinds, clock.now()):
             if job.kind is kind:
-                journal, cluster = JobJournal(store.database, lease), await store.cluster(job.cluster_id)
+                journal, cluster = JobJournal(store.database, lease), await store.load_cluster(job.cluster_id)
                 parts = (self.stored, self.admission, self.snapshots, self.private)
-                await self._advance(JobContext(cluster, journal, *parts), job)
+                await self._advance_job(JobContext(cluster, journal, *parts), job)
 
-    async def _advance(self, ctx: JobContext, job: Job) -> None:
+    async def _advance_job(self, ctx: JobContext, job: Job) -> None:
         if job.aborting:
-            return await self._give_up(ctx, job)
+            return await self._abandon_job(ctx, job)
         try:
             for stage in STAGES[job.kind]:
                 if (waits := await stage(ctx, job)) is not None:
-                    return await _wait(ctx, job, waits)
+                    return await _record_wait(ctx, job, waits)
         except AbortedError:
-            return await self._give_up(ctx, job)
+            return await self._abandon_job(ctx, job)
         except (FencedError, StoreError):
             raise
         except Exception as failure:  # noqa: BLE001  (the job must report any error, and not retry immediately)
-            return await self._fail(ctx, job, failure)
+            return await self._handle_failure(ctx, job, failure)
         if len(job.task_ids) == len(job.images):  # otherwise the next hop has just started
-            await _end(ctx, job, JobStatus.SUCCESS)
+            await _end_job(ctx, job, JobStatus.SUCCESS)
         return None
 
-    async def _fail(self, ctx: JobContext, job: Job, failure: Exception) -> None:
+    async def _handle_failure(self, ctx: JobContext, job: Job, failure: Exception) -> None:
         """Fail the job, or schedule a retry if it is an upgrade path, which only an operator can end."""
         if isinstance(failure, ShardliftError):
             error = failure
@@ -83,33 +90,35 @@ class Jobs:
             message = f"unexpected {type(failure).__name__} (see the Shardlift log): {failure}"
             error = ShardliftError(message, remedy="check the log, and report the error")
         if job.kind is JobKind.UPGRADE:
-            return await _wait(ctx, job, Wait(WaitKind.OTHER, error.message, until=ctx.in_s(AGAIN_S)))
-        await self._record(job, error.code)  # first, because a command exits as soon as it sees the failure
-        await ctx.journal.job_failed(job.id, error.as_dict())
-        return await self._give_up(ctx, replace(job, error=error.as_dict()))
+            return await _record_wait(
+                ctx, job, Wait(WaitKind.OTHER, error.message, until=ctx.get_time_after(RETRY_DELAY_S))
+            )
+        await self._audit_failure(job, error.code)  # first, because a command exits as soon as it sees the failure
+        await ctx.journal.record_job_failure(job.id, error.as_dict())
+        return await self._abandon_job(ctx, replace(job, error=error.as_dict()))
 
-    async def _give_up(self, ctx: JobContext, job: Job) -> None:
+    async def _abandon_job(self, ctx: JobContext, job: Job) -> None:
         """Clean up and end a failed or aborted job.
 
         It ends only once all its indices accept writes again. If the cluster refuses that, the runner retries.
         """
-        await (remove_sandbox if job.kind is JobKind.COMPARE else give_up_rebuilds)(ctx, job)
+        await (clean_up_comparison if job.kind is JobKind.COMPARE else cancel_rebuilds)(ctx, job)
         if not job.error:
-            await self._record(job, ShardliftError.code)
-        await _end(ctx, job, JobStatus.FAILED if job.error else JobStatus.ABORTED)
+            await self._audit_failure(job, ShardliftError.code)
+        await _end_job(ctx, job, JobStatus.FAILED if job.error else JobStatus.ABORTED)
 
-    async def _record(self, job: Job, code: str) -> None:
+    async def _audit_failure(self, job: Job, code: str) -> None:
         """Record the job's failure in the audit log, which already contains the request."""
         if job.act:
-            await self.audit.record(Act(**job.act), FAILED, code)
+            await self.audit.record(AuditEntry(**job.act), FAILED, code)
 
 
-async def _end(ctx: JobContext, job: Job, status: JobStatus) -> None:
+async def _end_job(ctx: JobContext, job: Job, status: JobStatus) -> None:
     await ctx.journal.end_job(job.id, status)
     _log.info("job ended", job=job.id, kind=str(job.kind), cluster=ctx.cluster.name, status=str(status))
 
 
-async def _wait(ctx: JobContext, job: Job, waits: Wait) -> None:
-    await ctx.journal.job_waits(job.id, waits)
+async def _record_wait(ctx: JobContext, job: Job, waits: Wait) -> None:
+    await ctx.journal.record_job_wait(job.id, waits)
     if job.waits is None or job.waits.reason != waits.reason:
         _log.warning("upgrade path waits", upgrade_path=job.id, reason=str(waits))

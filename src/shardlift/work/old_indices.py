@@ -11,32 +11,38 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 import structlog
 
 from shardlift.errors import EngineError, FencedError, RefusedError, ShardliftError
-from shardlift.execution.backend import Backend
+from shardlift.execution.backend import ClusterBackend
 from shardlift.execution.context import AbortedError
-from shardlift.execution.supervision import supervised
+from shardlift.execution.supervision import run_supervised
 from shardlift.model import Cluster, Image, Rebuild, ReindexPlan, Wait, WaitKind
 from shardlift.model.job import Job
-from shardlift.model.requests import upgrade_intent
-from shardlift.planning.paths.reindexing import exclude_rebuilds, list_not_in_snapshot, plan_rebuilds, too_old, useless
+from shardlift.model.requests import build_upgrade_intent
+from shardlift.planning.paths.reindexing import (
+    exclude_rebuilds,
+    find_rebuild_problem,
+    list_incompatible_indices,
+    list_not_in_snapshot,
+    plan_rebuilds,
+)
 from shardlift.store.database import StoreError
 from shardlift.text.remedy import advise
-from shardlift.work.checking.check import check_before_hosts
+from shardlift.work.checks.check import check_cluster_rules
 from shardlift.work.copy_checks import find_copy_obstacles
-from shardlift.work.job_context import AFTER_FAILURE_S, JobContext, with_remedy
-from shardlift.work.rebuild_index import Reindexing
+from shardlift.work.index_rebuilder import Reindexer
+from shardlift.work.job_context import LONG_RETRY_DELAY_S, JobContext, format_error_with_remedy
 
 _log = structlog.get_logger(__name__)
 
 
-async def find_old_indices(backend: Backend, cluster: Cluster, image: Image) -> ReindexPlan:
+async def find_old_indices(backend: ClusterBackend, cluster: Cluster, image: Image) -> ReindexPlan:
     """Plan the rebuild of the indices that the target image cannot open, without changing anything.
 
     Raises RefusedError if rebuilding them on the current version would not help, and EngineError.
     """
-    async with backend.engine(cluster) as engine:
-        seen = await engine.observe()
-        old = too_old(seen, image)
-        problem = useless(seen, image) if old else None
+    async with backend.open_engine(cluster) as engine:
+        observation = await engine.observe()
+        old = list_incompatible_indices(observation, image)
+        problem = find_rebuild_problem(observation, image) if old else None
         if problem is not None:
             raise RefusedError(
                 f"{image.reference} could not open the new indices of cluster {cluster.name} either: {problem}",
@@ -48,81 +54,89 @@ async def find_old_indices(backend: Backend, cluster: Cluster, image: Image) -> 
             )
         bodies = {}
         for index in old:
-            body = None if index.closed else await engine.indices.read(index.name)
+            body = None if index.closed else await engine.indices.fetch_index(index.name)
             if body is not None:
                 bodies[index.name] = body
-        plan = plan_rebuilds(seen, image, bodies)
+        plan = plan_rebuilds(observation, image, bodies)
         copied = [bodies[one.index] for one in plan.rebuilds if one.new is not None and one.index in bodies]
         return exclude_rebuilds(plan, await find_copy_obstacles(engine.indices, copied))
 
 
-async def find_not_in_snapshot(backend: Backend, cluster: Cluster, names: Sequence[str]) -> tuple[str, ...] | None:
+async def find_indices_without_backup(
+    backend: ClusterBackend, cluster: Cluster, names: Sequence[str]
+) -> tuple[str, ...] | None:
     """Return the given indices that have no backup, or None if that is unknown. Reads every repository."""
     if not names:
         return ()
-    async with backend.engine(cluster) as engine:
-        seen = await engine.observe(backups=True, abandoned=cluster.abandoned, verifications=cluster.verifications)
-        return list_not_in_snapshot(names, seen)
+    async with backend.open_engine(cluster) as engine:
+        observation = await engine.observe(
+            backups=True, abandoned=cluster.abandoned, verifications=cluster.verifications
+        )
+        return list_not_in_snapshot(names, observation)
 
 
 async def rebuild_indices(ctx: JobContext, job: Job) -> None:
     """Rebuild the indices of a REINDEX job. May run twice: a finished index no longer exists under its old name."""
-    await _rebuild(ctx, job, job.rebuilds, lambda progress: ctx.journal.job_progress(job.id, progress))
+    await _run_rebuilds(ctx, job, job.rebuilds, lambda progress: ctx.journal.record_job_progress(job.id, progress))
 
 
-async def old_indices(ctx: JobContext, job: Job) -> Wait | None:
+async def rebuild_incompatible_indices(ctx: JobContext, job: Job) -> Wait | None:
     """Rebuild the indices that the next hop cannot open, if the job allows it and nothing else blocks the hop.
 
     Checks first: whether the rebuild has already started. If so, the rules are skipped, because a half-built index
     makes some of them block.
     """
-    if not job.request.reindex or (image := ctx.next_image(job)) is None:
+    if not job.request.reindex or (image := ctx.find_next_image(job)) is None:
         return None
-    rebuilds = job.rebuilds or await _only_obstacles(ctx, job, image)
+    rebuilds = job.rebuilds or await _find_required_rebuilds(ctx, job, image)
     if not rebuilds:
         return None
-    if not await ctx.journal.job_rebuilds(job.id, rebuilds):
+    if not await ctx.journal.record_job_rebuilds(job.id, rebuilds):
         raise AbortedError("an operator aborted the job")
 
-    async def report(progress: Mapping[str, object]) -> None:
+    async def report_progress(progress: Mapping[str, object]) -> None:
         reason = f"indices to be rebuilt, because {image.reference} cannot open the old ones: {progress['stage']}"
-        await ctx.journal.job_waits(job.id, Wait(WaitKind.OTHER, reason))
+        await ctx.journal.record_job_wait(job.id, Wait(WaitKind.OTHER, reason))
 
     waits = None
     try:
-        await _rebuild(ctx, job, rebuilds, report)
+        await _run_rebuilds(ctx, job, rebuilds, report_progress)
     except (FencedError, StoreError, AbortedError):
         raise
     except ShardliftError as error:
-        reason = f"Shardlift could not rebuild indices for {image.reference}: " + with_remedy(error)
-        waits = ctx.blocked(image, reason, AFTER_FAILURE_S)
-        await give_up_rebuilds(ctx, job)
-    if not await ctx.journal.job_rebuilds(job.id, ()):
+        reason = f"Shardlift could not rebuild indices for {image.reference}: " + format_error_with_remedy(error)
+        waits = ctx.make_blocked_status(image, reason, LONG_RETRY_DELAY_S)
+        await cancel_rebuilds(ctx, job)
+    if not await ctx.journal.record_job_rebuilds(job.id, ()):
         raise AbortedError("an operator aborted the job")
     return waits
 
 
-async def give_up_rebuilds(ctx: JobContext, job: Job) -> None:
+async def cancel_rebuilds(ctx: JobContext, job: Job) -> None:
     """Re-enable writes on each index whose rebuild the job left unfinished. Raises if the cluster refuses."""
-    now = await ctx.jobs.get(job.id)
-    if now is None or not now.rebuilds:
+    current = await ctx.jobs.get(job.id)
+    if current is None or not current.rebuilds:
         return
     backend, clock = ctx.admission.backend, ctx.admission.clock
-    async with backend.engine(ctx.cluster) as engine:
-        work = Reindexing(engine, backend.clock(ctx.cluster, clock), ctx.journal.lease.check, lambda _done, _all: None)
-        for one in now.rebuilds:
-            await work.give_up(one)
+    async with backend.open_engine(ctx.cluster) as engine:
+        rebuilder = Reindexer(
+            engine, backend.get_clock(ctx.cluster, clock), ctx.journal.lease.check, lambda _done, _all: None
+        )
+        for rebuild in current.rebuilds:
+            await rebuilder.cancel_rebuild(rebuild)
 
 
-async def _only_obstacles(ctx: JobContext, job: Job, image: Image) -> tuple[Rebuild, ...]:
+async def _find_required_rebuilds(ctx: JobContext, job: Job, image: Image) -> tuple[Rebuild, ...]:
     """Return the indices to rebuild if they are the only thing that blocks the hop.
 
     Otherwise return none, and let a later stage report the reason.
     """
     backend = ctx.admission.backend
-    intent = upgrade_intent(ctx.cluster, job.request, snapshot_first=job.request.snapshot)  # it can be taken later
+    intent = build_upgrade_intent(
+        ctx.cluster, job.request, snapshot_first=job.request.snapshot
+    )  # it can be taken later
     try:
-        report, _ = await check_before_hosts(backend, ctx.admission.clock, ctx.cluster, image, intent)
+        report, _ = await check_cluster_rules(backend, ctx.admission.clock, ctx.cluster, image, intent)
         if {one.rule for one in report.blocking} == {"index_compatible"}:
             return (await find_old_indices(backend, ctx.cluster, image)).rebuilds
     except (RefusedError, EngineError) as error:
@@ -130,26 +144,26 @@ async def _only_obstacles(ctx: JobContext, job: Job, image: Image) -> tuple[Rebu
     return ()
 
 
-async def _rebuild(
+async def _run_rebuilds(
     ctx: JobContext, job: Job, rebuilds: Sequence[Rebuild], report: Callable[[Mapping[str, object]], Awaitable[None]]
 ) -> None:
     """Rebuild the indices one at a time, continuing after a failure and raising the error at the end."""
     backend, lease = ctx.admission.backend, ctx.journal.lease
     progress: dict[str, object] = {}
-    said: dict[str, object] = {}
+    reported: dict[str, object] = {}
     failures: list[ShardliftError] = []
 
-    async def work() -> None:
-        async with backend.engine(ctx.cluster) as engine:
-            clock = backend.clock(ctx.cluster, ctx.admission.clock)
-            reindexing = Reindexing(
+    async def rebuild_all() -> None:
+        async with backend.open_engine(ctx.cluster) as engine:
+            clock = backend.get_clock(ctx.cluster, ctx.admission.clock)
+            rebuilder = Reindexer(
                 engine, clock, lease.check, lambda done, of: progress.update(done_documents=done, total_documents=of)
             )
             for number, one in enumerate(rebuilds, 1):
                 stage = f"rebuilding {one.index}, {number} of {len(rebuilds)}"
                 progress.update(stage=stage, done_documents=None, total_documents=None)
                 try:
-                    await reindexing.rebuild(one)
+                    await rebuilder.rebuild_index(one)
                 except ShardliftError as error:
                     lease.check()
                     _log.warning("index not rebuilt", cluster=ctx.cluster.name, index=one.index, error=error.message)
@@ -157,13 +171,13 @@ async def _rebuild(
                     if isinstance(error, EngineError) and error.status is None:
                         break  # no node is responding
 
-    async def tick() -> None:
-        await ctx.unless_aborted(job)
-        if (now := dict(progress)) != said:
-            await report(now)
-            said.update(now)
+    async def update_progress() -> None:
+        await ctx.raise_if_aborted(job)
+        if (current := dict(progress)) != reported:
+            await report(current)
+            reported.update(current)
 
-    await supervised(work(), tick)
+    await run_supervised(rebuild_all(), update_progress)
     if failures:
         more = f"; {len(failures) - 1} more failed" if len(failures) > 1 else ""
         raise ShardliftError(

@@ -10,12 +10,12 @@ from dataclasses import dataclass
 
 from shardlift.engine.protocol import Engine, ProbeError
 from shardlift.errors import BusyError, EngineError, RefusedError
-from shardlift.execution.downtime.repositories import verify_repositories, writable_locations
+from shardlift.execution.downtime.repositories import fetch_writable_locations, verify_repositories
 from shardlift.execution.undo_log import REPOSITORY, UndoLog
-from shardlift.model.abandoned_history import Definition, locate
-from shardlift.store.way_back import WayBackJournal
-from shardlift.text.printed import named
-from shardlift.text.readable import some
+from shardlift.model.abandoned_history import Definition, get_repository_location
+from shardlift.store.recovery_journal import RecoveryJournal
+from shardlift.text.formatting import format_names
+from shardlift.text.quoting import quote_name
 
 _PATH_SETTING = {"fs": "location", "hdfs": "path", "s3": "base_path", "gcs": "base_path", "azure": "base_path"}
 
@@ -32,41 +32,44 @@ class Rotation:
     archive: str
 
 
-async def rotate_repositories(engine: Engine, journal: WayBackJournal) -> tuple[Rotation, ...]:
+async def rotate_repositories(engine: Engine, journal: RecoveryJournal) -> tuple[Rotation, ...]:
     """Move each repository affected by a rollback to an empty location. Safe to repeat.
 
     If one cannot be rotated, RefusedError is raised after the others are done.
     """
-    if not (histories := await journal.abandoned()):
+    if not (histories := await journal.load_abandoned_history()):
         return ()
     history = histories[-1]
     undo_log = UndoLog(journal, engine, history.task_id)
-    await undo_log.restore(kind=REPOSITORY)  # finishes an interrupted rotation
+    await undo_log.revert_changes(kind=REPOSITORY)  # finishes an interrupted rotation
     affected = await verify_repositories(engine, journal)
-    if affected and await engine.snapshot_runs():
+    if affected and await engine.is_snapshot_running():
         raise BusyError("a snapshot is running", remedy="wait for it to finish, then try again")
-    definitions, rotated, refused = await engine.repository_definitions(), [], []
+    definitions, rotated, refused = await engine.fetch_repository_definitions(), [], []
     for name in affected:
         old = definitions[name]
         if obstacle := await _find_obstacle(engine, name, old):
-            refused.append(f"repository {named(name)} cannot be rotated: {obstacle}")
+            refused.append(f"repository {quote_name(name)} cannot be rotated: {obstacle}")
             continue
         key = _PATH_SETTING[str(old["type"])]
-        new, archive = _in_subdirectory(old, key, history.directory), f"{name}-before-{history.task_id[:8]}"
+        new, archive = _append_subdirectory(old, key, history.directory), f"{name}-before-{history.task_id[:8]}"
         journal.lease.check()
         try:
-            await engine.register_again(archive, _with_setting(old, "readonly", "true"))
+            await engine.reregister_repository(archive, _copy_with_setting(old, "readonly", "true"))
         except ProbeError as error:
-            refused.append(f"repository {named(name)} cannot be rotated: {error.message}")
+            refused.append(f"repository {quote_name(name)} cannot be rotated: {error.message}")
             continue
-        problems = await undo_log.register_again({name: new})
-        if problems or (await writable_locations(engine)).get(name) != locate(new):
+        problems = await undo_log.reregister_repositories({name: new})
+        if problems or (await fetch_writable_locations(engine)).get(name) != get_repository_location(new):
             remedy = "; ".join(problems) or "try again when no snapshot, restore or deletion is using it"
-            raise EngineError(f"repository {named(name)} could not be registered at {locate(new)}", remedy=remedy)
-        rotated.append(Rotation(name, locate(new), archive))
+            raise EngineError(
+                f"repository {quote_name(name)} could not be registered at {get_repository_location(new)}",
+                remedy=remedy,
+            )
+        rotated.append(Rotation(name, get_repository_location(new), archive))
     if refused:
         raise RefusedError(
-            "; ".join([*refused, *(f"repository {named(one.repository)} was rotated" for one in rotated)]),
+            "; ".join([*refused, *(f"repository {quote_name(one.repository)} was rotated" for one in rotated)]),
             remedy=f"register a new repository whose path ends in {history.directory}, and use it for new snapshots "
             "(`shardlift docs snapshots`)",
         )
@@ -75,18 +78,22 @@ async def rotate_repositories(engine: Engine, journal: WayBackJournal) -> tuple[
 
 async def _find_obstacle(engine: Engine, name: str, definition: Definition) -> str:
     if definition["type"] not in _PATH_SETTING:
-        return f"the type {named(definition['type'])} is not supported"
+        return f"the type {quote_name(definition['type'])} is not supported"
     try:
-        snapshots = await engine.snapshots(name, ())
+        snapshots = await engine.list_snapshots(name, ())
     except EngineError as error:
         return error.message
-    mounted = [named(mount.index) for mount in await engine.mounts() if any(map(mount.needs, snapshots))]
-    return f"searchable snapshots are mounted from it: {some(mounted)}" if mounted else ""
+    mounted = [
+        quote_name(mount.index)
+        for mount in await engine.list_mounted_indices()
+        if any(map(mount.is_backed_by, snapshots))
+    ]
+    return f"searchable snapshots are mounted from it: {format_names(mounted)}" if mounted else ""
 
 
-def _in_subdirectory(definition: Definition, key: str, directory: str) -> Definition:
-    return _with_setting(definition, key, posixpath.join(definition.get("settings", {}).get(key, ""), directory))
+def _append_subdirectory(definition: Definition, key: str, directory: str) -> Definition:
+    return _copy_with_setting(definition, key, posixpath.join(definition.get("settings", {}).get(key, ""), directory))
 
 
-def _with_setting(definition: Definition, key: str, value: str) -> Definition:
+def _copy_with_setting(definition: Definition, key: str, value: str) -> Definition:
     return {**definition, "settings": {**definition.get("settings", {}), key: value}}

@@ -11,8 +11,8 @@ from dataclasses import dataclass, replace
 
 from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError
-from shardlift.execution.downtime.repositories import writable_locations
-from shardlift.model import Cluster, SnapshotSeen
+from shardlift.execution.downtime.repositories import fetch_writable_locations
+from shardlift.model import Cluster, ObservedSnapshot
 from shardlift.model.snapshot import VerificationResult
 from shardlift.model.verification import Verifications
 from shardlift.store.snapshots import SnapshotStore
@@ -35,10 +35,10 @@ class RepositoryVerifier:
     async def verify(self, repository: str, location: str) -> VerificationResult:
         """Verify a writable repository and return the recorded result. A failure stays until a later run passes."""
         result = VerificationResult(location, self.clock.now())
-        snapshots: tuple[SnapshotSeen, ...] = ()
+        snapshots: tuple[ObservedSnapshot, ...] = ()
         try:
             async with active_timeout(_TIMEOUT_S):
-                snapshots = await self.engine.snapshots(repository, ())
+                snapshots = await self.engine.list_snapshots(repository, ())
                 if await self.engine.verify_repository(repository):
                     # It also fails if a node leaves the cluster at that moment.
                     await self.clock.sleep(_RETRY_DELAY_S)
@@ -56,8 +56,8 @@ class RepositoryVerifier:
         """Verify all writable repositories in parallel. Return the cluster's records."""
         try:
             async with active_timeout(_TIMEOUT_S):
-                locations = await writable_locations(self.engine)
+                locations = await fetch_writable_locations(self.engine)
         except (EngineError, TimeoutError):  # the rules report an unreachable cluster and unreadable repositories
             return self.cluster.verifications
         await asyncio.gather(*(self.verify(name, location) for name, location in locations.items()))
-        return await self.store.verifications(self.cluster.id)
+        return await self.store.load_verifications(self.cluster.id)

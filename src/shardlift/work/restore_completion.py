@@ -13,24 +13,31 @@ from http import HTTPStatus
 
 from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError
-from shardlift.model import Cluster, EngineKind, NodeSeen, Version
-from shardlift.model.cluster_objects import ClusterObjects, ObjectKind, kind_label
-from shardlift.model.restore import NO_INDICES, Contents, Missing, ObjectName, RestoreReport, Suspension
-from shardlift.planning.restore import RestorePlan
-from shardlift.planning.restoring import remedies
-from shardlift.planning.restoring.aliases import plan_aliases
-from shardlift.planning.restoring.dependencies import (
-    Key,
-    absent_objects,
-    creation_body,
-    in_creation_order,
-    missing_dependencies,
-    streams_without_template,
+from shardlift.model import Cluster, EngineKind, ObservedNode, Version
+from shardlift.model.cluster_objects import ClusterObjects, ObjectKind, format_object_kind
+from shardlift.model.restore import (
+    NO_INDICES,
+    MissingDependency,
+    ObjectName,
+    RestoreReport,
+    SnapshotContents,
+    Suspension,
 )
-from shardlift.planning.restoring.lifecycle import ILM_POLICY, ISM_OFF, Assignment, find_assignments
-from shardlift.planning.restoring.selection import SYSTEM
+from shardlift.planning.restore import remedies
+from shardlift.planning.restore.aliases import plan_aliases
+from shardlift.planning.restore.dependencies import (
+    Key,
+    build_creation_body,
+    find_missing_dependencies,
+    list_missing_objects,
+    list_streams_without_template,
+    sort_by_creation_order,
+)
+from shardlift.planning.restore.lifecycle import ILM_POLICY, ISM_OFF, PolicyAssignment, find_policy_assignments
+from shardlift.planning.restore.plan import RestorePlan
+from shardlift.planning.restore.selection import SYSTEM_PREFIXES
 from shardlift.store.leases import Lease
-from shardlift.text.printed import command, named
+from shardlift.text.quoting import command, quote_name
 from shardlift.text.remedy import advise
 
 _POLICIES = (ObjectKind.ILM_POLICY, ObjectKind.ISM_POLICY)
@@ -40,7 +47,7 @@ Names = Mapping[str, str]  # maps old names to new names
 
 
 @dataclass
-class Completion:
+class RestoreFinisher:
     """Recreates the policies, templates, pipelines, scripts and aliases that restored indices need.
 
     `saved`: the objects saved with the snapshot; None if Shardlift did not take it.
@@ -53,13 +60,15 @@ class Completion:
     target: Cluster
     snapshot: str
     saved: ClusterObjects | None
-    oldest: NodeSeen
+    oldest: ObservedNode
     elsewhere: bool = False
     _created: list[ObjectName] = field(default_factory=list)
-    _missing: list[Missing] = field(default_factory=list)
+    _missing: list[MissingDependency] = field(default_factory=list)
     _suspended: list[Suspension] = field(default_factory=list)
 
-    async def run(self, plan: RestorePlan, contents: Contents, now: datetime, *, everything: bool) -> RestoreReport:
+    async def run(
+        self, plan: RestorePlan, contents: SnapshotContents, now: datetime, *, everything: bool
+    ) -> RestoreReport:
         """Create the missing cluster objects, and return a report.
 
         `everything`: create all missing objects, not only those that the restored indices need.
@@ -68,95 +77,112 @@ class Completion:
         try:
             current = await self.engine.objects.read(self.oldest.engine)
             restored, fresh = (
-                await self._find_existing(contents, current)
+                await self._find_existing_indices(contents, current)
                 if everything and not plan.names
-                else _planned(plan, current)
+                else _get_restored_names(plan, current)
             )
         except EngineError as error:
             unchecked = f"cannot check templates, pipelines, policies and aliases: {error.message}"
-            return RestoreReport(warnings=(advise("{}. Run `{}`", unchecked, self._resume_command()),))
-        assignments = [*find_assignments(fresh, saved, current, int(now.timestamp() * 1000))]
-        unsafe = {(one.kind, one.policy) for one in assignments if one.deletes and not await self._suspend(one)}
-        needed, absent = missing_dependencies(restored, saved, current), absent_objects(saved, current)
-        known = {one.key for one in needed if one.name in saved.of_kind(one.kind)}
-        for key in (wanted := in_creation_order([*known, *(absent if everything else ())])):
-            await self._create(key, saved, current, would_delete=key in unsafe)
+            return RestoreReport(warnings=(advise("{}. Run `{}`", unchecked, self._format_resume_command()),))
+        assignments = [*find_policy_assignments(fresh, saved, current, int(now.timestamp() * 1000))]
+        unsafe = {(one.kind, one.policy) for one in assignments if one.deletes and not await self._suspend_policy(one)}
+        needed, absent = find_missing_dependencies(restored, saved, current), list_missing_objects(saved, current)
+        known = {one.key for one in needed if one.name in saved.get_definitions(one.kind)}
+        for key in (wanted := sort_by_creation_order([*known, *(absent if everything else ())])):
+            await self._create_object(key, saved, current, would_delete=key in unsafe)
         failed = {(one.kind, one.name) for one in self._missing}
         for one in assignments:
             if not (one.attached or one.deletes or (one.kind, one.policy) in failed):
-                await self._attach(one)
-        self._missing += [remedies.unknown_object(one) for one in needed if one.key not in known and not one.optional]
-        self._missing += map(remedies.no_stream_template, streams_without_template(restored.values(), saved, current))
+                await self._attach_policy(one)
         self._missing += [
-            remedies.detached(index, stream, self.oldest.engine) for index, stream in plan.detached.items()
+            remedies.report_unknown_object(one) for one in needed if one.key not in known and not one.optional
+        ]
+        self._missing += map(
+            remedies.report_missing_stream_template, list_streams_without_template(restored.values(), saved, current)
+        )
+        self._missing += [
+            remedies.report_detached_index(index, stream, self.oldest.engine) for index, stream in plan.detached.items()
         ]
         await self._add_aliases([old for old, new in restored.items() if old == new], saved, current)
         return RestoreReport(
             created=tuple(self._created),
             missing=tuple(self._missing),
-            not_needed=tuple(ObjectName(*key) for key in in_creation_order({*absent} - {*wanted})),
+            not_needed=tuple(ObjectName(*key) for key in sort_by_creation_order({*absent} - {*wanted})),
             suspended=tuple(self._suspended),
-            warnings=tuple(self._warnings(plan, saved, current)),
+            warnings=tuple(self._collect_warnings(plan, saved, current)),
         )
 
-    async def _find_existing(self, contents: Contents, current: ClusterObjects) -> tuple[Names, Names]:
+    async def _find_existing_indices(self, contents: SnapshotContents, current: ClusterObjects) -> tuple[Names, Names]:
         """Return the snapshot's indices and data streams that the target already has.
 
-        This replaces `_planned` for a restore without indices, and returns the same structure.
+        This replaces `_get_restored_names` for a restore without indices, and returns the same structure.
         """
         existing = {*contents.indices, *contents.data_streams} & {*current.indices, *current.data_streams}
         backing = {index for members in current.data_streams.values() for index in members}
-        own = {name: name for name in sorted(existing) if name in backing or not name.startswith(SYSTEM)}
-        seen = await self.engine.restores.seen()
+        own = {name: name for name in sorted(existing) if name in backing or not name.startswith(SYSTEM_PREFIXES)}
+        seen = await self.engine.restores.fetch_progress()
         return own, {one.index: one.index for one in seen.restored if one.snapshot == self.snapshot}
 
-    async def _suspend(self, one: Assignment) -> bool:
+    async def _suspend_policy(self, assignment: PolicyAssignment) -> bool:
         """Detach a lifecycle policy so that it cannot delete the restored index. Returns whether that succeeded."""
 
-        async def suspend() -> None:
-            if one.kind is ObjectKind.ILM_POLICY:
-                await self.engine.indices.put_settings(one.index, {ILM_POLICY: None})
-            elif one.attached:
-                await self.engine.indices.put_settings(one.index, ISM_OFF)
-                await self.engine.objects.set_ism_policy(one.index, None)
+        async def detach_policy() -> None:
+            if assignment.kind is ObjectKind.ILM_POLICY:
+                await self.engine.indices.put_settings(assignment.index, {ILM_POLICY: None})
+            elif assignment.attached:
+                await self.engine.indices.put_settings(assignment.index, ISM_OFF)
+                await self.engine.objects.set_ism_policy(assignment.index, None)
 
-        if error := await self._attempt(suspend()):
-            reason = f"the {kind_label(one.kind)} {named(one.policy)} is about to delete it: {error.message}"
+        if error := await self._try_change(detach_policy()):
+            reason = (
+                f"the {format_object_kind(assignment.kind)} {quote_name(assignment.policy)} is about to delete it: "
+                f"{error.message}"
+            )
             self._missing.insert(
-                0, Missing("lifecycle_suspension", one.index, reason, "immediately send " + one.suspend_request())
+                0,
+                MissingDependency(
+                    "lifecycle_suspension",
+                    assignment.index,
+                    reason,
+                    "immediately send " + assignment.format_suspend_request(),
+                ),
             )
             return False
-        self._suspended.append(Suspension(one.index, one.policy, one.resume_request()))
+        self._suspended.append(Suspension(assignment.index, assignment.policy, assignment.format_resume_request()))
         return True
 
-    async def _create(self, key: Key, saved: ClusterObjects, current: ClusterObjects, *, would_delete: bool) -> None:
+    async def _create_object(
+        self, key: Key, saved: ClusterObjects, current: ClusterObjects, *, would_delete: bool
+    ) -> None:
         kind, name = key
         if kind in _POLICIES and (would_delete or current.unreadable):
             # A policy runs with the permissions of its author, and these are probably too few.
             reason = "Shardlift's account does not appear to have permission to manage the policy's indices"
-            self._missing.append(Missing(kind, name, reason, self._remedy(HTTPStatus.FORBIDDEN)))
+            self._missing.append(MissingDependency(kind, name, reason, self._format_remedy(HTTPStatus.FORBIDDEN)))
             return
         typeless = self.oldest.engine is EngineKind.OPENSEARCH or self.oldest.version >= _FIRST_TYPELESS
-        body = creation_body(kind, saved.of_kind(kind)[name], typeless=typeless)
-        if error := await self._attempt(self.engine.objects.create(kind, name, body)):
-            self._missing.append(Missing(kind, name, error.message, self._remedy(error.status)))
+        body = build_creation_body(kind, saved.get_definitions(kind)[name], typeless=typeless)
+        if error := await self._try_change(self.engine.objects.create(kind, name, body)):
+            self._missing.append(MissingDependency(kind, name, error.message, self._format_remedy(error.status)))
         else:
             self._created.append(ObjectName(kind, name))
 
-    async def _attach(self, one: Assignment) -> None:
-        if error := await self._attempt(self.engine.objects.set_ism_policy(one.index, one.policy)):
-            self._missing.append(Missing("ism_assignment", one.index, error.message, one.resume_request()))
+    async def _attach_policy(self, assignment: PolicyAssignment) -> None:
+        if error := await self._try_change(self.engine.objects.set_ism_policy(assignment.index, assignment.policy)):
+            self._missing.append(
+                MissingDependency("ism_assignment", assignment.index, error.message, assignment.format_resume_request())
+            )
 
     async def _add_aliases(self, owners: list[str], saved: ClusterObjects, current: ClusterObjects) -> None:
         for change in plan_aliases(owners, saved, current):
-            if isinstance(change, Missing):
+            if isinstance(change, MissingDependency):
                 self._missing.append(change)
-            elif error := await self._attempt(self.engine.objects.update_aliases(change.actions)):
-                self._missing.append(Missing("alias", change.alias, error.message, change.as_request()))
+            elif error := await self._try_change(self.engine.objects.update_aliases(change.actions)):
+                self._missing.append(MissingDependency("alias", change.alias, error.message, change.as_request()))
             else:
                 self._created.append(ObjectName("alias", change.alias))
 
-    async def _attempt(self, change: Awaitable[None]) -> EngineError | None:
+    async def _try_change(self, change: Awaitable[None]) -> EngineError | None:
         self.lease.check()
         try:
             await change
@@ -164,33 +190,33 @@ class Completion:
             return error
         return None
 
-    def _warnings(self, plan: RestorePlan, saved: ClusterObjects, current: ClusterObjects) -> list[str]:
+    def _collect_warnings(self, plan: RestorePlan, saved: ClusterObjects, current: ClusterObjects) -> list[str]:
         found = []
         if self.saved is None and not plan.global_state:
-            found.append(remedies.foreign_snapshot(plan))
-        if self.elsewhere and (files := remedies.analysis_files(plan.indices.values(), current)):
+            found.append(remedies.warn_about_external_snapshot(plan))
+        if self.elsewhere and (files := remedies.warn_about_analysis_files(plan.indices.values(), current)):
             found.append(files)
         # Aliases report their own problems.
         if skipped := [one for one in saved.unreadable if "ISM" in one]:
             found.append(f"Shardlift's account could not read the {' and '.join(skipped)} when it took this snapshot")
         if any("ISM" in one for one in current.unreadable):
-            remedy = "if ISM's own index is available, " + self._remedy(HTTPStatus.FORBIDDEN)
+            remedy = "if ISM's own index is available, " + self._format_remedy(HTTPStatus.FORBIDDEN)
             found.append("cannot check whether ISM will delete the restored indices; " + remedy)
         return found
 
-    def _remedy(self, status: int | None) -> str:
+    def _format_remedy(self, status: int | None) -> str:
         first = "fix the cause"
         if status == HTTPStatus.FORBIDDEN:
             first = advise(
                 "add the role shardlift_restore from `shardlift cluster role {} --upgrade`", self.oldest.engine
             )
-        return advise("{}, then run `{}`", first, self._resume_command())
+        return advise("{}, then run `{}`", first, self._format_resume_command())
 
-    def _resume_command(self) -> str:
+    def _format_resume_command(self) -> str:
         return command("shardlift snapshot restore {} {} --indices {}", self.target.name, self.snapshot, NO_INDICES)
 
 
-def _planned(plan: RestorePlan, current: ClusterObjects) -> tuple[Names, Names]:
+def _get_restored_names(plan: RestorePlan, current: ClusterObjects) -> tuple[Names, Names]:
     """Return the indices and data streams to complete, and the indices whose documents come from the snapshot."""
     indices = {old: plan.indices[old] for old in plan.names if old in plan.indices}
     new_names = {*indices.values()}

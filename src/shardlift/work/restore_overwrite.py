@@ -10,24 +10,24 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from http import HTTPStatus
 
-from shardlift.access.rights import Right, require
+from shardlift.access.permissions import Permission, require_permission
 from shardlift.engine.protocol import Engine
 from shardlift.errors import BusyError, EngineError, RefusedError, ShardliftError, UsageError
 from shardlift.model import Cluster, Snapshot, SnapshotState
-from shardlift.model.restore import Contents, NameKind
+from shardlift.model.restore import NameKind, SnapshotContents
 from shardlift.model.snapshot import VerificationStatus
-from shardlift.planning.restore import RestorePlan, describe_overwrite
-from shardlift.planning.restoring.safety_snapshot import is_shard_unreadable, list_unsaved, warn_about_unassigned
-from shardlift.planning.restoring.selection import AUDIT_LOG, SECURITY_FEATURE, SYSTEM
+from shardlift.planning.restore.plan import RestorePlan, describe_overwrite
+from shardlift.planning.restore.safety_snapshot import is_shard_unreadable, list_unsaved_indices, warn_about_unassigned
+from shardlift.planning.restore.selection import AUDIT_LOG, SECURITY_FEATURE, SYSTEM_PREFIXES
 from shardlift.store.leases import Lease
-from shardlift.store.snapshots import Note
+from shardlift.store.snapshots import SnapshotNote
 from shardlift.system.clock import Clock
 from shardlift.system.deadlines import Deadline
-from shardlift.text.printed import command, named, request
-from shardlift.text.readable import some
+from shardlift.text.formatting import format_names
+from shardlift.text.quoting import command, quote_name, request
 from shardlift.text.remedy import advise
-from shardlift.work.admission import Patience
-from shardlift.work.snapshots import NoRepositoryError, Snapshots, own_snapshot
+from shardlift.work.admission import RequestDeadline
+from shardlift.work.snapshots import NoRepositoryError, SnapshotService, fetch_cluster_snapshot
 
 _POLL_S = 0.5
 _LOGIN_TIMEOUT_S = 60.0
@@ -45,7 +45,7 @@ def list_safety_warnings(snapshot: Snapshot | None) -> tuple[str, ...]:
 
 
 @dataclass(frozen=True, slots=True)
-class SafetyResult:
+class SafetySnapshotResult:
     """The result of taking a safety snapshot.
 
     `snapshot`: None if none was taken.
@@ -57,13 +57,13 @@ class SafetyResult:
 
 
 @dataclass(frozen=True)
-class Overwrite:
+class OverwriteGuard:
     """Protects the data that a restore is about to replace.
 
     `taken` and `streams`: the names in use and the data streams on the target before the restore.
     """
 
-    snapshots: Snapshots
+    snapshots: SnapshotService
     clock: Clock
     engine: Engine
     lease: Lease
@@ -72,48 +72,52 @@ class Overwrite:
     taken: Mapping[str, NameKind]
     streams: Mapping[str, Sequence[str]]
 
-    async def prepare(self, confirm: str, patience: Patience | None, warnings: Sequence[str]) -> SafetyResult:
+    async def prepare(
+        self, confirm: str, patience: RequestDeadline | None, warnings: Sequence[str]
+    ) -> SafetySnapshotResult:
         """Check the confirmation, then take a snapshot of the data that will be replaced.
 
         `warnings` concern the snapshot to restore, and are shown to the operator before confirming.
         """
-        if not self.plan.overwrites:
-            return SafetyResult()
-        require(Right.OVERWRITE)
+        if not self.plan.is_destructive:
+            return SafetySnapshotResult()
+        require_permission(Permission.OVERWRITE)
         if confirm != self.target.name:
-            if failure := await self.snapshots.find_failure(self.target):
+            if failure := await self.snapshots.find_verification_error(self.target):
                 warnings = (*warnings, f"{_UNRELIABLE}: {failure}")
-            warnings = (*warnings, *warn_about_unassigned(self.plan.replaced, await self.engine.shards()))
+            warnings = (*warnings, *warn_about_unassigned(self.plan.replaced, await self.engine.fetch_shards()))
             raise UsageError(
                 ". Warning: ".join((describe_overwrite(self.plan, self.target.name), *warnings)),
                 field="confirm",
                 value=confirm or None,
                 remedy=f'send "confirm": "{self.target.name}"',
             )
-        if not (indices := await self._readable_indices()) and not self.plan.feature_states:
-            return SafetyResult(unsaved=self.plan.replaced)
+        if not (indices := await self._select_snapshot_indices()) and not self.plan.feature_states:
+            return SafetySnapshotResult(unsaved=self.plan.replaced)
         name = f"before-restore-{self.clock.now():%Y%m%d-%H%M%S}-{secrets.token_hex(2)}"
         try:
-            note = Note("Taken before a restore replaced these indices or the global state")
+            note = SnapshotNote("Taken before a restore replaced these indices or the global state")
             snapshot = await self.snapshots.create_partial(self.lease, self.target, name, note, indices)
         except NoRepositoryError as error:
             if self._is_new_cluster():
-                return SafetyResult()
+                return SafetySnapshotResult()
             raise RefusedError(f"cannot take the safety snapshot: {error.message}", remedy=error.remedy) from None
         except EngineError as error:
-            raise self._refusal("take the safety snapshot", error) from None
-        return SafetyResult(snapshot, list_unsaved(self.plan.replaced, await self._wait_for(name, patience)))
+            raise self._translate_engine_error("take the safety snapshot", error) from None
+        return SafetySnapshotResult(
+            snapshot, list_unsaved_indices(self.plan.replaced, await self._wait_for_snapshot(name, patience))
+        )
 
-    async def _readable_indices(self) -> list[str]:
+    async def _select_snapshot_indices(self) -> list[str]:
         """Return the indices for the safety snapshot.
 
         On Elasticsearch 6.8, a snapshot never ends if none of its indices has a primary. Older releases also do not
         list a snapshot without indices, so one of the global state gets the index with the fewest shards.
         """
-        copies = await self.engine.shards()
+        copies = await self.engine.fetch_shards()
         if closed := sorted({*self.plan.replaced} - {copy.index for copy in copies}):
             raise RefusedError(
-                f"this version cannot take a safety snapshot of the closed index {named(closed[0])}",
+                f"this version cannot take a safety snapshot of the closed index {quote_name(closed[0])}",
                 remedy=advise("open it first: {}", request("POST {}/_open", closed[0])),
             )
         primaries = Counter(copy.index for copy in copies if copy.primary and copy.node is not None)
@@ -123,29 +127,32 @@ class Overwrite:
         return sorted((one for one in primaries if not one.startswith(".")), key=primaries.__getitem__)[:1]
 
     @asynccontextmanager
-    async def closed(self) -> AsyncIterator[None]:
+    async def close_replaced_indices(self) -> AsyncIterator[None]:
         """Close the indices to replace. Reopen them after an error."""
         closed: list[str] = []
         try:
             for index in (one for one in self.plan.replaced if self.taken[one] is NameKind.INDEX):
-                await self._close(index, closed)
+                await self._close_index(index, closed)
             yield
         except ShardliftError as error:
-            if stuck := [index for index in closed if not await self._reopen(index)]:
-                error.remedy = f"{some([*map(named, stuck)])} may still be closed: {request('POST {}/_open', stuck[0])}"
+            if stuck := [index for index in closed if not await self._reopen_index(index)]:
+                error.remedy = (
+                    f"{format_names([*map(quote_name, stuck)])} may still be closed: "
+                    f"{request('POST {}/_open', stuck[0])}"
+                )
             raise
 
-    async def wait_for_login(self) -> None:
+    async def wait_for_security_index(self) -> None:
         """Wait up to a minute for the security index to be restored, because native users are rejected until then."""
         deadline = Deadline(_LOGIN_TIMEOUT_S, self.clock.elapsed_s)
-        while SECURITY_FEATURE in self.plan.feature_states and not deadline.missed():
+        while SECURITY_FEATURE in self.plan.feature_states and not deadline.has_expired():
             with suppress(EngineError):
-                restored = (await self.engine.restores.seen()).restored
+                restored = (await self.engine.restores.fetch_progress()).restored
                 if not any(one.left for one in restored if one.index.startswith(".security")):
                     return
             await self.clock.sleep(_POLL_S)
 
-    async def _close(self, index: str, closed: list[str]) -> None:
+    async def _close_index(self, index: str, closed: list[str]) -> None:
         self.lease.check()
         try:
             for stream in (name for name, members in self.streams.items() if members[-1] == index):
@@ -155,22 +162,22 @@ class Overwrite:
         except EngineError as error:
             if not error.may_pass and index in closed:
                 closed.remove(index)
-            raise self._refusal(f"close {named(index)}", error) from None
+            raise self._translate_engine_error(f"close {quote_name(index)}", error) from None
 
-    async def _reopen(self, index: str) -> bool:
+    async def _reopen_index(self, index: str) -> bool:
         try:
             await self.engine.restores.set_closed(index, closed=False)
         except EngineError:
             return False
         return True
 
-    async def _wait_for(self, name: str, patience: Patience | None) -> Contents:
+    async def _wait_for_snapshot(self, name: str, patience: RequestDeadline | None) -> SnapshotContents:
         left_s = _SNAPSHOT_TIMEOUT_S if patience is None else patience.until - asyncio.get_running_loop().time()
         deadline = Deadline(left_s, self.clock.elapsed_s)
         listing = command("shardlift snapshot list {}", self.target.name)
-        repository, snapshot = await own_snapshot(self.target, self.engine, name)
+        repository, snapshot = await fetch_cluster_snapshot(self.target, self.engine, name)
         while snapshot.state is SnapshotState.RUNNING:
-            if deadline.missed():
+            if deadline.has_expired():
                 raise BusyError(
                     f"the safety snapshot {name} is still running, so nothing was replaced",
                     remedy=advise(
@@ -180,24 +187,25 @@ class Overwrite:
                     ),
                 )
             await self.clock.sleep(_POLL_S)
-            repository, snapshot = await own_snapshot(self.target, self.engine, name)
-        contents = await self.engine.restores.contents(repository, name)
+            repository, snapshot = await fetch_cluster_snapshot(self.target, self.engine, name)
+        contents = await self.engine.restores.fetch_contents(repository, name)
         problems = [one for one in contents.failures if not is_shard_unreadable(one)]
         if problems or (snapshot.state is SnapshotState.FAILED and not contents.failures):
             raise RefusedError(
-                f"the safety snapshot {name} failed, so nothing was replaced: {some(problems) or snapshot.state}",
+                f"the safety snapshot {name} failed, so nothing was replaced: "
+                f"{format_names(problems) or snapshot.state}",
                 remedy="fix the cause, and repeat the restore; or restore under new names with --rename 'restored-*'",
             )
         if patience is not None:
-            await patience.require_client()
-        return Contents(()) if snapshot.state is SnapshotState.FAILED else contents
+            await patience.require_client_connected()
+        return SnapshotContents(()) if snapshot.state is SnapshotState.FAILED else contents
 
     def _is_new_cluster(self) -> bool:
         """Return whether the target cluster has no user data. Such a cluster often has only a read-only repository."""
         names = [name for name, kind in self.taken.items() if kind is not NameKind.ALIAS]
-        return not self.plan.replaced and all(name.startswith((*SYSTEM, AUDIT_LOG)) for name in names)
+        return not self.plan.replaced and all(name.startswith((*SYSTEM_PREFIXES, AUDIT_LOG)) for name in names)
 
-    def _refusal(self, action: str, error: EngineError) -> ShardliftError:
+    def _translate_engine_error(self, action: str, error: EngineError) -> ShardliftError:
         if error.may_pass:
             return error
         return RefusedError(

@@ -14,47 +14,47 @@ from datetime import UTC, datetime
 from enum import StrEnum
 from http import HTTPStatus
 
-from shardlift.access.audit import note
-from shardlift.access.rights import Right, guarded, needs, require
+from shardlift.access.audit import set_audit_action
+from shardlift.access.permissions import Permission, deny_by_default, needs_permission, require_permission
 from shardlift.engine.protocol import Engine
-from shardlift.errors import BusyError, EngineError, NotFoundError, RefusedError, ShardliftError, wrong_value
-from shardlift.execution.backend import Backend
-from shardlift.model import Cluster, EngineKind, SnapshotSeen, SnapshotState, Version
-from shardlift.model.abandoned_history import locate, mark_unsafe
+from shardlift.errors import BusyError, EngineError, NotFoundError, RefusedError, ShardliftError, make_usage_error
+from shardlift.execution.backend import ClusterBackend
+from shardlift.model import Cluster, EngineKind, ObservedSnapshot, SnapshotState, Version
+from shardlift.model.abandoned_history import get_repository_location, mark_unsafe_snapshots
 from shardlift.model.cluster_objects import ClusterObjects
 from shardlift.model.restore import (
     NO_INDICES,
-    Contents,
     IndexRestore,
     NameKind,
     RestoreOptions,
-    RestoreOrder,
     RestoreReport,
+    RestoreSpec,
+    SnapshotContents,
 )
 from shardlift.model.snapshot import VerificationStatus
-from shardlift.model.values import WrongValueError, listed
-from shardlift.model.values.renaming import Renaming
-from shardlift.planning.restore import (
-    IncompleteError,
+from shardlift.model.values import InvalidValueError, parse_comma_list
+from shardlift.model.values.renaming import RenamePattern
+from shardlift.planning.restore.plan import (
+    IncompleteSnapshotError,
     RestoreContext,
     RestorePlan,
     plan_restore,
-    require_readable,
-    require_room,
+    require_compatible_snapshot,
+    require_restore_space,
 )
-from shardlift.planning.restoring.safety_snapshot import warn_about_unsaved
+from shardlift.planning.restore.safety_snapshot import warn_about_unsaved
 from shardlift.store.encryption import EncryptionError
-from shardlift.store.leases import Held, Lease
+from shardlift.store.leases import Lease, LeaseAcquirer
 from shardlift.store.snapshot_objects import SnapshotObjectStore
 from shardlift.store.store import Store
 from shardlift.system.clock import Clock
-from shardlift.text.printed import command, named
-from shardlift.text.readable import some
+from shardlift.text.formatting import format_names
+from shardlift.text.quoting import command, quote_name
 from shardlift.text.remedy import advise
-from shardlift.work.admission import Patience
-from shardlift.work.restore_completion import Completion
-from shardlift.work.restore_overwrite import Overwrite, list_safety_warnings
-from shardlift.work.snapshots import Snapshots, acting, check_indices, own_snapshot
+from shardlift.work.admission import RequestDeadline
+from shardlift.work.restore_completion import RestoreFinisher
+from shardlift.work.restore_overwrite import OverwriteGuard, list_safety_warnings
+from shardlift.work.snapshots import SnapshotService, fetch_cluster_snapshot, lock_cluster, validate_index_patterns
 
 _FIRST_FEATURES_ONLY = Version(8, 0, 0)
 
@@ -68,7 +68,7 @@ class RestoreStatus(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Begun:
+class StartedRestore:
     """A restore that the engine has accepted. `safety_snapshot` contains the replaced data, except for `unsaved`."""
 
     snapshot: str
@@ -86,7 +86,7 @@ class Begun:
 
 
 @dataclass(frozen=True, slots=True)
-class Standing:
+class SnapshotRestoreState:
     """The progress of the indices that a cluster has restored, or is restoring, from one snapshot."""
 
     snapshot: str
@@ -106,59 +106,61 @@ class Standing:
 
 
 @dataclass(frozen=True, slots=True)
-class Standings:
+class RestoreOverview:
     """All restores into a cluster.
 
     `restores`: unfinished ones first, then newest first.
     `indices`: all indices of the cluster.
     """
 
-    restores: tuple[Standing, ...]
+    restores: tuple[SnapshotRestoreState, ...]
     indices: tuple[str, ...]
 
 
-@guarded
-class Restores:
+@deny_by_default
+class RestoreService:
     """Starts and monitors snapshot restores on any cluster. `held` acquires a cluster's lease."""
 
     def __init__(
         self,
         store: Store,
         objects: SnapshotObjectStore,
-        snapshots: Snapshots,
-        backend: Backend,
+        snapshots: SnapshotService,
+        backend: ClusterBackend,
         clock: Clock,
         *,
-        held: Held,
+        held: LeaseAcquirer,
     ) -> None:
         self._store = store
         self._objects = objects
         self._snapshots = snapshots
         self._clock = clock
         self._backend = backend
-        self._held = held
+        self._hold_lease = held
 
-    @needs(Right.READ)
-    async def standings(self, cluster: Cluster) -> Standings:
+    @needs_permission(Permission.READ)
+    async def list_restores(self, cluster: Cluster) -> RestoreOverview:
         """Return the status of all restores into the cluster, whoever started them. Raises EngineError."""
-        async with self._backend.engine(cluster) as engine:
-            seen = await engine.restores.seen()
+        async with self._backend.open_engine(cluster) as engine:
+            seen = await engine.restores.fetch_progress()
             failed = any(one.node_id for one in seen.restored)
-            nodes = {node.id: node.name for node in await engine.nodes()} if failed else {}
-        return Standings(_by_snapshot(_explained(one, nodes) for one in seen.restored), seen.indices)
+            nodes = {node.id: node.name for node in await engine.fetch_nodes()} if failed else {}
+        return RestoreOverview(
+            _group_by_snapshot(_add_failure_details(one, nodes) for one in seen.restored), seen.indices
+        )
 
-    @needs(Right.TAKE_SNAPSHOTS)
-    async def begin(
+    @needs_permission(Permission.TAKE_SNAPSHOTS)
+    async def start_restore(
         self,
         source: Cluster,
         ref: str,
         *,
         into: str = "",
         indices: str = "",
-        renaming: Renaming,
+        renaming: RenamePattern,
         options: RestoreOptions | None = None,
-        patience: Patience | None = None,
-    ) -> Begun:
+        patience: RequestDeadline | None = None,
+    ) -> StartedRestore:
         """Start restoring a snapshot, given by ID or name, without waiting for its shards to be copied.
 
         `into`: a different cluster of the project.
@@ -168,23 +170,28 @@ class Restores:
         Raises UsageError, NotFoundError, BusyError while a task runs on the target, NotPermittedError, RefusedError and
         EngineError.
         """
-        note("snapshot.restore", project_id=source.project_id, cluster_id=source.id)
-        options, indices = options or RestoreOptions(), ",".join(listed(indices))
+        set_audit_action("snapshot.restore", project_id=source.project_id, cluster_id=source.id)
+        options, indices = options or RestoreOptions(), ",".join(parse_comma_list(indices))
         if options.replace or options.global_state or options.feature_states:
-            require(Right.OVERWRITE)
-        check_indices(indices)
-        target = await self._store.cluster(into, source.project_id) if into else source
-        note("snapshot.restore", cluster_id=target.id)
-        repository, snapshot = await self._find(source, target, ref)
-        note("snapshot.restore", subject=snapshot.name if target.id == source.id else f"{source.name}/{snapshot.name}")
+            require_permission(Permission.OVERWRITE)
+        validate_index_patterns(indices)
+        target = await self._store.load_cluster(into, source.project_id) if into else source
+        set_audit_action("snapshot.restore", cluster_id=target.id)
+        repository, snapshot = await self._fetch_source_snapshot(source, target, ref)
+        set_audit_action(
+            "snapshot.restore", subject=snapshot.name if target.id == source.id else f"{source.name}/{snapshot.name}"
+        )
         _require_finished(snapshot, source)
-        saved, warnings = await self._saved_objects(source, snapshot)
-        async with acting(self._store, self._backend, self._held, target) as (engine, lease):
-            nodes, settings = await asyncio.gather(engine.nodes_with_load(), engine.settings(defaults=True))
-            require_readable(snapshot, target.name, nodes)
+        saved, warnings = await self._load_saved_objects(source, snapshot)
+        async with lock_cluster(self._store, self._backend, self._hold_lease, target) as (engine, lease):
+            nodes, settings = await asyncio.gather(engine.fetch_nodes_with_load(), engine.fetch_settings(defaults=True))
+            require_compatible_snapshot(snapshot, target.name, nodes)
             if target.id != source.id:
-                repository = await _shared(engine, snapshot, source, target)
-            contents, taken = await engine.restores.contents(repository, snapshot.name), await engine.restores.names()
+                repository = await _get_shared_repository(engine, snapshot, source, target)
+            contents, taken = (
+                await engine.restores.fetch_contents(repository, snapshot.name),
+                await engine.restores.list_names(),
+            )
             oldest = min(nodes, key=lambda node: node.release)
             has_streams = NameKind.DATA_STREAM in taken.values()
             streams = (await engine.objects.read(oldest.engine)).data_streams if has_streams else {}
@@ -192,41 +199,47 @@ class Restores:
             context = RestoreContext(options, saved, streams, features_only)
             try:
                 plan = plan_restore(contents, indices, renaming, taken, context)
-            except IncompleteError as error:
-                error.remedy = (error.remedy or "") + await _newest_complete(engine, repository, error.indices)
+            except IncompleteSnapshotError as error:
+                error.remedy = (error.remedy or "") + await _suggest_complete_snapshot(
+                    engine, repository, error.indices
+                )
                 raise
-            require_room(plan, target.name, nodes, settings)
-            overwrite = Overwrite(self._snapshots, self._clock, engine, lease, target, plan, taken, streams)
+            require_restore_space(plan, target.name, nodes, settings)
+            overwrite = OverwriteGuard(self._snapshots, self._clock, engine, lease, target, plan, taken, streams)
             confirm = target.name if into and options.confirm == into else options.confirm
             safety = await overwrite.prepare(confirm, patience, warnings)
             warnings += (*list_safety_warnings(safety.snapshot), *warn_about_unsaved(safety.unsaved))
-            order = _order(repository, snapshot.name, plan, renaming, contents)
+            order = _build_restore_request(repository, snapshot.name, plan, renaming, contents)
             elsewhere = snapshot.foreign or saved is None or target.id != source.id
-            completion = Completion(engine, lease, target, snapshot.name, saved, oldest, elsewhere)
+            completion = RestoreFinisher(engine, lease, target, snapshot.name, saved, oldest, elsewhere)
 
-            async def restore() -> Begun:
-                async with overwrite.closed():
-                    followed = await _ordered(engine, lease, order, plan, target)
-                await overwrite.wait_for_login()
+            async def restore() -> StartedRestore:
+                async with overwrite.close_replaced_indices():
+                    applied = await _submit_restore(engine, lease, order, plan, target)
+                await overwrite.wait_for_security_index()
                 everything = indices in {"", "*", NO_INDICES} and not renaming.pattern
-                report = await completion.run(followed, contents, self._clock.now(), everything=everything)
+                report = await completion.run(applied, contents, self._clock.now(), everything=everything)
                 report = replace(report, warnings=(*warnings, *report.warnings))
                 safety_name = safety.snapshot.seen.name if safety.snapshot else None
-                return Begun(snapshot.name, target, followed, report, safety_name, safety.unsaved)
+                return StartedRestore(snapshot.name, target, applied, report, safety_name, safety.unsaved)
 
-            return await _uninterrupted(restore())
+            return await _run_shielded(restore())
 
-    async def _find(self, source: Cluster, target: Cluster, ref: str) -> tuple[str, SnapshotSeen]:
+    async def _fetch_source_snapshot(self, source: Cluster, target: Cluster, ref: str) -> tuple[str, ObservedSnapshot]:
         try:
-            async with self._backend.engine(source) as engine:
-                repository, snapshot = await _found(source, engine, ref)
-                current = await self._store.cluster(source.id)
+            async with self._backend.open_engine(source) as engine:
+                repository, snapshot = await _locate_snapshot(source, engine, ref)
+                current = await self._store.load_cluster(source.id)
                 if current.abandoned or current.verifications.results:
-                    location = locate((await engine.repository_definitions()).get(repository, {}))
+                    location = get_repository_location(
+                        (await engine.fetch_repository_definitions()).get(repository, {})
+                    )
                     if current.abandoned:
-                        marked = mark_unsafe(current.abandoned, location, await engine.snapshots(repository))
+                        marked = mark_unsafe_snapshots(
+                            current.abandoned, location, await engine.list_snapshots(repository)
+                        )
                         snapshot = next((one for one in marked if one.name == snapshot.name), snapshot)
-                    (snapshot,) = current.verifications.mark(repository, location, [snapshot])
+                    (snapshot,) = current.verifications.mark_snapshots(repository, location, [snapshot])
         except EngineError as error:
             if error.may_pass and target.id != source.id:
                 error.remedy = advise(
@@ -239,7 +252,9 @@ class Restores:
             raise
         return repository, snapshot
 
-    async def _saved_objects(self, source: Cluster, snapshot: SnapshotSeen) -> tuple[ClusterObjects | None, list[str]]:
+    async def _load_saved_objects(
+        self, source: Cluster, snapshot: ObservedSnapshot
+    ) -> tuple[ClusterObjects | None, list[str]]:
         """Return the cluster objects that were saved with the snapshot, and any warnings about it."""
         unsafe = "this snapshot is unsafe after a rollback: it may fail to restore, or contain discarded documents"
         warnings = [unsafe] if snapshot.unsafe else []
@@ -251,7 +266,7 @@ class Restores:
             return None, [*warnings, "the master key cannot decrypt the templates and aliases saved with this snapshot"]
 
 
-async def _uninterrupted(work: Coroutine[object, object, Begun]) -> Begun:
+async def _run_shielded(work: Coroutine[object, object, StartedRestore]) -> StartedRestore:
     """Run a coroutine to completion even if the caller is canceled. A second cancellation interrupts it."""
     task = asyncio.ensure_future(work)
     try:
@@ -262,91 +277,94 @@ async def _uninterrupted(work: Coroutine[object, object, Begun]) -> Begun:
         raise
 
 
-def renaming_of(template: str) -> Renaming:
+def parse_rename_template(template: str) -> RenamePattern:
     """Parse an index rename template such as `restored-*`. Raises UsageError if it is invalid."""
     try:
-        return Renaming.of_template(template)
-    except WrongValueError as error:
-        raise wrong_value(error, "rename", template) from None
+        return RenamePattern.from_template(template)
+    except InvalidValueError as error:
+        raise make_usage_error(error, "rename", template) from None
 
 
-async def _found(cluster: Cluster, engine: Engine, ref: str) -> tuple[str, SnapshotSeen]:
+async def _locate_snapshot(cluster: Cluster, engine: Engine, ref: str) -> tuple[str, ObservedSnapshot]:
     """Return a snapshot's repository and details, searching the other repositories if necessary.
 
     A cluster that replaces a lost one has the old snapshots in an additional repository.
     """
     try:
-        return await own_snapshot(cluster, engine, ref)
+        return await fetch_cluster_snapshot(cluster, engine, ref)
     except NotFoundError:
-        holders = await engine.restores.holders(ref)
+        holders = await engine.restores.locate_snapshot(ref)
         if not holders:
             raise
     if len({*holders.values()}) > 1:
         raise RefusedError(
-            f"different snapshots are named {named(ref)}, in the repositories {some([*map(named, holders)])}",
+            f"different snapshots are named {quote_name(ref)}, "
+            f"in the repositories {format_names([*map(quote_name, holders)])}",
             remedy="unregister the repositories that you do not want to use",
         )
     repository = min(holders)
-    return repository, next(one for one in await engine.snapshots(repository, {ref}) if one.name == ref)
+    return repository, next(one for one in await engine.list_snapshots(repository, {ref}) if one.name == ref)
 
 
-def _require_finished(snapshot: SnapshotSeen, source: Cluster) -> None:
-    shows = command("shardlift snapshot list {}", source.name)
+def _require_finished(snapshot: ObservedSnapshot, source: Cluster) -> None:
+    list_command = command("shardlift snapshot list {}", source.name)
     if snapshot.state is SnapshotState.RUNNING:
         raise BusyError(
-            f"the snapshot {named(snapshot.name)} is still running",
-            remedy=advise("wait until `{}` shows that it has finished", shows),
+            f"the snapshot {quote_name(snapshot.name)} is still running",
+            remedy=advise("wait until `{}` shows that it has finished", list_command),
         )
     if snapshot.state is SnapshotState.FAILED:
         raise RefusedError(
-            f"the snapshot {named(snapshot.name)} failed, or its files are missing",
-            remedy=advise("`{}` lists the other snapshots", shows),
+            f"the snapshot {quote_name(snapshot.name)} failed, or its files are missing",
+            remedy=advise("`{}` lists the other snapshots", list_command),
         )
 
 
-async def _shared(engine: Engine, snapshot: SnapshotSeen, source: Cluster, target: Cluster) -> str:
+async def _get_shared_repository(engine: Engine, snapshot: ObservedSnapshot, source: Cluster, target: Cluster) -> str:
     """Return the name under which the target cluster has registered the snapshot's repository.
 
     The snapshot is matched by UUID, because both clusters may have one with the same name.
     """
-    holders = await engine.restores.holders(snapshot.name, snapshot.uuid) if snapshot.uuid else {}
+    holders = await engine.restores.locate_snapshot(snapshot.name, snapshot.uuid) if snapshot.uuid else {}
     if not holders:
         raise RefusedError(
-            f"no repository of {target.name} has the snapshot {named(snapshot.name)} of {source.name}",
+            f"no repository of {target.name} has the snapshot {quote_name(snapshot.name)} of {source.name}",
             remedy=f"register the repository of {source.name} on that cluster as read-only "
             "(`shardlift docs snapshots`)",
         )
     return min(holders)
 
 
-async def _newest_complete(engine: Engine, repository: str, indices: Collection[str]) -> str:
+async def _suggest_complete_snapshot(engine: Engine, repository: str, indices: Collection[str]) -> str:
     """Return a message suffix that names the latest successful snapshot containing all the given indices."""
     complete = [
         (one.started_at, one.name)
-        for one in await engine.snapshots(repository)
+        for one in await engine.list_snapshots(repository)
         if one.state is SnapshotState.SUCCESS and one.started_at and {*indices} <= {*one.indices}
     ]
     if not complete:
         return ", but no successful snapshot in this repository contains them"
     at, name = max(complete)
-    return f": the latest successful snapshot that contains them is {named(name)}, from {at:%Y-%m-%d %H:%M} UTC"
+    return f": the latest successful snapshot that contains them is {quote_name(name)}, from {at:%Y-%m-%d %H:%M} UTC"
 
 
-def _order(repository: str, snapshot: str, plan: RestorePlan, renaming: Renaming, contents: Contents) -> RestoreOrder:
-    order = RestoreOrder(repository, snapshot, plan.names, plan.aliases, renaming.pattern, renaming.replacement)
-    features = plan.feature_states if contents.feature_states and plan.overwrites else None
+def _build_restore_request(
+    repository: str, snapshot: str, plan: RestorePlan, renaming: RenamePattern, contents: SnapshotContents
+) -> RestoreSpec:
+    order = RestoreSpec(repository, snapshot, plan.names, plan.aliases, renaming.pattern, renaming.replacement)
+    features = plan.feature_states if contents.feature_states and plan.is_destructive else None
     return replace(order, global_state=plan.global_state, feature_states=features)
 
 
-async def _ordered(
-    engine: Engine, lease: Lease, order: RestoreOrder, plan: RestorePlan, target: Cluster
+async def _submit_restore(
+    engine: Engine, lease: Lease, order: RestoreSpec, plan: RestorePlan, target: Cluster
 ) -> RestorePlan:
     """Send the restore request to the engine, and return the plan that was actually applied."""
-    if not (plan.names or plan.overwrites):
+    if not (plan.names or plan.is_destructive):
         return plan
     lease.check()
     try:
-        await engine.restores.begin(order)
+        await engine.restores.start_restore(order)
     except EngineError as error:
         if error.status == HTTPStatus.FORBIDDEN and order.global_state and target.engine is EngineKind.OPENSEARCH:
             raise RefusedError(
@@ -362,14 +380,22 @@ async def _ordered(
             )
             raise RefusedError(f"{target.name} rejected the restore: {error.message}", remedy=remedy) from None
         # The names were unused before. If they now come from the snapshot, only the response was lost.
-        restored = {one.index for one in (await engine.restores.seen()).restored if one.snapshot == order.snapshot}
-        if plan.names and restored.issuperset(plan.indices.values()) and await _are_open(engine, plan.replaced):
+        restored = {
+            one.index for one in (await engine.restores.fetch_progress()).restored if one.snapshot == order.snapshot
+        }
+        if (
+            plan.names
+            and restored.issuperset(plan.indices.values())
+            and await _is_every_index_open(engine, plan.replaced)
+        ):
             return plan
         if error.status != HTTPStatus.BAD_REQUEST:
             error.remedy = advise("it may still start: check `shardlift snapshot list {}`", target.name)
             raise
         if order.aliases and "alias" in error.message:  # an alias has the same name as an index
-            return await _ordered(engine, lease, replace(order, aliases=False), replace(plan, aliases=False), target)
+            return await _submit_restore(
+                engine, lease, replace(order, aliases=False), replace(plan, aliases=False), target
+            )
         raise RefusedError(
             f"{target.name} rejected the restore: {error.message}",
             remedy="nothing was changed; exclude the items in the error",
@@ -377,12 +403,12 @@ async def _ordered(
     return plan
 
 
-async def _are_open(engine: Engine, indices: Collection[str]) -> bool:
-    kinds = await engine.restores.names() if indices else {}
+async def _is_every_index_open(engine: Engine, indices: Collection[str]) -> bool:
+    kinds = await engine.restores.list_names() if indices else {}
     return all(kinds.get(index) is NameKind.INDEX for index in indices)
 
 
-def _explained(restore: IndexRestore, nodes: Mapping[str, str]) -> IndexRestore:
+def _add_failure_details(restore: IndexRestore, nodes: Mapping[str, str]) -> IndexRestore:
     """Add the node's name to a restore error, with a hint if that node cannot find the snapshot.
 
     The master has already read the snapshot, so such a node must be seeing a different directory.
@@ -391,15 +417,17 @@ def _explained(restore: IndexRestore, nodes: Mapping[str, str]) -> IndexRestore:
         return restore
     unshared = ". That node cannot see the repository's files, which all data nodes must share"
     hint = unshared if "SnapshotMissingException" in restore.problem else ""
-    return replace(restore, problem=f"{restore.problem} on {named(nodes[restore.node_id])}{hint}")
+    return replace(restore, problem=f"{restore.problem} on {quote_name(nodes[restore.node_id])}{hint}")
 
 
-def _by_snapshot(restored: Iterable[IndexRestore]) -> tuple[Standing, ...]:
+def _group_by_snapshot(restored: Iterable[IndexRestore]) -> tuple[SnapshotRestoreState, ...]:
     groups: dict[str, list[IndexRestore]] = {}
     for one in restored:
         groups.setdefault(one.snapshot, []).append(one)
-    return tuple(sorted((Standing(name, tuple(indices)) for name, indices in groups.items()), key=_urgency))
+    return tuple(
+        sorted((SnapshotRestoreState(name, tuple(indices)) for name, indices in groups.items()), key=_get_sort_key)
+    )
 
 
-def _urgency(one: Standing) -> tuple[bool, int]:
+def _get_sort_key(one: SnapshotRestoreState) -> tuple[bool, int]:
     return one.status is RestoreStatus.SUCCESS, -max(index.started_at_ms for index in one.indices)

@@ -14,42 +14,42 @@ import structlog
 from shardlift.config.settings import Settings
 from shardlift.engine.protocol import Engine
 from shardlift.errors import DriverError, EngineError, ShardliftError, UsageError
-from shardlift.execution.backend import Backend
+from shardlift.execution.backend import ClusterBackend
 from shardlift.execution.context import ClusterContext, StepFailedError
-from shardlift.execution.executor import Event, Executor
-from shardlift.execution.kept_files import free_kept_files
+from shardlift.execution.executor import Executor, StepEvent
 from shardlift.execution.load_balancer import ClusterLoadBalancer
 from shardlift.execution.procedures import create_procedure
-from shardlift.execution.task_end import TaskEnd
+from shardlift.execution.rollback_data import delete_obsolete_rollback_data
+from shardlift.execution.task_completion import TaskFinisher
 from shardlift.execution.task_run import NewExecutorNeededError, TaskRun
 from shardlift.execution.undo_log import UndoLog
 from shardlift.model import Cluster, Task, TaskKind, TaskStatus, Wait, WaitKind
 from shardlift.model.job import JobKind
-from shardlift.store.database import StalledError
+from shardlift.store.database import DatabaseStalledError
 from shardlift.store.encryption import Encryption, EncryptionError
 from shardlift.store.hooks import HookStore
 from shardlift.store.journal import Journal
-from shardlift.store.leases import LateRenewalError, Lease, Leases, Work
+from shardlift.store.leases import LateRenewalError, Lease, Leases, PendingWork
+from shardlift.store.recovery_journal import RecoveryJournal
 from shardlift.store.store import Store
-from shardlift.store.way_back import WayBackJournal
 from shardlift.system.clock import Clock
-from shardlift.work.jobs import Jobs
-from shardlift.work.unreachable import UnreachableClusters
+from shardlift.work.jobs import JobProcessor
+from shardlift.work.reachability import UnreachableClusters
 
 _log = structlog.get_logger(__name__)
 # How often the runner polls for work if no database change wakes it.
-_LOOK_S = 2.0
-_REST_S, _REST_MIN_S = 0.5, 0.05
+_POLL_INTERVAL_S = 2.0
+_DEBOUNCE_S, _DEBOUNCE_MIN_S = 0.5, 0.05
 # Processes that poll at the same moment share the work in batches of this size.
-_LEASED_AT_ONCE = 20
+_LEASE_BATCH_SIZE = 20
 # The backoff for a cluster after an error.
 _BACK_OFF_FIRST_S = 1.0
 _BACK_OFF_LAST_S = 60.0
 # How often the runner checks whether a node is up and can rejoin the load balancer. A retry is delayed just as long.
-_LEFT_OUT_REST_S = 5.0
+_CLEANUP_RETRY_S = 5.0
 
 
-class _LeftOutError(ShardliftError):
+class _CleanupPendingError(ShardliftError):
     """The tasks have ended, but a node is still out of the load balancer, or a spare node has to stay for now."""
 
     code = "left_out"
@@ -67,20 +67,20 @@ class Runner:
     store: Store
     leases: Leases
     _: KW_ONLY
-    backend: Backend
+    backend: ClusterBackend
     settings: Settings
     clock: Clock
-    observer: Callable[[Event], None] = lambda _event: None
-    rest_s: float = _REST_S
+    observer: Callable[[StepEvent], None] = lambda _event: None
+    rest_s: float = _DEBOUNCE_S
     mine: Callable[[str], bool] = lambda _cluster_id: True
-    jobs: Jobs | None = None
+    jobs: JobProcessor | None = None
 
     def __post_init__(self) -> None:
-        self._drives: dict[str, asyncio.Task[None]] = {}
+        self._workers: dict[str, asyncio.Task[None]] = {}
         self._not_before_s: dict[str, float] = {}
         self._back_off_s: dict[str, float] = {}
-        self._left_out: dict[str, str] = {}
-        self._only_leftovers: set[str] = set()
+        self._cleanup_errors: dict[str, str] = {}
+        self._cleaning_up: set[str] = set()
         self._postponed = frozenset[str]()
         self._unreachable = UnreachableClusters(self.clock)
         self._hooks = HookStore(self.store.database, Encryption(self.settings.master_key_path))
@@ -92,78 +92,78 @@ class Runner:
             while True:  # each iteration waits for a database change or the poll interval
                 try:
                     next_end_s = await self._claim_work()
-                    free_in_s = max(next_end_s - self.clock.elapsed_s(), _REST_MIN_S)
+                    free_in_s = max(next_end_s - self.clock.elapsed_s(), _DEBOUNCE_MIN_S)
                     # Every sub-step of every cluster changes the database, so let one poll cover many changes.
                     await self.clock.sleep(min(self.rest_s, free_in_s))
-                    pause_s = _LOOK_S * random.uniform(0.75, 1.25)  # noqa: S311  (only jitter)
+                    pause_s = _POLL_INTERVAL_S * random.uniform(0.75, 1.25)  # noqa: S311  (only jitter)
                     free_in_s = max(next_end_s - self.clock.elapsed_s(), 0)
-                    mark = await self.store.database.wait_change(mark, min(pause_s, free_in_s))
+                    mark = await self.store.database.wait_for_change(mark, min(pause_s, free_in_s))
                 except ShardliftError as error:
                     _log.warning("the database did not respond", error=error.message)
-                    await self.clock.sleep(_LOOK_S)
+                    await self.clock.sleep(_POLL_INTERVAL_S)
         finally:
-            for drive in self._drives.values():
-                drive.cancel()
-            await asyncio.gather(*self._drives.values(), return_exceptions=True)
+            for worker in self._workers.values():
+                worker.cancel()
+            await asyncio.gather(*self._workers.values(), return_exceptions=True)
 
     async def _claim_work(self) -> float:
         """Lease clusters with pending work and start it. Returns the earliest expiry time of the other leases."""
-        self._drives = {cluster: drive for cluster, drive in self._drives.items() if not drive.done()}
-        work = await self.leases.work(None if self.jobs is None else self.jobs.kinds)
-        for one in self._only_leftovers.intersection(work.interrupted):  # a rollback or a retry skips the backoff
+        self._workers = {cluster: worker for cluster, worker in self._workers.items() if not worker.done()}
+        work = await self.leases.find_work(None if self.jobs is None else self.jobs.kinds)
+        for one in self._cleaning_up.intersection(work.interrupted):  # a rollback or a retry skips the backoff
             self._not_before_s.pop(one, None)
-        interrupted = [one for one in work.interrupted if self._may_begin(one)]
-        postponed = self._postpone(work)
-        others = [one for one in work.others if self._may_begin(one) and one not in postponed]
+        interrupted = [one for one in work.interrupted if self._can_claim(one)]
+        postponed = self._select_postponed_clusters(work)
+        others = [one for one in work.others if self._can_claim(one) and one not in postponed]
         if self.store.database.shared:  # leave some for other processes that are polling now
             random.shuffle(interrupted)
             chosen = random.sample(range(len(others)), -(-len(others) // 2))
             others = [others[at] for at in sorted(chosen)]
         # Clusters with half-upgraded nodes do not wait for a free slot.
-        room = max(self.settings.clusters_max - len(self._drives) - len(interrupted), 0)
-        await self._begin([*interrupted, *others[:room]], work.with_job)
+        room = max(self.settings.clusters_max - len(self._workers) - len(interrupted), 0)
+        await self._start_workers([*interrupted, *others[:room]], work.with_job)
         return work.next_end_s
 
-    def _postpone(self, work: Work) -> frozenset[str]:
+    def _select_postponed_clusters(self, work: PendingWork) -> frozenset[str]:
         """Return the clusters whose tasks must not start yet, because lease renewals are already late."""
-        overloaded = self._drives and self.leases.is_overloaded()
+        overloaded = self._workers and self.leases.is_overloaded()
         postponed = work.unstarted.intersection(work.others if overloaded else ())
         if postponed and not self._postponed:
             _log.warning("lease renewals are late, postponing tasks that have not started", tasks=len(postponed))
         self._postponed = postponed
         return postponed
 
-    async def _begin(self, cluster_ids: list[str], with_job: frozenset[str]) -> None:
+    async def _start_workers(self, cluster_ids: list[str], with_job: frozenset[str]) -> None:
         """Lease the clusters in batches, and start their work only afterwards, so that it delays no lease."""
         leased = asyncio.Event()
         try:
-            for first in range(0, len(cluster_ids), _LEASED_AT_ONCE):
-                for lease in await self.leases.claim_all(cluster_ids[first : first + _LEASED_AT_ONCE]):
-                    drive = self._drive(lease, leased, self.jobs if lease.cluster_id in with_job else None)
-                    self._drives[lease.cluster_id] = asyncio.create_task(drive, name=f"drive {lease.cluster_id}")
+            for first in range(0, len(cluster_ids), _LEASE_BATCH_SIZE):
+                for lease in await self.leases.claim_all(cluster_ids[first : first + _LEASE_BATCH_SIZE]):
+                    worker = self._run_worker(lease, leased, self.jobs if lease.cluster_id in with_job else None)
+                    self._workers[lease.cluster_id] = asyncio.create_task(worker, name=f"drive {lease.cluster_id}")
         finally:
             leased.set()
 
-    def _may_begin(self, cluster_id: str) -> bool:
+    def _can_claim(self, cluster_id: str) -> bool:
         waits = self.clock.elapsed_s() < self._not_before_s.get(cluster_id, 0)
-        return cluster_id not in self._drives and not waits and self.mine(cluster_id)
+        return cluster_id not in self._workers and not waits and self.mine(cluster_id)
 
-    async def finish(self) -> None:
+    async def finish_pending_work(self) -> None:
         """Run all work that is possible now, such as cleanup after finished tasks, and wait for it."""
         await self._claim_work()
-        await asyncio.gather(*self._drives.values())
+        await asyncio.gather(*self._workers.values())
 
-    async def _drive(self, lease: Lease, begin: asyncio.Event, jobs: Jobs | None) -> None:
+    async def _run_worker(self, lease: Lease, ready: asyncio.Event, jobs: JobProcessor | None) -> None:
         """Process a cluster's work and release its lease, backing off on errors. `jobs` is None unless one is due."""
         cluster_id = lease.cluster_id
         try:
-            await self._hold(lease, begin, jobs)
+            await self._run_under_lease(lease, ready, jobs)
             self._back_off_s.pop(cluster_id, None)
-            self._left_out.pop(cluster_id, None)
-        except _LeftOutError as error:
-            self._not_before_s[cluster_id] = self.clock.elapsed_s() + _LEFT_OUT_REST_S
-            if self._left_out.get(cluster_id) != error.message:
-                self._left_out[cluster_id] = error.message
+            self._cleanup_errors.pop(cluster_id, None)
+        except _CleanupPendingError as error:
+            self._not_before_s[cluster_id] = self.clock.elapsed_s() + _CLEANUP_RETRY_S
+            if self._cleanup_errors.get(cluster_id) != error.message:
+                self._cleanup_errors[cluster_id] = error.message
                 _log.warning(
                     "a node is still out of the load balancer, or a spare node remains",
                     cluster=cluster_id,
@@ -171,20 +171,22 @@ class Runner:
                 )
         except ShardliftError as error:
             _log.warning("work on the cluster stopped, trying again later", cluster=cluster_id, error=error.message)
-            if isinstance(error, StalledError):  # an overload must not keep increasing the backoff of started work
+            if isinstance(
+                error, DatabaseStalledError
+            ):  # an overload must not keep increasing the backoff of started work
                 self._back_off_s.pop(cluster_id, None)
             self._back_off(cluster_id)
         except Exception:  # noqa: BLE001  (an unexpected error must not leave the cluster busy forever)
             _log.exception("work on the cluster failed, trying again later", cluster=cluster_id)
             self._back_off(cluster_id)
 
-    async def _hold(self, lease: Lease | None, begin: asyncio.Event, jobs: Jobs | None) -> None:
+    async def _run_under_lease(self, lease: Lease | None, ready: asyncio.Event, jobs: JobProcessor | None) -> None:
         """Process the cluster while renewing its lease. Restart any work that a late renewal had to cancel."""
         while lease is not None:
             try:
-                async with self.leases.kept(lease, self.settings.cluster_lease_renew_s):
-                    await begin.wait()
-                    await (self._work(lease) if jobs is None else self._work_with_jobs(lease, jobs))
+                async with self.leases.keep_alive(lease, self.settings.cluster_lease_renew_s):
+                    await ready.wait()
+                    await (self._process_tasks(lease) if jobs is None else self._process_jobs(lease, jobs))
             except LateRenewalError as error:
                 _log.warning("restarting work on the cluster", cluster=lease.cluster_id, error=error.message)
                 lease = await self.leases.claim(lease.cluster_id)
@@ -197,136 +199,140 @@ class Runner:
         self._not_before_s[cluster_id] = self.clock.elapsed_s() + pause_s
         self._back_off_s[cluster_id] = pause_s * 2
 
-    async def _work_with_jobs(self, lease: Lease, jobs: Jobs) -> None:
+    async def _process_jobs(self, lease: Lease, jobs: JobProcessor) -> None:
         """Advance the cluster's due jobs: index rebuilds, then upgrade paths, then comparisons.
 
         Rebuilds come before any task, because their indices reject writes. A hop starts after all other work. The lease
         is released afterwards, so that hop's task is queued like any other.
         """
-        await jobs.advance_due(lease, JobKind.REINDEX)
+        await jobs.advance_due_jobs(lease, JobKind.REINDEX)
         try:
-            if not await self.store.running_tasks(lease.cluster_id):  # the next poll schedules running tasks
-                await self._work(lease)
-        except (_LeftOutError, EngineError, DriverError):
-            await jobs.advance_due(lease, JobKind.UPGRADE)  # the job ends, or its rules report the obstacle
+            if not await self.store.list_running_tasks(lease.cluster_id):  # the next poll schedules running tasks
+                await self._process_tasks(lease)
+        except (_CleanupPendingError, EngineError, DriverError):
+            await jobs.advance_due_jobs(lease, JobKind.UPGRADE)  # the job ends, or its rules report the obstacle
             raise
-        await jobs.advance_due(lease, JobKind.UPGRADE)
-        await jobs.advance_due(lease, JobKind.COMPARE)
+        await jobs.advance_due_jobs(lease, JobKind.UPGRADE)
+        await jobs.advance_due_jobs(lease, JobKind.COMPARE)
 
-    async def _work(self, lease: Lease) -> None:
+    async def _process_tasks(self, lease: Lease) -> None:
         """Run the cluster's unfinished tasks, and revert any changes that finished tasks left behind."""
         while True:  # bounded: each node moves once, and each task starts recovery once
             with suppress(NewExecutorNeededError):
-                if await self._work_at(await self.store.cluster(lease.cluster_id), lease):
+                if await self._run_tasks_and_clean_up(await self.store.load_cluster(lease.cluster_id), lease):
                     return
 
-    async def _work_at(self, cluster: Cluster, lease: Lease) -> bool:
+    async def _run_tasks_and_clean_up(self, cluster: Cluster, lease: Lease) -> bool:
         """Run the cluster's tasks, then clean up. Raises NewExecutorNeededError if a node's address changes.
 
         Returns False if a task has handed the cluster and its open changes to a rollback or a rejection.
         """
-        self._only_leftovers.discard(cluster.id)
+        self._cleaning_up.discard(cluster.id)
         journal = Journal(self.store.database, lease)
-        engine = self.backend.engine(cluster)
+        engine = self.backend.open_engine(cluster)
         try:
-            for task in await self.store.running_tasks(cluster.id):
+            for task in await self.store.list_running_tasks(cluster.id):
                 if task.plan.undoes is None:
-                    await UndoLog(journal, engine, task.id).restore_others()
-                context = await self._context(cluster, journal, engine, task)
+                    await UndoLog(journal, engine, task.id).revert_leftover_changes()
+                context = await self._create_context(cluster, journal, engine, task)
                 _log.info("task continues", task=task.id, cluster=cluster.name, epoch=lease.epoch)
-                status = await self._execute(context, task)
+                status = await self._execute_task(context, task)
                 if status is TaskStatus.RUNNING:
                     # It is waiting for an operator or a maintenance window. Its cluster settings stay until it ends.
                     _log.info("task waits", task=task.id, cluster=cluster.name)
                     return True
                 _log.info("task ended", task=task.id, cluster=cluster.name, status=str(status))
-                if status is TaskStatus.FAILED and await self._is_undone(task):
+                if status is TaskStatus.FAILED and await self._has_recovery_task(task):
                     return False
-            self._only_leftovers.add(cluster.id)
-            left = await self._end_spares(cluster, journal, engine)
-            await UndoLog(journal, engine, "").restore()
-            left = *left, *await (await self._load_balancer(cluster, journal, engine, "")).restore()
-            kept = await free_kept_files(WayBackJournal.of(journal), self.backend.hosts(cluster), cluster)
-            await self._tidy_hosts(cluster, journal, engine)
+            self._cleaning_up.add(cluster.id)
+            left = await self._remove_spare_nodes(cluster, journal, engine)
+            await UndoLog(journal, engine, "").revert_changes()
+            left = *left, *await (await self._open_load_balancer(cluster, journal, engine, "")).restore_all_nodes()
+            errors = await delete_obsolete_rollback_data(
+                RecoveryJournal.from_journal(journal), self.backend.get_cluster_driver(cluster), cluster
+            )
+            await self._clean_up_hosts(cluster, journal, engine)
             if left:
-                raise _LeftOutError("; ".join(left))
-            if kept:
-                raise DriverError("; ".join(kept))
-            self._only_leftovers.discard(cluster.id)
+                raise _CleanupPendingError("; ".join(left))
+            if errors:
+                raise DriverError("; ".join(errors))
+            self._cleaning_up.discard(cluster.id)
         finally:
             with suppress(ShardliftError):
                 await engine.close()
         return True
 
-    async def _is_undone(self, task: Task) -> bool:
-        return any(one.plan.undoes == task.id for one in await self.store.running_tasks(task.cluster_id))
+    async def _has_recovery_task(self, task: Task) -> bool:
+        return any(one.plan.undoes == task.id for one in await self.store.list_running_tasks(task.cluster_id))
 
-    async def _execute(self, context: ClusterContext, task: Task) -> TaskStatus:
-        def try_later(*, stopped: bool) -> bool:
-            return (stopped or self.store.database.shared) and self._unreachable.try_later(task, stopped=stopped)
+    async def _execute_task(self, context: ClusterContext, task: Task) -> TaskStatus:
+        def should_retry(*, stopped: bool) -> bool:
+            return (stopped or self.store.database.shared) and self._unreachable.should_retry(task, stopped=stopped)
 
-        def observe(event: Event) -> None:
+        def handle_event(event: StepEvent) -> None:
             if event.what == "journaled":
-                self._unreachable.heard(task.id)
+                self._unreachable.mark_reachable(task.id)
             self.backend.on_step_event(context.cluster, event.what, event.node, event.order)
             self.observer(event)
 
         try:
-            return await Executor(context, task, observe, try_later).run()
+            return await Executor(context, task, handle_event, should_retry).run()
         except (EngineError, DriverError, StepFailedError) as error:
             reason = f"a response from the cluster and its hosts: {error.message}"
-            await context.journal.waiting(task.id, Wait(WaitKind.OTHER, reason))
+            await context.journal.record_wait(task.id, Wait(WaitKind.OTHER, reason))
             raise
 
-    async def _context(self, cluster: Cluster, journal: Journal, engine: Engine, task: Task) -> ClusterContext:
+    async def _create_context(self, cluster: Cluster, journal: Journal, engine: Engine, task: Task) -> ClusterContext:
         return ClusterContext(
             journal=journal,
             cluster=cluster,
-            image=self.backend.target(cluster, task.image_id),
+            image=self.backend.get_target_image(cluster, task.image_id),
             engine=engine,
-            hosts=self.backend.hosts(cluster),
-            load_balancer=await self._load_balancer(cluster, journal, engine, task.id),
+            hosts=self.backend.get_cluster_driver(cluster),
+            load_balancer=await self._open_load_balancer(cluster, journal, engine, task.id),
             settings=self.settings,
-            clock=self.backend.clock(cluster, self.clock),
-            relocated=partial(self.backend.relocated, cluster),
+            clock=self.backend.get_clock(cluster, self.clock),
+            relocated=partial(self.backend.replace_node_address, cluster),
         )
 
-    async def _end_spares(self, cluster: Cluster, journal: Journal, engine: Engine) -> tuple[str, ...]:
+    async def _remove_spare_nodes(self, cluster: Cluster, journal: Journal, engine: Engine) -> tuple[str, ...]:
         """Remove the spare nodes of finished tasks, and return a note for each that cannot be removed yet.
 
         A failed task keeps its spare node for a retry.
         """
-        for change in await UndoLog(journal, engine, "").spares():
-            task = await self.store.task(change.task_id)
-            if task.may_go_on:
+        for change in await UndoLog(journal, engine, "").list_spare_nodes():
+            task = await self.store.load_task(change.task_id)
+            if task.can_continue:
                 continue
-            run = TaskRun(await self._context(cluster, journal, engine, task), task)
-            if left := await TaskEnd(create_procedure(run)).end_spares():
+            run = TaskRun(await self._create_context(cluster, journal, engine, task), task)
+            if left := await TaskFinisher(create_procedure(run)).remove_spare_nodes():
                 return left
         return ()
 
-    async def _tidy_hosts(self, cluster: Cluster, journal: Journal, engine: Engine) -> None:
+    async def _clean_up_hosts(self, cluster: Cluster, journal: Journal, engine: Engine) -> None:
         """Delete the files that ended tasks left on the hosts, except those of the latest task if it can be retried."""
-        changes = await UndoLog(journal, engine, "").on_hosts()
+        changes = await UndoLog(journal, engine, "").list_host_file_changes()
         for task_id in dict.fromkeys(change.task_id for change in changes):
-            task = await self.store.task(task_id)
-            if task_id == changes[0].task_id and task.may_go_on:
+            task = await self.store.load_task(task_id)
+            if task_id == changes[0].task_id and task.can_continue:
                 continue
             if task.kind is TaskKind.REJECTING and task.plan.undoes:  # a rejection inherits its upgrade's files
-                await self.backend.hosts(cluster).tidy(key=task.plan.undoes)
-            mine = [change for change in changes if change.task_id == task_id]
-            await self.backend.hosts(cluster).tidy(key=task_id, hosts=[change.key for change in mine if change.key])
-            for change in mine:
-                await journal.change_restored(change.id, "")
+                await self.backend.get_cluster_driver(cluster).clean_up(key=task.plan.undoes)
+            own = [change for change in changes if change.task_id == task_id]
+            await self.backend.get_cluster_driver(cluster).clean_up(
+                key=task_id, hosts=[change.key for change in own if change.key]
+            )
+            for change in own:
+                await journal.mark_change_restored(change.id, "")
 
-    async def _load_balancer(
+    async def _open_load_balancer(
         self, cluster: Cluster, journal: Journal, engine: Engine, task_id: str
     ) -> ClusterLoadBalancer:
         hook, client, unreadable = None, None, None
         if cluster.traffic_hook is not None:
             try:
                 hook = await self._hooks.read(cluster.id)
-                client = None if hook is None else self.backend.load_balancer(cluster, hook, self.settings)
+                client = None if hook is None else self.backend.get_load_balancer(cluster, hook, self.settings)
             except (EncryptionError, UsageError) as error:
                 # Continue. The task fails with this reason when it needs the hook.
                 unreadable = error.message
@@ -336,7 +342,7 @@ class Runner:
             client=client,
             journal=journal,
             engine=engine,
-            clock=self.backend.clock(cluster, self.clock),
+            clock=self.backend.get_clock(cluster, self.clock),
             task_id=task_id,
             unreadable=unreadable,
         )

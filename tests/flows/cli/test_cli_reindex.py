@@ -12,25 +12,25 @@ from shardlift.errors import BusyError, EngineError, RefusedError
 from shardlift.model import EngineKind, Version
 from shardlift.model.requests import RestartRequest
 from shardlift.service.operations import OperationStatus
-from shardlift.simulator.build import sim_image
-from shardlift.store.copying import hold_work
-from tests.support.clusters.worlds import Crash, Lab
+from shardlift.simulator.builder import make_sim_image
+from shardlift.store.copying import pause_restored_tasks
+from tests.support.clusters.worlds import Crash, SimulationLab
 
 VIRTUAL_TIME = True
 
-ES_7, ES_8, ES_9 = (sim_image(version, EngineKind.ELASTICSEARCH) for version in ("7.17.28", "8.19.21", "9.2.4"))
+ES_7, ES_8, ES_9 = (make_sim_image(version, EngineKind.ELASTICSEARCH) for version in ("7.17.28", "8.19.21", "9.2.4"))
 
 
-def age_file(home: Path) -> None:
+def backdate_indices_on_disk(state_dir: Path) -> None:
     """Edit the simulated cluster's state file so that its indices are too old for OpenSearch 3."""
-    (file,) = (file for file in home.rglob("*.json") if '"created_on"' in file.read_text())
+    (file,) = (file for file in state_dir.rglob("*.json") if '"created_on"' in file.read_text())
     file.write_text(file.read_text().replace('"created_on":"2.19.4"', '"created_on":"1.3.20"'))
 
 
-def test_the_command_shows_asks_and_rebuilds(books, fast_home: Path) -> None:
+def test_reindex_shows_plan_and_rebuilds_after_confirmation(books, fast_home: Path) -> None:
     target = ("--for", "opensearch:3.4.0")
     assert "can open all indices" in books("reindex", "books", *target)[2]
-    age_file(fast_home)
+    backdate_indices_on_disk(fast_home)
     code, out, err = books("check", "books", "--to", "opensearch:3.4.0")
     assert (code, " shardlift reindex books --for opensearch:3.4.0\n" in out) == (3, True), err
     code, out, err = books("reindex", "books", *target)
@@ -45,124 +45,129 @@ def test_the_command_shows_asks_and_rebuilds(books, fast_home: Path) -> None:
     assert books("check", "books", "--to", "opensearch:3.4.0")[0] == 0
 
 
-async def wait(lab: Lab, operation_id: str) -> OperationStatus:
-    await lab.advance()
-    now = await lab.service.operations.show(operation_id)
-    assert now.error is None, now.error
-    return now.status
+async def wait_for_operation(lab: SimulationLab, operation_id: str) -> OperationStatus:
+    await lab.advance_jobs()
+    operation = await lab.service.operations.show(operation_id)
+    assert operation.error is None, operation.error
+    return operation.status
 
 
-def age(lab: Lab) -> None:
+def backdate_indices(lab: SimulationLab) -> None:
     for index in lab.world.indices.values():
         index.created_on = Version(7, 17, 28)
 
 
-async def half_built(lab: Lab) -> str:
+async def crash_during_rebuild(lab: SimulationLab) -> str:
     """Start a rebuild, crash while the first index is write-blocked, and return the operation ID."""
 
     def crash(when: str, what: str, _where: str) -> None:
         if (when, what) == ("after", "block_writes"):
             raise Crash
 
-    age(lab)
+    backdate_indices(lab)
     lab.fault = crash
-    operation = await lab.service.rebuilder.begin(lab.cluster, ES_9)
+    operation = await lab.service.rebuilder.start(lab.cluster, ES_9)
     with pytest.raises(Crash):
-        await lab.advance()
-    assert not lab.world.indices["index-0"].writable
+        await lab.advance_jobs()
+    assert not lab.world.indices["index-0"].is_writable
     lab.fault = lambda _when, _what, _where: None
     return operation.id
 
 
 @pytest.mark.lab(images=(ES_8, ES_9), runs=ES_8)
-async def test_after_a_crash_the_same_request_continues_the_job_and_a_task_waits_for_it(lab: Lab) -> None:
-    operation_id = await half_built(lab)
-    await lab.service.rebuilder.scan()
-    assert (await lab.service.rebuilder.begin(lab.cluster, ES_9)).id == operation_id
+async def test_crashed_rebuild_resumes_before_new_task_starts(lab: SimulationLab) -> None:
+    operation_id = await crash_during_rebuild(lab)
+    await lab.service.rebuilder.resume_orphaned_rebuilds()
+    assert (await lab.service.rebuilder.start(lab.cluster, ES_9)).id == operation_id
     await lab.clock.sleep(600)
-    task = await lab.service.move(RestartRequest(lab.cluster.id))
-    assert await wait(lab, operation_id) is OperationStatus.SUCCESS
+    task = await lab.service.start_move(RestartRequest(lab.cluster.id))
+    assert await wait_for_operation(lab, operation_id) is OperationStatus.SUCCESS
     assert {*lab.world.indices} == {"rebuilt-8-index-0", "rebuilt-8-index-1"}
-    assert (await lab.task(task)).begun_at is None
+    assert (await lab.reload_task(task)).begun_at is None
 
 
 @pytest.mark.lab(images=(ES_8, ES_9), runs=ES_8)
-async def test_a_failed_job_allows_writes_again_once_the_cluster_lets_it(lab: Lab) -> None:
-    def refuse(when: str, _what: str, _where: str) -> None:
+async def test_failed_rebuild_removes_write_block_when_cluster_recovers(lab: SimulationLab) -> None:
+    def reject_request(when: str, _what: str, _where: str) -> None:
         if when == "before":
             raise EngineError("the cluster is read-only", status=403)
 
-    operation_id = await half_built(lab)
-    lab.fault = refuse
-    await lab.advance()
+    operation_id = await crash_during_rebuild(lab)
+    lab.fault = reject_request
+    await lab.advance_jobs()
     assert "read-only" in (await lab.service.operations.show(operation_id)).error.message
-    assert not lab.world.indices["index-0"].writable
+    assert not lab.world.indices["index-0"].is_writable
     lab.fault = lambda _when, _what, _where: None
-    await lab.advance()
-    assert {name: index.writable for name, index in lab.world.indices.items()} == {"index-0": True, "index-1": True}
+    await lab.advance_jobs()
+    assert {name: index.is_writable for name, index in lab.world.indices.items()} == {"index-0": True, "index-1": True}
     assert (await lab.service.operations.show(operation_id)).status is OperationStatus.FAILED
 
 
 @pytest.mark.lab(images=(ES_8, ES_9), runs=ES_8)
-async def test_after_a_restored_backup_only_the_index_that_refuses_writes_is_finished(lab: Lab) -> None:
-    operation_id = await half_built(lab)
+async def test_only_write_blocked_index_is_rebuilt_after_backup_restore(lab: SimulationLab) -> None:
+    operation_id = await crash_during_rebuild(lab)
     async with lab.service.store.database.write() as connection:
-        await connection.run_sync(hold_work, lab.clock.now())
-    await lab.advance()
+        await connection.run_sync(pause_restored_tasks, lab.clock.now())
+    await lab.advance_jobs()
     assert (await lab.service.operations.show(operation_id)).status is OperationStatus.FAILED
     assert "index-0" in lab.world.indices
-    await lab.service.rebuilder.scan()
-    await lab.advance()
+    await lab.service.rebuilder.resume_orphaned_rebuilds()
+    await lab.advance_jobs()
     assert {*lab.world.indices} == {"rebuilt-8-index-0", "index-1"}
-    assert all(index.writable for index in lab.world.indices.values())
-    assert await wait(lab, (await lab.service.rebuilder.begin(lab.cluster, ES_9)).id) is OperationStatus.SUCCESS
+    assert all(index.is_writable for index in lab.world.indices.values())
+    assert (
+        await wait_for_operation(lab, (await lab.service.rebuilder.start(lab.cluster, ES_9)).id)
+        is OperationStatus.SUCCESS
+    )
     with pytest.raises(RefusedError, match="no index to rebuild"):
-        await lab.service.rebuilder.begin(lab.cluster, ES_9)
+        await lab.service.rebuilder.start(lab.cluster, ES_9)
 
 
 @pytest.mark.lab(images=(ES_8, ES_9), runs=ES_8)
-async def test_an_aborted_operation_leaves_all_indices_writable(lab: Lab) -> None:
-    age(lab)
-    operation = await lab.service.rebuilder.begin(lab.cluster, ES_9)
-    async with lab.working():
-        while lab.world.indices["index-0"].writable:
+async def test_aborted_rebuild_leaves_all_indices_writable(lab: SimulationLab) -> None:
+    backdate_indices(lab)
+    operation = await lab.service.rebuilder.start(lab.cluster, ES_9)
+    async with lab.run_background_worker():
+        while lab.world.indices["index-0"].is_writable:
             await lab.clock.sleep(0.1)
         ended = await lab.service.operations.abort(operation.id)
     assert "an operator aborted" in str(ended.error)
     assert {*lab.world.indices} == {"index-0", "index-1"}
-    assert all(index.writable for index in lab.world.indices.values())
+    assert all(index.is_writable for index in lab.world.indices.values())
 
 
 @pytest.mark.lab(images=(ES_8, ES_9), runs=ES_8)
-async def test_no_index_is_rebuilt_while_a_task_runs(lab: Lab) -> None:
-    await lab.service.move(RestartRequest(lab.cluster.id))
-    age(lab)
+async def test_rebuild_is_rejected_while_task_is_running(lab: SimulationLab) -> None:
+    await lab.service.start_move(RestartRequest(lab.cluster.id))
+    backdate_indices(lab)
     with pytest.raises(BusyError):
-        await lab.service.rebuilder.begin(await lab.service.cluster(lab.cluster.id), ES_9)
+        await lab.service.rebuilder.start(await lab.service.load_cluster(lab.cluster.id), ES_9)
 
 
 @pytest.mark.lab(images=(ES_7, ES_8, ES_9), runs=ES_7)
-async def test_a_version_in_between_comes_first(lab: Lab) -> None:
+async def test_rebuild_for_distant_version_requires_intermediate_upgrade(lab: SimulationLab) -> None:
     with pytest.raises(RefusedError, match="could not open the new indices") as refused:
-        await lab.service.rebuilder.begin(lab.cluster, ES_9)
+        await lab.service.rebuilder.start(lab.cluster, ES_9)
     assert "upgrade to an intermediate version first" in (refused.value.remedy or "")
 
 
 @pytest.mark.parametrize(("status", "again"), [(403, False), (503, True), (None, True)])
-async def test_no_cluster_holds_up_the_search_for_broken_rebuilds(lab: Lab, status: int | None, again: bool) -> None:
+async def test_scan_for_interrupted_rebuilds_retries_only_transient_errors(
+    lab: SimulationLab, status: int | None, again: bool
+) -> None:
     """A 403 is not retried, because an account that cannot read mappings cannot have started a rebuild.
 
     The roles that Shardlift prints lack that permission.
     """
-    asked = []
+    calls = []
 
-    def refuse(cluster: object) -> None:
-        asked.append(cluster)
+    def raise_engine_error(cluster: object) -> None:
+        calls.append(cluster)
         raise EngineError("no", status=status)
 
-    lab.service.backend.engine = refuse  # type: ignore[assignment, method-assign]
+    lab.service.backend.open_engine = raise_engine_error  # type: ignore[assignment, method-assign]
     with suppress(TimeoutError):
         async with asyncio.timeout(3600):
-            await lab.service.rebuilder.scan()
-    assert asked
-    assert (len(asked) > 1) is again
+            await lab.service.rebuilder.resume_orphaned_rebuilds()
+    assert calls
+    assert (len(calls) > 1) is again

@@ -9,7 +9,7 @@ from pathlib import Path
 from shardlift.cli.commands import snapshots
 
 
-def test_a_snapshot_is_taken_listed_and_deleted(books) -> None:
+def test_create_list_and_delete_snapshot(books) -> None:
     code, out, _ = books("check", "books", "--to", "opensearch:3.4.0", "--backup-check")
     assert code == 3
     assert "      shardlift snapshot create books" in out.splitlines()
@@ -30,7 +30,7 @@ def test_a_snapshot_is_taken_listed_and_deleted(books) -> None:
     assert books("snapshot", "create", "films")[0] == 4
 
 
-def test_a_snapshot_is_restored_and_the_list_shows_how_that_stands(books, monkeypatch) -> None:
+def test_snapshot_list_shows_restore_status(books, monkeypatch) -> None:
     restore = ("snapshot", "restore", "books", "before", "--indices", "index-1,index-2")
     assert books("snapshot", "create", "books", "--name", "before")[0] == 0
     code, _, err = books(*restore)
@@ -38,21 +38,21 @@ def test_a_snapshot_is_restored_and_the_list_shows_how_that_stands(books, monkey
     code, out, _ = books(*restore, "--rename", "old-*")
     assert (code, "Restored 2 indices from the snapshot before into books." in out) == (0, True)
     assert "old-index-1, old-index-2" in out
-    code, begun, _ = books(*restore, "--rename", "*-again", "--no-wait", "--json")
-    assert (code, begun["status"], begun["indices"]["index-2"]) == (0, "RUNNING", "index-2-again")
+    code, started, _ = books(*restore, "--rename", "*-again", "--no-wait", "--json")
+    assert (code, started["status"], started["indices"]["index-2"]) == (0, "RUNNING", "index-2-again")
     assert "4 indices from the snapshot before" in books("snapshot", "list", "books")[1]
 
     def interrupt(*_: object) -> None:
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(snapshots, "followed", interrupt)
+    monkeypatch.setattr(snapshots, "wait_for_restore", interrupt)
     code, _, err = books(*restore, "--rename", "third-*")
     assert (code, "the restore continues in the cluster" in err) == (130, True)
-    (standing,) = books("snapshot", "list", "books", "--json")[1]["restores"]
-    assert len(standing["indices"]) == 6
+    (restore_status,) = books("snapshot", "list", "books", "--json")[1]["restores"]
+    assert len(restore_status["indices"]) == 6
 
 
-def test_replacing_an_index_needs_yes_without_a_terminal(books) -> None:
+def test_noninteractive_index_replacement_requires_yes_flag(books) -> None:
     restore = ("snapshot", "restore", "books", "before", "--indices", "index-1", "--replace")
     assert books("snapshot", "create", "books", "--name", "before")[0] == 0
     code, _, err = books(*restore)
@@ -62,8 +62,8 @@ def test_replacing_an_index_needs_yes_without_a_terminal(books) -> None:
     assert result["safety_snapshot"] in books("snapshot", "list", "books")[1]
 
 
-def _change_simulation(home: Path, **state: bool) -> None:
-    (file,) = (home / "sim").glob("*.json")
+def _change_simulation(state_dir: Path, **state: bool) -> None:
+    (file,) = (state_dir / "sim").glob("*.json")
     text = file.read_text()
     for name, value in state.items():
         text, count = re.subn(rf'(?<="{name}":) ?(true|false)', json.dumps(value), text)
@@ -71,7 +71,7 @@ def _change_simulation(home: Path, **state: bool) -> None:
     file.write_text(text)
 
 
-def test_only_a_failed_verification_changes_the_exit_code(books, fast_home: Path) -> None:
+def test_exit_code_is_nonzero_only_if_repository_verification_fails(books, fast_home: Path) -> None:
     _change_simulation(fast_home, may_verify=False, repository_shared=False)
     code, taken, err = books("snapshot", "create", "books", "--name", "first", "--json")
     assert (code, taken["verification"], "cluster:admin/repository/verify" in err) == (0, "unverified", True)

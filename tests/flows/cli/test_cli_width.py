@@ -10,8 +10,8 @@ import pytest
 from rich.text import Text
 
 from tests.support.clusters.adopted_nodes import start  # noqa: F401 - a fixture
-from tests.support.clusters.rest_cluster import Member, RestCluster, serving
-from tests.support.terminal import too_wide
+from tests.support.clusters.rest_cluster import RestCluster, RestNode, serve_cluster
+from tests.support.terminal import find_overlong_lines
 from tests.support.tool_loader import load_tool
 
 NAME = "orders-of-the-western-warehouses"  # the maximum name length
@@ -125,7 +125,7 @@ SCRIPTS = {
         0 docs commands
     """,
 }
-NOT_HERE = {
+EXCLUDED_COMMANDS = {
     "host agent": "prints a program",
     "cluster role": "prints requests to copy",
     "image refresh": "asks a repository, and prints only releases",
@@ -139,30 +139,38 @@ NOT_HERE = {
 
 @pytest.fixture
 def large():
-    with serving(RestCluster(tuple(Member(f"{NAME}-{at}", zone=f"z{at % 3}") for at in range(100)))) as url:
+    with serve_cluster(RestCluster(tuple(RestNode(f"{NAME}-{at}", zone=f"z{at % 3}") for at in range(100)))) as url:
         yield url
 
 
-def test_the_scripts_have_every_command(monkeypatch):
+def test_scripts_cover_every_command(monkeypatch):
     used = "".join(SCRIPTS.values())
-    missing = {name for name in load_tool("reference", monkeypatch).leaves() if not re.search(rf"\d {name}\b", used)}
-    assert missing == NOT_HERE.keys()
+    missing = {
+        name
+        for name in load_tool("reference", monkeypatch).list_leaf_commands()
+        if not re.search(rf"\d {name}\b", used)
+    }
+    assert missing == EXCLUDED_COMMANDS.keys()
 
 
 @pytest.mark.parametrize("script", SCRIPTS)
-def test_all_fits_80_columns_and_has_no_inner_words(*, script, shardlift, start, large, tmp_path, monkeypatch):  # noqa: F811
+def test_output_fits_80_columns_without_internal_terms(*, script, shardlift, start, large, tmp_path, monkeypatch):  # noqa: F811
     monkeypatch.setenv("FORCE_COLOR", "1")  # makes Rich treat the output as a terminal
     monkeypatch.setenv("COLUMNS", "80")
     values = {"NAME": NAME, "FOLDER": str(tmp_path), "URL": start().url, "AK": "", "LARGE": large}
-    wrong = {}
+    failures = {}
     for line in SCRIPTS[script].strip().splitlines():
-        expected, *words = shlex.split(re.sub("|".join(values), lambda found: values[found[0]], line))
-        code, out, err = shardlift(*words)
+        expected, *args = shlex.split(re.sub("|".join(values), lambda match: values[match[0]], line))
+        code, out, err = shardlift(*args)
         shown = re.sub(r"\r?\x1b\[(?:1A|2K|\?25[hl])", "\n", out + err)
         if "key create" in line:
             values["AK"] = re.search(r"^ak +(\w+)", Text.from_ansi(out).plain, re.MULTILINE)[1]
-        quoted = words[0] == "docs" or "--verbose" in words  # the manual, and the journal in CSS format
-        inner = [] if quoted else re.findall(r"\bNone\b|UPGRADING|_1\.0\.0_|\b1 (?:indices|nodes)", shown)
-        if faults := [*too_wide(shown, 80), *inner, *([(code, err)] if code != int(expected) else [])]:
-            wrong[line.strip()] = sorted(set(map(str, faults)))
-    assert not wrong, pformat(wrong, width=200)
+        quoted = args[0] == "docs" or "--verbose" in args  # the manual, and the journal in CSS format
+        internal_terms = [] if quoted else re.findall(r"\bNone\b|UPGRADING|_1\.0\.0_|\b1 (?:indices|nodes)", shown)
+        if problems := [
+            *find_overlong_lines(shown, 80),
+            *internal_terms,
+            *([(code, err)] if code != int(expected) else []),
+        ]:
+            failures[line.strip()] = sorted(set(map(str, problems)))
+    assert not failures, pformat(failures, width=200)

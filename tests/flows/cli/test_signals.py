@@ -15,7 +15,7 @@ from subprocess import PIPE, Popen
 
 import pytest
 
-from tests.support.quick_start import started
+from tests.support.cli_process import start_cli_process
 
 TO = ("--to", "opensearch:3.4.0")
 UPGRADE = ("upgrade", "books", *TO, "--if-needed", "--watch")
@@ -35,31 +35,31 @@ def list_versions(shardlift) -> list[str]:
 
 
 @pytest.mark.parametrize("later", [signal.SIGTERM, signal.SIGHUP], ids=lambda one: one.name)
-def test_sigterm_brings_the_node_back_whatever_follows_it(slow, later: signal.Signals) -> None:
+def test_sigterm_restarts_stopped_node_despite_further_signals(slow, later: signal.Signals) -> None:
     """`timeout` sends SIGTERM twice, and systemd adds SIGHUP at the end of a login session."""
-    with started(*UPGRADE) as command:
-        command.says(": stopped")
+    with start_cli_process(*UPGRADE) as command:
+        command.wait_for_message(": stopped")
         command.send_signal(signal.SIGTERM)
-        command.says("back into the cluster first")
+        command.wait_for_message("back into the cluster first")
         command.send_signal(later)
         assert command.wait(120) == 143
     assert list_versions(slow) == ["2.19.4", "2.19.4", "3.4.0"]
 
 
-def test_sigterm_works_in_a_background_job_that_ignores_sigint(slow) -> None:
-    words = ["sh", "-c", 'trap "" INT; exec "$@"', "sh", sys.executable, "-m", "shardlift", *UPGRADE, "--downtime"]
-    with Popen(words, stderr=PIPE, text=True) as command:
+def test_sigterm_works_in_background_job_that_ignores_sigint(slow) -> None:
+    args = ["sh", "-c", 'trap "" INT; exec "$@"', "sh", sys.executable, "-m", "shardlift", *UPGRADE, "--downtime"]
+    with Popen(args, stderr=PIPE, text=True) as command:
         next(line for line in command.stderr if ": stopped" in line)
         command.terminate()
         assert (command.communicate(timeout=120)[0], command.returncode) == (None, 143)
     assert list_versions(slow) == ["3.4.0"] * 3
 
 
-def test_a_timeout_brings_the_node_back_and_prints_the_task(slow) -> None:
-    with started(*UPGRADE) as command:
-        command.says(": stopped")
+def test_timeout_restarts_stopped_node_and_prints_task(slow) -> None:
+    with start_cli_process(*UPGRADE) as command:
+        command.wait_for_message(": stopped")
         command.send_signal(signal.SIGINT)
-        command.says("Press Ctrl-C again")
+        command.wait_for_message("Press Ctrl-C again")
         command.send_signal(signal.SIGINT)
         assert command.wait(60) == 130
     assert "down" in list_versions(slow)
@@ -69,9 +69,9 @@ def test_a_timeout_brings_the_node_back_and_prints_the_task(slow) -> None:
 
 
 @pytest.mark.parametrize("options", [(), ("--downtime", "--snapshot")])
-def test_after_a_kill_every_view_starts_with_the_missing_process(slow, tmp_path: Path, options) -> None:
-    with started(*UPGRADE, *options) as command:
-        command.says(": stopped")
+def test_all_views_report_interrupted_task_after_sigkill(slow, tmp_path: Path, options) -> None:
+    with start_cli_process(*UPGRADE, *options) as command:
+        command.wait_for_message(": stopped")
         command.kill()
     stopped = slow("task", "show", "books", "--json")[1]["current_nodes"][0]
     assert slow("fault", "add", "books", "dies", "--node", stopped)[0] in {0, 2}, "2: it has not been started yet"
@@ -91,20 +91,20 @@ def test_after_a_kill_every_view_starts_with_the_missing_process(slow, tmp_path:
     assert "No process is running" in (tmp_path / "report.html").read_text()
 
 
-def test_a_command_that_waits_for_a_window_counts_as_running_the_task(slow) -> None:
+def test_task_waiting_for_window_is_not_reported_as_interrupted(slow) -> None:
     """The command does not hold the cluster lease while it waits for the maintenance window."""
     closed = f"{datetime.now(UTC) + timedelta(days=3):%a} 01:00-02:00 UTC"
-    with started(*UPGRADE, "--window", closed) as command:
-        command.says("waiting for its maintenance window")
+    with start_cli_process(*UPGRADE, "--window", closed) as command:
+        command.wait_for_message("waiting for its maintenance window")
         assert slow("status", "books", "--json")[1]["summary"]["state"] == "waiting"
         command.send_signal(signal.SIGTERM)
         assert command.wait(60) == 143
     assert slow("status", "books", "--json")[1]["interrupted"] is True
 
 
-def test_with_a_server_a_timeout_only_ends_the_command(slow, fast_home: Path) -> None:
-    with started("serve", "--port", "0") as server:
-        server.says("serving")
+def test_server_continues_task_after_command_times_out(slow, fast_home: Path) -> None:
+    with start_cli_process("serve", "--port", "0") as server:
+        server.wait_for_message("serving")
         code, task, err = slow(*UPGRADE, "--timeout", "3s", "--json")
         assert (code, task["error"], "the server continues the task" in err) == (6, "timeout", True)
         assert slow("task", "show", "books", "--json")[1]["interrupted"] is False

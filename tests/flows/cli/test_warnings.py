@@ -16,9 +16,9 @@ finally:
 """
 
 
-def test_library_warnings() -> None:
+def test_library_warnings_are_hidden_by_default() -> None:
     for options, shown in (((), False), (("-W", "default"), True)):
         command = [sys.executable, *options, "-c", _PROGRAM]
-        done = subprocess.run(command, capture_output=True, text=True, check=True)
-        assert done.stdout.startswith("shardlift ")
-        assert ("DSA is deprecated" in done.stderr) == shown
+        result = subprocess.run(command, capture_output=True, text=True, check=True)
+        assert result.stdout.startswith("shardlift ")
+        assert ("DSA is deprecated" in result.stderr) == shown

@@ -7,26 +7,28 @@ import socket
 
 import pytest
 
-from shardlift.demo.client import Call, ClusterClient
-from shardlift.demo.probe import Probe, Rates, Tally
-from shardlift.demo.verify import Verified, verify_probe
+from shardlift.demo.client import ClientRequest, ClusterClient
+from shardlift.demo.probe import Probe, Rates, RequestStats
+from shardlift.demo.verification import WriteVerification, verify_probe
 from shardlift.errors import EngineError
-from tests.support.clusters.fake_cluster import FakeCluster, Faults
-from tests.support.clusters.rest_cluster import Member, RestCluster, serving
+from tests.support.clusters.fake_cluster import DocumentFaults, FakeDocumentCluster
+from tests.support.clusters.rest_cluster import RestCluster, RestNode, serve_cluster
 
 RATES = Rates(writes=300, searches=100)
 # How long the client retries a request. Requests that must succeed get more time, because the machine may be busy.
-PATIENT_S, BRIEF_S = 20.0, 1.0
+LONG_DEADLINE_S, SHORT_DEADLINE_S = 20.0, 1.0
 
 
-async def probed(cluster: FakeCluster, *, deadline_s: float = PATIENT_S) -> tuple[Probe, Verified]:
+async def run_and_verify_probe(
+    cluster: FakeDocumentCluster, *, deadline_s: float = LONG_DEADLINE_S
+) -> tuple[Probe, WriteVerification]:
     """Run the probe until the cluster has received enough writes, then verify the documents."""
     async with ClusterClient(cluster.urls, timeout_s=5, deadline_s=deadline_s) as client:
         probe = await run_probe(client, cluster)
         return probe, await verify_probe(client, cluster.urls, probe)
 
 
-async def run_probe(client: ClusterClient, cluster: FakeCluster) -> Probe:
+async def run_probe(client: ClusterClient, cluster: FakeDocumentCluster) -> Probe:
     probe = Probe(client, ["a", "b"], RATES)
     stop = asyncio.Event()
     running = asyncio.create_task(probe.run(stop))
@@ -37,120 +39,125 @@ async def run_probe(client: ClusterClient, cluster: FakeCluster) -> Probe:
     return probe
 
 
-async def test_a_good_cluster_loses_nothing():
-    with FakeCluster() as cluster:
-        probe, seen = await probed(cluster)
-    assert seen.good
-    assert seen.found == seen.acknowledged == probe.writes.sent == len(cluster.docs)
+async def test_probe_reports_no_loss_on_healthy_cluster():
+    with FakeDocumentCluster() as cluster:
+        probe, result = await run_and_verify_probe(cluster)
+    assert result.is_successful
+    assert result.found == result.acknowledged == probe.writes.sent == len(cluster.docs)
     assert probe.writes.failed == probe.writes.first_try_failed == probe.searches.failed == 0
     assert probe.searches.good == probe.searches.sent > 0
-    assert probe.writes.latency_s(0.99) >= probe.writes.latency_s(0.5) > 0
+    assert probe.writes.get_latency_s(0.99) >= probe.writes.get_latency_s(0.5) > 0
     assert probe.writes.longest_gap_s > 0
 
 
-async def test_the_probe_names_lost_writes():
-    with FakeCluster(faults=Faults(lose_every=7)) as cluster:
-        probe, seen = await probed(cluster)
+async def test_probe_reports_lost_writes():
+    with FakeDocumentCluster(faults=DocumentFaults(lose_every=7)) as cluster:
+        probe, result = await run_and_verify_probe(cluster)
         stored = {doc_id for _, doc_id in cluster.docs}
-    assert not seen.good
-    assert len(seen.lost) == probe.writes.sent // 7
-    assert not stored & set(seen.lost)
-    assert seen.found == seen.acknowledged - len(seen.lost)
+    assert not result.is_successful
+    assert len(result.lost) == probe.writes.sent // 7
+    assert not stored & set(result.lost)
+    assert result.found == result.acknowledged - len(result.lost)
 
 
-async def test_the_probe_counts_doubled_documents():
-    with FakeCluster(faults=Faults(double_every=10)) as cluster:
-        probe, seen = await probed(cluster)
-    assert not seen.good
-    assert seen.surplus == probe.writes.sent // 10
+async def test_probe_counts_duplicate_documents():
+    with FakeDocumentCluster(faults=DocumentFaults(double_every=10)) as cluster:
+        probe, result = await run_and_verify_probe(cluster)
+    assert not result.is_successful
+    assert result.surplus == probe.writes.sent // 10
 
 
-async def test_changed_content_counts_as_lost():
-    with FakeCluster(faults=Faults(alter_every=9)) as cluster:
-        probe, seen = await probed(cluster)
-    assert len(seen.lost) == probe.writes.sent // 9
+async def test_modified_document_counts_as_lost():
+    with FakeDocumentCluster(faults=DocumentFaults(alter_every=9)) as cluster:
+        probe, result = await run_and_verify_probe(cluster)
+    assert len(result.lost) == probe.writes.sent // 9
 
 
-async def test_a_refusing_node_costs_only_first_attempts():
-    with FakeCluster(faults=Faults(refuse_writes=frozenset({1}))) as cluster:
-        probe, seen = await probed(cluster)
-    assert seen.good
+async def test_writes_rejected_by_one_node_succeed_on_retry():
+    with FakeDocumentCluster(faults=DocumentFaults(refuse_writes=frozenset({1}))) as cluster:
+        probe, result = await run_and_verify_probe(cluster)
+    assert result.is_successful
     assert probe.writes.failed == 0
     assert probe.writes.first_try_failed > 0
     assert "500" in probe.writes.errors[0]
 
 
-async def test_a_write_without_an_answer_counts_once():
-    with FakeCluster(faults=Faults(apply_then_hang_up=frozenset({0}))) as cluster:
-        probe, seen = await probed(cluster)
-    assert seen.good
+async def test_write_with_lost_response_is_counted_once():
+    with FakeDocumentCluster(faults=DocumentFaults(apply_then_hang_up=frozenset({0}))) as cluster:
+        probe, result = await run_and_verify_probe(cluster)
+    assert result.is_successful
     assert probe.writes.failed == 0
     assert probe.writes.first_try_failed > 0
 
 
-async def test_the_client_repeats_nothing_in_silence():
-    with FakeCluster(faults=Faults(apply_then_hang_up=frozenset({0}))) as cluster:
+async def test_client_does_not_silently_retry_request():
+    with FakeDocumentCluster(faults=DocumentFaults(apply_then_hang_up=frozenset({0}))) as cluster:
         async with ClusterClient(cluster.urls) as client:
-            outcome = await client.ask(cluster.urls[0], Call("PUT", "/a/_doc/1?op_type=create", b"{}"))
+            outcome = await client.send_to_node(
+                cluster.urls[0], ClientRequest("PUT", "/a/_doc/1?op_type=create", b"{}")
+            )
     assert (outcome.status, outcome.unsent) == (0, False)
     assert cluster.puts == 1
 
 
-async def test_writes_that_every_node_refuses_are_not_lost():
-    with FakeCluster(faults=Faults(refuse_writes=frozenset({0, 1, 2}))) as cluster:
-        probe, seen = await probed(cluster, deadline_s=BRIEF_S)
+async def test_writes_rejected_by_all_nodes_do_not_count_as_lost():
+    with FakeDocumentCluster(faults=DocumentFaults(refuse_writes=frozenset({0, 1, 2}))) as cluster:
+        probe, result = await run_and_verify_probe(cluster, deadline_s=SHORT_DEADLINE_S)
     assert probe.writes.failed == probe.writes.sent
     assert probe.writes.longest_gap_s > 0
-    assert seen.acknowledged == 0
-    assert seen.good
+    assert result.acknowledged == 0
+    assert result.is_successful
 
 
-async def test_a_search_that_misses_a_shard_fails():
-    with FakeCluster(faults=Faults(partial_searches=frozenset({0, 1, 2}))) as cluster:
-        probe, _ = await probed(cluster, deadline_s=BRIEF_S)
+async def test_partial_search_result_counts_as_failure():
+    with FakeDocumentCluster(faults=DocumentFaults(partial_searches=frozenset({0, 1, 2}))) as cluster:
+        probe, _ = await run_and_verify_probe(cluster, deadline_s=SHORT_DEADLINE_S)
     assert probe.searches.failed == probe.searches.sent > 0
 
 
-async def test_an_unreadable_node_is_an_error_and_no_loss():
-    with FakeCluster() as cluster:
-        async with ClusterClient(cluster.urls, timeout_s=5, deadline_s=BRIEF_S) as client:
+async def test_unreadable_node_raises_error_instead_of_reporting_loss():
+    with FakeDocumentCluster() as cluster:
+        async with ClusterClient(cluster.urls, timeout_s=5, deadline_s=SHORT_DEADLINE_S) as client:
             probe = await run_probe(client, cluster)
-            cluster.faults = Faults(hang_up=frozenset({2}))
+            cluster.faults = DocumentFaults(hang_up=frozenset({2}))
             with pytest.raises(EngineError, match="could not be read back"):
                 await verify_probe(client, cluster.urls, probe)
 
 
-async def test_the_probe_counts_refused_connections_separately():
-    with FakeCluster() as cluster, FakeCluster(nodes=1) as gone:
+async def test_probe_counts_refused_connections_separately():
+    with FakeDocumentCluster() as cluster, FakeDocumentCluster(nodes=1) as gone:
         dead = gone.urls
         gone.__exit__()
-        async with ClusterClient([*dead, *cluster.urls], deadline_s=PATIENT_S) as client:
+        async with ClusterClient([*dead, *cluster.urls], deadline_s=LONG_DEADLINE_S) as client:
             probe = await run_probe(client, cluster)
     assert probe.writes.met_down > 0
     assert probe.writes.first_try_failed == probe.writes.failed == 0
 
 
-async def test_the_client_does_not_repeat_a_conflict():
-    with FakeCluster() as cluster:
+async def test_client_does_not_retry_on_conflict():
+    with FakeDocumentCluster() as cluster:
         async with ClusterClient(cluster.urls) as client:
-            call = Call("PUT", "/a/_doc/1?op_type=create", b"{}")
-            assert (await client.call(call)).ok
-            again = await client.call(call)
+            call = ClientRequest("PUT", "/a/_doc/1?op_type=create", b"{}")
+            assert (await client.send_request(call)).ok
+            again = await client.send_request(call)
     assert again.status == 409
     assert len(again.errors) == 1
 
 
-def test_the_longest_gap_includes_the_beginning():
-    tally = Tally()
-    tally.begin(10.0)
-    tally.note_gap(12.5)
-    tally.note_gap(13.0)
+def test_longest_gap_includes_time_before_first_success():
+    tally = RequestStats()
+    tally.start_timer(10.0)
+    tally.record_gap(12.5)
+    tally.record_gap(13.0)
     assert tally.longest_gap_s == 2.5
 
 
-async def test_a_call_reaches_another_node_although_the_first_one_took_too_long() -> None:
-    with socket.create_server(("127.0.0.1", 0)) as silent, serving(RestCluster([Member("data-1")])) as url:
-        urls = [f"http://127.0.0.1:{silent.getsockname()[1]}", url]
+async def test_request_fails_over_to_next_node_after_timeout() -> None:
+    with (
+        socket.create_server(("127.0.0.1", 0)) as unresponsive,
+        serve_cluster(RestCluster([RestNode("data-1")])) as url,
+    ):
+        urls = [f"http://127.0.0.1:{unresponsive.getsockname()[1]}", url]
         async with ClusterClient(urls, timeout_s=2, deadline_s=0.1) as client:
-            outcome = await client.call(Call("GET", "/_cluster/health"))
+            outcome = await client.send_request(ClientRequest("GET", "/_cluster/health"))
     assert outcome.ok, outcome

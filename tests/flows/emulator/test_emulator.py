@@ -28,24 +28,24 @@ from huaweicloudsdkcss.v1 import (
 )
 
 from shardlift.cli.main import run
-from shardlift.emulator.homes import temporary_home
+from shardlift.emulator.state_dirs import create_temp_state_dir
 from shardlift.emulator.testing import Emulator, emulator
 from shardlift.errors import ShardliftError, UsageError
-from tests.support.api.running_server import until
+from tests.support.api.running_server import poll_until
 
 
-def sdk(css) -> CssClient:
+def make_sdk_client(css) -> CssClient:
     credentials = BasicCredentials(css.ak, css.sk, css.project_id)
     return CssClient.new_builder().with_credentials(credentials).with_endpoint(css.url).build()
 
 
-def begin(css, **more: object) -> str:
+def start_upgrade(css, **more: object) -> str:
     return css.call("POST", f"/api/v1/clusters/{css.cluster_id}/upgrade", {"image": "opensearch:3.4.0", **more})[
         "task_id"
     ]
 
 
-def failed_step(task: dict) -> tuple[str, int, str]:
+def get_failed_step(task: dict) -> tuple[str, int, str]:
     return next((step["node"], step["order"], step["desc"]) for step in task["steps"] if step["status"] == "FAILED")
 
 
@@ -62,7 +62,7 @@ def own(css):
     css.reset()
 
 
-def test_one_upgrade_meets_every_fault_of_nodes_and_sub_steps(own):
+def test_upgrade_triggers_injected_node_and_step_faults(own):
     css, named = own, "emulated-ess-esn-{}-1".format
     css.add_fault("dies", node="1")
     with pytest.raises(UsageError, match="is not running"):
@@ -72,10 +72,10 @@ def test_one_upgrade_meets_every_fault_of_nodes_and_sub_steps(own):
         css.add_fault("step", node="2", order=order)
     css.add_fault("step", node="2", order=10, times=2, message="the disk smells of smoke")
     broken = css.add_fault("no-start", node=named(3))
-    task_id = begin(css, strategy="in_place")
+    task_id = start_upgrade(css, strategy="in_place")
     failures = {named(2): [], named(3): []}
     while (task := css.wait_task(task_id))["status"] == "FAILED":
-        node, order, message = failed_step(task)
+        node, order, message = get_failed_step(task)
         failures[node].append(order)
         if node == named(3):
             assert "Nonsense" in str(task["steps"]), "the end of the engine's log"
@@ -92,49 +92,49 @@ def test_one_upgrade_meets_every_fault_of_nodes_and_sub_steps(own):
     assert boots[named(2)] >= 32, "four times eight seconds of its own time"
 
 
-def test_nodes_can_move_to_another_zone_of_the_emulator(css):
+def test_emulator_supports_zone_migration(css):
     path = f"/api/v1/clusters/{css.cluster_id}/migrate/checks"
     assert css.call("POST", path, {"source": "zone-a", "target": "zone-b"})["plan"]
 
 
-def test_a_full_disk_makes_the_check_refuse_until_it_is_freed(css):
-    path, asked = f"/api/v1/clusters/{css.cluster_id}/checks", {"image": "opensearch:3.4.0"}
-    assert css.call("POST", path, asked)["plan"]
+def test_check_fails_until_disk_full_fault_is_cleared(css):
+    path, request = f"/api/v1/clusters/{css.cluster_id}/checks", {"image": "opensearch:3.4.0"}
+    assert css.call("POST", path, request)["plan"]
     css.add_fault("disk-full", node="2")
-    found = css.call("POST", path, asked)
-    assert found["plan"] is None
-    assert any("disk" in finding["rule"] for finding in found["findings"])
+    report = css.call("POST", path, request)
+    assert report["plan"] is None
+    assert any("disk" in finding["rule"] for finding in report["findings"])
     css.clear_faults()
-    found, end_s = css.call("POST", path, asked), time.monotonic() + 30
+    report, end_s = css.call("POST", path, request), time.monotonic() + 30
     # Shard copies that started to leave the full node are still relocating for a moment, at any simulation speed.
-    while found["plan"] is None and time.monotonic() < end_s:
-        assert {one["rule"] for one in found["findings"] if one["severity"] == "block"} == {"cluster_healthy"}
-        found = css.call("POST", path, asked)
-    assert found["plan"]
+    while report["plan"] is None and time.monotonic() < end_s:
+        assert {one["rule"] for one in report["findings"] if one["severity"] == "block"} == {"cluster_healthy"}
+        report = css.call("POST", path, request)
+    assert report["plan"]
 
 
-def test_a_call_fails_n_times_and_then_works(css):
-    client, asked = sdk(css), UpgradeDetailRequest(css.cluster_id)
+def test_api_fault_expires_after_given_number_of_calls(css):
+    client, request = make_sdk_client(css), UpgradeDetailRequest(css.cluster_id)
     css.add_fault("call", call="upgrade_detail", status=503, times=2)
     for _ in range(2):
         with pytest.raises(ServerResponseException) as error:
-            client.upgrade_detail(asked)
+            client.upgrade_detail(request)
         assert (error.value.status_code, error.value.error_code) == (503, "CSS.0005")
         assert error.value.request_id
-    assert client.upgrade_detail(asked).detail_list == []
+    assert client.upgrade_detail(request).detail_list == []
 
 
-def test_the_server_can_carry_out_a_call_and_lose_its_answer(css):
+def test_request_takes_effect_although_response_is_lost(css):
     css.add_fault("call", call="create_snapshot", lost=True)
     request = CreateSnapshotRequest(css.cluster_id, CreateSnapshotReq("before-upgrade"))
     with pytest.raises(ServerResponseException) as error:
-        sdk(css).create_snapshot(request)
+        make_sdk_client(css).create_snapshot(request)
     assert error.value.status_code == 500
     listed = css.call("GET", f"/api/v1/clusters/{css.cluster_id}/snapshots")
     assert [one["name"] for one in listed["snapshots"]] == ["before-upgrade"]
 
 
-def test_only_the_project_of_the_cluster_meets_its_faults(css):
+def test_unauthenticated_request_does_not_trigger_fault(css):
     css.add_fault("call", call="show_cluster")
     request = urllib.request.Request(
         f"{css.url}/v1.0/{css.project_id}/clusters/{css.cluster_id}", headers={"X-Auth-Token": "wrong"}
@@ -146,8 +146,8 @@ def test_only_the_project_of_the_cluster_meets_its_faults(css):
     css.clear_faults()
 
 
-def test_a_wrong_fault_is_refused_with_its_field(css):
-    for asked, field in (
+def test_invalid_fault_is_rejected_with_field_name(css):
+    for request, field in (
         ({"kind": "explodes"}, "kind"),
         ({"kind": "step"}, "order"),
         ({"kind": "step", "order": 13}, "order"),
@@ -167,18 +167,18 @@ def test_a_wrong_fault_is_refused_with_its_field(css):
         ({"kind": "dies", "node": "1", "more": 1}, "more"),
     ):
         with pytest.raises(UsageError, match="returned 400") as error:
-            css.add_fault(**asked)
-        assert error.value.field == field, asked
+            css.add_fault(**request)
+        assert error.value.field == field, request
     assert css.faults() == []
 
 
-def test_an_unknown_cluster_has_no_faults(css):
+def test_listing_faults_of_unknown_cluster_returns_404(css):
     with pytest.raises(UsageError, match="returned 404"):
         css.faults("nobody")
 
 
-def test_a_second_emulator_is_independent_and_leaves_no_thread_and_no_file(css, tmp_path, monkeypatch):
-    monkeypatch.setattr("shardlift.emulator.homes._MEMORY", tmp_path / "not-there")
+def test_second_emulator_is_isolated_and_cleans_up(css, tmp_path, monkeypatch):
+    monkeypatch.setattr("shardlift.emulator.state_dirs._SHM_DIR", tmp_path / "not-there")
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     before = threading.active_count()
     with emulator(nodes=4) as running:
@@ -193,14 +193,14 @@ def test_a_second_emulator_is_independent_and_leaves_no_thread_and_no_file(css, 
         urllib.request.urlopen(url)
 
 
-def test_impossible_clusters_raise_at_once():
+def test_invalid_emulator_options_raise_immediately():
     with pytest.raises(UsageError, match="speed"), emulator(speed=0):
         pass
     with pytest.raises(ShardliftError, match="no image"), emulator(image="opensearch:9.9.9"):
         pass
 
 
-def test_the_command_serves_a_cluster_and_leaves_nothing(tmp_path, monkeypatch, capsys):
+def test_emulate_command_serves_cluster_and_cleans_up(tmp_path, monkeypatch, capsys):
     """Follow a user's workflow: run commands with the printed environment variables, then press Ctrl-C."""
     environment = {**os.environ, "TMPDIR": str(tmp_path)}
     command = [sys.executable, "-m", "shardlift", "emulate", "--json", "--roles", "data=3,master=3", "--speed", "2000"]
@@ -209,8 +209,8 @@ def test_the_command_serves_a_cluster_and_leaves_nothing(tmp_path, monkeypatch, 
     ) as process:
         try:
             document = json.JSONDecoder().decode(read_document(process.stdout))
-            home = Path(document["environment"]["SHARDLIFT_HOME"])
-            assert stat.S_IMODE(home.stat().st_mode) == 0o700
+            state_dir = Path(document["environment"]["SHARDLIFT_HOME"])
+            assert stat.S_IMODE(state_dir.stat().st_mode) == 0o700
             assert document["environment"]["CSS_URL"] == document["url"]
             for name, value in document["environment"].items():
                 monkeypatch.setenv(name, value)
@@ -228,23 +228,25 @@ def test_the_command_serves_a_cluster_and_leaves_nothing(tmp_path, monkeypatch, 
         finally:
             process.send_signal(signal.SIGINT)
             assert process.wait(30) == 0
-    assert not home.exists()
+    assert not state_dir.exists()
 
 
-def test_sigterm_during_the_start_leaves_nothing():
+def test_sigterm_during_startup_removes_state_directory():
     command = [sys.executable, "-m", "shardlift", "emulate"]
     with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
         try:
-            while not (homes := open_homes(process.pid)) or not (homes[0] / "shardlift.db").exists():
+            while (
+                not (state_dirs := list_open_state_dirs(process.pid)) or not (state_dirs[0] / "shardlift.db").exists()
+            ):
                 assert process.poll() is None
                 time.sleep(0.01)
         finally:
             process.terminate()
         process.wait(60)
-    assert not homes[0].exists()
+    assert not state_dirs[0].exists()
 
 
-def open_homes(pid: int) -> list[Path]:
+def list_open_state_dirs(pid: int) -> list[Path]:
     """Return the temporary state directories that a process has open."""
     links = []
     for descriptor in Path(f"/proc/{pid}/fd").iterdir():
@@ -253,15 +255,15 @@ def open_homes(pid: int) -> list[Path]:
     return [link for link in links if link.name.startswith("shardlift-emulated-")]
 
 
-def test_a_new_home_removes_those_of_killed_processes(tmp_path: Path):
-    with temporary_home(tmp_path) as used:
+def test_state_directories_of_killed_emulators_are_removed(tmp_path: Path):
+    with create_temp_state_dir(tmp_path) as used:
         killed, fresh = tmp_path / "shardlift-emulated-killed", tmp_path / "shardlift-emulated-fresh"
         older = tmp_path / "shardlift-emulate-1"  # may be in use by an older version, which takes no lock
-        for folder in (killed, fresh, older):
-            folder.mkdir()
-        for folder in (killed, used, older):
-            os.utime(folder, (0, 0))
-        with temporary_home(tmp_path) as new:
+        for directory in (killed, fresh, older):
+            directory.mkdir()
+        for directory in (killed, used, older):
+            os.utime(directory, (0, 0))
+        with create_temp_state_dir(tmp_path) as new:
             assert {*tmp_path.iterdir()} == {used, fresh, older, new}
     assert {*tmp_path.iterdir()} == {fresh, older}
 
@@ -276,19 +278,19 @@ def read_document(lines) -> str:
     raise AssertionError(f"no document: {text}")
 
 
-def test_the_sdk_restores_a_snapshot_under_new_names(css) -> None:
+def test_sdk_restores_snapshot_with_renamed_indices(css) -> None:
     css.reset()
-    client, cluster = sdk(css), css.cluster_id
-    made = client.create_snapshot(CreateSnapshotRequest(cluster, CreateSnapshotReq("to-restore"))).backup
+    client, cluster = make_sdk_client(css), css.cluster_id
+    snapshot = client.create_snapshot(CreateSnapshotRequest(cluster, CreateSnapshotReq("to-restore"))).backup
 
-    def newest():
+    def fetch_latest_snapshot():
         return client.list_snapshots(ListSnapshotsRequest(cluster)).backups[0]
 
-    assert until(newest, lambda one: one.status == "COMPLETED").restore_status == ""
+    assert poll_until(fetch_latest_snapshot, lambda one: one.status == "COMPLETED").restore_status == ""
     with pytest.raises(ClientRequestException, match="overwrites nothing"):
-        client.restore_snapshot(RestoreSnapshotRequest(cluster, made.id, RestoreSnapshotReq(cluster)))
+        client.restore_snapshot(RestoreSnapshotRequest(cluster, snapshot.id, RestoreSnapshotReq(cluster)))
     body = RestoreSnapshotReq(cluster, "index-1", "(.+)", "restored_$1", replace_exist_indices=False)
-    assert client.restore_snapshot(RestoreSnapshotRequest(cluster, made.id, body)).status_code == 201
-    assert until(newest, lambda one: one.restore_status != "restoring").restore_status == "success"
+    assert client.restore_snapshot(RestoreSnapshotRequest(cluster, snapshot.id, body)).status_code == 201
+    assert poll_until(fetch_latest_snapshot, lambda one: one.restore_status != "restoring").restore_status == "success"
     assert "restored_index-1" in css.call("GET", f"/api/v1/clusters/{cluster}/restores")["indices"]
     css.reset()

@@ -5,42 +5,42 @@ from __future__ import annotations
 import pytest
 
 from shardlift.errors import BusyError
-from shardlift.execution.executor import Event
+from shardlift.execution.executor import StepEvent
 from shardlift.model import EXCLUDE_NAME, Policy, StepStatus, Strategy, TaskStatus, WaitAction, WaitKind
 from shardlift.model.requests import UpgradeRequest
-from shardlift.simulator.parts import IndexSpec
-from tests.support.clusters.worlds import NEW, Lab, once
+from shardlift.simulator.entities import IndexSpec
+from tests.support.clusters.worlds import NEW, SimulationLab, trigger_once
 
 VIRTUAL_TIME = True
 CANARY = Policy(canary=True)
 
 
-def copies_on(lab: Lab, name: str) -> int:
+def count_shard_copies(lab: SimulationLab, name: str) -> int:
     lab.world.advance()
-    return len(lab.world.placed_on(name))
+    return len(lab.world.get_allocated_copies(name))
 
 
 @pytest.mark.parametrize("strategy", [Strategy.IN_PLACE, Strategy.SURGE])
-async def test_a_canary_has_no_copy_until_a_person_approves_it(lab: Lab, strategy: Strategy) -> None:
-    task = await lab.submit(strategy, policy=CANARY)
+async def test_canary_receives_no_shards_until_approved(lab: SimulationLab, strategy: Strategy) -> None:
+    task = await lab.submit_upgrade(strategy, policy=CANARY)
     canary = task.total[0]
     assert [node.canary for node in task.plan.nodes] == [True, False, False]
-    lab.world.write_every(5)
+    lab.world.set_write_interval(5)
     # With `surge`, rejection is not offered, because the spare node also runs the new version.
-    answers = (WaitAction.APPROVE,) if strategy is Strategy.SURGE else (WaitAction.APPROVE, WaitAction.REJECT)
-    async with lab.driven() as driving:
-        waits = await lab.until_blocked(task, "approval")
+    actions = (WaitAction.APPROVE,) if strategy is Strategy.SURGE else (WaitAction.APPROVE, WaitAction.REJECT)
+    async with lab.run_tasks_in_background() as driving:
+        waits = await lab.wait_until_blocked(task, "approval")
         assert f"task approve {task.id}" in (waits.blocked_by or "")
-        assert (waits.waits.kind, waits.waits.actions) == (WaitKind.APPROVAL, answers)
-        assert waits.steps_of(canary)[11].status is StepStatus.RUNNING
+        assert (waits.waits.kind, waits.waits.actions) == (WaitKind.APPROVAL, actions)
+        assert waits.get_node_steps(canary)[11].status is StepStatus.RUNNING
         node = lab.world.nodes[canary]
-        assert (node.up, str(node.version), copies_on(lab, canary)) == (True, "3.4.0", 0)
+        assert (node.up, str(node.version), count_shard_copies(lab, canary)) == (True, "3.4.0", 0)
         assert [key for key in lab.world.persistent if ".exclude." in key] == [EXCLUDE_NAME], "a second cancels it"
         lab.world.create_index(IndexSpec("meanwhile", 2, 1))
         # Another client removes the exclusion.
         lab.world.put_cluster_setting("persistent", EXCLUDE_NAME, None)
         await lab.clock.sleep(60)
-        assert copies_on(lab, canary) == 0
+        assert count_shard_copies(lab, canary) == 0
         assert lab.world.persistent[EXCLUDE_NAME] == canary
         assert not driving.done()
         with pytest.raises(BusyError, match="is busy: UPGRADING"):
@@ -53,81 +53,83 @@ async def test_a_canary_has_no_copy_until_a_person_approves_it(lab: Lab, strateg
     await lab.assert_upgraded(task.id)
 
 
-async def test_a_canary_survives_crashes_and_a_pause(lab: Lab) -> None:
-    task = await lab.submit(Strategy.IN_PLACE, policy=CANARY)
+async def test_canary_stays_empty_across_crashes_and_pause(lab: SimulationLab) -> None:
+    task = await lab.submit_upgrade(Strategy.IN_PLACE, policy=CANARY)
     canary = task.total[0]
     for order in (0, 4, 7, 10, 11):
-        await lab.crash_at("begun", canary, order)
-    async with lab.driven():
-        await lab.until_blocked(task, "approval")
-        assert copies_on(lab, canary) == 0
-    await lab.service.leases.reap("test:")
-    async with lab.driven() as driving:
-        await lab.until_blocked(task, "approval")
+        await lab.crash_at_event("begun", canary, order)
+    async with lab.run_tasks_in_background():
+        await lab.wait_until_blocked(task, "approval")
+        assert count_shard_copies(lab, canary) == 0
+    await lab.service.leases.release_stale_leases("test:")
+    async with lab.run_tasks_in_background() as driving:
+        await lab.wait_until_blocked(task, "approval")
         await lab.service.pause(task.id)
         await driving
-    rests = await lab.task(task)
-    assert (rests.status, rests.at_rest) == (TaskStatus.RUNNING, True)
-    assert f"task resume {task.id}" in (rests.blocked_by or "")
-    assert await lab.service.leases.claimable() == ()
+    paused = await lab.reload_task(task)
+    assert (paused.status, paused.at_rest) == (TaskStatus.RUNNING, True)
+    assert f"task resume {task.id}" in (paused.blocked_by or "")
+    assert await lab.service.leases.list_claimable() == ()
     await lab.clock.sleep(600)
-    assert copies_on(lab, canary) == 0
+    assert count_shard_copies(lab, canary) == 0
     await lab.service.resume(task.id)
     await lab.service.approve(task.id)
-    now = await lab.crash_at("begun", task.total[1], 0)
+    now = await lab.crash_at_event("begun", task.total[1], 0)
     assert now.completed == (canary,)
     assert EXCLUDE_NAME not in lab.world.persistent
 
 
-async def test_abort_while_a_canary_waits(lab: Lab) -> None:
-    task = await lab.submit(Strategy.IN_PLACE, policy=CANARY)
-    async with lab.driven() as driving:
-        await lab.until_blocked(task, "approval")
+async def test_abort_while_canary_awaits_approval(lab: SimulationLab) -> None:
+    task = await lab.submit_upgrade(Strategy.IN_PLACE, policy=CANARY)
+    async with lab.run_tasks_in_background() as driving:
+        await lab.wait_until_blocked(task, "approval")
         await lab.service.abort(task.id)
         ended = await driving
     assert (ended.status, ended.completed) == (TaskStatus.PARTIAL_FAILED, task.total[:1])
     assert (lab.world.persistent, lab.world.transient) == ({}, {})
-    assert lab.world.lost() == {}
+    assert lab.world.count_lost_writes() == {}
 
 
-async def test_a_retry_excludes_the_canary_before_it_starts(lab: Lab) -> None:
+async def test_retry_excludes_canary_before_start(lab: SimulationLab) -> None:
     """The failure reverts all settings, so the retry must reapply the exclusion before the node starts."""
-    task = await lab.submit(policy=CANARY)
+    task = await lab.submit_upgrade(policy=CANARY)
     canary = lab.world.nodes[task.total[0]]
     canary.starts = False
-    assert (await lab.drive()).status is TaskStatus.FAILED
+    assert (await lab.run_tasks()).status is TaskStatus.FAILED
     assert lab.world.persistent == {}
     canary.starts = True
     await lab.service.retry(task.id)
     excluded: list[str | None] = []
-    observer = once(Event("begun", canary.name, 10), lambda: excluded.append(lab.world.persistent.get(EXCLUDE_NAME)))
-    async with lab.driven(observer):
-        await lab.until_blocked(task, "approval")
+    observer = trigger_once(
+        StepEvent("begun", canary.name, 10), lambda: excluded.append(lab.world.persistent.get(EXCLUDE_NAME))
+    )
+    async with lab.run_tasks_in_background(observer):
+        await lab.wait_until_blocked(task, "approval")
         assert excluded == [canary.name]
-        assert copies_on(lab, canary.name) == 0
+        assert count_shard_copies(lab, canary.name) == 0
 
 
-async def test_a_canary_can_be_rejected_while_another_process_takes_over(lab: Lab) -> None:
-    task = await lab.submit(Strategy.IN_PLACE, policy=CANARY)
-    async with lab.driven():
-        waiting = await lab.until_blocked(task, "approval")
-    await lab.service.leases.reap("test:")
-    task = await lab.crash_at("begun", task.total[0], 11)
+async def test_canary_can_be_rejected_during_process_takeover(lab: SimulationLab) -> None:
+    task = await lab.submit_upgrade(Strategy.IN_PLACE, policy=CANARY)
+    async with lab.run_tasks_in_background():
+        waiting = await lab.wait_until_blocked(task, "approval")
+    await lab.service.leases.release_stale_leases("test:")
+    task = await lab.crash_at_event("begun", task.total[0], 11)
     assert task.waits == waiting.waits
-    async with lab.driven() as driving:
+    async with lab.run_tasks_in_background() as driving:
         for _ in range(5):
-            task = await lab.service.wait_task(task.id, task.revision, 10)
+            task = await lab.service.wait_for_task_change(task.id, task.revision, 10)
             assert task.waits == waiting.waits
         await lab.service.reject(task.id)
         await driving
-    assert lab.versions() == {"2.19.4"}
+    assert lab.get_versions() == {"2.19.4"}
 
 
-async def test_a_takeover_detects_that_the_waiting_canary_is_down(lab: Lab) -> None:
-    task = await lab.submit(Strategy.IN_PLACE, policy=CANARY)
-    async with lab.driven():
-        await lab.until_blocked(task, "approval")
-    await lab.service.leases.reap("test:")
+async def test_process_takeover_detects_that_canary_is_down(lab: SimulationLab) -> None:
+    task = await lab.submit_upgrade(Strategy.IN_PLACE, policy=CANARY)
+    async with lab.run_tasks_in_background():
+        await lab.wait_until_blocked(task, "approval")
+    await lab.service.leases.release_stale_leases("test:")
     lab.world.kill_node(task.total[0])
-    failed = await lab.drive()
+    failed = await lab.run_tasks()
     assert (failed.status, failed.waits) == (TaskStatus.FAILED, None)

@@ -10,31 +10,31 @@ from dataclasses import dataclass
 import pytest
 
 from shardlift.errors import DriverError
-from shardlift.execution.executor import Event
+from shardlift.execution.executor import StepEvent
 from shardlift.model import Policy, StepStatus, Strategy, Task, TaskStatus
-from shardlift.simulator.parts import MIB, IndexSpec
-from tests.support.clusters.worlds import Crash, Lab, Observer
+from shardlift.simulator.entities import MIB, IndexSpec
+from tests.support.clusters.worlds import Crash, Observer, SimulationLab
 
 VIRTUAL_TIME = True
-SIX = {"nodes": 6, "zones": ("zone-a", "zone-b", "zone-c")}
+SIX_NODES = {"nodes": 6, "zones": ("zone-a", "zone-b", "zone-c")}
 
 
-async def failed_at(lab: Lab, task: Task, node: str, what: str, *, when: str = "before") -> Task:
+async def run_until_host_failure(lab: SimulationLab, task: Task, node: str, what: str, *, when: str = "before") -> Task:
     """Run the task with an injected failure of the given host call, and return the failed task."""
 
-    def refuse(*point: str) -> None:
+    def fail_host_call(*point: str) -> None:
         if point == (when, f"host.{what}", node):
             raise DriverError("input/output error")
 
-    lab.fault = refuse
-    failed = await lab.drive()
+    lab.fault = fail_host_call
+    failed = await lab.run_tasks()
     lab.fault = lambda *_point: None
     assert failed.status is TaskStatus.FAILED, failed.fail_message
     assert lab.world.nodes[node].pid is None
     return failed
 
 
-async def started_by_hand(lab: Lab, node: str, *, alone: bool) -> None:
+async def start_node_manually(lab: SimulationLab, node: str, *, alone: bool) -> None:
     """Start the node and wait until its shard copies are stable.
 
     The node cannot join if all other nodes are newer. If `alone` is set, also create an index whose only copy is on
@@ -58,23 +58,23 @@ async def started_by_hand(lab: Lab, node: str, *, alone: bool) -> None:
     lab.world.write()
 
 
-def watched(lab: Lab, node: str) -> list[tuple[bool, bool]]:
+def record_node_stops(lab: SimulationLab, node: str) -> list[tuple[bool, bool]]:
     """Return a list that records, at each stop, whether the node was the master and whether it had last copies."""
     stops: list[tuple[bool, bool]] = []
 
-    def observer(when: str, what: str, where: str) -> None:
+    def record_stop(when: str, what: str, where: str) -> None:
         if (when, what, where) == ("before", "host.stop", node):
-            others = {copy.group for copy in lab.world.copies if copy.serving and copy.node != node}
-            alone = any(copy.serving and copy.group not in others for copy in lab.world.copies_on(node))
+            others = {copy.group for copy in lab.world.copies if copy.is_active and copy.node != node}
+            alone = any(copy.is_active and copy.group not in others for copy in lab.world.list_node_copies(node))
             stops.append((lab.world.elected == node, alone))
 
-    lab.fault = observer
+    lab.fault = record_stop
     return stops
 
 
-async def assert_done(lab: Lab, task: Task) -> Task:
+async def assert_upgrade_complete(lab: SimulationLab, task: Task) -> Task:
     done = await lab.assert_success(task.id)
-    assert lab.versions() == {"3.4.0"}
+    assert lab.get_versions() == {"3.4.0"}
     assert all(node.up for node in lab.world.nodes.values())
     assert list(lab.world.nodes) == [node.name for node in lab.cluster.nodes]
     assert not any(data for node in lab.world.nodes.values() for data in node.set_aside.values()), (
@@ -83,26 +83,28 @@ async def assert_done(lab: Lab, task: Task) -> Task:
     return done
 
 
-async def upgraded(lab: Lab, task: Task, node: str, observer: Observer = lambda _event: None) -> Task:
+async def run_until_node_upgraded(
+    lab: SimulationLab, task: Task, node: str, observer: Observer = lambda _event: None
+) -> Task:
     """Run the task until the node is upgraded, or to completion if it is the last node."""
     if node == task.total[-1]:
-        await lab.drive(observer)
-        return await assert_done(lab, task)
+        await lab.run_tasks(observer)
+        return await assert_upgrade_complete(lab, task)
 
-    def record(event: Event) -> None:
+    def crash_after_last_step(event: StepEvent) -> None:
         observer(event)
-        if event == Event("journaled", node, 12):
+        if event == StepEvent("journaled", node, 12):
             raise Crash
 
     with pytest.raises(Crash):
-        await lab.drive(record)
-    assert (lab.world.lost(), lab.world.nodes[node].up) == ({}, True)
+        await lab.run_tasks(crash_after_last_step)
+    assert (lab.world.count_lost_writes(), lab.world.nodes[node].up) == ({}, True)
     assert str(lab.world.nodes[node].version) == "3.4.0"
-    return await lab.task(task)
+    return await lab.reload_task(task)
 
 
 @dataclass(frozen=True)
-class Case:
+class HostFailureCase:
     """A test case: the node, the host call that fails, and the sub-step that is expected to fail.
 
     If `alone` is set, the node receives the only copy of a shard after the failure.
@@ -117,39 +119,39 @@ class Case:
 
 
 CASES = [
-    Case(Strategy.IN_PLACE, 0, "restore", "before", 8, False),
-    Case(Strategy.AUTO, 0, "switch", "before", 7, True),
-    Case(Strategy.DRAIN, 0, "switch", "before", 7, True),  # with an empty data path
-    Case(Strategy.SURGE, -1, "hand over", "before", 7, False),
-    Case(Strategy.SURGE, -1, "hand over", "after", 7, False),
+    HostFailureCase(Strategy.IN_PLACE, 0, "restore", "before", 8, False),
+    HostFailureCase(Strategy.AUTO, 0, "switch", "before", 7, True),
+    HostFailureCase(Strategy.DRAIN, 0, "switch", "before", 7, True),  # with an empty data path
+    HostFailureCase(Strategy.SURGE, -1, "hand over", "before", 7, False),
+    HostFailureCase(Strategy.SURGE, -1, "hand over", "after", 7, False),
 ]
 
 
 @pytest.mark.parametrize("case", CASES, ids=str)
-async def test_a_retry_stops_the_node_again(lab: Lab, case: Case) -> None:
-    task = await lab.submit(case.strategy)
+async def test_retry_stops_manually_started_node_again(lab: SimulationLab, case: HostFailureCase) -> None:
+    task = await lab.submit_upgrade(case.strategy)
     node = task.plan.nodes[case.at].name
-    await failed_at(lab, task, node, case.what, when=case.when)
-    await started_by_hand(lab, node, alone=case.alone)
-    stops = watched(lab, node)
+    await run_until_host_failure(lab, task, node, case.what, when=case.when)
+    await start_node_manually(lab, node, alone=case.alone)
+    stops = record_node_stops(lab, node)
     await lab.service.retry(task.id)
-    now = await upgraded(lab, task, node)
+    now = await run_until_node_upgraded(lab, task, node)
     assert stops == [(False, False)], "the node has no last copy when it stops"
-    attempts = [row.attempts for row in now.steps_of(node)]
+    attempts = [row.attempts for row in now.get_node_steps(node)]
     again = {*range(7), case.order}
     assert attempts == [2 if at in again else 1 for at in range(13)], "the journal counts how often each sub-step began"
 
 
-async def test_in_place_a_last_copy_prevents_the_stop(lab: Lab) -> None:
+async def test_in_place_retry_does_not_stop_node_with_last_shard_copy(lab: SimulationLab) -> None:
     """The safety check fails on the last copy. The task can continue once an operator stops the node."""
-    task = await lab.submit(Strategy.IN_PLACE)
+    task = await lab.submit_upgrade(Strategy.IN_PLACE)
     node = task.plan.nodes[0].name
-    await failed_at(lab, task, node, "switch")
-    await started_by_hand(lab, node, alone=True)
-    stops = watched(lab, node)
+    await run_until_host_failure(lab, task, node, "switch")
+    await start_node_manually(lab, node, alone=True)
+    stops = record_node_stops(lab, node)
     await lab.service.retry(task.id)
-    failed = await lab.drive()
-    rows = failed.steps_of(node)
+    failed = await lab.run_tasks()
+    rows = failed.get_node_steps(node)
     assert [row.status for row in rows] == [
         StepStatus.SUCCESS,
         StepStatus.FAILED,
@@ -160,117 +162,120 @@ async def test_in_place_a_last_copy_prevents_the_stop(lab: Lab) -> None:
     assert stops == []
     lab.world.stop(lab.world.nodes[node])
     await lab.service.retry(task.id)
-    again = await upgraded(lab, task, node)
-    assert {row.status for row in again.steps_of(node)} == {StepStatus.SUCCESS}
-    assert "partially upgraded, and is down" in again.steps_of(node)[0].desc
+    again = await run_until_node_upgraded(lab, task, node)
+    assert {row.status for row in again.get_node_steps(node)} == {StepStatus.SUCCESS}
+    assert "partially upgraded, and is down" in again.get_node_steps(node)[0].desc
 
 
-async def test_after_a_crash_shardlift_stops_the_node_again(lab: Lab) -> None:
+async def test_manually_started_node_is_stopped_again_after_crash(lab: SimulationLab) -> None:
     """Shardlift crashes again at each event until the node has stopped."""
-    task = await lab.submit(Strategy.DRAIN)
+    task = await lab.submit_upgrade(Strategy.DRAIN)
     node = task.plan.nodes[0].name
-    await lab.crash_at("begun", node, 7)
-    await started_by_hand(lab, node, alone=False)
-    stops = watched(lab, node)
-    met: set[Event] = set()
+    await lab.crash_at_event("begun", node, 7)
+    await start_node_manually(lab, node, alone=False)
+    stops = record_node_stops(lab, node)
+    visited: set[StepEvent] = set()
 
-    def crash_once(event: Event) -> None:
-        if event not in met and event.node == node and event.order <= 7:
-            met.add(event)
+    def crash_once(event: StepEvent) -> None:
+        if event not in visited and event.node == node and event.order <= 7:
+            visited.add(event)
             raise Crash
 
     for _ in range(3 * 8):
         with pytest.raises(Crash):
-            await lab.drive(crash_once)
-        rows = (await lab.task(task)).steps_of(node)
-        assert [row.order for row in rows if row.status is StepStatus.RUNNING] in ([], [_last(met)])
-    await lab.drive()
-    await assert_done(lab, task)
+            await lab.run_tasks(crash_once)
+        rows = (await lab.reload_task(task)).get_node_steps(node)
+        assert [row.order for row in rows if row.status is StepStatus.RUNNING] in ([], [_get_last_step_order(visited)])
+    await lab.run_tasks()
+    await assert_upgrade_complete(lab, task)
     assert stops == [(False, False)]
 
 
-def _last(met: set[Event]) -> int:
-    return max(event.order for event in met)
+def _get_last_step_order(visited: set[StepEvent]) -> int:
+    return max(event.order for event in visited)
 
 
-async def test_an_abort_first_finishes_the_node(lab: Lab) -> None:
-    task = await lab.submit(Strategy.DRAIN)
+async def test_abort_finishes_partially_upgraded_node(lab: SimulationLab) -> None:
+    task = await lab.submit_upgrade(Strategy.DRAIN)
     node = task.plan.nodes[0].name
-    await failed_at(lab, task, node, "restore")
-    await started_by_hand(lab, node, alone=False)
+    await run_until_host_failure(lab, task, node, "restore")
+    await start_node_manually(lab, node, alone=False)
     await lab.service.retry(task.id)
-    await lab.crash_at("begun", node, 0)
+    await lab.crash_at_event("begun", node, 0)
     await lab.service.abort(task.id)
-    ended = await lab.drive()
+    ended = await lab.run_tasks()
     assert (ended.status, ended.completed) == (TaskStatus.PARTIAL_FAILED, (node,)), ended.fail_message
     assert all(one.up for one in lab.world.nodes.values())
-    assert lab.world.lost() == {}
+    assert lab.world.count_lost_writes() == {}
 
 
-@pytest.mark.lab(**SIX)
-async def test_the_stopped_node_of_a_batch_comes_first(lab: Lab) -> None:
+@pytest.mark.lab(**SIX_NODES)
+async def test_retry_handles_stopped_node_in_batch_first(lab: SimulationLab) -> None:
     """An operator starts one of two stopped nodes. Shardlift starts the other before stopping that node again."""
-    task = await lab.submit(Strategy.IN_PLACE, batch_size=2)
+    task = await lab.submit_upgrade(Strategy.IN_PLACE, batch_size=2)
     first, second = (plan.name for plan in task.plan.batches[0])
-    await failed_at(lab, task, first, "switch")
+    await run_until_host_failure(lab, task, first, "switch")
     assert lab.world.nodes[second].pid is None
-    await started_by_hand(lab, first, alone=False)
-    stops = watched(lab, first)
+    await start_node_manually(lab, first, alone=False)
+    stops = record_node_stops(lab, first)
     order: list[str] = []
 
-    def observer(event: Event) -> None:
+    def record_step_order(event: StepEvent) -> None:
         if event.what == "acted" and event.order in (6, 11) and event.node in (first, second):
             order.append(f"{event.node == first} {event.order}")
 
     await lab.service.retry(task.id)
-    await upgraded(lab, task, first, observer)
+    await run_until_node_upgraded(lab, task, first, record_step_order)
     assert order == ["False 11", "True 6", "True 11"]
     assert stops == [(False, False)]
 
 
-@pytest.mark.lab(**SIX)
-async def test_shardlift_checks_all_running_nodes_of_a_batch_again(lab: Lab) -> None:
+@pytest.mark.lab(**SIX_NODES)
+async def test_retry_rechecks_all_running_nodes_in_batch(lab: SimulationLab) -> None:
     """The task fails after stopping one of two nodes. An operator starts that node, so both are running."""
-    task = await lab.submit(Strategy.IN_PLACE, batch_size=2)
+    task = await lab.submit_upgrade(Strategy.IN_PLACE, batch_size=2)
     first, second = (plan.name for plan in task.plan.batches[0])
 
-    def crash(when: str, what: str, where: str) -> None:
+    def fail_second_stop(when: str, what: str, where: str) -> None:
         if (when, what, where) == ("before", "host.stop", second):
             raise DriverError("the host does not answer")
 
-    lab.fault = crash
-    await lab.drive()
+    lab.fault = fail_second_stop
+    await lab.run_tasks()
     lab.fault = lambda *_point: None
-    failed = await lab.task(task)
-    assert [failed.steps_of(name)[6].status for name in (first, second)] == [StepStatus.SUCCESS, StepStatus.FAILED]
-    await started_by_hand(lab, first, alone=False)
+    failed = await lab.reload_task(task)
+    assert [failed.get_node_steps(name)[6].status for name in (first, second)] == [
+        StepStatus.SUCCESS,
+        StepStatus.FAILED,
+    ]
+    await start_node_manually(lab, first, alone=False)
     checked: list[str] = []
 
-    def observer(event: Event) -> None:
+    def record_safety_check(event: StepEvent) -> None:
         if event.what == "acted" and event.order == 1:
             checked.append(event.node)
 
     await lab.service.retry(task.id)
-    await upgraded(lab, task, first, observer)
+    await run_until_node_upgraded(lab, task, first, record_safety_check)
     assert checked[:2] == [first, second]
 
 
-async def test_shardlift_evacuates_a_canary_again(lab: Lab) -> None:
-    task = await lab.submit(Strategy.DRAIN, policy=Policy(canary=True))
+async def test_manually_started_canary_is_evacuated_again(lab: SimulationLab) -> None:
+    task = await lab.submit_upgrade(Strategy.DRAIN, policy=Policy(canary=True))
     node = task.plan.nodes[0].name
     assert task.plan.nodes[0].canary
-    await failed_at(lab, task, node, "set aside")
-    await started_by_hand(lab, node, alone=False)
-    assert lab.world.copies_on(node)
+    await run_until_host_failure(lab, task, node, "set aside")
+    await start_node_manually(lab, node, alone=False)
+    assert lab.world.list_node_copies(node)
     await lab.service.retry(task.id)
     await lab.service.approve(task.id)
-    await lab.crash_at("begun", node, 11)
-    assert lab.world.copies_on(node) == []
+    await lab.crash_at_event("begun", node, 11)
+    assert lab.world.list_node_copies(node) == []
 
 
-async def test_after_a_crash_replicas_return_to_a_node_that_someone_started(lab: Lab) -> None:
+async def test_replicas_recover_on_manually_started_node_after_crash(lab: SimulationLab) -> None:
     """Shardlift disables replica allocation while it upgrades a node, which must not block its own safety check."""
-    task = await lab.submit(Strategy.IN_PLACE)
+    task = await lab.submit_upgrade(Strategy.IN_PLACE)
     node = task.plan.nodes[0].name
 
     def crash(*point: str) -> None:
@@ -279,7 +284,7 @@ async def test_after_a_crash_replicas_return_to_a_node_that_someone_started(lab:
 
     lab.fault = crash
     with pytest.raises(Crash):
-        await lab.drive()
+        await lab.run_tasks()
     lab.fault = lambda *_point: None
-    await started_by_hand(lab, node, alone=False)
-    await upgraded(lab, task, node)
+    await start_node_manually(lab, node, alone=False)
+    await run_until_node_upgraded(lab, task, node)

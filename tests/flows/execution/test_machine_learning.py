@@ -6,101 +6,101 @@ import pytest
 
 from shardlift.errors import EngineError
 from shardlift.model import Policy, Strategy, SubStep
-from tests.support.clusters.worlds import Lab
-from tests.support.tasks.canaries import waiting
+from tests.support.clusters.worlds import SimulationLab
+from tests.support.tasks.canaries import start_canary_upgrade
 
 VIRTUAL_TIME = True
-BOTH = {"ml", "transform"}
+JOB_TYPES = {"ml", "transform"}
 
 
-def paused_at_stops(lab: Lab) -> list[set[str]]:
+def record_upgrade_modes(lab: SimulationLab) -> list[set[str]]:
     """Start ML and transform jobs, and return a list that records the upgrade modes at each node stop."""
-    lab.world.jobs |= BOTH
-    found: list[set[str]] = []
+    lab.world.jobs |= JOB_TYPES
+    modes: list[set[str]] = []
 
-    def note(when: str, what: str, _where: str) -> None:
+    def record_stop(when: str, what: str, _where: str) -> None:
         if (when, what) == ("before", "host.stop"):
-            found.append(set(lab.world.upgrade_modes))
+            modes.append(set(lab.world.upgrade_modes))
 
-    lab.fault = note
-    return found
+    lab.fault = record_stop
+    return modes
 
 
-async def test_jobs_work_while_a_canary_waits(lab: Lab) -> None:
-    stops = paused_at_stops(lab)
-    task = await lab.submit(Strategy.DRAIN, policy=Policy(canary=True))
-    async with lab.driven() as driving:
-        await lab.until_blocked(task, "approval")
+async def test_ml_jobs_run_while_canary_awaits_approval(lab: SimulationLab) -> None:
+    stops = record_upgrade_modes(lab)
+    task = await lab.submit_upgrade(Strategy.DRAIN, policy=Policy(canary=True))
+    async with lab.run_tasks_in_background() as driving:
+        await lab.wait_until_blocked(task, "approval")
         assert lab.world.upgrade_modes == set()
         await lab.service.approve(task.id)
         await driving
-    assert (stops, lab.world.upgrade_modes) == ([BOTH] * 3, set())
+    assert (stops, lab.world.upgrade_modes) == ([JOB_TYPES] * 3, set())
 
 
-async def test_jobs_work_while_a_task_rests(lab: Lab) -> None:
+async def test_ml_jobs_run_while_task_is_paused(lab: SimulationLab) -> None:
     """A closed maintenance window uses the same code path as a pause."""
-    stops = paused_at_stops(lab)
-    task = await lab.submit(Strategy.IN_PLACE)
-    await lab.crash_at("begun", task.total[0], SubStep.CLUSTER_REJOIN)
+    stops = record_upgrade_modes(lab)
+    task = await lab.submit_upgrade(Strategy.IN_PLACE)
+    await lab.crash_at_event("begun", task.total[0], SubStep.CLUSTER_REJOIN)
     await lab.service.pause(task.id)
-    await lab.drive()
-    assert ((await lab.task(task)).at_rest, lab.world.upgrade_modes) == (True, set())
+    await lab.run_tasks()
+    assert ((await lab.reload_task(task)).at_rest, lab.world.upgrade_modes) == (True, set())
     await lab.service.resume(task.id)
-    await lab.drive()
-    assert (stops, lab.world.upgrade_modes) == ([BOTH] * 3, set())
+    await lab.run_tasks()
+    assert (stops, lab.world.upgrade_modes) == ([JOB_TYPES] * 3, set())
 
 
-async def test_a_person_is_asked_to_stop_a_node_only_while_jobs_pause(lab: Lab) -> None:
-    lab.world.jobs |= BOTH
-    task = await lab.submit(Strategy.IN_PLACE, policy=Policy(by_hand=True))
-    async with lab.driven() as driving:
-        await lab.until_blocked(task, "you: on")
-        assert lab.world.upgrade_modes == BOTH
+async def test_ml_jobs_are_paused_before_manual_node_stop(lab: SimulationLab) -> None:
+    lab.world.jobs |= JOB_TYPES
+    task = await lab.submit_upgrade(Strategy.IN_PLACE, policy=Policy(by_hand=True))
+    async with lab.run_tasks_in_background() as driving:
+        await lab.wait_until_blocked(task, "you: on")
+        assert lab.world.upgrade_modes == JOB_TYPES
         await lab.service.pause(task.id)
         await driving
     assert lab.world.upgrade_modes == set()
     await lab.service.resume(task.id)
-    async with lab.driven():
+    async with lab.run_tasks_in_background():
         await lab.clock.sleep(60)
-        await lab.until_blocked(task, "you: on")
-        assert lab.world.upgrade_modes == BOTH
+        await lab.wait_until_blocked(task, "you: on")
+        assert lab.world.upgrade_modes == JOB_TYPES
 
 
-async def test_an_upgrade_mode_of_the_operator_stays(lab: Lab) -> None:
-    stops = paused_at_stops(lab)
+async def test_upgrade_mode_set_by_operator_is_preserved(lab: SimulationLab) -> None:
+    stops = record_upgrade_modes(lab)
     lab.world.upgrade_modes.add("ml")
-    await lab.submit(Strategy.IN_PLACE)
-    await lab.drive()
-    assert (stops, lab.world.upgrade_modes) == ([BOTH] * 3, {"ml"})
+    await lab.submit_upgrade(Strategy.IN_PLACE)
+    await lab.run_tasks()
+    assert (stops, lab.world.upgrade_modes) == ([JOB_TYPES] * 3, {"ml"})
 
 
-async def test_the_task_says_that_the_engine_refused_the_pause(lab: Lab) -> None:
+async def test_task_reports_failure_to_pause_ml_jobs(lab: SimulationLab) -> None:
     lab.world.jobs.add("ml")
 
-    def refuse(_when: str, what: str, _where: str) -> None:
+    def deny_upgrade_mode(_when: str, what: str, _where: str) -> None:
         if what == "set_upgrade_mode":
             raise EngineError("the account lacks the privilege", status=403)
 
-    lab.fault = refuse
-    task = await lab.submit(Strategy.DRAIN)
-    await lab.drive()
+    lab.fault = deny_upgrade_mode
+    task = await lab.submit_upgrade(Strategy.DRAIN)
+    await lab.run_tasks()
     await lab.assert_upgraded(task.id)
-    said = (await lab.task(task)).steps_of(task.total[0])[SubStep.ALLOCATION_HOLD].desc
-    assert "ml jobs could not be paused: the account lacks the privilege" in said
+    description = (await lab.reload_task(task)).get_node_steps(task.total[0])[SubStep.ALLOCATION_HOLD].desc
+    assert "ml jobs could not be paused: the account lacks the privilege" in description
 
 
 @pytest.mark.parametrize("alternative", [True, False])
-async def test_the_canary_has_no_ml_role_or_the_task_warns(lab: Lab, alternative: bool) -> None:
+async def test_canary_selection_avoids_ml_nodes_or_warns(lab: SimulationLab, alternative: bool) -> None:
     """The elected master cannot be the canary, because it is upgraded last."""
     lab.world.jobs.add("ml")
-    unchanged = await lab.submit(Strategy.IN_PLACE, policy=Policy(canary=True))
+    unchanged = await lab.submit_upgrade(Strategy.IN_PLACE, policy=Policy(canary=True))
     await lab.service.abort(unchanged.id)
-    await lab.drive()
+    await lab.run_tasks()
     first, second, master = unchanged.total
     for name in (first,) if alternative else (first, second):
         lab.world.nodes[name].roles |= {"ml"}
-    task = await waiting(lab)
+    task = await start_canary_upgrade(lab)
     assert task.total == ((second, first, master) if alternative else unchanged.total)
     assert ("model snapshot" in "".join(task.warnings)) is not alternative
     await lab.service.reject(task.id)
-    assert (await lab.drive()).warnings == task.warnings
+    assert (await lab.run_tasks()).warnings == task.warnings

@@ -12,96 +12,96 @@ from hypothesis import strategies as st
 from shardlift.errors import BusyError, NotFoundError, RefusedError, UsageError
 from shardlift.model import CopyState, InstanceType, SubStep, TaskKind, TaskStatus
 from shardlift.model.requests import MigrateRequest, ReplaceRequest, RestartRequest
-from shardlift.planning.plan.zone_changes import spread
+from shardlift.planning.plan.zone_changes import plan_zone_changes
 from shardlift.store.journal import Journal
-from tests.support.clusters.worlds import NEW, Lab, make_cluster
+from tests.support.clusters.worlds import NEW, SimulationLab, make_cluster
 from tests.support.tasks.node_moves import assert_moved
 
 VIRTUAL_TIME = True
 A, B, C = "zone-a", "zone-b", "zone-c"
 
 
-def migrate(lab: Lab, source: str = A, target: str = C, **more: str) -> MigrateRequest:
-    return MigrateRequest(lab.cluster.id, source, target, **more)  # type: ignore[arg-type]
+def make_migrate_request(lab: SimulationLab, source: str = A, target: str = C, **options: str) -> MigrateRequest:
+    return MigrateRequest(lab.cluster.id, source, target, **options)  # type: ignore[arg-type]
 
 
 @pytest.mark.lab(nodes=3, zones=(A,))
-async def test_a_busy_cluster_still_reports_a_wrong_request(lab: Lab) -> None:
-    await lab.service.move(migrate(lab))
+async def test_invalid_request_is_reported_even_if_cluster_is_busy(lab: SimulationLab) -> None:
+    await lab.service.start_move(make_migrate_request(lab))
     with pytest.raises(NotFoundError, match="unknown zone zone-x") as caught:
-        await lab.service.move(migrate(lab, target="zone-x"))
+        await lab.service.start_move(make_migrate_request(lab, target="zone-x"))
     assert "SHARDLIFT_ZONES" in (caught.value.remedy or "")
     assert A not in (caught.value.remedy or ""), "the remedy lists only other zones"
     with pytest.raises(UsageError, match="same zone"):
-        await lab.service.move(migrate(lab, target=A))
+        await lab.service.start_move(make_migrate_request(lab, target=A))
     with pytest.raises(UsageError, match="unknown node type"):
-        await lab.service.move(RestartRequest(lab.cluster.id, "role", "warm"))
+        await lab.service.start_move(RestartRequest(lab.cluster.id, "role", "warm"))
     with pytest.raises(NotFoundError, match="no node"):
-        await lab.service.move(ReplaceRequest(lab.cluster.id, "nobody"))
+        await lab.service.start_move(ReplaceRequest(lab.cluster.id, "nobody"))
     with pytest.raises(BusyError):
-        await lab.service.move(migrate(lab))
+        await lab.service.start_move(make_migrate_request(lab))
 
 
-async def test_shardlift_evacuates_a_node_before_it_replaces_it(lab: Lab) -> None:
+async def test_node_is_evacuated_before_replacement(lab: SimulationLab) -> None:
     name = lab.cluster.nodes[1].name
-    task = await lab.service.move(ReplaceRequest(lab.cluster.id, lab.cluster.nodes[1].id))
+    task = await lab.service.start_move(ReplaceRequest(lab.cluster.id, lab.cluster.nodes[1].id))
     assert (task.kind, task.total, task.plan.nodes[0].drained) == (TaskKind.REPLACING, (name,), True)
-    await lab.drive()
+    await lab.run_tasks()
     await assert_moved(lab, task)
-    assert lab.effects_of("set aside") == [name]
+    assert lab.list_affected_nodes("set aside") == [name]
 
 
 @pytest.mark.lab(indices=60, rejoin_timeout_s=90)
-async def test_without_migration_the_new_node_recovers_from_other_copies(lab: Lab) -> None:
+async def test_replacement_without_migration_recovers_from_other_copies(lab: SimulationLab) -> None:
     """Shard recovery may exceed the rejoin timeout as long as it makes progress."""
     node = lab.cluster.nodes[1]
     request = ReplaceRequest(lab.cluster.id, node.name, migrate_data=False)
     report = await lab.service.check_move(request)
-    assert [(one.rule, one.subject) for one in report.findings] == [("dead_node_is_down", node.name)]
+    assert [(finding.rule, finding.subject) for finding in report.findings] == [("dead_node_is_down", node.name)]
     assert report.forecast is not None
-    (foreseen,) = report.forecast.nodes
-    assert (foreseen.waiting, foreseen.rebuilt > 0) == (0, True), "no copy stays on its disk"
-    task = await lab.service.move(request)
+    (forecast,) = report.forecast.nodes
+    assert (forecast.waiting, forecast.rebuilt > 0) == (0, True), "no copy stays on its disk"
+    task = await lab.service.start_move(request)
     assert (task.plan.nodes[0].drained, task.plan.nodes[0].fresh_data) == (False, True)
-    await lab.drive()
+    await lab.run_tasks()
     done = await assert_moved(lab, task)
-    assert lab.world.copies_on(node.name)
-    assert "The node rejoins empty" in done.steps_of(task.total[0])[SubStep.DATA_MIGRATION].desc
-    row = done.steps_of(task.total[0])[SubStep.CLUSTER_REJOIN]
+    assert lab.world.list_node_copies(node.name)
+    assert "The node rejoins empty" in done.get_node_steps(task.total[0])[SubStep.DATA_MIGRATION].desc
+    row = done.get_node_steps(task.total[0])[SubStep.CLUSTER_REJOIN]
     assert (row.end - row.begin).total_seconds() > 90  # type: ignore[operator]
 
 
 @pytest.mark.lab(replicas=0)
-async def test_without_migration_a_last_copy_blocks(lab: Lab) -> None:
-    held = next(node for node in lab.cluster.nodes if lab.world.copies_on(node.name))
+async def test_last_shard_copy_blocks_replacement_without_migration(lab: SimulationLab) -> None:
+    held = next(node for node in lab.cluster.nodes if lab.world.list_node_copies(node.name))
     with pytest.raises(RefusedError) as refused:
-        await lab.service.move(ReplaceRequest(lab.cluster.id, held.id, migrate_data=False))
+        await lab.service.start_move(ReplaceRequest(lab.cluster.id, held.id, migrate_data=False))
     assert "last_started_copy" in {finding.rule for finding in refused.value.findings}
-    await lab.service.move(ReplaceRequest(lab.cluster.id, held.id))
+    await lab.service.start_move(ReplaceRequest(lab.cluster.id, held.id))
 
 
-async def test_shardlift_replaces_a_dead_node(lab: Lab) -> None:
+async def test_dead_node_can_be_replaced(lab: SimulationLab) -> None:
     node = lab.cluster.nodes[2]
     lab.world.kill_node(node.name)
     await lab.clock.sleep(200)
     for migrate_data in (False, True):
         report = await lab.service.check_move(ReplaceRequest(lab.cluster.id, node.id, migrate_data=migrate_data))
         assert report.plan is not None, report.blocking
-        assert "dead_node_is_down" not in {one.rule for one in report.findings}
+        assert "dead_node_is_down" not in {finding.rule for finding in report.findings}
         assert (report.plan.nodes[0].repair, report.plan.nodes[0].drained) == (True, False), "no copy can leave it"
-    task = await lab.service.move(ReplaceRequest(lab.cluster.id, node.id))
-    await lab.drive()
+    task = await lab.service.start_move(ReplaceRequest(lab.cluster.id, node.id))
+    await lab.run_tasks()
     await assert_moved(lab, task)
-    assert lab.world.nodes[node.name].working
+    assert lab.world.nodes[node.name].is_active_member
 
 
-async def test_a_restart_changes_only_the_process(lab: Lab) -> None:
+async def test_restart_keeps_node_id_and_shards(lab: SimulationLab) -> None:
     before = {name: (node.node_id, node.pid) for name, node in lab.world.nodes.items()}
-    task = await lab.service.move(RestartRequest(lab.cluster.id))
+    task = await lab.service.start_move(RestartRequest(lab.cluster.id))
     assert (task.kind, len(task.total)) == (TaskKind.REBOOTING, 3)
     states = set[CopyState]()
     lab.fault = lambda *_point: states.update(copy.state for copy in lab.world.copies)
-    await lab.drive()
+    await lab.run_tasks()
     await assert_moved(lab, task)
     assert CopyState.RELOCATING not in states, "no copy moves that has a replica"
     assert {what for what, _ in lab.world.effects} == {"stop", "start"}
@@ -111,7 +111,7 @@ async def test_a_restart_changes_only_the_process(lab: Lab) -> None:
 
 
 @pytest.mark.lab(zones=(A, B, C))
-async def test_a_restart_of_some_nodes(lab: Lab) -> None:
+async def test_restart_selects_nodes_by_id_or_zone(lab: SimulationLab) -> None:
     first = lab.cluster.nodes[0]
     for kind, value, names in (
         ("node", first.id, {first.name}),
@@ -123,57 +123,57 @@ async def test_a_restart_of_some_nodes(lab: Lab) -> None:
 
 
 @pytest.mark.lab(replicas=0)
-async def test_a_last_copy_that_cannot_move_blocks_a_restart(lab: Lab) -> None:
+async def test_unmovable_last_shard_copy_blocks_restart(lab: SimulationLab) -> None:
     lab.world.put_index_setting("index-0", "index.routing.allocation.enable", "none")
     with pytest.raises(RefusedError, match="cannot restart nodes now"):
-        await lab.service.move(RestartRequest(lab.cluster.id))
+        await lab.service.start_move(RestartRequest(lab.cluster.id))
 
 
 @pytest.mark.lab(zones=(A, B, C))
-async def test_a_wrong_request_names_the_field(lab: Lab) -> None:
+async def test_invalid_move_request_reports_field(lab: SimulationLab) -> None:
     service = lab.service
     for request, field in (
-        (migrate(lab, "no such", B), "source_az"),
-        (migrate(lab, "zone-x", B), "source_az"),
-        (migrate(lab, A, A), "target_az"),
-        (migrate(lab, A, "b!"), "target_az"),
-        (migrate(lab, A, B, inst_type="ess-warm"), "inst_type"),
-        (migrate(lab, A, B, inst_type="ess-cold"), "source_az"),
-        (migrate(lab, f"{A},{B}", C), "source_az"),
-        (migrate(lab, A, f"{A},{B},{C}", migrate_type="multi_az_change"), "target_az"),
+        (make_migrate_request(lab, "no such", B), "source_az"),
+        (make_migrate_request(lab, "zone-x", B), "source_az"),
+        (make_migrate_request(lab, A, A), "target_az"),
+        (make_migrate_request(lab, A, "b!"), "target_az"),
+        (make_migrate_request(lab, A, B, inst_type="ess-warm"), "inst_type"),
+        (make_migrate_request(lab, A, B, inst_type="ess-cold"), "source_az"),
+        (make_migrate_request(lab, f"{A},{B}", C), "source_az"),
+        (make_migrate_request(lab, A, f"{A},{B},{C}", migrate_type="multi_az_change"), "target_az"),
     ):
         with pytest.raises(UsageError) as error:
-            await service.move(request)
+            await service.start_move(request)
         assert (error.value.field, bool(error.value.remedy)) == (field, True), request
     with pytest.raises(NotFoundError):
-        await service.move(ReplaceRequest(lab.cluster.id, "nobody"))
+        await service.start_move(ReplaceRequest(lab.cluster.id, "nobody"))
     for restart in (RestartRequest(lab.cluster.id, "role", "warm"), RestartRequest(lab.cluster.id, "node", "x")):
         with pytest.raises(UsageError) as error:
-            await service.move(restart)
+            await service.start_move(restart)
         assert error.value.field == "value"
 
 
 @pytest.mark.lab(zones=(A, B))
-async def test_a_setting_limits_the_zones(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_migration_to_unconfigured_zone_is_rejected(lab: SimulationLab, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(type(lab.service.settings), "zone_names", frozenset({A, B}))
     with pytest.raises(NotFoundError, match="unknown zone zone-c"):
-        await lab.service.move(migrate(lab, A, C))
+        await lab.service.start_move(make_migrate_request(lab, A, C))
 
 
-async def test_a_busy_or_half_upgraded_cluster_refuses_moves(lab: Lab) -> None:
-    task = await lab.service.move(RestartRequest(lab.cluster.id))
+async def test_busy_or_partially_upgraded_cluster_rejects_moves(lab: SimulationLab) -> None:
+    task = await lab.service.start_move(RestartRequest(lab.cluster.id))
     with pytest.raises(BusyError, match="REBOOTING"):
-        await lab.service.move(migrate(lab))
+        await lab.service.start_move(make_migrate_request(lab))
     await lab.service.abort(task.id)
-    ended = await lab.drive()
+    ended = await lab.run_tasks()
     assert ended.status is TaskStatus.FAILED
     assert "0 of 3 nodes are restarted" in (ended.fail_message or "")
     lease = await lab.service.leases.claim(lab.cluster.id)
     assert lease is not None
-    await Journal(lab.service.store.database, lease).node_switched(lab.cluster.nodes[0].id, NEW.id, None)
+    await Journal(lab.service.store.database, lease).record_node_image(lab.cluster.nodes[0].id, NEW.id, None)
     await lab.service.leases.release(lease)
     with pytest.raises(RefusedError, match="2 different images"):
-        await lab.service.move(RestartRequest(lab.cluster.id))
+        await lab.service.start_move(RestartRequest(lab.cluster.id))
 
 
 @given(
@@ -181,21 +181,21 @@ async def test_a_busy_or_half_upgraded_cluster_refuses_moves(lab: Lab) -> None:
     st.lists(st.sampled_from([A, B, C, "zone-d"]), min_size=1, max_size=4, unique=True),
     st.lists(st.sampled_from(list(InstanceType)), min_size=12, max_size=12),
 )
-def test_nodes_spread_evenly_with_the_fewest_moves(
+def test_nodes_are_spread_evenly_with_fewest_moves(
     zones: list[str], target: list[str], types: list[InstanceType]
 ) -> None:
-    made = make_cluster("p" * 32, len(zones), (A,)).nodes
-    nodes = [replace(node, zone=zone, instance_type=kind) for node, zone, kind in zip(made, zones, types, strict=False)]
-    moves = spread(nodes, target)
+    base = make_cluster("p" * 32, len(zones), (A,)).nodes
+    nodes = [replace(node, zone=zone, instance_type=kind) for node, zone, kind in zip(base, zones, types, strict=False)]
+    moves = plan_zone_changes(nodes, target)
     for kind in InstanceType:
-        mine = [node for node in nodes if node.instance_type is kind]
-        after = Counter(moves.get(node.name, node.zone) for node in mine)
+        same_type = [node for node in nodes if node.instance_type is kind]
+        after = Counter(moves.get(node.name, node.zone) for node in same_type)
         assert {*after} <= {*target}
         counts = [after[zone] for zone in target]
         assert max(counts) - min(counts) <= 1
-        now = Counter(node.zone for node in mine)
-        least, odd = divmod(len(mine), len(target))
+        now = Counter(node.zone for node in same_type)
+        least, odd = divmod(len(same_type), len(target))
         wanted = sorted((now[zone] for zone in target), reverse=True)
         stay = sum(min(count, least + (at < odd)) for at, count in enumerate(wanted))
-        assert sum(node.name in moves for node in mine) == len(mine) - stay
+        assert sum(node.name in moves for node in same_type) == len(same_type) - stay
     assert all(moves[node.name] != node.zone for node in nodes if node.name in moves)

@@ -11,12 +11,12 @@ from dataclasses import replace
 import pytest
 
 from shardlift.errors import RefusedError
-from shardlift.execution.executor import Event
+from shardlift.execution.executor import StepEvent
 from shardlift.model import Policy, Strategy, Task, TaskStatus, WaitKind
 from shardlift.model.requests import RestartRequest
-from shardlift.simulator.parts import MIB, IndexSpec
-from tests.support.clusters.worlds import Lab, once
-from tests.support.tasks.manual_upgrades import BY_HAND, Person
+from shardlift.simulator.entities import MIB, IndexSpec
+from tests.support.clusters.worlds import SimulationLab, trigger_once
+from tests.support.tasks.manual_upgrades import MANUAL_POLICY, ManualOperator
 
 VIRTUAL_TIME = True
 PIN, LIMIT = "index.routing.allocation.require._name", "index.routing.allocation.total_shards_per_node"
@@ -24,155 +24,167 @@ UNPIN = f'PUT index-0/_settings {{"{PIN}": null}}'
 pytestmark = pytest.mark.lab(indices=1, shards=3)
 
 
-def pin(lab: Lab, name: str | None) -> None:
+def pin_index_to_node(lab: SimulationLab, name: str | None) -> None:
     lab.world.put_index_setting("index-0", PIN, name)
 
 
-def new_index_on(lab: Lab, name: str, *, pinned: bool = False) -> None:
+def create_index_on_node(lab: SimulationLab, name: str, *, pinned: bool = False) -> None:
     lab.world.create_index(IndexSpec("alerts", replicas=0, copy_bytes=2000 * MIB, settings={PIN: name}))
     if not pinned:
         lab.world.put_index_setting("alerts", PIN, None)
 
 
-async def said(lab: Lab, task: Task, words: str) -> str:
+async def wait_for_blocked_reason(lab: SimulationLab, task: Task, expected: str) -> str:
     """Wait until the running task is blocked for a reason that contains the given text, and return the reason."""
     async with asyncio.timeout(400):
-        now = await lab.until_blocked(task, words)
+        now = await lab.wait_until_blocked(task, expected)
     assert now.status is TaskStatus.RUNNING, now.fail_message
     return now.blocked_by or ""
 
 
-async def test_a_pin_that_holds_a_green_index_refuses_a_restart(lab: Lab) -> None:
-    pin(lab, lab.cluster.nodes[2].name)
+async def test_allocation_filter_on_green_index_blocks_restart(lab: SimulationLab) -> None:
+    pin_index_to_node(lab, lab.cluster.nodes[2].name)
     await lab.clock.sleep(600)
     with pytest.raises(RefusedError) as refused:
-        await lab.service.move(RestartRequest(lab.cluster.id))
-    assert [(one.rule, UNPIN in one.remedy) for one in refused.value.findings] == [("copies_can_return", True)]
+        await lab.service.start_move(RestartRequest(lab.cluster.id))
+    assert [(finding.rule, UNPIN in finding.remedy) for finding in refused.value.findings] == [
+        ("copies_can_return", True)
+    ]
 
 
-async def test_the_remedy_of_a_stalled_evacuation_leaves_the_exclusion_of_the_task_alone(lab: Lab) -> None:
-    task = await lab.submit(Strategy.DRAIN)
+async def test_stalled_evacuation_remedy_does_not_touch_cluster_settings(lab: SimulationLab) -> None:
+    task = await lab.submit_upgrade(Strategy.DRAIN)
     first = task.total[0]
-    failed = await lab.drive(once(Event("begun", first, 0), lambda: new_index_on(lab, first, pinned=True)))
-    (finding,) = failed.steps_of(first)[0].evidence["findings"]
+    failed = await lab.run_tasks(
+        trigger_once(StepEvent("begun", first, 0), lambda: create_index_on_node(lab, first, pinned=True))
+    )
+    (finding,) = failed.get_node_steps(first)[0].evidence["findings"]
     assert "PUT alerts/_settings" in finding["remedy"]
     assert "_cluster/settings" not in finding["remedy"]
 
 
-async def test_a_pin_during_the_task_holds_the_next_stop_until_it_is_gone(lab: Lab) -> None:
-    task = await lab.submit(Strategy.IN_PLACE)
+async def test_new_allocation_filter_delays_node_stop_until_removed(lab: SimulationLab) -> None:
+    task = await lab.submit_upgrade(Strategy.IN_PLACE)
     first = task.total[0]
-    async with lab.driven(once(Event("begun", first, 1), lambda: pin(lab, "nobody"))):
-        assert UNPIN in await said(lab, task, "would stay unassigned")
-        assert lab.effects_of("stop") == []
-        pin(lab, None)
-        await lab.until_completed(task, 1)
+    async with lab.run_tasks_in_background(
+        trigger_once(StepEvent("begun", first, 1), lambda: pin_index_to_node(lab, "nobody"))
+    ):
+        assert UNPIN in await wait_for_blocked_reason(lab, task, "would stay unassigned")
+        assert lab.list_affected_nodes("stop") == []
+        pin_index_to_node(lab, None)
+        await lab.wait_for_completed_nodes(task, 1)
 
 
-async def test_the_wait_has_the_reason_for_the_restarted_node_and_the_remedy(lab: Lab) -> None:
-    task = await lab.submit(Strategy.IN_PLACE)
+async def test_unassigned_shards_are_reported_with_reason_and_remedy(lab: SimulationLab) -> None:
+    task = await lab.submit_upgrade(Strategy.IN_PLACE)
     first = task.total[0]
-    async with lab.driven(once(Event("begun", first, 7), lambda: pin(lab, "nobody"))) as driving:
-        waits = await said(lab, task, "remain unassigned")
+    async with lab.run_tasks_in_background(
+        trigger_once(StepEvent("begun", first, 7), lambda: pin_index_to_node(lab, "nobody"))
+    ) as driving:
+        waits = await wait_for_blocked_reason(lab, task, "remain unassigned")
         reason = f"on {first}, the engine reports: node does not match index setting [index.routing.allocation.require]"
         assert (reason in waits, f"the setting is {PIN}" in waits, UNPIN in waits) == (True, True, True), waits
         assert "already allocated" not in waits
         ended = await driving
-    assert UNPIN in str(ended.steps_of(first)[11].evidence["remedy"])
+    assert UNPIN in str(ended.get_node_steps(first)[11].evidence["remedy"])
 
 
-async def test_a_person_is_asked_to_wait_if_a_pin_appears(lab: Lab) -> None:
-    task = await lab.submit(Strategy.AUTO, policy=BY_HAND)
+async def test_operator_is_told_to_wait_if_allocation_filter_appears(lab: SimulationLab) -> None:
+    task = await lab.submit_upgrade(Strategy.AUTO, policy=MANUAL_POLICY)
     first = task.total[0]
-    async with lab.driven():
-        await said(lab, task, f"you: on {first}")
-        pin(lab, "nobody")
-        assert UNPIN in await said(lab, task, f"do not stop {first} yet")
-        pin(lab, None)
-        await said(lab, task, f"you: on {first}")
+    async with lab.run_tasks_in_background():
+        await wait_for_blocked_reason(lab, task, f"you: on {first}")
+        pin_index_to_node(lab, "nobody")
+        assert UNPIN in await wait_for_blocked_reason(lab, task, f"do not stop {first} yet")
+        pin_index_to_node(lab, None)
+        await wait_for_blocked_reason(lab, task, f"you: on {first}")
 
 
-async def test_the_wait_for_an_approval_names_the_missing_replicas(lab: Lab) -> None:
+async def test_approval_message_lists_unassigned_replicas(lab: SimulationLab) -> None:
     lab.world.put_index_setting("index-0", LIMIT, "2")
-    task = await lab.submit(Strategy.AUTO, policy=Policy(canary=True))
-    async with lab.driven():
-        waits = await said(lab, task, "approval")
-        missing = [f"index-0[{copy.shard}]" for copy in lab.world.routing.unassigned()]
+    task = await lab.submit_upgrade(Strategy.AUTO, policy=Policy(canary=True))
+    async with lab.run_tasks_in_background():
+        waits = await wait_for_blocked_reason(lab, task, "approval")
+        missing = [f"index-0[{copy.shard}]" for copy in lab.world.routing.list_unassigned()]
         assert f"2 replicas are unassigned until then ({', '.join(sorted(missing))}), and 2 shards have" in waits
         lab.world.put_index_setting("index-0", LIMIT, None)
         await lab.clock.sleep(300)
-        assert "unassigned" not in await said(lab, task, "approval")
+        assert "unassigned" not in await wait_for_blocked_reason(lab, task, "approval")
 
 
 @pytest.mark.parametrize("order", [1, 6])
-async def test_a_new_index_without_replicas_leaves_before_the_stop(lab: Lab, order: int) -> None:
-    task = await lab.submit(Strategy.AUTO)
+async def test_new_unreplicated_index_is_moved_before_node_stops(lab: SimulationLab, order: int) -> None:
+    task = await lab.submit_upgrade(Strategy.AUTO)
     first = task.total[0]
-    async with lab.driven(once(Event("begun", first, order), lambda: new_index_on(lab, first))):
-        assert "alerts[0]" in await said(lab, task, "to relocate off the node")
-        await said(lab, task, "the node to join")
-        assert [copy.serving for copy in lab.world.group(("alerts", 0))] == [True]
+    async with lab.run_tasks_in_background(
+        trigger_once(StepEvent("begun", first, order), lambda: create_index_on_node(lab, first))
+    ):
+        assert "alerts[0]" in await wait_for_blocked_reason(lab, task, "to relocate off the node")
+        await wait_for_blocked_reason(lab, task, "the node to join")
+        assert [copy.is_active for copy in lab.world.get_shard_copies(("alerts", 0))] == [True]
 
 
 @pytest.mark.parametrize("pauses", [False, True])
-async def test_a_new_index_without_replicas_leaves_while_a_person_waits(lab: Lab, pauses: bool) -> None:
-    task = await lab.submit(Strategy.AUTO, policy=BY_HAND)
+async def test_new_unreplicated_index_is_moved_before_manual_stop(lab: SimulationLab, pauses: bool) -> None:
+    task = await lab.submit_upgrade(Strategy.AUTO, policy=MANUAL_POLICY)
     first = task.total[0]
     if pauses:
-        async with lab.driven() as driving:
-            await said(lab, task, f"you: on {first}")
+        async with lab.run_tasks_in_background() as driving:
+            await wait_for_blocked_reason(lab, task, f"you: on {first}")
             await lab.service.pause(task.id)
             await driving
-        new_index_on(lab, first)
+        create_index_on_node(lab, first)
         await lab.service.resume(task.id)
-    async with lab.driven():
+    async with lab.run_tasks_in_background():
         if not pauses:
-            await said(lab, task, f"you: on {first}")
-            new_index_on(lab, first)
-        assert "to relocate off the node" in await said(lab, task, "alerts[0]")
-        await said(lab, task, f"you: on {first}")
-        assert lab.world.group(("alerts", 0))[0].node != first
+            await wait_for_blocked_reason(lab, task, f"you: on {first}")
+            create_index_on_node(lab, first)
+        assert "to relocate off the node" in await wait_for_blocked_reason(lab, task, "alerts[0]")
+        await wait_for_blocked_reason(lab, task, f"you: on {first}")
+        assert lab.world.get_shard_copies(("alerts", 0))[0].node != first
 
 
 @pytest.mark.parametrize(
     ("strategy", "remedy"),
     [(Strategy.IN_PLACE, '{"index.number_of_replicas": 1}'), (Strategy.AUTO, f'{{"{PIN}": null}}')],
 )
-async def test_a_person_gets_the_remedy_for_a_new_index_that_stays(lab: Lab, strategy: Strategy, remedy: str) -> None:
-    task = await lab.submit(strategy, policy=BY_HAND)
+async def test_operator_is_shown_remedy_for_unmovable_new_index(
+    lab: SimulationLab, strategy: Strategy, remedy: str
+) -> None:
+    task = await lab.submit_upgrade(strategy, policy=MANUAL_POLICY)
     first = task.total[0]
-    async with lab.driven():
-        await said(lab, task, f"you: on {first}")
-        new_index_on(lab, first, pinned=strategy is Strategy.AUTO)
-        assert f"PUT alerts/_settings {remedy}" in await said(lab, task, f"do not stop {first} yet")
-        waits = (await lab.task(task)).waits
+    async with lab.run_tasks_in_background():
+        await wait_for_blocked_reason(lab, task, f"you: on {first}")
+        create_index_on_node(lab, first, pinned=strategy is Strategy.AUTO)
+        assert f"PUT alerts/_settings {remedy}" in await wait_for_blocked_reason(lab, task, f"do not stop {first} yet")
+        waits = (await lab.reload_task(task)).waits
         assert waits is not None
         assert (waits.kind, waits.evidence["todo"]) == (WaitKind.HOST, "")
 
 
-async def adopt(lab: Lab) -> None:
+async def simulate_adoption(lab: SimulationLab) -> None:
     """Give each node its own REST URL, as adopting a cluster does."""
     await lab.service.store.replace_cluster(
         replace(lab.cluster, nodes=tuple(replace(node, rest_url=node.url) for node in lab.cluster.nodes))
     )
 
 
-async def test_a_node_may_return_with_another_address(lab: Lab) -> None:
-    await adopt(lab)
-    task = await lab.submit(Strategy.AUTO, policy=BY_HAND)
+async def test_node_can_rejoin_with_different_address(lab: SimulationLab) -> None:
+    await simulate_adoption(lab)
+    task = await lab.submit_upgrade(Strategy.AUTO, policy=MANUAL_POLICY)
     first, second, _ = task.total
-    async with lab.driven():
-        await said(lab, task, f"you: on {first}")
-        await Person(lab).upgrade(first)
+    async with lab.run_tasks_in_background():
+        await wait_for_blocked_reason(lab, task, f"you: on {first}")
+        await ManualOperator(lab).upgrade(first)
         lab.world.nodes[first].address = "127.77.9.9"
-        await said(lab, task, f"you: on {second}")
-    assert (await lab.service.cluster(lab.cluster.id)).node(first).address == "127.77.9.9"
+        await wait_for_blocked_reason(lab, task, f"you: on {second}")
+    assert (await lab.service.load_cluster(lab.cluster.id)).get_node(first).address == "127.77.9.9"
 
 
-async def test_a_member_that_is_silent_at_its_address_did_not_go_away(lab: Lab) -> None:
-    await adopt(lab)
-    task = await lab.submit(Strategy.AUTO, policy=BY_HAND)
+async def test_cluster_member_with_stale_address_is_reported_as_unreachable(lab: SimulationLab) -> None:
+    await simulate_adoption(lab)
+    task = await lab.submit_upgrade(Strategy.AUTO, policy=MANUAL_POLICY)
     lab.world.nodes[task.total[1]].address = "127.77.9.9"
-    failed = (await lab.drive()).steps_of(task.total[0])[6].desc
+    failed = (await lab.run_tasks()).get_node_steps(task.total[0])[6].desc
     assert f"{task.total[1]} is in the cluster, but is not responding at http://127.77.0." in failed
     assert "`shardlift cluster adopt lab-1 http://127.77.0." in failed

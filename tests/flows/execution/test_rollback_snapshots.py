@@ -13,12 +13,12 @@ from shardlift.errors import RefusedError
 from shardlift.model import Policy, SnapshotSettings, Task
 from shardlift.model.requests import RestartRequest, UpgradeRequest
 from shardlift.simulator import snapshots
-from shardlift.store.history import forget_before
+from shardlift.store.history import prune_history
 from shardlift.store.tables import step
-from shardlift.summary import standings
-from shardlift.summary.facts import last_snapshot
-from tests.support.clusters.worlds import NEW, Crash, Lab, open_lab
-from tests.support.tasks.full_restarts import DOWNTIME, submit
+from shardlift.summary import state_loader
+from shardlift.summary.facts import describe_last_snapshot
+from tests.support.clusters.worlds import NEW, Crash, SimulationLab, open_lab
+from tests.support.tasks.full_restarts import DOWNTIME, submit_full_restart_upgrade
 
 VIRTUAL_TIME = True
 pytestmark = pytest.mark.databases
@@ -27,112 +27,126 @@ DAY_S = 86_400
 
 
 @pytest.fixture
-async def lab(fast_home: Path) -> AsyncIterator[Lab]:
-    async with open_lab(fast_home, nodes=1, replicas=0) as made:
-        yield made
+async def lab(fast_home: Path) -> AsyncIterator[SimulationLab]:
+    async with open_lab(fast_home, nodes=1, replicas=0) as lab:
+        yield lab
 
 
-async def take(lab: Lab, name: str) -> None:
+async def take_external_snapshot(lab: SimulationLab, name: str) -> None:
     """Take a snapshot without Shardlift, as SLM and SM do."""
     lab.world.advance()
-    snapshots.begin(lab.world, name, "*")
+    snapshots.start_snapshot(lab.world, name, "*")
     await lab.clock.sleep(60)
     lab.world.advance()
 
 
-async def roll_back(lab: Lab, *abandoned: str) -> Task:
-    upgrade = await submit(lab)
-    await lab.drive()
+async def upgrade_and_roll_back(lab: SimulationLab, *abandoned: str) -> Task:
+    upgrade = await submit_full_restart_upgrade(lab)
+    await lab.run_tasks()
     for name in abandoned:
-        await take(lab, name)
-    rollback = await lab.service.way_back.rollback(upgrade)
-    await lab.drive()
+        await take_external_snapshot(lab, name)
+    rollback = await lab.service.rollbacks.rollback(upgrade)
+    await lab.run_tasks()
     return await lab.assert_success(rollback.id)
 
 
-async def blockers(lab: Lab, policy: Policy = DOWNTIME, *, backup_check: bool = True) -> dict[str, str]:
+async def fetch_blocking_findings(
+    lab: SimulationLab, policy: Policy = DOWNTIME, *, backup_check: bool = True
+) -> dict[str, str]:
     report = await lab.service.check(UpgradeRequest(lab.cluster.id, NEW.id, backup_check=backup_check, policy=policy))
-    return {one.rule: one.remedy for one in report.blocking}
+    return {finding.rule: finding.remedy for finding in report.blocking}
 
 
-async def unsafe(lab: Lab) -> dict[str, bool]:
-    return {one.seen.name: one.seen.unsafe for one in await lab.service.snapshots.list(lab.cluster)}
+async def fetch_unsafe_flags(lab: SimulationLab) -> dict[str, bool]:
+    return {snapshot.seen.name: snapshot.seen.unsafe for snapshot in await lab.service.snapshots.list(lab.cluster)}
 
 
 @pytest.mark.parametrize("recorded", [True, False], ids=["this release", "an earlier release"])
-async def test_later_snapshots_count_only_after_a_rotation(lab: Lab, recorded: bool) -> None:
-    message = (await roll_back(lab, "abandoned")).fail_message
+async def test_snapshots_after_rollback_count_as_backups_only_after_rotation(
+    lab: SimulationLab, recorded: bool
+) -> None:
+    message = (await upgrade_and_roll_back(lab, "abandoned")).fail_message
     assert "(abandoned)" in message
     assert ROTATE in message
     if not recorded:
         async with lab.service.store.database.write() as connection:
             await connection.execute(update(step).where(step.c.position == 0).values(evidence={}))
-    await take(lab, "reused")
-    snapshots.delete(lab.world, "abandoned")
-    await lab.service.move(RestartRequest(lab.cluster.id, policy=DOWNTIME))
-    await lab.drive()
-    await forget_before(lab.service.store.database, lab.clock.now())
+    await take_external_snapshot(lab, "reused")
+    snapshots.delete_snapshot(lab.world, "abandoned")
+    await lab.service.start_move(RestartRequest(lab.cluster.id, policy=DOWNTIME))
+    await lab.run_tasks()
+    await prune_history(lab.service.store.database, lab.clock.now())
 
-    assert ROTATE in (await blockers(lab))["indices_backed_up"]
-    assert ROTATE in (await blockers(lab, Policy(downtime=True, by_hand=True), backup_check=False))["way_back_exists"]
-    assert ROTATE in (await lab.service.snapshots.obstacle(lab.cluster)).remedy
-    standing = await standings.of_cluster(lab.service, await lab.service.cluster(lab.cluster.id))
-    assert last_snapshot((await standings.survey(lab.service, standing)).saved, lab.clock.now()).warns
+    assert ROTATE in (await fetch_blocking_findings(lab))["indices_backed_up"]
+    assert (
+        ROTATE
+        in (await fetch_blocking_findings(lab, Policy(downtime=True, by_hand=True), backup_check=False))[
+            "way_back_exists"
+        ]
+    )
+    assert ROTATE in (await lab.service.snapshots.find_snapshot_blocker(lab.cluster)).remedy
+    state = await state_loader.load_cluster_state(lab.service, await lab.service.load_cluster(lab.cluster.id))
+    assert describe_last_snapshot(
+        (await state_loader.fetch_cluster_details(lab.service, state)).saved, lab.clock.now()
+    ).warns
 
     (rotation,) = await lab.service.snapshots.rotate(lab.cluster)
-    await take(lab, "scheduled")
-    assert (await blockers(lab), await lab.service.snapshots.obstacle(lab.cluster)) == ({}, None)
+    await take_external_snapshot(lab, "scheduled")
+    assert (await fetch_blocking_findings(lab), await lab.service.snapshots.find_snapshot_blocker(lab.cluster)) == (
+        {},
+        None,
+    )
     assert await lab.service.snapshots.rotate(lab.cluster) == ()
-    assert list(snapshots.stored(lab.world, rotation.archive)) == ["reused"]
+    assert list(snapshots.get_stored_snapshots(lab.world, rotation.archive)) == ["reused"]
 
 
-async def test_a_repository_that_the_new_version_did_not_use_needs_nothing(lab: Lab) -> None:
-    await take(lab, "before")
-    assert (await roll_back(lab)).fail_message is None
-    await take(lab, "after")
-    assert await unsafe(lab) == {"before": False, "after": False}
+async def test_repository_unused_by_new_version_needs_no_rotation(lab: SimulationLab) -> None:
+    await take_external_snapshot(lab, "before")
+    assert (await upgrade_and_roll_back(lab)).fail_message is None
+    await take_external_snapshot(lab, "after")
+    assert await fetch_unsafe_flags(lab) == {"before": False, "after": False}
 
 
-async def test_deleting_every_unsafe_snapshot_makes_the_repository_safe(lab: Lab) -> None:
-    await take(lab, "before")
-    await roll_back(lab, "abandoned")
-    await take(lab, "reused")
+async def test_deleting_all_unsafe_snapshots_makes_repository_safe(lab: SimulationLab) -> None:
+    await take_external_snapshot(lab, "before")
+    await upgrade_and_roll_back(lab, "abandoned")
+    await take_external_snapshot(lab, "reused")
     await lab.service.snapshots.delete(lab.cluster, "abandoned")
-    assert await unsafe(lab) == {"before": False, "reused": True}
+    assert await fetch_unsafe_flags(lab) == {"before": False, "reused": True}
     await lab.service.snapshots.delete(lab.cluster, "reused")
-    await take(lab, "after")
-    assert await unsafe(lab) == {"before": False, "after": False}
+    await take_external_snapshot(lab, "after")
+    assert await fetch_unsafe_flags(lab) == {"before": False, "after": False}
 
 
-async def test_a_second_rollback_affects_the_rotated_repository(lab: Lab) -> None:
-    await roll_back(lab, "first")
+async def test_second_rollback_requires_another_repository_rotation(lab: SimulationLab) -> None:
+    await upgrade_and_roll_back(lab, "first")
     await lab.service.snapshots.rotate(lab.cluster)
-    await take(lab, "between")
-    await roll_back(lab, "second")
-    assert await unsafe(lab) == {"between": False, "second": True}
+    await take_external_snapshot(lab, "between")
+    await upgrade_and_roll_back(lab, "second")
+    assert await fetch_unsafe_flags(lab) == {"between": False, "second": True}
     await lab.service.snapshots.rotate(lab.cluster)
-    await take(lab, "after")
-    assert await unsafe(lab) == {"after": False}
+    await take_external_snapshot(lab, "after")
+    assert await fetch_unsafe_flags(lab) == {"after": False}
 
 
-async def test_the_schedule_keeps_its_last_safe_snapshot_and_follows_a_rotation(lab: Lab) -> None:
-    async def pass_days(days: int) -> dict[str, bool]:
+async def test_snapshot_schedule_keeps_last_safe_snapshot_until_rotation(lab: SimulationLab) -> None:
+    async def advance_days(days: int) -> dict[str, bool]:
         for _ in range(days):
             await lab.clock.sleep(DAY_S)
-            await lab.service.snapshots.take_due()
+            await lab.service.snapshots.take_due_snapshots()
         await lab.clock.sleep(60)
-        return await unsafe(lab)
+        return await fetch_unsafe_flags(lab)
 
     await lab.service.snapshots.configure(lab.cluster, SnapshotSettings(automatic=True, keep_days=1))
-    (safe,) = await pass_days(1)
-    await roll_back(lab, "abandoned")
-    assert [name for name, flagged in (await pass_days(3)).items() if not flagged] == [safe]
+    (safe,) = await advance_days(1)
+    await upgrade_and_roll_back(lab, "abandoned")
+    assert [name for name, flagged in (await advance_days(3)).items() if not flagged] == [safe]
     await lab.service.snapshots.rotate(lab.cluster)
-    assert list((await pass_days(1)).values()) == [False]
+    assert list((await advance_days(1)).values()) == [False]
 
 
-async def test_the_runner_finishes_an_interrupted_rotation(lab: Lab) -> None:
-    await roll_back(lab, "abandoned")
+async def test_runner_finishes_interrupted_repository_rotation(lab: SimulationLab) -> None:
+    await upgrade_and_roll_back(lab, "abandoned")
 
     def crash(*point: str) -> None:
         if point == ("before", "register_again", snapshots.REPOSITORY.name):
@@ -142,14 +156,14 @@ async def test_the_runner_finishes_an_interrupted_rotation(lab: Lab) -> None:
     with pytest.raises(Crash):
         await lab.service.snapshots.rotate(lab.cluster)
     lab.fault = lambda *_point: None
-    await lab.service.leases.reap("test:")
-    await lab.drive()
-    await take(lab, "after")
-    assert await unsafe(lab) == {"after": False}
+    await lab.service.leases.release_stale_leases("test:")
+    await lab.run_tasks()
+    await take_external_snapshot(lab, "after")
+    assert await fetch_unsafe_flags(lab) == {"after": False}
 
 
-async def test_a_repository_with_hidden_credentials_is_not_rotated(lab: Lab) -> None:
-    await roll_back(lab, "abandoned")
+async def test_repository_with_hidden_credentials_is_not_rotated(lab: SimulationLab) -> None:
+    await upgrade_and_roll_back(lab, "abandoned")
 
     def fail_probe(*point: str) -> None:
         if point[:2] == ("before", "register_again"):
@@ -159,13 +173,13 @@ async def test_a_repository_with_hidden_credentials_is_not_rotated(lab: Lab) -> 
     with pytest.raises(RefusedError, match="repository shardlift cannot be rotated: access denied") as refused:
         await lab.service.snapshots.rotate(lab.cluster)
     assert "register a new repository" in refused.value.remedy
-    assert await unsafe(lab) == {"abandoned": True}
+    assert await fetch_unsafe_flags(lab) == {"abandoned": True}
 
 
-async def test_a_repository_with_a_mounted_index_is_not_rotated(lab: Lab) -> None:
-    await take(lab, "cold")
-    await roll_back(lab, "abandoned")
+async def test_repository_with_mounted_index_is_not_rotated(lab: SimulationLab) -> None:
+    await take_external_snapshot(lab, "cold")
+    await upgrade_and_roll_back(lab, "abandoned")
     lab.world.put_index_setting("index-0", "index.store.snapshot.snapshot_name", "cold")
     with pytest.raises(RefusedError, match="mounted from it: index-0"):
         await lab.service.snapshots.rotate(lab.cluster)
-    assert await unsafe(lab) == {"cold": False, "abandoned": True}
+    assert await fetch_unsafe_flags(lab) == {"cold": False, "abandoned": True}

@@ -6,26 +6,26 @@ import pytest
 
 from shardlift.model import CopyState, Strategy, TaskStatus
 from shardlift.model.requests import MigrateRequest, ReplaceRequest, RestartRequest
-from tests.support.clusters.worlds import Lab
+from tests.support.clusters.worlds import SimulationLab
 from tests.support.tasks.node_moves import assert_moved
 
 VIRTUAL_TIME = True
 
 
 @pytest.mark.lab(replicas=0)
-async def test_a_restart_moves_single_copies_away_first(lab: Lab) -> None:
+async def test_restart_relocates_unreplicated_shards_first(lab: SimulationLab) -> None:
     ids, states = {node.node_id for node in lab.world.nodes.values()}, set[CopyState]()
-    task = await lab.service.move(RestartRequest(lab.cluster.id))
+    task = await lab.service.start_move(RestartRequest(lab.cluster.id))
     lab.fault = lambda *_point: states.update(copy.state for copy in lab.world.copies)
-    await lab.drive()
+    await lab.run_tasks()
     done = await assert_moved(lab, task)
     assert (states, done.strategy) == ({CopyState.STARTED, CopyState.RELOCATING}, Strategy.IN_PLACE)
     assert {node.node_id for node in lab.world.nodes.values()} == ids, "each node has kept its data folder"
 
 
-async def test_a_replica_that_waits_for_a_repaired_node_refuses_no_restart(lab: Lab) -> None:
+async def test_replica_waiting_for_dead_node_does_not_block_restart(lab: SimulationLab) -> None:
     """The attributes of a node that is down are unknown, so the dry run cannot allocate the replica."""
-    holders = [copy.node or "" for copy in lab.world.group(("index-0", 0))]
+    holders = [copy.node or "" for copy in lab.world.get_shard_copies(("index-0", 0))]
     lab.world.attributes = {name: {"disk": "ssd"} for name in holders}
     lab.world.put_index_setting("index-0", "index.routing.allocation.require.disk", "ssd")
     await lab.clock.sleep(600)
@@ -36,14 +36,18 @@ async def test_a_replica_that_waits_for_a_repaired_node_refuses_no_restart(lab: 
 
 @pytest.mark.lab(replicas=2, zones=("zone-a", "zone-b", "zone-c"))
 @pytest.mark.parametrize("replaces", [True, False], ids=["replace", "migrate"])
-async def test_a_copy_on_every_node_does_not_refuse_a_move(lab: Lab, replaces: bool) -> None:
-    cluster, away = lab.cluster, list[int]()
+async def test_shard_with_copy_on_every_node_does_not_block_move(lab: SimulationLab, replaces: bool) -> None:
+    cluster, unavailable = lab.cluster, list[int]()
     request = (
         ReplaceRequest(cluster.id, cluster.nodes[1].id) if replaces else MigrateRequest(cluster.id, "zone-c", "zone-d")
     )
     assert "can rebuild them" in str((await lab.service.check_move(request)).findings)
-    await lab.service.move(request)
-    lab.fault = lambda *_point: away.append(sum(not copy.serving for copy in lab.world.group(("index-0", 0))))
-    done = await lab.drive()
-    assert (done.status, max(away), lab.world.lost()) == (TaskStatus.SUCCESS, 1, {}), done.fail_message
-    assert not lab.world.routing.unassigned()
+    await lab.service.start_move(request)
+    lab.fault = lambda *_point: unavailable.append(
+        sum(not copy.is_active for copy in lab.world.get_shard_copies(("index-0", 0)))
+    )
+    done = await lab.run_tasks()
+    assert (done.status, max(unavailable), lab.world.count_lost_writes()) == (TaskStatus.SUCCESS, 1, {}), (
+        done.fail_message
+    )
+    assert not lab.world.routing.list_unassigned()

@@ -7,15 +7,17 @@ from pathlib import Path
 
 import pytest
 
-from shardlift.hosts.compose.helper import build_program
+from shardlift.hosts.compose.helper import build_agent_command
 
 
 @pytest.mark.parametrize("verb", ["data-paths", "empty"])
-def test_a_node_whose_indices_are_behind_a_link_is_not_emptied(tmp_path: Path, verb: str) -> None:
+def test_node_with_symlinked_indices_is_not_emptied(tmp_path: Path, verb: str) -> None:
     (tmp_path / "other-disk").mkdir()
     (tmp_path / "data/_state").mkdir(parents=True)
     (link := tmp_path / "data/indices").symlink_to(tmp_path / "other-disk")
     environment = {"DATA": str(link.parent), "CONFIG": str(tmp_path)}
-    result = subprocess.run(build_program(verb, "task"), env=environment, capture_output=True, text=True, check=False)
+    result = subprocess.run(
+        build_agent_command(verb, "task"), env=environment, capture_output=True, text=True, check=False
+    )
     assert f"{link} is a symbolic link" in result.stderr
     assert link.is_symlink()

@@ -12,33 +12,33 @@ from collections.abc import AsyncIterator
 import pytest
 
 from shardlift.errors import DriverError
-from tests.support.fake_hosts.driver_fakes import FakeHost, open_home
+from tests.support.fake_hosts.driver_fakes import FakeLocalHost, create_readable_state_dir
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="we know only on Linux who holds a lock")
 
 
 @pytest.fixture
-async def host() -> AsyncIterator[FakeHost]:
-    with open_home() as home:
-        made = FakeHost(home)
-        await made.create()
-        yield made
+async def host() -> AsyncIterator[FakeLocalHost]:
+    with create_readable_state_dir() as home:
+        host = FakeLocalHost(home)
+        await host.create_node()
+        yield host
 
 
-def give_to_engine(host: FakeHost) -> None:
+def chown_to_engine_user(host: FakeLocalHost) -> None:
     user = (host.root / "data").stat()
     for path in (host.root / "data").rglob("*"):
         os.chown(path, user.st_uid, user.st_gid, follow_symlinks=False)
 
 
 @pytest.mark.parametrize("part", ["node.lock", "nodes", "nodes/0", "nodes/0/node.lock"])
-async def test_a_link_is_not_followed_and_the_error_says_what_to_do(host: FakeHost, part: str) -> None:
+async def test_symlink_in_lock_path_is_rejected_with_remedy(host: FakeLocalHost, part: str) -> None:
     link = host.root / "data" / part
     link.parent.mkdir(parents=True, exist_ok=True)
     link.symlink_to(host.home / "elsewhere")
-    give_to_engine(host)
+    chown_to_engine_user(host)
     with pytest.raises(DriverError) as raised:
-        await host.driver.process(host.node)
+        await host.driver.find_process(host.node)
     assert f"{host.root / 'data'}: {link.name} is a link" in raised.value.message
     assert "make sure that no engine is running there" in (raised.value.remedy or "")
 
@@ -46,7 +46,7 @@ async def test_a_link_is_not_followed_and_the_error_says_what_to_do(host: FakeHo
 @pytest.mark.parametrize(
     "kind", ["FIFO", "folder", "second name", pytest.param("other user", marks=pytest.mark.needs("root"))]
 )
-async def test_only_a_plain_file_of_the_engines_user_is_a_lock(host: FakeHost, kind: str) -> None:
+async def test_lock_must_be_regular_file_owned_by_engine_user(host: FakeLocalHost, kind: str) -> None:
     lock = host.root / "data" / "node.lock"
     if kind == "FIFO":
         os.mkfifo(lock)
@@ -57,21 +57,21 @@ async def test_only_a_plain_file_of_the_engines_user_is_a_lock(host: FakeHost, k
     if kind == "second name":
         lock.with_name("second").hardlink_to(lock)
     if kind != "other user":
-        give_to_engine(host)
+        chown_to_engine_user(host)
     with pytest.raises(DriverError, match="is not a regular file owned by the engine's user"):
-        await host.driver.process(host.node)
+        await host.driver.find_process(host.node)
 
 
-async def test_a_folder_that_hides_its_lock_is_unknown(host: FakeHost) -> None:
+async def test_unreadable_lock_directory_raises_error(host: FakeLocalHost) -> None:
     (host.root / "data" / "nodes").mkdir(mode=0)
     with pytest.raises(DriverError, match="cannot determine whether an engine is running"):
-        await host.driver.process(host.node)
+        await host.driver.find_process(host.node)
     (host.root / "data" / "nodes").rmdir()
 
 
-async def test_folders_without_a_lock_have_no_holder(host: FakeHost) -> None:
+async def test_unlocked_data_directory_has_no_engine_process(host: FakeLocalHost) -> None:
     (host.root / "data" / "nodes" / "0").mkdir(parents=True)
     for name in ("1", "0/node.lock"):
         (host.root / "data" / "nodes" / name).touch()
-        give_to_engine(host)
-        assert await host.driver.process(host.node) is None
+        chown_to_engine_user(host)
+        assert await host.driver.find_process(host.node) is None

@@ -16,14 +16,14 @@ from pathlib import Path
 import pytest
 
 from shardlift.config.settings import Settings
-from shardlift.hosts.agent.keeper import rollback_key
+from shardlift.hosts.agent.rollback_driver import make_rollback_key
 from shardlift.hosts.compose.connection import ComposeConnection
-from shardlift.hosts.compose.helper import build_program
+from shardlift.hosts.compose.helper import build_agent_command
+from shardlift.hosts.compose.image_switch import require_undoable, switch_to_old_image
 from shardlift.hosts.compose.services import Services
-from shardlift.hosts.compose.switching import require_undoable, switch_back
 from shardlift.server.backends import open_home_service
 from shardlift.store.encryption import Encryption
-from shardlift.store.hooks import access_of
+from shardlift.store.hooks import decrypt_access
 
 RECORDINGS = sorted((Path(__file__).parents[2] / "data" / "compose").glob("*.tar.xz"))
 # A fake Docker engine on which the old images have been pruned.
@@ -37,7 +37,7 @@ esac
 
 
 @dataclass(frozen=True)
-class Recording:
+class RecordedComposeProject:
     """A Compose project that an earlier release recorded.
 
     `key` identifies the node's rollback data. The current code derives it from the state directory.
@@ -49,7 +49,7 @@ class Recording:
 
     def run_helper(self, verb: str, *arguments: str) -> None:
         variables = {"DATA": str(self.root / "volume"), "CONFIG": "", "IMAGE_ID": "new", "TMPDIR": str(self.root)}
-        program = build_program(verb, self.key, *arguments)
+        program = build_agent_command(verb, self.key, *arguments)
         result = subprocess.run(program, env=os.environ | variables, capture_output=True, text=True, check=False)
         assert result.returncode == 0, result.stdout + result.stderr
 
@@ -58,7 +58,7 @@ def read_files(directory: Path) -> dict[Path, bytes]:
     return {path.relative_to(directory): path.read_bytes() for path in directory.rglob("*") if path.is_file()}
 
 
-def unpack(archive: Path, root: Path) -> None:
+def unpack_recording(archive: Path, root: Path) -> None:
     """Extract a recording into `root`, rewriting only the stored paths of the project and the volume."""
     subprocess.run(["tar", "--no-same-owner", "-C", root, "-xf", archive], check=True)
     for file in root.glob("state/compose/*.json"):
@@ -70,23 +70,25 @@ def unpack(archive: Path, root: Path) -> None:
 @pytest.fixture(params=RECORDINGS, ids=lambda archive: archive.name.partition(".")[0])
 async def recording(
     request: pytest.FixtureRequest, fast_home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> AsyncIterator[Recording]:
-    unpack(request.param, fast_home)
+) -> AsyncIterator[RecordedComposeProject]:
+    unpack_recording(request.param, fast_home)
     settings = Settings(home=fast_home / "state")
     async with open_home_service(settings) as service:
-        cluster = await service.cluster("shop")
-    access = access_of(Encryption(settings.master_key_path), cluster)
+        cluster = await service.load_cluster("shop")
+    access = decrypt_access(Encryption(settings.master_key_path), cluster)
     assert access.ssh.machine, "commands run locally"
     assert cluster.kept.release == "opensearch:2.19.4"
     (tmp_path / "docker").write_text(DOCKER.replace("DOCKER_ID", access.compose.docker_id))
     (tmp_path / "docker").chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
     connection = ComposeConnection(access.ssh, access.compose, settings)
-    yield Recording(fast_home, connection.services, rollback_key(cluster.kept.task_id, cluster.nodes[0]))
+    yield RecordedComposeProject(
+        fast_home, connection.services, make_rollback_key(cluster.kept.task_id, cluster.nodes[0])
+    )
     await connection.close()
 
 
-async def test_the_old_data_and_files_are_restored(recording: Recording) -> None:
+async def test_rollback_restores_old_data_and_project_files(recording: RecordedComposeProject) -> None:
     root, services = recording.root, recording.services
     (tree,) = root.glob("volume/shardlift-kept-*/tree")
     old_data, state = read_files(tree / "nodes"), await services.state.read()
@@ -97,13 +99,13 @@ async def test_the_old_data_and_files_are_restored(recording: Recording) -> None
     await require_undoable(services, state.upgrade)
     recording.run_helper("return", "attempt")
     for service in state.upgrade.plans:
-        await switch_back(services, service)
+        await switch_to_old_image(services, service)
 
     assert read_files(root / "volume/nodes") == old_data
     assert read_files(root / "shop") == read_files(root / "original")
 
 
-async def test_finalizing_deletes_only_the_rollback_data(recording: Recording) -> None:
+async def test_finalize_deletes_only_rollback_data(recording: RecordedComposeProject) -> None:
     volume = recording.root / "volume"
     data = read_files(volume / "nodes")
     recording.run_helper("free")

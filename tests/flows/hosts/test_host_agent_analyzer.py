@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.support.fake_hosts.agent_shell import AgentShell, agent_shell
+from tests.support.fake_hosts.agent_shell import AgentShell, open_agent_shell
 
 ENGINE = "org.opensearch.bootstrap.OpenSearch"
 ANALYZER = "org.opensearch.performanceanalyzer.PerformanceAnalyzerApp"
@@ -23,7 +23,7 @@ stop*analyzer*) rm -f "$HOST/analyzes" ;;
 start*analyzer*) : >"$HOST/analyzes" ;;
 esac
 """
-HERE = """
+SETUP = """
 unit=opensearch.service key=task-1 task=$STATE/tasks/task-1 package=opensearch version=3.4.0 UNITS=$HOST/units
 backup >/dev/null
 """
@@ -31,45 +31,45 @@ backup >/dev/null
 
 @pytest.fixture
 def host() -> Iterator[AgentShell]:
-    with agent_shell() as made:
-        made.program("systemctl", SYSTEMCTL)
-        made.program("sync", "true")
-        made.program("dpkg-query", "false")
-        made.write("engine/bin/opensearch", "")
-        made.write("engine/lib/opensearch-2.19.4.jar", "")
-        made.write("config/opensearch.yml", "")
-        made.write("units/none", "")
-        (made.folder / "bin/java").symlink_to("/bin/sh")
-        yield made
+    with open_agent_shell() as shell:
+        shell.stub_program("systemctl", SYSTEMCTL)
+        shell.stub_program("sync", "true")
+        shell.stub_program("dpkg-query", "false")
+        shell.write("engine/bin/opensearch", "")
+        shell.write("engine/lib/opensearch-2.19.4.jar", "")
+        shell.write("config/opensearch.yml", "")
+        shell.write("units/none", "")
+        (shell.folder / "bin/java").symlink_to("/bin/sh")
+        yield shell
 
 
 @contextmanager
-def java(host: AgentShell, main_class: str) -> Iterator[int]:
+def spawn_fake_java(host: AgentShell, main_class: str) -> Iterator[int]:
     """Yield the PID of a process that imitates those started by `bin/opensearch` and `bin/opensearch-cli`."""
-    words = [
+    args = [
         f"{host.folder}/bin/java",
         "-c",
         "echo; read _",
         f"-Dopensearch.path.home={host.folder}/engine",
         main_class,
     ]
-    with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+    with subprocess.Popen(args, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
         assert process.stdout is not None
         process.stdout.readline()
         yield process.pid
 
 
 @pytest.mark.parametrize(("main_class", "counts"), [(ENGINE, True), (ANALYZER, False)])
-def test_only_an_engine_prevents_a_reboot_or_an_installation(host: AgentShell, main_class: str, counts: bool) -> None:
-    with java(host, main_class) as pid:
+def test_only_engine_process_blocks_reboot_and_installation(host: AgentShell, main_class: str, counts: bool) -> None:
+    with spawn_fake_java(host, main_class) as pid:
         assert (str(pid) in host.run("running_engines | cut -d ' ' -f 1").split()) is counts
-        assert ("another engine is still running" in host.run(f"{HERE} start_installation")) is counts
+        assert ("another engine is still running" in host.run(f"{SETUP} start_installation")) is counts
 
 
 @pytest.mark.parametrize("end", ["finish", "start"], ids=["upgrade", "rollback"])
-def test_it_pauses_while_its_programs_are_replaced(host: AgentShell, end: str) -> None:
-    analyzes = host.write("analyzes", "")
-    host.run(f"{HERE} archive_preflight() {{ :; }}; archive_install() {{ :; }}; run_installation")
-    assert not analyzes.exists()
-    host.run(f"{HERE} {end}")
-    assert analyzes.exists()
+def test_performance_analyzer_is_stopped_during_installation(host: AgentShell, end: str) -> None:
+    running_marker = host.write("analyzes", "")
+    host.run(f"{SETUP} archive_preflight() {{ :; }}; archive_install() {{ :; }}; run_installation")
+    assert not running_marker.exists()
+    host.run(f"{SETUP} {end}")
+    assert running_marker.exists()

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.fake_hosts.agent_shell import agent_shell
+from tests.support.fake_hosts.agent_shell import open_agent_shell
 
 FILE, HTTP = "file:/srv/flat", "http://127.0.0.1:8099/flat"
 NO_KEY = (
@@ -60,12 +60,14 @@ W: {OLD_INDEX}""",
 }
 
 
-def inspect(output: str) -> tuple[str, str]:
+def inspect_apt_output(output: str) -> tuple[str, str]:
     """Return the available versions and the reported problem for the given `apt-get update` output."""
-    with agent_shell() as host:
+    with open_agent_shell() as host:
         host.write("update", f"{output}\n")
-        host.program("apt-get", 'cat "$HOST/update"')
-        host.program("apt-cache", f"echo 'opensearch |      3.4.0 | {FILE if FILE in output else HTTP} ./ Packages'")
+        host.stub_program("apt-get", 'cat "$HOST/update"')
+        host.stub_program(
+            "apt-cache", f"echo 'opensearch |      3.4.0 | {FILE if FILE in output else HTTP} ./ Packages'"
+        )
         printed = host.run(
             'format=deb package=opensearch; deb_refresh; echo $(offered "$output"); source_problem "$output"'
         )
@@ -74,13 +76,13 @@ def inspect(output: str) -> tuple[str, str]:
 
 
 @pytest.mark.parametrize("case", HEALTHY)
-def test_a_healthy_repository_provides_its_versions(case: str) -> None:
-    assert inspect(HEALTHY[case]) == ("3.4.0", "")
+def test_healthy_repository_provides_versions(case: str) -> None:
+    assert inspect_apt_output(HEALTHY[case]) == ("3.4.0", "")
 
 
 @pytest.mark.parametrize("case", BROKEN)
-def test_a_broken_repository_provides_nothing_although_apt_keeps_its_old_index(case: str) -> None:
+def test_cached_index_of_broken_repository_is_ignored(case: str) -> None:
     output, cause = BROKEN[case]
-    versions, problem = inspect(output)
+    versions, problem = inspect_apt_output(output)
     assert not versions
     assert cause in problem

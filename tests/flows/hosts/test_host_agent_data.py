@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.fake_hosts.agent_shell import agent_shell
+from tests.support.fake_hosts.agent_shell import open_agent_shell
 
 NODE_ID = "-hT3x9QeRkaZ0b_7LmPq1w"
 STATE = "nodes/0/_state/node-0.st"
@@ -19,13 +19,13 @@ mkdir -p "$task/$unit" && touch "$task/$unit/config.tar"
 
 @pytest.fixture
 def host():
-    with agent_shell() as made:
-        made.program("sync", "true")
-        made.write("etc/opensearch.yml", f"path.data: {made.folder}/data\n")
-        made.write("mounts", "")
-        add_node(made, "data")
-        made.run("mkdir $HOST/engine; ln -s ../data $HOST/engine/data")  # as OpenSearch's packages do
-        yield made
+    with open_agent_shell() as shell:
+        shell.stub_program("sync", "true")
+        shell.write("etc/opensearch.yml", f"path.data: {shell.folder}/data\n")
+        shell.write("mounts", "")
+        add_node(shell, "data")
+        shell.run("mkdir $HOST/engine; ln -s ../data $HOST/engine/data")  # as OpenSearch's packages do
+        yield shell
 
 
 def add_node(host, directory, node_id=NODE_ID):
@@ -34,43 +34,43 @@ def add_node(host, directory, node_id=NODE_ID):
     return {f"{directory}/{STATE}", f"{directory}/nodes/0/node.lock"}
 
 
-def files(host):
+def list_data_files(host):
     return {str(path.relative_to(host.folder)) for path in host.folder.glob("data*/**/*") if path.is_file()}
 
 
-def mount(host, path):
+def add_mount_entry(host, path):
     escaped = str(host.folder / path).replace(" ", r"\040")
     host.write("mounts", f"812 29 254:0 /srv/backups {escaped} rw,relatime - ext4 /dev/vda rw\n")
 
 
-def empty(host, node_id=NODE_ID):
+def empty_stopped_node(host, node_id=NODE_ID):
     """Empty the data paths of a node that was already down when the task started."""
     return host.run(f"{UNIT} printf %s '{node_id}' | confirm_data_paths && empty && discard")
 
 
-def test_other_files_in_the_data_path_stay(host):
+def test_unrelated_files_in_data_path_are_preserved(host):
     for name in FOREIGN:
         host.write(name, "foreign")
-    mount(host, "data/backups/nfs")
-    assert empty(host) == ""
-    assert files(host) == FOREIGN
+    add_mount_entry(host, "data/backups/nfs")
+    assert empty_stopped_node(host) == ""
+    assert list_data_files(host) == FOREIGN
     assert not (host.folder / "data/.old-k1").exists()
 
 
-def test_a_mount_inside_the_engines_entries_is_refused(host):
-    before = files(host)
-    mount(host, "data/nodes/0/second disk")
-    assert f"a file system is mounted at {host.folder}/data/nodes/0/second disk" in empty(host)
-    assert files(host) == before
+def test_mount_point_inside_engine_data_is_rejected(host):
+    before = list_data_files(host)
+    add_mount_entry(host, "data/nodes/0/second disk")
+    assert f"a file system is mounted at {host.folder}/data/nodes/0/second disk" in empty_stopped_node(host)
+    assert list_data_files(host) == before
 
 
-def test_files_that_an_earlier_release_moved_aside_are_moved_back(host):
+def test_files_moved_aside_by_earlier_release_are_restored(host):
     host.run(f"{UNIT} cd $HOST/data; mkdir -p .old-k1 backups/nfs; mv nodes .old-k1; : >$task/$unit/emptied")
     for name in FOREIGN:
         host.write(name.replace("data/", "data/.old-k1/"), "foreign")
     host.write("data/java_pid1.hprof", "newer")
-    assert empty(host) == ""
-    assert files(host) == FOREIGN | {"data/java_pid1.hprof.recovered"}
+    assert empty_stopped_node(host) == ""
+    assert list_data_files(host) == FOREIGN | {"data/java_pid1.hprof.recovered"}
 
 
 SETTINGS = {
@@ -87,47 +87,47 @@ SETTINGS = {
 
 
 @pytest.mark.parametrize("settings", SETTINGS)
-def test_the_node_id_proves_the_data_paths_of_a_stopped_node(host, settings):
-    neighbours = add_node(host, "data", "n" * 22) | add_node(host, "data/es2", "m" * 22)
+def test_data_paths_of_stopped_node_are_verified_by_node_id(host, settings):
+    neighbors = add_node(host, "data", "n" * 22) | add_node(host, "data/es2", "m" * 22)
     host.write("etc/opensearch.yml", settings.replace("@", str(host.folder)))
     for directory in SETTINGS[settings]:
         add_node(host, directory)
     listed = host.run(f"{UNIT} describe; paths data").splitlines()
     assert listed == [f"{host.folder}/{directory}" for directory in SETTINGS[settings]]
-    assert empty(host) == ""
-    assert files(host) == neighbours
+    assert empty_stopped_node(host) == ""
+    assert list_data_files(host) == neighbors
 
 
-def test_the_running_engine_decides_whatever_the_settings_list(host):
-    listed = files(host)
+def test_data_paths_of_running_engine_override_settings(host):
+    listed = list_data_files(host)
     add_node(host, "data disk/es")
     assert host.run(f'{UNIT} exec 8<"$HOST/data disk/es/nodes/0/node.lock"; confirm_data_paths </dev/null') == ""
     assert host.run(f"{UNIT} empty") == ""
     rejoined = add_node(host, "data disk/es", "n" * 22)
     assert host.run(f"{UNIT} empty; discard") == "", "a second call leaves the new data"
-    assert files(host) == listed | rejoined
+    assert list_data_files(host) == listed | rejoined
 
 
 @pytest.mark.parametrize("node_id", ["", "n" * 22])
-def test_without_proof_nothing_moves_until_the_operator_has_emptied_the_node(host, node_id):
-    before = files(host)
-    assert "cannot verify that the data in" in empty(host, node_id)
+def test_unverified_data_path_must_be_emptied_manually(host, node_id):
+    before = list_data_files(host)
+    assert "cannot verify that the data in" in empty_stopped_node(host, node_id)
     assert "are unknown" in host.run(f"{UNIT} empty")
-    assert files(host) == before
+    assert list_data_files(host) == before
     host.run("mv $HOST/data/nodes $HOST/elsewhere")
-    assert empty(host, node_id) == ""
+    assert empty_stopped_node(host, node_id) == ""
 
 
-def test_a_neighbour_that_an_earlier_release_emptied_gets_its_data_back(host):
-    neighbour = add_node(host, "data", "n" * 22)
+def test_other_nodes_data_moved_by_earlier_release_is_restored(host):
+    neighbor = add_node(host, "data", "n" * 22)
     host.run(f"{UNIT} cd $HOST/data; mkdir .old-k1; mv nodes .old-k1; : >$task/$unit/emptied")
     host.write("etc/opensearch.yml", f"path.data: {host.folder}/data disk/es\n")
     add_node(host, "data disk/es")
-    assert empty(host) == ""
-    assert files(host) == neighbour
+    assert empty_stopped_node(host) == ""
+    assert list_data_files(host) == neighbor
 
 
-def test_a_node_that_was_started_after_it_had_been_emptied_is_emptied_again(host):
+def test_restarted_node_is_emptied_again(host):
     for _ in range(3):
         add_node(host, "data")
         assert host.run(f"{UNIT} exec 8<$HOST/data/nodes/0/node.lock; confirm_data_paths </dev/null") == ""

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from tests.support.fake_hosts.agent_shell import agent_shell
+from tests.support.fake_hosts.agent_shell import open_agent_shell
 
 # As in Graylog's package.
 SYSTEMCTL = r"""printf '%s\n' LoadState=loaded \
     'ExecStart={ path=/usr/share/graylog-datanode/bin/graylog-datanode ; }'"""
 
 
-def test_the_remedy_does_not_ask_to_change_the_unit_of_graylog() -> None:
-    with agent_shell() as host:
-        host.program("systemctl", SYSTEMCTL)
-        said = host.run("unit=graylog-datanode.service; (installed) 2>&1; true")
-    assert "is a Graylog Data Node" in said
-    assert "remedy: use --by-hand" in said
+def test_graylog_data_node_error_suggests_manual_upgrade() -> None:
+    with open_agent_shell() as host:
+        host.stub_program("systemctl", SYSTEMCTL)
+        output = host.run("unit=graylog-datanode.service; (installed) 2>&1; true")
+    assert "is a Graylog Data Node" in output
+    assert "remedy: use --by-hand" in output

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.fake_hosts.agent_shell import AgentShell, agent_shell
+from tests.support.fake_hosts.agent_shell import AgentShell, open_agent_shell
 
-HERE = "format=rpm package=opensearch version=3.4.0 SOURCES=$HOST/none VERSION_LOCKS=$HOST/versionlock.toml\n"
+SETUP = "format=rpm package=opensearch version=3.4.0 SOURCES=$HOST/none VERSION_LOCKS=$HOST/versionlock.toml\n"
 # A fake dnf 4 with `exit_on_lock`. It fails while the `locks` file has lines, and removes one line per call.
 LOCKED_DNF = r"""
 if test -s "$HOST/locks"; then
@@ -60,64 +60,62 @@ value = "2.19.4-1"
 
 @pytest.fixture
 def host() -> Iterator[AgentShell]:
-    with agent_shell() as made:
-        made.program("sleep", "true")
-        made.program("sync", "true")
-        made.program("rpm", "echo 8")
-        made.program("df", "echo; echo disk 0 0 99999999 0 /")
-        yield made
+    with open_agent_shell() as shell:
+        shell.stub_program("sleep", "true")
+        shell.stub_program("sync", "true")
+        shell.stub_program("rpm", "echo 8")
+        shell.stub_program("df", "echo; echo disk 0 0 99999999 0 /")
+        yield shell
 
 
 @pytest.fixture
 def fedora(host: AgentShell) -> AgentShell:
-    host.program("dnf5", DNF5)
+    host.stub_program("dnf5", DNF5)
     (host.folder / "bin/dnf").symlink_to("dnf5")
     return host
 
 
-def test_it_waits_while_another_dnf_runs(host: AgentShell) -> None:
-    host.program("dnf", LOCKED_DNF)
+def test_agent_waits_for_dnf_lock(host: AgentShell) -> None:
+    host.stub_program("dnf", LOCKED_DNF)
     host.write("locks", "1\n2\n")
-    assert host.run(f"{HERE} offered").split() == ["3.4.0"]
+    assert host.run(f"{SETUP} offered").split() == ["3.4.0"]
 
 
-def test_a_lock_that_stays_is_the_cause_and_not_the_source(host: AgentShell) -> None:
-    host.program("dnf", LOCKED_DNF)
+def test_dnf_lock_timeout_is_not_reported_as_repository_error(host: AgentShell) -> None:
+    host.stub_program("dnf", LOCKED_DNF)
     host.write("locks", "1\n2\n3\n")
-    said = host.run(f'{HERE} LOCK_SECONDS=0; rpm_refresh; source_problem "$output"')
-    assert "another package manager is running: " in said
-    assert "(process " in said
+    output = host.run(f'{SETUP} LOCK_SECONDS=0; rpm_refresh; source_problem "$output"')
+    assert "another package manager is running: " in output
+    assert "(process " in output
     assert (host.folder / "locks").read_text() == "2\n3\n", "it waits only once"
 
 
-def test_dnf_also_downloads_the_installed_version(host: AgentShell) -> None:
+def test_dnf_downloads_currently_installed_version(host: AgentShell) -> None:
     """Recovery needs the installed version's package, but `install` and `downgrade` succeed without fetching it."""
     download = 'for word; do case $word in --downloaddir=*) echo rpm >"${word#*=}/opensearch-3.4.0.rpm" ;; esac; done'
-    host.program("dnf", f'case "$*" in *repoquery*) echo 3.4.0 ;; *reinstall*) {download} ;; esac')
-    assert host.run(f"{HERE} stage; staged") == "staged\trpm\n"
+    host.stub_program("dnf", f'case "$*" in *repoquery*) echo 3.4.0 ;; *reinstall*) {download} ;; esac')
+    assert host.run(f"{SETUP} stage; staged") == "staged\trpm\n"
 
 
-def test_dnf5_offers_each_version(fedora: AgentShell) -> None:
-    assert fedora.run(f'{HERE} rpm_refresh; source_problem "$output"; offered').split() == ["2.19.4", "3.4.0"]
+def test_dnf5_lists_all_available_versions(fedora: AgentShell) -> None:
+    assert fedora.run(f'{SETUP} rpm_refresh; source_problem "$output"; offered').split() == ["2.19.4", "3.4.0"]
     fedora.write("dead", "")
-    assert "cannot reach its package repository" in fedora.run(f'{HERE} rpm_refresh; source_problem "$output"')
+    assert "cannot reach its package repository" in fedora.run(f'{SETUP} rpm_refresh; source_problem "$output"')
 
 
 @pytest.mark.parametrize(
     ("verdict", "code", "staged"),
     [("digests signatures OK", 0, True), ("digests SIGNATURES NOT OK", 1, False), ("digests OK", 0, False)],
 )
-def test_a_package_from_dnf5_needs_a_signature_that_the_host_trusts(
-    fedora: AgentShell, verdict: str, code: int, staged: bool
-) -> None:
-    fedora.program("rpmkeys", f'echo "$2: {verdict}"; exit {code}')
-    said = fedora.run(f"{HERE} (stage); staged")
-    assert (said == "staged\trpm\n") is staged, said
-    assert staged or "rpm --import" in said
+def test_dnf5_package_requires_trusted_signature(fedora: AgentShell, verdict: str, code: int, staged: bool) -> None:
+    fedora.stub_program("rpmkeys", f'echo "$2: {verdict}"; exit {code}')
+    output = fedora.run(f"{SETUP} (stage); staged")
+    assert (output == "staged\trpm\n") is staged, output
+    assert staged or "rpm --import" in output
 
 
-def test_the_version_lock_of_dnf5_follows_the_upgrade(fedora: AgentShell) -> None:
+def test_dnf5_version_lock_is_updated_on_upgrade(fedora: AgentShell) -> None:
     locks = fedora.write("versionlock.toml", LOCKS)
-    assert fedora.run(f"{HERE} rpm_is_held && rpm_move_hold 2.19.4 && echo held") == "held\n"
+    assert fedora.run(f"{SETUP} rpm_is_held && rpm_move_hold 2.19.4 && echo held") == "held\n"
     assert locks.read_text() == LOCKS.replace("2.19.4", "3.4.0", 1)
-    assert fedora.run(f"{HERE} package=elasticsearch; rpm_is_held && echo held") == ""
+    assert fedora.run(f"{SETUP} package=elasticsearch; rpm_is_held && echo held") == ""

@@ -6,106 +6,111 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.fake_hosts.agent_shell import AgentShell, agent_shell
+from tests.support.fake_hosts.agent_shell import AgentShell, open_agent_shell
 
-HERE = """
+SETUP = """
 REHEARSAL=$HOST/rehearsal folders="$HOST/a
 $HOST/b" binds= product=elasticsearch conf=$HOST/config
 """
-FILL = f"{HERE} make_data_copies; fill_data_copies"
+FILL = f"{SETUP} make_data_copies; fill_data_copies"
 STATE = "a/nodes/0/_state"
 
 
 @pytest.fixture
 def host() -> Iterator[AgentShell]:
-    with agent_shell() as made:
+    with open_agent_shell() as shell:
         for name in ("chown", "sleep"):
-            made.program(name, "true")
-        made.write("b/lost+found/x", "")
-        made.write("rehearsal/out", "")
-        yield made
+            shell.stub_program(name, "true")
+        shell.write("b/lost+found/x", "")
+        shell.write("rehearsal/out", "")
+        yield shell
 
 
-def copied(host: AgentShell, number: int = 1) -> dict[str, str | None]:
+def read_copied_files(host: AgentShell, number: int = 1) -> dict[str, str | None]:
     """Return the file contents of a rehearsal data directory, by path. Empty directories map to None."""
-    top = host.folder / f"rehearsal/data{number}"
+    root = host.folder / f"rehearsal/data{number}"
     return {
-        str(path.relative_to(top)): path.read_text() if path.is_file() else None
-        for path in top.rglob("*")
+        str(path.relative_to(root)): path.read_text() if path.is_file() else None
+        for path in root.rglob("*")
         if path.name not in {"logs", ".shardlift-rehearsal"} and (path.is_file() or not any(path.iterdir()))
     }
 
 
-def write(host: AgentShell, *names: str) -> None:
+def create_files(host: AgentShell, *names: str) -> None:
     for name in names:
         host.write(name, "real")
 
 
-def test_each_data_folder_gives_its_metadata_and_the_other_names_but_no_shard(host: AgentShell) -> None:
-    write(host, f"{STATE}/segments_2", "a/nodes/0/indices/u/0/index/_0.cfs", "a/nodes/0/indices/u/_state/state-1.st")
-    write(host, "a/nodes/0/.notes", "a/nodes/1/node.lock", "a/.old-task/x")
-    write(host, "b/_state/segments_3", "b/nodes", "b/indices/u/0/index/_0.cfs")
+def test_rehearsal_copies_metadata_and_layout_but_no_shards(host: AgentShell) -> None:
+    create_files(
+        host, f"{STATE}/segments_2", "a/nodes/0/indices/u/0/index/_0.cfs", "a/nodes/0/indices/u/_state/state-1.st"
+    )
+    create_files(host, "a/nodes/0/.notes", "a/nodes/1/node.lock", "a/.old-task/x")
+    create_files(host, "b/_state/segments_3", "b/nodes", "b/indices/u/0/index/_0.cfs")
     assert host.run(FILL) == "metadata\tcopied\n"
-    assert copied(host) == {
+    assert read_copied_files(host) == {
         "nodes/0/_state/segments_2": "real",
         "nodes/0/indices": None,
         "nodes/0/.notes": "",
         "nodes/1": None,
     }
-    assert copied(host, 2) == {"_state/segments_3": "real", "nodes": "", "indices": None}
+    assert read_copied_files(host, 2) == {"_state/segments_3": "real", "nodes": "", "indices": None}
 
 
-def test_an_old_engine_has_the_metadata_of_each_index_in_its_folder(host: AgentShell) -> None:
+def test_per_index_metadata_of_old_engines_is_copied(host: AgentShell) -> None:
     index = "a/nodes/0/indices/u"
-    write(host, f"{STATE}/global-1.st", f"{index}/_state/state-4.st", f"{index}/0/_state/state-0.st")
+    create_files(host, f"{STATE}/global-1.st", f"{index}/_state/state-4.st", f"{index}/0/_state/state-0.st")
     host.run(FILL)
-    assert copied(host) == {"nodes/0/_state/global-1.st": "real", "nodes/0/indices/u/_state/state-4.st": "real"}
+    assert read_copied_files(host) == {
+        "nodes/0/_state/global-1.st": "real",
+        "nodes/0/indices/u/_state/state-4.st": "real",
+    }
 
 
-def test_the_copy_has_no_link_to_the_real_folder(host: AgentShell) -> None:
-    write(host, "elsewhere/segments_2", "a/node.lock")
+def test_metadata_copy_contains_no_symlinks(host: AgentShell) -> None:
+    create_files(host, "elsewhere/segments_2", "a/node.lock")
     (host.folder / "a/_state").symlink_to(host.folder / "elsewhere")
     host.run(FILL)
-    assert copied(host) == {"_state/segments_2": "real"}
+    assert read_copied_files(host) == {"_state/segments_2": "real"}
     assert not any(path.is_symlink() for path in (host.folder / "rehearsal").rglob("*"))
 
 
 @pytest.mark.parametrize(("commits", "expected"), [(2, {"nodes/0/_state/segments_2": "real"}), (99, {})])
-def test_a_copy_during_which_the_node_has_written_does_not_count(
+def test_metadata_copy_is_retried_after_concurrent_write(
     host: AgentShell, commits: int, expected: dict[str, str]
 ) -> None:
-    write(host, f"{STATE}/segments_0")
+    create_files(host, f"{STATE}/segments_0")
     commit = f"cd $HOST/{STATE}; n=$(ls | cut -d _ -f 2); test $n = {commits} || mv segments_$n segments_$((n + 1))"
-    host.program("tar", f'/bin/tar "$@" || exit; test "$1" = -xf || exit 0; {commit}')
-    said = host.run(f"COPY_TRIES=4; {FILL}")
-    assert copied(host) == expected
-    assert said.startswith("metadata\tcopied" if expected else "unchecked\tthe metadata changed during each of 4")
+    host.stub_program("tar", f'/bin/tar "$@" || exit; test "$1" = -xf || exit 0; {commit}')
+    output = host.run(f"COPY_TRIES=4; {FILL}")
+    assert read_copied_files(host) == expected
+    assert output.startswith("metadata\tcopied" if expected else "unchecked\tthe metadata changed during each of 4")
 
 
-def test_metadata_that_cannot_be_copied_leaves_all_folders_empty_and_says_why(host: AgentShell) -> None:
+def test_failed_metadata_copy_is_discarded_and_reported(host: AgentShell) -> None:
     assert host.run(FILL).startswith("unchecked\tthe user root found no metadata in ")
-    write(host, f"{STATE}/segments_2")
+    create_files(host, f"{STATE}/segments_2")
     host.write("b/_state/segments_2", "real", 0)
     assert "cannot read all of it" in host.run(f"COPY_TRIES=1; {FILL}")
-    assert (copied(host), copied(host, 2)) == ({}, {})
-    host.program("df", "echo; echo disk 9 9 0 100% /")
+    assert (read_copied_files(host), read_copied_files(host, 2)) == ({}, {})
+    host.stub_program("df", "echo; echo disk 9 9 0 100% /")
     assert host.run(FILL).startswith("unchecked\ta copy of the metadata needs 1 MiB of free disk")
 
 
-def test_the_digest_of_a_rehearsal_follows_the_metadata(host: AgentShell) -> None:
-    def content(text: str) -> str:
+def test_rehearsal_digest_changes_with_metadata(host: AgentShell) -> None:
+    def compute_digest(text: str) -> str:
         host.write(f"{STATE}/segments_2", text)
         return host.run(f"{FILL}; in_data_copies data_copy_content")
 
-    assert content("one") == content("one") != content("two")
+    assert compute_digest("one") == compute_digest("one") != compute_digest("two")
 
 
 @pytest.mark.parametrize(("size_mib", "free_mib", "heap_mib"), [(0, 9000, 512), (50, 9000, 2112), (50, 3000, 1000)])
-def test_the_heap_grows_with_the_metadata_as_far_as_the_host_has_memory(
+def test_rehearsal_heap_scales_with_metadata_up_to_available_memory(
     host: AgentShell, size_mib: int, free_mib: int, heap_mib: int
 ) -> None:
-    known = f"metadata_bytes={size_mib * 2**20}; available_kib() {{ echo {free_mib * 1024}; }}"
-    assert host.run(f"{known}; copied_heap_mib") == f"{heap_mib}\n"
+    setup = f"metadata_bytes={size_mib * 2**20}; available_kib() {{ echo {free_mib * 1024}; }}"
+    assert host.run(f"{setup}; copied_heap_mib") == f"{heap_mib}\n"
 
 
 @pytest.mark.parametrize(
@@ -117,20 +122,20 @@ def test_the_heap_grows_with_the_metadata_as_far_as_the_host_has_memory(
         ("echo 'path.repo: ['$HOST/a']' >>$conf/elasticsearch.yml", ""),
     ],
 )
-def test_the_copy_starts_only_in_its_whole_sandbox(host: AgentShell, lack: str, words: str) -> None:
-    write(host, "a/.shardlift-rehearsal", "b/.shardlift-rehearsal", "rehearsal/outside")
+def test_rehearsal_does_not_start_in_incomplete_sandbox(host: AgentShell, lack: str, words: str) -> None:
+    create_files(host, "a/.shardlift-rehearsal", "b/.shardlift-rehearsal", "rehearsal/outside")
     host.write("config/elasticsearch.yml", "")
     start = "{ check_sandbox; echo 'echo engine starts'; } | sh >$REHEARSAL/out"
-    said = host.run(f"{HERE} {lack}; {start}; grep engine $REHEARSAL/out || {{ seconds=1; explain_rehearsal; }}")
+    output = host.run(f"{SETUP} {lack}; {start}; grep engine $REHEARSAL/out || {{ seconds=1; explain_rehearsal; }}")
     cause = f"systemd did not give the copy of the node {words.format(host.folder)}, so it was not started"
-    assert said == (f"starts\tunknown\ncause\t{cause}\n" if words else "engine starts\n")
+    assert output == (f"starts\tunknown\ncause\t{cause}\n" if words else "engine starts\n")
 
 
-def test_a_copy_without_enough_heap_proves_nothing(host: AgentShell) -> None:
+def test_rehearsal_is_inconclusive_when_out_of_memory(host: AgentShell) -> None:
     for name in ("out", "errors"):
         host.write(f"rehearsal/{name}", "Terminating due to java.lang.OutOfMemoryError: Java heap space\n")
-    said = host.run(f"{HERE} seconds=9 heap_mib=640; explain_rehearsal")
-    assert said.startswith("starts\tunknown\ncause\tthe copy of the node ran out of memory, with a heap of 640 MiB\n")
+    output = host.run(f"{SETUP} seconds=9 heap_mib=640; explain_rehearsal")
+    assert output.startswith("starts\tunknown\ncause\tthe copy of the node ran out of memory, with a heap of 640 MiB\n")
 
 
 _NEW_RELEASE = "home=$HOST/home format={}; mkdir -p $REHEARSAL/new$home/lib; is_side_by_side() {{ :; }};"
@@ -146,21 +151,21 @@ _NEW_RELEASE = "home=$HOST/home format={}; mkdir -p $REHEARSAL/new$home/lib; is_
         ("deb", "FileSystemException: /srv/audit: Read-only file system", "unknown"),
     ],
 )
-def test_a_limit_of_the_sandbox_is_not_blamed_on_the_target(
+def test_error_caused_by_sandbox_makes_rehearsal_inconclusive(
     host: AgentShell, kind: str, error: str, starts: str
 ) -> None:
-    write(host, "home/ssl/node.pem", "home/jdk/old.jar")
+    create_files(host, "home/ssl/node.pem", "home/jdk/old.jar")
     host.write("rehearsal/errors", error.format(host.folder) + "\n")
-    assert host.run(f"{HERE} {_NEW_RELEASE.format(kind)} seconds=9; explain_rehearsal").startswith(
+    assert host.run(f"{SETUP} {_NEW_RELEASE.format(kind)} seconds=9; explain_rehearsal").startswith(
         f"starts\t{starts}\n"
     )
 
 
-def test_the_copy_gets_its_own_temporary_directories(host: AgentShell) -> None:
-    write(host, "home/tmp/x", "jna/x")
+def test_rehearsal_uses_separate_temporary_directories(host: AgentShell) -> None:
+    create_files(host, "home/tmp/x", "jna/x")
     options = f"9-:-Djna.tmpdir={host.folder}/jna/\n#-Djava.io.tmpdir={host.folder}/b\n-Djava.io.tmpdir={host.folder}\n"
     host.write("config/jvm.options", options)
     script = "setting() { test $1 != ES_TMPDIR || echo $home/tmp; }; prefix=ES; bind_temporary_directories; echo $binds"
     for kind, expected in (("deb", ["home/tmp", "jna"]), ("archive", ["jna"])):
-        binds = host.run(f"{HERE} {_NEW_RELEASE.format(kind)} {script}").split()
+        binds = host.run(f"{SETUP} {_NEW_RELEASE.format(kind)} {script}").split()
         assert [bind.partition(":")[2] for bind in binds] == [f'"{host.folder}/{name}"' for name in expected]

@@ -8,10 +8,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.fake_hosts.agent_shell import AgentShell, agent_shell
+from tests.support.fake_hosts.agent_shell import AgentShell, open_agent_shell
 
 CACHE = "xpack.searchable.snapshot.shared_cache.size"
-DESCRIBED = """
+SETUP = """
 describe() { home=$HOST/engine conf=$HOST/etc kind='deb opensearch' format=deb product=opensearch; }
 describe_folders() { describe; }
 need_stopped() { :; }
@@ -23,33 +23,33 @@ mkdir -p "$task/$unit" && touch "$task/$unit/config.tar" && echo "$HOST/data" >"
 
 @pytest.fixture
 def host() -> Iterator[AgentShell]:
-    with agent_shell() as made:
-        made.write("etc/opensearch.yml", f"path.data: {made.folder}/data\n")
-        made.write("data/nodes/0/a", "old")
-        yield made
+    with open_agent_shell() as shell:
+        shell.write("etc/opensearch.yml", f"path.data: {shell.folder}/data\n")
+        shell.write("data/nodes/0/a", "old")
+        yield shell
 
 
-def test_old_data_go_aside_once_and_are_deleted_later(host: AgentShell) -> None:
-    shown = 'cd "$HOST/data" && find . -type f | sort'
-    assert host.run(f"{DESCRIBED} empty && ({shown})") == "./.old-k1/nodes/0/a\n"
-    again = f'mkdir "$HOST/data/nodes" && touch "$HOST/data/nodes/new" && empty && ({shown})'
-    assert host.run(f"{DESCRIBED} {again}") == "./.old-k1/nodes/0/a\n./nodes/new\n"
-    assert host.run(f"{DESCRIBED} discard && ({shown})") == "./nodes/new\n"
+def test_old_data_is_moved_aside_once_and_deleted_later(host: AgentShell) -> None:
+    listing = 'cd "$HOST/data" && find . -type f | sort'
+    assert host.run(f"{SETUP} empty && ({listing})") == "./.old-k1/nodes/0/a\n"
+    again = f'mkdir "$HOST/data/nodes" && touch "$HOST/data/nodes/new" && empty && ({listing})'
+    assert host.run(f"{SETUP} {again}") == "./.old-k1/nodes/0/a\n./nodes/new\n"
+    assert host.run(f"{SETUP} discard && ({listing})") == "./nodes/new\n"
 
 
 # The test's user owns these directories, and stands in for root.
-SPARE = f"""{DESCRIBED} describe
+SPARE_SETUP = f"""{SETUP} describe
 root_only() {{ :; }}
 here=$task/$unit parcel=$HOST/parcel package=opensearch version=2.19.4 user=$(id -un) group=$(id -gn)
 arrived() {{ echo "$HOST/$1.tar"; }}
 """
-SETTLED = """tar -C "$HOST/from" -cf "$HOST/config.tar" .
+INSTALL_CONFIG = """tar -C "$HOST/from" -cf "$HOST/config.tar" .
 keep_own_certificates && : >"$here/settled" && settle_configuration
 cd "$HOST/etc" && find . -type f | sort | while read -r one; do echo "$one $(stat -c %a "$one") $(cat "$one")"; done
 """
 
 
-def test_all_comes_from_the_node_with_its_modes_but_the_content_of_this_hosts_certificates(host: AgentShell) -> None:
+def test_move_copies_config_and_modes_but_keeps_host_certificates(host: AgentShell) -> None:
     host.write("parcel", "own\tcerts/node.pk8\n")
     for name, mode in (
         ("opensearch.yml", 0o660),
@@ -60,7 +60,7 @@ def test_all_comes_from_the_node_with_its_modes_but_the_content_of_this_hosts_ce
         host.write(f"from/{name}", "the node's", mode)
     for name in ("certs/node.pem", "certs/node.pk8", "demo.pem"):
         host.write(f"etc/{name}", "this host's", 0o400)
-    assert host.run(SPARE + SETTLED).splitlines() == [
+    assert host.run(SPARE_SETUP + INSTALL_CONFIG).splitlines() == [
         "./ca.pem 644 the node's",
         "./certs/node.pem 640 this host's",
         "./certs/node.pk8 600 this host's",
@@ -68,39 +68,39 @@ def test_all_comes_from_the_node_with_its_modes_but_the_content_of_this_hosts_ce
     ]
 
 
-def test_a_certificate_that_comes_after_a_refusal_stays_when_the_files_come_again(host: AgentShell) -> None:
+def test_certificate_added_after_failed_move_survives_retry(host: AgentShell) -> None:
     host.write("parcel", "")
     for name in ("ca.pem", "http.p12"):
         host.write(f"from/{name}", "the node's")
-    host.run(SPARE + SETTLED)
+    host.run(SPARE_SETUP + INSTALL_CONFIG)
     host.write("etc/http.p12", "this host's")
     host.write("from/ca.pem", "renewed")
-    assert host.run(SPARE + SETTLED).splitlines() == ["./ca.pem 644 renewed", "./http.p12 644 this host's"]
+    assert host.run(SPARE_SETUP + INSTALL_CONFIG).splitlines() == ["./ca.pem 644 renewed", "./http.p12 644 this host's"]
 
 
-def test_missing_folders_get_the_modes_that_they_have_on_the_old_host(host: AgentShell) -> None:
-    folders = (("700", "data"), ("751", "disk"), ("2750", "disk/search"))
-    lines = "".join(f"put folder {mode} $user $group $HOST/{name}\n" for mode, name in folders)
-    shown = 'settle_folders && cd "$HOST" && stat -c "%a %n" data disk disk/search'
-    assert host.run(f"{SPARE} chmod 755 $HOST/data; {{\n{lines}}} >$parcel\n{shown}") == (
+def test_missing_directories_are_created_with_original_modes(host: AgentShell) -> None:
+    dirs = (("700", "data"), ("751", "disk"), ("2750", "disk/search"))
+    lines = "".join(f"put folder {mode} $user $group $HOST/{name}\n" for mode, name in dirs)
+    listing = 'settle_folders && cd "$HOST" && stat -c "%a %n" data disk disk/search'
+    assert host.run(f"{SPARE_SETUP} chmod 755 $HOST/data; {{\n{lines}}} >$parcel\n{listing}") == (
         "755 data\n751 disk\n2750 disk/search\n"
     )
 
 
 @pytest.mark.parametrize("other", ["nodes/0/node.lock", "postgresql.conf"])
-def test_the_analyzers_switches_do_not_count_as_data(host: AgentShell, other: str) -> None:
+def test_performance_analyzer_flag_files_do_not_count_as_data(host: AgentShell, other: str) -> None:
     for name in ("performance_analyzer_enabled.conf", "rca_enabled.conf.rpmsave", "batch_metrics_enabled.conf"):
         host.write(f"spare/{name}", "true")
-    assert host.run(f"{SPARE} require_empty $HOST/spare") == ""
+    assert host.run(f"{SPARE_SETUP} require_empty $HOST/spare") == ""
     host.write(f"spare/{other}", "")
-    assert "is not empty" in host.run(f"{SPARE} require_empty $HOST/spare")
+    assert "is not empty" in host.run(f"{SPARE_SETUP} require_empty $HOST/spare")
 
 
-def test_an_abort_deletes_no_shard_copy(host: AgentShell) -> None:
+def test_aborted_move_does_not_delete_shard_data(host: AgentShell) -> None:
     """The node may have received the only copy of a new index before it failed."""
     for name in ("systemctl", "dpkg"):
-        host.program(name, "echo MainPID=0")
-    script = f"""{SPARE} echo "$HOST/data" >"$here/was-empty" && tar -cf "$here/before.tar" -T /dev/null
+        host.stub_program(name, "echo MainPID=0")
+    script = f"""{SPARE_SETUP} echo "$HOST/data" >"$here/was-empty" && tar -cf "$here/before.tar" -T /dev/null
 unsettle >/dev/null; find "$HOST/data" -type f | wc -l"""
     copy = host.write("data/nodes/0/indices/uuid/0/index/segments_2", "")
     assert host.run(script) == "2\n"
@@ -111,11 +111,11 @@ unsettle >/dev/null; find "$HOST/data" -type f | wc -l"""
 
 
 @pytest.mark.parametrize("dnf", ["dnf-3", "dnf5"])
-def test_the_lock_of_dnf_comes_with_the_node_and_goes_with_an_abort(host: AgentShell, dnf: str) -> None:
-    host.program("rpm", "printf 2.19.4-1")
-    host.program(dnf, "")
+def test_dnf_version_lock_is_added_on_move_and_removed_on_abort(host: AgentShell, dnf: str) -> None:
+    host.stub_program("rpm", "printf 2.19.4-1")
+    host.stub_program(dnf, "")
     (host.folder / "bin/dnf").symlink_to(dnf)
-    start = f"{SPARE} format=rpm kind='rpm opensearch' VERSION_LOCKS=\"$HOST/locks/dnf-3 $HOST/locks/dnf5\"\n"
+    start = f"{SPARE_SETUP} format=rpm kind='rpm opensearch' VERSION_LOCKS=\"$HOST/locks/dnf-3 $HOST/locks/dnf5\"\n"
     locks = host.run(f"{start} hold_package && rpm_is_held && cat $HOST/locks/{dnf}")
     if dnf == "dnf5":
         condition = {"key": "evr", "comparator": "=", "value": "2.19.4-1"}
@@ -128,13 +128,13 @@ def test_the_lock_of_dnf_comes_with_the_node_and_goes_with_an_abort(host: AgentS
     assert host.run(f"{start} rpm_unhold; ls $HOST/locks") == ""
 
 
-def test_a_link_of_another_user_leads_to_no_folder_of_root(host: AgentShell) -> None:
+def test_path_through_non_root_symlink_is_not_trusted(host: AgentShell) -> None:
     (host.folder / "data/link").symlink_to("/usr")
     script = 'for one in /usr/bin /bin "$HOST/data/link/bin"; do is_roots "$one" && echo yes || echo no; done'
     assert host.run(script).split() == ["yes", "yes", "no"]
 
 
-def test_only_files_for_the_engine_alone_move_with_it(host: AgentShell) -> None:
+def test_only_engine_specific_system_files_move_with_node(host: AgentShell) -> None:
     for name, text in {
         "search.conf": "# ours\nsearch - nofile 65535\n",
         "maps.conf": "vm.max_map_count=1000000\nvm.swappiness=1\n",
@@ -144,7 +144,7 @@ def test_only_files_for_the_engine_alone_move_with_it(host: AgentShell) -> None:
         "memory.conf": "vm.swappiness=1\n",
     }.items():
         host.write(f"limits.d/{name}", text)
-    script = f"{DESCRIBED} describe; user=search DEDICATED=$HOST/limits.d; dedicated_files | sed 's,.*/,,' | sort"
+    script = f"{SETUP} describe; user=search DEDICATED=$HOST/limits.d; dedicated_files | sed 's,.*/,,' | sort"
     assert host.run(script).split() == ["maps.conf", "opensearch", "search.conf"]
 
 
@@ -158,10 +158,10 @@ def test_only_files_for_the_engine_alone_move_with_it(host: AgentShell) -> None:
         ("opensearch", "node.roles: [search]", ""),
     ],
 )
-def test_the_copy_of_a_node_reserves_no_cache(host: AgentShell, product: str, settings: str, options: str) -> None:
+def test_rehearsal_overrides_snapshot_cache_size(host: AgentShell, product: str, settings: str, options: str) -> None:
     host.write(f"etc/{product}.yml", settings)
     host.write("engine/modules/searchable-snapshots/plugin-descriptor.properties", "")
     script = host.run(
-        f"{DESCRIBED} describe; product={product} prefix=ES data=/data folders=/data heap_mib=512; copied_node"
+        f"{SETUP} describe; product={product} prefix=ES data=/data folders=/data heap_mib=512; copied_node"
     )
     assert f'set -- "$@" {options}\n' in script

@@ -12,8 +12,8 @@ import pytest
 from shardlift.hosts.agent.systemd import HostAgent
 from shardlift.model import HostReport
 from shardlift.model.host_report import PasswordSource
-from tests.support.fake_hosts.agent_shell import AgentShell, agent_shell
-from tests.support.fake_hosts.scripted_host import installed_agent
+from tests.support.fake_hosts.agent_shell import AgentShell, open_agent_shell
+from tests.support.fake_hosts.scripted_host import make_host_with_agent
 
 VARIABLE = "OPENSEARCH_KEYSTORE_PASSPHRASE_FILE"
 # A fake systemctl with the vendor's unit. `show` prints only the requested properties. The `own` file holds the
@@ -35,54 +35,54 @@ esac
 
 @pytest.fixture
 def host() -> Iterator[AgentShell]:
-    with agent_shell() as made:
-        made.program("systemctl", SYSTEMCTL)
-        made.program("dpkg-query", "false")
-        made.program("stat", 'cat "$HOST/file-system"')
+    with open_agent_shell() as shell:
+        shell.stub_program("systemctl", SYSTEMCTL)
+        shell.stub_program("dpkg-query", "false")
+        shell.stub_program("stat", 'cat "$HOST/file-system"')
         for manager in ("apt-get", "apt-cache", "dnf"):
-            made.program(manager, ': >"$HOST/asked-a-source"')
+            shell.stub_program(manager, ': >"$HOST/asked-a-source"')
         for name in ("engine/bin/opensearch", "engine/lib/opensearch-2.19.4.jar", "config/opensearch.yml"):
-            made.write(name, "")
+            shell.write(name, "")
         for name in ("manager", "own", "default", "systemd/system/none"):
-            made.write(name, "")
-        made.write("file-system", "xfs\n")
-        made.write("secret", "secret\n")
-        made.write("config/opensearch.keystore", "1234\x13opensearch.keystore1234\x01")
-        yield made
+            shell.write(name, "")
+        shell.write("file-system", "xfs\n")
+        shell.write("secret", "secret\n")
+        shell.write("config/opensearch.keystore", "1234\x13opensearch.keystore1234\x01")
+        yield shell
 
 
-async def report(host: AgentShell) -> HostReport:
-    said = host.run("unit=opensearch.service UNITS=$HOST/systemd/system CRON=$HOST/none CONFIGURED=$CRON; startable")
-    assert "hunter2" not in said
-    return await HostAgent(installed_agent(startable=said)).startable("opensearch.service")
+async def fetch_host_report(host: AgentShell) -> HostReport:
+    output = host.run("unit=opensearch.service UNITS=$HOST/systemd/system CRON=$HOST/none CONFIGURED=$CRON; startable")
+    assert "hunter2" not in output
+    return await HostAgent(make_host_with_agent(startable=output)).inspect_startup("opensearch.service")
 
 
-async def test_it_asks_no_package_source(host: AgentShell) -> None:
-    found = await report(host)
-    assert (found.keystore, found.enabled, found.password) == ("password", True, PasswordSource(certain=True))
+async def test_startup_check_does_not_query_package_repositories(host: AgentShell) -> None:
+    result = await fetch_host_report(host)
+    assert (result.keystore, result.enabled, result.password) == ("password", True, PasswordSource(certain=True))
     assert not (host.folder / "asked-a-source").exists()
 
 
 @pytest.mark.parametrize(("where", "named_by"), [("default", "unit"), ("manager", "manager")])
-async def test_it_finds_the_file_with_the_password(host: AgentShell, where: str, named_by: str) -> None:
+async def test_keystore_password_file_is_detected(host: AgentShell, where: str, named_by: str) -> None:
     file = host.folder / "secret"
     host.write(where, f"{VARIABLE}={file}\n")
-    assert (await report(host)).password == PasswordSource(named_by, str(file), certain=True)
+    assert (await fetch_host_report(host)).password == PasswordSource(named_by, str(file), certain=True)
     host.write("file-system", "tmpfs\n")
-    assert (await report(host)).password.volatile
+    assert (await fetch_host_report(host)).password.volatile
     file.unlink()
-    assert (await report(host)).password == PasswordSource(named_by, str(file), missing=True, certain=True)
+    assert (await fetch_host_report(host)).password == PasswordSource(named_by, str(file), missing=True, certain=True)
 
 
-async def test_a_variable_that_each_boot_sets_counts_as_one_of_the_unit(host: AgentShell) -> None:
+async def test_systemd_default_environment_counts_as_unit_environment(host: AgentShell) -> None:
     host.write("manager", f"{VARIABLE}={host.folder}/secret\n")
     host.write("systemd/system.conf", f"DefaultEnvironment={VARIABLE}={host.folder}/secret\n")
-    assert (await report(host)).password.named_by == "unit"
+    assert (await fetch_host_report(host)).password.named_by == "unit"
 
 
-async def test_the_password_itself_stays_on_the_host(host: AgentShell) -> None:
+async def test_keystore_password_is_not_included_in_report(host: AgentShell) -> None:
     host.write("default", "KEYSTORE_PASSWORD=hunter2\n")
-    assert (await report(host)).password == PasswordSource("unit", certain=True)
+    assert (await fetch_host_report(host)).password == PasswordSource("unit", certain=True)
 
 
 @pytest.mark.parametrize(
@@ -95,14 +95,14 @@ async def test_the_password_itself_stays_on_the_host(host: AgentShell) -> None:
         f'Environment="{VARIABLE}=/etc/my secret"',
     ],
 )
-async def test_nothing_is_certain_if_the_operator_s_unit_could_bring_the_password(host: AgentShell, own: str) -> None:
+async def test_password_source_is_uncertain_with_customized_unit(host: AgentShell, own: str) -> None:
     host.write("own", f"{own}\n")
-    assert not (await report(host)).password.certain
+    assert not (await fetch_host_report(host)).password.certain
 
 
-async def test_nothing_is_certain_if_only_systemd_can_read_the_environment(host: AgentShell) -> None:
+async def test_password_source_is_uncertain_with_unreadable_env_file(host: AgentShell) -> None:
     host.write("default", f"{VARIABLE}={host.folder}/secret\n", 0o000)
-    assert not (await report(host)).password.certain
+    assert not (await fetch_host_report(host)).password.certain
 
 
 @pytest.mark.parametrize(
@@ -114,11 +114,11 @@ async def test_nothing_is_certain_if_only_systemd_can_read_the_environment(host:
     ],
     ids=["started since", "the start has written the keystore", "edited since"],
 )
-async def test_it_names_the_files_that_no_start_has_tried(host: AgentShell, started_s: int, names: list[str]) -> None:
+async def test_files_modified_since_last_start_are_reported(host: AgentShell, started_s: int, names: list[str]) -> None:
     started = time.strftime("%a %F %T UTC", time.gmtime(time.time() + started_s))
     host.write("own", f"ExecMainStartTimestamp={started}\n")
     host.write("config/jvm.options.dpkg-dist", "")
-    assert [Path(file).name for file in (await report(host)).untried] == names
+    assert [Path(file).name for file in (await fetch_host_report(host)).untried] == names
 
 
 @pytest.fixture
@@ -130,10 +130,10 @@ def certified(host: AgentShell) -> AgentShell:
     )
     subprocess.run(["sh", "-c", make], cwd=host.folder / "config", check=True, capture_output=True)
     host.write("config/opensearch.yml", "http.keystore: http.p12\ntransport.certificate: transport.crt\n")
-    host.program("openssl", 'exec setsid -w /usr/bin/openssl "$@"')  # no terminal, as over SSH
+    host.stub_program("openssl", 'exec setsid -w /usr/bin/openssl "$@"')  # no terminal, as over SSH
     return host
 
 
-async def test_a_pkcs12_file_hides_no_later_certificate(certified: AgentShell) -> None:
-    ends = {Path(file).name: end_s is not None for file, end_s in (await report(certified)).certificates}
+async def test_certificates_after_pkcs12_file_are_still_inspected(certified: AgentShell) -> None:
+    ends = {Path(file).name: end_s is not None for file, end_s in (await fetch_host_report(certified)).certificates}
     assert ends == {"http.p12": False, "transport.crt": True}

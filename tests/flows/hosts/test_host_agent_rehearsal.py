@@ -7,11 +7,11 @@ from collections.abc import Iterator
 import pytest
 
 from shardlift.hosts.agent.systemd import pack_rehearsal_files
-from tests.support.fake_hosts.agent_shell import AgentShell, agent_shell
+from tests.support.fake_hosts.agent_shell import AgentShell, open_agent_shell
 
 UNIT, DROP_IN = "units/opensearch.service", "units/opensearch.service.d/slow.conf"
 GUARD, ENVIRONMENT = "units/opensearch.service.d/shardlift-installs.conf", "default/opensearch"
-HERE = f"""
+SETUP = f"""
 kind='rpm opensearch' format=rpm product=opensearch version=3.4.0 prefix=OPENSEARCH home=/usr/share/opensearch
 unit=opensearch.service conf=$HOST/config UNITS=$HOST/units REHEARSAL=$HOST/rehearsal binds=
 seen="FragmentPath=$HOST/{UNIT}
@@ -23,47 +23,47 @@ KEYSTORE = b"\x3f\xd7\x6c\x17\x13opensearch.keystore\x00\x00\x00\x04"
 
 @pytest.fixture
 def host() -> Iterator[AgentShell]:
-    with agent_shell() as made:
-        made.write(UNIT, f"[Unit]\nAfter=x\n[Service]\nUser=old\nEnvironmentFile=-{made.folder}/{ENVIRONMENT}\n")
-        made.write(DROP_IN, "[Service]\nTimeoutStartSec=90")
-        made.write(GUARD, "[Unit]\nConditionPathExists=!x\n")
-        made.write(ENVIRONMENT, "OLD=1\n")
-        made.program("rpm", 'cat "$HOST/listed" 2>/dev/null')
-        made.program("systemctl", "true")
-        made.program("stat", "echo 0 755")  # report every directory as writable only by root
-        made.write("config/none", "")
-        yield made
+    with open_agent_shell() as shell:
+        shell.write(UNIT, f"[Unit]\nAfter=x\n[Service]\nUser=old\nEnvironmentFile=-{shell.folder}/{ENVIRONMENT}\n")
+        shell.write(DROP_IN, "[Service]\nTimeoutStartSec=90")
+        shell.write(GUARD, "[Unit]\nConditionPathExists=!x\n")
+        shell.write(ENVIRONMENT, "OLD=1\n")
+        shell.stub_program("rpm", 'cat "$HOST/listed" 2>/dev/null')
+        shell.stub_program("systemctl", "true")
+        shell.stub_program("stat", "echo 0 755")  # report every directory as writable only by root
+        shell.write("config/none", "")
+        yield shell
 
 
-def packaged(host: AgentShell, name: str, text: str) -> None:
+def add_packaged_file(host: AgentShell, name: str, text: str) -> None:
     """Add a file to the unpacked new package, at the given host path."""
     host.write(f"rehearsal/new{host.folder}/{name}", text)
 
 
-def service(host: AgentShell) -> list[str]:
-    return host.run(f'{HERE} service=$(future_service); use_future_environment; echo "$service"').split()
+def read_rehearsal_service(host: AgentShell) -> list[str]:
+    return host.run(f'{SETUP} service=$(future_service); use_future_environment; echo "$service"').split()
 
 
-def test_the_copy_has_the_unit_of_the_new_package_and_the_drop_ins_of_the_host(host: AgentShell) -> None:
+def test_rehearsal_uses_new_unit_file_with_host_drop_ins(host: AgentShell) -> None:
     old = f"EnvironmentFile=-{host.folder}/{ENVIRONMENT}"
-    assert service(host) == ["User=old", old, "TimeoutStartSec=90"]
-    packaged(host, UNIT, "[Service]\nProtectSystem=full\n[Install]\nWantedBy=x\n")
-    assert service(host) == ["ProtectSystem=full", "TimeoutStartSec=90"]
+    assert read_rehearsal_service(host) == ["User=old", old, "TimeoutStartSec=90"]
+    add_packaged_file(host, UNIT, "[Service]\nProtectSystem=full\n[Install]\nWantedBy=x\n")
+    assert read_rehearsal_service(host) == ["ProtectSystem=full", "TimeoutStartSec=90"]
 
 
-def test_a_unit_that_people_have_edited_stays_if_the_package_keeps_it(host: AgentShell) -> None:
-    packaged(host, UNIT, "[Service]\nUser=new\n")
+def test_rehearsal_uses_edited_unit_file_if_package_preserves_it(host: AgentShell) -> None:
+    add_packaged_file(host, UNIT, "[Service]\nUser=new\n")
     host.write("listed", f"{host.folder}/{UNIT} {'0' * 64} c\n")
-    assert service(host)[0] == "User=old"
+    assert read_rehearsal_service(host)[0] == "User=old"
 
 
-def test_the_copy_has_the_environment_of_the_new_package(host: AgentShell) -> None:
-    packaged(host, ENVIRONMENT, "NEW=1\n")
-    assert service(host)[1] == f"EnvironmentFile=-{host.folder}/rehearsal/new{host.folder}/{ENVIRONMENT}"
+def test_rehearsal_uses_environment_file_of_new_package(host: AgentShell) -> None:
+    add_packaged_file(host, ENVIRONMENT, "NEW=1\n")
+    assert read_rehearsal_service(host)[1] == f"EnvironmentFile=-{host.folder}/rehearsal/new{host.folder}/{ENVIRONMENT}"
 
 
 @pytest.mark.parametrize(("password", "mode", "closes"), [(1, 0o555, True), (0, 0o555, False), (1, 0o755, False)])
-def test_a_keystore_with_a_password_stays_as_old_as_on_the_host(
+def test_rehearsal_keeps_password_protected_keystore_read_only(
     host: AgentShell, password: int, mode: int, *, closes: bool
 ) -> None:
     """A package upgrades only keystores that have no password.
@@ -73,21 +73,21 @@ def test_a_keystore_with_a_password_stays_as_old_as_on_the_host(
     keystore = host.write("config/opensearch.keystore", "")
     keystore.write_bytes(KEYSTORE + bytes([password]))
     keystore.parent.chmod(mode)
-    printed = host.run(f"{HERE} close_configuration")
+    printed = host.run(f"{SETUP} close_configuration")
     assert ("keystore upgrade" in printed, "chmod a-w" in printed) == (closes, closes)
     keystore.parent.chmod(0o755)
 
 
-def test_a_folder_that_the_new_unit_closes_is_closed_for_the_copy(host: AgentShell) -> None:
+def test_rehearsal_respects_read_only_paths_of_new_unit(host: AgentShell) -> None:
     host.write("rehearsal/readonly", f"{host.folder}/config\n")
-    assert host.run(f"{HERE} close_configuration") == f"chmod a-w {host.folder}/config\n"
+    assert host.run(f"{SETUP} close_configuration") == f"chmod a-w {host.folder}/config\n"
 
 
 def run_start_script(host: AgentShell, environment: str) -> str:
     """Return the JVM options of a rehearsal whose start script sources the environment file, as in a package."""
     original = host.write(ENVIRONMENT, environment)
-    prepare = f"{HERE} ENVIRONMENT_DIRECTORIES=$HOST/default heap_mib=512; mkdir -p $REHEARSAL;"
-    host.program("chown", "true")
+    prepare = f"{SETUP} ENVIRONMENT_DIRECTORIES=$HOST/default heap_mib=512; mkdir -p $REHEARSAL;"
+    host.stub_program("chown", "true")
     binds = host.run(
         f"{prepare} service=$(future_service); use_future_environment; bind_environment_files; echo $binds"
     )
@@ -105,27 +105,29 @@ def run_start_script(host: AgentShell, environment: str) -> str:
         ('export OPENSEARCH_JAVA_OPTS="$OPENSEARCH_JAVA_OPTS -Xmx31g"\n', ["-Xmx31g"]),
     ],
 )
-def test_the_environment_file_cannot_cancel_the_small_heap(host: AgentShell, environment: str, own: list[str]) -> None:
+def test_environment_file_cannot_override_rehearsal_heap_size(
+    host: AgentShell, environment: str, own: list[str]
+) -> None:
     assert run_start_script(host, environment).split()[:-2] == [*own, "-Xms512m", "-Xmx512m", "-XX:-AlwaysPreTouch"]
 
 
 @pytest.mark.parametrize("source", ["new", "restored"])
-def test_the_small_heap_follows_the_file_that_an_upgrade_or_rollback_installs(host: AgentShell, source: str) -> None:
+def test_heap_override_applies_to_new_or_restored_environment_file(host: AgentShell, source: str) -> None:
     host.write(f"rehearsal/{source}{host.folder}/{ENVIRONMENT}", "OPENSEARCH_JAVA_OPTS=-Xmx9g\n")
     assert run_start_script(host, "OPENSEARCH_JAVA_OPTS=-Xmx8g\n").startswith("-Xmx9g -Xms512m -Xmx512m")
 
 
-def test_the_environment_file_cannot_redirect_the_copy_to_other_settings(host: AgentShell) -> None:
+def test_environment_file_cannot_change_rehearsal_config_path(host: AgentShell) -> None:
     assert "-Xmx512m" in run_start_script(host, f"OPENSEARCH_PATH_CONF={host.folder}/config/\n")
     output = run_start_script(host, "export OPENSEARCH_PATH_CONF=/etc\n")
     assert f"sets OPENSEARCH_PATH_CONF to /etc, but the unit has {host.folder}/config" in output
     assert "-Xmx" not in output
 
 
-def test_a_temporary_directory_that_only_the_start_script_sets_is_replaced_too(host: AgentShell) -> None:
+def test_temporary_directory_set_by_start_script_is_detected(host: AgentShell) -> None:
     host.write("jna/file", "")
     host.write(ENVIRONMENT, f'export OPENSEARCH_JAVA_OPTS="-Xmx1g -Djna.tmpdir={host.folder}/jna"\n')
-    assert host.run(f"{HERE} ENVIRONMENT_DIRECTORIES=$HOST/default; temporary_directories") == f"{host.folder}/jna\n"
+    assert host.run(f"{SETUP} ENVIRONMENT_DIRECTORIES=$HOST/default; temporary_directories") == f"{host.folder}/jna\n"
 
 
 @pytest.mark.parametrize(
@@ -136,9 +138,7 @@ def test_a_temporary_directory_that_only_the_start_script_sets_is_replaced_too(h
         (None, "-Enode.search.cache.size=1gb"),  # as sent by an earlier release
     ],
 )
-def test_the_copy_gets_the_settings_that_shardlift_sends(
-    host: AgentShell, overrides: dict[str, str] | None, options: str
-) -> None:
+def test_rehearsal_applies_setting_overrides(host: AgentShell, overrides: dict[str, str] | None, options: str) -> None:
     host.write("config/opensearch.yml", "node.search.cache.size: 2tb\n")
     host.write("rehearsal/replacements.tar", "").write_bytes(pack_rehearsal_files({}, overrides))
-    assert f'set -- "$@" {options}\n' in host.run(f"{HERE} data=/data folders=/data heap_mib=512; copied_node")
+    assert f'set -- "$@" {options}\n' in host.run(f"{SETUP} data=/data folders=/data heap_mib=512; copied_node")

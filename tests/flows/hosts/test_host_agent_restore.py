@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.fake_hosts.agent_shell import agent_shell
+from tests.support.fake_hosts.agent_shell import open_agent_shell
 
 UNIT = """
 product=opensearch conf=$HOST/config key=k1 task=$STATE/tasks/k1 unit=opensearch.service format=deb
@@ -20,19 +20,19 @@ OLD = {
 
 @pytest.fixture
 def host():
-    with agent_shell() as made:
-        made.program("sync", "true")
+    with open_agent_shell() as shell:
+        shell.stub_program("sync", "true")
         for name, text in OLD.items():
-            made.write(f"config/{name}", text)
-        made.write("shared/log4j2.properties", "shared")
+            shell.write(f"config/{name}", text)
+        shell.write("shared/log4j2.properties", "shared")
         assert (
-            made.run(f"{UNIT} ln -s ../shared/log4j2.properties .; saved=$task/$unit/config.tar; save_configuration")
+            shell.run(f"{UNIT} ln -s ../shared/log4j2.properties .; saved=$task/$unit/config.tar; save_configuration")
             == ""
         )
-        yield made
+        yield shell
 
 
-def contents(directory):
+def read_directory(directory):
     return {
         str(path.relative_to(directory)): f"-> {path.readlink()}" if path.is_symlink() else path.read_text()
         for path in directory.rglob("*")
@@ -40,52 +40,54 @@ def contents(directory):
     }
 
 
-def write(host, files):
+def write_config_files(host, files):
     for name, text in files.items():
         host.write(f"config/{name}", text)
 
 
-def install(host, files):
+def simulate_installation(host, files):
     assert host.run(f"{UNIT} watch_configuration") == ""
-    write(host, files)
+    write_config_files(host, files)
     assert host.run(f"{UNIT} record_installed_files") == ""
 
 
-def replaced(host):
-    return contents(host.folder / f"replaced/k1{host.folder}/config")
+def read_replaced_files(host):
+    return read_directory(host.folder / f"replaced/k1{host.folder}/config")
 
 
-def test_the_changes_of_the_installation_are_set_aside_and_those_of_the_operator_stay(host):
-    before = contents(host.folder / "config")
+def test_restore_reverts_installed_files_and_keeps_operator_changes(host):
+    before = read_directory(host.folder / "config")
     installed = {"opensearch.keystore": "new", "java.security": "new", "new plugin/rules.txt": "new", "demo.pem": "new"}
     settings = {"opensearch.yml": "for the new version", "jvm.options.d/new.options": "-XX:+New"}
-    own = {"esnode.pem": "renewed", "analysis/synonyms": "tv, telly", "stopwords.txt": "a", "users": "rotated"}
-    install(host, installed)
-    write(host, settings | own)
+    edited = {"esnode.pem": "renewed", "analysis/synonyms": "tv, telly", "stopwords.txt": "a", "users": "rotated"}
+    simulate_installation(host, installed)
+    write_config_files(host, settings | edited)
     assert host.run(f"{UNIT} restore_configuration; restore_configuration") == ""
-    assert contents(host.folder / "config") == before | own
-    assert replaced(host) == installed | settings
+    assert read_directory(host.folder / "config") == before | edited
+    assert read_replaced_files(host) == installed | settings
     assert not (host.folder / "config/new plugin").exists()
 
 
-def test_a_second_restore_overwrites_nothing_that_the_first_has_set_aside(host):
+def test_second_restore_does_not_overwrite_files_moved_aside(host):
     for text in ("first", "second"):
-        write(host, {"opensearch.yml": text})
+        write_config_files(host, {"opensearch.yml": text})
         assert host.run(f"{UNIT} restore_configuration") == ""
-    assert replaced(host) == {"opensearch.yml": "first", "opensearch.yml.1": "second"}
+    assert read_replaced_files(host) == {"opensearch.yml": "first", "opensearch.yml.1": "second"}
 
 
-def test_a_linked_file_can_be_changed_and_restored_without_touching_its_target(host):
-    before = contents(host.folder / "config")
+def test_symlinked_config_is_changed_and_restored_without_editing_target(host):
+    before = read_directory(host.folder / "config")
     assert host.run(f"{UNIT} name=log4j2.properties; echo new | write_file $(echo new | sha256sum)") == ""
-    assert contents(host.folder / "config")["log4j2.properties"] == "new\n"
+    assert read_directory(host.folder / "config")["log4j2.properties"] == "new\n"
     assert host.run(f"{UNIT} restore_configuration") == ""
-    assert contents(host.folder / "config") == before
-    assert contents(host.folder / "shared") == {"log4j2.properties": "shared"}
+    assert read_directory(host.folder / "config") == before
+    assert read_directory(host.folder / "shared") == {"log4j2.properties": "shared"}
 
 
-def test_demo_certificates_of_a_package_script_are_removed_before_the_start(host):
-    before = contents(host.folder / "config")
-    install(host, {"kirk.pem": "demo", "kirk-key.pem": "demo", "esnode.pem": "demo", "java.security": "new"})
+def test_demo_certificates_are_removed_before_start(host):
+    before = read_directory(host.folder / "config")
+    simulate_installation(
+        host, {"kirk.pem": "demo", "kirk-key.pem": "demo", "esnode.pem": "demo", "java.security": "new"}
+    )
     assert host.run(f"{UNIT} remove_demo_certificates") == ""
-    assert contents(host.folder / "config") == before | {"java.security": "new"}
+    assert read_directory(host.folder / "config") == before | {"java.security": "new"}

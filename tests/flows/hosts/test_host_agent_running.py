@@ -5,7 +5,7 @@ import tarfile
 
 import pytest
 
-from tests.support.fake_hosts.agent_shell import agent_shell
+from tests.support.fake_hosts.agent_shell import open_agent_shell
 
 UNIT = """
 product=opensearch home=$HOST/opt/search conf=$HOST/config task=$STATE/tasks/k1 unit=opensearch.service
@@ -18,17 +18,17 @@ DEB = f"{UNIT} format=deb kind='deb opensearch' seen=FragmentPath=$HOST/lib/open
 
 @pytest.fixture
 def host():
-    with agent_shell() as made:
-        made.program("sync", "true")
-        yield made
+    with open_agent_shell() as shell:
+        shell.stub_program("sync", "true")
+        yield shell
 
 
-def test_the_defaults_of_the_installed_package_are_left_out_of_the_backup(host):
+def test_backup_excludes_default_files_of_installed_package(host):
     for name in ("jvm.options", "log4j2.properties"):
         host.write(f"config/{name}", "edited" if name == "jvm.options" else "new default")
     digest = hashlib.md5(b"new default", usedforsecurity=False).hexdigest()
     conffiles = f"printf ' %s {digest}\\n' $HOST/config/jvm.options $HOST/config/log4j2.properties"
-    host.program("dpkg-query", f'case $1 in -W) {conffiles} ;; -S) echo "opensearch: $2" ;; esac')
+    host.stub_program("dpkg-query", f'case $1 in -W) {conffiles} ;; -S) echo "opensearch: $2" ;; esac')
     unit = host.write("usr/lib/opensearch.service", "new unit")
     (host.folder / "lib").symlink_to("usr/lib")
     saved_unit = host.write(f"state/tasks/k1/opensearch.service/files{unit}", "new unit")
@@ -40,18 +40,18 @@ def test_the_defaults_of_the_installed_package_are_left_out_of_the_backup(host):
 
 
 @pytest.mark.parametrize(("built_for", "restorable"), [("2.19.4", True), ("3.4.0", False)])
-def test_an_extra_plugin_must_still_fit_the_running_version(host, built_for, restorable):
+def test_extra_plugin_must_match_running_version(host, built_for, restorable):
     host.write("opt/search/plugins/extra/plugin-descriptor.properties", f"opensearch.version={built_for}\n")
-    host.program("dpkg-query", "false")
+    host.stub_program("dpkg-query", "false")
     assert (host.run(f"{DEB} require_running_release") == "") == restorable
 
 
 @pytest.mark.parametrize(("directories", "restorable"), [((), False), (("old",), True), (("old", "copy"), False)])
-def test_the_directory_of_a_running_archive_is_never_guessed(host, directories, restorable):
+def test_directory_of_running_release_must_be_unambiguous(host, directories, restorable):
     host.write("opt/new/lib/opensearch-3.4.0.jar", "")
     for name in directories:
         host.write(f"opt/{name}/lib/opensearch-2.19.4.jar", "")
     (host.folder / "opt/search").symlink_to("new")
     assert host.run(f"{ARCHIVE} engine_version") == "3.4.0\n"
-    found = host.run(f"{ARCHIVE} require_running_release; find_running_directory")
-    assert (found == f"{host.folder}/opt/old\n") == restorable
+    output = host.run(f"{ARCHIVE} require_running_release; find_running_directory")
+    assert (output == f"{host.folder}/opt/old\n") == restorable

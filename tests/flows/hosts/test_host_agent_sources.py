@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.fake_hosts.agent_shell import AgentShell, agent_shell
+from tests.support.fake_hosts.agent_shell import AgentShell, open_agent_shell
 
 # Repository definitions as they appear in the vendors' manuals.
 ELASTIC = """
@@ -40,35 +40,35 @@ for source in $sources; do
     fi
 done
 """
-LOOK = "format=rpm package=elasticsearch SOURCES=$HOST/sources\n"
+SETUP = "format=rpm package=elasticsearch SOURCES=$HOST/sources\n"
 
 
 @pytest.fixture
 def host() -> Iterator[AgentShell]:
-    with agent_shell() as made:
+    with open_agent_shell() as shell:
         for name, text in {"elasticsearch": ELASTIC, "mirror": MIRROR, "linux": OTHERS, "opensearch": ENABLED}.items():
-            made.write(f"sources/{name}.repo", text)
-        made.program("dnf", DNF)
-        made.write("elasticsearch", "9.2.4\n8.19.0\n")
-        made.write("mirror", "")
-        yield made
+            shell.write(f"sources/{name}.repo", text)
+        shell.stub_program("dnf", DNF)
+        shell.write("elasticsearch", "9.2.4\n8.19.0\n")
+        shell.write("mirror", "")
+        yield shell
 
 
-def test_a_source_that_elastic_s_manual_leaves_disabled_counts(host: AgentShell) -> None:
-    assert host.run(f"{LOOK} offered").split() == ["8.19.0", "9.2.4"]
-    assert host.run(f"{LOOK} disabled_sources").split() == ["elasticsearch", "mirror"]
+def test_disabled_vendor_repository_is_searched(host: AgentShell) -> None:
+    assert host.run(f"{SETUP} offered").split() == ["8.19.0", "9.2.4"]
+    assert host.run(f"{SETUP} disabled_sources").split() == ["elasticsearch", "mirror"]
 
 
-def test_a_disabled_source_that_does_not_answer_hides_no_other(host: AgentShell) -> None:
+def test_unreachable_disabled_repository_does_not_affect_others(host: AgentShell) -> None:
     host.write("dead-mirror", "")
-    assert host.run(f"{LOOK} offered").split() == ["8.19.0", "9.2.4"]
-    assert "repo 'mirror'" in host.run(f'{LOOK} rpm_refresh; source_problem "$output"'), (
+    assert host.run(f"{SETUP} offered").split() == ["8.19.0", "9.2.4"]
+    assert "repo 'mirror'" in host.run(f'{SETUP} rpm_refresh; source_problem "$output"'), (
         "it may be the one that people need"
     )
 
 
-def test_a_host_without_sources_has_no_release(host: AgentShell) -> None:
-    assert host.run(f"{LOOK} SOURCES=$HOST/none; offered; disabled_sources") == ""
+def test_host_without_repositories_has_no_releases(host: AgentShell) -> None:
+    assert host.run(f"{SETUP} SOURCES=$HOST/none; offered; disabled_sources") == ""
 
 
 APT = """
@@ -85,15 +85,15 @@ E: The repository 'https://example/2.x/apt stable InRelease' is not signed.
 """
 
 
-def test_a_source_of_apt_that_is_rejected_counts_alone(host: AgentShell) -> None:
+def test_untrusted_apt_repository_does_not_affect_others(host: AgentShell) -> None:
     """Debian 13 rejects the key of an old repository, while the repository with the target version works."""
-    host.program("apt-cache", APT)
-    look = f'format=deb package=opensearch output="{REJECTED}"\n'
-    assert host.run(f'{look} offered "$output"').split() == ["3.4.0"]
-    assert "does not trust the signature" in host.run(f'{look} source_problem "$output"')
+    host.stub_program("apt-cache", APT)
+    setup = f'format=deb package=opensearch output="{REJECTED}"\n'
+    assert host.run(f'{setup} offered "$output"').split() == ["3.4.0"]
+    assert "does not trust the signature" in host.run(f'{setup} source_problem "$output"')
 
 
-def test_a_host_without_apt_and_dnf_says_so(host: AgentShell) -> None:
+def test_host_without_apt_or_dnf_is_reported(host: AgentShell) -> None:
     """SUSE servers, for example, have neither package manager."""
     (host.folder / "bin/dnf").unlink()
-    assert "has neither apt nor dnf" in host.run(f'{LOOK} rpm_refresh; source_problem "$output"')
+    assert "has neither apt nor dnf" in host.run(f'{SETUP} rpm_refresh; source_problem "$output"')

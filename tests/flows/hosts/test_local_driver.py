@@ -22,81 +22,90 @@ import psutil
 import pytest
 
 from shardlift.errors import DriverError, UsageError
-from shardlift.hosts.local.addresses import allocate
+from shardlift.hosts.local.addresses import allocate_endpoints
 from shardlift.hosts.local.driver import LocalDriver
-from shardlift.hosts.local.this_machine import ThisMachine
-from tests.support.fake_hosts.driver_fakes import BY_HAND, FAILS, PARENT, RUNS, STUBBORN, FakeHost, make_node, open_home
-from tests.support.forked import exit_code, fork
+from shardlift.hosts.local.local_host import LocalHost
+from tests.support.child_process import run_in_child_process, wait_for_exit_code
+from tests.support.fake_hosts.driver_fakes import (
+    FAILING_SCRIPT,
+    FORKING_SCRIPT,
+    IDLE_SCRIPT,
+    IGNORE_SIGTERM_SCRIPT,
+    MANUAL_START_SCRIPT,
+    FakeLocalHost,
+    create_readable_state_dir,
+    make_node,
+)
 
 
 @contextlib.asynccontextmanager
-async def host_with(script: str = RUNS) -> AsyncIterator[FakeHost]:
+async def open_fake_host(script: str = IDLE_SCRIPT) -> AsyncIterator[FakeLocalHost]:
     """Yield a host with one node, and delete the node and its process afterward."""
-    with open_home() as home:
-        host = FakeHost(home, script=script)
-        await host.create()
+    with create_readable_state_dir() as home:
+        host = FakeLocalHost(home, script=script)
+        await host.create_node()
         try:
             yield host
         finally:
-            await host.driver.delete(host.node)
+            await host.driver.delete_node(host.node)
 
 
-async def console_has(host: FakeHost, text: str) -> tuple[str, ...]:
+async def wait_for_console_output(host: FakeLocalHost, text: str) -> tuple[str, ...]:
     """Wait until the console log contains `text`, and return its lines."""
     for pause_s in [0.01] * 20 + [0.1] * 100:
-        lines = await host.driver.log_tail(host.node)
+        lines = await host.driver.read_log_tail(host.node)
         if any(text in line for line in lines):
             return lines
         await asyncio.sleep(pause_s)
     raise AssertionError(f"{text!r} never came: {lines}")
 
 
-def spawn(*words: str) -> subprocess.Popen[bytes]:
-    return subprocess.Popen(words, stdout=subprocess.PIPE, start_new_session=True)
+def spawn(*args: str) -> subprocess.Popen[bytes]:
+    return subprocess.Popen(args, stdout=subprocess.PIPE, start_new_session=True)
 
 
 def spawn_zombie() -> subprocess.Popen[bytes]:
     """Return a child process that has exited but has not been reaped."""
-    ended = spawn("true")
-    os.waitid(os.P_PID, ended.pid, os.WEXITED | os.WNOWAIT)
-    return ended
+    process = spawn("true")
+    os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT)
+    return process
 
 
-def reap(process: subprocess.Popen[bytes]) -> None:
+def kill_and_reap(process: subprocess.Popen[bytes]) -> None:
     process.kill()
     process.communicate()
 
 
-def give_to_engine(host: FakeHost, file: Path) -> None:
+def chown_to_engine_user(host: FakeLocalHost, file: Path) -> None:
     """Make the engine's user the owner of a file, as if the engine had created it."""
     user = (host.root / "data").stat()
     os.chown(file, user.st_uid, user.st_gid)
 
 
-def proc(pid: int, name: str) -> str:
+def read_proc_file(pid: int, name: str) -> str:
     return Path(f"/proc/{pid}/{name}").read_text()
 
 
-def effects(host: FakeHost) -> list[str]:
+def read_logged_effects(host: FakeLocalHost) -> list[str]:
     return [json.loads(line)["effect"] for line in (host.root / "host.log").read_text().splitlines()]
 
 
-async def test_a_node_starts_once_outside_of_shardlift_with_a_clean_environment() -> None:
-    async with host_with() as host:
+async def test_node_starts_once_detached_with_clean_environment() -> None:
+    async with open_fake_host() as host:
         os.environ["SHARDLIFT_SECRET_LEAK"] = "no"
         try:
             seen = await host.driver.start(host.node, bootstrap=("n1", "n2"))
         finally:
             del os.environ["SHARDLIFT_SECRET_LEAK"]
         assert await host.driver.start(host.node) == seen
-        assert await host.driver.process(host.node) == seen
+        assert await host.driver.find_process(host.node) == seen
         again = LocalDriver(host.settings, host.store)  # as after a restart of the control plane
-        assert await again.process(host.node) == seen
-        assert effects(host) == ["create", "start"]
+        assert await again.find_process(host.node) == seen
+        assert read_logged_effects(host) == ["create", "start"]
         process = psutil.Process(seen.pid)
         assert process.ppid() != os.getpid()
         assert os.getsid(seen.pid) == seen.pid
-        lines = await console_has(host, "SHARDLIFT_NODE=")
+        lines = await wait_for_console_output(host, "SHARDLIFT_NODE=")
         assert any(line == "arguments: -Ecluster.initial_cluster_manager_nodes=n1,n2" for line in lines)
         assert f"OPENSEARCH_PATH_CONF={host.root / 'config'}" in lines
         assert f"OPENSEARCH_JAVA_HOME={host.home / 'java-17'}" in lines
@@ -104,51 +113,51 @@ async def test_a_node_starts_once_outside_of_shardlift_with_a_clean_environment(
         assert not any(line == "user: 0" for line in lines)
 
 
-async def test_many_starters_at_once_start_one_engine() -> None:
-    async with host_with() as host:
+async def test_concurrent_starts_launch_only_one_engine() -> None:
+    async with open_fake_host() as host:
         drivers = [LocalDriver(host.settings, host.store) for _ in range(6)]
         seen = await asyncio.gather(*(driver.start(host.node) for driver in drivers))
         assert len(set(seen)) == 1
-        assert effects(host).count("start") == 1
+        assert read_logged_effects(host).count("start") == 1
 
 
-async def test_killing_the_starter_at_any_moment_never_starts_two() -> None:
-    async with host_with() as host:
+async def test_killing_caller_during_start_never_launches_two_engines() -> None:
+    async with open_fake_host() as host:
         for delay_s in (0.0, 0.01, 0.03, 0.06):
-            starter = fork(lambda: LocalDriver(host.settings, host.store).start(host.node))
+            starter = run_in_child_process(lambda: LocalDriver(host.settings, host.store).start(host.node))
             await asyncio.sleep(delay_s)
             os.kill(starter, signal.SIGKILL)
-            exit_code(starter)
+            wait_for_exit_code(starter)
             await host.driver.start(host.node)
-        assert effects(host).count("start") == 1
+        assert read_logged_effects(host).count("start") == 1
 
 
-async def test_stop_waits_for_the_exit_and_reports_a_node_that_did_not_run() -> None:
-    async with host_with() as host:
+async def test_stop_waits_for_exit_and_reports_already_stopped_node() -> None:
+    async with open_fake_host() as host:
         assert (await host.driver.stop(host.node, timeout_s=5)).already
         seen = await host.driver.start(host.node)
         stopped = await host.driver.stop(host.node, timeout_s=10)
         assert (stopped.already, stopped.killed) == (False, False)
-        assert await host.driver.process(host.node) is None
+        assert await host.driver.find_process(host.node) is None
         assert (await host.driver.stop(host.node, timeout_s=5)).already
         assert await host.driver.start(host.node) != seen
-        assert effects(host) == ["create", "start", "stop", "start"]
+        assert read_logged_effects(host) == ["create", "start", "stop", "start"]
 
 
-async def test_an_engine_that_ignores_sigterm_gets_sigkill_after_the_time_limit() -> None:
-    async with host_with(STUBBORN) as host:
+async def test_engine_ignoring_sigterm_is_killed_after_timeout() -> None:
+    async with open_fake_host(IGNORE_SIGTERM_SCRIPT) as host:
         await host.driver.start(host.node)
-        await console_has(host, "ready")
+        await wait_for_console_output(host, "ready")
         stopped = await host.driver.stop(host.node, timeout_s=0.3)
         assert stopped.killed
-        assert await host.driver.process(host.node) is None
-        assert "kill" in effects(host)
+        assert await host.driver.find_process(host.node) is None
+        assert "kill" in read_logged_effects(host)
 
 
-async def test_a_call_that_is_cancelled_ends_with_its_effect(tmp_path: Path) -> None:
+async def test_cancellation_waits_for_host_command_to_finish(tmp_path: Path) -> None:
     """The caller releases the cluster lease next, and the host must not change after that."""
-    words = ["sh", "-c", 'cd "$0" && touch begun && sleep 0.5 && touch done', str(tmp_path)]
-    call = asyncio.create_task(ThisMachine().run(words, timeout_s=60))
+    args = ["sh", "-c", 'cd "$0" && touch begun && sleep 0.5 && touch done', str(tmp_path)]
+    call = asyncio.create_task(LocalHost().run(args, timeout_s=60))
     while not (tmp_path / "begun").exists():  # noqa: ASYNC110  (another process writes it)
         await asyncio.sleep(0.01)
     call.cancel()
@@ -157,136 +166,140 @@ async def test_a_call_that_is_cancelled_ends_with_its_effect(tmp_path: Path) -> 
     assert (tmp_path / "done").exists()
 
 
-async def test_sigterm_is_sent_once_even_when_the_stopping_is_repeated() -> None:
-    async with host_with(STUBBORN) as host:
+async def test_concurrent_stops_send_sigterm_once() -> None:
+    async with open_fake_host(IGNORE_SIGTERM_SCRIPT) as host:
         await host.driver.start(host.node)
-        await console_has(host, "ready")
+        await wait_for_console_output(host, "ready")
         stops = [asyncio.create_task(LocalDriver(host.settings, host.store).stop(host.node, timeout_s=1)) for _ in "ab"]
         await asyncio.gather(*stops)
-        assert effects(host).count("stop") == 1
+        assert read_logged_effects(host).count("stop") == 1
 
 
-async def test_stop_ends_the_child_that_serves_as_well() -> None:
-    async with host_with(PARENT) as host:
+async def test_stop_also_terminates_child_process() -> None:
+    async with open_fake_host(FORKING_SCRIPT) as host:
         await host.driver.start(host.node)
-        lines = await console_has(host, "child")
+        lines = await wait_for_console_output(host, "child")
         child = psutil.Process(int(lines[-1].split()[1]))
         await host.driver.stop(host.node, timeout_s=5)
         assert not child.is_running() or child.status() == psutil.STATUS_ZOMBIE
 
 
-async def test_a_start_first_ends_the_child_of_a_killed_engine() -> None:
-    async with host_with(PARENT) as host:
+async def test_start_terminates_orphaned_child_of_killed_engine() -> None:
+    async with open_fake_host(FORKING_SCRIPT) as host:
         seen = await host.driver.start(host.node)
-        lines = await console_has(host, "child")
+        lines = await wait_for_console_output(host, "child")
         child = psutil.Process(int(lines[-1].split()[1]))
         parent = psutil.Process(seen.pid)
         parent.kill()
         psutil.wait_procs([parent], timeout=10)
-        assert await host.driver.process(host.node) is None
+        assert await host.driver.find_process(host.node) is None
         await host.driver.start(host.node)
         assert not child.is_running() or child.status() == psutil.STATUS_ZOMBIE
 
 
-async def test_another_process_with_the_recorded_pid_is_neither_found_nor_ended() -> None:
-    async with host_with() as host:
+async def test_unrelated_process_with_reused_pid_is_ignored() -> None:
+    async with open_fake_host() as host:
         await host.driver.start(host.node)
         await host.driver.stop(host.node, timeout_s=10)
         other = spawn("sleep", "300")
         try:
             record = json.loads((host.root / "run" / "pid.json").read_text())
             (host.root / "run" / "pid.json").write_text(json.dumps(record | {"pid": other.pid}))
-            assert await host.driver.process(host.node) is None
+            assert await host.driver.find_process(host.node) is None
             assert (await host.driver.stop(host.node, timeout_s=1)).already
-            await host.driver.delete(host.node)
+            await host.driver.delete_node(host.node)
             assert other.poll() is None
         finally:
-            reap(other)
+            kill_and_reap(other)
 
 
-def start_by_hand(data: Path, lock: str) -> tuple[subprocess.Popen[bytes], psutil.Process, subprocess.Popen[bytes]]:
+def start_engine_manually(
+    data: Path, lock: str
+) -> tuple[subprocess.Popen[bytes], psutil.Process, subprocess.Popen[bytes]]:
     """Start an engine that holds the data lock, as if from an operator's shell.
 
     Return the engine, its child process, and an unrelated process in the same session.
     """
-    engine = subprocess.Popen([sys.executable, "-c", BY_HAND, str(data / lock), str(data)], stdout=subprocess.PIPE)
+    engine = subprocess.Popen(
+        [sys.executable, "-c", MANUAL_START_SCRIPT, str(data / lock), str(data)], stdout=subprocess.PIPE
+    )
     assert engine.stdout is not None
     return engine, psutil.Process(int(engine.stdout.readline())), subprocess.Popen(["sleep", "300"])
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="we know only on Linux who holds a lock")
 @pytest.mark.parametrize("lock", ["nodes/0/node.lock", "node.lock"])
-async def test_an_engine_that_a_person_has_started_is_found_left_alone_and_ended(lock: str) -> None:
+async def test_manually_started_engine_is_detected_and_stopped(lock: str) -> None:
     """A stale `pid.json` must not hide the engine, and other processes in the operator's session must survive."""
-    async with host_with() as host:
+    async with open_fake_host() as host:
         await host.driver.start(host.node)
         await host.driver.stop(host.node, timeout_s=10)
-        engine, child, other = start_by_hand(host.root / "data", lock)
+        engine, child, other = start_engine_manually(host.root / "data", lock)
         try:
-            seen = await host.driver.process(host.node)
+            seen = await host.driver.find_process(host.node)
             assert seen is not None
             assert (seen.pid, seen.started_at_s) == (engine.pid, round(psutil.Process(engine.pid).create_time(), 2))
             assert await host.driver.start(host.node) == seen, "it runs, so no second one is started"
             with pytest.raises(DriverError, match="is still running"):
-                await host.driver.switch(host.node, host.target, key="t1", fresh_data=True)
+                await host.driver.switch_image(host.node, host.target, key="t1", fresh_data=True)
             stopped = await host.driver.stop(host.node, timeout_s=10)
             assert (stopped.already, stopped.killed) == (False, False)
             assert engine.wait(timeout=10) == -signal.SIGTERM
             assert not child.is_running() or child.status() == psutil.STATUS_ZOMBIE
             assert other.poll() is None
-            assert await host.driver.process(host.node) is None
+            assert await host.driver.find_process(host.node) is None
             assert (await host.driver.stop(host.node, timeout_s=1)).already
-            assert effects(host) == ["create", "start", "stop", "stop"]
+            assert read_logged_effects(host) == ["create", "start", "stop", "stop"]
             assert (await host.driver.start(host.node)).pid != engine.pid
         finally:
-            reap(other)
-            reap(engine)
+            kill_and_reap(other)
+            kill_and_reap(engine)
             with contextlib.suppress(psutil.NoSuchProcess):
                 child.kill()
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="we know only on Linux who holds a lock")
-async def test_an_engine_whose_process_is_invisible_counts_as_unknown() -> None:
-    async with host_with() as host:
+async def test_lock_held_by_invisible_process_raises_error() -> None:
+    async with open_fake_host() as host:
         lock = host.root / "data" / "node.lock"
         with lock.open("w") as held:
-            give_to_engine(host, lock)
+            chown_to_engine_user(host, lock)
             # An open file description lock has no owner PID, like a lock held from another container.
             fcntl.fcntl(held, fcntl.F_OFD_SETLK, struct.pack("@hhqqi4x", fcntl.F_WRLCK, os.SEEK_SET, 0, 0, 0))
             with pytest.raises(DriverError, match="that Shardlift cannot see"):
-                await host.driver.process(host.node)
+                await host.driver.find_process(host.node)
             with pytest.raises(DriverError, match="that Shardlift cannot see"):
-                await host.driver.switch(host.node, host.target, key="t1", fresh_data=True)
-        assert await host.driver.process(host.node) is None
+                await host.driver.switch_image(host.node, host.target, key="t1", fresh_data=True)
+        assert await host.driver.find_process(host.node) is None
 
 
-async def test_a_zombie_counts_as_dead() -> None:
-    async with host_with() as host:
+async def test_zombie_process_counts_as_stopped() -> None:
+    async with open_fake_host() as host:
         zombie = spawn_zombie()
         await host.driver.start(host.node)
         await host.driver.stop(host.node, timeout_s=10)
         record = json.loads((host.root / "run" / "pid.json").read_text())
-        ticks = proc(zombie.pid, "stat").rsplit(")", 1)[1].split()[19]
+        ticks = read_proc_file(zombie.pid, "stat").rsplit(")", 1)[1].split()[19]
         mark = record["mark"].split(":")[0] + f":{ticks}"
         (host.root / "run" / "pid.json").write_text(json.dumps(record | {"pid": zombie.pid, "mark": mark}))
-        assert await host.driver.process(host.node) is None
-        reap(zombie)
+        assert await host.driver.find_process(host.node) is None
+        kill_and_reap(zombie)
 
 
-async def test_the_log_has_the_output_of_an_engine_that_fails_at_once() -> None:
-    async with host_with(FAILS) as host:
+async def test_log_contains_output_of_engine_that_fails_immediately() -> None:
+    async with open_fake_host(FAILING_SCRIPT) as host:
         await host.driver.start(host.node)
-        assert (await console_has(host, "Unrecognized"))[-1] == "Unrecognized VM option UseMagicGC"
+        assert (await wait_for_console_output(host, "Unrecognized"))[-1] == "Unrecognized VM option UseMagicGC"
         for _ in range(200):
-            if await host.driver.process(host.node) is None:
+            if await host.driver.find_process(host.node) is None:
                 break
             await asyncio.sleep(0.02)
-        assert await host.driver.process(host.node) is None
+        assert await host.driver.find_process(host.node) is None
 
 
-async def test_the_cause_of_an_exit_is_that_of_the_last_start() -> None:
+async def test_exit_cause_refers_to_latest_start() -> None:
     first = "echo 'java.lang.IllegalStateException: no room'; exit 1"
-    async with host_with(f"#!/bin/sh\ntest -e ran || {{ touch ran; {first}; }}\nkill -s KILL $$\n") as host:
+    async with open_fake_host(f"#!/bin/sh\ntest -e ran || {{ touch ran; {first}; }}\nkill -s KILL $$\n") as host:
         for cause in ("IllegalStateException: no room", "killed with SIGKILL"):
             await host.driver.start(host.node)
             while not (host.root / "run/exit-status").read_text():  # noqa: ASYNC110 - another process writes it
@@ -294,36 +307,36 @@ async def test_the_cause_of_an_exit_is_that_of_the_last_start() -> None:
             assert cause in await host.driver.explain_exit(host.node)
 
 
-async def test_delete_leaves_no_process_and_no_file() -> None:
-    async with host_with() as host:
+async def test_delete_removes_process_and_files() -> None:
+    async with open_fake_host() as host:
         seen = await host.driver.start(host.node)
-        await host.driver.delete(host.node)
+        await host.driver.delete_node(host.node)
         assert not psutil.pid_exists(seen.pid) or psutil.Process(seen.pid).status() == psutil.STATUS_ZOMBIE
         assert list((host.home / "nodes").iterdir()) == []
-        await host.driver.delete(host.node)
+        await host.driver.delete_node(host.node)
 
 
-async def test_a_running_node_is_not_switched() -> None:
-    async with host_with() as host:
+async def test_image_switch_requires_stopped_node() -> None:
+    async with open_fake_host() as host:
         await host.driver.start(host.node)
         with pytest.raises(DriverError, match="is still running"):
-            await host.driver.switch(host.node, host.target, key="t1", fresh_data=True)
-        assert await host.driver.current_image(host.node) == "img-a"
+            await host.driver.switch_image(host.node, host.target, key="t1", fresh_data=True)
+        assert await host.driver.fetch_image_id(host.node) == "img-a"
 
 
-async def test_the_error_names_what_is_missing() -> None:
-    with open_home() as home:
-        host = FakeHost(home)
+async def test_missing_node_and_invalid_name_raise_clear_errors() -> None:
+    with create_readable_state_dir() as home:
+        host = FakeLocalHost(home)
         with pytest.raises(DriverError, match="is not installed"):
             await host.driver.start(host.node)
         with pytest.raises(UsageError, match="is not a valid directory name"):
-            await host.driver.process(make_node("../../etc"))
-        assert await host.driver.log_tail(host.node) == ()
-        assert await host.driver.current_image(host.node) is None
+            await host.driver.find_process(make_node("../../etc"))
+        assert await host.driver.read_log_tail(host.node) == ()
+        assert await host.driver.fetch_image_id(host.node) is None
 
 
-async def test_nodes_files_belong_to_the_engines_user_and_locks_do_not() -> None:
-    async with host_with() as host:
+async def test_engine_user_owns_node_files_but_not_lock() -> None:
+    async with open_fake_host() as host:
         seen = await host.driver.start(host.node)
         uid = psutil.Process(seen.pid).uids().real
         for name in ("config", "data", "logs", "run/tmp", "config/jvm.options"):
@@ -332,21 +345,21 @@ async def test_nodes_files_belong_to_the_engines_user_and_locks_do_not() -> None
         assert (os.geteuid() == 0) == (uid != 0 and uid != os.geteuid())
 
 
-def test_addresses_are_distinct_free_and_not_taken(tmp_path: Path) -> None:
-    first = allocate(tmp_path, 3, set())
+def test_allocated_addresses_are_unique(tmp_path: Path) -> None:
+    first = allocate_endpoints(tmp_path, 3, set())
     assert len({address for address, _, _ in first}) == 3
     assert all(
         address.startswith("127.") and ports == (9200, 9300) for address, *rest in first for ports in [tuple(rest)]
     )
-    second = allocate(tmp_path, 3, {address for address, _, _ in first})
+    second = allocate_endpoints(tmp_path, 3, {address for address, _, _ in first})
     assert not {address for address, _, _ in first} & {address for address, _, _ in second}
 
 
-def test_the_signal_mask_and_handlers_of_the_starter_do_not_reach_the_engine() -> None:
+def test_engine_does_not_inherit_signal_mask_or_handlers() -> None:
     async def run() -> None:
-        async with host_with() as host:
+        async with open_fake_host() as host:
             seen = await host.driver.start(host.node)
-            status = proc(seen.pid, "status")
+            status = read_proc_file(seen.pid, "status")
             masks = dict(
                 line.split(":\t") for line in status.splitlines() if line.startswith("Sig") and "/" not in line
             )
@@ -358,12 +371,12 @@ def test_the_signal_mask_and_handlers_of_the_starter_do_not_reach_the_engine() -
     thread.join()
 
 
-async def test_a_request_can_leave_a_download_behind() -> None:
-    async with host_with() as host:
-        with host.store._exclusive(host.target):  # simulates a slow download
-            preparing = asyncio.create_task(host.driver.prepare(host.target))
+async def test_canceled_request_does_not_wait_for_download() -> None:
+    async with open_fake_host() as host:
+        with host.store._lock_image(host.target):  # simulates a slow download
+            preparing = asyncio.create_task(host.driver.prepare_image(host.target))
             await asyncio.sleep(0)
             preparing.cancel()
             ended, _ = await asyncio.wait({preparing}, timeout=30)
         assert ended
-        await host.driver.prepare(host.target)
+        await host.driver.prepare_image(host.target)

@@ -14,16 +14,16 @@ import pytest
 
 from shardlift.errors import DriverError
 from shardlift.model import EngineKind
-from tests.support.engine.plugin import install
-from tests.support.fake_hosts.driver_fakes import FakeHost, make_archive, make_image
-from tests.support.fake_hosts.edited_node import KEY, edit, host
+from tests.support.engine.plugin import install_minimal_plugin
+from tests.support.fake_hosts.driver_fakes import FakeLocalHost, make_archive, make_image
+from tests.support.fake_hosts.edited_node import KEY, customize_node, host
 
 __all__ = ["host"]
 
 
-async def test_create_adapts_the_configuration_to_the_node(host: FakeHost) -> None:
-    await host.create()
-    await host.create()
+async def test_create_generates_node_specific_configuration(host: FakeLocalHost) -> None:
+    await host.create_node()
+    await host.create_node()
     options = (host.root / "config" / "jvm.options").read_text().splitlines()
     assert f"-XX:ErrorFile={host.root}/logs/hs_err_pid%p.log" in options
     assert f"9-:-Xlog:gc*:file={host.root}/logs/gc.log:utctime" in options
@@ -37,13 +37,13 @@ async def test_create_adapts_the_configuration_to_the_node(host: FakeHost) -> No
     assert "initial" not in yml
 
 
-async def test_restore_keeps_peoples_changes_and_takes_all_other_files_from_the_target(host: FakeHost) -> None:
-    await host.create()
-    await edit(host)
-    backup = await host.driver.backup(host.node, key=KEY)
+async def test_restore_merges_operator_changes_with_new_defaults(host: FakeLocalHost) -> None:
+    await host.create_node()
+    await customize_node(host)
+    backup = await host.driver.back_up_config(host.node, key=KEY)
     assert "opensearch.keystore" in backup.files
-    assert await host.driver.switch(host.node, host.target, key=KEY, fresh_data=False)
-    restored = await host.driver.restore(host.node, host.target, key=KEY)
+    assert await host.driver.switch_image(host.node, host.target, key=KEY, fresh_data=False)
+    restored = await host.driver.restore_config(host.node, host.target, key=KEY)
     config = host.root / "config"
     options = (config / "jvm.options").read_text().splitlines()
     assert "-Dmine=1" in options
@@ -61,54 +61,54 @@ async def test_restore_keeps_peoples_changes_and_takes_all_other_files_from_the_
     assert "gateway.expected_nodes" in restored.translated[0]
     assert set(restored.kept) == {"jvm.options", "jvm.options.d/own.options", "opensearch.keystore"}
     assert (host.root / "data" / "indices").read_text() == "rows"
-    again = await host.driver.restore(host.node, host.target, key=KEY)
+    again = await host.driver.restore_config(host.node, host.target, key=KEY)
     assert (again.already, again.translated, again.kept) == (True, restored.translated, restored.kept)
 
 
-async def test_nodes_share_a_folder_for_snapshots(host: FakeHost) -> None:
+async def test_nodes_share_snapshot_directory(host: FakeLocalHost) -> None:
     """A node from an older release gets `path.repo` with its next configuration. An operator's value is kept."""
-    await host.create()
+    await host.create_node()
     yml = host.root / "config" / "opensearch.yml"
-    folder = await host.driver.snapshot_folder(host.node)
-    assert folder == str(host.root.parent / "snapshots")
-    line = f'path.repo: ["{folder}"]\n'
+    directory = await host.driver.ensure_snapshot_dir(host.node)
+    assert directory == str(host.root.parent / "snapshots")
+    line = f'path.repo: ["{directory}"]\n'
     text = yml.read_text()
     assert line in text
     for written, expected in (
         (text.replace(line, ""), line),
-        (text.replace(folder, "/mine"), 'path.repo: ["/mine"]\n'),
+        (text.replace(directory, "/mine"), 'path.repo: ["/mine"]\n'),
     ):
         key = f"task-{len(written)}"
         yml.write_text(written)
-        await host.driver.backup(host.node, key=key)
-        await host.driver.restore(host.node, host.target, key=key)
+        await host.driver.back_up_config(host.node, key=key)
+        await host.driver.restore_config(host.node, host.target, key=key)
         assert [one for one in yml.read_text().splitlines(keepends=True) if one.startswith("path.repo")] == [expected]
-    await host.driver.delete(host.node)
+    await host.driver.delete_node(host.node)
     assert not host.root.parent.exists()
 
 
-async def test_a_backup_is_made_once_per_key_and_a_damaged_one_is_never_used(host: FakeHost) -> None:
-    await host.create()
-    first = await host.driver.backup(host.node, key=KEY)
-    assert await host.driver.backup(host.node, key=KEY) == first
+async def test_backup_is_created_once_per_key_and_replaced_if_corrupt(host: FakeLocalHost) -> None:
+    await host.create_node()
+    first = await host.driver.back_up_config(host.node, key=KEY)
+    assert await host.driver.back_up_config(host.node, key=KEY) == first
     assert (host.root / "host.log").read_text().count('"backup"') == 1
     (host.root / "config" / "later.txt").write_text("x")
-    assert (await host.driver.backup(host.node, key="task-2")).digest != first.digest
+    assert (await host.driver.back_up_config(host.node, key="task-2")).digest != first.digest
     archive = host.root / "backups" / KEY / "node" / "config.tar"
     archive.write_bytes(archive.read_bytes().replace(b"Dfor.version", b"Dxxx.version"))
-    await host.driver.restore(host.node, host.target, key=KEY)
+    await host.driver.restore_config(host.node, host.target, key=KEY)
     assert b"Dxxx" not in archive.read_bytes() + (host.root / "config" / "jvm.options").read_bytes()
     assert (host.root / "config" / "later.txt").exists()
 
 
-async def test_restore_keeps_changes_that_people_made_after_the_backup(host: FakeHost) -> None:
+async def test_restore_keeps_operator_changes_made_after_backup(host: FakeLocalHost) -> None:
     """An operator may start a partially upgraded node, or edit its files to fix a failed upgrade."""
-    await host.create()
-    install(host.store.engine_path("img-a"), name="tiny", version="2.19.4")
-    first = await host.driver.backup(host.node, key=KEY)
-    await host.driver.switch(host.node, host.target, key=KEY, fresh_data=False)
-    await edit(host)
-    second = await host.driver.backup(host.node, key=KEY)
+    await host.create_node()
+    install_minimal_plugin(host.store.get_engine_path("img-a"), name="tiny", version="2.19.4")
+    first = await host.driver.back_up_config(host.node, key=KEY)
+    await host.driver.switch_image(host.node, host.target, key=KEY, fresh_data=False)
+    await customize_node(host)
+    second = await host.driver.back_up_config(host.node, key=KEY)
     assert (first.files[1:], second.files[1:]) == (  # skip Shardlift's marker file
         ("jvm.options", "log4j2.properties", "opensearch.yml"),
         ("jvm.options", "jvm.options.d/own.options", "log4j2.properties", "opensearch.keystore", "opensearch.yml"),
@@ -116,59 +116,59 @@ async def test_restore_keeps_changes_that_people_made_after_the_backup(host: Fak
     assert [plugin.name for plugin in second.plugins] == ["tiny"], "those of the engine that is replaced"
     with (host.root / "config" / "opensearch.yml").open("a") as yml:
         yml.write("node.attr.rack: r7\n")
-    await host.driver.restore(host.node, host.target, key=KEY)
+    await host.driver.restore_config(host.node, host.target, key=KEY)
     yml_now = (host.root / "config" / "opensearch.yml").read_text()
     assert "node.attr.rack: r7" in yml_now, "also of a node that stayed down"
-    third = await host.driver.backup(host.node, key=KEY)
+    third = await host.driver.back_up_config(host.node, key=KEY)
     (host.root / "config" / "opensearch.yml").write_text(yml_now + "node.attr.rank: 1\n")
-    assert await host.driver.backup(host.node, key=KEY) == third, (
+    assert await host.driver.back_up_config(host.node, key=KEY) == third, (
         "rebuilt, it is what the owner changes, and kept as it is"
     )
-    assert (await host.driver.restore(host.node, host.target, key=KEY)).already
+    assert (await host.driver.restore_config(host.node, host.target, key=KEY)).already
     assert "node.attr.rank: 1" in (host.root / "config" / "opensearch.yml").read_text()
     assert len(list((host.root / "backups" / KEY).rglob("*.tar"))) == 1
 
 
-async def test_a_configuration_without_settings_does_not_replace_the_backup(host: FakeHost) -> None:
-    await host.create()
-    first = await host.driver.backup(host.node, key=KEY)
+async def test_backup_is_not_replaced_if_settings_file_is_missing(host: FakeLocalHost) -> None:
+    await host.create_node()
+    first = await host.driver.back_up_config(host.node, key=KEY)
     (host.root / "config" / "opensearch.yml").unlink()
-    assert await host.driver.backup(host.node, key=KEY) == first
-    await host.driver.restore(host.node, host.target, key=KEY)
+    assert await host.driver.back_up_config(host.node, key=KEY) == first
+    await host.driver.restore_config(host.node, host.target, key=KEY)
     assert "node.name" in (host.root / "config" / "opensearch.yml").read_text()
 
 
-async def test_settings_that_are_not_utf8_are_an_error_before_the_node_stops(host: FakeHost) -> None:
-    await host.create()
+async def test_non_utf8_settings_file_is_rejected_before_node_stops(host: FakeLocalHost) -> None:
+    await host.create_node()
     yml = host.root / "config" / "opensearch.yml"
     good = yml.read_bytes()
     yml.write_bytes(good + b"# von J\xf6rg\n")
     line = len(good.splitlines()) + 1
     with pytest.raises(DriverError, match=rf"line {line} of .*opensearch\.yml is not UTF-8"):
-        await host.driver.backup(host.node, key=KEY)
+        await host.driver.back_up_config(host.node, key=KEY)
     yml.write_bytes(good)
-    await host.driver.backup(host.node, key=KEY)
+    await host.driver.back_up_config(host.node, key=KEY)
     yml.write_bytes(good + b"# von J\xf6rg\n")
     with pytest.raises(DriverError, match="is not UTF-8"):
-        await host.driver.restore(host.node, host.target, key=KEY)
+        await host.driver.restore_config(host.node, host.target, key=KEY)
     yml.write_bytes(good + b"# von J\xc3\xb6rg\n")
-    await host.driver.restore(host.node, host.target, key=KEY)
+    await host.driver.restore_config(host.node, host.target, key=KEY)
     assert "Jörg" in yml.read_text("utf-8")
 
 
-async def test_links_in_a_configuration_come_back_as_links(host: FakeHost) -> None:
+async def test_symlinks_in_configuration_are_restored_as_symlinks(host: FakeLocalHost) -> None:
     """An operator's certificates may be stored elsewhere, where Shardlift cannot even read them."""
-    await host.create()
+    await host.create_node()
     config = host.root / "config"
     (config / "certs").symlink_to("/etc/ssl/search")
     (config / "node.pem").symlink_to("../../nowhere.pem")
     (config / "log4j2.properties").unlink()
     (config / "log4j2.properties").symlink_to("/etc/search/log4j2.properties")
-    backup = await host.driver.backup(host.node, key=KEY)
-    assert await host.driver.backup(host.node, key=KEY) == backup
+    backup = await host.driver.back_up_config(host.node, key=KEY)
+    assert await host.driver.back_up_config(host.node, key=KEY) == backup
     assert {"certs", "node.pem", "log4j2.properties"} <= {*backup.files}
-    await host.driver.switch(host.node, host.target, key=KEY, fresh_data=False)
-    restored = await host.driver.restore(host.node, host.target, key=KEY)
+    await host.driver.switch_image(host.node, host.target, key=KEY, fresh_data=False)
+    restored = await host.driver.restore_config(host.node, host.target, key=KEY)
     assert {"certs", "node.pem", "log4j2.properties"} <= {*restored.kept}
     assert (config / "certs").readlink() == Path("/etc/ssl/search")
     assert (config / "node.pem").readlink() == Path("../../nowhere.pem")
@@ -176,110 +176,110 @@ async def test_links_in_a_configuration_come_back_as_links(host: FakeHost) -> No
     assert "for.version=3.4.0" in (config / "jvm.options").read_text()
 
 
-async def test_settings_behind_a_link_are_refused_before_the_node_stops(host: FakeHost) -> None:
-    await host.create()
+async def test_symlinked_settings_file_is_rejected_before_node_stops(host: FakeLocalHost) -> None:
+    await host.create_node()
     yml = host.root / "config" / "opensearch.yml"
     yml.rename(host.home / "elsewhere.yml")
     yml.symlink_to(host.home / "elsewhere.yml")
     with pytest.raises(DriverError, match=r"opensearch\.yml is a symbolic link") as raised:
-        await host.driver.backup(host.node, key=KEY)
+        await host.driver.back_up_config(host.node, key=KEY)
     assert "replace the link with a copy of the file" in str(raised.value.remedy)
 
 
-async def test_restore_without_a_backup_is_refused(host: FakeHost) -> None:
-    await host.create()
+async def test_restore_without_backup_raises_error(host: FakeLocalHost) -> None:
+    await host.create_node()
     with pytest.raises(DriverError, match="no configuration backup"):
-        await host.driver.restore(host.node, host.target, key="other")
+        await host.driver.restore_config(host.node, host.target, key="other")
 
 
-async def test_fresh_data_is_set_aside_once_and_discarded_on_demand(host: FakeHost) -> None:
-    await host.create()
+async def test_old_data_is_moved_aside_once_and_discarded_on_demand(host: FakeLocalHost) -> None:
+    await host.create_node()
     (host.root / "data" / "indices").write_text("rows")
-    assert await host.driver.switch(host.node, host.target, key=KEY, fresh_data=True)
+    assert await host.driver.switch_image(host.node, host.target, key=KEY, fresh_data=True)
     assert list((host.root / "data").iterdir()) == []
     assert (host.root / f"data.{KEY}" / "indices").read_text() == "rows"
     (host.root / "data" / "new").write_text("moved in")
-    assert not await host.driver.switch(host.node, host.target, key=KEY, fresh_data=True)
-    await host.driver.discard(host.node, key=KEY)
+    assert not await host.driver.switch_image(host.node, host.target, key=KEY, fresh_data=True)
+    await host.driver.discard_old_data(host.node, key=KEY)
     assert not (host.root / f"data.{KEY}").exists()
-    assert not await host.driver.switch(host.node, host.target, key=KEY, fresh_data=True)
+    assert not await host.driver.switch_image(host.node, host.target, key=KEY, fresh_data=True)
     assert (host.root / "data" / "new").read_text() == "moved in"
-    await host.driver.discard(host.node, key=KEY)
+    await host.driver.discard_old_data(host.node, key=KEY)
     lines = (host.root / "host.log").read_text()
     assert (lines.count('"switch"'), lines.count('"discard"')) == (1, 1)
 
 
-async def test_a_node_whose_disk_was_lost_gets_a_fresh_one(host: FakeHost) -> None:
-    await host.create()
+async def test_missing_data_directory_is_recreated(host: FakeLocalHost) -> None:
+    await host.create_node()
     shutil.rmtree(host.root / "data")
-    assert await host.driver.switch(host.node, host.target, key=KEY, fresh_data=True)
+    assert await host.driver.switch_image(host.node, host.target, key=KEY, fresh_data=True)
     assert list((host.root / "data").iterdir()) == []
-    assert not await host.driver.switch(host.node, host.target, key=KEY, fresh_data=True)
-    await host.driver.discard(host.node, key=KEY)
+    assert not await host.driver.switch_image(host.node, host.target, key=KEY, fresh_data=True)
+    await host.driver.discard_old_data(host.node, key=KEY)
     assert not list(host.root.glob("data.*"))
 
 
-async def test_a_data_folder_is_handed_over_once(host: FakeHost) -> None:
+async def test_data_directory_handover_is_idempotent(host: FakeLocalHost) -> None:
     spare = replace(host.node, name="spare")
-    await host.create()
-    await host.driver.create(spare, host.target, seeds=(host.node,), heap_mib=256)
-    folder = host.root.parent / "spare"
-    (folder / "data" / "indices").write_text("rows")
+    await host.create_node()
+    await host.driver.create_node(spare, host.target, seeds=(host.node,), heap_mib=256)
+    directory = host.root.parent / "spare"
+    (directory / "data" / "indices").write_text("rows")
     (host.root / "data" / "nodes").write_text("older rows")
     with pytest.raises(DriverError, match="not empty"):
-        await host.driver.hand_over(spare, host.node, key=KEY)
-    assert await host.driver.switch(host.node, host.target, key=KEY, fresh_data=True)
-    assert await host.driver.hand_over(spare, host.node, key=KEY)
+        await host.driver.transfer_data(spare, host.node, key=KEY)
+    assert await host.driver.switch_image(host.node, host.target, key=KEY, fresh_data=True)
+    assert await host.driver.transfer_data(spare, host.node, key=KEY)
     assert (host.root / "data" / "indices").read_text() == "rows"
-    assert list((folder / "data").iterdir()) == []
-    (folder / "data" / "other").write_text("of a later life")
-    assert not await host.driver.hand_over(spare, host.node, key=KEY)
+    assert list((directory / "data").iterdir()) == []
+    (directory / "data" / "other").write_text("of a later life")
+    assert not await host.driver.transfer_data(spare, host.node, key=KEY)
     assert sorted(path.name for path in (host.root / "data").iterdir()) == ["indices"]
     assert (host.root / "host.log").read_text().count('"hand over"') == 1
 
 
-async def test_data_of_a_start_between_switch_and_hand_over_is_kept(host: FakeHost) -> None:
+async def test_data_written_before_handover_is_kept_until_discard(host: FakeLocalHost) -> None:
     """The node is started between `switch` and `hand_over`. None of its data may be deleted before `discard`."""
     spare = replace(host.node, name="spare")
-    await host.create()
-    await host.driver.create(spare, host.target, seeds=(host.node,), heap_mib=256)
+    await host.create_node()
+    await host.driver.create_node(spare, host.target, seeds=(host.node,), heap_mib=256)
     (host.root.parent / "spare" / "data" / "indices").write_text("rows")
     (host.root / "data" / "nodes").write_text("older rows")
-    await host.driver.switch(host.node, host.target, key=KEY, fresh_data=True)
+    await host.driver.switch_image(host.node, host.target, key=KEY, fresh_data=True)
     lock, user = host.root / "data" / "node.lock", (host.root / "data").stat()
     lock.touch()
     os.chown(lock, user.st_uid, user.st_gid)
-    assert await host.driver.hand_over(spare, host.node, key=KEY)
+    assert await host.driver.transfer_data(spare, host.node, key=KEY)
     assert [path.name for path in (host.root / "data").iterdir()] == ["indices"]
     assert sorted(path.name for one in host.root.glob("data.*") for path in one.iterdir()) == ["node.lock", "nodes"]
-    await host.driver.discard(host.node, key=KEY)
+    await host.driver.discard_old_data(host.node, key=KEY)
     assert not list(host.root.glob("data.*"))
 
 
 @pytest.mark.parametrize("done", ["emptied", "renamed"])
-async def test_a_hand_over_continues_after_a_crash(host: FakeHost, done: str) -> None:
+async def test_data_handover_resumes_after_crash(host: FakeLocalHost, done: str) -> None:
     """Simulate a crash after each rename. The existing directories show which work remains."""
     spare = replace(host.node, name="spare")
-    await host.create()
-    await host.driver.create(spare, host.target, seeds=(host.node,), heap_mib=256)
-    folder = host.root.parent / "spare"
-    (folder / "data" / "indices").write_text("rows")
-    await host.driver.switch(host.node, host.target, key=KEY, fresh_data=True)
+    await host.create_node()
+    await host.driver.create_node(spare, host.target, seeds=(host.node,), heap_mib=256)
+    directory = host.root.parent / "spare"
+    (directory / "data" / "indices").write_text("rows")
+    await host.driver.switch_image(host.node, host.target, key=KEY, fresh_data=True)
     (host.root / "data").rmdir()
     if done == "renamed":
-        (folder / "data").rename(host.root / "data")
-    assert await host.driver.hand_over(spare, host.node, key=KEY)
+        (directory / "data").rename(host.root / "data")
+    assert await host.driver.transfer_data(spare, host.node, key=KEY)
     assert (host.root / "data" / "indices").read_text() == "rows"
-    assert list((folder / "data").iterdir()) == []
+    assert list((directory / "data").iterdir()) == []
 
 
 @pytest.mark.parametrize("point", ["backed up", "between the renames", "restored"])
-async def test_the_upgrade_of_an_earlier_release_continues(host: FakeHost, point: str) -> None:
+async def test_upgrade_started_by_earlier_release_can_be_resumed(host: FakeLocalHost, point: str) -> None:
     """The earlier release used a different backup format, and swapped the config directory with two renames."""
-    await host.create()
-    await edit(host)
+    await host.create_node()
+    await customize_node(host)
     config, backup = host.root / "config", host.root / "backups" / KEY
-    await host.driver.switch(host.node, host.target, key=KEY, fresh_data=False)
+    await host.driver.switch_image(host.node, host.target, key=KEY, fresh_data=False)
     backup.mkdir(parents=True)
     (backup / "backup.json").write_text('{"image": "img-a"}')
     if point != "backed up":
@@ -288,60 +288,60 @@ async def test_the_upgrade_of_an_earlier_release_continues(host: FakeHost, point
         (config / ".shardlift.json").write_text(f'{{"image": "img-b", "key": "{KEY}", "translated": [], "kept": []}}')
     if point == "between the renames":
         config.rename(host.root / f"config.{KEY}.new")
-    assert (await host.driver.restore(host.node, host.target, key=KEY)).already == (point != "backed up")
+    assert (await host.driver.restore_config(host.node, host.target, key=KEY)).already == (point != "backed up")
     assert {"-Dfor.version=3.4.0", "-Dmine=1"} <= {*(config / "jvm.options").read_text().splitlines()}
     assert not list(host.root.glob("config.*"))
 
 
-async def test_another_engine_gets_the_settings_and_nothing_that_only_the_old_one_reads(host: FakeHost) -> None:
+async def test_engine_change_migrates_settings_and_drops_obsolete_files(host: FakeLocalHost) -> None:
     elastic, extra = EngineKind.ELASTICSEARCH, {"config/roles/only.yml": "of Elasticsearch"}
     archive = make_archive(host.home / "e.zip", "7.10.2", engine=elastic, extra=extra)
     host.source = make_image(archive, "img-e", "7.10.2", elastic)
-    await host.driver.prepare(host.source)
-    await host.create()
+    await host.driver.prepare_image(host.source)
+    await host.create_node()
     config = host.root / "config"
     (config / "elasticsearch.keystore").write_text("secret")
     (config / "elasticsearch.keystore").chmod(0o644)
-    before = {name: text for name, text in host.tree().items() if name.startswith("config/")}
-    await host.driver.backup(host.node, key=KEY)
-    restored = await host.driver.restore(host.node, host.target, key=KEY)
+    before = {name: text for name, text in host.read_file_tree().items() if name.startswith("config/")}
+    await host.driver.back_up_config(host.node, key=KEY)
+    restored = await host.driver.restore_config(host.node, host.target, key=KEY)
     left = {path.name for path in config.rglob("[a-z]*") if path.is_file()}
     assert left == {"jvm.options", "log4j2.properties", "new.conf", "opensearch.yml"}
     assert 'node.name: "n1"' in (config / "opensearch.yml").read_text()
     assert ["keystore" in note for note in restored.translated] == [True, False]
-    await host.driver.backup(host.node, key="rejection")
-    await host.driver.take_back(host.node, host.source, key="rejection", upgrade=KEY)
-    assert {name: text for name, text in host.tree().items() if name.startswith("config/")} == before
+    await host.driver.back_up_config(host.node, key="rejection")
+    await host.driver.revert_canary(host.node, host.source, key="rejection", upgrade=KEY)
+    assert {name: text for name, text in host.read_file_tree().items() if name.startswith("config/")} == before
 
 
-async def test_a_rejected_canary_gets_its_old_files_and_an_empty_disk(host: FakeHost) -> None:
+async def test_rejected_canary_gets_old_config_and_empty_data_directory(host: FakeLocalHost) -> None:
     """Files that the upgrade did not change, such as a renewed certificate, keep the operator's edits."""
-    await host.create()
-    await edit(host)
+    await host.create_node()
+    await customize_node(host)
     config, driver = host.root / "config", host.driver
     with pytest.raises(DriverError, match="the pre-upgrade configuration backup of n1 is missing"):
-        await driver.prepare_return(host.node, host.source, upgrade=KEY)
-    before = {name: text for name, text in host.tree().items() if name.startswith(("config/", "engine"))}
+        await driver.prepare_rejection(host.node, host.source, upgrade=KEY)
+    before = {name: text for name, text in host.read_file_tree().items() if name.startswith(("config/", "engine"))}
     with (config / "opensearch.yml").open("a") as yml:
         yml.write("cluster.initial_master_nodes: [n1]\n")
-    await driver.backup(host.node, key=KEY)
-    await driver.switch(host.node, host.target, key=KEY, fresh_data=False)
-    await driver.restore(host.node, host.target, key=KEY)
+    await driver.back_up_config(host.node, key=KEY)
+    await driver.switch_image(host.node, host.target, key=KEY, fresh_data=False)
+    await driver.restore_config(host.node, host.target, key=KEY)
     (config / "opensearch.keystore").write_text("in a newer format")
     (config / "node.pem").write_text("renewed")
-    await driver.prepare_return(host.node, host.source, upgrade=KEY)
-    await driver.backup(host.node, key="rejection")
+    await driver.prepare_rejection(host.node, host.source, upgrade=KEY)
+    await driver.back_up_config(host.node, key="rejection")
     for _ in range(2):
-        await driver.take_back(host.node, host.source, key="rejection", upgrade=KEY)
-    after = {name: text for name, text in host.tree().items() if name.startswith(("config/", "engine"))}
+        await driver.revert_canary(host.node, host.source, key="rejection", upgrade=KEY)
+    after = {name: text for name, text in host.read_file_tree().items() if name.startswith(("config/", "engine"))}
     assert after == before | {"config/node.pem": "renewed"}
     assert [path.parent.name for path in host.root.glob("data*/*")] == ["data.rejection"]
 
 
-async def test_other_files_in_the_data_directory_survive_when_the_node_is_emptied(host: FakeHost) -> None:
-    await host.create()
+async def test_emptying_node_preserves_unrelated_files_in_data_directory(host: FakeLocalHost) -> None:
+    await host.create_node()
     for name in ("indices", "java_pid1.hprof"):
         (host.root / "data" / name).write_text("rows")
-    await host.driver.switch(host.node, host.target, key=KEY, fresh_data=True)
-    await host.driver.discard(host.node, key=KEY)
+    await host.driver.switch_image(host.node, host.target, key=KEY, fresh_data=True)
+    await host.driver.discard_old_data(host.node, key=KEY)
     assert [*host.root.glob("data*/*")] == [host.root / "data/java_pid1.hprof"]

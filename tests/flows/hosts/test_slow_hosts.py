@@ -10,7 +10,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from shardlift.background.loops import Loops, running
+from shardlift.background.loops import Loops, run_loops
 from shardlift.config.settings import Settings
 from shardlift.hosts.protocol import Hosts
 from shardlift.model import Cluster, HostReport, Image, Node, UpgradePathStatus
@@ -18,85 +18,91 @@ from shardlift.model.requests import UpgradeRequest
 from shardlift.server.backends import open_backend
 from shardlift.system.clock import SystemClock
 from tests.support.api.api_client import open_api
-from tests.support.api.api_world import NEW, World, add_cluster, make_world
-from tests.support.api.served import served_here
+from tests.support.api.api_project import NEW, ApiProject, add_cluster, make_api_project
+from tests.support.api.uvicorn_server import serve_in_event_loop
 
 
 @dataclass
-class Slow:
+class SlowHostScenario:
     """A test setup in which inspecting the hosts of `world.cluster` blocks until `release` is set."""
 
-    world: World
+    world: ApiProject
     asked: asyncio.Event = field(default_factory=asyncio.Event)
     release: asyncio.Event = field(default_factory=asyncio.Event)
     tidied: asyncio.Event = field(default_factory=asyncio.Event)
 
-    def slowed(self, hosts: Hosts) -> Hosts:
+    def make_blocking_driver(self, hosts: Hosts) -> Hosts:
         slow = self
 
-        class Slowed(type(hosts)):
+        class BlockingDriver(type(hosts)):
             inspects = True
 
-            async def inspect(self, nodes: Collection[Node], rehearse: Image | None = None) -> Mapping[str, HostReport]:
+            async def inspect_hosts(
+                self, nodes: Collection[Node], rehearse: Image | None = None
+            ) -> Mapping[str, HostReport]:
                 slow.asked.set()
                 await slow.release.wait()
                 return {}
 
-            async def tidy(self, *, key: str, hosts: Collection[str] = ()) -> None:
+            async def clean_up(self, *, key: str, hosts: Collection[str] = ()) -> None:
                 slow.tidied.set()
 
-        made = Slowed.__new__(Slowed)
-        vars(made).update(vars(hosts))
-        return made
+        driver = BlockingDriver.__new__(BlockingDriver)
+        vars(driver).update(vars(hosts))
+        return driver
 
-    async def upgrade(self, url: str) -> httpx.Response:
+    async def request_upgrade(self, url: str) -> httpx.Response:
         body = {"target_image_id": self.world.target.id, "upgrade_type": "cross", "agency": "a"}
         async with httpx.AsyncClient(headers={"X-Auth-Token": self.world.mine.token}, timeout=60) as client:
-            path = self.world.path("/inst-type/all/image/upgrade")
+            path = self.world.get_cluster_path("/inst-type/all/image/upgrade")
             return await client.post(url + path, json=body | {"indices_backup_check": False})
 
 
 @pytest.fixture
-async def slow(fast_home: Path) -> AsyncIterator[Slow]:
+async def slow(fast_home: Path) -> AsyncIterator[SlowHostScenario]:
     backend = open_backend(Settings(home=fast_home))
     async with open_api(fast_home, backend, SystemClock()) as api, asyncio.timeout(120):
-        made, usual = Slow(await make_world(api)), backend.hosts
+        scenario, original = SlowHostScenario(await make_api_project(api)), backend.get_cluster_driver
 
-        def hosts(cluster: Cluster) -> Hosts:
-            return made.slowed(usual(cluster)) if cluster.id == made.world.cluster.id else usual(cluster)
+        def get_driver(cluster: Cluster) -> Hosts:
+            return (
+                scenario.make_blocking_driver(original(cluster))
+                if cluster.id == scenario.world.cluster.id
+                else original(cluster)
+            )
 
-        backend.hosts = hosts
-        yield made
+        backend.get_cluster_driver = get_driver
+        yield scenario
 
 
-async def test_css_answers_before_the_hosts_are_ready(slow: Slow) -> None:
+async def test_css_api_responds_before_hosts_are_ready(slow: SlowHostScenario) -> None:
     slow.world.api.app.state.patience_s = 0.2
-    async with served_here(slow.world.api.app) as url:
-        assert (await slow.upgrade(url)).status_code == 200
-    (task,) = (await slow.world.call("GET", slow.world.path("/upgrade/detail"))).json()["detailList"]
+    async with serve_in_event_loop(slow.world.api.app) as url:
+        assert (await slow.request_upgrade(url)).status_code == 200
+    (task,) = (await slow.world.call("GET", slow.world.get_cluster_path("/upgrade/detail"))).json()["detailList"]
     first = task["currentNodeDetail"][0]
     assert (task["status"], first["status"], "hosts to be prepared" in first["desc"]) == ("RUNNING", "WAITING", True)
 
 
-async def test_a_css_client_that_hangs_up_starts_no_upgrade(slow: Slow) -> None:
-    async with served_here(slow.world.api.app) as url:
-        asking = asyncio.create_task(slow.upgrade(url))
+async def test_upgrade_is_not_started_if_css_client_disconnects(slow: SlowHostScenario) -> None:
+    async with serve_in_event_loop(slow.world.api.app) as url:
+        request = asyncio.create_task(slow.request_upgrade(url))
         await slow.asked.wait()
-        asking.cancel()
-        await asyncio.wait({asking})
+        request.cancel()
+        await asyncio.wait({request})
         async with httpx.AsyncClient() as client:  # a response shows that the server has noticed the disconnect
             await client.get(url)
         slow.release.set()
         await slow.tidied.wait()
-    assert (await slow.world.service.tasks(slow.world.cluster.id)).total == 0
+    assert (await slow.world.service.list_tasks(slow.world.cluster.id)).total == 0
 
 
-async def test_one_slow_cluster_delays_no_other(slow: Slow) -> None:
+async def test_slow_cluster_does_not_delay_other_clusters(slow: SlowHostScenario) -> None:
     service, other = slow.world.service, await add_cluster(slow.world.api, slow.world.mine, "other", "a")
-    await service.upgrades.queue([UpgradeRequest(slow.world.cluster.id, NEW)])
-    async with running(service, service.runner(rest_s=0.05), Loops.RUNNER):
+    await service.upgrades.enqueue([UpgradeRequest(slow.world.cluster.id, NEW)])
+    async with run_loops(service, service.create_runner(rest_s=0.05), Loops.RUNNER):
         await slow.asked.wait()
-        await service.upgrades.queue([UpgradeRequest(other.id, NEW)])
-        while (await service.upgrade_paths.newest(other)).status is UpgradePathStatus.RUNNING:
+        await service.upgrades.enqueue([UpgradeRequest(other.id, NEW)])
+        while (await service.upgrade_paths.load_latest(other)).status is UpgradePathStatus.RUNNING:
             await service.clock.sleep(0.1)
-    assert (await service.upgrade_paths.newest(slow.world.cluster)).begun == 0
+    assert (await service.upgrade_paths.load_latest(slow.world.cluster)).begun == 0

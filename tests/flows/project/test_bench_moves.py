@@ -7,28 +7,28 @@ from typing import Any
 
 from benchmarks import moves
 from shardlift.model import SubStep
-from tests.support.clusters.eta_tasks import ORDERS, task_after, with_row
-from trials.time import run_virtual
+from tests.support.clusters.eta_tasks import ORDERS, make_task_at_step, replace_step
+from trials.virtual_time import run_in_virtual_time
 
 
-def test_a_drain_is_within_its_aim_where_the_plain_script_gets_stuck() -> None:
-    async def measured(strategy: str) -> Any:
-        async with moves.simulated_stage(5, 4, 100 << 20) as stage:
-            return await moves.measured(stage, strategy, 1)
+def test_drain_meets_target_where_naive_script_gets_stuck() -> None:
+    async def measure_strategy(strategy: str) -> Any:
+        async with moves.open_simulated_cluster(5, 4, 100 << 20) as stage:
+            return await moves.measure_strategy(stage, strategy, 1)
 
-    ours, plain = run_virtual(measured("drain")), run_virtual(measured("plain drain"))
+    ours, plain = run_in_virtual_time(measure_strategy("drain")), run_in_virtual_time(measure_strategy("plain drain"))
     assert ours.ended == "SUCCESS"
-    row = ours.row("drain", 5)
+    row = ours.to_row("drain", 5)
     assert 1 <= row["bytes / D"] <= row["aim"]
     assert ours.eta_error < 0.5
     # With rebalancing enabled, primaries move to upgraded nodes, and their replicas then cannot be allocated.
     assert plain.ended.startswith("STUCK"), plain
 
 
-def test_the_limit_has_the_boots_of_each_batch_and_of_spare_nodes() -> None:
+def test_boot_time_counts_each_batch_and_spare_node() -> None:
     """Each of the four nodes takes a minute to boot."""
-    task = task_after(4 * ORDERS)
-    assert moves._boots_s(task) == 240
+    task = make_task_at_step(4 * ORDERS)
+    assert moves._sum_startup_time_s(task) == 240
     pairs = tuple(tuple(node for batch in task.plan.batches[at : at + 2] for node in batch) for at in (0, 2))
-    assert moves._boots_s(replace(task, plan=replace(task.plan, batches=pairs))) == 120
-    assert moves._boots_s(with_row(task, SubStep.DATA_MIGRATION, evidence={"spare_boot_s": 9.0})) == 249
+    assert moves._sum_startup_time_s(replace(task, plan=replace(task.plan, batches=pairs))) == 120
+    assert moves._sum_startup_time_s(replace_step(task, SubStep.DATA_MIGRATION, evidence={"spare_boot_s": 9.0})) == 249

@@ -15,7 +15,7 @@ ROOT = Path(__file__).parents[3]
 TEXT = (ROOT / "docs" / "css.md").read_text("utf-8")
 
 
-def blocks(language: str) -> list[str]:
+def extract_code_blocks(language: str) -> list[str]:
     return re.findall(rf"```{language}\n(.*?)```", TEXT, re.DOTALL)
 
 
@@ -28,18 +28,18 @@ def css() -> Iterator[Emulator]:
 
 
 @pytest.mark.parametrize("at", [0, 1])
-def test_the_python_examples_upgrade_a_cluster(
+def test_python_examples_upgrade_cluster(
     css: Emulator, at: int, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     for name in ("url", "project_id", "ak", "sk", "token", "cluster_id"):
         monkeypatch.setenv(f"CSS_{name.upper()}", getattr(css, name))
-    exec(compile(blocks("python")[at], "docs/css.md", "exec"), {})
+    exec(compile(extract_code_blocks("python")[at], "docs/css.md", "exec"), {})
     image, status, nodes = capsys.readouterr().out.split()
     assert image.startswith("3.")
     assert (status, len(nodes.split(","))) == ("SUCCESS", 3)
 
 
-def test_the_emulator_prints_every_variable() -> None:
+def test_emulator_docs_list_all_variables_used_in_examples() -> None:
     printed = (ROOT / "docs" / "emulator.md").read_text("utf-8")
     shown = set(re.findall(r"CSS_[A-Z]+(?:_ID)?", TEXT))
     assert shown == {"CSS_URL", "CSS_PROJECT_ID", "CSS_CLUSTER_ID", "CSS_AK", "CSS_SK", "CSS_TOKEN"}

@@ -54,175 +54,173 @@ from tests.support.api.running_server import (
     check_cluster,
     check_details,
     connect_otc,
-    running_server,
-    until,
+    poll_until,
+    run_test_server,
 )
-from tests.support.api.terraform import Terraform
+from tests.support.api.terraform import TerraformClient
 
 WAIT_S = 0.05
-KEPT = ("id", "name", "ip", "azCode", "type")
+STABLE_FIELDS = ("id", "name", "ip", "azCode", "type")
 
 
 @pytest.fixture(scope="module")
 def server() -> Iterator[RunningServer]:
-    with running_server() as made:
-        yield made
+    with run_test_server() as running:
+        yield running
 
 
 # Huawei Cloud SDK
 
 
-def has_request_id(response: Response, **_: object) -> None:
+def assert_has_request_id(response: Response, **_: object) -> None:
     """Assert that the response has a request ID, even if it is an error."""
     assert re.fullmatch("[0-9a-f]{32}", response.headers["X-Request-Id"])
 
 
-def sdk(server: RunningServer, kind: type = CssClient) -> Any:
+def make_sdk_client(server: RunningServer, kind: type = CssClient) -> Any:
     credentials = BasicCredentials(server.mine.ak, server.mine.sk, server.mine.project_id)
-    watching = HttpHandler().add_response_handler(has_request_id)
-    return (
-        kind.new_builder().with_credentials(credentials).with_endpoint(server.url).with_http_handler(watching).build()
-    )
+    handler = HttpHandler().add_response_handler(assert_has_request_id)
+    return kind.new_builder().with_credentials(credentials).with_endpoint(server.url).with_http_handler(handler).build()
 
 
 @pytest.fixture
 def css(server: RunningServer) -> CssClient:
-    return sdk(server)
+    return make_sdk_client(server)
 
 
-def raw(answer: Any) -> dict[str, Any]:
+def parse_raw_body(response: Any) -> dict[str, Any]:
     """Return the JSON body exactly as the server sent it."""
-    return json.loads(answer.raw_content)
+    return json.loads(response.raw_content)
 
 
-def accepted(answer: Any) -> None:
-    assert (answer.status_code, answer.raw_content) == (200, b"")
+def assert_accepted(response: Any) -> None:
+    assert (response.status_code, response.raw_content) == (200, b"")
 
 
-def details(css: CssClient, cluster: Cluster, mode: str | None = None) -> list[dict[str, Any]]:
-    asked = UpgradeDetailRequest(cluster.id, action_mode=mode)
-    return check_details(raw(css.upgrade_detail(asked)), moves=mode is not None)
+def fetch_task_details(css: CssClient, cluster: Cluster, mode: str | None = None) -> list[dict[str, Any]]:
+    request = UpgradeDetailRequest(cluster.id, action_mode=mode)
+    return check_details(parse_raw_body(css.upgrade_detail(request)), moves=mode is not None)
 
 
-def shown(css: CssClient, cluster: Cluster) -> dict[str, Any]:
-    return check_cluster(raw(css.show_cluster_detail(ShowClusterDetailRequest(cluster.id))))
+def fetch_cluster_detail(css: CssClient, cluster: Cluster) -> dict[str, Any]:
+    return check_cluster(parse_raw_body(css.show_cluster_detail(ShowClusterDetailRequest(cluster.id))))
 
 
-def upgrade(css: CssClient, cluster: Cluster) -> dict[str, Any]:
+def start_upgrade(css: CssClient, cluster: Cluster) -> dict[str, Any]:
     """Start an upgrade and return its task."""
     body = UpgradingTheKernelBody(NEW.id, "cross", indices_backup_check=True, agency="css_agency")
-    accepted(css.upgrade_core(UpgradeCoreRequest(cluster.id, "all", body)))
-    task = details(css, cluster)[0]
+    assert_accepted(css.upgrade_core(UpgradeCoreRequest(cluster.id, "all", body)))
+    task = fetch_task_details(css, cluster)[0]
     assert (task["status"], task["agencyName"], task["completedNodes"]) == ("RUNNING", "css_agency", "")
     return task
 
 
-def snapshot(css: CssClient, cluster: Cluster) -> dict[str, Any]:
+def take_snapshot(css: CssClient, cluster: Cluster) -> dict[str, Any]:
     """Take a snapshot of all indices and wait for it to complete."""
-    made = css.create_snapshot(CreateSnapshotRequest(cluster.id, CreateSnapshotReq("before-upgrade")))
-    assert (made.status_code, made.backup.name) == (201, "before-upgrade")
-    read = lambda: raw(css.list_snapshots(ListSnapshotsRequest(cluster.id)))["backups"][0]  # noqa: E731
-    taken = until(read, lambda one: one["status"] != "BUILDING")
-    assert (taken["id"], taken["status"]) == (made.backup.id, "COMPLETED")
+    created = css.create_snapshot(CreateSnapshotRequest(cluster.id, CreateSnapshotReq("before-upgrade")))
+    assert (created.status_code, created.backup.name) == (201, "before-upgrade")
+    read = lambda: parse_raw_body(css.list_snapshots(ListSnapshotsRequest(cluster.id)))["backups"][0]  # noqa: E731
+    taken = poll_until(read, lambda one: one["status"] != "BUILDING")
+    assert (taken["id"], taken["status"]) == (created.backup.id, "COMPLETED")
     return taken
 
 
-def test_the_sdk_upgrades_from_the_images_through_a_failure_to_success(server: RunningServer, css: CssClient) -> None:
-    cluster = server.add("css-test")
+def test_sdk_upgrade_succeeds_after_failure_and_retry(server: RunningServer, css: CssClient) -> None:
+    cluster = server.add_cluster("css-test")
     first, second, third = names = [f"css-test-ess-esn-{number}-1" for number in (2, 3, 1)]
-    idle = shown(css, cluster)
+    idle = fetch_cluster_detail(css, cluster)
     assert (idle["status"], idle["actions"], idle["actionProgress"], idle["failedReason"]) == ("200", [], {}, None)
     assert idle["datastore"] == {"type": "opensearch", "version": "2.19.4", "subVersion": "2.19.4_1.0.0_1124"}
-    listed = raw(css.list_clusters_details(ListClustersDetailsRequest(limit=1000)))["clusters"]
+    listed = parse_raw_body(css.list_clusters_details(ListClustersDetailsRequest(limit=1000)))["clusters"]
     assert idle in listed
-    images = raw(css.list_images(ListImagesRequest(cluster.id, "cross")))
+    images = parse_raw_body(css.list_images(ListImagesRequest(cluster.id, "cross")))
     assert [image["id"] for image in images["imageInfoList"]] == [NEW.id]
-    assert raw(css.upgrade_detail(UpgradeDetailRequest(cluster.id))) == {"totalSize": 0, "detailList": []}
-    snapshot(css, cluster)
+    assert parse_raw_body(css.upgrade_detail(UpgradeDetailRequest(cluster.id))) == {"totalSize": 0, "detailList": []}
+    take_snapshot(css, cluster)
 
-    node = server.world(cluster).nodes[first]
+    node = server.get_simulation(cluster).nodes[first]
     node.starts = False
-    begun = upgrade(css, cluster)
-    assert (begun["imageInfo"], begun["totalNodes"].split(",")) == (images["imageInfoList"][0], names)
-    failed = until(lambda: details(css, cluster)[0], lambda task: task["status"] != "RUNNING")
+    started = start_upgrade(css, cluster)
+    assert (started["imageInfo"], started["totalNodes"].split(",")) == (images["imageInfoList"][0], names)
+    failed = poll_until(lambda: fetch_task_details(css, cluster)[0], lambda task: task["status"] != "RUNNING")
     assert (failed["status"], failed["executeTimes"], bool(failed["failMessage"])) == ("FAILED", "1", True)
     states = [step["status"] for step in failed["currentNodeDetail"]]
     assert states == ["SUCCESS"] * 10 + ["FAILED", "WAITING", "WAITING"]
     assert "exited before it responded" in failed["currentNodeDetail"][10]["desc"]
-    assert shown(css, cluster)["actions"] == []
+    assert fetch_cluster_detail(css, cluster)["actions"] == []
 
     node.starts = True
-    with server.held("host.start", first):
+    with server.block_call("host.start", first):
         for _ in range(2):  # the SDK repeats a request if it gets no response
-            accepted(css.retry_upgrade_task(RetryUpgradeTaskRequest(cluster.id, failed["id"])))
+            assert_accepted(css.retry_upgrade_task(RetryUpgradeTaskRequest(cluster.id, failed["id"])))
         step = lambda task: task["currentNodeDetail"][10]["status"]  # noqa: E731
-        again = until(lambda: details(css, cluster)[0], lambda task: step(task) == "RUNNING")
+        again = poll_until(lambda: fetch_task_details(css, cluster)[0], lambda task: step(task) == "RUNNING")
         assert (again["id"], again["executeTimes"], again["endTime"]) == (failed["id"], "2", "")
         assert again["currentNodeName"] == again["currentBatchNodes"] == first
-        busy = shown(css, cluster)
+        busy = fetch_cluster_detail(css, cluster)
         assert (busy["status"], busy["actions"]) == ("200", ["UPGRADING"])
         assert re.fullmatch(r"[0-9]{1,2}%", busy["actionProgress"]["UPGRADING"])
         by_name = {node["name"]: node["status"] for node in busy["instances"]}
         assert by_name == {first: "303", second: "200", third: "200"}
 
-    done = followed(server, css, cluster)
+    done = poll_until_task_ends(server, css, cluster)
     # Terraform expects the cluster to be idle immediately after SUCCESS.
-    after = shown(css, cluster)
+    after = fetch_cluster_detail(css, cluster)
     assert (done["status"], done["completedNodes"].split(",")) == ("SUCCESS", names)
     assert (done["currentNodeName"], done["currentBatchNodes"], done["executeTimes"]) == ("", "", "2")
     assert (after["actions"], after["actionProgress"]) == ([], {})
     assert after["datastore"] == {"type": "opensearch", "version": "3.4.0", "subVersion": "3.4.0_1.0.0_1124"}
-    assert [[node[key] for key in KEPT] for node in after["instances"]] == [
-        [node[key] for key in KEPT] for node in idle["instances"]
+    assert [[node[key] for key in STABLE_FIELDS] for node in after["instances"]] == [
+        [node[key] for key in STABLE_FIELDS] for node in idle["instances"]
     ]
     with pytest.raises(ClientRequestException) as caught:
         css.retry_upgrade_task(RetryUpgradeTaskRequest(cluster.id, failed["id"]))
     assert (caught.value.status_code, caught.value.error_code) == (400, "CSS.5090")
 
 
-def followed(server: RunningServer, css: CssClient, cluster: Cluster) -> dict[str, Any]:
+def poll_until_task_ends(server: RunningServer, css: CssClient, cluster: Cluster) -> dict[str, Any]:
     """Poll after each change until the task ends, and return it. Assert that progress never goes backward."""
     completed: list[str] = []
-    begun: dict[tuple[str, int], str] = {}
+    started: dict[tuple[str, int], str] = {}
     revision = 0
     while True:
-        task = details(css, cluster)[0]
+        task = fetch_task_details(css, cluster)[0]
         now = [name for name in task["completedNodes"].split(",") if name]
         assert now[: len(completed)] == completed, "completedNodes only grows"
         completed = now
         for step in task["currentNodeDetail"]:
             if task["currentNodeName"] and step["beginTime"]:
-                first = begun.setdefault((task["currentNodeName"], step["order"]), step["beginTime"])
+                first = started.setdefault((task["currentNodeName"], step["order"]), step["beginTime"])
                 assert first == step["beginTime"], "beginTime never changes"
         if task["status"] != "RUNNING":
-            assert len({name for name, _ in begun}) > 1, "the polls saw nothing of the upgrade"
+            assert len({name for name, _ in started}) > 1, "the polls saw nothing of the upgrade"
             return task
-        revision = server.do(server.service.wait_task(task["id"], revision, 100)).revision
+        revision = server.run_coroutine(server.service.wait_for_task_change(task["id"], revision, 100)).revision
 
 
-def test_the_sdk_aborts_moves_replaces_and_restarts(server: RunningServer, css: CssClient) -> None:
-    cluster = server.add()
-    taken = snapshot(css, cluster)
-    with server.held("host.backup", f"{cluster.name}-ess-esn-2-1"):
-        task = upgrade(css, cluster)
+def test_sdk_abort_migrate_replace_and_restart(server: RunningServer, css: CssClient) -> None:
+    cluster = server.add_cluster()
+    taken = take_snapshot(css, cluster)
+    with server.block_call("host.backup", f"{cluster.name}-ess-esn-2-1"):
+        task = start_upgrade(css, cluster)
         for _ in range(2):
-            accepted(css.retry_upgrade_task(RetryUpgradeTaskRequest(cluster.id, task["id"], "abort")))
-    ended = until(lambda: details(css, cluster)[0], lambda one: one["status"] != "RUNNING")
+            assert_accepted(css.retry_upgrade_task(RetryUpgradeTaskRequest(cluster.id, task["id"], "abort")))
+    ended = poll_until(lambda: fetch_task_details(css, cluster)[0], lambda one: one["status"] != "RUNNING")
     assert ended["status"] in ("FAILED", "PARTIAL_FAILED")
     css.delete_snapshot(DeleteSnapshotRequest(cluster.id, taken["id"]))
 
-    cluster = server.add()
+    cluster = server.add_cluster()
     node = cluster.nodes[1]
-    before = shown(css, cluster)["instances"]
-    accepted(css.update_instance(UpdateInstanceRequest(cluster.id, node.id, "true", "css_agency")))
-    until(lambda: shown(css, cluster)["actions"], lambda actions: not actions)
-    (task,) = server.tasks(cluster)
+    before = fetch_cluster_detail(css, cluster)["instances"]
+    assert_accepted(css.update_instance(UpdateInstanceRequest(cluster.id, node.id, "true", "css_agency")))
+    poll_until(lambda: fetch_cluster_detail(css, cluster)["actions"], lambda actions: not actions)
+    (task,) = server.list_tasks(cluster)
     assert (task.kind, task.status, task.total) == (TaskKind.REPLACING, TaskStatus.SUCCESS, (node.name,))
-    assert shown(css, cluster)["instances"] == before
+    assert fetch_cluster_detail(css, cluster)["instances"] == before
 
-    second = sdk(server, CssClient2)
+    second = make_sdk_client(server, CssClient2)
     zones = UpdateAzByInstanceTypeReq("zone-a", "zone-c", "az_migrate", "css_agency", indices_backup_check=False)
-    for action, ask in (
+    for action, send in (
         (
             "AZ_MIGRATION",
             lambda: css.update_az_by_instance_type(UpdateAzByInstanceTypeRequest(cluster.id, "ess", zones)),
@@ -237,19 +235,19 @@ def test_the_sdk_aborts_moves_replaces_and_restarts(server: RunningServer, css: 
             lambda: second.rolling_restart(RollingRestartRequest(cluster.id, RollingRestartReq("role", "ess"))),
         ),
     ):
-        with server.held("host.stop", f"{cluster.name}-ess-esn-2-1"):
-            until(lambda ask=ask: begins(ask), bool)
-            assert shown(css, cluster)["actions"] == [action]
-            server.end_soon(cluster)
-        until(lambda: shown(css, cluster)["actions"], lambda actions: not actions)
-    (moved,) = details(css, cluster, "AZ_MIGRATION")
+        with server.block_call("host.stop", f"{cluster.name}-ess-esn-2-1"):
+            poll_until(lambda send=send: try_start_task(send), bool)
+            assert fetch_cluster_detail(css, cluster)["actions"] == [action]
+            server.request_abort(cluster)
+        poll_until(lambda: fetch_cluster_detail(css, cluster)["actions"], lambda actions: not actions)
+    (moved,) = fetch_task_details(css, cluster, "AZ_MIGRATION")
     assert set(json.loads(moved["finalAzInfoMap"])) == {"zone-c"}
 
 
-def begins(ask: Any) -> bool:
+def try_start_task(send: Any) -> bool:
     """Start a task. Return False if the engine is still moving shards after an abort."""
     try:
-        accepted(ask())
+        assert_accepted(send())
     except ClientRequestException as error:
         if error.status_code != 412:
             raise
@@ -257,31 +255,31 @@ def begins(ask: Any) -> bool:
     return True
 
 
-def test_the_sdk_sets_the_policy_of_automatic_snapshots(server: RunningServer, css: CssClient) -> None:
-    cluster = server.add()
+def test_sdk_sets_automatic_snapshot_policy(server: RunningServer, css: CssClient) -> None:
+    cluster = server.add_cluster()
 
-    def policy() -> dict[str, Any]:
-        return raw(css.show_auto_create_policy(ShowAutoCreatePolicyRequest(cluster.id)))
+    def fetch_policy() -> dict[str, Any]:
+        return parse_raw_body(css.show_auto_create_policy(ShowAutoCreatePolicyRequest(cluster.id)))
 
     css.start_auto_setting(StartAutoSettingRequest(cluster.id))
     assert css.show_cluster_detail(ShowClusterDetailRequest(cluster.id)).backup_available
     wanted = {"prefix": "nightly", "period": "02:00 GMT+08:00", "keepday": 3, "frequency": "SUN", "indices": "books"}
-    asked = SetRDSBackupCnfReq(enable="true", **wanted)
-    css.create_auto_create_policy(CreateAutoCreatePolicyRequest(cluster.id, asked))
+    request = SetRDSBackupCnfReq(enable="true", **wanted)
+    css.create_auto_create_policy(CreateAutoCreatePolicyRequest(cluster.id, request))
     setting = UpdateSnapshotSettingReq(bucket="b", agency="a", base_path="p", max_snapshot_bytes_per_seconds="100MB")
     css.update_snapshot_setting(UpdateSnapshotSettingRequest(cluster.id, setting))
     places = {"bucket": "b", "agency": "a", "basePath": "p", "maxSnapshotBytesPerSeconds": "100MB"}
-    assert (wanted | places | {"enable": "true"}).items() <= policy().items()
+    assert (wanted | places | {"enable": "true"}).items() <= fetch_policy().items()
     css.stop_snapshot(StopSnapshotRequest(cluster.id))
-    assert policy()["enable"] == "false"
+    assert fetch_policy()["enable"] == "false"
 
 
 # otcextensions, with an explicit token and endpoint
 
 
-def test_otcextensions_upgrades_with_a_retry_aborts_replaces_and_restarts(server: RunningServer) -> None:
-    css, cluster = connect_otc(server).css, server.add("css-found")
-    server.add("css-hidden", who=server.other)
+def test_otcextensions_upgrade_retry_abort_replace_and_restart(server: RunningServer) -> None:
+    css, cluster = connect_otc(server).css, server.add_cluster("css-found")
+    server.add_cluster("css-hidden", who=server.other)
     assert css.find_cluster("css-found").id == css.find_cluster(cluster.id).id == cluster.id
     assert css.find_cluster("css-hidden") is None
     with pytest.raises(exceptions.NotFoundException):
@@ -294,120 +292,130 @@ def test_otcextensions_upgrades_with_a_retry_aborts_replaces_and_restarts(server
     assert [image.id for image in css.get_cluster_version_upgrades(cluster.id, "same").image_info_list] == [SAME.id]
 
     css.set_snapshot_configuration(cluster.id, auto_configure=True)
-    made = css.create_snapshot(cluster.id, name="before-upgrade", description="by hand")
-    taken = until(lambda: css.find_snapshot(cluster.id, "before-upgrade"), lambda one: one.status != "BUILDING")
-    assert (taken.id, taken.status, taken.description) == (made.id, "COMPLETED", "by hand")
+    created = css.create_snapshot(cluster.id, name="before-upgrade", description="by hand")
+    taken = poll_until(lambda: css.find_snapshot(cluster.id, "before-upgrade"), lambda one: one.status != "BUILDING")
+    assert (taken.id, taken.status, taken.description) == (created.id, "COMPLETED", "by hand")
 
-    def newest() -> Any:
+    def wait_for_latest_task() -> Any:
         read = lambda: next(css.get_cluster_upgrade_status(cluster.id, start=1, limit=1))  # noqa: E731
-        return until(read, lambda task: task.status != "RUNNING")
+        return poll_until(read, lambda task: task.status != "RUNNING")
 
-    node = server.world(cluster).nodes[f"{cluster.name}-ess-esn-2-1"]
+    node = server.get_simulation(cluster).nodes[f"{cluster.name}-ess-esn-2-1"]
     node.starts = False
     css.update_cluster_kernel(cluster.id, SAME.id, "same", True, "css_agency")
-    failed = newest()
+    failed = wait_for_latest_task()
     assert (failed.status, failed.execute_times) == ("FAILED", "1")
     assert "the engine process exited before it responded" in failed.fail_message
     node.starts = True
     css.retry_cluster_upgrade_job(cluster.id, failed.id)
     assert css.wait_for_cluster(cluster.id, timeout=60, wait=WAIT_S)
-    done = newest()
+    done = wait_for_latest_task()
     assert (done.id, done.status, done.execute_times) == (failed.id, "SUCCESS", "2")
     assert [step.order for step in done.current_node_detail] == list(range(13))
-    with server.held("host.backup", node.name):
+    with server.block_call("host.backup", node.name):
         css.update_cluster_kernel(cluster.id, NEW.id, "cross", True, "css_agency")
         css.retry_cluster_upgrade_job(cluster.id, next(css.get_cluster_upgrade_status(cluster.id)).id, "abort")
-    assert newest().status in ("FAILED", "PARTIAL_FAILED")
+    assert wait_for_latest_task().status in ("FAILED", "PARTIAL_FAILED")
     css.delete_snapshot(cluster.id, taken.id, ignore_missing=False)
     assert list(css.snapshots(cluster.id)) == []
 
-    other = server.add()
+    other = server.add_cluster()
     css.replace_cluster_node(other.id, other.nodes[0].id)  # without an agency or a body
     assert css.wait_for_cluster(other.id, timeout=60, wait=WAIT_S)
     css.restart_cluster(other.id)  # v1.0, without a body
-    server.end(other)
-    kinds = [(task.kind, task.status is TaskStatus.SUCCESS) for task in server.tasks(other)]
+    server.abort_and_wait(other)
+    kinds = [(task.kind, task.status is TaskStatus.SUCCESS) for task in server.list_tasks(other)]
     assert kinds == [(TaskKind.REBOOTING, False), (TaskKind.REPLACING, True)]
 
 
 # Terraform provider
 
 UPGRADE, MOVE = "/inst-type/all/image/upgrade", "/inst-type/ess/azmigrate"
-ASKED = {"agency": "css_agency", "cluster_load_check": False, "indices_backup_check": True}
-ZONES = {"agency": "css_agency", "indices_backup_check": False, "migrate_type": "az_migrate", "source_az": "zone-a"}
+UPGRADE_BODY = {"agency": "css_agency", "cluster_load_check": False, "indices_backup_check": True}
+MIGRATE_BODY = {
+    "agency": "css_agency",
+    "indices_backup_check": False,
+    "migrate_type": "az_migrate",
+    "source_az": "zone-a",
+}
 
 
 @pytest.fixture
-def terraform(server: RunningServer) -> Terraform:
-    return Terraform(server.url, server.mine)
+def terraform(server: RunningServer) -> TerraformClient:
+    return TerraformClient(server.url, server.mine)
 
 
-def test_terraform_upgrades_and_changes_zones(server: RunningServer, terraform: Terraform) -> None:
-    cluster = server.add()
-    assert terraform.images(cluster) == [SAME.id]
-    terraform.snapshot(cluster, "before-upgrade")
+def test_terraform_upgrades_and_changes_zones(server: RunningServer, terraform: TerraformClient) -> None:
+    cluster = server.add_cluster()
+    assert terraform.list_images(cluster) == [SAME.id]
+    terraform.take_snapshot(cluster, "before-upgrade")
     terraform.calls.clear()
-    task = terraform.begin(cluster, UPGRADE, {**ASKED, "target_image_id": SAME.id, "upgrade_type": "same"})
+    task = terraform.start_task(cluster, UPGRADE, {**UPGRADE_BODY, "target_image_id": SAME.id, "upgrade_type": "same"})
     base = f"/clusters/{cluster.id}"
     assert terraform.calls == [f"GET {base} 200", f"POST {base}{UPGRADE} 200", f"GET {base}/upgrade/detail 200"]
-    assert terraform.wait(cluster, task["id"]) == "SUCCESS"
+    assert terraform.wait_for_task(cluster, task["id"]) == "SUCCESS"
     # The provider sends its next request within 10 ms after it reads SUCCESS.
     query = "?action_mode=AZ_MIGRATION"
-    answer = terraform.call("POST", terraform.cluster_path(cluster, MOVE), ZONES | {"target_az": "zone-b"})
-    assert (answer.status_code, answer.content) == (200, b"")
-    (move,) = terraform.details(cluster, query)
+    response = terraform.call("POST", terraform.get_cluster_path(cluster, MOVE), MIGRATE_BODY | {"target_az": "zone-b"})
+    assert (response.status_code, response.content) == (200, b"")
+    (move,) = terraform.fetch_upgrade_details(cluster, query)
     assert move["status"] == "RUNNING"
-    server.end(cluster)
+    server.abort_and_wait(cluster)
     # A second `terraform plan` reads the same state, even though another task has run since.
-    assert terraform.images(cluster) == []
-    assert terraform.task(cluster, task["id"])["status"] == "SUCCESS"
-    assert terraform.task(cluster, move["id"], query)["status"] == "FAILED"
+    assert terraform.list_images(cluster) == []
+    assert terraform.fetch_task(cluster, task["id"])["status"] == "SUCCESS"
+    assert terraform.fetch_task(cluster, move["id"], query)["status"] == "FAILED"
 
 
-def test_terraform_retries_aborts_replaces_and_restarts(server: RunningServer, terraform: Terraform) -> None:
-    cluster = server.add()
-    node = server.world(cluster).nodes[f"{cluster.name}-ess-esn-2-1"]
+def test_terraform_retries_aborts_replaces_and_restarts(server: RunningServer, terraform: TerraformClient) -> None:
+    cluster = server.add_cluster()
+    node = server.get_simulation(cluster).nodes[f"{cluster.name}-ess-esn-2-1"]
     node.starts = False
-    asked = {**ASKED, "indices_backup_check": False, "target_image_id": SAME.id, "upgrade_type": "same"}
-    task = terraform.begin(cluster, UPGRADE, asked)
-    assert terraform.wait(cluster, task["id"]) == "FAILED"
+    request = {**UPGRADE_BODY, "indices_backup_check": False, "target_image_id": SAME.id, "upgrade_type": "same"}
+    task = terraform.start_task(cluster, UPGRADE, request)
+    assert terraform.wait_for_task(cluster, task["id"]) == "FAILED"
     node.starts = True
-    with server.held("host.start", node.name):
+    with server.block_call("host.start", node.name):
         # Retry without a body, then abort the running task, as the provider does after its timeout.
-        assert terraform.call("PUT", terraform.cluster_path(cluster, f"/upgrade/{task['id']}/retry")).status_code == 200
-        assert terraform.task(cluster, task["id"])["executeTimes"] == "2"
+        assert (
+            terraform.call("PUT", terraform.get_cluster_path(cluster, f"/upgrade/{task['id']}/retry")).status_code
+            == 200
+        )
+        assert terraform.fetch_task(cluster, task["id"])["executeTimes"] == "2"
         for _ in range(2):
-            answer = terraform.abort(cluster, task["id"])
-            assert (answer.status_code, answer.content) == (200, b"")
-        assert terraform.task(cluster, task["id"])["status"] == "RUNNING"
-    assert terraform.wait(cluster, task["id"]) == "PARTIAL_FAILED"
+            response = terraform.abort_task(cluster, task["id"])
+            assert (response.status_code, response.content) == (200, b"")
+        assert terraform.fetch_task(cluster, task["id"])["status"] == "RUNNING"
+    assert terraform.wait_for_task(cluster, task["id"]) == "PARTIAL_FAILED"
 
-    other = server.add()
-    path = terraform.cluster_path(other, f"/instance/{other.nodes[2].id}/replace?agency=css_agency&migrateData=true")
+    other = server.add_cluster()
+    path = terraform.get_cluster_path(
+        other, f"/instance/{other.nodes[2].id}/replace?agency=css_agency&migrateData=true"
+    )
     assert terraform.call("PUT", path).status_code == 200
-    terraform.wait_idle(other)
-    (task,) = server.tasks(other)
+    terraform.wait_until_idle(other)
+    (task,) = server.list_tasks(other)
     assert (task.kind, task.status, task.total) == (TaskKind.REPLACING, TaskStatus.SUCCESS, (other.nodes[2].name,))
     path = f"/v2.0/{server.mine.project_id}/clusters/{other.id}/restart"
     assert terraform.call("POST", path, {"type": "role", "value": "all"}).status_code == 200
-    server.end(other)
-    assert server.tasks(other)[0].kind is TaskKind.REBOOTING
+    server.abort_and_wait(other)
+    assert server.list_tasks(other)[0].kind is TaskKind.REBOOTING
 
 
-def test_terraform_imports_a_cluster_and_sets_its_backup_strategy(server: RunningServer, terraform: Terraform) -> None:
+def test_terraform_imports_cluster_and_sets_backup_strategy(server: RunningServer, terraform: TerraformClient) -> None:
     """Send the calls that `huaweicloud_css_cluster` makes to import, refresh and change `backup_strategy`."""
-    cluster = server.add()
-    assert terraform.refresh(cluster)["enable"] == "false"
+    cluster = server.add_cluster()
+    assert terraform.refresh_cluster(cluster)["enable"] == "false"
     base = f"GET /clusters/{cluster.id}"
     rest = ("/vpcepservice/connections 400", "/index_snapshot/policy 200")
     assert terraform.calls == [f"{base} 200", *(base + one for one in rest)]
-    path = terraform.cluster_path(cluster, "/index_snapshot")
+    path = terraform.get_cluster_path(cluster, "/index_snapshot")
     setting = {"bucket": "backups", "basePath": "css/books", "agency": "css_agency"}
     wanted = {"prefix": "nightly", "period": "02:00 GMT+08:00", "keepday": 14, "enable": "true"}
     for rest, body in (("/setting", setting), ("/auto_setting", None), ("/policy", wanted)):
-        answer = terraform.call("POST", path + rest, body)
-        assert (answer.status_code, answer.content) == (200, b"")
-    assert (setting | wanted).items() <= terraform.refresh(cluster).items()
+        response = terraform.call("POST", path + rest, body)
+        assert (response.status_code, response.content) == (200, b"")
+    assert (setting | wanted).items() <= terraform.refresh_cluster(cluster).items()
     off = {"prefix": "snapshot", "period": "00:00 GMT+08:00", "keepday": 7, "enable": "false"}
     assert terraform.call("POST", path + "/policy", off).status_code == 200
-    assert terraform.refresh(cluster)["enable"] == "false"
+    assert terraform.refresh_cluster(cluster)["enable"] == "false"

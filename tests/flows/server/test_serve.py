@@ -20,16 +20,16 @@ import pytest
 
 from shardlift import __version__
 from tests.support import needs
-from tests.support.api.server_process import read_to, serving, started
+from tests.support.api.server_process import read_log_until, run_server_process, spawn_server
 
 
-def test_a_service_serves_one_home_logs_json_without_secrets_and_exports_the_audit_log(
+def test_serve_locks_state_dir_hides_secrets_and_exports_audit_log(
     fast_home: Path, shardlift: Callable[..., tuple[int, Any, str]]
 ) -> None:
     file = fast_home / "audit.log"
     settings = {"host": "0.0.0.0", "smtp_url": "smtp://ann:hush@localhost", "audit_file": file}
-    with started(fast_home, **settings) as first:
-        lines = read_to(first, "serving")
+    with spawn_server(fast_home, **settings) as first:
+        lines = read_log_until(first, "serving")
         served = json.loads((fast_home / "serve.json").read_text())
         url = json.loads(lines[-1])["url"]
         profile = tomllib.loads((fast_home / "credentials.toml").read_text())["default"]
@@ -39,8 +39,8 @@ def test_a_service_serves_one_home_logs_json_without_secrets_and_exports_the_aud
         assert (code, f"process {first.pid}" in err, served["url"] in err) == (5, True, True), err
 
         headers = {"X-Auth-Token": served["owner_token"]}
-        made = httpx.post(f"{url}/api/v1/projects", json={"name": "one"}, headers=headers, timeout=60)
-        assert made.status_code == 201
+        response = httpx.post(f"{url}/api/v1/projects", json={"name": "one"}, headers=headers, timeout=60)
+        assert response.status_code == 201
         end = time.monotonic() + 60
         while not file.exists() or "project.create" not in file.read_text():
             assert time.monotonic() < end, "the record is not in the file"
@@ -50,7 +50,9 @@ def test_a_service_serves_one_home_logs_json_without_secrets_and_exports_the_aud
     assert first.returncode == 0
     assert not (fast_home / "serve.json").exists()
     written = [json.loads(line) for line in file.read_text().splitlines()]
-    assert ("project.create", "one", "accepted") in {(one["action"], one["subject"], one["outcome"]) for one in written}
+    assert ("project.create", "one", "accepted") in {
+        (entry["action"], entry["subject"], entry["outcome"]) for entry in written
+    }
     records = [json.loads(line) for line in lines]
     assert all({"timestamp", "level", "event"} <= set(record) for record in records)
     assert {"no_tls", "serving", "sign_in_refused"} <= {record["event"] for record in records}
@@ -58,16 +60,16 @@ def test_a_service_serves_one_home_logs_json_without_secrets_and_exports_the_aud
     assert not [line for line in lines for secret in ("hush", profile["sk"], profile["token"]) if secret in line]
 
 
-def test_a_home_is_free_after_its_server_was_killed_and_a_person_reads_words(fast_home: Path) -> None:
-    with serving(fast_home) as (first, served):
+def test_serve_restarts_after_kill_and_prints_plain_text_on_terminal(fast_home: Path) -> None:
+    with run_server_process(fast_home) as (first, served):
         credentials = fast_home / "credentials.toml"
-        kept = tomllib.loads(credentials.read_text())["default"]
+        before = tomllib.loads(credentials.read_text())["default"]
         assert stat.S_IMODE(credentials.stat().st_mode) == 0o600
-        assert kept["url"] == served["url"]
+        assert before["url"] == served["url"]
         first.kill()
         first.wait(10)
     main, terminal = pty.openpty()
-    with os.fdopen(main) as screen, started(fast_home, stderr=terminal, host="127.0.0.2"):
+    with os.fdopen(main) as screen, spawn_server(fast_home, stderr=terminal, host="127.0.0.2"):
         os.close(terminal)
         lines = [screen.readline()]
         while "Ctrl-C to stop" not in lines[-1]:
@@ -75,12 +77,12 @@ def test_a_home_is_free_after_its_server_was_killed_and_a_person_reads_words(fas
         assert not [line for line in lines if line.startswith("{") or "SHARDLIFT_TLS_CERT_FILE" in line]
         now = tomllib.loads(credentials.read_text())["default"]
         assert now["url"] == json.loads((fast_home / "serve.json").read_text())["url"], "the profile follows the server"
-        assert {key: now[key] for key in ("ak", "sk", "token")} == {key: kept[key] for key in ("ak", "sk", "token")}
+        assert {key: now[key] for key in ("ak", "sk", "token")} == {key: before[key] for key in ("ak", "sk", "token")}
         path = f"{now['url']}/v1.0/{now['project_id']}/clusters"
         assert httpx.get(path, headers={"X-Auth-Token": now["token"]}, timeout=60).json()["totalSize"] == 0
 
 
-def test_serve_refuses_a_used_port_and_an_unusable_receiver_before_it_says_that_it_serves(
+def test_serve_fails_early_on_busy_port_or_invalid_notification_url(
     shardlift: Callable[..., tuple[int, Any, str]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with socket.create_server(("127.0.0.1", 0)) as other:
@@ -95,11 +97,11 @@ def test_serve_refuses_a_used_port_and_an_unusable_receiver_before_it_says_that_
 
 
 @pytest.mark.parametrize("host", ["::1", "::"])
-def test_a_server_listens_on_an_ipv6_address(
+def test_server_listens_on_ipv6_address(
     host: str, fast_home: Path, shardlift: Callable[..., tuple[int, Any, str]]
 ) -> None:
-    needs.ipv6()
-    with serving(fast_home, host=host) as (_, served):
+    needs.require_ipv6()
+    with run_server_process(fast_home, host=host) as (_, served):
         profile = tomllib.loads((fast_home / "credentials.toml").read_text())["default"]
         assert httpx.URL(profile["url"]).host == host
         assert httpx.URL(served["address"]).host == "::1"

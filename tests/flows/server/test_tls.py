@@ -15,58 +15,58 @@ from cryptography import x509
 from shardlift.config.settings import Settings
 from shardlift.errors import UsageError
 from shardlift.server import serve
-from shardlift.system.tls import check_files, client_context
-from tests.support.api.server_process import serving
-from tests.support.fake_hosts.certificates import NOW, Authority
+from shardlift.system.tls import create_client_tls_context, validate_tls_files
+from tests.support.api.server_process import run_server_process
+from tests.support.fake_hosts.certificates import NOW, CertificateAuthority
 
 
 @pytest.fixture
-def authority(tmp_path: Path) -> Authority:
-    return Authority(tmp_path)
+def authority(tmp_path: Path) -> CertificateAuthority:
+    return CertificateAuthority(tmp_path)
 
 
-def serial(context: ssl.SSLContext, url: str) -> int:
+def fetch_certificate_serial(context: ssl.SSLContext, url: str) -> int:
     """Return the serial number of the server's current certificate."""
-    with httpx.Client(verify=context) as client, client.stream("GET", f"{url}/docs") as answer:
-        assert answer.status_code == 200
-        shown = answer.extensions["network_stream"].get_extra_info("ssl_object").getpeercert(True)
-        return x509.load_der_x509_certificate(shown).serial_number
+    with httpx.Client(verify=context) as client, client.stream("GET", f"{url}/docs") as response:
+        assert response.status_code == 200
+        der = response.extensions["network_stream"].get_extra_info("ssl_object").getpeercert(True)
+        return x509.load_der_x509_certificate(der).serial_number
 
 
-def test_a_server_speaks_tls_and_takes_renewed_files(
-    fast_home: Path, authority: Authority, monkeypatch: pytest.MonkeyPatch
+def test_server_serves_tls_and_reloads_certificate_on_sighup(
+    fast_home: Path, authority: CertificateAuthority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    files = authority.issue()
+    files = authority.issue_certificate()
     monkeypatch.setenv("SHARDLIFT_TLS_CERT_FILE", str(files.cert))
     monkeypatch.setenv("SHARDLIFT_TLS_KEY_FILE", str(files.key))
-    ours = client_context(Settings(home=fast_home, tls_ca_file=str(authority.file)))
-    with serving(fast_home) as (process, answer):
-        url = answer["url"]
+    context = create_client_tls_context(Settings(home=fast_home, tls_ca_file=str(authority.file)))
+    with run_server_process(fast_home) as (process, info):
+        url = info["url"]
         assert url.startswith("https://127.0.0.1:")
         profile = tomllib.loads((fast_home / "credentials.toml").read_text())["default"]
         assert profile["url"] == url
         listed = httpx.get(
-            f"{url}/v1.0/{profile['project_id']}/clusters", headers={"X-Auth-Token": profile["token"]}, verify=ours
+            f"{url}/v1.0/{profile['project_id']}/clusters", headers={"X-Auth-Token": profile["token"]}, verify=context
         )
         assert listed.json() == {"totalSize": 0, "clusters": []}
         with pytest.raises(httpx.ConnectError, match="CERTIFICATE_VERIFY_FAILED"):
-            httpx.get(f"{url}/docs", verify=client_context(Settings(home=fast_home)))
+            httpx.get(f"{url}/docs", verify=create_client_tls_context(Settings(home=fast_home)))
         with pytest.raises(httpx.TransportError):
             httpx.get(url.replace("https", "http"))
-        before = serial(ours, url)
+        before = fetch_certificate_serial(context, url)
         assert process.stderr is not None
 
-        def renew() -> str:
+        def reload_certificate() -> str:
             process.send_signal(signal.SIGHUP)
             return next(line for line in process.stderr if "certificate_" in line)  # type: ignore[union-attr]
 
-        authority.issue()
-        assert "certificate_renewed" in renew()
-        renewed = serial(ours, url)
+        authority.issue_certificate()
+        assert "certificate_renewed" in reload_certificate()
+        renewed = fetch_certificate_serial(context, url)
         assert renewed != before
         files.key.write_text("no key")
-        assert "certificate_not_renewed" in renew()
-        assert serial(ours, url) == renewed
+        assert "certificate_not_renewed" in reload_certificate()
+        assert fetch_certificate_serial(context, url) == renewed
 
 
 @pytest.mark.parametrize(
@@ -84,10 +84,10 @@ def test_a_server_speaks_tls_and_takes_renewed_files(
         ("key of another", "SHARDLIFT_TLS_KEY_FILE", "does not match the certificate"),
     ],
 )
-def test_the_server_does_not_start_with_wrong_files(
-    fast_home: Path, authority: Authority, how: str, field: str, words: str
+def test_server_does_not_start_with_invalid_tls_files(
+    fast_home: Path, authority: CertificateAuthority, how: str, field: str, words: str
 ) -> None:
-    files = authority.issue(password=b"secret" if how == "key encrypted" else b"")
+    files = authority.issue_certificate(password=b"secret" if how == "key encrypted" else b"")
     cert, key = str(files.cert), str(files.key)
     match how:
         case "no key given":
@@ -107,7 +107,7 @@ def test_the_server_does_not_start_with_wrong_files(
         case "key is none":
             files.key.write_text("no key")
         case "key of another":
-            key = str(authority.issue("other").key)
+            key = str(authority.issue_certificate("other").key)
     with pytest.raises(UsageError, match=words) as error:
         serve.run(Settings(home=fast_home, port=0, tls_cert_file=cert, tls_key_file=key))
     assert error.value.field == field
@@ -115,21 +115,29 @@ def test_the_server_does_not_start_with_wrong_files(
     assert not (fast_home / "shardlift.db").exists(), "the error comes before anything else"
 
 
-def test_a_certificate_that_may_not_work_is_a_warning(authority: Authority) -> None:
-    assert check_files(authority.issue(), "127.0.0.1", NOW) == ()
-    assert check_files(authority.issue(), "0.0.0.0", NOW) == ()
-    assert check_files(authority.issue(), "css.example.org", NOW) == ()
+def test_certificate_problems_produce_warnings(authority: CertificateAuthority) -> None:
+    assert validate_tls_files(authority.issue_certificate(), "127.0.0.1", NOW) == ()
+    assert validate_tls_files(authority.issue_certificate(), "0.0.0.0", NOW) == ()
+    assert validate_tls_files(authority.issue_certificate(), "css.example.org", NOW) == ()
     for host in ("127.0.0.2", "example.com", "a.css.example.org"):
-        assert "is not valid for" in check_files(authority.issue(), host, NOW)[0]
-    assert "expired at" in check_files(authority.issue(until=NOW - timedelta(days=1)), "127.0.0.1", NOW)[0]
-    assert "expires at" in check_files(authority.issue(until=NOW + timedelta(days=5)), "127.0.0.1", NOW)[0]
-    assert "not valid before" in check_files(authority.issue(), "127.0.0.1", NOW - timedelta(days=2))[0]
-    files = authority.issue()
+        assert "is not valid for" in validate_tls_files(authority.issue_certificate(), host, NOW)[0]
+    assert (
+        "expired at"
+        in validate_tls_files(authority.issue_certificate(until=NOW - timedelta(days=1)), "127.0.0.1", NOW)[0]
+    )
+    assert (
+        "expires at"
+        in validate_tls_files(authority.issue_certificate(until=NOW + timedelta(days=5)), "127.0.0.1", NOW)[0]
+    )
+    assert (
+        "not valid before" in validate_tls_files(authority.issue_certificate(), "127.0.0.1", NOW - timedelta(days=2))[0]
+    )
+    files = authority.issue_certificate()
     files.key.chmod(0o644)
-    assert "the private key is world-readable" in check_files(files, "127.0.0.1", NOW)[0]
+    assert "the private key is world-readable" in validate_tls_files(files, "127.0.0.1", NOW)[0]
 
 
-def test_an_authority_that_cannot_be_read_is_named(fast_home: Path) -> None:
+def test_unreadable_ca_file_is_reported(fast_home: Path) -> None:
     with pytest.raises(UsageError) as error:
-        client_context(Settings(home=fast_home, tls_ca_file=str(fast_home / "none.pem")))
+        create_client_tls_context(Settings(home=fast_home, tls_ca_file=str(fast_home / "none.pem")))
     assert error.value.field == "SHARDLIFT_TLS_CA_FILE"

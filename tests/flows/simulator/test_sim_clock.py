@@ -9,17 +9,17 @@ import pytest
 
 from shardlift.config.settings import Settings
 from shardlift.model import InstanceType, Simulation, TaskStatus
-from shardlift.model.requests import CreateCluster, NodeGroup, UpgradeRequest
+from shardlift.model.requests import CreateClusterRequest, NodeGroup, UpgradeRequest
 from shardlift.server.backends import open_backend
-from shardlift.service.opening import open_service
+from shardlift.service.startup import open_service
 from shardlift.simulator.clock import ClusterClock
 from shardlift.work.runner import Runner
-from trials.time import run_virtual
+from trials.virtual_time import run_in_virtual_time
 
 _STALL_S = 60.0
 
 
-class Stalls:
+class StallingClock:
     """A fake system clock that jumps by `each_s` seconds on every call, as if the process were starved of CPU."""
 
     def __init__(self, each_s: float = 0.0) -> None:
@@ -32,14 +32,14 @@ class Stalls:
 
 
 @pytest.fixture
-def stalls(monkeypatch) -> Stalls:
+def stalls(monkeypatch) -> StallingClock:
     """Install a fake system clock that initially does not stall."""
-    clocks = Stalls()
+    clocks = StallingClock()
     monkeypatch.setattr("shardlift.simulator.clock.time", clocks)
     return clocks
 
 
-async def test_no_limit_expires_while_the_process_gets_no_cpu(fast_home, stalls):
+async def test_timeouts_do_not_expire_during_cpu_starvation(fast_home, stalls):
     """Each clock read loses a minute, far longer than the timeouts of a cluster that runs at 600 times real speed."""
     stalls.each_s = _STALL_S
     settings = Settings(home=fast_home)
@@ -47,52 +47,52 @@ async def test_no_limit_expires_while_the_process_gets_no_cpu(fast_home, stalls)
     async with open_service(settings, backend=backend, alone=True) as service:
         project = await service.create_project("p")
         groups = (NodeGroup(InstanceType.ESS, 3),)
-        asked = CreateCluster(
+        request = CreateClusterRequest(
             project.project_id, "books", "opensearch:2.19.4", groups, driver="sim", simulation=Simulation(speed=600)
         )
-        cluster = await service.create_cluster(asked)
+        cluster = await service.create_cluster(request)
         task = await service.upgrade(UpgradeRequest(cluster.id, "opensearch:3.4.0"))
         runner = Runner(service.store, service.leases, backend=backend, settings=settings, clock=service.clock)
-        await runner.finish()
-        task = await service.task(task.id)
+        await runner.finish_pending_work()
+        task = await service.load_task(task.id)
         assert task.status is TaskStatus.SUCCESS, task.fail_message
 
 
-def test_during_work_only_sleeping_moves_the_time(stalls):
-    async def worked() -> None:
+def test_clock_advances_only_by_sleeping_while_work_is_active(stalls):
+    async def run_scenario() -> None:
         clock = ClusterClock(speed=1000)
-        clock.begin()
-        begun_s = clock.elapsed_s()
+        clock.start_work()
+        start_s = clock.elapsed_s()
         stalls.lost_s += _STALL_S
-        assert clock.elapsed_s() == begun_s
+        assert clock.elapsed_s() == start_s
         await clock.sleep(5)
-        assert clock.elapsed_s() == pytest.approx(begun_s + 5)
-        clock.end()
+        assert clock.elapsed_s() == pytest.approx(start_s + 5)
+        clock.finish_work()
         stalls.lost_s += _STALL_S
-        assert clock.elapsed_s() >= begun_s + 5 + _STALL_S * 1000
+        assert clock.elapsed_s() >= start_s + 5 + _STALL_S * 1000
 
-    run_virtual(worked())
+    run_in_virtual_time(run_scenario())
 
 
-def test_sleeps_end_in_order():
+def test_sleepers_wake_in_deadline_order():
     """Sleepers wake in simulated time order, even if the event loop misses all of their deadlines."""
     woken: list[tuple[str, float]] = []
 
-    async def sleeper(clock: ClusterClock, name: str, seconds: float, times: int) -> None:
+    async def sleep_repeatedly(clock: ClusterClock, name: str, seconds: float, times: int) -> None:
         for _ in range(times):
             await clock.sleep(seconds)
             woken.append((name, clock.elapsed_s()))
 
-    async def together() -> None:
+    async def run_sleepers() -> None:
         clock = ClusterClock(speed=1000)
-        clock.begin()
-        begun_s = clock.elapsed_s()
-        slow = asyncio.create_task(sleeper(clock, "slow", 10, 1))
-        quick = asyncio.create_task(sleeper(clock, "quick", 3, 4))
+        clock.start_work()
+        start_s = clock.elapsed_s()
+        slow = asyncio.create_task(sleep_repeatedly(clock, "slow", 10, 1))
+        quick = asyncio.create_task(sleep_repeatedly(clock, "quick", 3, 4))
         await asyncio.sleep(0)
         time.sleep(0.02)  # noqa: ASYNC251  (blocks the loop on purpose)
         await asyncio.gather(slow, quick)
         assert [name for name, _ in woken] == ["quick", "quick", "quick", "slow", "quick"]
-        assert [at_s - begun_s for _, at_s in woken] == pytest.approx([3, 6, 9, 10, 12])
+        assert [at_s - start_s for _, at_s in woken] == pytest.approx([3, 6, 9, 10, 12])
 
-    asyncio.run(together())
+    asyncio.run(run_sleepers())

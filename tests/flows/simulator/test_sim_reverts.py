@@ -17,7 +17,7 @@ __all__ = ["template"]
     [(3_000_003, "SUCCESS after a revert"), (3_000_005, "SUCCESS")],
     ids=["the old version starts", "the old version refuses the data"],
 )
-def test_a_failed_node_is_reverted_and_a_retry_upgrades_it(template: Path, seed: int, outcome: str) -> None:
+def test_failed_node_is_reverted_and_upgraded_on_retry(template: Path, seed: int, outcome: str) -> None:
     verdict = run_trial(seed, template.parent, template)
     assert (verdict.outcome, verdict.violations) == (outcome, ())
     assert "did host.revert" in "\n".join(verdict.transcript)

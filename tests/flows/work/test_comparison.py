@@ -13,58 +13,67 @@ from pathlib import Path
 
 import pytest
 
-from shardlift.background.loops import Loops, running
-from shardlift.cli.commands.comparisons import comparison_sheet
+from shardlift.background.loops import Loops, run_loops
+from shardlift.cli.commands.comparisons import render_comparison
 from shardlift.cli.options.query_file import read_query_file
 from shardlift.config.settings import Settings
 from shardlift.errors import BusyError, RefusedError, UsageError
 from shardlift.hosts.protocol import Sandbox
-from shardlift.model.comparison import Change, Copied, Described, Difference, Example, Origin, Outcome, Room
+from shardlift.model.comparison import (
+    Change,
+    CopiedIndex,
+    Difference,
+    Example,
+    IndexMetadata,
+    Origin,
+    Outcome,
+    SandboxCapacity,
+)
 from shardlift.model.job import JobKind, JobStatus
 from shardlift.server.backends import open_backend
 from shardlift.service.tasks.comparisons import CompareRequest
-from shardlift.store.copying import rows_now
+from shardlift.store.copying import dump_rows
 from shardlift.store.jobs import JobJournal, JobStore
 from shardlift.store.leases import Leases
 from shardlift.system.clock import SystemClock
 from tests.support.api.api_client import open_api
-from tests.support.api.api_world import NEW, OLD, World, make_world
-from tests.support.api.page_client import entered, page_link
+from tests.support.api.api_project import NEW, OLD, ApiProject, make_api_project
+from tests.support.api.web_ui_client import create_sign_in_link, sign_in_with_link
 
 SECRET = "zebrafinch"
 REQUEST = CompareRequest(NEW, queries=f'GET _search\n{{"query": {{"term": {{"tag": "{SECRET}"}}}}}}\nDELETE {SECRET}')
 GIB = 1 << 30
 
 
-class Samples:
-    async def described(self, names):
+class EmptySamples:
+    async def iter_index_metadata(self, names):
         for name in names:
-            yield Described(name, {}, {})
+            yield IndexMetadata(name, {}, {})
 
-    async def documents(self, index):
+    async def scroll_documents(self, index):
         yield []
 
-    async def searches(self):
+    async def fetch_running_searches(self):
         return []
 
 
 @dataclass
-class Slow(Sandbox):
+class HangingSandbox(Sandbox):
     """A fake sandbox, shared by all hosts, that never finishes starting.
 
     `removed` records the `tidy` argument of each removal.
     """
 
-    world: World
-    has: Room = field(default_factory=lambda: Room("", OLD, 8 * GIB, 50 * GIB, 100 * GIB))
+    world: ApiProject
+    has: SandboxCapacity = field(default_factory=lambda: SandboxCapacity("", OLD, 8 * GIB, 50 * GIB, 100 * GIB))
     failure: Exception | None = None
     starts: asyncio.Event = field(default_factory=asyncio.Event)
     removed: list[bool] = field(default_factory=list)
 
-    async def room(self):
+    async def fetch_capacity(self):
         return self.has
 
-    async def bring(self, image):
+    async def stage_release(self, image):
         pass
 
     async def start(self, release, **how):
@@ -73,104 +82,110 @@ class Slow(Sandbox):
             raise self.failure
         await asyncio.Event().wait()
 
-    async def ask(self, requests, *, each_s):
+    async def send_requests(self, requests, *, each_s):
         raise NotImplementedError
 
     async def remove(self, *, tidy):
         self.removed.append(tidy)
 
-    def runner(self):
-        return running(self.world.service, self.world.service.runner(rest_s=0.05), Loops.RUNNER)
+    def start_runner(self):
+        return run_loops(self.world.service, self.world.service.create_runner(rest_s=0.05), Loops.RUNNER)
 
-    async def begin(self, request: CompareRequest = REQUEST):
-        return await self.world.service.comparisons.begin(self.world.cluster, request)
+    async def start_comparison(self, request: CompareRequest = REQUEST):
+        return await self.world.service.comparisons.start(self.world.cluster, request)
 
-    async def end_of(self, job):
+    async def wait_for_job(self, job):
         return await self.world.service.operations.show(job.id, 60)
 
 
 @pytest.fixture
-async def slow(fast_home: Path) -> AsyncIterator[Slow]:
+async def slow(fast_home: Path) -> AsyncIterator[HangingSandbox]:
     backend = open_backend(Settings(home=fast_home))
     async with open_api(fast_home, backend, SystemClock()) as api, asyncio.timeout(120):
-        made, hosts, engine = Slow(await make_world(api)), backend.hosts, backend.engine
+        sandbox, hosts, engine = (
+            HangingSandbox(await make_api_project(api)),
+            backend.get_cluster_driver,
+            backend.open_engine,
+        )
 
-        def over_ssh(cluster):
-            usual = hosts(cluster)
-            own = {"inspects": True, "sandbox": lambda *_, key: made}
-            found = object.__new__(type("OverSsh", (type(usual),), own))
-            vars(found).update(vars(usual))
-            return found
+        def make_sandbox_driver(cluster):
+            original = hosts(cluster)
+            overrides = {"inspects": True, "get_sandbox": lambda *_, key: sandbox}
+            driver = object.__new__(type("OverSsh", (type(original),), overrides))
+            vars(driver).update(vars(original))
+            return driver
 
-        def with_samples(cluster):
-            found = engine(cluster)
-            found.samples = Samples()
-            return found
+        def make_sampling_engine(cluster):
+            client = engine(cluster)
+            client.samples = EmptySamples()
+            return client
 
-        backend.hosts, backend.engine = over_ssh, with_samples
-        yield made
+        backend.get_cluster_driver, backend.open_engine = make_sandbox_driver, make_sampling_engine
+        yield sandbox
 
 
-async def test_an_abort_ends_only_once_the_sandbox_is_gone(slow: Slow) -> None:
-    async with slow.runner():
-        job = await slow.begin()
+async def test_abort_waits_for_sandbox_removal(slow: HangingSandbox) -> None:
+    async with slow.start_runner():
+        job = await slow.start_comparison()
         await slow.starts.wait()
-        assert (await slow.begin()).id == job.id, "the same request follows it"
+        assert (await slow.start_comparison()).id == job.id, "the same request follows it"
         with pytest.raises(BusyError, match="another comparison"):
-            await slow.begin(CompareRequest(NEW))
+            await slow.start_comparison(CompareRequest(NEW))
         ended = await slow.world.service.operations.abort(job.id)
     assert (ended.error.message, slow.removed) == ("an operator aborted the operation", [True])
     assert slow.world.service.comparisons.private.of_job == {}
 
 
-async def test_the_status_names_the_host_of_a_sandbox_while_there_is_one(slow: Slow) -> None:
-    async def said() -> list[str]:
-        found = (await slow.world.call("GET", f"/api/v1/clusters/{slow.world.cluster.id}/status")).json()
-        return [one["answer"] for one in found["facts"] if one["label"] == "comparison"]
+async def test_status_shows_sandbox_host_during_comparison(slow: HangingSandbox) -> None:
+    async def fetch_comparison_facts() -> list[str]:
+        status = (await slow.world.call("GET", f"/api/v1/clusters/{slow.world.cluster.id}/status")).json()
+        return [fact["answer"] for fact in status["facts"] if fact["label"] == "comparison"]
 
-    async with slow.runner():
-        job = await slow.begin()
+    async with slow.start_runner():
+        job = await slow.start_comparison()
         await slow.starts.wait()
-        assert await said() == [f"with OpenSearch 3.4.0, in a sandbox on the host of {job.comparison.node}"]
+        assert await fetch_comparison_facts() == [
+            f"with OpenSearch 3.4.0, in a sandbox on the host of {job.comparison.node}"
+        ]
         await slow.world.service.operations.abort(job.id)
-    assert await said() == []
+    assert await fetch_comparison_facts() == []
 
 
-async def test_it_gives_way_to_a_task_that_prepares_its_hosts(slow: Slow) -> None:
-    async with slow.runner():
-        job = await slow.begin()
+async def test_comparison_yields_to_task_preparing_hosts(slow: HangingSandbox) -> None:
+    async with slow.start_runner():
+        job = await slow.start_comparison()
         await slow.starts.wait()
-        await slow.world.upgrade()
-        assert ((await slow.end_of(job)).error.message, slow.removed) == (
+        await slow.world.start_upgrade()
+        assert ((await slow.wait_for_job(job)).error.message, slow.removed) == (
             "the comparison was stopped to allow other work on the cluster",
             [True],
         )
 
 
-async def test_it_gives_way_to_a_stored_task_and_leaves_the_releases_for_it(slow: Slow) -> None:
-    async with slow.runner():
-        job = await slow.begin()
+async def test_comparison_yields_to_stored_task_and_keeps_downloads(slow: HangingSandbox) -> None:
+    async with slow.start_runner():
+        job = await slow.start_comparison()
         await slow.starts.wait()
-        await slow.world.keep()
-        assert ((await slow.end_of(job)).error.exit_code, slow.removed) == (5, [False])
+        await slow.world.store_task()
+        assert ((await slow.wait_for_job(job)).error.exit_code, slow.removed) == (5, [False])
 
 
-async def test_another_process_waits_and_does_not_go_on_without_the_queries(slow: Slow) -> None:
-    service, job = slow.world.service, await slow.begin()
+async def test_comparison_cannot_resume_without_in_memory_queries(slow: HangingSandbox) -> None:
+    service, job = slow.world.service, await slow.start_comparison()
     other = Leases(service.store.database, service.clock, "another", 10)
-    assert [len((await one.work(JobKind)).with_job) for one in (service.leases, other)] == [1, 0]
+    assert [len((await one.find_work(JobKind)).with_job) for one in (service.leases, other)] == [1, 0]
     service.comparisons.private.of_job.clear()
-    async with slow.runner():
-        assert "only held in memory" in (await slow.end_of(job)).error.message
+    async with slow.start_runner():
+        assert "only held in memory" in (await slow.wait_for_job(job)).error.message
     assert (slow.starts.is_set(), slow.removed) == (False, [True])
 
 
-async def test_no_value_reaches_database_or_log_even_through_a_bug(slow: Slow, capsys) -> None:
+async def test_unexpected_error_does_not_leak_values_to_database_or_log(slow: HangingSandbox, capsys) -> None:
     slow.failure = KeyError(SECRET)
-    async with slow.runner():
-        error = (await slow.end_of(await slow.begin())).error
+    async with slow.start_runner():
+        error = (await slow.wait_for_job(await slow.start_comparison())).error
     assert error.message.startswith("unexpected KeyError at run.py:")
-    assert SECRET not in f"{await rows_now(slow.world.service.store.database)}{capsys.readouterr()}"
+    assert SECRET not in f"{await dump_rows(slow.world.service.store.database)}{capsys.readouterr()}"
 
 
 @pytest.mark.parametrize(
@@ -185,40 +200,40 @@ async def test_no_value_reaches_database_or_log_even_through_a_bug(slow: Slow, c
         (CompareRequest(NEW), RefusedError, "has insufficient resources for a sandbox: it has 1.0 GiB of free memory"),
     ],
 )
-async def test_a_request_that_cannot_work_stores_nothing(slow: Slow, request_, kind, words: str) -> None:
+async def test_invalid_comparison_request_is_not_stored(slow: HangingSandbox, request_, kind, words: str) -> None:
     slow.has = replace(slow.has, memory_bytes=GIB)
     with pytest.raises(kind, match=words):
-        await slow.begin(request_)
-    assert await slow.world.service.comparisons.latest(slow.world.cluster) == ()
+        await slow.start_comparison(request_)
+    assert await slow.world.service.comparisons.list_recent(slow.world.cluster) == ()
 
 
-async def with_outcome(slow: Slow):
+async def store_finished_comparison(slow: HangingSandbox):
     """Store and return a finished comparison with one difference and its example.
 
     The difference has the form that release 1f3a1b29 recorded.
     """
-    service, job = slow.world.service, await slow.begin(replace(REQUEST, values=True))
+    service, job = slow.world.service, await slow.start_comparison(replace(REQUEST, values=True))
     difference = Difference(
         Change.TOTAL, "Searches with min_score find other documents", "1,325 hits", "0 hits", "Choose it anew.",
         '_search {"min_score": "?"}', {Origin.FILE: 1}, ("<b>books",), ("title",), (1,),
     )  # fmt: skip
-    outcome = Outcome((Copied("books", 12_000),), (), job.comparison.unread, {Origin.FILE: 1}, (difference,))
-    async with service.leases.held(job.cluster_id) as lease:
+    outcome = Outcome((CopiedIndex("books", 12_000),), (), job.comparison.unread, {Origin.FILE: 1}, (difference,))
+    async with service.leases.hold(job.cluster_id) as lease:
         journal = JobJournal(service.store.database, lease)
-        await journal.job_compared(job.id, replace(job.comparison, outcome=outcome))
+        await journal.record_job_comparison(job.id, replace(job.comparison, outcome=outcome))
         await journal.end_job(job.id, JobStatus.SUCCESS)
-    service.comparisons.private.ended(job.id, (Example(f"GET _search {SECRET}", "a", "b"),))
+    service.comparisons.private.finish_job(job.id, (Example(f"GET _search {SECRET}", "a", "b"),))
     return await JobStore(service.store.database).get(job.id)
 
 
-async def test_only_the_owner_gets_values_and_only_on_request(slow: Slow) -> None:
+async def test_query_values_are_shown_only_to_owner_on_request(slow: HangingSandbox) -> None:
     api, cluster = slow.world.api, slow.world.cluster.id
-    owner = await entered(api, await page_link(api, api.app.state.owner_token))
+    owner = await sign_in_with_link(api, await create_sign_in_link(api, api.app.state.owner_token))
     assert (
         "Not compared"
         in (await owner.get(f"/clusters/{cluster}/upgrade", params={"image": NEW}, follow_redirects=True)).text
     )
-    await with_outcome(slow)
+    await store_finished_comparison(slow)
     address, token = f"/clusters/{cluster}/comparisons/last", {"X-Auth-Token": api.app.state.owner_token}
     for path in (address, f"{address}/report", f"/api/v1{address}", f"/api/v1{address}/report"):
         text = (await owner.get(path, headers=token)).raise_for_status().text
@@ -228,7 +243,7 @@ async def test_only_the_owner_gets_values_and_only_on_request(slow: Slow) -> Non
     assert "<b>books" not in (await owner.get(address)).text
     assert (await slow.world.call("GET", f"/api/v1{address}", {"values": "true"})).status_code == 403
     found = (await slow.world.call("GET", f"/api/v1{address}")).json()
-    lines = [line.plain for line in comparison_sheet(found).lines]
+    lines = [line.plain for line in render_comparison(found).lines]
     assert lines[0].endswith("1 finding affects your application.")
     assert {"    2.19.4   1,325 hits", "Skipped queries  1 in total. line 3 (not a search)"} <= set(lines)
     checked = await slow.world.call("POST", f"/api/v1/clusters/{cluster}/checks", body={"image": NEW})
@@ -237,24 +252,27 @@ async def test_only_the_owner_gets_values_and_only_on_request(slow: Slow) -> Non
 
 
 @pytest.mark.parametrize("word", ["лампа", "\t\r\n"])
-async def test_a_file_at_the_size_limit_reaches_the_server(slow: Slow, tmp_path: Path, word: str) -> None:
+async def test_query_file_at_size_limit_is_accepted(slow: HangingSandbox, tmp_path: Path, word: str) -> None:
     api, url, file = slow.world.api, f"/clusters/{slow.world.cluster.id}", tmp_path / "queries"
     file.write_bytes(f"GET _count\n# {word * ((699 << 10) // len(word.encode()))}".encode())
-    owner, body = await entered(api, await page_link(api, api.app.state.owner_token)), read_query_file(file)
-    assert (await owner.press(f"{url}/compare", image=NEW, **body)).status_code == 303
+    owner, body = (
+        await sign_in_with_link(api, await create_sign_in_link(api, api.app.state.owner_token)),
+        read_query_file(file),
+    )
+    assert (await owner.submit_form(f"{url}/compare", image=NEW, **body)).status_code == 303
     request = {"content": json.dumps({"image": NEW, **body}), "headers": {"X-Auth-Token": api.app.state.owner_token}}
     assert (await owner.post(f"/api/v1{url}/comparisons", **request)).status_code == 202
 
 
-async def test_the_page_begins_shows_and_stops_a_comparison(slow: Slow) -> None:
+async def test_web_ui_starts_shows_and_aborts_comparison(slow: HangingSandbox) -> None:
     api, url = slow.world.api, f"/clusters/{slow.world.cluster.id}"
-    owner = await entered(api, await page_link(api, api.app.state.owner_token))
-    wrong = await owner.press(f"{url}/compare", image=NEW, listen="a while", queries=REQUEST.queries)
-    assert (wrong.status_code, 'id="error-listen"' in wrong.text, SECRET in wrong.text) == (400, True, True)
-    async with slow.runner():
-        address = (await owner.press(f"{url}/compare", image=NEW, queries=REQUEST.queries)).headers["location"]
+    owner = await sign_in_with_link(api, await create_sign_in_link(api, api.app.state.owner_token))
+    invalid = await owner.submit_form(f"{url}/compare", image=NEW, listen="a while", queries=REQUEST.queries)
+    assert (invalid.status_code, 'id="error-listen"' in invalid.text, SECRET in invalid.text) == (400, True, True)
+    async with slow.start_runner():
+        address = (await owner.submit_form(f"{url}/compare", image=NEW, queries=REQUEST.queries)).headers["location"]
         await slow.starts.wait()
         assert "Comparing the query results" in (await owner.get(address)).text
-        await owner.press(f"{address}/abort")
+        await owner.submit_form(f"{address}/abort")
     assert "ended without a result" in (await owner.get(f"{address}/report")).text
     assert address in (await owner.get(f"{url}/compare")).text

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from shardlift.model import HostSeen, Policy, Readiness, Strategy
+from shardlift.model import ObservedHost, Policy, Readiness, Strategy
 from shardlift.model.requests import UpgradeRequest
-from tests.support.clusters.readiness import report_readiness
-from tests.support.clusters.worlds import NEW, Lab
+from tests.support.clusters.readiness import patch_readiness
+from tests.support.clusters.worlds import NEW, SimulationLab
 
 VIRTUAL_TIME = True
 
@@ -22,16 +22,16 @@ VIRTUAL_TIME = True
         ({"cluster.remote_store.enabled": "false", "path.data": "/shared_data"}, None),
     ],
 )
-async def test_no_rollback_is_promised_for_data_outside_the_data_paths(
-    lab: Lab, monkeypatch: pytest.MonkeyPatch, settings: dict[str, str] | None, cause: str | None
+async def test_rollback_is_unavailable_with_data_outside_data_paths(
+    lab: SimulationLab, monkeypatch: pytest.MonkeyPatch, settings: dict[str, str] | None, cause: str | None
 ) -> None:
     name = lab.cluster.nodes[0].name
     ready = Readiness(unknown_settings=frozenset({name}))
     if settings is not None:
-        ready = Readiness(hosts=(HostSeen(name, settings, 21, own_java=False),))
-    report_readiness(lab, monkeypatch, ready)
+        ready = Readiness(hosts=(ObservedHost(name, settings, 21, own_java=False),))
+    patch_readiness(lab, monkeypatch, ready)
     request = UpgradeRequest(lab.cluster.id, NEW.id, strategy=Strategy.IN_PLACE, policy=Policy(downtime=True))
     report = await lab.service.check(request)
     assert bool(report.plan and report.plan.keeps) is (cause is None)
     if cause is not None:
-        assert any(cause in one.evidence for one in report.findings if one.subject == name)
+        assert any(cause in finding.evidence for finding in report.findings if finding.subject == name)

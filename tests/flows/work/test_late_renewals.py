@@ -15,7 +15,7 @@ import pytest
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from shardlift.errors import FencedError
-from shardlift.execution.executor import Event
+from shardlift.execution.executor import StepEvent
 from shardlift.model import Cluster, Image, Node, TaskStatus
 from shardlift.model.requests import UpgradeRequest
 from shardlift.service.service import Service
@@ -24,8 +24,8 @@ from shardlift.simulator.driver import SimDriver
 from shardlift.store.database import Database
 from shardlift.store.leases import LateRenewalError, Lease, Leases
 from shardlift.system.pausing import limit_pause
-from tests.support.clusters.worlds import NEW, OLD, Lab, once
-from trials.time import VirtualLoop
+from tests.support.clusters.worlds import NEW, OLD, SimulationLab, trigger_once
+from trials.virtual_time import VirtualLoop
 
 pytestmark = pytest.mark.databases
 
@@ -34,7 +34,7 @@ LEASE_S = 8
 STALL_S, WORK_S = 20, 30
 
 
-class Stalling:
+class StallingDatabase:
     """A database wrapper for one process whose writes can be stalled, as if the disk were busy."""
 
     def __init__(self, database: Database) -> None:
@@ -55,56 +55,56 @@ class Stalling:
             yield connection
 
 
-class Hosts(SimDriver):
+class StallingDriver(SimDriver):
     """A driver whose first slow operation stalls the database. Only one request at a time may prepare its hosts."""
 
     inspects = True
-    database: Stalling
+    database: StallingDatabase
     calls: list[str]
 
-    async def _work(self, what: str) -> None:
+    async def _simulate_slow_call(self, what: str) -> None:
         if not self.calls:
             self.database.stall()
         self.calls.append(what)
         await asyncio.sleep(WORK_S)
         self.calls.append("done")
 
-    async def prepare(self, image: Image) -> None:
+    async def prepare_image(self, image: Image) -> None:
         del image
-        await self._work("prepare")
+        await self._simulate_slow_call("prepare")
 
-    async def delete(self, node: Node) -> None:
+    async def delete_node(self, node: Node) -> None:
         del node
-        await self._work("delete")
+        await self._simulate_slow_call("delete")
 
-    async def tidy(self, *, key: str, hosts: Collection[str] = ()) -> None:
+    async def clean_up(self, *, key: str, hosts: Collection[str] = ()) -> None:
         del key, hosts
         self.calls.append("tidy")
 
 
-class Busy(SimBackend):
+class StallingBackend(SimBackend):
     """A simulated backend whose driver stalls the database."""
 
-    busy: Hosts
+    busy: StallingDriver
 
-    def hosts(self, cluster: Cluster) -> Hosts:
+    def get_cluster_driver(self, cluster: Cluster) -> StallingDriver:
         del cluster
         return self.busy
 
 
 @dataclass
-class Machine:
+class StalledProcess:
     """A process whose database writes stall. `other` manages the leases of a second, unaffected process."""
 
-    lab: Lab
-    database: Stalling
+    lab: SimulationLab
+    database: StallingDatabase
     other: Leases
     calls: list[str] = field(default_factory=list)
 
-    def held(self) -> AbstractAsyncContextManager[Lease]:
-        return self.lab.service.leases.held(self.lab.cluster.id)
+    def hold_lease(self) -> AbstractAsyncContextManager[Lease]:
+        return self.lab.service.leases.hold(self.lab.cluster.id)
 
-    async def take(self) -> Lease:
+    async def take_over_lease(self) -> Lease:
         """Acquire the lease for the other process as soon as it becomes available."""
         while (lease := await self.other.claim(self.lab.cluster.id)) is None:
             await self.lab.clock.sleep(0.33)
@@ -112,71 +112,73 @@ class Machine:
 
 
 @pytest.fixture
-async def machine(lab: Lab) -> Machine:
-    usual = {"cluster_lease_s": LEASE_S, "cluster_lease_renew_s": 2}
+async def machine(lab: SimulationLab) -> StalledProcess:
+    overrides = {"cluster_lease_s": LEASE_S, "cluster_lease_renew_s": 2}
     plain = lab.service.store.database
-    database: Any = Stalling(plain)
+    database: Any = StallingDatabase(plain)
     service = Service(
-        database, lab.service.backend, lab.service.settings.model_copy(update=usual), lab.clock, "test:busy"
+        database, lab.service.backend, lab.service.settings.model_copy(update=overrides), lab.clock, "test:busy"
     )
-    return Machine(replace(lab, service=service), database, Leases(plain, lab.clock, "other", LEASE_S))
+    return StalledProcess(replace(lab, service=service), database, Leases(plain, lab.clock, "other", LEASE_S))
 
 
 @pytest.fixture
-async def slow(machine: Machine) -> Machine:
+async def slow(machine: StalledProcess) -> StalledProcess:
     """Return the `machine` fixture with slow hosts."""
     lab = machine.lab
-    backend = Busy(lab.world, (OLD, NEW), lab._interceptor)
-    backend.busy = Hosts(lab.world, lab._interceptor)
+    backend = StallingBackend(lab.world, (OLD, NEW), lab._interceptor)
+    backend.busy = StallingDriver(lab.world, lab._interceptor)
     backend.busy.database, backend.busy.calls = machine.database, machine.calls
     service = Service(lab.service.store.database, backend, lab.service.settings, lab.clock, "test:busy")
     return replace(machine, lab=replace(lab, service=service))
 
 
-async def test_an_upgrade_is_accepted(slow: Machine) -> None:
-    task = await asyncio.create_task(slow.lab.submit())
+async def test_upgrade_is_accepted_despite_late_lease_renewal(slow: StalledProcess) -> None:
+    task = await asyncio.create_task(slow.lab.submit_upgrade())
     assert task.status is TaskStatus.RUNNING
     assert slow.calls == ["prepare", "done"]
-    assert (await slow.lab.service.tasks(slow.lab.cluster.id)).total == 1
+    assert (await slow.lab.service.list_tasks(slow.lab.cluster.id)).total == 1
 
 
-async def test_a_deletion_ends(slow: Machine) -> None:
-    await asyncio.create_task(slow.lab.service._maker.delete(slow.lab.cluster))
+async def test_deletion_completes_despite_late_lease_renewal(slow: StalledProcess) -> None:
+    await asyncio.create_task(slow.lab.service._lifecycle.delete(slow.lab.cluster))
     assert slow.calls.count("delete") == len(slow.lab.cluster.nodes)
-    assert (await slow.lab.service.clusters()).total == 0
+    assert (await slow.lab.service.list_clusters()).total == 0
 
 
-async def test_a_request_whose_lease_was_taken_stops_with_a_remedy_and_leaves_the_hosts_alone(slow: Machine) -> None:
-    asking = asyncio.create_task(slow.lab.service.upgrade(UpgradeRequest(slow.lab.cluster.id, NEW.id)))
+async def test_request_fails_without_touching_hosts_after_losing_lease(slow: StalledProcess) -> None:
+    request = asyncio.create_task(slow.lab.service.upgrade(UpgradeRequest(slow.lab.cluster.id, NEW.id)))
     await asyncio.sleep(1)
-    async with slow.other.kept(await slow.take(), 2):
+    async with slow.other.keep_alive(await slow.take_over_lease(), 2):
         with pytest.raises(FencedError, match="another process") as caught:
-            await asking
+            await request
     assert "try again" in (caught.value.remedy or "")
     assert slow.calls == ["prepare"]
-    assert (await slow.lab.service.tasks(slow.lab.cluster.id)).total == 0
+    assert (await slow.lab.service.list_tasks(slow.lab.cluster.id)).total == 0
 
 
-async def test_a_task_repeats_no_sub_step(machine: Machine) -> None:
-    task = await machine.lab.submit()
-    await machine.lab.finish(task, once(Event("begun", task.total[0], 6), machine.database.stall))
-    assert {step.attempts for step in (await machine.lab.task(task)).steps} == {1}
+async def test_late_lease_renewal_does_not_repeat_sub_steps(machine: StalledProcess) -> None:
+    task = await machine.lab.submit_upgrade()
+    await machine.lab.finish_upgrade(task, trigger_once(StepEvent("begun", task.total[0], 6), machine.database.stall))
+    assert {step.attempts for step in (await machine.lab.reload_task(task)).steps} == {1}
 
 
-async def test_a_suspended_task_repeats_no_sub_step(machine: Machine) -> None:
-    task, loop = await machine.lab.submit(), asyncio.get_running_loop()
+async def test_process_suspension_does_not_repeat_sub_steps(machine: StalledProcess) -> None:
+    task, loop = await machine.lab.submit_upgrade(), asyncio.get_running_loop()
     assert isinstance(loop, VirtualLoop)
-    await machine.lab.finish(task, once(Event("begun", task.total[0], 10), lambda: loop.call_soon(loop.suspend, 300)))
-    assert {step.attempts for step in (await machine.lab.task(task)).steps} == {1}
+    await machine.lab.finish_upgrade(
+        task, trigger_once(StepEvent("begun", task.total[0], 10), lambda: loop.call_soon(loop.suspend, 300))
+    )
+    assert {step.attempts for step in (await machine.lab.reload_task(task)).steps} == {1}
 
 
-async def test_a_task_has_no_effect_after_another_process_took_its_lease(machine: Machine) -> None:
+async def test_task_has_no_side_effects_after_losing_lease(machine: StalledProcess) -> None:
     lab, effects, stalled = machine.lab, list[object](), asyncio.Event()
-    task = await lab.submit()
-    async with lab.driven(once(Event("begun", task.total[0], 10), stalled.set)) as driving:
+    task = await lab.submit_upgrade()
+    async with lab.run_tasks_in_background(trigger_once(StepEvent("begun", task.total[0], 10), stalled.set)) as driving:
         await stalled.wait()
         machine.database.stall()
-        async with machine.other.kept(await machine.take(), 2):
+        async with machine.other.keep_alive(await machine.take_over_lease(), 2):
             lab.fault = lambda *effect: effects.append(effect)
             assert (await driving).status is TaskStatus.RUNNING
             await asyncio.sleep(WORK_S)
@@ -184,69 +186,69 @@ async def test_a_task_has_no_effect_after_another_process_took_its_lease(machine
 
 
 @pytest.mark.sqlite
-async def test_any_holder_goes_on_and_its_own_process_does_not_take_the_lease(machine: Machine) -> None:
+async def test_process_does_not_take_over_its_own_overdue_lease(machine: StalledProcess) -> None:
     """In a server, the runner and all requests share one `Leases` instance."""
     leases = machine.lab.service.leases
-    await machine.lab.submit()
-    async with machine.held() as lease:
+    await machine.lab.submit_upgrade()
+    async with machine.hold_lease() as lease:
         machine.database.stall()
         for _ in range(WORK_S):
             await asyncio.sleep(1)
             lease.check()
-            assert await leases.claimable() == ()
+            assert await leases.list_claimable() == ()
 
 
-async def test_work_that_never_checks_has_ended_before_the_next_holder_begins(machine: Machine) -> None:
+async def test_old_lease_holder_stops_before_new_holder_starts(machine: StalledProcess) -> None:
     acts: list[str] = []
 
-    async def act(who: str) -> None:
+    async def record_activity(who: str) -> None:
         for _ in range(WORK_S * 100):
             acts.append(who)
             await asyncio.sleep(0.01)
 
-    async def follow() -> None:
-        async with machine.other.kept(await machine.take(), 2):
-            await act("second")
+    async def run_second_holder() -> None:
+        async with machine.other.keep_alive(await machine.take_over_lease(), 2):
+            await record_activity("second")
 
-    async def lead() -> None:
-        async with machine.held():
+    async def run_first_holder() -> None:
+        async with machine.hold_lease():
             machine.database.stall()
-            await asyncio.gather(act("first"), act("first"))
+            await asyncio.gather(record_activity("first"), record_activity("first"))
 
-    leading = asyncio.create_task(lead())
+    leading = asyncio.create_task(run_first_holder())
     await asyncio.sleep(1)
-    await follow()
+    await run_second_holder()
     with pytest.raises(FencedError):
         await leading
     assert acts == sorted(acts)
 
 
 @pytest.mark.parametrize("limit_s", [0, 5, 60])
-async def test_work_that_may_not_pause_for_so_long_stops(machine: Machine, limit_s: float) -> None:
-    async def work() -> None:
-        async with machine.held():
+async def test_work_fails_if_stall_exceeds_pause_limit(machine: StalledProcess, limit_s: float) -> None:
+    async def run_with_pause_limit() -> None:
+        async with machine.hold_lease():
             machine.database.stall()
             with limit_pause(limit_s):
                 await asyncio.sleep(WORK_S)
 
     stops = machine.lab.service.store.database.shared and limit_s < STALL_S - LEASE_S
     with pytest.raises(LateRenewalError) if stops else nullcontext():
-        await asyncio.create_task(work())
+        await asyncio.create_task(run_with_pause_limit())
 
 
-async def test_a_failed_check_leaves_no_task_running(machine: Machine) -> None:
+async def test_failed_lease_check_cancels_child_tasks(machine: StalledProcess) -> None:
     """The process is suspended between an `await` and the lease check, so the work has no opportunity to pause."""
     loop, left_behind = asyncio.get_running_loop(), list[asyncio.Task[None]]()
     assert isinstance(loop, VirtualLoop)
 
-    async def work() -> None:
-        async with machine.held() as lease:
+    async def suspend_and_check_lease() -> None:
+        async with machine.hold_lease() as lease:
             left_behind.append(asyncio.create_task(asyncio.sleep(1)))
             loop.suspend(LEASE_S)
             lease.check()
 
     shared = machine.lab.service.store.database.shared  # with SQLite, the check reads the lease
     with pytest.raises(LateRenewalError) if shared else nullcontext():
-        await asyncio.create_task(work())
+        await asyncio.create_task(suspend_and_check_lease())
     await asyncio.wait(left_behind)
     assert left_behind[0].cancelled() is shared

@@ -9,11 +9,11 @@ from uuid import uuid4
 
 import pytest
 
-from shardlift.background.loops import Loops, running
+from shardlift.background.loops import Loops, run_loops
 from shardlift.model import Policy, Task, TaskKind, Wait, WaitKind
 from shardlift.store.journal import Journal
 from shardlift.store.leases import Lease, Leases
-from tests.support.clusters.worlds import Lab, make_cluster
+from tests.support.clusters.worlds import SimulationLab, make_cluster
 
 pytestmark = [pytest.mark.databases, pytest.mark.lab(cluster_lease_s=8, cluster_lease_renew_s=2)]
 
@@ -23,14 +23,14 @@ VIRTUAL_TIME = True
 class SlowLeases(Leases):
     """A lease manager that records which clusters the runner tries to lease, and grants only the simulated one."""
 
-    def __init__(self, lab: Lab) -> None:
+    def __init__(self, lab: SimulationLab) -> None:
         super().__init__(lab.service.store.database, lab.clock, "slow", 8)
         self.simulated = lab.cluster.id
-        self.wanted: set[str] = set()
+        self.requested: set[str] = set()
         self.delay_s = 0.0
 
     async def claim_all(self, cluster_ids: Sequence[str]) -> list[Lease]:
-        self.wanted.update(cluster_ids)
+        self.requested.update(cluster_ids)
         return await super().claim_all([one for one in cluster_ids if one == self.simulated])
 
     async def renew(self, *leases: Lease) -> None:
@@ -38,7 +38,9 @@ class SlowLeases(Leases):
         await super().renew(*leases)
 
 
-async def add_task(lab: Lab, model: Task, kind: TaskKind = TaskKind.UPGRADING, *, started: bool = False) -> str:
+async def add_task(
+    lab: SimulationLab, model: Task, kind: TaskKind = TaskKind.UPGRADING, *, started: bool = False
+) -> str:
     """Store an unclaimed task on a new cluster, and return the cluster's ID.
 
     If `started` is set, the task is waiting between two nodes.
@@ -49,24 +51,24 @@ async def add_task(lab: Lab, model: Task, kind: TaskKind = TaskKind.UPGRADING, *
     await lab.service.store.add_cluster(cluster)
     await lab.service.store.add_task(task)
     if started:
-        async with lab.service.leases.held(cluster.id) as lease:
+        async with lab.service.leases.hold(cluster.id) as lease:
             journal = Journal(lab.service.store.database, lease)
-            await journal.begin_step(task.id, task.total[0], 0, lab.clock.now())
-            await journal.rest(task.id, Wait(WaitKind.WINDOW, "its window", until=lab.clock.now()), pause=False)
+            await journal.start_step(task.id, task.total[0], 0, lab.clock.now())
+            await journal.mark_idle(task.id, Wait(WaitKind.WINDOW, "its window", until=lab.clock.now()), pause=False)
     return cluster.id
 
 
-async def test_only_tasks_that_have_not_started_are_postponed(lab: Lab) -> None:
-    task, leases = await lab.submit(policy=Policy(by_hand=True)), SlowLeases(lab)
-    async with running(lab.service, replace(lab.runner(), leases=leases), Loops.RUNNER):
-        await lab.until_blocked(task, "you: on")
+async def test_overload_postpones_only_unstarted_tasks(lab: SimulationLab) -> None:
+    task, leases = await lab.submit_upgrade(policy=Policy(by_hand=True)), SlowLeases(lab)
+    async with run_loops(lab.service, replace(lab.make_runner(), leases=leases), Loops.RUNNER):
+        await lab.wait_until_blocked(task, "you: on")
         leases.delay_s = 6
         await asyncio.sleep(10)
         new = await add_task(lab, task)
         continued = {await add_task(lab, task, started=True), await add_task(lab, task, TaskKind.ROLLING_BACK)}
         await asyncio.sleep(60)
-        assert leases.wanted == {lab.cluster.id, *continued}
+        assert leases.requested == {lab.cluster.id, *continued}
         leases.delay_s = 0
         await asyncio.sleep(90)
-        assert new in leases.wanted
-    assert max(step.attempts for step in (await lab.task(task)).steps) == 1
+        assert new in leases.requested
+    assert max(step.attempts for step in (await lab.reload_task(task)).steps) == 1

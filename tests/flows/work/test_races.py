@@ -15,117 +15,121 @@ import pytest
 from shardlift.errors import DriverError
 from shardlift.model import EngineKind, Strategy, Task, TaskStatus, UpgradePathStatus
 from shardlift.model.requests import PolicyChange, UpgradeRequest
-from shardlift.simulator.build import sim_image
+from shardlift.simulator.builder import make_sim_image
 from shardlift.store.store import Store
 from shardlift.work.admission import Admission
 from shardlift.work.runner import Runner
-from tests.support.clusters.worlds import Lab
+from tests.support.clusters.worlds import SimulationLab
 
-ES_710, OS_1, OS_2 = sim_image("7.10.2", EngineKind.ELASTICSEARCH), sim_image("1.3.20"), sim_image("2.19.4")
+ES_710, OS_1, OS_2 = (
+    make_sim_image("7.10.2", EngineKind.ELASTICSEARCH),
+    make_sim_image("1.3.20"),
+    make_sim_image("2.19.4"),
+)
 MOMENTS = (-1, *range(0, 40, 5))
 
 
-async def turns(count: int) -> None:
+async def yield_to_event_loop(count: int) -> None:
     """Yield control to the event loop `count` times."""
     for _ in range(count):
         await asyncio.sleep(0)
 
 
 @pytest.mark.lab(images=(ES_710, OS_1, OS_2), runs=ES_710)
-async def test_no_hop_goes_on_after_the_abort_of_its_upgrade_path(lab: Lab, tmp_path: Path) -> None:
+async def test_no_hop_continues_after_upgrade_path_is_aborted(lab: SimulationLab, tmp_path: Path) -> None:
     request = UpgradeRequest(lab.cluster.id, OS_2.reference, strategy=Strategy.IN_PLACE)
     await lab.service.upgrades.start(replace(request, via=(OS_1.reference,)))
-    await lab.drive()  # finishes the first hop, so the next one is due
+    await lab.run_tasks()  # finishes the first hop, so the next one is due
     hops = set()
     for moment in MOMENTS:
-        home = tmp_path / str(moment)
-        home.mkdir(mode=0o700)
-        made = lab.service.settings.model_copy(update={"home": home})
+        state_dir = tmp_path / str(moment)
+        state_dir.mkdir(mode=0o700)
+        settings = lab.service.settings.model_copy(update={"home": state_dir})
         with (
             closing(sqlite3.connect(lab.service.settings.database_path)) as now,
-            closing(sqlite3.connect(made.database_path)) as copy,
+            closing(sqlite3.connect(settings.database_path)) as copy,
         ):
             now.backup(copy)
-        async with lab.on_home(home) as same:
-            hops.add(await _abort_at(same, moment))
+        async with lab.use_state_dir(state_dir) as same:
+            hops.add(await _abort_after_iterations(same, moment))
     assert hops == {1, 2}, "some aborts come before the hop, and some after it"
 
 
-async def _abort_at(lab: Lab, moment: int) -> int:
+async def _abort_after_iterations(lab: SimulationLab, moment: int) -> int:
     """Abort the upgrade path `moment` event loop iterations after its next hop is planned.
 
     A negative value aborts immediately. Return the number of hops that have started.
     """
     planned, admission = asyncio.Event(), lab.service.admission
 
-    class Watched(Admission):
-        def _task(self, *words: Any) -> Task:
+    class SignalingAdmission(Admission):
+        def _build_task(self, *words: Any) -> Task:
             planned.set()
-            return super()._task(*words)
+            return super()._build_task(*words)
 
-    lab.service.admission, paths = Watched(**vars(admission)), lab.service.upgrade_paths
+    lab.service.admission, paths = SignalingAdmission(**vars(admission)), lab.service.upgrade_paths
 
     async def abort() -> None:
         if moment >= 0:
             await planned.wait()
-        await turns(moment)
+        await yield_to_event_loop(moment)
         await paths.abort(lab.cluster)
 
-    await asyncio.gather(lab.advance(), abort())
-    assert (await paths.newest(lab.cluster)).status is UpgradePathStatus.ABORTED, moment
-    newest = (await lab.service.tasks(lab.cluster.id)).items[0]
+    await asyncio.gather(lab.advance_jobs(), abort())
+    assert (await paths.load_latest(lab.cluster)).status is UpgradePathStatus.ABORTED, moment
+    newest = (await lab.service.list_tasks(lab.cluster.id)).items[0]
     assert newest.status is not TaskStatus.RUNNING or newest.aborting, moment
-    return (await paths.newest(lab.cluster)).begun
+    return (await paths.load_latest(lab.cluster)).begun
 
 
-async def test_a_task_does_not_wait_for_a_window_that_someone_removes(lab: Lab) -> None:
+async def test_task_does_not_wait_for_concurrently_removed_window(lab: SimulationLab) -> None:
     opens = lab.clock.now() + timedelta(hours=5)
     closed = f"{opens:%a %H:%M}-{opens + timedelta(hours=1):%H:%M}".lower()
-    task = await lab.submit()
+    task = await lab.submit_upgrade()
 
-    async def remove(moment: int) -> None:
+    async def remove_window(moment: int) -> None:
         await asyncio.sleep(moment / 1000)
         await lab.service.set_policy(task.id, PolicyChange(windows=()))
 
     for moment in reversed(range(60)):  # longest delay first, because an early removal lets the task start
         await lab.service.set_policy(task.id, PolicyChange(windows=(closed,)))
-        working = asyncio.create_task(lab.drive())
-        await remove(moment)
+        working = asyncio.create_task(lab.run_tasks())
+        await remove_window(moment)
         await working
-        now = await lab.task(task)
+        now = await lab.reload_task(task)
         if now.status is not TaskStatus.RUNNING:
             break
         assert now.hold_until is None, moment
-    assert (await lab.drive()).status is TaskStatus.SUCCESS
+    assert (await lab.run_tasks()).status is TaskStatus.SUCCESS
 
 
-class RetriedStore(Store):
+class AutoRetryStore(Store):
     """A store that retries each failed task just before the runner reads it again."""
 
-    async def task(self, task_id: str, project_id: str | None = None) -> Task:
-        if (await super().task(task_id, project_id)).status is TaskStatus.FAILED:
+    async def load_task(self, task_id: str, project_id: str | None = None) -> Task:
+        if (await super().load_task(task_id, project_id)).status is TaskStatus.FAILED:
             await self.request_retry(task_id)
-        return await super().task(task_id, project_id)
+        return await super().load_task(task_id, project_id)
 
 
-async def test_a_retry_right_after_the_failure_keeps_the_spare_node(lab: Lab) -> None:
-    task, service = await lab.submit(Strategy.SURGE), lab.service
+async def test_immediate_retry_keeps_spare_node(lab: SimulationLab) -> None:
+    task, service = await lab.submit_upgrade(Strategy.SURGE), lab.service
 
-    def refuse(when: str, what: str, where: str) -> None:
+    def fail_second_stop(when: str, what: str, where: str) -> None:
         if (when, what, where) == ("before", "host.stop", task.plan.nodes[1].name):
             raise DriverError("the host refuses it")
 
-    lab.fault = refuse
+    lab.fault = fail_second_stop
     parts = {"backend": service.backend, "settings": service.settings, "clock": lab.clock}
-    await Runner(RetriedStore(service.store.database), service.leases, **parts).finish()
-    assert (await lab.task(task)).execute_times == 2
+    await Runner(AutoRetryStore(service.store.database), service.leases, **parts).finish_pending_work()
+    assert (await lab.reload_task(task)).execute_times == 2
     assert lab.spares
     lab.fault = lambda *_point: None
-    assert (await lab.drive()).status is TaskStatus.SUCCESS
+    assert (await lab.run_tasks()).status is TaskStatus.SUCCESS
 
 
 @pytest.mark.databases
-async def test_existing_clusters_may_have_the_same_addresses(lab: Lab) -> None:
+async def test_adopted_clusters_can_share_addresses(lab: SimulationLab) -> None:
     """Clusters in separate private networks can use the same IP addresses."""
     for name in ("berlin", "rome"):
         nodes = tuple(
@@ -133,4 +137,4 @@ async def test_existing_clusters_may_have_the_same_addresses(lab: Lab) -> None:
             for node in lab.cluster.nodes
         )
         await lab.service.store.add_cluster(replace(lab.cluster, id=name, name=name, nodes=nodes))
-    assert (await lab.service.clusters()).total == 3
+    assert (await lab.service.list_clusters()).total == 3

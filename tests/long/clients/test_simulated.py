@@ -8,31 +8,31 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from shardlift.config.settings import Settings
-from shardlift.emulator.fault_requests import FaultRequest, Faults
-from shardlift.emulator.server import Ready, Shape, emulating
+from shardlift.emulator.fault_requests import FaultRequest, FaultService
+from shardlift.emulator.server import ConnectionDetails, EmulatorOptions, run_emulator
 from shardlift.model import Health, Simulation
 from shardlift.service.service import Service
 from shardlift.simulator.engine import SimEngine
-from tests.support.clients.scenario import Member, scenario
+from tests.support.clients.scenario import ActualNodeState, open_client_scenario
 
 
-class Simulated:
+class SimulatedClusterSite:
     """A scenario backend that reads the simulator's state on the server's event loop."""
 
     secured, pause_s, lag_s = False, 0.05, 0.0
 
-    def __init__(self, service: Service, ready: Ready) -> None:
-        self.environment, self._service, self._id = ready.environment(), service, ready.cluster_id
+    def __init__(self, service: Service, ready: ConnectionDetails) -> None:
+        self.environment, self._service, self._id = ready.to_environment(), service, ready.cluster_id
         self._world, self._loop = service.backend.simulated.get(self._id).world, asyncio.get_running_loop()
 
-    def _do(self, work):
-        return asyncio.run_coroutine_threadsafe(work, self._loop).result(60)
+    def _run_on_server_loop(self, coroutine):
+        return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(60)
 
-    def members(self) -> dict[str, Member] | None:
-        async def read() -> dict[str, Member] | None:
+    def fetch_members(self) -> dict[str, ActualNodeState] | None:
+        async def read_members() -> dict[str, ActualNodeState] | None:
             self._world.advance()
             nodes = {
-                name: Member(
+                name: ActualNodeState(
                     str(one.version), one.zone, one.address, one.disk_bytes >> 30, one.ephemeral_id, one.node_id
                 )
                 for name, one in self._world.nodes.items()
@@ -40,26 +40,33 @@ class Simulated:
             }
             return nodes if self._world.elected else None
 
-        return self._do(read())
+        return self._run_on_server_loop(read_members())
 
-    def is_calm(self) -> bool:
-        health = self._do(SimEngine(self._world).health())
-        return health.stable and health.status is Health.GREEN
+    def is_stable(self) -> bool:
+        health = self._run_on_server_loop(SimEngine(self._world).fetch_health())
+        return health.is_stable and health.status is Health.GREEN
 
-    def snapshots(self) -> dict[str, tuple[str, frozenset[str]]]:
-        return {one.name: (one.state, frozenset(one.indices)) for one in self._do(SimEngine(self._world).snapshots(""))}
+    def fetch_snapshots(self) -> dict[str, tuple[str, frozenset[str]]]:
+        return {
+            one.name: (one.state, frozenset(one.indices))
+            for one in self._run_on_server_loop(SimEngine(self._world).list_snapshots(""))
+        }
 
-    def offer_zone(self, zone: str) -> None:
+    def prepare_zone(self, zone: str) -> None:
         """Do nothing, because simulated nodes need no spare host."""
 
     @contextmanager
-    def broken(self, node: str, times: int) -> Iterator[None]:
-        self._do(Faults(self._service).add(self._id, FaultRequest(kind="step", node=node, order=5, times=times)))
+    def inject_upgrade_failure(self, node: str, times: int) -> Iterator[None]:
+        self._run_on_server_loop(
+            FaultService(self._service).add(self._id, FaultRequest(kind="step", node=node, order=5, times=times))
+        )
         yield
 
 
-async def test_all_clients_do_all_work_and_read_the_truth(programs: dict[str, list[str]], fast_home: Path) -> None:
-    shape = Shape(zones=("a", "b", "c"), simulation=Simulation(speed=10))
-    async with emulating(Settings(home=fast_home, port=0, zones="d"), shape) as (service, ready):
-        with scenario(Simulated(service, ready), programs) as made:
-            await asyncio.to_thread(made.run)
+async def test_all_clients_complete_scenario_on_simulated_cluster(
+    programs: dict[str, list[str]], fast_home: Path
+) -> None:
+    shape = EmulatorOptions(zones=("a", "b", "c"), simulation=Simulation(speed=10))
+    async with run_emulator(Settings(home=fast_home, port=0, zones="d"), shape) as (service, ready):
+        with open_client_scenario(SimulatedClusterSite(service, ready), programs) as client_scenario:
+            await asyncio.to_thread(client_scenario.run)

@@ -15,12 +15,12 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.support.compose.docker_engine import REGISTRY, SSH_HOST, DockerEngine, running_engine
+from tests.support.compose.docker_engine import REGISTRY, SSH_HOST, DockerEngine, run_docker_engine
 from tests.support.compose.examples import FAKE, FAKE_NEW, FAKE_OLD, start_fake_node, write_fake_node
-from tests.support.compose.fake_upgrades import ROLLBACK, UPGRADE, assert_restored, assert_runs
+from tests.support.compose.fake_upgrades import ROLLBACK, UPGRADE, assert_restored, assert_running_version
 from tests.support.compose.images import HELPER
-from tests.support.compose.other_engines import ContainerdStore, Docker28, Podman, Rootless, RootlessWithoutCgroup
-from tests.support.compose.projects import NAME, OWNER, Project
+from tests.support.compose.other_engines import ContainerdStore, Docker28, Podman, RootlessDocker, RootlessWithoutCgroup
+from tests.support.compose.projects import NAME, OWNER, SampleProject
 from tests.support.compose.wrapped_docker import WrappedDocker
 
 _OLD_IMAGE = f"{FAKE}:{FAKE_OLD}"
@@ -43,11 +43,11 @@ _SIDECARS = f"""\
 
 @pytest.fixture
 def docker(request: pytest.FixtureRequest) -> Iterator[DockerEngine]:
-    with running_engine(request.param) as engine:
+    with run_docker_engine(request.param) as engine:
         yield engine
 
 
-def run_on(*kinds: type[DockerEngine]) -> pytest.MarkDecorator:
+def parametrize_docker(*kinds: type[DockerEngine]) -> pytest.MarkDecorator:
     return pytest.mark.parametrize("docker", kinds, indirect=True)
 
 
@@ -59,22 +59,22 @@ def assert_docker_28(docker: DockerEngine) -> None:
     assert ("name=rootless" in info["SecurityOptions"]) == isinstance(docker, RootlessWithoutCgroup)
 
 
-def upgrade_prune_and_roll_back(project: Project) -> None:
+def upgrade_prune_and_roll_back(project: SampleProject) -> None:
     files, image_id = project.record_files(), project.inspect("search")["Image"]
     printed = project.run("upgrade", NAME, "--to", FAKE_NEW, "--downtime", "--watch")
     assert "rehearsing the start" in printed
     assert not re.search(r"could not verify[^[]*\[target_starts]", printed), "the rehearsal must be conclusive"
-    assert_runs(project, FAKE_NEW)
-    project.call("PUT", "/newer", {"settings": {"number_of_replicas": 0}}).raise_for_status()
+    assert_running_version(project, FAKE_NEW)
+    project.request("PUT", "/newer", {"settings": {"number_of_replicas": 0}}).raise_for_status()
 
-    prune(project, image_id)
+    prune_images(project, image_id)
     project.run("task", "rollback", NAME, "--yes", "--watch")
     assert_restored(project, files)
     assert project.inspect("search")["Image"] == image_id
-    assert project.call("HEAD", "/newer").status_code == httpx.codes.NOT_FOUND
+    assert project.request("HEAD", "/newer").status_code == httpx.codes.NOT_FOUND
 
 
-def prune(project: Project, image_id: str) -> None:
+def prune_images(project: SampleProject, image_id: str) -> None:
     """Delete all unused images, except the helper image, which the test registry does not have."""
     user = project.docker.run("create", HELPER, "true").strip()
     project.docker.run("image", "prune", "--all", "--force")
@@ -82,7 +82,7 @@ def prune(project: Project, image_id: str) -> None:
     assert "No such image" in project.docker.run("image", "inspect", image_id, check=False)
 
 
-def pull_multi_platform_image(project: Project) -> str:
+def pull_multi_platform_image(project: SampleProject) -> str:
     """Replace the old image with one pulled from a two-platform index, as vendors publish them.
 
     Return the digest of its last layer.
@@ -90,9 +90,9 @@ def pull_multi_platform_image(project: Project) -> str:
     write_fake_node(project)
     docker = project.docker
     docker.run("push", _OLD_IMAGE)
-    with docker.network(), httpx.Client(base_url=_MANIFESTS, timeout=60) as client:
+    with docker.join_container_network(), httpx.Client(base_url=_MANIFESTS, timeout=60) as client:
 
-        def publish(tag: str, document: dict[str, Any]) -> dict[str, object]:
+        def publish_manifest(tag: str, document: dict[str, Any]) -> dict[str, object]:
             content, kind = json.dumps(document), document["mediaType"]
             response = client.put(tag, content=content, headers={"Content-Type": kind}).raise_for_status()
             return {"mediaType": kind, "digest": response.headers["Docker-Content-Digest"], "size": len(content)}
@@ -101,14 +101,14 @@ def pull_multi_platform_image(project: Project) -> str:
         entries = []
         for name in ("s390x", docker.run("version", "--format={{.Server.Arch}}").strip()):
             platform = {"os": "linux", "architecture": name}
-            entries.append(publish(name, manifest | {"annotations": platform}) | {"platform": platform})
-        publish(FAKE_OLD, {"schemaVersion": 2, "mediaType": _INDEX_TYPE, "manifests": entries})
+            entries.append(publish_manifest(name, manifest | {"annotations": platform}) | {"platform": platform})
+        publish_manifest(FAKE_OLD, {"schemaVersion": 2, "mediaType": _INDEX_TYPE, "manifests": entries})
     docker.run("rmi", _OLD_IMAGE)
     docker.run("pull", _OLD_IMAGE)
     return str(manifest["layers"][-1]["digest"])
 
 
-def replace_stored_archive(project: Project, content: bytes) -> None:
+def replace_stored_archive(project: SampleProject, content: bytes) -> None:
     """Replace the image archive in the rollback data, and update its recorded checksum."""
     (archive,) = project.docker.home.glob("data/volumes/*/_data/shardlift-rollback/*/image.tar")
     (state,) = project.home.glob("compose/*.json")
@@ -118,16 +118,16 @@ def replace_stored_archive(project: Project, content: bytes) -> None:
     archive.write_bytes(content)
 
 
-@run_on(Docker28)
-def test_docker_28(project: Project) -> None:
+@parametrize_docker(Docker28)
+def test_upgrade_and_rollback_on_docker_28(project: SampleProject) -> None:
     assert_docker_28(project.docker)
     start_fake_node(project)
     project.adopt()
     upgrade_prune_and_roll_back(project)
 
 
-@run_on(ContainerdStore)
-def test_the_containerd_store_needs_no_registry_after_a_prune(project: Project) -> None:
+@parametrize_docker(ContainerdStore)
+def test_containerd_rollback_needs_no_registry_after_prune(project: SampleProject) -> None:
     assert_docker_28(project.docker)
     pull_multi_platform_image(project)
     shutil.rmtree(project.docker.home / "registry")
@@ -136,14 +136,14 @@ def test_the_containerd_store_needs_no_registry_after_a_prune(project: Project) 
     upgrade_prune_and_roll_back(project)
 
 
-@run_on(ContainerdStore)
-def test_an_archive_without_layers(
-    project: Project, docker: ContainerdStore, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+@parametrize_docker(ContainerdStore)
+def test_image_archive_with_missing_layer_is_detected(
+    project: SampleProject, docker: ContainerdStore, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     layer = pull_multi_platform_image(project)
     start_fake_node(project)
     project.adopt()
-    files, starts, image_id = project.record_files(), project.list_starts(), project.inspect("search")["Image"]
+    files, starts, image_id = project.record_files(), project.list_start_times(), project.inspect("search")["Image"]
     complete, incomplete, output = tmp_path / "complete.tar", tmp_path / "incomplete.tar", tmp_path / "output"
     docker.run("save", "--output", complete, _OLD_IMAGE)
     docker.delete_blob(layer)
@@ -156,43 +156,43 @@ def test_an_archive_without_layers(
     with monkeypatch.context() as path:
         wrapper = WrappedDocker(project)
         wrapper.install(path)
-        wrapper.pause_before("helper:keep")
-        process = project.start(*UPGRADE, "--watch", output=output)
+        wrapper.pause_before_call("helper:keep")
+        process = project.start_command(*UPGRADE, "--watch", output=output)
         project.wait_for(lambda: wrapper.has_triggered or process.poll() is not None)
         docker.delete_blob(layer)
         wrapper.repair()
         assert process.wait(600) == 1, output.read_text()
     assert "incomplete archive" in " ".join(output.read_text().split())
-    assert project.list_starts() == starts
+    assert project.list_start_times() == starts
     docker.run("load", "--input", complete)
     project.run("task", "retry", NAME, "--watch")
-    assert_runs(project, FAKE_NEW)
+    assert_running_version(project, FAKE_NEW)
 
     # Earlier releases stored such archives. The rollback then needs the registry.
     replace_stored_archive(project, incomplete.read_bytes())
-    prune(project, image_id)
+    prune_images(project, image_id)
     project.run(*ROLLBACK, "--watch")
     assert_restored(project, files)
 
 
-@run_on(Rootless, RootlessWithoutCgroup)
-def test_rootless_docker(project: Project) -> None:
+@parametrize_docker(RootlessDocker, RootlessWithoutCgroup)
+def test_upgrade_and_rollback_on_rootless_docker(project: SampleProject) -> None:
     """Shardlift logs in as the unprivileged user who runs Docker."""
     docker = project.docker
     assert_docker_28(docker)
     start_fake_node(project, _SIDECARS)
     node = project.inspect("search")
     assert Path(f"/proc/{node['State']['Pid']}/uid_map").read_text().split()[:2] == ["0", str(OWNER)]
-    assert ("path.home" in docker.run("top", node["Id"], check=False)) == isinstance(docker, Rootless)
-    with docker.host_network():
+    assert ("path.home" in docker.run("top", node["Id"], check=False)) == isinstance(docker, RootlessDocker)
+    with docker.join_host_network():
         project.adopt("--ssh", f"ops@{SSH_HOST}")
         project.replace(_SIDECARS, "")
-        project.compose("up", "-d", "--remove-orphans", "--timeout=0")
+        project.run_compose("up", "-d", "--remove-orphans", "--timeout=0")
         upgrade_prune_and_roll_back(project)
 
 
-@run_on(Podman)
-def test_podman_is_refused(project: Project, docker: Podman, monkeypatch: pytest.MonkeyPatch) -> None:
+@parametrize_docker(Podman)
+def test_podman_is_refused(project: SampleProject, docker: Podman, monkeypatch: pytest.MonkeyPatch) -> None:
     assert "Podman Engine" in docker.run("version", "--format={{.Server.Components}}")
     assert docker.run("info", "--format={{.ID}}") != docker.run("info", "--format={{.ID}}"), "the stated reason"
     assert "is Podman, which is not supported" in project.adopt(code=2)

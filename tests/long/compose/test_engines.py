@@ -14,56 +14,61 @@ from shardlift.model import SubStep
 from tests.support.compose import images
 from tests.support.compose.docker_engine import SSH_HOST
 from tests.support.compose.examples import NEW, OLD, THREE, start_elasticsearch, start_opensearch, start_three_nodes
-from tests.support.compose.projects import NAME, Project, has_ended
+from tests.support.compose.projects import NAME, SampleProject, has_ended
 from tests.support.compose.round_trip import upgrade_and_roll_back
-from tests.support.engine.application import Application
-from tests.support.engine.secured import ADMIN, LOGIN
-from tests.support.real_hosts.full_cluster import repeating
-from tests.support.real_hosts.upgrades import approve
+from tests.support.engine.application import SampleApplication
+from tests.support.engine.secured import ADMIN, UPGRADE_ACCOUNT
+from tests.support.real_hosts.full_cluster import repeat_in_background
+from tests.support.real_hosts.upgrades import try_approve_task
 
 _KIBANA = f"""\
   kibana:
-    image: {images.name_repository("kibana")}:VERSION
+    image: {images.format_repository_name("kibana")}:VERSION
     environment:
       ELASTICSEARCH_HOSTS: https://search:9200
       AUTHORIZATION: {httpx.BasicAuth(*ADMIN)._auth_header}
 """
 
 
-def test_opensearch_on_a_bind_mount_over_ssh(project: Project, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_opensearch_upgrade_and_rollback_on_bind_mount_over_ssh(
+    project: SampleProject, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("SHARDLIFT_CLUSTER_PASSWORD", ADMIN[1])  # a comparison reads documents
     start_opensearch(project, "./data")
-    app = Application(project.call)
+    app = SampleApplication(project.request)
     app.install()
-    with project.docker.network():  # the SSH server's network
+    with project.docker.join_container_network():  # the SSH server's network
         project.adopt("--user", ADMIN[0], "--ssh", f"ops@{SSH_HOST}")
         project.run("compare", NAME, "--to", NEW, "--indices", "products*", "--fail-on", "application")
-        assert upgrade_and_roll_back(project, OLD, NEW, app.check, app.check).keys() == {".env", "compose.yaml"}
+        assert upgrade_and_roll_back(project, OLD, NEW, app.check_features, app.check_features).keys() == {
+            ".env",
+            "compose.yaml",
+        }
 
 
 @pytest.mark.parametrize("data", ["data", "./data"], ids=["volume", "bind mount"])
-def test_elasticsearch_with_kibana(project: Project, data: str) -> None:
+def test_elasticsearch_and_kibana_are_upgraded_and_rolled_back(project: SampleProject, data: str) -> None:
     """Only part of the application is tested, because these builds have security but no scripts or pipelines."""
     old, new = "7.17.29", "8.19.21"
     for version in (old, new):
         images.build_minimal_engine(project.docker, f"elasticsearch:{version}")
         images.build_dashboards(project.docker, "kibana", version)
     start_elasticsearch(project, old, data, _KIBANA)
-    app, text = Application(project.call, "elasticsearch"), project.read()
+    app, text = SampleApplication(project.request, "elasticsearch"), project.read()
     app.install_orders()
-    project.adopt("--user", LOGIN[0])
+    project.adopt("--user", UPGRADE_ACCOUNT[0])
 
-    def check(version: str) -> None:
+    def check_application(version: str) -> None:
         app.check_orders()
         assert project.get_tag("kibana") == version
 
-    changed = upgrade_and_roll_back(project, old, new, partial(check, old), partial(check, new))
+    changed = upgrade_and_roll_back(project, old, new, partial(check_application, old), partial(check_application, new))
 
     assert changed == {"compose.yaml": text.replace(old, new)}
 
 
 @pytest.mark.parametrize("data", ["data", "./data"], ids=["volume", "bind mount"])
-def test_the_whole_application_works_after_a_rollback_of_elasticsearch(project: Project, data: str) -> None:
+def test_application_works_after_elasticsearch_rollback(project: SampleProject, data: str) -> None:
     """6.8.23 is the vendor's full distribution. The new build lacks the modules for scripts, pipelines and ILM."""
     old, new = "6.8.23", "7.17.29"
     images.build_engine(project.docker, f"elasticsearch:{old}")
@@ -72,28 +77,28 @@ def test_the_whole_application_works_after_a_rollback_of_elasticsearch(project: 
     if data.startswith("."):  # as the vendor recommends: only group 0 gives the engine access
         os.chown(project.directory / data, 0, 0)
         (project.directory / data).chmod(0o770)
-    app = Application(project.call, "elasticsearch")
+    app = SampleApplication(project.request, "elasticsearch")
     app.install_objects()
-    project.adopt("--user", LOGIN[0])
+    project.adopt("--user", UPGRADE_ACCOUNT[0])
 
-    def check_new() -> None:
+    def check_upgraded_cluster() -> None:
         app.check_orders(rollover=False)
         _, printed = project.try_run("check", NAME, "--to", "8.19.21", "--downtime")
         assert "checking its container" in printed
         assert "since adoption" not in printed, "the new image runs the engine with a different group"
 
-    upgrade_and_roll_back(project, old, new, app.check, check_new)
+    upgrade_and_roll_back(project, old, new, app.check_features, check_upgraded_cluster)
 
 
 @contextmanager
-def writing(project: Project) -> Iterator[None]:
+def write_continuously(project: SampleProject) -> Iterator[None]:
     """Write documents through any available node during the block, then assert that no shard copy lost a write."""
     acknowledged: list[str] = []
 
-    def write() -> None:
+    def write_document() -> None:
         for service in THREE:
             try:
-                with project.client(service) as client:
+                with project.open_client(service) as client:
                     response = client.put(f"/books/_doc/{len(acknowledged)}", json={"text": "probe"}, timeout=90)
             except (httpx.TransportError, AssertionError):  # its container is being replaced
                 continue
@@ -102,43 +107,45 @@ def writing(project: Project) -> Iterator[None]:
                 return
         pytest.fail("no node has accepted the write")
 
-    with repeating(write, 0.2):
+    with repeat_in_background(write_document, 0.2):
         yield
-    project.call("GET", "/_cluster/health?wait_for_status=green&timeout=120s").raise_for_status()
-    project.call("POST", "/books/_refresh").raise_for_status()
+    project.request("GET", "/_cluster/health?wait_for_status=green&timeout=120s").raise_for_status()
+    project.request("POST", "/books/_refresh").raise_for_status()
     assert len(acknowledged) > 50
     for copy in ("_primary", "_replica"):
         query = {"query": {"ids": {"values": acknowledged}}}
-        assert project.call("POST", f"/books/_count?preference={copy}", query).json()["count"] == len(acknowledged)
+        assert project.request("POST", f"/books/_count?preference={copy}", query).json()["count"] == len(acknowledged)
 
 
-def test_three_nodes_lose_no_write_in_a_rejection_and_in_a_rolling_upgrade_with_crashes(project: Project) -> None:
+def test_no_writes_are_lost_in_rejection_or_crashing_rolling_upgrade(project: SampleProject) -> None:
     """Only one node publishes its port. The server is killed with `kill -9` after each sub-step takes effect."""
     start_three_nodes(project, fake=False)
-    project.call("PUT", "/books?wait_for_active_shards=all", {"settings": {"number_of_shards": 3}}).raise_for_status()
+    project.request(
+        "PUT", "/books?wait_for_active_shards=all", {"settings": {"number_of_shards": 3}}
+    ).raise_for_status()
     project.adopt()
     text = project.read()
     assert "no other node publishes its HTTP port" in project.run("check", NAME, "--to", NEW)
 
-    with project.serving(), writing(project):
+    with project.run_server(), write_continuously(project):
         canary = project.upgrade_canary(NEW, "--no-rehearse")
         assert project.list_versions() == [OLD, OLD, NEW]
-        project.assert_up_changes_nothing()
+        project.assert_compose_up_is_noop()
         project.run("task", "reject", NAME, "--watch")
         project.wait_for(project.is_idle)
     assert project.list_versions() == [OLD] * 3
     before, own, after = text.partition(f"  {canary}:\n    <<")
     text = before + own + after.replace("      cluster.initial_cluster_manager_nodes: one,two,three\n", "", 1)
     assert project.read() == text
-    project.assert_up_changes_nothing()
-    project.assert_nothing_left()
+    project.assert_compose_up_is_noop()
+    project.assert_no_leftovers()
 
-    with project.serving([["acted", THREE[step % 3], step] for step in SubStep]), writing(project):
+    with project.run_server([["acted", THREE[step % 3], step] for step in SubStep]), write_continuously(project):
         project.upgrade_canary(NEW)
-        task = project.wait_for_task(lambda one: has_ended(one) or approve(project.home, NAME))
+        task = project.wait_for_task(lambda one: has_ended(one) or try_approve_task(project.home, NAME))
         assert task["status"] == "SUCCESS", task["fail_message"]
         project.wait_for(project.is_idle)
     assert project.list_versions() == [NEW] * 3
     assert (project.read(), project.read(".env")) == (text, f"VERSION={NEW}\n")
-    project.assert_up_changes_nothing()
-    project.assert_nothing_left()
+    project.assert_compose_up_is_noop()
+    project.assert_no_leftovers()

@@ -9,10 +9,10 @@ import pytest
 from shardlift.hosts.compose.docker import Docker
 from shardlift.hosts.compose.last_start import explain_container_exit
 from shardlift.hosts.compose.services import Services
-from shardlift.hosts.local.this_machine import ThisMachine
+from shardlift.hosts.local.local_host import LocalHost
 from shardlift.model.access import ComposeProject
 from tests.support.compose.images import HELPER, build_helper, build_minimal_engine
-from tests.support.compose.projects import Project
+from tests.support.compose.projects import SampleProject
 from tests.support.compose.vendor_projects import EIGHT, ELASTICSEARCH, SEVEN
 
 STALE = "echo 'java.lang.IllegalStateException: of an earlier run'; exit 1"
@@ -27,13 +27,13 @@ CASES = {
 
 
 @pytest.mark.parametrize("case", CASES)
-async def test_the_cause_is_that_of_the_last_exit(project: Project, case: str) -> None:
+async def test_failure_cause_comes_from_most_recent_exit(project: SampleProject, case: str) -> None:
     policy, first, later, status, cause = CASES[case]
     build_helper(project.docker)
     script = f"if test -e /ran; then {later}; else touch /ran; {first}; fi"
     options = ("--detach", "--network=none", f"--restart={policy}", "--env=ADMIN_PASSWORD=hunter2secret")
     started = project.docker.run("run", *options, HELPER, "sh", "-c", script).strip()
-    docker = Docker(ThisMachine(), ComposeProject(str(project.directory)))
+    docker = Docker(LocalHost(), ComposeProject(str(project.directory)))
     try:
         while True:
             (container,) = await docker.list_containers(f"id={started}")
@@ -56,12 +56,14 @@ async def test_the_cause_is_that_of_the_last_exit(project: Project, case: str) -
     ],
     ids=["7", "8", "read-only"],
 )
-async def test_the_cause_is_found_in_a_json_log(project: Project, version: str, option: str, cause: str) -> None:
+async def test_failure_cause_is_extracted_from_json_log(
+    project: SampleProject, version: str, option: str, cause: str
+) -> None:
     build_minimal_engine(project.docker, f"elasticsearch:{version}")
     variables = ("--env=xpack.security.enabled=false", "--env=ES_JAVA_OPTS=-Xms256m -Xmx256m -XX:TieredStopAtLevel=1")
     log = project.docker.run("run", "--name=failing", option, *variables, f"{ELASTICSEARCH}:{version}", check=False)
     assert '"message":' in log, log
-    docker = Docker(ThisMachine(), ComposeProject(str(project.directory)))
+    docker = Docker(LocalHost(), ComposeProject(str(project.directory)))
     (container,) = await docker.list_containers("name=failing")
 
     assert cause in await explain_container_exit(Services(docker, str(project.home), HELPER), container), log

@@ -9,17 +9,17 @@ import httpx
 import pytest
 
 from tests.support.compose.examples import FAKE_NEW, FAKE_OLD, start_fake_node, start_three_nodes
-from tests.support.compose.projects import NAME, Project
+from tests.support.compose.projects import NAME, SampleProject
 from tests.support.compose.wrapped_docker import WrappedDocker
-from tests.support.real_hosts.sweep import Sweep
+from tests.support.real_hosts.sweep import FailureSweep
 
 _UPGRADE = ("upgrade", NAME, "--to", FAKE_NEW, "--downtime", "--no-rehearse", "--watch")
 
 
-class ComposeSweep(Sweep):
+class ComposeSweep(FailureSweep):
     name, target = NAME, FAKE_NEW
 
-    def __init__(self, project: Project, docker: WrappedDocker) -> None:
+    def __init__(self, project: SampleProject, docker: WrappedDocker) -> None:
         self.project = project
         project.adopt()
         self._files = project.record_files()
@@ -27,7 +27,7 @@ class ComposeSweep(Sweep):
             SimpleNamespace(home=project.home, run=project.run, wait_for=project.wait_for_task), docker, ""
         )
 
-    def sweep(self) -> None:
+    def run_sweep(self) -> None:
         """Fail each call in turn. The Docker wrapper selects the calls, so retries and recoveries are covered too."""
         self.prepare()
         self.project.run(*self.words)
@@ -39,15 +39,15 @@ class ComposeSweep(Sweep):
                 failures = self._fail_call([], permanent=permanent)
                 is_complete = is_new_task and not failures
                 if permanent and failures == 1:  # a transient failure would repeat the same run
-                    self.agent.skip_once()
-                print("====", time.strftime("%X"), self.agent.list_places()[-1])
+                    self.agent.skip_transient_fault()
+                print("====", time.strftime("%X"), self.agent.list_injection_points()[-1])
         self.finish()
-        print("==== faults:", len(self.agent.list_places()))
-        assert {"stop", "start"} <= {place.split()[-1] for place in self.agent.list_places()}
+        print("==== faults:", len(self.agent.list_injection_points()))
+        assert {"stop", "start"} <= {place.split()[-1] for place in self.agent.list_injection_points()}
         assert self.hidden_causes == [], "the output must show Docker's error"
 
-    def call(self, method: str, path: str) -> httpx.Response:
-        return self.project.call(method, path)
+    def request(self, method: str, path: str) -> httpx.Response:
+        return self.project.request(method, path)
 
     def list_foreign_files(self) -> object:
         return {name: one for name, one in self.project.record_files().items() if name not in {"compose.yaml", ".env"}}
@@ -56,23 +56,23 @@ class ComposeSweep(Sweep):
         project = self.project
         project.wait_for(lambda: project.is_idle() and not (project.home / "compose").exists())  # cleanup is retried
         assert self.list_versions() == [FAKE_OLD] * self.node_count
-        assert project.call("HEAD", "/books").is_success
-        assert not any(project.call("GET", "/_cluster/settings").json().values())
+        assert project.request("HEAD", "/books").is_success
+        assert not any(project.request("GET", "/_cluster/settings").json().values())
         assert self.list_foreign_files() == self._foreign
         assert project.read(".env") == f"VERSION={FAKE_OLD}\n"
         assert FAKE_NEW not in project.read()
-        project.assert_up_changes_nothing()
-        project.assert_nothing_left()
+        project.assert_compose_up_is_noop()
+        project.assert_no_leftovers()
 
 
-class DowntimeSweep(ComposeSweep):
+class ComposeUpgradeSweep(ComposeSweep):
     words, node_count = _UPGRADE, 1
 
     def prepare(self) -> None:
         """Do nothing, because the cluster needs no preparation."""
 
 
-class RollbackSweep(ComposeSweep):
+class ComposeRollbackSweep(ComposeSweep):
     words, node_count = ("task", "rollback", NAME, "--yes", "--no-rehearse", "--watch"), 1
 
     def prepare(self) -> None:
@@ -81,29 +81,31 @@ class RollbackSweep(ComposeSweep):
         self.project.wait_for(self.project.is_idle)
 
 
-class RejectionSweep(ComposeSweep):
+class ComposeRejectionSweep(ComposeSweep):
     words, node_count = ("task", "reject", NAME, "--watch"), 3
 
     def prepare(self) -> None:
         if FAKE_NEW not in self.list_versions():  # after a refusal, the canary is still waiting
             if self.project.record_files() != self._files:  # a rejection removes the initial masters
                 self.project.write({"compose.yaml": self._files["compose.yaml"][0]})
-                self.project.up()
+                self.project.start_services()
             self.project.upgrade_canary(FAKE_NEW, "--no-rehearse")
 
 
 @pytest.mark.parametrize(
-    "kind", [DowntimeSweep, RollbackSweep, RejectionSweep], ids=["downtime", "rollback", "rejection"]
+    "kind",
+    [ComposeUpgradeSweep, ComposeRollbackSweep, ComposeRejectionSweep],
+    ids=["downtime", "rollback", "rejection"],
 )
-def test_no_failed_call_strands_a_node(
-    kind: type[ComposeSweep], project: Project, monkeypatch: pytest.MonkeyPatch
+def test_node_is_recoverable_after_any_failed_docker_call(
+    kind: type[ComposeSweep], project: SampleProject, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if kind.node_count == 1:
         start_fake_node(project)
     else:
         start_three_nodes(project, fake=True)
-        project.call("PUT", "/books", {"settings": {"number_of_replicas": 1}}).raise_for_status()
+        project.request("PUT", "/books", {"settings": {"number_of_replicas": 1}}).raise_for_status()
     docker = WrappedDocker(project)
     docker.install(monkeypatch)
-    with project.serving():
-        kind(project, docker).sweep()
+    with project.run_server():
+        kind(project, docker).run_sweep()

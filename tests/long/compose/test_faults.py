@@ -17,47 +17,47 @@ from tests.support.compose.examples import (
     start_fake_node,
     write_fake_node,
 )
-from tests.support.compose.fake_upgrades import ROLLBACK, UPGRADE, assert_restored, assert_runs
-from tests.support.compose.projects import NAME, Project, has_ended
-from tests.support.compose.small_disk import filled, small_disk
+from tests.support.compose.fake_upgrades import ROLLBACK, UPGRADE, assert_restored, assert_running_version
+from tests.support.compose.projects import NAME, SampleProject, has_ended
+from tests.support.compose.small_disk import fill_disk, mount_small_disk
 from tests.support.compose.wrapped_docker import WrappedDocker
 from tests.support.real_hosts.installed_agent import INJECTED
 
 
 @pytest.mark.parametrize("event", ["acted", "begun"])
-def test_the_server_is_killed_at_each_sub_step(project: Project, event: str) -> None:
+def test_task_survives_server_kill_at_each_sub_step(project: SampleProject, event: str) -> None:
     start_fake_node(project, DASHBOARDS_SERVICE)
     files = project.record_files()
     project.adopt()
-    for words, version in ((UPGRADE, FAKE_NEW), (ROLLBACK, FAKE_OLD)):
-        with project.serving([[event, "search", step] for step in SubStep]):
-            project.run(*words)
+    for args, version in ((UPGRADE, FAKE_NEW), (ROLLBACK, FAKE_OLD)):
+        with project.run_server([[event, "search", step] for step in SubStep]):
+            project.run(*args)
             task = project.wait_for_task(has_ended)
             assert task["status"] == "SUCCESS", task["fail_message"]
             project.wait_for(project.is_idle)
         assert project.get_tag("dashboards") == version
-        assert_runs(project, version)
+        assert_running_version(project, version)
     assert_restored(project, files)
 
 
-def run_up(project: Project) -> None:
-    project.compose("up", "-d")
+def run_compose_up(project: SampleProject) -> None:
+    project.run_compose("up", "-d")
 
 
-def reboot(project: Project) -> None:
+def reboot_docker_host(project: SampleProject) -> None:
     project.docker.power_off()
     project.docker.boot()
 
 
-def prune(project: Project) -> None:
+def prune_containers_and_volumes(project: SampleProject) -> None:
     """Remove unused containers and volumes, like `docker system prune --volumes`."""
     for kind in ("container", "volume"):
         project.docker.run(kind, "prune", "--force")
 
 
-@pytest.mark.parametrize("action", [run_up, reboot])
-def test_the_user_interferes_before_each_change(
-    project: Project, action: Callable[[Project], None], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+@pytest.mark.parametrize("action", [run_compose_up, reboot_docker_host])
+def test_task_recovers_from_user_interference_before_each_change(
+    project: SampleProject, action: Callable[[SampleProject], None], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """Interference may fail the task, but each retry must make progress.
 
@@ -67,13 +67,13 @@ def test_the_user_interferes_before_each_change(
     files, docker = project.record_files(), WrappedDocker(project)
     docker.install(monkeypatch)
     project.adopt()
-    docker.pause_always()
+    docker.enable_stepping()
     for first, version in ((UPGRADE, FAKE_NEW), (ROLLBACK, FAKE_OLD)):
-        words, seen = first, set()
+        args, seen = first, set()
         for attempt in range(20):
             output, changes = tmp_path / f"{first[0]}-{attempt}", []
-            process = project.start(*words, "--watch", output=output)
-            for change in docker.step_through(process):
+            process = project.start_command(*args, "--watch", output=output)
+            for change in docker.step_through_calls(process):
                 changes.append(change)
                 if (place := tuple(changes[-4:])) not in seen:
                     seen.add(place)
@@ -81,28 +81,30 @@ def test_the_user_interferes_before_each_change(
             print("====", *changes, "\n" + (printed := output.read_text()))
             if process.returncode == 0:
                 break
-            words = ("task", "retry", NAME) if "shardlift task retry" in printed else first
+            args = ("task", "retry", NAME) if "shardlift task retry" in printed else first
         assert process.returncode == 0
         assert {"stop", "up:--detach", "up:--no-start", "start"} <= {place[-1] for place in seen}
         project.wait_until_serving()
-        assert_runs(project, version)
+        assert_running_version(project, version)
     assert_restored(project, files)
 
 
-def test_the_data_survives_prune_and_down(project: Project, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_data_survives_docker_prune_and_compose_down(
+    project: SampleProject, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     start_fake_node(project)
     files, docker = project.record_files(), WrappedDocker(project)
     docker.install(monkeypatch)
     project.adopt()
-    docker.pause_before("up:--no-start")
-    process = project.start(*UPGRADE, "--watch", output=tmp_path / "output")
+    docker.pause_before_call("up:--no-start")
+    process = project.start_command(*UPGRADE, "--watch", output=tmp_path / "output")
     project.wait_for(lambda: docker.has_triggered)
-    prune(project)
-    project.compose("down")
+    prune_containers_and_volumes(project)
+    project.run_compose("down")
     docker.repair()
     if process.wait(300):
         project.run("task", "retry", NAME, "--watch")
-    assert_runs(project, FAKE_NEW)
+    assert_running_version(project, FAKE_NEW)
 
     project.docker.run("rmi", f"{FAKE}:{FAKE_OLD}")  # as `image prune --all` does; the registry does not have it
     project.run(*ROLLBACK, "--watch")
@@ -110,16 +112,16 @@ def test_the_data_survives_prune_and_down(project: Project, monkeypatch: pytest.
 
 
 @pytest.mark.parametrize("number", [signal.SIGHUP, signal.SIGKILL], ids=["closed terminal", "kill -9"])
-def test_a_command_without_a_server_ends_while_the_node_is_stopped(
-    project: Project, number: signal.Signals, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+def test_upgrade_completes_after_cli_is_killed_while_node_is_stopped(
+    project: SampleProject, number: signal.Signals, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     start_fake_node(project)
     docker = WrappedDocker(project)
     docker.install(monkeypatch)
     monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "10")
     project.adopt()
-    docker.pause_before("up:--no-start")
-    process = project.start(*UPGRADE, "--watch", output=tmp_path / "output")
+    docker.pause_before_call("up:--no-start")
+    process = project.start_command(*UPGRADE, "--watch", output=tmp_path / "output")
     project.wait_for(lambda: docker.has_triggered)
 
     process.send_signal(number)
@@ -129,18 +131,18 @@ def test_a_command_without_a_server_ends_while_the_node_is_stopped(
     if number == signal.SIGKILL:
         assert not project.is_serving()
         project.run("task", "watch", NAME)
-    assert_runs(project, FAKE_NEW)
+    assert_running_version(project, FAKE_NEW)
 
 
-def test_the_user_edits_the_files_during_the_task(
-    project: Project, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+def test_file_edit_during_task_is_detected_and_preserved(
+    project: SampleProject, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     start_fake_node(project)
     text, docker = project.read(), WrappedDocker(project)
     docker.install(monkeypatch)
     project.adopt()
-    docker.pause_before("stop")
-    process = project.start(*UPGRADE, "--watch", output=tmp_path / "output")
+    docker.pause_before_call("stop")
+    process = project.start_command(*UPGRADE, "--watch", output=tmp_path / "output")
     project.wait_for(lambda: docker.has_triggered)
     project.replace("${VERSION}", "${VERSION:-latest}")
     project.replace("services:", "# mine\nservices:")
@@ -151,12 +153,14 @@ def test_the_user_edits_the_files_during_the_task(
     assert "was edited after Shardlift planned its change" in printed
     project.replace("${VERSION:-latest}", "${VERSION}")
     project.run(*(("task", "retry", NAME) if "task retry" in printed else UPGRADE), "--watch")
-    assert_runs(project, FAKE_NEW)
+    assert_running_version(project, FAKE_NEW)
     project.run(*ROLLBACK, "--watch")
     assert project.read() == f"# mine\n{text}"
 
 
-def test_a_check_shows_the_error_of_each_failed_call(project: Project, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_check_reports_error_of_each_failed_docker_call(
+    project: SampleProject, monkeypatch: pytest.MonkeyPatch
+) -> None:
     start_fake_node(project)
     docker = WrappedDocker(project)
     docker.install(monkeypatch)
@@ -167,41 +171,41 @@ def test_a_check_shows_the_error_of_each_failed_call(project: Project, monkeypat
         if not docker.repair():
             break
         assert code == 0 or INJECTED in " ".join(printed.split())
-    assert "top" in " ".join(docker.list_places())
+    assert "top" in " ".join(docker.list_injection_points())
 
 
-def test_an_image_is_pulled_before_the_stop_and_a_failed_pull_stops_nothing(project: Project) -> None:
+def test_image_is_pulled_before_any_container_stops(project: SampleProject) -> None:
     start_fake_node(project)
-    image, starts, files = f"{FAKE}:{FAKE_NEW}", project.list_starts(), project.record_files()
+    image, starts, files = f"{FAKE}:{FAKE_NEW}", project.list_start_times(), project.record_files()
     project.adopt()
 
     assert f"cannot pull {FAKE}:3.6.0" in project.run("upgrade", NAME, "--to", "3.6.0", "--downtime", "--watch", code=1)
-    assert (project.list_starts(), project.record_files()) == (starts, files)
+    assert (project.list_start_times(), project.record_files()) == (starts, files)
 
     project.docker.run("push", image)
     project.docker.run("rmi", image)
     project.run(*UPGRADE, "--watch")
     project.run("task", "finalize", NAME)
-    assert_runs(project, FAKE_NEW)
-    project.assert_nothing_left()
+    assert_running_version(project, FAKE_NEW)
+    project.assert_no_leftovers()
 
 
-def test_a_new_version_that_does_not_start_is_rolled_back(project: Project) -> None:
+def test_upgrade_is_rolled_back_if_new_version_fails_to_start(project: SampleProject) -> None:
     project.write({"fails": FAKE_NEW})
     start_fake_node(project, "      - ./fails:/etc/fake-engine-fails\n" + DASHBOARDS_SERVICE)
-    files, starts = project.record_files(), project.list_starts()
+    files, starts = project.record_files(), project.list_start_times()
     project.adopt()
 
     assert "injected startup failure" in project.run(*UPGRADE[:-1], "--watch", code=3)
-    assert project.list_starts() == starts
+    assert project.list_start_times() == starts
 
     assert "injected startup failure" in project.run(*UPGRADE, "--watch", code=1)
     assert project.get_tag("dashboards") == FAKE_OLD
     assert_restored(project, files)
 
 
-def test_dashboards_that_do_not_start_leave_the_nodes_upgraded(
-    project: Project, monkeypatch: pytest.MonkeyPatch
+def test_dashboards_startup_failure_leaves_nodes_upgraded(
+    project: SampleProject, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     start_fake_node(project, f"{DASHBOARDS_SERVICE}      STUCK_VERSION: {FAKE_NEW}\n")
     monkeypatch.setenv("SHARDLIFT_BOOT_TIMEOUT_S", "20")
@@ -214,30 +218,30 @@ def test_dashboards_that_do_not_start_leave_the_nodes_upgraded(
     assert "api/status" in project.docker.run(*printed.split("`docker ")[1].split("`")[0].split())
     project.replace(f"      STUCK_VERSION: {FAKE_NEW}\n", "")
     project.run("task", "retry", NAME, "--watch")
-    assert_runs(project, FAKE_NEW)
+    assert_running_version(project, FAKE_NEW)
 
 
 @pytest.mark.parametrize("call", ["helper:keepable", "helper:store-image", "stop", "up:--no-start"])
 @pytest.mark.parametrize("full", ["data", "."], ids=["data", "whole project"])
-def test_a_disk_fills_up(
-    project: Project, full: str, call: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+def test_upgrade_recovers_from_full_disk(
+    project: SampleProject, full: str, call: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """After the disk fills up, the node is either serving or recovered by the printed command once space is freed."""
-    with small_disk(project, disk := project.directory / full):
+    with mount_small_disk(project, disk := project.directory / full):
         write_fake_node(project)
         project.replace("- data:", "- ./data:")
         (project.directory / "data").mkdir(exist_ok=True)
         (project.directory / "data").chmod(0o777)
-        project.up()
-        project.call("PUT", "/books", {"settings": {"number_of_replicas": 0}}).raise_for_status()
+        project.start_services()
+        project.request("PUT", "/books", {"settings": {"number_of_replicas": 0}}).raise_for_status()
         text, docker = project.read(), WrappedDocker(project)
         docker.install(monkeypatch)
         project.adopt()
-        docker.pause_before(call)
-        process = project.start(*UPGRADE, "--watch", output=tmp_path / "output")
+        docker.pause_before_call(call)
+        process = project.start_command(*UPGRADE, "--watch", output=tmp_path / "output")
         project.wait_for(lambda: docker.has_triggered)
 
-        with filled(disk):
+        with fill_disk(disk):
             docker.repair()
             code, printed = process.wait(300), (tmp_path / "output").read_text()
             print(printed)
@@ -248,5 +252,5 @@ def test_a_disk_fills_up(
         project.run(*(("task", "retry", NAME) if "task retry" in printed else UPGRADE), "--watch")
         if project.list_versions() == [FAKE_NEW]:
             project.run(*ROLLBACK, "--watch")
-        assert_runs(project, FAKE_OLD)
+        assert_running_version(project, FAKE_OLD)
         assert project.read() == text

@@ -6,23 +6,23 @@ import shutil
 
 from tests.support.compose.examples import FAKE, FAKE_NEW, FAKE_OLD, start_fake_node
 from tests.support.compose.images import HELPER
-from tests.support.compose.projects import NAME, Project
-from tests.support.compose.refusals import CHECK, UPGRADE, refuse
+from tests.support.compose.projects import NAME, SampleProject
+from tests.support.compose.refusals import CHECK, UPGRADE, assert_command_refused
 
 
-def test_a_second_project_in_the_directory_is_refused_until_it_has_its_own_files(project: Project) -> None:
+def test_upgrade_is_refused_while_another_project_shares_files(project: SampleProject) -> None:
     start_fake_node(project)
     project.adopt()
-    project.compose("-p", "staging", "up", "-d")
+    project.run_compose("-p", "staging", "up", "-d")
     is_listening = ("exec", "staging-search-1", "bash", "-c", ": </dev/tcp/127.0.0.1/9200")
     project.wait_for(lambda: not project.docker.run(*is_listening, check=False))
     project.docker.run("exec", "staging-search-1", "touch", "data/own")
     adopt = ("cluster", "adopt", NAME, "--compose", str(project.directory))
 
-    refuse(project, "the project staging uses", *CHECK, code=3)
-    refuse(project, "share the files that Shardlift edits", *adopt, code=2)
-    project.compose("-p", "staging", "stop")
-    refuse(project, "the project staging uses")
+    assert_command_refused(project, "the project staging uses", *CHECK, code=3)
+    assert_command_refused(project, "share the files that Shardlift edits", *adopt, code=2)
+    project.run_compose("-p", "staging", "stop")
+    assert_command_refused(project, "the project staging uses")
 
     copy = shutil.copytree(project.directory, project.directory.with_name("copy"))
     (copy / "compose.yaml").write_text(project.read().replace("./audit", f"{project.directory}/audit"))
@@ -33,7 +33,7 @@ def test_a_second_project_in_the_directory_is_refused_until_it_has_its_own_files
     project.docker.run("exec", "staging-search-1", "ls", "data/own", f"lib/opensearch-{FAKE_OLD}.jar")
 
 
-def test_a_shared_environment_file_counts_only_for_a_project_with_the_same_version(project: Project) -> None:
+def test_shared_env_file_blocks_only_if_version_variable_is_shared(project: SampleProject) -> None:
     start_fake_node(project)
     project.adopt()
     link = project.directory.with_name("link")
@@ -41,9 +41,9 @@ def test_a_shared_environment_file_counts_only_for_a_project_with_the_same_versi
     create = ("-p", "tools", "-f", str(link / "tools.yaml"), "up", "--no-start")
 
     project.write({"tools.yaml": f"services:\n  tool:\n    image: {HELPER}\n    command: sleep 1\n"})
-    project.compose(*create)
+    project.run_compose(*create)
     project.run(*CHECK)
 
     project.replace(HELPER, f"{FAKE}:${{VERSION}}", "tools.yaml")
-    project.compose(*create)
-    assert ".env" in refuse(project, "the project tools uses", *CHECK)
+    project.run_compose(*create)
+    assert ".env" in assert_command_refused(project, "the project tools uses", *CHECK)

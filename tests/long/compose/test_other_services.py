@@ -20,7 +20,7 @@ from tests.support.compose.examples import (
     write_fake_node,
 )
 from tests.support.compose.images import HELPER, build_dashboards
-from tests.support.compose.projects import NAME, Project
+from tests.support.compose.projects import NAME, SampleProject
 from tests.support.compose.wrapped_docker import WrappedDocker
 
 CHECK = ("check", NAME, "--to", FAKE_NEW, "--downtime")
@@ -30,13 +30,11 @@ _PASSWORD = 'it\'s $ecret; "really"'
 _PROXY = define_idle_service("proxy", "network_mode: service:search", "environment: [MODE=old]")
 
 
-def assert_reaches_node(project: Project, service: str) -> None:
-    project.compose("exec", "-T", service, "bash", "-c", ": </dev/tcp/127.0.0.1/9200")
+def assert_node_reachable(project: SampleProject, service: str) -> None:
+    project.run_compose("exec", "-T", service, "bash", "-c", ": </dev/tcp/127.0.0.1/9200")
 
 
-def test_variables_from_the_shell_are_refused_until_they_are_stored(
-    project: Project, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_shell_variables_block_upgrade_until_stored(project: SampleProject, monkeypatch: pytest.MonkeyPatch) -> None:
     variables = {"DASH_PASSWORD": _PASSWORD, "DOCKER_BIND": "127.0.0.1"}
     lines = '      OPENSEARCH_PASSWORD: ${DASH_PASSWORD}\n    ports: ["${DOCKER_BIND}:5601:5601"]\n'
     ssh = ("--ssh", f"ops@{SSH_HOST}")
@@ -47,12 +45,12 @@ def test_variables_from_the_shell_are_refused_until_they_are_stored(
         project.adopt()
         options = "--compose-env DASH_PASSWORD --compose-env DOCKER_BIND"
         printed = project.assert_refused(options, *UPGRADE)
-        with project.docker.network():
+        with project.docker.join_container_network():
             project.adopt(*ssh, *options.split())
 
-    for words, version in ((UPGRADE, FAKE_NEW), (ROLLBACK, FAKE_OLD)):
-        with project.docker.network():
-            printed += project.run(*words)
+    for args, version in ((UPGRADE, FAKE_NEW), (ROLLBACK, FAKE_OLD)):
+        with project.docker.join_container_network():
+            printed += project.run(*args)
         assert project.get_tag("dashboards") == version
         assert f"OPENSEARCH_PASSWORD={_PASSWORD}" in project.inspect("dashboards")["Config"]["Env"]
         assert project.docker.run("port", f"{NAME}-dashboards-1").split()[-1] == "127.0.0.1:5601"
@@ -61,15 +59,15 @@ def test_variables_from_the_shell_are_refused_until_they_are_stored(
     assert "ecret; " not in printed
 
 
-def test_a_keystore_in_the_container_of_dashboards_blocks_the_upgrade(project: Project) -> None:
+def test_keystore_in_dashboards_container_blocks_upgrade(project: SampleProject) -> None:
     start_fake_node(project, DASHBOARDS_SERVICE)
-    project.compose("exec", "-T", "dashboards", "touch", "config/opensearch_dashboards.keystore")
+    project.run_compose("exec", "-T", "dashboards", "touch", "config/opensearch_dashboards.keystore")
     project.adopt()
     project.assert_refused("opensearch_dashboards.keystore", *UPGRADE)
 
 
-def test_profiles_need_no_option_and_a_required_variable_is_named(
-    project: Project, monkeypatch: pytest.MonkeyPatch
+def test_profiles_are_detected_and_missing_variable_is_reported(
+    project: SampleProject, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     services = (
         define_idle_service("db", "profiles: [prod]"),
@@ -87,11 +85,11 @@ def test_profiles_need_no_option_and_a_required_variable_is_named(
     assert "will not be upgraded" not in project.run(*UPGRADE)
 
     assert FAKE_NEW in project.read(".env")
-    assert "debugger" not in project.compose("ps", "--all")
-    project.assert_up_changes_nothing()
+    assert "debugger" not in project.run_compose("ps", "--all")
+    project.assert_compose_up_is_noop()
 
 
-def test_sidecars_follow_their_node_through_each_task(project: Project) -> None:
+def test_sidecars_are_reattached_after_each_task(project: SampleProject) -> None:
     services = (
         _PROXY,
         define_idle_service("chained", "network_mode: service:proxy"),
@@ -103,46 +101,46 @@ def test_sidecars_follow_their_node_through_each_task(project: Project) -> None:
     )
     start_fake_node(project, "".join(services))
     client = project.inspect("client")["State"]["StartedAt"]
-    project.compose("exec", "-T", "proxy", "touch", "/etc/own.conf")
+    project.run_compose("exec", "-T", "proxy", "touch", "/etc/own.conf")
     project.docker.run("run", "-d", "--name=stranger", f"--network=container:{NAME}-search-1", HELPER, "sleep", "9999")
     project.adopt()
     printed = project.run(*CHECK)
     assert [text for text in ("/etc/own.conf", "stranger") if text not in printed] == []
 
-    for words in (("restart", NAME, "--downtime", "--watch"), UPGRADE, ROLLBACK):
-        project.run(*words)
+    for args in (("restart", NAME, "--downtime", "--watch"), UPGRADE, ROLLBACK):
+        project.run(*args)
         for service in ("proxy", "chained", "named", "dashboards"):
-            assert_reaches_node(project, service)
-        project.assert_up_changes_nothing()
+            assert_node_reachable(project, service)
+        project.assert_compose_up_is_noop()
     assert project.inspect("client")["State"]["StartedAt"] == client
-    project.assert_nothing_left()
+    project.assert_no_leftovers()
 
 
-def test_a_pending_edit_blocks_the_upgrade_and_the_rollback(project: Project) -> None:
+def test_pending_edit_blocks_upgrade_and_rollback(project: SampleProject) -> None:
     start_fake_node(project, DASHBOARDS_SERVICE + _PROXY)
     project.adopt()
-    for words, version in ((UPGRADE, FAKE_NEW), (ROLLBACK, FAKE_OLD)):
+    for args, version in ((UPGRADE, FAKE_NEW), (ROLLBACK, FAKE_OLD)):
         for service in ("search", "proxy", "dashboards"):
             plain, edited = f"  {service}:\n", f"  {service}:\n    labels: [edited=yes]\n"
             project.replace(plain, edited)
-            project.assert_refused(f"--force-recreate {service}", *words)
+            project.assert_refused(f"--force-recreate {service}", *args)
             project.replace(edited, plain)
-        project.run(*words)
+        project.run(*args)
         assert project.list_versions() == [version]
 
 
 @pytest.mark.parametrize(
     ("service", "call"), [("search", "stop"), ("search", "up:--detach"), ("proxy", "stop"), ("dashboards", "stop")]
 )
-def test_an_edit_during_the_task_is_applied_only_by_the_user(
-    project: Project, service: str, call: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+def test_compose_edit_during_task_is_not_applied_automatically(
+    project: SampleProject, service: str, call: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     start_fake_node(project, DASHBOARDS_SERVICE + _PROXY)
     docker = WrappedDocker(project)
     docker.install(monkeypatch)
     project.adopt()
-    docker.pause_before(call)
-    process = project.start(*UPGRADE, output=tmp_path / "output")
+    docker.pause_before_call(call)
+    process = project.start_command(*UPGRADE, output=tmp_path / "output")
     project.wait_for(lambda: docker.has_triggered)
     project.replace(f"  {service}:\n", f"  {service}:\n    labels: [edited=yes]\n")
     docker.repair()
@@ -155,15 +153,15 @@ def test_an_edit_during_the_task_is_applied_only_by_the_user(
     assert project.is_serving() == (call == "stop")
     if call == "stop":
         assert "edited" not in project.inspect(service)["Config"]["Labels"]
-    project.follow_up_command(" ".join(printed.split()))
+    project.run_suggested_command(" ".join(printed.split()))
     project.wait_for(lambda: call != "stop" or project.is_serving())
     project.run("task", "retry", NAME, "--watch")
     assert "edited" in project.inspect(service)["Config"]["Labels"]
-    assert_reaches_node(project, "proxy")
-    project.assert_up_changes_nothing()
+    assert_node_reachable(project, "proxy")
+    project.assert_compose_up_is_noop()
 
 
-def test_a_rejection_reattaches_sidecars_and_applies_no_edit_to_dashboards(project: Project) -> None:
+def test_rejection_reattaches_sidecars_and_skips_dashboards_edits(project: SampleProject) -> None:
     for version in (FAKE_OLD, FAKE_NEW):
         build_dashboards(project.docker, "opensearch-dashboards", version)
     more = DASHBOARDS_SERVICE.replace("[search]", "[one]").replace("//search", "//one")
@@ -171,7 +169,7 @@ def test_a_rejection_reattaches_sidecars_and_applies_no_edit_to_dashboards(proje
     start_three_nodes(project, fake=True, more=more)
     project.adopt()
     container = project.inspect("dashboards")["Id"]
-    with project.serving():
+    with project.run_server():
         canary = project.upgrade_canary(FAKE_NEW, "--no-rehearse")
         assert project.inspect(f"{canary}-pid")["State"]["Running"]
         project.replace("  dashboards:\n", "  dashboards:\n    labels: [edited=yes]\n")
@@ -179,22 +177,22 @@ def test_a_rejection_reattaches_sidecars_and_applies_no_edit_to_dashboards(proje
         project.wait_for(project.is_idle)
     assert project.inspect("dashboards")["Id"] == container
     project.replace("    labels: [edited=yes]\n", "")
-    project.assert_up_changes_nothing()
-    project.assert_nothing_left()
+    project.assert_compose_up_is_noop()
+    project.assert_no_leftovers()
 
 
-def test_a_new_container_gets_inline_configs_and_secrets(project: Project, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_new_container_gets_inline_configs_and_secrets(project: SampleProject, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("API_TOKEN", "token-value")
     write_fake_node(project, "    configs: [{source: fails, target: /etc/fake-engine-fails}]\n    secrets: [token]\n")
     sources = f"configs:\n  fails:\n    content: {FAKE_NEW}\nsecrets:\n  token:\n    environment: API_TOKEN\n"
     project.write({"compose.yaml": project.read() + sources})
-    project.up()
+    project.start_services()
     project.adopt()
     project.assert_refused("--compose-env API_TOKEN", *CHECK)
     project.adopt("--compose-env", "API_TOKEN")
     project.assert_refused("injected startup failure", *CHECK, "--rehearse")
     project.replace(f"content: {FAKE_NEW}", "content: never")
-    project.follow_up_command(project.assert_refused("a different /etc/fake-engine-fails", *CHECK))
+    project.run_suggested_command(project.assert_refused("a different /etc/fake-engine-fails", *CHECK))
     project.wait_until_serving()
     monkeypatch.delenv("API_TOKEN")
 

@@ -11,6 +11,7 @@ import pytest
 from huaweicloudsdkcore.auth.credentials import BasicCredentials
 from huaweicloudsdkcss import v1
 
+from tests.support.cli_process import run_cli_command
 from tests.support.compose.examples import (
     DASHBOARDS_SERVICE,
     FAKE,
@@ -21,68 +22,67 @@ from tests.support.compose.examples import (
     write_fake_node,
 )
 from tests.support.compose.images import HELPER, build_dashboards
-from tests.support.compose.projects import NAME, Project, has_ended
-from tests.support.quick_start import command
+from tests.support.compose.projects import NAME, SampleProject, has_ended
 
 UPGRADE = ("upgrade", NAME, "--to", FAKE_NEW, "--downtime", "--watch")
 
 
 @pytest.mark.parametrize("image", ["", "    image: own/search:${VERSION}\n"], ids=["default name", "own name"])
-def test_an_image_is_built_from_a_version_argument(project: Project, image: str) -> None:
+def test_image_is_rebuilt_with_new_version_build_argument(project: SampleProject, image: str) -> None:
     write_fake_node(project)
     project.write({"search/Dockerfile": f"ARG VERSION\nFROM {FAKE}:$VERSION\nRUN touch config/mine\n"})
     build = "    build:\n      context: search\n      args:\n        VERSION: ${VERSION}\n"
     project.replace(f"    image: {FAKE}:${{VERSION}}\n", image + build)
-    project.compose("build")
-    project.up()
+    project.run_compose("build")
+    project.start_services()
     files = project.record_files()
     project.adopt()
 
     project.run(*UPGRADE)
 
     assert (project.list_versions(), project.read(".env")) == ([FAKE_NEW], f"VERSION={FAKE_NEW}\n")
-    project.compose("exec", "-T", "search", "test", "-e", "config/mine")
-    project.assert_up_changes_nothing()
+    project.run_compose("exec", "-T", "search", "test", "-e", "config/mine")
+    project.assert_compose_up_is_noop()
     project.run("task", "rollback", NAME, "--yes", "--watch")
     assert (project.list_versions(), project.record_files()) == ([FAKE_OLD], files)
-    project.assert_up_changes_nothing()
-    project.assert_nothing_left()
+    project.assert_compose_up_is_noop()
+    project.assert_no_leftovers()
 
 
-def test_a_setting_in_an_env_file_is_unset(project: Project) -> None:
+def test_upgrade_unsets_removed_setting_in_env_file(project: SampleProject) -> None:
     setting = "compatibility.override_main_response_version"
     write_fake_node(project, "    env_file: search.env\n")
     project.write({"compose.yaml": re.sub(r"(?s)    environment:.*?(?=    volumes)", "", project.read())})
     project.write({"search.env": f"discovery.type=single-node\n{setting}=false\n"})
-    project.up()
+    project.start_services()
     files = project.record_files()
     project.adopt()
 
     project.run(*UPGRADE)
 
-    assert setting not in project.compose("exec", "-T", "search", "env")
-    project.assert_up_changes_nothing()
+    assert setting not in project.run_compose("exec", "-T", "search", "env")
+    project.assert_compose_up_is_noop()
     project.run("task", "rollback", NAME, "--yes", "--watch")
     assert project.record_files() == files
 
 
-def test_a_host_command_upgrades_an_unnamed_node(project: Project, tmp_path: Path) -> None:
+def test_host_command_upgrades_unnamed_node(project: SampleProject, tmp_path: Path) -> None:
     """The cluster is adopted without --compose, so the node rejoins under the ID of its new container."""
     write_fake_node(project, '    ports: ["9200:9200"]\n')
-    project.up()
+    project.start_services()
     program = tmp_path / "program"
     program.write_text(
         f"#!/bin/sh\ncd {project.directory}\ncase $SHARDLIFT_ACTION in\nstop) docker compose stop ;;\n"
         "install) echo VERSION=$SHARDLIFT_VERSION >.env ;;\nstart) docker compose up -d ;;\nesac\n"
     )
     program.chmod(0o755)
-    with project.docker.network():
+    with project.docker.join_container_network():
         project.run("cluster", "adopt", NAME, "http://127.0.0.1:9200")
         project.run(*UPGRADE, "--host-command", str(program))
     assert project.list_versions() == [FAKE_NEW]
 
 
-def open_adoption_form(project: Project, web: httpx.Client) -> tuple[str, dict[str, str]]:
+def open_adoption_form(project: SampleProject, web: httpx.Client) -> tuple[str, dict[str, str]]:
     """Sign in, and return the server's URL and the fields of the form."""
     url = json.loads((project.home / "serve.json").read_text())["address"]
     web.get(json.loads(project.run("open", "--json"))["url"]).raise_for_status()
@@ -90,17 +90,17 @@ def open_adoption_form(project: Project, web: httpx.Client) -> tuple[str, dict[s
     return url, form | {"compose": str(project.directory)}
 
 
-def test_the_web_ui_adopts_and_the_css_api_upgrades(project: Project) -> None:
+def test_project_adopted_in_web_ui_is_upgraded_through_css_api(project: SampleProject) -> None:
     start_three_nodes(project, fake=True)
-    project.call("PUT", "/books", {"settings": {"number_of_replicas": 1}}).raise_for_status()
-    with project.serving(), httpx.Client(follow_redirects=True, headers={"accept": "text/html"}, timeout=120) as web:
+    project.request("PUT", "/books", {"settings": {"number_of_replicas": 1}}).raise_for_status()
+    with project.run_server(), httpx.Client(follow_redirects=True, headers={"accept": "text/html"}, timeout=120) as web:
         url, form = open_adoption_form(project, web)
         assert f'name="name" value="{NAME}"' in web.post(f"{url}/add/checks", data=form).text
         web.post(f"{url}/add", data=form | {"name": NAME}).raise_for_status()
         cluster = json.loads(project.run("cluster", "show", NAME, "--json"))
         assert f'value="{project.directory}"' in web.get(f"{url}/add?cluster={cluster['cluster_id']}").text
 
-        key, cluster_id = json.loads(command(project.home, "key", "create", "--json")), cluster["cluster_id"]
+        key, cluster_id = json.loads(run_cli_command(project.home, "key", "create", "--json")), cluster["cluster_id"]
         credentials = BasicCredentials(key["ak"], key["sk"], key["project_id"])
         css = v1.CssClient.new_builder().with_credentials(credentials).with_endpoint(url).build()
         images = css.list_images(v1.ListImagesRequest(cluster_id, "cross")).image_info_list
@@ -112,52 +112,50 @@ def test_the_web_ui_adopts_and_the_css_api_upgrades(project: Project) -> None:
         project.wait_for(project.is_idle)
     assert (detail.status, sorted(detail.completed_nodes.split(","))) == ("SUCCESS", sorted(project.nodes))
     assert project.list_versions() == [FAKE_NEW] * 3
-    project.assert_up_changes_nothing()
-    project.assert_nothing_left()
+    project.assert_compose_up_is_noop()
+    project.assert_no_leftovers()
 
 
-def test_an_adoption_in_the_web_ui_keeps_the_stored_variables(
-    project: Project, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_adoption_in_web_ui_preserves_stored_variables(project: SampleProject, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TEAM", "search")
     start_fake_node(project, "    labels: ['team=${TEAM:?}']\n")
     project.adopt("--compose-env", "TEAM")
-    with project.serving(), httpx.Client(follow_redirects=True, headers={"accept": "text/html"}, timeout=120) as web:
+    with project.run_server(), httpx.Client(follow_redirects=True, headers={"accept": "text/html"}, timeout=120) as web:
         url, form = open_adoption_form(project, web)
         assert "/clusters/" in web.post(f"{url}/add", data=form | {"name": NAME}).raise_for_status().url.path
         project.run("check", NAME, "--to", FAKE_NEW, "--downtime")
 
 
-def test_dashboards_wait_for_the_last_node_and_return_after_a_rejection(project: Project) -> None:
+def test_dashboards_stays_stopped_until_upgrade_or_rejection_ends(project: SampleProject) -> None:
     for version in (FAKE_OLD, FAKE_NEW):
         build_dashboards(project.docker, "opensearch-dashboards", version)
     more = DASHBOARDS_SERVICE.replace("[search]", "[one]").replace("//search", "//one")
     start_three_nodes(project, fake=True, more=more)
     project.adopt()
 
-    def describe() -> tuple[str, bool]:
+    def get_dashboards_state() -> tuple[str, bool]:
         return project.get_tag("dashboards"), project.inspect("dashboards")["State"]["Running"]
 
-    with project.serving():
+    with project.run_server():
         project.upgrade_canary(FAKE_NEW, "--no-rehearse")
-        assert describe() == (FAKE_OLD, False)
+        assert get_dashboards_state() == (FAKE_OLD, False)
         project.run("task", "reject", NAME, "--watch")
         project.wait_for(project.is_idle)
-        assert describe() == (FAKE_OLD, True)
+        assert get_dashboards_state() == (FAKE_OLD, True)
         project.run("upgrade", NAME, "--to", FAKE_NEW, "--no-rehearse", "--no-canary", "--watch")
         project.wait_for(project.is_idle)
-    assert describe() == (FAKE_NEW, True)
-    project.assert_up_changes_nothing()
-    project.assert_nothing_left()
+    assert get_dashboards_state() == (FAKE_NEW, True)
+    project.assert_compose_up_is_noop()
+    project.assert_no_leftovers()
 
 
-def test_git_an_updater_and_a_client_only_warn(project: Project) -> None:
+def test_git_tree_auto_updater_and_client_service_cause_warnings(project: SampleProject) -> None:
     write_fake_node(
         project, "  updater:\n    image: watchtower\n    command: sleep infinity\n    depends_on: [search]\n"
     )
     project.docker.run("tag", HELPER, "watchtower")
     project.write({".git/HEAD": ""})
-    project.up()
+    project.start_services()
     project.adopt()
     printed = project.run("check", NAME, "--to", FAKE_NEW, "--downtime")
     assert [

@@ -5,25 +5,25 @@ from __future__ import annotations
 from pathlib import Path
 
 from tests.support.compose.examples import FAKE, FAKE_NEW, FAKE_OLD, write_fake_node
-from tests.support.compose.projects import NAME, Project
+from tests.support.compose.projects import NAME, SampleProject
 
 _RESTART = ("restart", NAME, "--downtime", "--watch")
 _UPGRADE = ("upgrade", NAME, "--to", FAKE_NEW, "--downtime", "--no-rehearse", "--watch")
 
 
-def test_no_task_starts_the_pulled_image_by_accident(project: Project, tmp_path: Path) -> None:
+def test_newly_pulled_image_is_not_started_accidentally(project: SampleProject, tmp_path: Path) -> None:
     write_fake_node(project)
     project.docker.run("tag", f"{FAKE}:{FAKE_OLD}", f"{FAKE}:latest")
     project.write({".env": "VERSION=latest\n"})
-    project.up()
+    project.start_services()
     project.adopt()
     project.docker.run("tag", f"{FAKE}:{FAKE_NEW}", f"{FAKE}:latest")
 
     project.run(*_RESTART)  # a restart reuses the container
     assert project.list_versions() == [FAKE_OLD]
-    starts, refusal = project.list_starts(), project.run(*_UPGRADE, code=3)
+    starts, refusal = project.list_start_times(), project.run(*_UPGRADE, code=3)
     assert f"runs {FAKE_OLD}, and {FAKE}:latest now contains {FAKE_NEW}" in refusal
-    assert project.list_starts() == starts
+    assert project.list_start_times() == starts
 
     remove = f"docker --host unix://{project.docker.home}/docker.sock rm {project.inspect('search')['Id']}"
     (script := tmp_path / "remove.sh").write_text(f"#!/bin/sh\n{remove}\n")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.support.compose.examples import FAKE_NEW, write_fake_node
-from tests.support.compose.projects import NAME, Project
+from tests.support.compose.projects import NAME, SampleProject
 
 _CHECK = ("check", NAME, "--to", FAKE_NEW, "--downtime")
 _CACHE = "node.search.cache.size"
@@ -12,20 +12,20 @@ _CACHE = "node.search.cache.size"
 _REPORT_CACHE = f'test "$HOSTNAME" != sandbox || {{ echo "ERROR: cache size [$(printenv {_CACHE})]"; exit 1; }}\n'
 
 
-def start_with_variables(project: Project, *lines: str) -> None:
+def start_with_variables(project: SampleProject, *lines: str) -> None:
     project.replace("    environment:\n", "    environment:\n" + "".join(f"      {line}\n" for line in lines))
-    project.up()
+    project.start_services()
     project.adopt()
 
 
-def test_a_remote_store_rules_out_rollback_data(project: Project) -> None:
+def test_remote_store_makes_rollback_unavailable(project: SampleProject) -> None:
     write_fake_node(project)
     start_with_variables(project, "node.attr.remote_store.segment.repository: remote")
-    project.call("PUT", "/books", {"settings": {"number_of_replicas": 0}}).raise_for_status()
+    project.request("PUT", "/books", {"settings": {"number_of_replicas": 0}}).raise_for_status()
     assert "uses a remote store" in project.run(*_CHECK, code=3)
 
 
-def test_the_copy_of_a_node_gets_a_small_snapshot_cache(project: Project) -> None:
+def test_rehearsal_uses_small_snapshot_cache(project: SampleProject) -> None:
     write_fake_node(project)
     project.write({"audit/report": _REPORT_CACHE})
     start_with_variables(project, f"{_CACHE}: 2tb", "BASH_ENV: /audit/report")

@@ -12,14 +12,14 @@ from tests.support.compose.examples import (
     start_fake_node,
     write_fake_node,
 )
-from tests.support.compose.projects import NAME, Project
+from tests.support.compose.projects import NAME, SampleProject
 
 CHECK = ("check", NAME, "--to", FAKE_NEW, "--downtime")
 UPGRADE = ("upgrade", *CHECK[1:], "--watch")
 _SETUP = f"  setup:\n    image: {FAKE}:${{VERSION}}\n    entrypoint: ['true']\n"
 
 
-def test_labels_env_files_and_a_setup_job_do_not_keep_the_old_version(project: Project) -> None:
+def test_version_variable_is_updated_despite_labels_and_setup_job(project: SampleProject) -> None:
     own = "    env_file: .env\n    labels:\n      version: v${VERSION}\n"
     own += "    depends_on: {setup: {condition: service_completed_successfully}}\n"
     start_fake_node(project, own + _SETUP + define_idle_service("app", "env_file: .env"))
@@ -33,15 +33,15 @@ def test_labels_env_files_and_a_setup_job_do_not_keep_the_old_version(project: P
     node = project.inspect("search")
     assert (node["Config"]["Labels"]["version"], project.inspect("app")["Id"]) == (f"v{FAKE_NEW}", app)
     assert "docker compose up -d --no-deps setup" in printed
-    project.compose("up", "-d", "--no-deps", "setup")
-    project.compose("up", "-d")
+    project.run_compose("up", "-d", "--no-deps", "setup")
+    project.run_compose("up", "-d")
     assert project.inspect("search")["State"]["StartedAt"] == node["State"]["StartedAt"]
     project.run("task", "rollback", NAME, "--yes", "--watch")
     assert (project.list_versions(), project.record_files()) == ([FAKE_OLD], files)
-    project.assert_nothing_left()
+    project.assert_no_leftovers()
 
 
-def test_a_variable_that_another_service_uses_stays(project: Project) -> None:
+def test_version_variable_is_unchanged_if_other_service_uses_it(project: SampleProject) -> None:
     start_fake_node(project, define_idle_service("shipper", "environment: [TAG=$VERSION]"))
     text, started = project.read(), project.inspect("shipper")["State"]["StartedAt"]
     project.adopt()
@@ -50,33 +50,33 @@ def test_a_variable_that_another_service_uses_stays(project: Project) -> None:
 
     assert "changing VERSION would also recreate shipper" in printed
     assert (project.read(), project.read(".env")) == (text.replace("${VERSION}", FAKE_NEW), f"VERSION={FAKE_OLD}\n")
-    project.assert_up_changes_nothing()
+    project.assert_compose_up_is_noop()
     assert project.inspect("shipper")["State"]["StartedAt"] == started
     node = project.inspect("search")["Id"]
     for step in ({".env": re.findall(r"set (\S+) first", printed)[0]}, {"compose.yaml": text}):
         project.write(step)
-        project.compose("up", "-d")
+        project.run_compose("up", "-d")
         assert project.inspect("search")["Id"] == node
 
 
-def test_a_stopped_server_and_other_profiles_keep_the_variable(project: Project) -> None:
+def test_stopped_and_inactive_services_prevent_variable_update(project: SampleProject) -> None:
     image = f"    image: {FAKE}:${{VERSION}}\n"
     stopped = f"  stopped:\n{image}    restart: always\n    entrypoint: [sh, -c, 'trap exit TERM; sleep 9999 & wait']\n"
     start_fake_node(project, f"{stopped}  optional:\n{image}    profiles: [extra]\n")
-    project.compose("stop", "stopped")
+    project.run_compose("stop", "stopped")
     project.adopt()
     assert "would also recreate optional, stopped" in project.run(*CHECK)
     project.replace("    profiles:", "    env_file: missing.env\n    profiles:")
     assert "would also recreate stopped, optional" in project.run(*CHECK)
 
 
-def test_a_variable_that_names_the_data_volume_stays(project: Project) -> None:
+def test_version_variable_is_unchanged_if_used_in_volume_name(project: SampleProject) -> None:
     write_fake_node(project)
     project.write({"compose.yaml": project.read() + "    name: data-${VERSION}\n"})
-    project.up()
+    project.start_services()
     project.adopt()
 
     assert "would also change volumes.data of search" in project.run(*UPGRADE, "--no-rehearse")
 
     assert project.read(".env") == f"VERSION={FAKE_OLD}\n"
-    project.assert_up_changes_nothing()
+    project.assert_compose_up_is_noop()

@@ -15,17 +15,17 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.api.running_server import until
+from tests.support.api.running_server import poll_until
 from tests.support.engine import secured
 from tests.support.engine.application import EVENTS, PRODUCTS, USER
 from tests.support.engine.full_distribution import ELASTICSEARCH_6, OPENSEARCH_2
-from tests.support.engine.restoring import Site, open_site
+from tests.support.engine.restore_cluster import RestoreTestCluster, open_restore_cluster
 from tests.support.remedies.ledger import IN_X_PACK_6
-from tests.support.remedies.sources import fixed_questions
+from tests.support.remedies.sources import list_static_get_paths
 
 pytestmark = pytest.mark.timeout(900)
 
-OpenSite = Callable[..., AbstractContextManager[Site]]
+OpenSite = Callable[..., AbstractContextManager[RestoreTestCluster]]
 _ALL_FILES = shutil.ignore_patterns("*")
 _OLD_ROLES = {"opensearch": ("shardlift", "shardlift_way_back"), "elasticsearch": ("shardlift",)}
 
@@ -34,126 +34,130 @@ _OLD_ROLES = {"opensearch": ("shardlift", "shardlift_way_back"), "elasticsearch"
 def site_of(shardlift, monkeypatch: pytest.MonkeyPatch) -> Iterator[OpenSite]:
     with tempfile.TemporaryDirectory(prefix="shardlift-backups-") as directory:
         Path(directory).chmod(0o777)
-        yield partial(open_site, backups=Path(directory), tools=(shardlift, monkeypatch))
+        yield partial(open_restore_cluster, backups=Path(directory), tools=(shardlift, monkeypatch))
 
 
-def names(objects: list[dict[str, str]]) -> set[str]:
+def get_object_names(objects: list[dict[str, str]]) -> set[str]:
     return {f"{one['kind']} {one['name']}" for one in objects}
 
 
-def send(site: Site, request: str) -> None:
+def send_remedy_request(site: RestoreTestCluster, request: str) -> None:
     """Send the last request in a printed remedy."""
     start = max(request.rfind(f"{method} ") for method in ("PUT", "POST"))
     method, path, *body = request[start:].split(" ", 2)
-    site.app.admin(f"{method} {path}", json.loads(body[0]) if body else None)
+    site.app.request_as_admin(f"{method} {path}", json.loads(body[0]) if body else None)
 
 
-def damage(site: Site, index: str) -> None:
+def corrupt_index(site: RestoreTestCluster, index: str) -> None:
     """Delete the index's files while its node is stopped."""
     (node,) = site.cluster.nodes
-    uuid = site.app.admin(f"GET {index}/_settings")[index]["settings"]["index"]["uuid"]
-    secured.stop(node)
+    uuid = site.app.request_as_admin(f"GET {index}/_settings")[index]["settings"]["index"]["uuid"]
+    secured.stop_node(node)
     (shard,) = (node.home / "data").glob(f"**/indices/{uuid}/0")
     shutil.rmtree(shard)
-    secured.start(node)
-    secured._wait(site.cluster, "/_cluster/health/orders-*?wait_for_status=green&wait_for_no_initializing_shards=true")
+    secured.start_node(node)
+    secured._wait_for_endpoint(
+        site.cluster, "/_cluster/health/orders-*?wait_for_status=green&wait_for_no_initializing_shards=true"
+    )
 
 
 @pytest.mark.parametrize("reference", [OPENSEARCH_2, ELASTICSEARCH_6])
-def test_a_new_cluster_gets_the_whole_application(site_of: OpenSite, reference: str) -> None:
+def test_restore_to_new_cluster_recreates_whole_application(site_of: OpenSite, reference: str) -> None:
     with site_of(reference, "lost") as site:
         site.app.install()
         assert "warning" not in site.run("snapshot", "create", "lost", "--name", "saved")
-        orders = site.app.count("orders")
+        orders = site.app.count_documents("orders")
     with site_of(reference, "fresh", readonly=True) as site:
-        result = site.restore("--json")
+        result = site.restore_snapshot("--json")
         assert (result["missing"], result["warnings"], result["suspended"], result["aliases"]) == ([], [], [], True)
-        assert {"stored_script by-brand", "ingest_pipeline prices", "legacy_template orders"} <= names(
+        assert {"stored_script by-brand", "ingest_pipeline prices", "legacy_template orders"} <= get_object_names(
             result["created"]
         )
-        assert site.cluster.call("GET", "/products/_search", login=USER).status_code == 401, "users are not restored"
+        assert site.cluster.request("GET", "/products/_search", login=USER).status_code == 401, "users are not restored"
         site.app.add_user()
-        assert site.app.count("orders") == orders
-        site.app.check()
+        assert site.app.count_documents("orders") == orders
+        site.app.check_features()
 
 
-def test_deleted_indices_return_with_only_what_they_need(site_of: OpenSite) -> None:
+def test_restoring_indices_creates_only_their_dependencies(site_of: OpenSite) -> None:
     with site_of(OPENSEARCH_2, "shop") as site:
         app = site.app
         app.install()
-        app.admin("PUT .kibana_3", {"aliases": {".kibana": {}}})
+        app.request_as_admin("PUT .kibana_3", {"aliases": {".kibana": {}}})
         site.run("snapshot", "create", "shop", "--name", "saved")
-        app.check()  # rolls over again
+        app.check_features()  # rolls over again
         for path in (f"{PRODUCTS},orders-000002,.kibana_3", "_data_stream/events", "_index_template/events"):
-            app.admin(f"DELETE {path}")
+            app.request_as_admin(f"DELETE {path}")
         for path in ("_ingest/pipeline/p*", "_scripts/add-tax", "_scripts/rank", "_search/pipeline/listed"):
-            app.admin(f"DELETE {path}")
+            app.request_as_admin(f"DELETE {path}")
 
-        renamed = site.restore("--indices", EVENTS, "--rename", "old-*", "--json")
+        renamed = site.restore_snapshot("--indices", EVENTS, "--rename", "old-*", "--json")
         assert ([one["name"] for one in renamed["missing"]], renamed["created"]) == (["old-events"], [])
-        send(site, renamed["missing"][0]["remedy"])
-        app.admin("POST old-events/_rollover")
+        send_remedy_request(site, renamed["missing"][0]["remedy"])
+        app.request_as_admin("POST old-events/_rollover")
 
-        result = site.restore("--indices", f"{PRODUCTS},orders-000002", "--json")
+        result = site.restore_snapshot("--indices", f"{PRODUCTS},orders-000002", "--json")
         pipelines = {"ingest_pipeline products", "ingest_pipeline prices", "search_pipeline listed"}
         aliases = {"alias products", "alias cheap", "alias orders"}
-        assert names(result["created"]) == {"stored_script add-tax", *pipelines, *aliases}
-        assert names(result["not_needed"]) == {"stored_script rank", "index_template events"}
-        writers = {name: one["aliases"]["orders"] for name, one in app.admin("GET _alias/orders").items()}
+        assert get_object_names(result["created"]) == {"stored_script add-tax", *pipelines, *aliases}
+        assert get_object_names(result["not_needed"]) == {"stored_script rank", "index_template events"}
+        writers = {name: one["aliases"]["orders"] for name, one in app.request_as_admin("GET _alias/orders").items()}
         assert [name for name, one in writers.items() if one["is_write_index"]] == ["orders-000003"]
 
-        assert "Created index template events" in site.restore("--indices", EVENTS)
-        assert "Created stored script rank" in site.restore("--indices", "-*")
-        assert "Aliases as in the snapshot" in site.restore("--indices", ".kibana*")
-        app.admin("GET .kibana")
-        app.check()
+        assert "Created index template events" in site.restore_snapshot("--indices", EVENTS)
+        assert "Created stored script rank" in site.restore_snapshot("--indices", "-*")
+        assert "Aliases as in the snapshot" in site.restore_snapshot("--indices", ".kibana*")
+        app.request_as_admin("GET .kibana")
+        app.check_features()
 
-        app.admin("DELETE _ingest/pipeline/prices")
-        app.admin("PUT _snapshot/backups/foreign?wait_for_completion=true")
-        app.admin(f"DELETE {PRODUCTS}")
-        printed = site.restore("--indices", PRODUCTS, snapshot="foreign")
+        app.request_as_admin("DELETE _ingest/pipeline/prices")
+        app.request_as_admin("PUT _snapshot/backups/foreign?wait_for_completion=true")
+        app.request_as_admin(f"DELETE {PRODUCTS}")
+        printed = site.restore_snapshot("--indices", PRODUCTS, snapshot="foreign")
         assert "Action required" in printed
         assert "PUT _ingest/pipeline/prices" in printed
-        app.admin("PUT _ingest/pipeline/prices", {"processors": []})
-        app.admin(f"PUT {PRODUCTS}/_doc/works", {"brand": "A", "price": 1})
+        app.request_as_admin("PUT _ingest/pipeline/prices", {"processors": []})
+        app.request_as_admin(f"PUT {PRODUCTS}/_doc/works", {"brand": "A", "price": 1})
         assert "Add any missing aliases yourself" in printed
-        refused = site.restore("--indices", "-*", "--global-state", "--yes", snapshot="foreign", code=3)
+        refused = site.restore_snapshot("--indices", "-*", "--global-state", "--yes", snapshot="foreign", code=3)
         assert "allows only its admin certificate" in refused
 
 
 @pytest.mark.parametrize("reference", [OPENSEARCH_2, ELASTICSEARCH_6])
-def test_a_damaged_index_is_replaced_after_a_safety_snapshot(site_of: OpenSite, reference: str) -> None:
+def test_damaged_index_is_replaced_after_safety_snapshot(site_of: OpenSite, reference: str) -> None:
     with site_of(reference, "shop") as site:
         app = site.app
         app.install()
         site.run("snapshot", "create", "shop", "--name", "saved")
-        app.user("PUT products/_doc/late?refresh=true", {"brand": "Late", "price": 5000})
-        assert "--replace" in site.restore("--indices", PRODUCTS, code=3)
-        assert f"the documents in {PRODUCTS}" in site.restore("--indices", PRODUCTS, "--replace", code=2)
+        app.request_as_user("PUT products/_doc/late?refresh=true", {"brand": "Late", "price": 5000})
+        assert "--replace" in site.restore_snapshot("--indices", PRODUCTS, code=3)
+        assert f"the documents in {PRODUCTS}" in site.restore_snapshot("--indices", PRODUCTS, "--replace", code=2)
 
-        result = site.restore("--indices", PRODUCTS, "--replace", "--yes", "--json")
-        assert site.cluster.call("GET", "/products/_doc/late").status_code == 404
-        site.restore("--rename", "before-*", snapshot=result["safety_snapshot"])
-        app.admin(f"GET before-{PRODUCTS}/_doc/late")
+        result = site.restore_snapshot("--indices", PRODUCTS, "--replace", "--yes", "--json")
+        assert site.cluster.request("GET", "/products/_doc/late").status_code == 404
+        site.restore_snapshot("--rename", "before-*", snapshot=result["safety_snapshot"])
+        app.request_as_admin(f"GET before-{PRODUCTS}/_doc/late")
 
-        damage(site, PRODUCTS)
-        assert site.restore("--indices", PRODUCTS, "--replace", "--yes", "--json")["status"] == "SUCCESS"
-        app.check()
+        corrupt_index(site, PRODUCTS)
+        assert site.restore_snapshot("--indices", PRODUCTS, "--replace", "--yes", "--json")["status"] == "SUCCESS"
+        app.check_features()
 
-        app.admin("DELETE orders-000001")
-        app.admin("PUT orders-000001", {"settings": {"number_of_shards": 2}})
-        assert "shards" in site.restore("--indices", "orders-000001", "--replace", "--yes", code=3)
-        app.admin("PUT orders-000001/_doc/reopened", {})
+        app.request_as_admin("DELETE orders-000001")
+        app.request_as_admin("PUT orders-000001", {"settings": {"number_of_shards": 2}})
+        assert "shards" in site.restore_snapshot("--indices", "orders-000001", "--replace", "--yes", code=3)
+        app.request_as_admin("PUT orders-000001/_doc/reopened", {})
 
         if site.engine == "elasticsearch":
-            app.admin(f"POST {PRODUCTS}/_close")
-            send(site, site.restore("--indices", PRODUCTS, "--replace", "--yes", "--json", code=3)["remedy"])
-            site.restore("--indices", PRODUCTS, "--replace", "--yes")
-            app.admin("DELETE _scripts/rank")
-            result = site.restore("--indices", "-*", "--global-state", "--yes", "--json")
-            assert "stored_script rank" not in names(result["created"]), "the engine has restored it"
+            app.request_as_admin(f"POST {PRODUCTS}/_close")
+            send_remedy_request(
+                site, site.restore_snapshot("--indices", PRODUCTS, "--replace", "--yes", "--json", code=3)["remedy"]
+            )
+            site.restore_snapshot("--indices", PRODUCTS, "--replace", "--yes")
+            app.request_as_admin("DELETE _scripts/rank")
+            result = site.restore_snapshot("--indices", "-*", "--global-state", "--yes", "--json")
+            assert "stored_script rank" not in get_object_names(result["created"]), "the engine has restored it"
             assert result["safety_snapshot"] in site.run("snapshot", "list", "shop")
-            app.check()
+            app.check_features()
 
 
 def test_backing_indices_are_replaced_inside_their_data_stream(site_of: OpenSite) -> None:
@@ -161,154 +165,160 @@ def test_backing_indices_are_replaced_inside_their_data_stream(site_of: OpenSite
     with site_of(OPENSEARCH_2, "shop") as site:
         app = site.app
         app.install()
-        app.check()
+        app.check_features()
         site.run("snapshot", "create", "shop", "--name", "saved")
-        damage(site, second)
-        site.restore("--indices", second, "--replace", "--yes")
-        assert app.count(EVENTS) == 2
+        corrupt_index(site, second)
+        site.restore_snapshot("--indices", second, "--replace", "--yes")
+        assert app.count_documents(EVENTS) == 2
 
-        damage(site, f".ds-{EVENTS}-000003")  # the write index
-        app.admin(f"DELETE {second}")
-        result = site.restore("--indices", EVENTS, "--replace", "--yes", "--json")
-        assert (first in result["replaced"], names(result["missing"])) == (True, {f"backing_index {second}"})
-        send(site, result["missing"][0]["remedy"])
-        app.admin(f"POST {EVENTS}/_refresh")
-        assert app.count(EVENTS) == 2
-        app.check()
+        corrupt_index(site, f".ds-{EVENTS}-000003")  # the write index
+        app.request_as_admin(f"DELETE {second}")
+        result = site.restore_snapshot("--indices", EVENTS, "--replace", "--yes", "--json")
+        assert (first in result["replaced"], get_object_names(result["missing"])) == (True, {f"backing_index {second}"})
+        send_remedy_request(site, result["missing"][0]["remedy"])
+        app.request_as_admin(f"POST {EVENTS}/_refresh")
+        assert app.count_documents(EVENTS) == 2
+        app.check_features()
 
 
-def test_ilm_is_suspended_only_where_it_would_delete(site_of: OpenSite) -> None:
+def test_ilm_is_suspended_only_for_indices_it_would_delete(site_of: OpenSite) -> None:
     with site_of(ELASTICSEARCH_6, "shop") as site:
         app = site.app
         app.install()
 
-        def delete_after(age: str) -> None:
+        def set_deletion_age(age: str) -> None:
             phases = {"delete": {"min_age": age, "actions": {"delete": {}}}}
-            app.admin("PUT _ilm/policy/short", {"policy": {"phases": phases}})
+            app.request_as_admin("PUT _ilm/policy/short", {"policy": {"phases": phases}})
 
-        def exists() -> bool:
-            return site.cluster.call("HEAD", "/expired").is_success
+        def has_expired_index() -> bool:
+            return site.cluster.request("HEAD", "/expired").is_success
 
-        delete_after("1d")
-        app.admin("PUT expired", {"settings": {"lifecycle.name": "short", "number_of_replicas": 0}})
+        set_deletion_age("1d")
+        app.request_as_admin("PUT expired", {"settings": {"lifecycle.name": "short", "number_of_replicas": 0}})
         site.run("snapshot", "create", "shop", "--name", "saved")
-        delete_after("1s")
-        until(exists, lambda found: not found)
-        app.admin("DELETE orders-000001")
-        app.admin("PUT _cluster/settings", {"transient": {"indices.lifecycle.poll_interval": "10m"}})  # the default
+        set_deletion_age("1s")
+        poll_until(has_expired_index, lambda found: not found)
+        app.request_as_admin("DELETE orders-000001")
+        app.request_as_admin(
+            "PUT _cluster/settings", {"transient": {"indices.lifecycle.poll_interval": "10m"}}
+        )  # the default
 
-        site.use_roles("shardlift")
-        (unprotected,) = site.restore("--indices", "expired", "--rename", "copy", "--json")["missing"]
-        send(site, unprotected["remedy"])
-        site.use_roles("shardlift", "shardlift_restore")
-        result = site.restore("--indices", "expired,orders-000001", "--json")
+        site.assign_roles("shardlift")
+        (unprotected,) = site.restore_snapshot("--indices", "expired", "--rename", "copy", "--json")["missing"]
+        send_remedy_request(site, unprotected["remedy"])
+        site.assign_roles("shardlift", "shardlift_restore")
+        result = site.restore_snapshot("--indices", "expired,orders-000001", "--json")
 
         (suspended,) = result["suspended"]
         assert (suspended["index"], suspended["policy"]) == ("expired", "short")
-        assert app.admin("GET orders-000001/_ilm/explain")["indices"]["orders-000001"]["managed"]
-        app.admin("PUT _cluster/settings", {"transient": {"indices.lifecycle.poll_interval": None}})
-        app.admin("PUT witness", {"settings": {"lifecycle.name": "short"}})
-        until(lambda: site.cluster.call("HEAD", "/witness").status_code, lambda status: status == 404)
-        assert (exists(), site.cluster.call("HEAD", "/copy").is_success) == (True, True)
-        send(site, suspended["resume"])
-        until(exists, lambda found: not found)
+        assert app.request_as_admin("GET orders-000001/_ilm/explain")["indices"]["orders-000001"]["managed"]
+        app.request_as_admin("PUT _cluster/settings", {"transient": {"indices.lifecycle.poll_interval": None}})
+        app.request_as_admin("PUT witness", {"settings": {"lifecycle.name": "short"}})
+        poll_until(lambda: site.cluster.request("HEAD", "/witness").status_code, lambda status: status == 404)
+        assert (has_expired_index(), site.cluster.request("HEAD", "/copy").is_success) == (True, True)
+        send_remedy_request(site, suspended["resume"])
+        poll_until(has_expired_index, lambda found: not found)
 
 
 @pytest.mark.parametrize("reference", [OPENSEARCH_2, ELASTICSEARCH_6])
-def test_without_the_new_role_a_restore_succeeds_and_reports_what_it_skipped(site_of: OpenSite, reference: str) -> None:
+def test_restore_without_restore_role_reports_skipped_objects(site_of: OpenSite, reference: str) -> None:
     with site_of(reference, "shop") as site:
         app, old = site.app, _OLD_ROLES[site.engine]
         app.install()
         site.run("snapshot", "create", "shop", "--name", "saved")
-        site.use_roles(*old)
+        site.assign_roles(*old)
         if site.engine == "elasticsearch":  # on OpenSearch, these roles never allowed a snapshot
             assert "could not save the alias definitions" in site.run("snapshot", "create", "shop", "--name", "later")
         for path in (f"{PRODUCTS},orders-000001", "_ingest/pipeline/prices"):
-            app.admin(f"DELETE {path}")
+            app.request_as_admin(f"DELETE {path}")
 
-        assert "Aliases as in the snapshot" in site.restore("--indices", PRODUCTS)
-        missing = site.restore("--indices", "orders-000001", "--json")["missing"]
+        assert "Aliases as in the snapshot" in site.restore_snapshot("--indices", PRODUCTS)
+        missing = site.restore_snapshot("--indices", "orders-000001", "--json")["missing"]
         (alias,) = (one for one in missing if one["kind"] == "alias")
-        send(site, alias["remedy"])
-        assert app.admin("GET _alias/orders")["orders-000002"]["aliases"]["orders"] == {"is_write_index": True}
-        assert "shardlift_restore" in site.restore("--indices", PRODUCTS, "--replace", "--yes", code=3)
+        send_remedy_request(site, alias["remedy"])
+        assert app.request_as_admin("GET _alias/orders")["orders-000002"]["aliases"]["orders"] == {
+            "is_write_index": True
+        }
+        assert "shardlift_restore" in site.restore_snapshot("--indices", PRODUCTS, "--replace", "--yes", code=3)
 
-        site.use_roles(*old, "shardlift_restore")
-        assert site.restore("--indices", "-*", "--json")["missing"] == []
-        app.check()
+        site.assign_roles(*old, "shardlift_restore")
+        assert site.restore_snapshot("--indices", "-*", "--json")["missing"] == []
+        app.check_features()
 
 
 def test_feature_states_are_restored_only_on_request(site_of: OpenSite) -> None:
     """The test archive has no Kibana module, so `tasks` stands in for the feature `kibana`."""
     with site_of("elasticsearch:8.19.21", "shop") as site:
-        admin = site.app.admin
+        admin = site.app.request_as_admin
 
         def has_user() -> bool:
-            return site.cluster.call("GET", "/_security/user/early").is_success
+            return site.cluster.request("GET", "/_security/user/early").is_success
 
         admin("PUT _security/user/early", {"password": "Early-horse-1", "roles": []})
         admin("PUT _ingest/pipeline/empty", {"processors": [], "description": "saved"})
         admin("PUT books", {"settings": {"number_of_replicas": 0}})
         task = admin("POST books/_forcemerge?wait_for_completion=false")["task"]
-        until(lambda: site.cluster.call("HEAD", "/.tasks").is_success, bool)
+        poll_until(lambda: site.cluster.request("HEAD", "/.tasks").is_success, bool)
         admin(f"GET _tasks/{task}?wait_for_completion=true")
         admin("PUT _snapshot/backups/saved?wait_for_completion=true")
         admin("DELETE _security/user/early")
         admin("PUT _ingest/pipeline/empty", {"processors": [], "description": "changed"})
 
-        assert "--replace" in site.restore("--indices", ".tasks", code=3)
-        assert site.restore("--indices", ".tasks", "--replace", "--yes", "--json")["feature_states"] == ["tasks"]
-        assert "feature state security" in site.restore("--indices", ".security-7", code=2)
-        assert "persistent cluster settings" in site.restore("--indices", "-*", "--global-state", code=2)
+        assert "--replace" in site.restore_snapshot("--indices", ".tasks", code=3)
+        assert site.restore_snapshot("--indices", ".tasks", "--replace", "--yes", "--json")["feature_states"] == [
+            "tasks"
+        ]
+        assert "feature state security" in site.restore_snapshot("--indices", ".security-7", code=2)
+        assert "persistent cluster settings" in site.restore_snapshot("--indices", "-*", "--global-state", code=2)
 
-        result = site.restore("--indices", "-*", "--global-state", "--yes", "--json")
+        result = site.restore_snapshot("--indices", "-*", "--global-state", "--yes", "--json")
         assert (result["feature_states"], has_user()) == (["tasks"], False)
         assert admin("GET _ingest/pipeline/empty")["empty"]["description"] == "saved"
 
-        site.restore("--indices", "-*", "--feature-states", "security", "--yes")
-        until(has_user, bool)
+        site.restore_snapshot("--indices", "-*", "--feature-states", "security", "--yes")
+        poll_until(has_user, bool)
 
 
-def test_x_pack_serves_the_requests_that_remedies_print_for_it(site_of: OpenSite) -> None:
-    paths = [path for path in fixed_questions() if path.startswith(IN_X_PACK_6)]
+def test_x_pack_accepts_requests_printed_in_remedies(site_of: OpenSite) -> None:
+    paths = [path for path in list_static_get_paths() if path.startswith(IN_X_PACK_6)]
     assert paths
     with site_of(ELASTICSEARCH_6, "shop") as site:
-        assert {path: site.cluster.call("GET", path).status_code for path in paths} == dict.fromkeys(paths, 200)
+        assert {path: site.cluster.request("GET", path).status_code for path in paths} == dict.fromkeys(paths, 200)
 
 
-def test_a_check_reads_the_deprecations_of_elasticsearch_6(site_of: OpenSite) -> None:
+def test_check_reports_elasticsearch_6_deprecations(site_of: OpenSite) -> None:
     dates = {"_doc": {"properties": {"time": {"type": "date", "format": "YYYY-MM-dd'T'HH:mm:ssZ"}}}}
     with site_of(ELASTICSEARCH_6, "shop") as site:
-        site.app.admin("PUT _template/events", {"index_patterns": ["events-*"], "mappings": dates})
+        site.app.request_as_admin("PUT _template/events", {"index_patterns": ["events-*"], "mappings": dates})
         check = ("check", "shop", "--to", "elasticsearch:7.17.29", "--downtime", "--json")
         findings = site.shardlift(*check)[1]["findings"]
 
         (remedy,) = (one["remedy"] for one in findings if one["rule"] == "date_formats_compatible")
         dates["_doc"]["properties"]["time"]["format"] = remedy.partition("for example, ")[2].split()[0]
-        site.app.admin("PUT _template/events", {"index_patterns": ["events-*"], "mappings": dates})
-        site.app.admin("PUT events-1/_doc/1", {"time": "2026-01-05T12:00:00+01:00"})
+        site.app.request_as_admin("PUT _template/events", {"index_patterns": ["events-*"], "mappings": dates})
+        site.app.request_as_admin("PUT events-1/_doc/1", {"time": "2026-01-05T12:00:00+01:00"})
         assert "date_formats_compatible" not in {one["rule"] for one in site.shardlift(*check)[1]["findings"]}
     assert any("TLS v1.0" in one["reason"] for one in findings if one["rule"] == "deprecations_resolved"), findings
     assert [one["subject"] for one in findings if one["rule"] == "date_formats_compatible"] == ["events"]
 
 
-def test_a_restore_names_what_the_new_cluster_lacks(site_of: OpenSite) -> None:
+def test_restore_reports_missing_synonyms_file(site_of: OpenSite) -> None:
     with site_of(OPENSEARCH_2, "lost") as site:
         (site.cluster.nodes[0].home / "config" / "synonyms.txt").write_text("tv, television\n")
         analysis = {
             "filter": {"same": {"type": "synonym", "synonyms_path": "synonyms.txt"}},
             "analyzer": {"default": {"tokenizer": "standard", "filter": ["same"]}},  # an unused filter reads no file
         }
-        site.app.admin("PUT articles", {"settings": {"number_of_replicas": 0, "analysis": analysis}})
+        site.app.request_as_admin("PUT articles", {"settings": {"number_of_replicas": 0, "analysis": analysis}})
         site.run("snapshot", "create", "lost", "--name", "saved")
     with site_of(OPENSEARCH_2, "fresh", readonly=True) as site:
-        assert "each data node needs synonyms.txt" in site.restore(code=1)
-        site.app.admin("DELETE articles")
+        assert "each data node needs synonyms.txt" in site.restore_snapshot(code=1)
+        site.app.request_as_admin("DELETE articles")
         (site.cluster.nodes[0].home / "config" / "synonyms.txt").write_text("tv, television\n")
-        site.restore()
+        site.restore_snapshot()
 
 
-def test_a_node_that_cannot_read_the_repository_is_named(site_of: OpenSite, shardlift, monkeypatch) -> None:
+def test_restore_reports_node_that_cannot_read_repository(site_of: OpenSite, shardlift, monkeypatch) -> None:
     def copy_to_first_node(node: secured.SecuredNode) -> None:
         first, file = node.name == "node-1", node.home / "config" / "opensearch.yml"
         shutil.copytree(site_of.keywords["backups"], node.home / "own/copy", ignore=None if first else _ALL_FILES)
@@ -316,17 +326,19 @@ def test_a_node_that_cannot_read_the_repository_is_named(site_of: OpenSite, shar
         file.write_text(f"{file.read_text().replace(', node-2]', ']')}path.repo: [{node.home / 'own'}]\n{roles}")
 
     with site_of("opensearch:2.19.4", "lost") as site:
-        site.app.admin("PUT basket", {"settings": {"number_of_shards": 4, "number_of_replicas": 0}})
+        site.app.request_as_admin("PUT basket", {"settings": {"number_of_shards": 4, "number_of_replicas": 0}})
         site.run("snapshot", "create", "lost", "--name", "saved")
-    with secured.secured_cluster("opensearch:2.19.4", count=2, before_start=copy_to_first_node) as cluster:
-        site = Site("fresh", "opensearch", cluster, shardlift, monkeypatch)
+    with secured.run_secured_cluster("opensearch:2.19.4", count=2, before_start=copy_to_first_node) as cluster:
+        site = RestoreTestCluster("fresh", "opensearch", cluster, shardlift, monkeypatch)
         site.adopt()
-        site.app.admin("PUT _snapshot/copy", {"type": "fs", "settings": {"location": "copy", "readonly": True}})
-        assert "on node-2. That node cannot see the repository's files" in site.restore(code=1)
+        site.app.request_as_admin(
+            "PUT _snapshot/copy", {"type": "fs", "settings": {"location": "copy", "readonly": True}}
+        )
+        assert "on node-2. That node cannot see the repository's files" in site.restore_snapshot(code=1)
 
 
-def test_a_repository_of_the_other_engine_is_not_called_broken(site_of: OpenSite) -> None:
+def test_repository_of_other_engine_is_not_reported_as_corrupt(site_of: OpenSite) -> None:
     with site_of("elasticsearch:8.19.21", "old") as site:
-        site.app.admin("PUT _snapshot/backups/saved?wait_for_completion=true")
+        site.app.request_as_admin("PUT _snapshot/backups/saved?wait_for_completion=true")
     with site_of("opensearch:2.19.4", "new", readonly=True) as site:
-        assert "the repository is probably intact" in site.restore(code=1)
+        assert "the repository is probably intact" in site.restore_snapshot(code=1)

@@ -8,53 +8,53 @@ from pathlib import Path
 import httpx
 import pytest
 
-from shardlift.demo.stage import Stage, under_load
+from shardlift.demo.environment import DemoEnvironment, run_under_load
 from shardlift.model import Strategy
 from shardlift.service.home.profile import read_credentials
-from tests.support.engine.cluster import RATES, say
+from tests.support.engine.cluster import RATES, log_progress
 from tests.support.engine.sdk_upgrade import (
-    NOTHING_LEFT,
-    Sdk,
-    Server,
-    assert_served,
-    effects_of,
-    followed,
-    server_of,
-    settings_of,
-    stage_of,
-    upgrade_of,
+    CLEAN_SETTINGS,
+    CrashingServer,
+    RetryingSdkClient,
+    assert_no_client_impact,
+    count_host_operations,
+    fetch_cluster_settings,
+    make_demo_upgrade_request,
+    open_crashing_server,
+    open_demo_cluster,
+    poll_until_finished,
 )
 
 pytestmark = pytest.mark.timeout(900)
 
 
-async def test_drain_with_an_engine_that_does_not_start_at_first() -> None:
-    async with stage_of(Strategy.DRAIN) as stage, server_of(stage) as server:
-        sdk = Sdk(stage, server)
+async def test_drain_upgrade_succeeds_on_retry_after_failed_node_start() -> None:
+    async with open_demo_cluster(Strategy.DRAIN) as stage, open_crashing_server(stage) as server:
+        sdk = RetryingSdkClient(stage, server)
 
-        async def act() -> str:
-            report = await stage.service.check(upgrade_of(stage))
+        async def run_upgrade() -> str:
+            report = await stage.service.check(make_demo_upgrade_request(stage))
             assert report.plan is not None
             second = report.plan.nodes[1].name
             options = stage.settings.nodes_path / stage.cluster.id / second / "config" / "jvm.options.d" / "bad.options"
             await write_options(options, "-XX:+NoSuchFlagAtAll\n")
-            await sdk.upgrade()
-            assert await followed(stage, sdk) == "FAILED"
-            await assert_failed_at_the_start(stage, server, sdk, second)
-            assert await settings_of(stage) == NOTHING_LEFT
+            await sdk.start_upgrade()
+            assert await poll_until_finished(stage, sdk) == "FAILED"
+            await assert_node_start_failed(stage, server, sdk, second)
+            assert await fetch_cluster_settings(stage) == CLEAN_SETTINGS
             await asyncio.to_thread(options.unlink)
-            await sdk.retry()
-            await sdk.retry()
-            assert (await sdk.detail()).execute_times == "2", "the second request changed nothing"
-            return await followed(stage, sdk)
+            await sdk.retry_upgrade()
+            await sdk.retry_upgrade()
+            assert (await sdk.fetch_upgrade_detail()).execute_times == "2", "the second request changed nothing"
+            return await poll_until_finished(stage, sdk)
 
-        seen = await under_load(stage, act, say, RATES)
-        assert_served(seen)
-        await sdk.idle()
-        assert await settings_of(stage) == NOTHING_LEFT
-        task = (await stage.service.tasks(stage.cluster.id)).items[0]
+        seen = await run_under_load(stage, run_upgrade, log_progress, RATES)
+        assert_no_client_impact(seen)
+        await sdk.assert_upgraded_and_idle()
+        assert await fetch_cluster_settings(stage) == CLEAN_SETTINGS
+        task = (await stage.service.list_tasks(stage.cluster.id)).items[0]
         assert task.bytes_moved > 0, "a drain moves data"
-        effects = effects_of(stage)
+        effects = count_host_operations(stage)
         assert all(effects[node.name, "stop"] == 1 for node in stage.cluster.nodes)
 
 
@@ -67,16 +67,20 @@ async def write_options(path: Path, text: str) -> None:
     await asyncio.to_thread(write)
 
 
-async def assert_failed_at_the_start(stage: Stage, server: Server, sdk: Sdk, node: str) -> None:
+async def assert_node_start_failed(
+    stage: DemoEnvironment, server: CrashingServer, sdk: RetryingSdkClient, node: str
+) -> None:
     """Assert that the node failed to start, with the remedy in `desc` and the engine's log in the native API."""
-    task = await sdk.detail()
+    task = await sdk.fetch_upgrade_detail()
     assert task.current_node_name == node
     row = task.current_node_detail[10]
     assert (row.name, row.status) == ("Node start", "FAILED")
     assert "remedy: fix the cause" in row.desc
     assert [one.status for one in task.current_node_detail[:10]] == ["SUCCESS"] * 10
     keys = read_credentials(stage.settings.credentials_path)
-    async with httpx.AsyncClient(base_url=await server.url(), headers={"X-Auth-Token": keys.token}) as client:
+    async with httpx.AsyncClient(
+        base_url=await server.ensure_running(), headers={"X-Auth-Token": keys.token}
+    ) as client:
         native = (await client.get(f"/api/v1/tasks/{task.id}")).json()
     (failed,) = [step for step in native["steps"] if step["status"] == "FAILED"]
     assert failed["node"] == node

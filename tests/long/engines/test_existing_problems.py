@@ -10,8 +10,8 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.support.engine.cluster import real_cluster
-from tests.support.remedies.reading import ways
+from tests.support.engine.cluster import run_real_cluster
+from tests.support.remedies.remedy_parser import parse_remedy_options
 
 WATERMARKS = [f"cluster.routing.allocation.disk.watermark.{name}" for name in ("low", "high", "flood_stage")]
 RULES = {"disk_watermarks", "cluster_writable", "shard_limit_room"}
@@ -21,7 +21,7 @@ WRITE = "/.kibana_1/_doc/1"
 @pytest.fixture(scope="module")
 def node() -> Iterator[httpx.Client]:
     """A single OpenSearch node with a Dashboards index."""
-    starting = real_cluster(count=1)
+    starting = run_real_cluster(count=1)
     with asyncio.Runner() as runner:
         cluster = runner.run(starting.__aenter__())
         try:
@@ -36,7 +36,7 @@ def put_settings(node: httpx.Client, settings: dict[str, Any]) -> None:
     node.put("/_cluster/settings", json={"persistent": settings}).raise_for_status()
 
 
-def check(shardlift, node: httpx.Client) -> list[dict[str, Any]]:
+def check_existing_problems(shardlift, node: httpx.Client) -> list[dict[str, Any]]:
     """Return the findings about existing problems. Only the missing snapshot may block."""
     _, report, _ = shardlift("check", str(node.base_url), "--to", "2.19.5", "--downtime", "--json")
     assert {one["rule"] for one in report["findings"] if one["severity"] == "block"} == {"way_back_exists"}
@@ -45,7 +45,7 @@ def check(shardlift, node: httpx.Client) -> list[dict[str, Any]]:
 
 def follow_remedies(node: httpx.Client, findings: list[dict[str, Any]]) -> None:
     for finding in findings:
-        for method, path, body in ways(finding["remedy"])[0].requests:
+        for method, path, body in parse_remedy_options(finding["remedy"])[0].requests:
             node.request(method, path, json=body).raise_for_status()
 
 
@@ -55,7 +55,7 @@ def can_create_index(node: httpx.Client) -> bool:
     return created
 
 
-def test_a_node_above_the_flood_stage(shardlift, node: httpx.Client) -> None:
+def test_remedies_unblock_writes_after_flood_stage(shardlift, node: httpx.Client) -> None:
     # Until its next reroute, the engine treats the node as full, and would block new indices again.
     intervals = {"cluster.info.update.interval": "10s", "cluster.routing.allocation.disk.reroute_interval": "0s"}
     put_settings(node, {**intervals, **dict.fromkeys(WATERMARKS, "1pb")})
@@ -63,26 +63,34 @@ def test_a_node_above_the_flood_stage(shardlift, node: httpx.Client) -> None:
     while node.put(WRITE, json={}).status_code != 429:
         assert time.monotonic() < deadline_s, "the engine did not block writes"
         time.sleep(1)
-    findings = check(shardlift, node)
+    findings = check_existing_problems(shardlift, node)
     assert {(one["rule"], one["severity"]) for one in findings} == {
         ("disk_watermarks", "warn"),
         ("cluster_writable", "warn"),
     }
     put_settings(node, dict.fromkeys(WATERMARKS, "1kb"))
     follow_remedies(node, findings)
-    assert (node.put(WRITE, json={}).is_success, can_create_index(node), check(shardlift, node)) == (True, True, [])
+    assert (node.put(WRITE, json={}).is_success, can_create_index(node), check_existing_problems(shardlift, node)) == (
+        True,
+        True,
+        [],
+    )
 
 
-def test_blocks_are_lifted(shardlift, node: httpx.Client) -> None:
+def test_remedies_remove_index_and_cluster_blocks(shardlift, node: httpx.Client) -> None:
     node.put("/.kibana_1/_settings", json={"index.blocks.read_only": True}).raise_for_status()
     put_settings(node, {"cluster.blocks.create_index.auto_release": False, "cluster.blocks.create_index": True})
     assert (node.put(WRITE, json={}).is_success, can_create_index(node)) == (False, False)
-    follow_remedies(node, check(shardlift, node))
-    assert (node.put(WRITE, json={}).is_success, can_create_index(node), check(shardlift, node)) == (True, True, [])
+    follow_remedies(node, check_existing_problems(shardlift, node))
+    assert (node.put(WRITE, json={}).is_success, can_create_index(node), check_existing_problems(shardlift, node)) == (
+        True,
+        True,
+        [],
+    )
 
 
 def test_exhausted_shard_limits_are_raised(shardlift, node: httpx.Client) -> None:
     put_settings(node, {"cluster.max_shards_per_node": 2, "cluster.routing.allocation.total_shards_limit": 2})
     assert not can_create_index(node)
-    follow_remedies(node, check(shardlift, node))
-    assert (can_create_index(node), check(shardlift, node)) == (True, [])
+    follow_remedies(node, check_existing_problems(shardlift, node))
+    assert (can_create_index(node), check_existing_problems(shardlift, node)) == (True, [])

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from shardlift.planning.rules.kept_files import find_storage_problems
-from tests.support.engine.cluster import RealCluster, real_cluster
+from shardlift.planning.rules.rollback_data import find_storage_problems
+from tests.support.engine.cluster import LocalEngineCluster, run_real_cluster
 
 _REMOTE_STORE = """
 node.attr.remote_store:
@@ -26,15 +26,15 @@ _SHARED_DATA = "\npath.shared_data: {directory}/shared\n"
         pytest.param("elasticsearch:8.19.21", _SHARED_DATA, "path.shared_data is set", id="shared-data"),
     ],
 )
-async def test_the_rest_api_shows_external_storage(release: str, settings: str, cause: str) -> None:
-    async def boot(cluster: RealCluster) -> None:
-        await cluster.create()
-        directory = await cluster.driver.snapshot_folder(cluster.nodes[0])
-        with cluster.yml(cluster.nodes[0]).open("a") as file:
+async def test_external_storage_is_detected_through_rest_api(release: str, settings: str, cause: str) -> None:
+    async def boot(cluster: LocalEngineCluster) -> None:
+        await cluster.create_nodes()
+        directory = await cluster.driver.ensure_snapshot_dir(cluster.nodes[0])
+        with cluster.get_config_path(cluster.nodes[0]).open("a") as file:
             file.write(settings.format(directory=directory))
-        await cluster.start_first(*cluster.nodes)
+        await cluster.bootstrap_nodes(*cluster.nodes)
 
-    async with real_cluster(release, count=1, boot=boot) as real:
+    async with run_real_cluster(release, count=1, boot=boot) as real:
         seen = await real.engine.observe(readiness=True)
         assert not seen.readiness.unknown_settings
         assert cause in find_storage_problems(seen)[real.nodes[0].name]

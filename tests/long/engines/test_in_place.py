@@ -7,52 +7,52 @@ from __future__ import annotations
 
 import pytest
 
-from shardlift.demo.stage import under_load
+from shardlift.demo.environment import run_under_load
 from shardlift.model import Strategy
-from tests.support.engine.cluster import RATES, say
+from tests.support.engine.cluster import RATES, log_progress
 from tests.support.engine.sdk_upgrade import (
-    NOTHING_LEFT,
+    CLEAN_SETTINGS,
     ORDERS,
-    Sdk,
-    assert_served,
-    effects_of,
-    followed,
-    processes,
-    server_of,
-    settings_of,
-    stage_of,
-    upgrade_of,
+    RetryingSdkClient,
+    assert_no_client_impact,
+    count_host_operations,
+    fetch_cluster_settings,
+    fetch_node_processes,
+    make_demo_upgrade_request,
+    open_crashing_server,
+    open_demo_cluster,
+    poll_until_finished,
 )
 
 
 @pytest.mark.timeout(3600)  # takes 15 minutes on a busy machine
-async def test_in_place_while_the_server_dies_after_each_sub_step() -> None:
-    async with stage_of(Strategy.IN_PLACE) as stage, server_of(stage) as server:
-        sdk = Sdk(stage, server)
+async def test_in_place_upgrade_survives_server_crash_after_each_sub_step() -> None:
+    async with open_demo_cluster(Strategy.IN_PLACE) as stage, open_crashing_server(stage) as server:
+        sdk = RetryingSdkClient(stage, server)
 
-        async def act() -> str:
+        async def run_upgrade() -> str:
             # The check provides the plan before the task starts.
-            report = await stage.service.check(upgrade_of(stage))
+            report = await stage.service.check(make_demo_upgrade_request(stage))
             assert report.plan is not None
             first, second, _ = (node.name for node in report.plan.nodes)
-            server.crash_at(
+            server.set_crash_points(
                 [("acted", first, order) for order in ORDERS] + [("journaled", second, order) for order in (0, 6, 10)]
             )
-            await sdk.upgrade()
-            return await followed(stage, sdk)
+            await sdk.start_upgrade()
+            return await poll_until_finished(stage, sdk)
 
-        before = await processes(stage)
-        seen = await under_load(stage, act, say, RATES)
-        assert_served(seen)
-        assert server.points_left == []
-        assert server.deaths == 16
-        await sdk.idle()
-        assert await settings_of(stage) == NOTHING_LEFT
+        before = await fetch_node_processes(stage)
+        seen = await run_under_load(stage, run_upgrade, log_progress, RATES)
+        assert_no_client_impact(seen)
+        assert server.remaining_crash_points == []
+        assert server.crash_count == 16
+        await sdk.assert_upgraded_and_idle()
+        assert await fetch_cluster_settings(stage) == CLEAN_SETTINGS
         wanted = ("backup", "stop", "switch", "restore", "start")
-        effects = effects_of(stage)
+        effects = count_host_operations(stage)
         for node in stage.cluster.nodes:
             counts = {effect: effects[node.name, effect] for effect in wanted}
             assert counts == dict.fromkeys(wanted, 1), (node.name, counts)
-        after = await processes(stage)
+        after = await fetch_node_processes(stage)
         assert all(after.values()), "all engines run"
         assert not {one for one in before.values() if one} & {one for one in after.values() if one}

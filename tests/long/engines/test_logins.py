@@ -15,7 +15,16 @@ import httpx
 import pytest
 
 from tests.support.engine import ldap
-from tests.support.engine.secured import ADMIN, LOGIN, SecuredCluster, SecuredNode, secured_cluster, start, stop, unpack
+from tests.support.engine.secured import (
+    ADMIN,
+    UPGRADE_ACCOUNT,
+    SecuredCluster,
+    SecuredNode,
+    run_secured_cluster,
+    start_node,
+    stop_node,
+    unpack_engine_with_jdk,
+)
 
 AFFECTED = "opensearch:3.4.0"
 SECURITY_API = "/_plugins/_security/api"
@@ -51,7 +60,7 @@ def configure_ldap(cluster: SecuredCluster, address: str) -> None:
         "rolesearch_enabled": False,
         "rolename": "cn",
         "rolebase": ldap.BASE,
-        "skip_users": [ADMIN[0], LOGIN[0]],
+        "skip_users": [ADMIN[0], UPGRADE_ACCOUNT[0]],
     }
     domains = {
         "authc/directory": {
@@ -67,8 +76,8 @@ def configure_ldap(cluster: SecuredCluster, address: str) -> None:
         "authz/groups": {"authorization_backend": {"type": "ldap", "config": roles}},
     }
     patch = [{"op": "add", "path": f"/config/dynamic/{path}", "value": value} for path, value in domains.items()]
-    cluster.call("PATCH", f"{SECURITY_API}/securityconfig", patch).raise_for_status()
-    cluster.call("PUT", f"{SECURITY_API}/rolesmapping/readall", {"backend_roles": [ldap.GROUP]}).raise_for_status()
+    cluster.request("PATCH", f"{SECURITY_API}/securityconfig", patch).raise_for_status()
+    cluster.request("PUT", f"{SECURITY_API}/rolesmapping/readall", {"backend_roles": [ldap.GROUP]}).raise_for_status()
 
 
 @pytest.fixture
@@ -76,25 +85,25 @@ def cluster(tmp_path: Path) -> Iterator[SecuredCluster]:
     """One OpenSearch 2 node with LDAP, an index and a snapshot."""
     with (
         ldap.run_ldap_server(tmp_path / "ldap") as address,
-        secured_cluster("opensearch:2.19.4", count=1, before_start=allow_snapshots_and_configuration) as cluster,
+        run_secured_cluster("opensearch:2.19.4", count=1, before_start=allow_snapshots_and_configuration) as cluster,
     ):
         configure_ldap(cluster, address)
-        cluster.call("PUT", "/books/_doc/1?refresh=true", {"title": "Emma"}).raise_for_status()
+        cluster.request("PUT", "/books/_doc/1?refresh=true", {"title": "Emma"}).raise_for_status()
         repository = {"type": "fs", "settings": {"location": str(cluster.nodes[0].home / "snapshots")}}
-        cluster.call("PUT", "/_snapshot/backups", repository).raise_for_status()
-        cluster.call("PUT", "/_snapshot/backups/before?wait_for_completion=true").raise_for_status()
+        cluster.request("PUT", "/_snapshot/backups", repository).raise_for_status()
+        cluster.request("PUT", "/_snapshot/backups/before?wait_for_completion=true").raise_for_status()
         yield cluster
 
 
 def search_as_ldap_user(cluster: SecuredCluster) -> int:
-    return cluster.call("GET", "/books/_search", login=ldap.USER).status_code
+    return cluster.request("GET", "/books/_search", login=ldap.USER).status_code
 
 
 def change_role_options(cluster: SecuredCluster, **options: object) -> None:
     path = "/config/dynamic/authz/groups/authorization_backend/config"
     patch = [{"op": "add", "path": f"{path}/{key}", "value": value} for key, value in options.items()]
-    cluster.call("PATCH", f"{SECURITY_API}/securityconfig", patch).raise_for_status()
-    cluster.call("DELETE", f"{SECURITY_API}/cache").raise_for_status()
+    cluster.request("PATCH", f"{SECURITY_API}/securityconfig", patch).raise_for_status()
+    cluster.request("DELETE", f"{SECURITY_API}/cache").raise_for_status()
 
 
 def write_host_command(cluster: SecuredCluster) -> Path:
@@ -105,13 +114,13 @@ def write_host_command(cluster: SecuredCluster) -> Path:
     script = cluster.folder / "host-command"
     script.write_text(
         f"#!/bin/sh\nPYTHONPATH={Path(__file__).parents[3]} exec {sys.executable} -m tests.support.engine.secured "
-        f'"$SHARDLIFT_ACTION" {cluster.nodes[0].home} {unpack(AFFECTED, cluster.folder)}\n'
+        f'"$SHARDLIFT_ACTION" {cluster.nodes[0].home} {unpack_engine_with_jdk(AFFECTED, cluster.folder)}\n'
     )
     script.chmod(0o755)
     return script
 
 
-def upgrade(shardlift, script: Path) -> tuple[int, str]:
+def run_upgrade(shardlift, script: Path) -> tuple[int, str]:
     """Run the upgrade, and return its exit code and combined output."""
     code, out, err = shardlift(
         "upgrade", "books", "--to", AFFECTED, "--downtime", "--host-command", str(script), "--watch"
@@ -119,33 +128,35 @@ def upgrade(shardlift, script: Path) -> tuple[int, str]:
     return code, out + err
 
 
-def findings_of(report: dict[str, Any], rule: str) -> list[tuple[str, str]]:
+def get_rule_findings(report: dict[str, Any], rule: str) -> list[tuple[str, str]]:
     return [(one["severity"], one["evidence"]) for one in report["findings"] if one["rule"] == rule]
 
 
-def test_ldap_users_can_search_after_an_upgrade(shardlift, monkeypatch, fast_home, cluster: SecuredCluster) -> None:
+def test_ldap_users_can_search_after_upgrade(shardlift, monkeypatch, fast_home, cluster: SecuredCluster) -> None:
     assert search_as_ldap_user(cluster) == 200
     url, ca = cluster.nodes[0].url, ("--ca", str(cluster.folder / "certs" / "ca.pem"))
     monkeypatch.setenv("SHARDLIFT_CLUSTER_PASSWORD", ADMIN[1])
     assert shardlift("cluster", "adopt", "books", url, "--user", ADMIN[0], *ca)[0] == 0
 
     script = write_host_command(cluster)
-    code, refusal = upgrade(shardlift, script)
+    code, refusal = run_upgrade(shardlift, script)
     assert (code, search_as_ldap_user(cluster)) == (3, 200), refusal
     assert "security/issues/5832" in refusal
 
     # The read-only role cannot read the security configuration, so the same issue is only a warning.
-    monkeypatch.setenv("SHARDLIFT_CLUSTER_PASSWORD", LOGIN[1])
-    code, report, _ = shardlift("check", url, "--user", LOGIN[0], *ca, "--to", AFFECTED, "--downtime", "--json")
-    ((severity, evidence),) = findings_of(report, "logins_tested")
+    monkeypatch.setenv("SHARDLIFT_CLUSTER_PASSWORD", UPGRADE_ACCOUNT[1])
+    code, report, _ = shardlift(
+        "check", url, "--user", UPGRADE_ACCOUNT[0], *ca, "--to", AFFECTED, "--downtime", "--json"
+    )
+    ((severity, evidence),) = get_rule_findings(report, "logins_tested")
     assert (code, severity, "security/issues/5832" in evidence) == (0, "warn", True)
 
     change_role_options(cluster, rolesearch_enabled=True)
-    code, output = upgrade(shardlift, script)
+    code, output = run_upgrade(shardlift, script)
     assert (code, search_as_ldap_user(cluster)) == (0, 200), output
-    assert cluster.call("GET", "/").json()["version"]["number"] == AFFECTED.partition(":")[2]
+    assert cluster.request("GET", "/").json()["version"]["number"] == AFFECTED.partition(":")[2]
     task = shardlift("task", "show", "books", "--json")[1]
-    ((_, evidence),) = findings_of(task, "logins_tested")
+    ((_, evidence),) = get_rule_findings(task, "logins_tested")
     assert evidence.endswith(": directory (ldap), tokens (jwt), groups (ldap roles)")
 
     stored = [file.read_bytes() for file in fast_home.rglob("*") if file.is_file()]
@@ -159,16 +170,16 @@ def test_ldap_users_can_search_after_an_upgrade(shardlift, monkeypatch, fast_hom
         assert search_as_ldap_user(cluster) == 403
 
 
-def test_a_disabled_security_plugin_causes_no_warning(shardlift) -> None:
-    with secured_cluster("opensearch:2.19.4", count=1) as cluster:
+def test_disabled_security_plugin_causes_no_warning(shardlift) -> None:
+    with run_secured_cluster("opensearch:2.19.4", count=1) as cluster:
         (node,) = cluster.nodes
-        stop(node)
+        stop_node(node)
         append_settings(node, "opensearch.yml", {"plugins.security.disabled": "true"})
-        start(node)
+        start_node(node)
         url = node.url.replace("https:", "http:")
         wait_until_recovered(url)
         _, report, _ = shardlift("check", url, "--to", AFFECTED, "--downtime", "--json")
-    assert (findings_of(report, "logins_tested"), findings_of(report, "known_faults")) == ([], [])
+    assert (get_rule_findings(report, "logins_tested"), get_rule_findings(report, "known_faults")) == ([], [])
     assert "logins_tested" in report["rules_held"]
 
 
@@ -182,7 +193,7 @@ def wait_until_recovered(url: str) -> None:
     raise AssertionError("the node did not recover")
 
 
-def test_the_check_lists_elasticsearch_realms(shardlift, monkeypatch) -> None:
+def test_check_lists_elasticsearch_realms(shardlift, monkeypatch) -> None:
     realms = {
         "file.local.order": 0,
         "active_directory.office.order": 1,
@@ -196,9 +207,15 @@ def test_the_check_lists_elasticsearch_realms(shardlift, monkeypatch) -> None:
         settings = {f"xpack.security.authc.realms.{key}": value for key, value in realms.items()}
         append_settings(node, "elasticsearch.yml", settings)
 
-    monkeypatch.setenv("SHARDLIFT_CLUSTER_PASSWORD", LOGIN[1])
-    with secured_cluster("elasticsearch:8.19.21", count=1, before_start=add_realms) as cluster:
-        access = (cluster.nodes[0].url, "--user", LOGIN[0], "--ca", str(cluster.folder / "certs" / "ca.pem"))
+    monkeypatch.setenv("SHARDLIFT_CLUSTER_PASSWORD", UPGRADE_ACCOUNT[1])
+    with run_secured_cluster("elasticsearch:8.19.21", count=1, before_start=add_realms) as cluster:
+        access = (
+            cluster.nodes[0].url,
+            "--user",
+            UPGRADE_ACCOUNT[0],
+            "--ca",
+            str(cluster.folder / "certs" / "ca.pem"),
+        )
         _, report, _ = shardlift("check", *access, "--to", "elasticsearch:9.2.4", "--downtime", "--json")
-    ((severity, evidence),) = findings_of(report, "logins_tested")
+    ((severity, evidence),) = get_rule_findings(report, "logins_tested")
     assert (severity, evidence.endswith(": office (active_directory)")) == ("warn", True)

@@ -11,139 +11,143 @@ from typing import Any
 
 import pytest
 
-from shardlift.demo.client import Call, ClusterClient
+from shardlift.demo.client import ClientRequest, ClusterClient
 from shardlift.engine.rest import open_engine
 from shardlift.errors import RefusedError, ShardliftError
 from shardlift.model import Rebuild
 from shardlift.system.clock import SystemClock
-from shardlift.work.rebuild_index import Reindexing
-from tests.support.engine.cluster import RealCluster, real_cluster, shared_images
-from tests.support.engine.managed_cluster import request_in
-from tests.support.engine.reindex_module import images_with_reindex
+from shardlift.work.index_rebuilder import Reindexer
+from tests.support.engine.cluster import LocalEngineCluster, get_shared_images_dir, run_real_cluster
+from tests.support.engine.managed_cluster import extract_remedy_request
+from tests.support.engine.reindex_module import prepare_images_with_reindex
 
 DOCUMENTS = 3_000
-SHAPE = {
+INDEX_DEFINITION = {
     "settings": {"index": {"number_of_shards": 2, "number_of_replicas": 0, "refresh_interval": "7s"}},
     "mappings": {"_meta": {"own": 1}, "properties": {"title": {"type": "keyword"}, "at": {"type": "date"}}},
     "aliases": {"library": {}, "recent": {"filter": {"term": {"title": "book 7"}}}},
 }
 
 
-async def ask(client: ClusterClient, method: str, path: str, body: object = None) -> Any:
+async def send_request(client: ClusterClient, method: str, path: str, body: object = None) -> Any:
     sent = None if body is None else json.dumps(body).encode()
-    outcome = await client.call(Call(method, path, sent))
+    outcome = await client.send_request(ClientRequest(method, path, sent))
     assert outcome.ok, f"{method} {path}: {outcome}"
     return outcome.body
 
 
-async def fill(client: ClusterClient) -> None:
-    await ask(client, "PUT", "/books", SHAPE)
+async def create_books_index(client: ClusterClient) -> None:
+    await send_request(client, "PUT", "/books", INDEX_DEFINITION)
     for first in range(0, DOCUMENTS, 1000):
         numbers = range(first, first + 1000)
         lines = [line for at in numbers for line in ({"index": {"_id": str(at)}}, {"title": f"book {at}"})]
         body = "".join(f"{json.dumps(line)}\n" for line in lines).encode()
-        outcome = await client.call(Call("POST", "/books/_bulk", body, content_type="application/x-ndjson"))
+        outcome = await client.send_request(
+            ClientRequest("POST", "/books/_bulk", body, content_type="application/x-ndjson")
+        )
         assert outcome.ok
         assert not outcome.body["errors"]
 
 
-def minimal(_home: Path) -> Path:
+def get_minimal_images(_home: Path) -> Path:
     """Return the directory of the images that lack the reindex module."""
-    return shared_images()
+    return get_shared_images_dir()
 
 
 @pytest.mark.parametrize(
     ("reference", "images_at"),
     [
-        ("elasticsearch:7.17.28", lambda home: images_with_reindex(home, "elasticsearch:7.17.28")),
-        ("elasticsearch:8.19.21", minimal),
+        ("elasticsearch:7.17.28", lambda home: prepare_images_with_reindex(home, "elasticsearch:7.17.28")),
+        ("elasticsearch:8.19.21", get_minimal_images),
     ],
     ids=["with _reindex", "without _reindex"],
 )
-async def test_a_rebuilt_index_has_all_documents_and_its_shape(
+async def test_rebuild_preserves_documents_mappings_settings_and_aliases(
     reference: str, images_at: Callable[[Path], Path]
 ) -> None:
     async with (
-        real_cluster(reference, count=1, images_at=images_at) as real,
+        run_real_cluster(reference, count=1, images_at=images_at) as real,
         ClusterClient([real.nodes[0].url], timeout_s=60, deadline_s=60) as client,
     ):
-        await fill(client)
-        assert await real.engine.indices.marked() == ()
-        wanted = Rebuild("books", "rebuilt-7-books")
-        await interrupt(real, client, wanted)
+        await create_books_index(client)
+        assert await real.engine.indices.list_rebuilt_indices() == ()
+        rebuild = Rebuild("books", "rebuilt-7-books")
+        await interrupt_rebuild(real, client, rebuild)
         counts: list[tuple[int, int]] = []
-        await Reindexing(real.engine, SystemClock(), lambda: None, lambda *now: counts.append(now)).rebuild(wanted)
-        copied_here = bool(real.engine.indices._own)
-        assert copied_here is (images_at is minimal), "the engine copies the documents itself if it can"
+        await Reindexer(real.engine, SystemClock(), lambda: None, lambda *now: counts.append(now)).rebuild_index(
+            rebuild
+        )
+        copied_here = bool(real.engine.indices._reindexers)
+        assert copied_here is (images_at is get_minimal_images), "the engine copies the documents itself if it can"
         assert counts[-1] == (DOCUMENTS, DOCUMENTS)
-        assert [one.name for one in await real.engine.indices.marked()] == ["rebuilt-7-books"]
-        found = await ask(client, "GET", "/books?flat_settings=true")
+        assert [one.name for one in await real.engine.indices.list_rebuilt_indices()] == ["rebuilt-7-books"]
+        found = await send_request(client, "GET", "/books?flat_settings=true")
         assert {*found} == {"rebuilt-7-books"}
         new = found["rebuilt-7-books"]
         assert {*new["aliases"]} == {"books", "library", "recent"}
-        assert new["aliases"]["recent"] == SHAPE["aliases"]["recent"]
-        assert new["mappings"]["properties"] == SHAPE["mappings"]["properties"]
+        assert new["aliases"]["recent"] == INDEX_DEFINITION["aliases"]["recent"]
+        assert new["mappings"]["properties"] == INDEX_DEFINITION["mappings"]["properties"]
         assert new["mappings"]["_meta"]["own"] == 1
         assert new["settings"]["index.refresh_interval"] == "7s"
         assert "index.blocks.write" not in new["settings"]
-        await ask(client, "PUT", "/books/_doc/new?refresh=true", {"title": "written through the old name"})
-        assert (await ask(client, "GET", "/library/_count"))["count"] == DOCUMENTS + 1
-        assert (await ask(client, "GET", "/recent/_count"))["count"] == 1
-        await roll_over(real, client)
+        await send_request(client, "PUT", "/books/_doc/new?refresh=true", {"title": "written through the old name"})
+        assert (await send_request(client, "GET", "/library/_count"))["count"] == DOCUMENTS + 1
+        assert (await send_request(client, "GET", "/recent/_count"))["count"] == 1
+        await assert_rollover_time_reported(real, client)
 
 
-async def test_the_remedies_of_a_taken_name_and_of_a_block_that_stays() -> None:
+async def test_remedies_fix_name_conflict_and_leftover_write_block() -> None:
     async with (
-        real_cluster("elasticsearch:8.19.21", count=1) as real,
+        run_real_cluster("elasticsearch:8.19.21", count=1) as real,
         ClusterClient([real.nodes[0].url], timeout_s=60, deadline_s=60) as client,
     ):
-        await fill(client)
-        wanted, begun = Rebuild("books", "rebuilt-7-books"), asyncio.Event()
-        work = Reindexing(real.engine, SystemClock(), lambda: None, lambda _, total: begun.set() if total else None)
-        await ask(client, "PUT", f"/{wanted.new}")
+        await create_books_index(client)
+        rebuild, started = Rebuild("books", "rebuilt-7-books"), asyncio.Event()
+        work = Reindexer(real.engine, SystemClock(), lambda: None, lambda _, total: started.set() if total else None)
+        await send_request(client, "PUT", f"/{rebuild.new}")
         with pytest.raises(RefusedError, match="which is already in use") as taken:
-            await work.rebuild(wanted)
-        await ask(client, *request_in(taken.value.remedy))
+            await work.rebuild_index(rebuild)
+        await send_request(client, *extract_remedy_request(taken.value.remedy))
 
         work._rate = 200
-        working = asyncio.create_task(work.rebuild(wanted))
-        await asyncio.wait({working, asyncio.create_task(begun.wait())}, return_when=asyncio.FIRST_COMPLETED)
-        await ask(client, "PUT", "/_cluster/settings", {"persistent": {"cluster.blocks.read_only": True}})
+        working = asyncio.create_task(work.rebuild_index(rebuild))
+        await asyncio.wait({working, asyncio.create_task(started.wait())}, return_when=asyncio.FIRST_COMPLETED)
+        await send_request(client, "PUT", "/_cluster/settings", {"persistent": {"cluster.blocks.read_only": True}})
         with pytest.raises(ShardliftError, match="may still reject writes") as left:
             await working
-        await ask(client, "PUT", "/_cluster/settings", {"persistent": {"cluster.blocks.read_only": None}})
-        assert not (await client.call(Call("PUT", "/books/_doc/new", b"{}"))).ok
-        await ask(client, *request_in(left.value.remedy))
-        await ask(client, "PUT", "/books/_doc/new", {"title": "written after the remedy"})
+        await send_request(client, "PUT", "/_cluster/settings", {"persistent": {"cluster.blocks.read_only": None}})
+        assert not (await client.send_request(ClientRequest("PUT", "/books/_doc/new", b"{}"))).ok
+        await send_request(client, *extract_remedy_request(left.value.remedy))
+        await send_request(client, "PUT", "/books/_doc/new", {"title": "written after the remedy"})
 
-        await Reindexing(real.engine, SystemClock(), lambda: None, lambda *_: None).rebuild(wanted)
-        assert (await ask(client, "GET", f"/{wanted.new}/_count"))["count"] == DOCUMENTS + 1
+        await Reindexer(real.engine, SystemClock(), lambda: None, lambda *_: None).rebuild_index(rebuild)
+        assert (await send_request(client, "GET", f"/{rebuild.new}/_count"))["count"] == DOCUMENTS + 1
 
 
-async def roll_over(real: RealCluster, client: ClusterClient) -> None:
+async def assert_rollover_time_reported(real: LocalEngineCluster, client: ClusterClient) -> None:
     """Assert that the engine reports an index's rollover time, from which its lifecycle policy measures age."""
-    await ask(client, "PUT", "/logs-000001", {"aliases": {"logs": {"is_write_index": True}}})
-    assert await real.engine.indices.rolled_over_ms("logs-000001") is None
+    await send_request(client, "PUT", "/logs-000001", {"aliases": {"logs": {"is_write_index": True}}})
+    assert await real.engine.indices.fetch_rollover_time_ms("logs-000001") is None
     before_ms = time.time() * 1000
-    await ask(client, "POST", "/logs/_rollover")
-    rolled_over_ms = await real.engine.indices.rolled_over_ms("logs-000001")
+    await send_request(client, "POST", "/logs/_rollover")
+    rolled_over_ms = await real.engine.indices.fetch_rollover_time_ms("logs-000001")
     assert rolled_over_ms is not None
     assert before_ms - 1000 < rolled_over_ms < time.time() * 1000 + 1000
 
 
-async def interrupt(real: RealCluster, client: ClusterClient, wanted: Rebuild) -> None:
+async def interrupt_rebuild(real: LocalEngineCluster, client: ClusterClient, rebuild: Rebuild) -> None:
     """Start a throttled rebuild, cancel it, and assert that the index is unchanged."""
     engine = open_engine(real.nodes)
-    begun = asyncio.Event()
-    work = Reindexing(engine, SystemClock(), lambda: None, lambda done, total: begun.set() if total else None)
+    started = asyncio.Event()
+    work = Reindexer(engine, SystemClock(), lambda: None, lambda done, total: started.set() if total else None)
     work._rate = 50
-    working = asyncio.create_task(work.rebuild(wanted))
-    await asyncio.wait({working, asyncio.create_task(begun.wait())}, return_when=asyncio.FIRST_COMPLETED)
-    refused = await client.call(Call("PUT", "/books/_doc/0", b"{}"))
+    working = asyncio.create_task(work.rebuild_index(rebuild))
+    await asyncio.wait({working, asyncio.create_task(started.wait())}, return_when=asyncio.FIRST_COMPLETED)
+    refused = await client.send_request(ClientRequest("PUT", "/books/_doc/0", b"{}"))
     assert not refused.ok, "nobody can write to the old index while its documents are copied"
     working.cancel()
     with pytest.raises(asyncio.CancelledError):
         await working
     await engine.close()
-    assert {*await ask(client, "GET", "/_all")} - {".tasks"} == {"books"}
-    await ask(client, "PUT", "/books/_doc/0", {"title": "book 0"})
+    assert {*await send_request(client, "GET", "/_all")} - {".tasks"} == {"books"}
+    await send_request(client, "PUT", "/books/_doc/0", {"title": "book 0"})

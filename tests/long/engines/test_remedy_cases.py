@@ -10,20 +10,33 @@ import pytest
 import pytest_asyncio
 
 from shardlift.errors import EngineError
-from shardlift.images.catalogue import Catalogue
+from shardlift.images.catalog import ImageCatalog
 from shardlift.model import Finding, Version, ZoneChange
 from shardlift.planning.paths.reindexing import plan_rebuilds
 from shardlift.system.clock import SystemClock
-from shardlift.work.checking.check import check_intent
-from tests.support.engine.blocking_states import ALLOCATION, index_settings, new_index, persistent
-from tests.support.engine.cluster import RealCluster, real_cluster, say
-from tests.support.engine.fixtures import QUICK
-from tests.support.engine.managed_cluster import ManagedCluster, managed_cluster
-from tests.support.remedies import troubles
-from tests.support.remedies.cases import CASES, DOCUMENTS, ELASTICSEARCH, OPENSEARCH, THIRD, Case, filled
+from shardlift.work.checks.check import check_intent
+from tests.support.engine.blocking_states import (
+    ALLOCATION,
+    build_cluster_settings_request,
+    build_create_index_request,
+    build_index_settings_request,
+)
+from tests.support.engine.cluster import LocalEngineCluster, log_progress, run_real_cluster
+from tests.support.engine.fixtures import FAST_JVM_ENV
+from tests.support.engine.managed_cluster import ManagedCluster, manage_cluster
+from tests.support.remedies import failure_probes
+from tests.support.remedies.cases import (
+    CASES,
+    DOCUMENTS,
+    ELASTICSEARCH,
+    OPENSEARCH,
+    THIRD,
+    RemedyCase,
+    build_populate_requests,
+)
 from tests.support.remedies.ledger import NOT_IN_THE_ARCHIVES
-from tests.support.remedies.reading import Way, ways
-from tests.support.remedies.sources import fixed_questions
+from tests.support.remedies.remedy_parser import RemedyOption, parse_remedy_options
+from tests.support.remedies.sources import list_static_get_paths
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -35,8 +48,8 @@ _NODE_LIMIT = 8  # set in the configuration files, so no request can remove it
 _BLOCKS = ("metadata", "read_only", "read")
 
 
-async def boot(real: RealCluster) -> None:
-    await real.create()
+async def boot_cluster(real: LocalEngineCluster) -> None:
+    await real.create_nodes()
     for node in real.nodes:
         lines = [
             f"node.attr.rack: {'r2' if node.name == THIRD else 'r1'}",
@@ -46,150 +59,163 @@ async def boot(real: RealCluster) -> None:
         if real.image.engine == ELASTICSEARCH:
             tier = "warm" if node.name == THIRD else "hot"
             lines.append(f"node.roles: [master, remote_cluster_client, data_content, data_{tier}]")
-        with real.yml(node).open("a", encoding="utf-8") as file:
+        with real.get_config_path(node).open("a", encoding="utf-8") as file:
             file.writelines(f"{line}\n" for line in lines)
-    await real.start_first(*real.nodes)
+    await real.bootstrap_nodes(*real.nodes)
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module", params=_HOPS)
 async def managed(request: pytest.FixtureRequest) -> AsyncIterator[ManagedCluster]:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setenv(*QUICK)
-        async with real_cluster(_HOPS[request.param][0], boot=boot) as real, managed_cluster(real) as cluster:
+        patch.setenv(*FAST_JVM_ENV)
+        async with (
+            run_real_cluster(_HOPS[request.param][0], boot=boot_cluster) as real,
+            manage_cluster(real) as cluster,
+        ):
             yield cluster
 
 
-async def reset(managed: ManagedCluster) -> None:
+async def reset_cluster(managed: ManagedCluster) -> None:
     """Remove all state left by the previous test case, even if it failed."""
     for node in managed.real.nodes:
-        if await managed.real.driver.process(node) is None:
-            await managed.real.start(node)
+        if await managed.real.driver.find_process(node) is None:
+            await managed.real.start_node(node)
     for layer in ("transient", "persistent"):
-        await managed.rest("PUT", "/_cluster/settings", {layer: {"cluster.blocks.read_only": None}})
-    await managed.rest("DELETE", "/_cluster/voting_config_exclusions?wait_for_removal=false")
-    for name in (await managed.rest("GET", "/_cluster/state/routing_table"))["routing_table"]["indices"]:
+        await managed.request_engine("PUT", "/_cluster/settings", {layer: {"cluster.blocks.read_only": None}})
+    await managed.request_engine("DELETE", "/_cluster/voting_config_exclusions?wait_for_removal=false")
+    for name in (await managed.request_engine("GET", "/_cluster/state/routing_table"))["routing_table"]["indices"]:
         for block in _BLOCKS:
-            await troubles.refuses(managed, *index_settings(name, {f"index.blocks.{block}": None}))
-        await managed.rest("DELETE", f"/{name}")
-    await managed.rest("PUT", "/_cluster/settings", {"persistent": {"*": None}, "transient": {"*": None}})
+            await failure_probes.is_request_rejected(
+                managed, *build_index_settings_request(name, {f"index.blocks.{block}": None})
+            )
+        await managed.request_engine("DELETE", f"/{name}")
+    await managed.request_engine("PUT", "/_cluster/settings", {"persistent": {"*": None}, "transient": {"*": None}})
 
 
-async def findings(managed: ManagedCluster, case: Case) -> list[Finding]:
-    image = Catalogue(managed.real.images).find(_HOPS[managed.real.image.engine][1])
+async def fetch_findings(managed: ManagedCluster, case: RemedyCase) -> list[Finding]:
+    image = ImageCatalog(managed.real.images).find(_HOPS[managed.real.image.engine][1])
     if case.asked != "check":
         image = replace(image, version=Version(image.version.major + 1, 0, 0))
     if case.asked == "rebuild":
         seen, bodies = await managed.real.engine.observe(), {}
         with suppress(EngineError):  # an index block can deny the read
-            bodies = {one.name: await managed.real.engine.indices.read(one.name) for one in seen.indices}
+            bodies = {one.name: await managed.real.engine.indices.fetch_index(one.name) for one in seen.indices}
         found = plan_rebuilds(seen, image, bodies).findings
     else:
-        cluster = await managed.service.cluster(managed.cluster_id)
+        cluster = await managed.service.load_cluster(managed.cluster_id)
         found = (await check_intent(managed.service.backend, SystemClock(), cluster, image, case.intent)).findings
     return [one for one in found if one.rule == case.rule]
 
 
-async def follow(managed: ManagedCluster, case: Case, number: int) -> list[Way]:
+async def apply_remedy_option(managed: ManagedCluster, case: RemedyCase, number: int) -> list[RemedyOption]:
     """Trigger the finding, then apply and verify one option of its remedy.
 
     Return all options that change the cluster.
     """
-    await reset(managed)
-    for ask in case.cause:
-        await managed.rest(*ask)
-    await troubles.settled(managed)
-    before = await troubles.started(managed)
+    await reset_cluster(managed)
+    for api_call in case.cause:
+        await managed.request_engine(*api_call)
+    await failure_probes.wait_for_allocation(managed)
+    before = await failure_probes.count_started_copies(managed)
     assert case.trouble is None or await case.trouble(managed), "without the remedy, the trouble must happen"
-    found = await findings(managed, case)
+    found = await fetch_findings(managed, case)
     finding = next((one for one in found if case.words in str(one)), None)
     assert finding is not None, found
-    say(str(finding))
-    offered = [way for way in ways(finding.remedy) if way.changes]
+    log_progress(str(finding))
+    offered = [option for option in parse_remedy_options(finding.remedy) if option.has_write_requests]
     assert offered, finding
-    for ask in (ask for way in ways(finding.remedy) if not way.changes for ask in way.requests):
-        await managed.rest(*ask)
-    for ask in offered[number].requests:
-        await managed.rest(*ask)
-    await troubles.settled(managed)
-    assert [str(one) for one in await findings(managed, case) if one.severity is finding.severity] == []
+    for api_call in (
+        api_call
+        for option in parse_remedy_options(finding.remedy)
+        if not option.has_write_requests
+        for api_call in option.requests
+    ):
+        await managed.request_engine(*api_call)
+    for api_call in offered[number].requests:
+        await managed.request_engine(*api_call)
+    await failure_probes.wait_for_allocation(managed)
+    assert [str(one) for one in await fetch_findings(managed, case) if one.severity is finding.severity] == []
     gone = any(method == "DELETE" and path == "/bad" for method, path, _ in offered[number].requests)
     assert gone or case.trouble is None or not await case.trouble(managed), "the trouble still happens"
-    lost = before - await troubles.started(managed)
-    assert not lost or offered[number].admits_loss, lost
-    assert not lost or offered[number] == ways(finding.remedy)[-1], "what destroys something comes last"
+    lost = before - await failure_probes.count_started_copies(managed)
+    assert not lost or offered[number].has_deletion_warning, lost
+    assert not lost or offered[number] == parse_remedy_options(finding.remedy)[-1], "what destroys something comes last"
     for name in {index for index, _ in before} - ({"bad"} if gone else set()):
-        assert (await managed.rest("GET", f"/{name}/_count"))["count"] == DOCUMENTS
+        assert (await managed.request_engine("GET", f"/{name}/_count"))["count"] == DOCUMENTS
     return offered
 
 
-async def try_each_way(managed: ManagedCluster, case: Case) -> None:
-    for number in range(1, len(await follow(managed, case, 0))):
-        await follow(managed, case, number)
+async def verify_all_remedy_options(managed: ManagedCluster, case: RemedyCase) -> None:
+    for number in range(1, len(await apply_remedy_option(managed, case, 0))):
+        await apply_remedy_option(managed, case, number)
 
 
 @pytest.mark.parametrize("name", [name for name, case in CASES.items() if case.engine is None])
-async def test_the_remedy_works(managed: ManagedCluster, name: str) -> None:
-    await try_each_way(managed, CASES[name])
+async def test_remedy_resolves_finding(managed: ManagedCluster, name: str) -> None:
+    await verify_all_remedy_options(managed, CASES[name])
 
 
-async def test_the_remedies_for_this_engine_alone_work(managed: ManagedCluster, subtests: pytest.Subtests) -> None:
+async def test_engine_specific_remedies_resolve_findings(managed: ManagedCluster, subtests: pytest.Subtests) -> None:
     for name, case in CASES.items():
         if case.engine == managed.real.image.engine:
             with subtests.test(name):
-                await try_each_way(managed, case)
+                await verify_all_remedy_options(managed, case)
 
 
-async def test_a_limit_in_the_files_is_overridden(managed: ManagedCluster) -> None:
-    case = Case(
-        "remedies._shards_limit",
+async def test_remedy_overrides_shard_limit_from_config_file(managed: ManagedCluster) -> None:
+    case = RemedyCase(
+        "remedies._suggest_shard_limit_remedy",
         "drain_can_end",
         "(shards_limit)",
-        filled(shards=3 * _NODE_LIMIT),
-        troubles.copies_stay,
+        build_populate_requests(shards=3 * _NODE_LIMIT),
+        failure_probes.is_evacuation_blocked,
     )
-    await try_each_way(managed, case)
+    await verify_all_remedy_options(managed, case)
 
 
-async def test_the_engine_answers_each_question_that_a_remedy_names(managed: ManagedCluster) -> None:
-    await reset(managed)
-    for ask in (*filled(replicas=2), index_settings("bad", {"number_of_replicas": 3})):  # unassigned shard to explain
-        await managed.rest(*ask)
-    asked = [path for path in fixed_questions() if not path.startswith(NOT_IN_THE_ARCHIVES)]
-    assert len(asked) > 10
-    as_json = [f"{path}{'&' if '?' in path else '?'}format=json" for path in asked]  # the client only parses JSON
-    assert [path for path in as_json if await troubles.refuses(managed, "GET", path)] == []
-    await managed.rest("POST", "/_cluster/reroute?dry_run=true")
+async def test_engine_accepts_diagnostic_requests_in_remedies(managed: ManagedCluster) -> None:
+    await reset_cluster(managed)
+    for api_call in (
+        *build_populate_requests(replicas=2),
+        build_index_settings_request("bad", {"number_of_replicas": 3}),
+    ):  # unassigned shard to explain
+        await managed.request_engine(*api_call)
+    paths = [path for path in list_static_get_paths() if not path.startswith(NOT_IN_THE_ARCHIVES)]
+    assert len(paths) > 10
+    as_json = [f"{path}{'&' if '?' in path else '?'}format=json" for path in paths]  # the client only parses JSON
+    assert [path for path in as_json if await failure_probes.is_request_rejected(managed, "GET", path)] == []
+    await managed.request_engine("POST", "/_cluster/reroute?dry_run=true")
 
 
-async def test_awareness_can_be_turned_on_and_off_after_a_move(managed: ManagedCluster) -> None:
+async def test_remedy_enables_or_disables_awareness_after_move(managed: ManagedCluster) -> None:
     case, spread = CASES["a zone will have two nodes"], ZoneChange("ess", "multi_az_change", "a", "a,b", ())
     for zones, aware in (({"test-2": "a", THIRD: "a"}, "zone"), ({THIRD: "a"}, None)):
-        await reset(managed)
+        await reset_cluster(managed)
         intent = replace(case.intent, chosen=frozenset(zones), to_zones=zones, zones=spread)
-        (finding,) = await findings(managed, replace(case, intent=intent))
-        await managed.rest(*persistent(**{f"{ALLOCATION}.awareness.attributes": "rack"}))
-        await managed.rest(*ways(finding.remedy)[0].requests[0])
-        assert (await managed.settings())["persistent"].get(f"{ALLOCATION}.awareness.attributes") == aware
+        (finding,) = await fetch_findings(managed, replace(case, intent=intent))
+        await managed.request_engine(*build_cluster_settings_request(**{f"{ALLOCATION}.awareness.attributes": "rack"}))
+        await managed.request_engine(*parse_remedy_options(finding.remedy)[0].requests[0])
+        assert (await managed.fetch_settings())["persistent"].get(f"{ALLOCATION}.awareness.attributes") == aware
 
 
-async def test_a_dangling_index_is_imported_or_deleted(managed: ManagedCluster) -> None:
-    await reset(managed)
+async def test_remedy_imports_or_deletes_dangling_index(managed: ManagedCluster) -> None:
+    await reset_cluster(managed)
     for name in ("bad", "bad-too"):
-        for ask in filled(name, index__routing__allocation__require___name=THIRD):
-            await managed.rest(*ask)
-    async with troubles.a_node_away(managed, THIRD):
-        await managed.rest("DELETE", "/bad,bad-too")
-        await managed.rest(*new_index("later"))
-        await managed.rest("DELETE", "/later")
-    case = Case("placement.dangling_indices", "dangling_indices", "bad", (), None)
-    (finding,) = await findings(managed, case)
-    imports, deletes = ways(finding.remedy)
-    listed = (await managed.rest(*imports.requests[0]))["dangling_indices"]
+        for api_call in build_populate_requests(name, index__routing__allocation__require___name=THIRD):
+            await managed.request_engine(*api_call)
+    async with failure_probes.stop_node_temporarily(managed, THIRD):
+        await managed.request_engine("DELETE", "/bad,bad-too")
+        await managed.request_engine(*build_create_index_request("later"))
+        await managed.request_engine("DELETE", "/later")
+    case = RemedyCase("placement.dangling_indices", "dangling_indices", "bad", (), None)
+    (finding,) = await fetch_findings(managed, case)
+    imports, deletes = parse_remedy_options(finding.remedy)
+    listed = (await managed.request_engine(*imports.requests[0]))["dangling_indices"]
     uuids = {one["index_name"]: one["index_uuid"] for one in listed}
-    for way, name in ((imports, "bad"), (deletes, "bad-too")):
-        method, path, _ = way.requests[-1]
-        await managed.rest(method, path.replace("UUID", uuids[name]))
-    assert (imports.admits_loss, deletes.admits_loss) == (False, True)
-    await managed.green()
-    assert (await managed.rest("GET", "/bad/_count"))["count"] == DOCUMENTS
-    await managed.until(lambda: findings(managed, case), lambda found: not found)
+    for option, name in ((imports, "bad"), (deletes, "bad-too")):
+        method, path, _ = option.requests[-1]
+        await managed.request_engine(method, path.replace("UUID", uuids[name]))
+    assert (imports.has_deletion_warning, deletes.has_deletion_warning) == (False, True)
+    await managed.wait_until_green()
+    assert (await managed.request_engine("GET", "/bad/_count"))["count"] == DOCUMENTS
+    await managed.poll_until(lambda: fetch_findings(managed, case), lambda found: not found)

@@ -10,7 +10,7 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.support.engine.cluster import RealCluster, real_cluster
+from tests.support.engine.cluster import LocalEngineCluster, run_real_cluster
 from tests.support.engine.repositories import add_private_directory
 
 pytestmark = pytest.mark.timeout(1500)
@@ -19,18 +19,18 @@ _TO = ("--to", "opensearch:3.4.0", "--backup-check")
 _WAIT = "?wait_for_completion=true"
 
 
-async def _boot(cluster: RealCluster) -> None:
-    await cluster.create()
+async def _boot_cluster(cluster: LocalEngineCluster) -> None:
+    await cluster.create_nodes()
     for node in cluster.nodes:
-        add_private_directory(cluster.yml(node), cluster.home / f"private-{node.name}")
-    await cluster.start_first(*cluster.nodes)
+        add_private_directory(cluster.get_config_path(node), cluster.home / f"private-{node.name}")
+    await cluster.bootstrap_nodes(*cluster.nodes)
 
 
-def _backup_findings(document: dict[str, Any]) -> list[str]:
+def _list_backup_severities(document: dict[str, Any]) -> list[str]:
     return sorted(one["severity"] for one in document["findings"] if one["rule"] == "indices_backed_up")
 
 
-def _share_directory(cluster: RealCluster, master: str) -> None:
+def _share_directory(cluster: LocalEngineCluster, master: str) -> None:
     """Repair the repository as an operator might: mount the master's directory on the other nodes."""
     for node in cluster.nodes:
         if node.name != master:
@@ -39,7 +39,7 @@ def _share_directory(cluster: RealCluster, master: str) -> None:
             directory.symlink_to(cluster.home / f"private-{master}" / "backups")
 
 
-async def test_a_snapshot_in_unshared_directories_is_not_a_backup(shardlift) -> None:
+async def test_snapshot_in_unshared_directories_is_not_a_backup(shardlift) -> None:
     async def run(*words: str) -> tuple[int, Any, str]:
         return await asyncio.to_thread(shardlift, *words)
 
@@ -48,7 +48,7 @@ async def test_a_snapshot_in_unshared_directories_is_not_a_backup(shardlift) -> 
         return {one["name"]: (one["state"], one["verification"]) for one in listed}
 
     async with (
-        real_cluster(boot=_boot) as cluster,
+        run_real_cluster(boot=_boot_cluster) as cluster,
         httpx.AsyncClient(base_url=cluster.nodes[0].url, timeout=120) as rest,
     ):
         await rest.put("/orders?wait_for_active_shards=all", json={"settings": {"number_of_shards": 3}})
@@ -65,9 +65,9 @@ async def test_a_snapshot_in_unshared_directories_is_not_a_backup(shardlift) -> 
         checked = await run("check", "prod", *_TO, "--json")
         upgraded = await run("upgrade", "prod", *_TO, "--by-hand", "--json")
         assert [one[0] for one in (unverified, created, checked, upgraded)] == [0, 3, 3, 3]
-        assert _backup_findings(unverified[1]) == ["warn"]
-        assert _backup_findings(checked[1]) == ["block", "warn"]
-        assert "block" in _backup_findings(upgraded[1])
+        assert _list_backup_severities(unverified[1]) == ["warn"]
+        assert _list_backup_severities(checked[1]) == ["block", "warn"]
+        assert "block" in _list_backup_severities(upgraded[1])
         master = (await rest.get("/_cat/master?h=node")).text.strip()
         others = ", ".join(node.name for node in cluster.nodes if node.name != master)
         assert f"failed verification: {others} cannot read" in created[2]
@@ -76,7 +76,7 @@ async def test_a_snapshot_in_unshared_directories_is_not_a_backup(shardlift) -> 
         # Verification passes after the repair, but the earlier snapshot still lacks the other nodes' shards.
         _share_directory(cluster, master)
         code, refused, _ = await run("upgrade", "prod", *_TO, "--by-hand", "--json")
-        assert (code, "block" in _backup_findings(refused)) == (3, True)
+        assert (code, "block" in _list_backup_severities(refused)) == (3, True)
         assert (await run("check", "prod", *_TO, "--json"))[1]["snapshots"]["failed_repositories"] == []
         code, restored, _ = await run("snapshot", "restore", "prod", "nightly", "--rename", "broken-*", "--json")
         assert (code, restored["status"]) == (1, "FAILED")
@@ -84,12 +84,12 @@ async def test_a_snapshot_in_unshared_directories_is_not_a_backup(shardlift) -> 
         (await rest.delete("/broken-orders")).raise_for_status()
 
         # The remedy: an empty location that all nodes share, and a new snapshot.
-        shared = Path(await cluster.driver.snapshot_folder(cluster.nodes[0])) / "new"
+        shared = Path(await cluster.driver.ensure_snapshot_dir(cluster.nodes[0])) / "new"
         moved = await rest.put("/_snapshot/main", json={"type": "fs", "settings": {"location": str(shared)}})
         moved.raise_for_status()
         assert (await run("snapshot", "create", "prod", "--name", "manual"))[0] == 0
         assert await list_snapshots() == {"manual": ("SUCCESS", "passed")}
         code, report, _ = await run("check", "prod", *_TO, "--json")
-        assert (code, _backup_findings(report)) == (0, [])
+        assert (code, _list_backup_severities(report)) == (0, [])
         assert (await run("snapshot", "restore", "prod", "manual", "--rename", "restored-*"))[0] == 0
         assert (await rest.get("/restored-orders/_count")).json()["count"] == 30

@@ -12,54 +12,54 @@ import pytest
 
 from shardlift.engine.rest import RestEngine
 from shardlift.errors import EngineError
-from shardlift.model import CopyState, EngineKind, Health, NodeSeen, Observation, RetainedCopy, ShardCopy, Version
-from tests.support.engine.cluster import RealCluster, real_cluster
+from shardlift.model import CopyState, EngineKind, Health, Observation, ObservedNode, RetentionLease, ShardCopy, Version
+from tests.support.engine.cluster import LocalEngineCluster, run_real_cluster
 
 _DOCS = 200
-_SIZES_EVERY_S = 10.0
+_SIZE_REFRESH_INTERVAL_S = 10.0
 
 T = TypeVar("T")
 
 
-async def _load(cluster: RealCluster) -> None:
+async def _create_test_indices(cluster: LocalEngineCluster) -> None:
     async with httpx.AsyncClient(base_url=cluster.nodes[0].url, timeout=60) as client:
 
         async def send(method: str, path: str, body: dict | None = None) -> None:
             (await client.request(method, path, json=body)).raise_for_status()
 
-        shape = {"number_of_shards": 2, "number_of_replicas": 1}
-        await send("PUT", "/books", {"settings": shape})
-        await send("PUT", "/.dotted", {"settings": shape})
-        await send("PUT", "/shut", {"settings": shape})
+        settings = {"number_of_shards": 2, "number_of_replicas": 1}
+        await send("PUT", "/books", {"settings": settings})
+        await send("PUT", "/.dotted", {"settings": settings})
+        await send("PUT", "/shut", {"settings": settings})
         # An exclusion cannot move this index.
         pinned = {"number_of_replicas": 0, "index.routing.allocation.require.zone": cluster.nodes[0].zone}
         await send("PUT", "/pinned", {"settings": pinned})
         await asyncio.gather(*(send("PUT", f"/books/_doc/{at}", {"n": at}) for at in range(_DOCS)))
         await send("POST", "/books/_refresh")
-        await cluster.engine.health(wait_status=Health.GREEN, timeout_s=60)
+        await cluster.engine.fetch_health(wait_status=Health.GREEN, timeout_s=60)
         await send("POST", "/shut/_close")
-    await cluster.engine.health(wait_stable=True, wait_status=Health.GREEN, timeout_s=60)
+    await cluster.engine.fetch_health(wait_stable=True, wait_status=Health.GREEN, timeout_s=60)
 
 
-async def test_opensearch_from_observation_to_handover() -> None:
-    async with real_cluster("opensearch:2.19.4") as cluster:
-        await _load(cluster)
-        await _observes(cluster)
-        await _retains(cluster)
-        await _settings_go_in_and_out(cluster)
-        await _explains_a_copy_that_cannot_leave(cluster)
-        await _hands_mastership_over(cluster)
-        await _sees_a_restart(cluster)
+async def test_rest_client_operations_work_on_opensearch() -> None:
+    async with run_real_cluster("opensearch:2.19.4") as cluster:
+        await _create_test_indices(cluster)
+        await _verify_observation(cluster)
+        await _verify_retention_leases(cluster)
+        await _verify_settings_round_trip(cluster)
+        await _verify_allocation_explanation(cluster)
+        await _verify_master_handover(cluster)
+        await _verify_restart_detection(cluster)
 
 
-async def _observes(cluster: RealCluster) -> None:
+async def _verify_observation(cluster: LocalEngineCluster) -> None:
     seen = await cluster.engine.observe(backups=True)
     assert seen.health.status is Health.GREEN
-    assert seen.health.stable
+    assert seen.health.is_stable
     assert [node.name for node in seen.nodes] == ["test-1", "test-2", "test-3"]
     assert seen.elected in {node.name for node in cluster.nodes}
     for node in seen.nodes:
-        _complete(node, Version(2, 19, 4))
+        _assert_node_fields_present(node, Version(2, 19, 4))
     indices = {index.name: index for index in seen.indices}
     assert {"books", ".dotted", "shut", "pinned"} <= set(indices)
     assert indices["shut"].closed
@@ -73,26 +73,26 @@ async def _observes(cluster: RealCluster) -> None:
     assert [copy.node for copy in seen.shards if copy.index == "pinned"] == ["test-1"]
     assert seen.voting is not None
     assert seen.voting.config_ids == {node.id for node in seen.nodes}
-    _complete_beside_nodes(seen)
+    _assert_cluster_fields_present(seen)
 
 
-def _complete_beside_nodes(seen: Observation) -> None:
+def _assert_cluster_fields_present(seen: Observation) -> None:
     """Assert that the observation has the remaining data that rules need.
 
     None means that the engine rejected a call.
     """
     assert (seen.running_snapshots, seen.snapshotted, seen.backups) == (0, frozenset(), {})
     assert (seen.running_work, seen.dangling, seen.leaving) == ((), (), frozenset())
-    assert seen.settings.effective("cluster.routing.allocation.disk.watermark.low")
-    assert seen.settings.effective("cluster.max_shards_per_node") == "1000"
+    assert seen.settings.get_effective_value("cluster.routing.allocation.disk.watermark.low")
+    assert seen.settings.get_effective_value("cluster.max_shards_per_node") == "1000"
     assert all(node.rejected_total is not None and node.search_time_ms is not None for node in seen.nodes)
     assert all(node.write_total is not None for node in seen.nodes)
 
 
-def _complete(node: NodeSeen, version: Version) -> None:
+def _assert_node_fields_present(node: ObservedNode, version: Version) -> None:
     assert (node.engine, node.version) == (EngineKind.OPENSEARCH, version)
-    assert node.holds_data
-    assert node.master_eligible
+    assert node.is_data_node
+    assert node.is_master_eligible
     assert node.attributes["zone"] in {"a", "b", "c"}
     assert node.disk_total_bytes
     assert node.disk_available_bytes
@@ -101,25 +101,27 @@ def _complete(node: NodeSeen, version: Version) -> None:
     assert (node.search_queue, node.write_queue) == (0, 0)
 
 
-async def _with_sizes(
-    cluster: RealCluster, node: str, held: Collection[tuple[str, int]]
-) -> dict[tuple[str, int], RetainedCopy]:
+async def _wait_for_shard_sizes(
+    cluster: LocalEngineCluster, node: str, held: Collection[tuple[str, int]]
+) -> dict[tuple[str, int], RetentionLease]:
     """Return the node's copies once the engine has measured their sizes, which it does every 10 s."""
-    end_s = time.monotonic() + 2 * _SIZES_EVERY_S
+    deadline_s = time.monotonic() + 2 * _SIZE_REFRESH_INTERVAL_S
     while True:
-        found = {(one.index, one.shard): one for one in await cluster.engine.retained(node)}
-        if all(group in found and found[group].bytes for group in held) or time.monotonic() > end_s:
+        found = {(one.index, one.shard): one for one in await cluster.engine.fetch_retention_leases(node)}
+        if all(group in found and found[group].bytes for group in held) or time.monotonic() > deadline_s:
             return found
         await asyncio.sleep(0.5)
 
 
-async def _retains(cluster: RealCluster) -> None:
+async def _verify_retention_leases(cluster: LocalEngineCluster) -> None:
     """Verify the reported number of operations that each copy lags behind. Exact values depend on engine timers."""
     for node in cluster.nodes:
         held = {
-            copy.group for copy in await cluster.engine.shards() if copy.node == node.name and copy.index == "books"
+            copy.group
+            for copy in await cluster.engine.fetch_shards()
+            if copy.node == node.name and copy.index == "books"
         }
-        found = await _with_sizes(cluster, node.name, held)
+        found = await _wait_for_shard_sizes(cluster, node.name, held)
         assert held <= set(found)
         assert not {index for index, _ in found} & {"pinned"}, "an index without replicas has no leases"
         for group in held:
@@ -127,101 +129,101 @@ async def _retains(cluster: RealCluster) -> None:
             assert 0 <= found[group].behind <= found[group].docs
             assert found[group].bytes > 0
             assert -1 < found[group].age_s < 3600
-    assert await cluster.engine.retained("nobody") == ()
+    assert await cluster.engine.fetch_retention_leases("nobody") == ()
 
 
-async def _settings_go_in_and_out(cluster: RealCluster) -> None:
+async def _verify_settings_round_trip(cluster: LocalEngineCluster) -> None:
     key, engine = "cluster.routing.allocation.exclude._id", cluster.engine
-    node = (await engine.nodes())[0]
+    node = (await engine.fetch_nodes())[0]
     await engine.put_setting("transient", key, f"{node.id},not-a-node")
-    assert (await engine.settings()).transient == {key: f"{node.id},not-a-node"}
+    assert (await engine.fetch_settings()).transient == {key: f"{node.id},not-a-node"}
     await engine.put_setting("transient", key, None)
-    assert (await engine.settings()).effective(key) is None
+    assert (await engine.fetch_settings()).get_effective_value(key) is None
     with pytest.raises(EngineError, match=r"no\.such\.setting") as refused:
         await engine.put_setting("persistent", "no.such.setting", "1")
     assert refused.value.status == 400
-    await engine.health(wait_stable=True, timeout_s=60)
+    await engine.fetch_health(wait_stable=True, timeout_s=60)
 
 
-async def _explains_a_copy_that_cannot_leave(cluster: RealCluster) -> None:
+async def _verify_allocation_explanation(cluster: LocalEngineCluster) -> None:
     engine = cluster.engine
-    before = {recovery.key for recovery in await engine.recoveries()}
-    leaving = {copy.group for copy in await engine.shards() if copy.node == "test-1" and copy.index != "pinned"}
+    before = {recovery.key for recovery in await engine.fetch_recoveries()}
+    leaving = {copy.group for copy in await engine.fetch_shards() if copy.node == "test-1" and copy.index != "pinned"}
     assert leaving
     await engine.put_setting("transient", "cluster.routing.allocation.exclude._name", "test-1")
-    stable = await engine.health(wait_stable=True, timeout_s=60)
+    stable = await engine.fetch_health(wait_stable=True, timeout_s=60)
     assert not stable.timed_out
-    left = [copy for copy in await engine.shards() if copy.node == "test-1"]
+    left = [copy for copy in await engine.fetch_shards() if copy.node == "test-1"]
     assert [copy.index for copy in left] == ["pinned"]
-    why = await engine.explain(left[0])
-    assert why.can_move == "no"
-    assert {(word.decider, word.verdict, word.node) for word in why.decisions} >= {
+    explanation = await engine.explain_allocation(left[0])
+    assert explanation.can_move == "no"
+    assert {(decision.decider, decision.verdict, decision.node) for decision in explanation.decisions} >= {
         ("filter", "NO", "test-1"),
         ("filter", "NO", "test-2"),
     }
-    moved = [recovery for recovery in await engine.recoveries() if recovery.key not in before]
+    moved = [recovery for recovery in await engine.fetch_recoveries() if recovery.key not in before]
     assert {(recovery.index, recovery.shard) for recovery in moved} == leaving
     assert all(recovery.done and recovery.bytes > 0 and recovery.target != "test-1" for recovery in moved)
     await engine.put_setting("transient", "cluster.routing.allocation.exclude._name", None)
-    await engine.health(wait_stable=True, timeout_s=60)
+    await engine.fetch_health(wait_stable=True, timeout_s=60)
 
 
-async def _hands_mastership_over(cluster: RealCluster) -> None:
+async def _verify_master_handover(cluster: LocalEngineCluster) -> None:
     engine = cluster.engine
-    before = await engine.elected()
+    before = await engine.fetch_elected_master()
     assert before is not None
     assert await engine.exclude_from_voting(before)
-    voting = await engine.voting()
+    voting = await engine.fetch_voting_config()
     assert voting is not None
     assert voting.excluded_names == {before}
-    after = await _elected_instead_of(before, engine)
+    after = await _wait_for_new_master(before, engine)
     await engine.clear_voting_exclusions()
-    voting = await engine.voting()
+    voting = await engine.fetch_voting_config()
     assert voting is not None
     assert voting.excluded_names == frozenset()
-    assert await engine.elected() == after
+    assert await engine.fetch_elected_master() == after
 
 
-async def _sees_a_restart(cluster: RealCluster) -> None:
+async def _verify_restart_detection(cluster: LocalEngineCluster) -> None:
     """Verify that the client fails over when the first node stops, and sees a new ephemeral ID when it rejoins."""
     engine, node = cluster.engine, cluster.nodes[0]
-    old = next(seen for seen in await engine.nodes() if seen.name == node.name)
+    old = next(seen for seen in await engine.fetch_nodes() if seen.name == node.name)
     await engine.flush()
-    assert await engine.in_flight(node.name) == 0
-    await cluster.stop(node)
-    assert not await engine.answers(node.name)
-    assert await engine.in_flight(node.name) is None
-    assert node.name not in {seen.name for seen in await engine.nodes()}
-    gone = await _unassigned(engine)
+    assert await engine.count_in_flight_requests(node.name) == 0
+    await cluster.stop_node(node)
+    assert not await engine.is_reachable(node.name)
+    assert await engine.count_in_flight_requests(node.name) is None
+    assert node.name not in {seen.name for seen in await engine.fetch_nodes()}
+    gone = await _wait_for_unassigned_shards(engine)
     assert {copy.unassigned_reason for copy in gone} == {"NODE_LEFT"}
-    assert (await engine.explain(next(copy for copy in gone if not copy.primary))).can_move
-    late = await engine.health(wait_status=Health.GREEN, timeout_s=0.2)
+    assert (await engine.explain_allocation(next(copy for copy in gone if not copy.primary))).can_move
+    late = await engine.fetch_health(wait_status=Health.GREEN, timeout_s=0.2)
     assert late.timed_out
-    await cluster.start(node)
-    new = next(seen for seen in await engine.nodes() if seen.name == node.name)
+    await cluster.start_node(node)
+    new = next(seen for seen in await engine.fetch_nodes() if seen.name == node.name)
     assert (new.id, new.ephemeral_id != old.ephemeral_id) == (old.id, True)
 
 
-async def _elected_instead_of(before: str, engine: RestEngine) -> str:
+async def _wait_for_new_master(before: str, engine: RestEngine) -> str:
     """Wait for a new master and return its name. The old master steps down shortly after its exclusion."""
 
-    async def read() -> str | None:
-        now = await engine.elected()
+    async def fetch_new_master() -> str | None:
+        now = await engine.fetch_elected_master()
         return now if now != before else None
 
-    return await _until(read)
+    return await _poll_until_truthy(fetch_new_master)
 
 
-async def _unassigned(engine: RestEngine) -> list[ShardCopy]:
+async def _wait_for_unassigned_shards(engine: RestEngine) -> list[ShardCopy]:
     """Return the unassigned copies once the master has noticed the missing node."""
 
-    async def read() -> list[ShardCopy]:
-        return [copy for copy in await engine.shards() if copy.state is CopyState.UNASSIGNED]
+    async def fetch_unassigned_shards() -> list[ShardCopy]:
+        return [copy for copy in await engine.fetch_shards() if copy.state is CopyState.UNASSIGNED]
 
-    return await _until(read)
+    return await _poll_until_truthy(fetch_unassigned_shards)
 
 
-async def _until(read: Callable[[], Awaitable[T | None]]) -> T:
+async def _poll_until_truthy(read: Callable[[], Awaitable[T | None]]) -> T:
     """Call `read` with exponential backoff until it returns a truthy value, and return that value."""
     pause_s = 0.05
     async with asyncio.timeout(60):
@@ -234,17 +236,17 @@ async def _until(read: Callable[[], Awaitable[T | None]]) -> T:
 
 @pytest.mark.parametrize("reference", ["opensearch:3.4.0", "opensearch:1.3.20", "elasticsearch:7.10.2"])
 async def test_shardlift_can_observe_each_major_version(reference: str) -> None:
-    async with real_cluster(reference, count=1) as cluster:
+    async with run_real_cluster(reference, count=1) as cluster:
         engine = cluster.engine
         seen = await engine.observe(backups=True)
         assert seen.nodes[0].version == cluster.image.version
         assert seen.nodes[0].engine is cluster.image.engine
         assert seen.elected == "test-1"
         assert seen.voting is not None
-        _complete_beside_nodes(seen)
+        _assert_cluster_fields_present(seen)
         await engine.flush()
         await engine.clear_voting_exclusions()
-        assert await engine.recoveries() == ()
-        assert await engine.retained("test-1") == ()
-        assert await engine.in_flight("test-1") == 0
+        assert await engine.fetch_recoveries() == ()
+        assert await engine.fetch_retention_leases("test-1") == ()
+        assert await engine.count_in_flight_requests("test-1") == 0
         assert isinstance(engine, RestEngine)

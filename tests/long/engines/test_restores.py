@@ -9,17 +9,17 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.api.running_server import until
-from tests.support.engine.secured import LOGIN, SecuredCluster, SecuredNode, secured_cluster
-from tests.support.quick_start import Shardlift, command
+from tests.support.api.running_server import poll_until
+from tests.support.cli_process import ShardliftProcess, run_cli_command
+from tests.support.engine.secured import UPGRADE_ACCOUNT, SecuredCluster, SecuredNode, run_secured_cluster
 
 pytestmark = pytest.mark.timeout(600)
 
-_WAY_BACK = ("shardlift", "Chosen-horse-3")
+_RECOVERY_CREDENTIALS = ("shardlift", "Chosen-horse-3")
 _RESTORE = ("snapshot", "restore", "books", "saved")
 
 
-def _with_repository(node: SecuredNode) -> None:
+def _configure_repository_path(node: SecuredNode) -> None:
     (file,) = (one for one in (node.home / "config").glob("*search.yml"))
     (node.home / "snapshots").mkdir()
     file.write_text(f"{file.read_text()}path.repo: [{node.home / 'snapshots'}]\n")
@@ -27,7 +27,7 @@ def _with_repository(node: SecuredNode) -> None:
         roles.write_text("")
 
 
-def _fill(cluster: SecuredCluster) -> None:
+def _prepare_snapshot(cluster: SecuredCluster) -> None:
     """Take a snapshot, index one more document, and re-register the repository as throttled and read-only.
 
     A replacement cluster would also have read-only access.
@@ -46,27 +46,27 @@ def _fill(cluster: SecuredCluster) -> None:
         ("PUT", "/_snapshot/shardlift", {"type": "fs", "settings": {"location": f"{place['location']}/own"}}),
         ("POST", "/films/_close", None),
     ):  # fmt: skip
-        cluster.call(method, path, sent).raise_for_status()
+        cluster.request(method, path, sent).raise_for_status()
 
 
-def _paste(cluster: SecuredCluster, printed: str) -> None:
-    for request in printed.replace("CHOOSE-ONE", _WAY_BACK[1]).split("\n\n"):
+def _send_printed_requests(cluster: SecuredCluster, printed: str) -> None:
+    for request in printed.replace("CHOOSE-ONE", _RECOVERY_CREDENTIALS[1]).split("\n\n"):
         method, path, body = request.split(maxsplit=2)
-        cluster.call(method, f"/{path}", json.loads(body)).raise_for_status()
+        cluster.request(method, f"/{path}", json.loads(body)).raise_for_status()
 
 
 @pytest.mark.parametrize(
     ("reference", "target"),
     [("opensearch:2.19.4", "opensearch:3.4.0"), ("elasticsearch:8.19.21", "elasticsearch:9.2.4")],
 )
-def test_a_restore_needs_the_printed_roles_and_outlives_its_command(
+def test_restore_requires_printed_roles_and_survives_cli_exit(
     shardlift, monkeypatch, fast_home: Path, reference: str, target: str
 ) -> None:
     """The account starts with the most privileged printed role that does not allow a restore."""
     engine = reference.partition(":")[0]
-    with secured_cluster(reference, count=1, upgrades=True, before_start=_with_repository) as cluster:
+    with run_secured_cluster(reference, count=1, upgrades=True, before_start=_configure_repository_path) as cluster:
 
-        def warnings_with(login: tuple[str, str]) -> list[str]:
+        def check_recovery_permissions(login: tuple[str, str]) -> list[str]:
             monkeypatch.setenv("SHARDLIFT_CLUSTER_PASSWORD", login[1])
             access = ("--user", login[0], "--ca", str(cluster.authority.file))
             code, _, err = shardlift("cluster", "adopt", "books", cluster.nodes[0].url, *access)
@@ -74,36 +74,36 @@ def test_a_restore_needs_the_printed_roles_and_outlives_its_command(
             findings = shardlift("check", "books", "--to", target, "--downtime", "--json")[1]["findings"]
             return [one["severity"] for one in findings if one["rule"] == "way_back_permitted"]
 
-        def count(name: str) -> int:
-            return int(cluster.call("GET", f"/{name}/_count").json()["count"])
+        def count_documents(name: str) -> int:
+            return int(cluster.request("GET", f"/{name}/_count").json()["count"])
 
         if engine == "elasticsearch":
-            _paste(cluster, command(fast_home, "cluster", "role", engine))
-        _fill(cluster)
-        assert warnings_with(LOGIN) == ["warn"]
+            _send_printed_requests(cluster, run_cli_command(fast_home, "cluster", "role", engine))
+        _prepare_snapshot(cluster)
+        assert check_recovery_permissions(UPGRADE_ACCOUNT) == ["warn"]
         code, _, err = shardlift(*_RESTORE, "--rename", "new-*")
         assert (code, "lacks the privilege cluster:admin/snapshot/restore" in err) == (3, True), err
         assert f"shardlift cluster role {engine} --upgrade" in err
 
-        _paste(cluster, command(fast_home, "cluster", "role", engine, "--upgrade"))
-        assert warnings_with(_WAY_BACK) == []
+        _send_printed_requests(cluster, run_cli_command(fast_home, "cluster", "role", engine, "--upgrade"))
+        assert check_recovery_permissions(_RECOVERY_CREDENTIALS) == []
         code, _, err = shardlift(*_RESTORE, "--indices", "films")
         assert (code, "films is a closed index" in err) == (3, True), err
         log = fast_home / "restore.log"
-        killed = Shardlift(fast_home, *_RESTORE, "--indices", "books", "--rename", "new-*", output=log)
-        killed.says("is restoring 1 index")
+        killed = ShardliftProcess(fast_home, *_RESTORE, "--indices", "books", "--rename", "new-*", output=log)
+        killed.wait_for_message("is restoring 1 index")
         killed.kill()
         killed.wait(10)
-        until(lambda: shardlift("snapshot", "list", "books")[1], lambda text: "Restored 1 index" in text)
-        assert (count("new-books"), count("books"), count("shelf")) == (3, 4, 4)
+        poll_until(lambda: shardlift("snapshot", "list", "books")[1], lambda text: "Restored 1 index" in text)
+        assert (count_documents("new-books"), count_documents("books"), count_documents("shelf")) == (3, 4, 4)
 
-        cluster.call("DELETE", "/books,films").raise_for_status()
+        cluster.request("DELETE", "/books,films").raise_for_status()
         code, ended, err = shardlift(*_RESTORE, "--indices", "*,-security-auditlog-*", "--json")
         assert (code, ended["status"], [*ended["indices"]]) == (0, "SUCCESS", ["books", "films"]), err
         assert any("security" in name for name in ended["left_out"])
-        assert count("shelf") == 3
+        assert count_documents("shelf") == 3
 
-        for folder in (cluster.nodes[0].home / "snapshots").glob("indices/*/0"):
-            shutil.rmtree(folder)
+        for directory in (cluster.nodes[0].home / "snapshots").glob("indices/*/0"):
+            shutil.rmtree(directory)
         code, out, err = shardlift(*_RESTORE, "--indices", "books", "--rename", "broken")
         assert (code, "could not restore broken" in out, "The engine reports" in out) == (1, True, True), out + err

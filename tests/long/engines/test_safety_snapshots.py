@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.engine.restoring import Site, open_site
+from tests.support.engine.restore_cluster import RestoreTestCluster, open_restore_cluster
 
 pytestmark = pytest.mark.timeout(900)
 _REPLACE = ("--replace", "--yes", "--json")
@@ -21,7 +21,7 @@ def backups() -> Iterator[Path]:
         yield Path(directory)
 
 
-def damage(file: Path) -> None:
+def corrupt_file(file: Path) -> None:
     """Invert one byte in the middle of the file."""
     with file.open("r+b") as opened:
         opened.seek(file.stat().st_size // 2)
@@ -30,29 +30,29 @@ def damage(file: Path) -> None:
         opened.write(bytes([byte ^ 0xFF]))
 
 
-def write(site: Site, index: str, document: str) -> None:
-    site.app.admin(f"PUT {index}/_doc/{document}", {"title": document})
-    site.app.admin(f"POST {index}/_flush")
+def write_document(site: RestoreTestCluster, index: str, document: str) -> None:
+    site.app.request_as_admin(f"PUT {index}/_doc/{document}", {"title": document})
+    site.app.request_as_admin(f"POST {index}/_flush")
 
 
 @pytest.mark.parametrize("reference", ["opensearch:2.19.4", "elasticsearch:8.19.21"])
-def test_a_damaged_repository_is_not_mistaken_for_a_damaged_shard(
+def test_corrupt_repository_is_not_mistaken_for_corrupt_shard(
     reference: str, backups: Path, shardlift, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with open_site(reference, "shop", backups, (shardlift, monkeypatch)) as site:
+    with open_restore_cluster(reference, "shop", backups, (shardlift, monkeypatch)) as site:
         for index in ("broken", "healthy"):
-            site.app.admin(f"PUT {index}", {"settings": {"number_of_shards": 1, "number_of_replicas": 0}})
-            write(site, index, "early")
+            site.app.request_as_admin(f"PUT {index}", {"settings": {"number_of_shards": 1, "number_of_replicas": 0}})
+            write_document(site, index, "early")
         site.run("snapshot", "create", "shop", "--name", "saved")
 
-        uuid = site.app.admin("GET broken/_settings")["broken"]["settings"]["index"]["uuid"]
-        write(site, "broken", "late")
-        damage(max((site.cluster.nodes[0].home / "data").glob(f"**/indices/{uuid}/0/index/*.cfs")))
-        result = site.restore("--indices", "broken", *_REPLACE)
+        uuid = site.app.request_as_admin("GET broken/_settings")["broken"]["settings"]["index"]["uuid"]
+        write_document(site, "broken", "late")
+        corrupt_file(max((site.cluster.nodes[0].home / "data").glob(f"**/indices/{uuid}/0/index/*.cfs")))
+        result = site.restore_snapshot("--indices", "broken", *_REPLACE)
         assert (result["status"], result["unsaved"]) == ("SUCCESS", ["broken"])
 
-        write(site, "healthy", "late")
+        write_document(site, "healthy", "late")
         for file in backups.glob("indices/*/0/index-*"):  # a restore does not read these files
-            damage(file)
-        assert "nothing was replaced" in site.restore("--indices", "healthy", *_REPLACE, code=3)["message"]
-        site.app.admin("GET healthy/_doc/late")
+            corrupt_file(file)
+        assert "nothing was replaced" in site.restore_snapshot("--indices", "healthy", *_REPLACE, code=3)["message"]
+        site.app.request_as_admin("GET healthy/_doc/late")

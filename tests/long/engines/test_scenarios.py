@@ -12,12 +12,12 @@ from pathlib import Path
 
 import pytest
 
-from shardlift.execution.executor import Event
+from shardlift.execution.executor import StepEvent
 from tests.support.clusters import scenarios
 from tests.support.clusters.scenario_cluster import ScenarioCluster
-from tests.support.engine.blocking_states import index_settings, new_index
-from tests.support.engine.cluster import real_cluster, say
-from tests.support.engine.managed_cluster import ManagedCluster, managed_cluster
+from tests.support.engine.blocking_states import build_create_index_request, build_index_settings_request
+from tests.support.engine.cluster import log_progress, run_real_cluster
+from tests.support.engine.managed_cluster import ManagedCluster, manage_cluster
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -31,49 +31,51 @@ class RealOperator:
         self._managed = managed
 
     async def create_index(self, name: str, node: str) -> None:
-        await self._managed.rest(*new_index(name, index__routing__allocation__include___name=node))
-        await self._managed.fill(name, _DOCUMENTS)
+        await self._managed.request_engine(
+            *build_create_index_request(name, index__routing__allocation__include___name=node)
+        )
+        await self._managed.index_documents(name, _DOCUMENTS)
 
-    async def put_index(self, name: str, settings: Mapping[str, str | None]) -> None:
-        await self._managed.rest(*index_settings(name, dict(settings)))
+    async def update_index_settings(self, name: str, settings: Mapping[str, str | None]) -> None:
+        await self._managed.request_engine(*build_index_settings_request(name, dict(settings)))
 
     async def delete_index(self, name: str) -> None:
-        await self._managed.rest("DELETE", f"/{name}")
+        await self._managed.request_engine("DELETE", f"/{name}")
 
-    async def break_start(self, node: str) -> None:
+    async def break_startup(self, node: str) -> None:
         def write(path: Path) -> None:
             path.parent.mkdir(exist_ok=True)
             path.write_text("-XX:+Nonsense\n")
             path.chmod(0o644)
 
-        await asyncio.to_thread(write, self._options(node))
+        await asyncio.to_thread(write, self._get_options_path(node))
 
-    async def repair_start(self, node: str) -> None:
-        await asyncio.to_thread(self._options(node).unlink)
+    async def repair_startup(self, node: str) -> None:
+        await asyncio.to_thread(self._get_options_path(node).unlink)
 
-    async def drive(self, observer: Callable[[Event], None]) -> None:
-        def log(event: Event) -> None:
-            say(f"{event.node} {event.order} {event.what}")
+    async def run_tasks(self, observer: Callable[[StepEvent], None]) -> None:
+        def log_event(event: StepEvent) -> None:
+            log_progress(f"{event.node} {event.order} {event.what}")
             observer(event)
 
-        await self._managed.drive(log)
+        await self._managed.run_tasks(log_event)
 
-    def _options(self, node: str) -> Path:
+    def _get_options_path(self, node: str) -> Path:
         real = self._managed.real
         return real.home / "nodes" / self._managed.cluster_id / node / "config" / "jvm.options.d" / "bad.options"
 
 
 @asynccontextmanager
-async def scenario_cluster() -> AsyncIterator[ScenarioCluster]:
+async def open_scenario_cluster() -> AsyncIterator[ScenarioCluster]:
     async with (
-        real_cluster("opensearch:2.19.4") as real,
-        managed_cluster(real, drain_stalled_s=2, moves_max=1) as managed,
+        run_real_cluster("opensearch:2.19.4") as real,
+        manage_cluster(real, drain_stalled_s=2, moves_max=1) as managed,
     ):
         yield ScenarioCluster(managed.service, real.engine, real.driver, managed.cluster_id, RealOperator(managed))
 
 
-async def test_real_nodes_behave_like_the_simulator() -> None:
-    async with scenario_cluster() as cluster:
-        assert await scenarios.in_place(cluster, "opensearch:2.19.5") == scenarios.IN_PLACE
-        assert await scenarios.drain(cluster, "opensearch:3.4.0") == scenarios.DRAIN
-        assert await scenarios.version_deadlock(cluster, "opensearch:3.6.0") == scenarios.DEADLOCK
+async def test_real_nodes_behave_like_simulator() -> None:
+    async with open_scenario_cluster() as cluster:
+        assert await scenarios.run_in_place_scenario(cluster, "opensearch:2.19.5") == scenarios.IN_PLACE
+        assert await scenarios.run_drain_scenario(cluster, "opensearch:3.4.0") == scenarios.DRAIN
+        assert await scenarios.run_version_deadlock_scenario(cluster, "opensearch:3.6.0") == scenarios.DEADLOCK

@@ -8,11 +8,11 @@ from collections.abc import Awaitable, Callable, Mapping
 import httpx
 import pytest
 
-from shardlift.hosts.configuration.translate import Release, translate_settings
+from shardlift.hosts.configuration.translation import EngineRelease, translate_settings
 from shardlift.hosts.configuration.yaml_settings import SettingsFile
-from shardlift.images.catalogue import Catalogue
-from shardlift.releases.removed_settings import removed_in
-from tests.support.engine.cluster import RealCluster, real_cluster, shared_images
+from shardlift.images.catalog import ImageCatalog
+from shardlift.releases.removed_settings import find_removed_setting
+from tests.support.engine.cluster import LocalEngineCluster, get_shared_images_dir, run_real_cluster
 
 # Old name, value, new name.
 Renames = tuple[tuple[str, str, str], ...]
@@ -29,44 +29,48 @@ _HOPS: dict[tuple[str, str], Renames] = {
 _SECURITY = "xpack.security.enabled"
 
 
-def with_lines(settings: Mapping[str, str]) -> Callable[[RealCluster], Awaitable[None]]:
-    async def boot(real: RealCluster) -> None:
-        await real.create()
-        file = real.yml(real.nodes[0])
+def make_boot_function(settings: Mapping[str, str]) -> Callable[[LocalEngineCluster], Awaitable[None]]:
+    async def boot(real: LocalEngineCluster) -> None:
+        await real.create_nodes()
+        file = real.get_config_path(real.nodes[0])
         own = SettingsFile(file.read_bytes(), "own").settings
-        file.write_text(file.read_text() + lines({key: value for key, value in settings.items() if key not in own}))
-        await real.start_first(*real.nodes)
+        file.write_text(
+            file.read_text() + format_settings({key: value for key, value in settings.items() if key not in own})
+        )
+        await real.bootstrap_nodes(*real.nodes)
 
     return boot
 
 
-def lines(settings: Mapping[str, str]) -> str:
+def format_settings(settings: Mapping[str, str]) -> str:
     return "".join(f"{key}: {json.dumps(value)}\n" for key, value in settings.items())
 
 
-async def get(real: RealCluster, path: str) -> dict:
+async def fetch_json(real: LocalEngineCluster, path: str) -> dict:
     async with httpx.AsyncClient(base_url=real.nodes[0].url, timeout=60, trust_env=False) as node:
         return (await node.get(path)).raise_for_status().json()
 
 
 @pytest.mark.parametrize(("old", "new"), _HOPS)
-async def test_the_new_release_starts_and_keeps_what_has_a_new_name(old: str, new: str) -> None:
-    source, target = (Release(one.engine, one.version) for one in map(Catalogue(shared_images()).find, (old, new)))
+async def test_new_version_starts_with_renamed_settings(old: str, new: str) -> None:
+    source, target = (
+        EngineRelease(one.engine, one.version) for one in map(ImageCatalog(get_shared_images_dir()).find, (old, new))
+    )
     written = {name: value for name, value, _ in _HOPS[old, new]}
     if not source.is_opensearch:
         written |= {"xpack.monitoring.enabled": "true", _SECURITY: "false"}
-    async with real_cluster(old, count=1, boot=with_lines(written)) as real:
-        defaults = (await get(real, "/_cluster/settings?include_defaults=true&flat_settings=true"))["defaults"]
+    async with run_real_cluster(old, count=1, boot=make_boot_function(written)) as real:
+        defaults = (await fetch_json(real, "/_cluster/settings?include_defaults=true&flat_settings=true"))["defaults"]
     gone = {
         name: value
         for name, value in defaults.items()
-        if (removed := removed_in(name, target.engine, target.version)) and removed.new is None and value
+        if (removed := find_removed_setting(name, target.engine, target.version)) and removed.new is None and value
     }
     assert len(gone) > 20, gone
-    change = translate_settings(lines(gone | written).encode(), source, target)
+    change = translate_settings(format_settings(gone | written).encode(), source, target)
     translated = {name: ",".join(one.words) for name, one in SettingsFile(change.content, "new").settings.items()}
-    async with real_cluster(new, count=1, boot=with_lines(translated)) as real:
-        (node,) = (await get(real, "/_nodes/settings?flat_settings=true"))["nodes"].values()
+    async with run_real_cluster(new, count=1, boot=make_boot_function(translated)) as real:
+        (node,) = (await fetch_json(real, "/_nodes/settings?flat_settings=true"))["nodes"].values()
     assert {name: node["settings"].get(name) for _, _, name in _HOPS[old, new]} == {
         name: value for _, value, name in _HOPS[old, new]
     }

@@ -18,15 +18,15 @@ import pytest
 
 from shardlift.errors import DriverError
 from shardlift.hosts.agent.node import UnitState
-from shardlift.hosts.agent.systemd import AGENT, HostAgent, Installation, JobState, program
+from shardlift.hosts.agent.systemd import AGENT, HostAgent, Installation, JobState, build_agent_script
 from shardlift.hosts.protocol import HostUnreachableError
 from shardlift.hosts.ssh.commands import SshHosts
 from shardlift.images.extras import Extra, Extras
-from shardlift.model import PluginSeen, Rehearsal, SshLogin
+from shardlift.model import ObservedPlugin, Rehearsal, SshAccess
 from tests.support.real_hosts.packages import OPENSEARCH_PLUGIN as PLUGIN
-from tests.support.real_hosts.packages import fakes, rpms
+from tests.support.real_hosts.packages import build_fake_releases, build_opensearch_rpms
 from tests.support.real_hosts.rack import Rack
-from tests.support.remedies.reading import commands
+from tests.support.remedies.remedy_parser import extract_shell_commands
 
 SOURCE = "/etc/apt/sources.list.d/local.list"
 UNIT, PACKAGE, OLD, NEW = "opensearch.service", "opensearch", "2.19.4", "3.4.0"
@@ -86,7 +86,7 @@ sudo mkdir -p /run/systemd/system/opensearch.service.d
 printf '[Service]\\nRestart=always\\n' | sudo tee /run/systemd/system/opensearch.service.d/restart.conf
 sudo systemctl daemon-reload
 """
-AFTER_THE_AGENT = """
+LIST_AGENT_LEFTOVERS = """
 while pgrep -f '/[a]gent-' >/dev/null; do sleep 0.1; done
 sudo find /run/shardlift-host /var/lib/shardlift-host /run/systemd/system -path '*shardlift*' 2>/dev/null; true
 """
@@ -105,42 +105,46 @@ time.sleep(600)
 """
 
 
-def use_source(folder: str) -> str:
+def build_apt_source_command(directory: str) -> str:
     """Return a shell command that points apt at a different repository under /srv/share."""
-    return f"sudo sed -i 's,share/[^ ]*,share/{folder}/,' {SOURCE} && sudo apt-get -qq update\n"
+    return f"sudo sed -i 's,share/[^ ]*,share/{directory}/,' {SOURCE} && sudo apt-get -qq update\n"
 
 
 @pytest.fixture(scope="module")
 def host(rack: Rack) -> Iterator[Rack]:
     """The test hosts, with a stopped and manually configured OpenSearch on h1."""
-    rack.renew("h1")
+    rack.reset_disk("h1")
     rack.boot("h1")
-    rack.run("h1", use_source(fakes().name) + INSTALL + use_source("repo") + CONFIGURE, CONFIGURATION)
+    rack.run(
+        "h1",
+        build_apt_source_command(build_fake_releases().name) + INSTALL + build_apt_source_command("repo") + CONFIGURE,
+        CONFIGURATION,
+    )
     yield rack
-    rack.renew("h1")  # the last test revokes sudo permissions from `ops`
+    rack.reset_disk("h1")  # the last test revokes sudo permissions from `ops`
     rack.boot("h1")
 
 
 @pytest.fixture
 async def agent(host: Rack) -> AsyncIterator[HostAgent]:
     host.run("h1", "sudo rm -rf /var/lib/opensearch/nodes")  # a real engine cannot read the fake engine's metadata
-    hosts = SshHosts(SshLogin(), config=str(host.home / "ssh_config"))
-    yield HostAgent(hosts.host("h1"))
+    hosts = SshHosts(SshAccess(), config=str(host.home / "ssh_config"))
+    yield HostAgent(hosts.get_host("h1"))
     await hosts.close()
 
 
-async def reach(agent: HostAgent, *states: UnitState) -> None:
+async def wait_for_unit_state(agent: HostAgent, *states: UnitState) -> None:
     async with asyncio.timeout(300):
-        while (await agent.process(UNIT)).state not in states:  # noqa: ASYNC110  # polls a remote host
+        while (await agent.fetch_process(UNIT)).state not in states:  # noqa: ASYNC110  # polls a remote host
             await asyncio.sleep(0.5)
 
 
-async def ended(agent: HostAgent, key: str) -> Installation:
+async def wait_for_installation(agent: HostAgent, key: str) -> Installation:
     """Wait for the installation to finish and return its result, retrying while the host is unreachable."""
     async with asyncio.timeout(300):
         while True:
             try:
-                seen = await agent.installing(key)
+                seen = await agent.poll_installation(key)
             except HostUnreachableError:
                 continue
             if seen.state is not JobState.RUNNING:
@@ -148,45 +152,45 @@ async def ended(agent: HostAgent, key: str) -> Installation:
             await asyncio.sleep(0.5)
 
 
-async def begin(agent: HostAgent, key: str, version: str) -> None:
-    await agent.stage(PACKAGE, version)
-    await agent.backup(key, UNIT)
-    await agent.install(key, UNIT, PACKAGE, version)
+async def start_installation(agent: HostAgent, key: str, version: str) -> None:
+    await agent.stage_package(PACKAGE, version)
+    await agent.back_up_config(key, UNIT)
+    await agent.start_installation(key, UNIT, PACKAGE, version)
 
 
-async def install(agent: HostAgent, key: str, version: str) -> None:
-    await begin(agent, key, version)
-    seen = await ended(agent, key)
+async def install_version(agent: HostAgent, key: str, version: str) -> None:
+    await start_installation(agent, key, version)
+    seen = await wait_for_installation(agent, key)
     assert (seen.state, seen.version) == (JobState.DONE, version), seen
 
 
-def cause(rehearsal: Rehearsal) -> str | None:
+def get_failure_cause(rehearsal: Rehearsal) -> str | None:
     """Return the cause of a failed rehearsal, or None if it succeeded."""
     return None if rehearsal.starts else rehearsal.cause
 
 
-async def options(agent: HostAgent, version: str) -> dict[str, bytes]:
+async def fetch_jvm_options(agent: HostAgent, version: str) -> dict[str, bytes]:
     """Return the jvm.options that Shardlift would write.
 
     The package's scripts edited the old file, so the package manager would not replace it.
     """
-    packaged = await agent.packaged(UNIT, PACKAGE, version, "jvm.options")
+    packaged = await agent.read_default_config(UNIT, PACKAGE, version, "jvm.options")
     assert packaged is not None
     return {"jvm.options": packaged}
 
 
-async def test_it_finds_a_running_engine_and_reports_what_an_upgrade_would_meet(agent, host):
+async def test_agent_finds_running_engine_and_inspects_host(agent, host):
     await agent.start(UNIT)
-    await reach(agent, UnitState.RUNNING)
+    await wait_for_unit_state(agent, UnitState.RUNNING)
     host.run("h1", ARRANGE)
-    process = await agent.process(UNIT)
+    process = await agent.fetch_process(UNIT)
     assert abs(time.time() - (process.started_at_s or 0)) < 600
 
-    found = await agent.find(process.pid)
+    found = await agent.discover_engine(process.pid)
     assert (found.kind, found.package, found.version, found.unit) == ("deb", PACKAGE, OLD, UNIT)
     assert (found.home, found.config, found.user) == ("/usr/share/opensearch", "/etc/opensearch", "opensearch")
 
-    report = await agent.inspect(UNIT)
+    report = await agent.inspect_host(UNIT)
     assert (report.installed.version, report.installed.state, report.held, report.enabled) == (
         OLD,
         "installed",
@@ -197,8 +201,8 @@ async def test_it_finds_a_running_engine_and_reports_what_an_upgrade_would_meet(
     assert report.drop_ins == ("/etc/systemd/system/opensearch.service.d/slow.conf",)
     assert report.edited == ("/etc/opensearch/jvm.options", "/etc/opensearch/opensearch.yml")
     assert report.interferes == ("/etc/cron.d/agent",)
-    assert report.extra_plugins == (PluginSeen("extra", "2.19.4.7"),)
-    assert PluginSeen("opensearch-security", "2.19.4.0") in report.plugins
+    assert report.extra_plugins == (ObservedPlugin("extra", "2.19.4.7"),)
+    assert ObservedPlugin("opensearch-security", "2.19.4.0") in report.plugins
     assert report.keystore == "plain"
     assert (report.source_problem, report.offered) == ("", (OLD, NEW))
     ((certificate, end_s),) = report.certificates
@@ -206,148 +210,150 @@ async def test_it_finds_a_running_engine_and_reports_what_an_upgrade_would_meet(
     assert 29 <= (datetime.fromtimestamp(end_s or 0, UTC) - datetime.now(UTC)).days <= 30
     assert dict(report.free)["/"] > 0
 
-    assert any("started" in line for line in await agent.log(UNIT, 30))
+    assert any("started" in line for line in await agent.read_log_tail(UNIT, 30))
     with pytest.raises(DriverError, match="is still running"):
-        await begin(agent, "task-0", NEW)
-    await agent.tidy("task-0")
+        await start_installation(agent, "task-0", NEW)
+    await agent.clean_up("task-0")
     await agent.stop(UNIT)
-    await reach(agent, UnitState.STOPPED)
+    await wait_for_unit_state(agent, UnitState.STOPPED)
     host.run("h1", CLEAR)
 
 
-async def test_it_kills_an_engine_that_systemd_would_start_again(agent, host):
+async def test_killed_engine_is_not_restarted_by_systemd(agent, host):
     await agent.start(UNIT)
     host.run("h1", RESTARTS)
     await agent.kill(UNIT)
-    await reach(agent, UnitState.STOPPED, UnitState.FAILED)
+    await wait_for_unit_state(agent, UnitState.STOPPED, UnitState.FAILED)
     assert host.run("h1", "pgrep -c -u opensearch java || true").strip() == "0"
 
 
-async def test_a_rehearsal_says_whether_the_node_would_start(agent, host):
-    await agent.stage(PACKAGE, NEW)
-    new = await options(agent, NEW)
+async def test_rehearsal_reports_whether_node_would_start(agent, host):
+    await agent.stage_package(PACKAGE, NEW)
+    new = await fetch_jvm_options(agent, NEW)
     host.run("h1", "sudo rm -f /etc/opensearch/opensearch.keystore")  # the fake engine wrote only a header
-    assert cause(await agent.rehearse(UNIT, PACKAGE, NEW, new)) is None
-    wrong = {"opensearch.yml": CONFIGURATION + b"\npath.dta: /srv\n"}
-    failed = await agent.rehearse(UNIT, PACKAGE, NEW, new | wrong)
+    assert get_failure_cause(await agent.rehearse_start(UNIT, PACKAGE, NEW, new)) is None
+    invalid = {"opensearch.yml": CONFIGURATION + b"\npath.dta: /srv\n"}
+    failed = await agent.rehearse_start(UNIT, PACKAGE, NEW, new | invalid)
     assert (failed.starts, "unknown setting [path.dta]" in failed.cause) == (False, True)
-    assert cause(await agent.rehearse(UNIT, PACKAGE, OLD, {})) is None, "the installed version"
-    assert (await agent.process(UNIT)).state in {UnitState.STOPPED, UnitState.FAILED}
-    await agent.tidy("task-1")
+    assert get_failure_cause(await agent.rehearse_start(UNIT, PACKAGE, OLD, {})) is None, "the installed version"
+    assert (await agent.fetch_process(UNIT)).state in {UnitState.STOPPED, UnitState.FAILED}
+    await agent.clean_up("task-1")
     assert host.run("h1", "sudo ls -d /var/lib/shardlift-host /run/shardlift-host 2>/dev/null || true") == ""
     assert "rehearsal" not in host.run("h1", "sudo ls -R /etc/opensearch /var/lib/opensearch /run/systemd/system")
 
 
-async def test_a_node_whose_cache_is_larger_than_the_system_disk_passes_its_rehearsal(agent, host):
+async def test_rehearsal_passes_when_cache_size_exceeds_system_disk(agent, host):
     settings = "/etc/opensearch/opensearch.yml"
-    await agent.stage(PACKAGE, NEW)
+    await agent.stage_package(PACKAGE, NEW)
     host.run("h1", "sudo rm -f /etc/opensearch/opensearch.keystore")
     warm = b"\nnode.roles: [cluster_manager, warm]\nnode.search.cache.size: 900tb\n"
     host.run("h1", f"sudo tee {settings}", CONFIGURATION + warm)
-    rehearsal = await agent.rehearse(UNIT, PACKAGE, NEW, await options(agent, NEW))
+    rehearsal = await agent.rehearse_start(UNIT, PACKAGE, NEW, await fetch_jvm_options(agent, NEW))
     host.run("h1", f"sudo tee {settings}", CONFIGURATION)
-    await agent.tidy("task-1")
-    assert cause(rehearsal) is None
+    await agent.clean_up("task-1")
+    assert get_failure_cause(rehearsal) is None
 
 
-async def test_a_rehearsal_counts_until_a_file_changes(agent, host):
-    async def counts_still() -> bool:
+async def test_rehearsal_result_is_cached_until_file_changes(agent, host):
+    async def is_result_cached() -> bool:
         """Run a rehearsal as a check would, and return whether an earlier result was reused."""
-        await agent.stage(PACKAGE, NEW)
-        rehearsal = await agent.rehearse(UNIT, PACKAGE, NEW, await options(agent, NEW))
-        await agent.tidy("no-task")
-        assert cause(rehearsal) is None
+        await agent.stage_package(PACKAGE, NEW)
+        rehearsal = await agent.rehearse_start(UNIT, PACKAGE, NEW, await fetch_jvm_options(agent, NEW))
+        await agent.clean_up("no-task")
+        assert get_failure_cause(rehearsal) is None
         return rehearsal.earlier
 
     host.run("h1", "sudo rm -f /etc/opensearch/opensearch.keystore")
-    assert not await counts_still()
-    assert await counts_still()
+    assert not await is_result_cached()
+    assert await is_result_cached()
     host.run("h1", f"sudo touch -d '25 hours ago' /run/shardlift-rehearsed-{UNIT}")
-    assert not await counts_still()
+    assert not await is_result_cached()
     host.run("h1", "sudo touch /usr/share/opensearch/plugins")
-    assert not await counts_still()
-    wrong = "/etc/opensearch/jvm.options.d/wrong.options"
-    host.run("h1", f"echo -XX:+UseConcMarkSweepGC | sudo -u opensearch tee {wrong}")
-    await agent.stage(PACKAGE, NEW)
-    assert (await agent.rehearse(UNIT, PACKAGE, NEW, await options(agent, NEW))).starts is False
-    host.run("h1", f"sudo rm {wrong}")
-    await agent.tidy("task-1")
+    assert not await is_result_cached()
+    invalid = "/etc/opensearch/jvm.options.d/wrong.options"
+    host.run("h1", f"echo -XX:+UseConcMarkSweepGC | sudo -u opensearch tee {invalid}")
+    await agent.stage_package(PACKAGE, NEW)
+    assert (await agent.rehearse_start(UNIT, PACKAGE, NEW, await fetch_jvm_options(agent, NEW))).starts is False
+    host.run("h1", f"sudo rm {invalid}")
+    await agent.clean_up("task-1")
 
 
-async def test_a_rehearsal_meets_the_sandbox_of_the_new_package(agent, host):
+async def test_rehearsal_uses_systemd_sandbox_of_new_package(agent, host):
     """Since 3.0, the systemd unit restricts writes to a few directories. The old unit has no such restriction."""
     move = "sudo install -d -o opensearch {0} && sudo sed -i 's,data: [^,]*,data: {0},' /etc/opensearch/opensearch.yml"
     host.run("h1", move.format("/usr/local/data"))
-    await agent.stage(PACKAGE, NEW)
-    failed = await agent.rehearse(UNIT, PACKAGE, NEW, await options(agent, NEW))
+    await agent.stage_package(PACKAGE, NEW)
+    failed = await agent.rehearse_start(UNIT, PACKAGE, NEW, await fetch_jvm_options(agent, NEW))
     assert (failed.starts, "has read-only access to /usr/local/data" in failed.cause) == (False, True), failed.cause
-    assert cause(await agent.rehearse(UNIT, PACKAGE, OLD, {})) is None
+    assert get_failure_cause(await agent.rehearse_start(UNIT, PACKAGE, OLD, {})) is None
     edit, _, lines = failed.cause.partition("; run ")[2].partition(", and add ")
-    host.edit("h1", f"sudo {edit}", *lines.split(maxsplit=1))
-    assert cause(await agent.rehearse(UNIT, PACKAGE, NEW, await options(agent, NEW))) is None
+    host.run_with_editor("h1", f"sudo {edit}", *lines.split(maxsplit=1))
+    assert (
+        get_failure_cause(await agent.rehearse_start(UNIT, PACKAGE, NEW, await fetch_jvm_options(agent, NEW))) is None
+    )
     host.run("h1", f"sudo systemctl revert -q {UNIT}; " + move.format("/var/lib/opensearch"))
-    await agent.tidy("task-1")
+    await agent.clean_up("task-1")
 
 
-async def test_the_engine_gets_no_rights_of_root_from_a_rehearsal(agent, host):
+async def test_rehearsal_does_not_apply_engine_environment_to_root(agent, host):
     """The Elasticsearch user can write its unit's environment file, so root must not use that environment."""
     environment = "LD_DEBUG=statistics\\nLD_DEBUG_OUTPUT=/dev/shm/of\\n"
     host.run("h1", f"printf '{environment}' | sudo tee -a /etc/default/opensearch")
-    assert cause(await agent.rehearse(UNIT, PACKAGE, OLD, {})) is None
+    assert get_failure_cause(await agent.rehearse_start(UNIT, PACKAGE, OLD, {})) is None
     assert host.run("h1", "find /dev/shm -name 'of.*'") == "", (
         "the copy has its own folder, and root no such environment"
     )
     host.run("h1", "echo PYTHONHOME=/none | sudo tee -a /etc/default/opensearch")
-    assert not (await agent.rehearse(UNIT, PACKAGE, OLD, {})).starts, "the copy has the environment"
+    assert not (await agent.rehearse_start(UNIT, PACKAGE, OLD, {})).starts, "the copy has the environment"
     host.run("h1", "sudo sed -i '/^LD_/d; /^PYTHON/d' /etc/default/opensearch")
-    await agent.tidy("task-1")
+    await agent.clean_up("task-1")
 
 
-async def test_an_installation_survives_a_lost_connection_and_leaves_all_as_it_was(agent, host):
+async def test_installation_survives_lost_connection_and_cleans_up(agent, host):
     before = host.run("h1", "sudo sha256sum /etc/opensearch/opensearch.yml; sudo apt-mark hold opensearch")
-    await begin(agent, "task-1", NEW)
+    await start_installation(agent, "task-1", NEW)
     host.cut("h1")
     with pytest.raises(HostUnreachableError):
-        await agent.installing("task-1")
+        await agent.poll_installation("task-1")
     host.join("h1")
-    assert (await ended(agent, "task-1")).version == NEW
-    assert (await agent.installed(UNIT)).version == NEW
-    assert (await agent.process(UNIT)).state is UnitState.STOPPED, "the package must not start the engine"
-    assert (await agent.read(UNIT, "opensearch.yml")) == CONFIGURATION
+    assert (await wait_for_installation(agent, "task-1")).version == NEW
+    assert (await agent.fetch_installed_package(UNIT)).version == NEW
+    assert (await agent.fetch_process(UNIT)).state is UnitState.STOPPED, "the package must not start the engine"
+    assert (await agent.read_config_file(UNIT, "opensearch.yml")) == CONFIGURATION
 
-    await agent.write("task-1", UNIT, "opensearch.yml", b"new")
-    assert await agent.read(UNIT, "opensearch.yml") == b"new"
-    saved = await agent.saved("task-1", UNIT, "opensearch.yml")
+    await agent.write_config_file("task-1", UNIT, "opensearch.yml", b"new")
+    assert await agent.read_config_file(UNIT, "opensearch.yml") == b"new"
+    saved = await agent.read_backup_file("task-1", UNIT, "opensearch.yml")
     assert saved == CONFIGURATION
-    await agent.write("task-1", UNIT, "opensearch.yml", saved)
-    assert await agent.read(UNIT, "opensearch.yml.dpkg-dist")
-    await agent.tidy("task-1")
+    await agent.write_config_file("task-1", UNIT, "opensearch.yml", saved)
+    assert await agent.read_config_file(UNIT, "opensearch.yml.dpkg-dist")
+    await agent.clean_up("task-1")
     left = "/var/lib/shardlift-host /run/shardlift-host /etc/systemd/system/opensearch.service.d"
     assert host.run("h1", f"sudo ls -d {left} 2>/dev/null || true") == ""
-    assert await agent.read(UNIT, "opensearch.yml.dpkg-dist") is None
+    assert await agent.read_config_file(UNIT, "opensearch.yml.dpkg-dist") is None
     assert host.run("h1", "sudo sha256sum /etc/opensearch/opensearch.yml; sudo apt-mark hold opensearch") == (
         before.replace("set on hold", "was already set on hold")
     )
 
 
-async def test_after_a_power_cut_the_engine_waits_until_the_installation_is_repeated(agent, host):
-    version = OLD if (await agent.installed(UNIT)).version == NEW else NEW
-    await begin(agent, "task-2", version)
+async def test_engine_stays_stopped_after_power_loss_until_reinstalled(agent, host):
+    version = OLD if (await agent.fetch_installed_package(UNIT)).version == NEW else NEW
+    await start_installation(agent, "task-2", version)
     host.run("h1", "until ls /usr/share/opensearch/lib/*.dpkg-new >/dev/null 2>&1; do sleep 0.02; done")
     host.kill("h1")
     host.boot("h1")
     host.run("h1", "until systemctl is-system-running | grep -q 'running\\|degraded'; do sleep 0.2; done")
     with suppress(HostUnreachableError):  # the connection predates the power loss
-        await agent.process(UNIT)
-    assert (await agent.process(UNIT)).state is UnitState.STOPPED, "it is enabled, but its files are incomplete"
-    assert (await agent.installing("task-2")).state is JobState.INTERRUPTED
-    for refused in (agent.start(UNIT), agent.tidy("task-2")):
+        await agent.fetch_process(UNIT)
+    assert (await agent.fetch_process(UNIT)).state is UnitState.STOPPED, "it is enabled, but its files are incomplete"
+    assert (await agent.poll_installation("task-2")).state is JobState.INTERRUPTED
+    for refused in (agent.start(UNIT), agent.clean_up("task-2")):
         with pytest.raises(DriverError, match="not completely installed") as error:
             await refused
         assert "repeat it" in str(error.value.remedy)
-    await install(agent, "task-2", version)
-    assert (await agent.installed(UNIT)).state == "installed"
-    await agent.tidy("task-2")
+    await install_version(agent, "task-2", version)
+    assert (await agent.fetch_installed_package(UNIT)).state == "installed"
+    await agent.clean_up("task-2")
 
 
 SIGNED = f"""
@@ -381,12 +387,12 @@ FAULTS = {
 
 
 @pytest.mark.parametrize("fault", FAULTS)
-async def test_staging_names_what_is_wrong_with_the_source(agent, host, fault):
-    break_it, repair, words = FAULTS[fault]
+async def test_staging_reports_package_repository_errors(agent, host, fault):
+    break_it, repair, message = FAULTS[fault]
     host.run("h1", break_it)
     try:
-        with pytest.raises(DriverError, match=words) as error:
-            await agent.stage(PACKAGE, "9.9.9")
+        with pytest.raises(DriverError, match=message) as error:
+            await agent.stage_package(PACKAGE, "9.9.9")
         assert error.value.remedy
     finally:
         host.run("h1", repair)
@@ -410,144 +416,151 @@ echo 'deb [trusted=yes] file:/tmp/other ./' | sudo tee {SOURCE}
 """
 
 
-async def test_staging_names_the_command_that_installs_and_removes_other_packages(agent, host):
+async def test_staging_prints_command_to_resolve_package_dependencies(agent, host):
     host.run("h1", OTHER_PACKAGES)
     try:
         with pytest.raises(DriverError, match="would also install") as error:
-            await agent.stage(PACKAGE, "9.9.8")
+            await agent.stage_package(PACKAGE, "9.9.8")
         host.run("h1", f"sudo {error.value.remedy.removeprefix('run: ')}", b"y\n")
-        await agent.stage(PACKAGE, "9.9.8")
+        await agent.stage_package(PACKAGE, "9.9.8")
     finally:
         host.run("h1", f"sudo mv /root/local.list {SOURCE} && sudo apt-get -qq update")
-        await agent.tidy("task-1")
+        await agent.clean_up("task-1")
 
 
 async def test_staging_waits_for_another_package_manager(agent, host):
     host.run("h1", LOCK, LOCKS)
-    staging = asyncio.create_task(agent.stage(PACKAGE, NEW))
+    staging = asyncio.create_task(agent.stage_package(PACKAGE, NEW))
     free = "until pgrep -x apt-get; do sleep 0.1; done; sleep 1; sudo pkill -f /tmp/[l]ock.py; sudo rm /tmp/locked"
     await asyncio.to_thread(host.run, "h1", free)
     await staging
-    assert await agent.staged(PACKAGE, NEW) == {"deb"}
+    assert await agent.list_staged_files(PACKAGE, NEW) == {"deb"}
 
 
-async def test_nothing_is_left_of_a_download_that_was_cancelled(agent, host):
-    await agent.tidy("no-task")
+async def test_canceled_download_leaves_no_files(agent, host):
+    await agent.clean_up("no-task")
     host.run("h1", LOCK, LOCKS)
-    staging = asyncio.create_task(agent.stage(PACKAGE, NEW))
+    staging = asyncio.create_task(agent.stage_package(PACKAGE, NEW))
     await asyncio.to_thread(host.run, "h1", "until pgrep -f '[a]gent-.* stage'; do sleep 0.1; done")
     staging.cancel()
-    await agent.tidy("no-task")
+    await agent.clean_up("no-task")
     host.run("h1", "sudo pkill -f /tmp/[l]ock.py; sudo rm /tmp/locked")
-    assert host.run("h1", AFTER_THE_AGENT) == ""
+    assert host.run("h1", LIST_AGENT_LEFTOVERS) == ""
 
 
 @pytest.mark.parametrize("after_s", [0.02, 0.05, 0.1, 0.3, 1, 4])
-async def test_nothing_is_left_of_a_rehearsal_that_was_cancelled(agent, host, after_s):
-    await agent.stage(PACKAGE, NEW)
-    rehearsal = asyncio.create_task(agent.rehearse(UNIT, PACKAGE, NEW, {}))
+async def test_canceled_rehearsal_leaves_no_files(agent, host, after_s):
+    await agent.stage_package(PACKAGE, NEW)
+    rehearsal = asyncio.create_task(agent.rehearse_start(UNIT, PACKAGE, NEW, {}))
     await asyncio.sleep(after_s)
     rehearsal.cancel()
-    await agent.tidy("no-task")
-    assert host.run("h1", AFTER_THE_AGENT) == ""
+    await agent.clean_up("no-task")
+    assert host.run("h1", LIST_AGENT_LEFTOVERS) == ""
 
 
-async def test_a_full_disk_is_named_before_anything_is_installed(agent, host):
-    folder = "/var/lib/shardlift-host"
-    host.run("h1", f"sudo rm -rf {folder}; sudo mkdir {folder}; sudo mount -t tmpfs -o size=50M tmpfs {folder}")
+async def test_full_disk_is_reported_before_installation(agent, host):
+    directory = "/var/lib/shardlift-host"
+    host.run(
+        "h1", f"sudo rm -rf {directory}; sudo mkdir {directory}; sudo mount -t tmpfs -o size=50M tmpfs {directory}"
+    )
     try:
         with pytest.raises(
-            DriverError, match=f"disk at {folder} is too full: the package needs .* and 50 MiB are free"
+            DriverError, match=f"disk at {directory} is too full: the package needs .* and 50 MiB are free"
         ):
-            await agent.stage(PACKAGE, NEW)
+            await agent.stage_package(PACKAGE, NEW)
     finally:
-        host.run("h1", f"sudo umount {folder}")
+        host.run("h1", f"sudo umount {directory}")
 
 
-async def test_a_masked_and_a_missing_unit_are_named(agent, host):
+async def test_masked_and_missing_units_are_reported(agent, host):
     host.run("h1", "sudo systemctl mask -q --runtime opensearch")
     with pytest.raises(DriverError, match=r"opensearch.* is masked") as caught:
         await agent.start(UNIT)
     host.run("h1", "sudo sh -e", caught.value.remedy.removeprefix("run: ").encode())
     assert host.run("h1", "systemctl show -p LoadState opensearch").strip() == "LoadState=loaded"
     with pytest.raises(DriverError, match="has no unit elasticsearch"):
-        await agent.process("elasticsearch.service")
+        await agent.fetch_process("elasticsearch.service")
 
 
-async def test_root_follows_no_link_that_the_engine_s_user_has_made(agent, host):
+async def test_agent_does_not_follow_symlinks_of_engine_user(agent, host):
     link = "sudo -u opensearch ln -sfn {} /etc/opensearch/{}"
     host.run("h1", f"{link.format('/etc/shadow', 'a.yml')}; {link.format('/etc', 'folder')}")
-    await agent.backup("task-3", UNIT)
+    await agent.back_up_config("task-3", UNIT)
     for name in ("a.yml", "folder/shadow"):
         with pytest.raises(DriverError, match="cannot read"):
-            await agent.read(UNIT, name)
+            await agent.read_config_file(UNIT, name)
         with pytest.raises(DriverError, match=r"cannot replace|is not a directory"):
-            await agent.write("task-3", UNIT, name, b"x")
+            await agent.write_config_file("task-3", UNIT, name, b"x")
     assert "root" in host.run("h1", "sudo cat /etc/shadow")
     host.run("h1", "sudo rm /etc/opensearch/a.yml /etc/opensearch/folder")
-    await agent.tidy("task-3")
+    await agent.clean_up("task-3")
 
 
-async def test_sudo_needs_no_terminal_after_the_printed_line(agent, host):
+async def test_remedy_disables_sudo_requiretty(agent, host):
     host.run("h1", "sudo sed -i '1i Defaults requiretty' /etc/sudoers")
     with pytest.raises(DriverError, match="requires a terminal") as error:
-        await agent.host.as_root(["id"], timeout_s=30)
-    command, line = commands(error.value.remedy)
+        await agent.host.run_as_root(["id"], timeout_s=30)
+    command, line = extract_shell_commands(error.value.remedy)
     editor = f"#!/bin/sh\nfor file; do :; done\necho '{line}' >$file\n"
     host.run("h1", "install -m 755 /dev/stdin /tmp/editor", editor.encode())
     assert host.ssh("h1", "-tt", f"sudo EDITOR=/tmp/editor {command}", stdin=subprocess.DEVNULL).returncode == 0
-    assert (await agent.host.as_root(["id"], timeout_s=30)).code == 0
+    assert (await agent.host.run_as_root(["id"], timeout_s=30)).code == 0
 
 
-async def test_one_line_in_the_sudoers_file_is_enough(agent, host):
+async def test_agent_works_with_single_sudoers_rule(agent, host):
     """Must be the last test on h1, because it revokes unrestricted sudo access from `ops`."""
-    host.run("h1", f"sudo sh -c 'cat >{AGENT} && chmod 755 {AGENT}'", program())
+    host.run("h1", f"sudo sh -c 'cat >{AGENT} && chmod 755 {AGENT}'", build_agent_script())
     host.run("h1", f"echo 'ops ALL=(root) NOPASSWD: {AGENT}' | sudo tee /etc/sudoers.d/ops")
-    assert (await agent.installed(UNIT)).package == PACKAGE
+    assert (await agent.fetch_installed_package(UNIT)).package == PACKAGE
     with pytest.raises(DriverError, match="sudo on h1 wants a password for this command"):
-        await agent.host.as_root(["id"], timeout_s=30)
+        await agent.host.run_as_root(["id"], timeout_s=30)
 
 
-async def test_an_rpm_package_is_upgraded_with_its_plugin_and_goes_back(rack):
-    rpms()
-    rack.renew("h2")
+async def test_rpm_package_and_plugin_are_upgraded_and_reverted(rack):
+    build_opensearch_rpms()
+    rack.reset_disk("h2")
     rack.boot("h2")
     rack.run("h2", INSTALL_RPM + CONFIGURE, CONFIGURATION)
-    hosts = SshHosts(SshLogin(), config=str(rack.home / "ssh_config"))
-    agent = HostAgent(hosts.host("h2"))
+    hosts = SshHosts(SshAccess(), config=str(rack.home / "ssh_config"))
+    agent = HostAgent(hosts.get_host("h2"))
     try:
-        report = await agent.inspect(UNIT)
+        report = await agent.inspect_host(UNIT)
         assert (report.installed.kind, report.installed.version, report.held) == ("rpm", OLD, True)
         assert report.offered == (OLD, NEW)
         assert report.edited == ("/etc/opensearch/jvm.options", "/etc/opensearch/opensearch.yml")
-        assert report.extra_plugins == (PluginSeen(PLUGIN, f"{OLD}.0"),)
+        assert report.extra_plugins == (ObservedPlugin(PLUGIN, f"{OLD}.0"),)
         with pytest.raises(DriverError, match=f"does not include the plugin {PLUGIN}"):
-            await begin(agent, "task-4", NEW)
+            await start_installation(agent, "task-4", NEW)
 
         extras = Extras(rack.home / "images")
-        extras.keep(Extra(f"opensearch:{NEW}", PLUGIN), rack.home / "share" / "plugins" / f"{PLUGIN}-{NEW}.0.zip")
+        extras.store_file(Extra(f"opensearch:{NEW}", PLUGIN), rack.home / "share" / "plugins" / f"{PLUGIN}-{NEW}.0.zip")
         plugin = extras.find(f"opensearch:{NEW}", PLUGIN).read_bytes()
-        await agent.receive(PACKAGE, NEW, PLUGIN, 0, plugin)
-        await agent.received(PACKAGE, NEW, PLUGIN, hashlib.sha256(plugin).hexdigest())
-        assert await agent.staged(PACKAGE, NEW) == {"rpm", PLUGIN}
-        assert cause(await agent.rehearse(UNIT, PACKAGE, NEW, await options(agent, NEW))) is None
-        failed = await agent.rehearse(UNIT, PACKAGE, OLD, {"jvm.options": b"-XX:+UseConcMarkSweepGC\n"})
+        await agent.upload_part(PACKAGE, NEW, PLUGIN, 0, plugin)
+        await agent.finish_upload(PACKAGE, NEW, PLUGIN, hashlib.sha256(plugin).hexdigest())
+        assert await agent.list_staged_files(PACKAGE, NEW) == {"rpm", PLUGIN}
+        assert (
+            get_failure_cause(await agent.rehearse_start(UNIT, PACKAGE, NEW, await fetch_jvm_options(agent, NEW)))
+            is None
+        )
+        failed = await agent.rehearse_start(UNIT, PACKAGE, OLD, {"jvm.options": b"-XX:+UseConcMarkSweepGC\n"})
         assert (failed.starts, "Unrecognized VM option 'UseConcMarkSweepGC'" in failed.cause) == (False, True)
 
         for version in (NEW, OLD, NEW):
-            await install(agent, "task-4", version)
-            proposed = "opensearch.yml.rpmnew" in await agent.finish("task-4", UNIT)
-            saved = await agent.saved("task-4", UNIT, "opensearch.yml.rpmnew")  # from the first installation
-            restored = await agent.read(UNIT, "opensearch.yml.rpmnew") == saved
+            await install_version(agent, "task-4", version)
+            proposed = "opensearch.yml.rpmnew" in await agent.finish_configuration("task-4", UNIT)
+            saved = await agent.read_backup_file("task-4", UNIT, "opensearch.yml.rpmnew")  # from the first installation
+            restored = await agent.read_config_file(UNIT, "opensearch.yml.rpmnew") == saved
             assert (proposed, restored) == (version == NEW, version == OLD)
-            assert {plugin.name: plugin.version for plugin in await agent.plugins(UNIT)}[PLUGIN] == f"{version}.0"
-            assert (await agent.read(UNIT, "opensearch.yml")) == CONFIGURATION
+            assert {plugin.name: plugin.version for plugin in await agent.list_plugins(UNIT)}[PLUGIN] == f"{version}.0"
+            assert (await agent.read_config_file(UNIT, "opensearch.yml")) == CONFIGURATION
             assert f"opensearch-0:{version}-1.*" in rack.run("h2", "cat /etc/dnf/plugins/versionlock.list")
-        await agent.write("task-4", UNIT, "jvm.options", (await options(agent, NEW))["jvm.options"])
+        await agent.write_config_file(
+            "task-4", UNIT, "jvm.options", (await fetch_jvm_options(agent, NEW))["jvm.options"]
+        )
         await agent.start(UNIT)
-        await reach(agent, UnitState.RUNNING, UnitState.FAILED)
-        assert (await agent.process(UNIT)).state is UnitState.RUNNING
-        await agent.tidy("task-4")
+        await wait_for_unit_state(agent, UnitState.RUNNING, UnitState.FAILED)
+        assert (await agent.fetch_process(UNIT)).state is UnitState.RUNNING
+        await agent.clean_up("task-4")
         assert (
             rack.run("h2", "sudo find /etc/opensearch -name '*.rpmnew'; sudo ls /var/lib | grep shardlift || true")
             == "shardlift-replaced\n"

@@ -7,23 +7,23 @@ from pathlib import Path
 import pytest
 
 from shardlift.model import SubStep
-from tests.support.engine.secured import LOGIN
-from tests.support.real_hosts.books import VERSION, Books
+from tests.support.engine.secured import UPGRADE_ACCOUNT
+from tests.support.real_hosts.books import VERSION, BooksCluster
 from tests.support.real_hosts.fake_cluster import TARGET, create_fake_cluster
 from tests.support.real_hosts.full_cluster import grant_printed_roles, register_repository
-from tests.support.real_hosts.interrupted_command import run_interrupted
+from tests.support.real_hosts.interrupted_command import run_and_interrupt
 from tests.support.real_hosts.interruptions import interrupt_and_finish, list_down_hosts
-from tests.support.real_hosts.operators import Operator
+from tests.support.real_hosts.operators import CliOperator
 from tests.support.real_hosts.rack import Rack
-from tests.support.real_hosts.small import open_small_books
-from tests.support.real_hosts.upgrades import adopt, log_in, start_times, versions_of
-from tests.support.scripting_page import list_jobs, run_playbook, run_script, write_queries
+from tests.support.real_hosts.small_cluster import open_small_cluster
+from tests.support.real_hosts.upgrades import adopt_over_ssh, export_credentials, fetch_node_versions, fetch_start_times
+from tests.support.scripting_examples import list_jobs, run_playbook, run_script, write_queries
 
 _DOCUMENTS = 20
 
 
 @pytest.mark.parametrize("step", SubStep, ids=lambda step: step.name.lower())
-def test_sigterm_and_a_timeout_in_this_sub_step_leave_no_node_down(
+def test_sigterm_or_timeout_in_any_sub_step_leaves_no_node_down(
     step: SubStep, rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Uses the fake engine."""
@@ -31,62 +31,60 @@ def test_sigterm_and_a_timeout_in_this_sub_step_leave_no_node_down(
     interrupt_and_finish(books, TARGET, fast_home, monkeypatch, sigterm=step, timeout=step)
 
 
-def test_sigterm_brings_back_a_node_that_a_killed_command_has_stopped(
+def test_node_left_stopped_by_killed_cli_is_started_despite_sigterm(
     rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The repeated shutdown starts with no recorded progress, as if the node were still running."""
     books = create_fake_cluster(rack, tmp_path)
-    log_in(books, monkeypatch)
-    adopt(books, fast_home)
+    export_credentials(books, monkeypatch)
+    adopt_over_ssh(books, fast_home)
     upgrade = ("upgrade", "books", "--to", TARGET, "--no-canary", "--no-rehearse", "--if-needed", "--watch")
-    _, node = run_interrupted(fast_home, "kill", SubStep.NODE_SHUTDOWN, *upgrade)
+    _, node = run_and_interrupt(fast_home, "kill", SubStep.NODE_SHUTDOWN, *upgrade)
     assert list_down_hosts(books) == [node]
-    status = Operator(books, fast_home).run("status", "books")
+    status = CliOperator(books, fast_home).run("status", "books")
     assert f"No process is running the upgrade of books, and {node} is down" in status
-    assert run_interrupted(fast_home, "sigterm", SubStep.NODE_SHUTDOWN, *upgrade) == (143, node)
+    assert run_and_interrupt(fast_home, "sigterm", SubStep.NODE_SHUTDOWN, *upgrade) == (143, node)
     assert list_down_hosts(books) == []
 
 
-def test_real_nodes_rejoin_after_sigterm_and_a_timeout(
-    books: Books, fast_home: Path, monkeypatch: pytest.MonkeyPatch
+def test_real_nodes_rejoin_after_sigterm_and_timeout(
+    books: BooksCluster, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    books.ready()
+    books.ensure_pristine()
     steps = {"sigterm": SubStep.NODE_REPLACEMENT, "timeout": SubStep.NODE_START}
     interrupt_and_finish(books, TARGET, fast_home, monkeypatch, **steps)
 
 
 @pytest.fixture
-def adopted(rack: Rack, fast_home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Books:
+def adopted(rack: Rack, fast_home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> BooksCluster:
     """Real OpenSearch nodes with documents and a snapshot repository."""
-    books = open_small_books(rack, "opensearch", 3)
-    grant_printed_roles(books, fast_home, LOGIN[0], "--compare")
+    books = open_small_cluster(rack, "opensearch", 3)
+    grant_printed_roles(books, fast_home, UPGRADE_ACCOUNT[0], "--compare")
     for number in range(_DOCUMENTS):
-        books.call("PUT", f"/books/_doc/{number}?refresh=true", {"title": f"book {number}"}).raise_for_status()
+        books.request("PUT", f"/books/_doc/{number}?refresh=true", {"title": f"book {number}"}).raise_for_status()
     register_repository(books, tmp_path.name)
-    log_in(books, monkeypatch)
-    adopt(books, fast_home)
+    export_credentials(books, monkeypatch)
+    adopt_over_ssh(books, fast_home)
     return books
 
 
-def assert_upgraded(books: Books) -> None:
-    assert versions_of(books) == [TARGET] * len(books.hosts)
-    assert books.call("GET", "/books/_count").json()["count"] == _DOCUMENTS
+def assert_upgraded(books: BooksCluster) -> None:
+    assert fetch_node_versions(books) == [TARGET] * len(books.hosts)
+    assert books.request("GET", "/books/_count").json()["count"] == _DOCUMENTS
 
 
-def test_the_playbook_of_the_manual_reports_changed_and_then_ok(
-    adopted: Books, fast_home: Path, tmp_path: Path
-) -> None:
+def test_documented_playbook_is_idempotent(adopted: BooksCluster, fast_home: Path, tmp_path: Path) -> None:
     assert run_playbook(fast_home, tmp_path) == {"ok": 1, "changed": 1, "failed": 0}
     assert_upgraded(adopted)
-    started = start_times(adopted)
+    started = fetch_start_times(adopted)
     assert run_playbook(fast_home, tmp_path) == {"ok": 1, "changed": 0, "failed": 0}
-    assert start_times(adopted) == started
+    assert fetch_start_times(adopted) == started
 
 
-def test_the_pipeline_of_the_manual_upgrades_the_cluster(adopted: Books, fast_home: Path, tmp_path: Path) -> None:
+def test_documented_ci_pipeline_upgrades_cluster(adopted: BooksCluster, fast_home: Path, tmp_path: Path) -> None:
     write_queries(tmp_path)
     for name, script in list_jobs().items():
         if name == "approve":
-            assert sorted(versions_of(adopted)) == [VERSION, VERSION, TARGET]
+            assert sorted(fetch_node_versions(adopted)) == [VERSION, VERSION, TARGET]
         print(run_script(script, fast_home, tmp_path))
     assert_upgraded(adopted)

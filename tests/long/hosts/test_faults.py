@@ -14,11 +14,19 @@ from pathlib import Path
 import pytest
 
 from shardlift.model import SubStep
-from tests.support.engine.crashing_serve import end_leases
-from tests.support.engine.server import Server
-from tests.support.quick_start import command
-from tests.support.real_hosts.books import HOSTS, Books
-from tests.support.real_hosts.upgrades import UPGRADE_S, adopt, ended, log_in, nothing_left, shown, versions_of
+from tests.support.cli_process import run_cli_command
+from tests.support.engine.crashing_serve import expire_leases
+from tests.support.engine.server import KillableServer
+from tests.support.real_hosts.books import HOSTS, BooksCluster
+from tests.support.real_hosts.upgrades import (
+    UPGRADE_TIMEOUT_S,
+    adopt_over_ssh,
+    approve_and_wait,
+    export_credentials,
+    fetch_node_versions,
+    fetch_task_from_server,
+    wait_for_host_cleanup,
+)
 
 _HOUR_S = 3600
 _DROP_IN = "/etc/systemd/system/opensearch.service.d/only-old.conf"
@@ -54,69 +62,75 @@ sudo systemctl start puppet-starts puppet-writes
 """
 
 
-async def test_a_node_that_fails_gets_its_old_version_again(
-    fake_books: Books, fast_home: Path, monkeypatch: pytest.MonkeyPatch
+async def test_node_that_fails_to_start_is_reverted_to_old_version(
+    fake_books: BooksCluster, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A systemd drop-in prevents the new version from starting. The rehearsal misses it, as it skips ExecStartPre."""
-    books, server = fake_books, Server(fast_home)
+    books, server = fake_books, KillableServer(fast_home)
     for name in HOSTS:
         books.rack.run(name, _ONLY_OLD)
-    log_in(books, monkeypatch)
+    export_credentials(books, monkeypatch)
     try:
         server.start()
-        adopt(books, fast_home)
-        words = ("upgrade", "books", "--to", "opensearch:3.4.0", "--no-canary", "--json")
-        task_id = json.loads(command(fast_home, *words))["task_id"]
-        task = await ended(fast_home, server, task_id)
+        adopt_over_ssh(books, fast_home)
+        args = ("upgrade", "books", "--to", "opensearch:3.4.0", "--no-canary", "--json")
+        task_id = json.loads(run_cli_command(fast_home, *args))["task_id"]
+        task = await approve_and_wait(fast_home, server, task_id)
         first = task["steps"][0]["node"]
         assert f"{first} was reverted to opensearch:2.19.4" in task["fail_message"]
-        assert versions_of(books) == ["2.19.4"] * len(HOSTS)
+        assert fetch_node_versions(books) == ["2.19.4"] * len(HOSTS)
         for name in HOSTS:
             books.rack.run(name, f"sudo rm {_DROP_IN} && sudo systemctl daemon-reload")
-        command(fast_home, "task", "retry", task_id)
-        task = await ended(fast_home, server, task_id)
+        run_cli_command(fast_home, "task", "retry", task_id)
+        task = await approve_and_wait(fast_home, server, task_id)
         assert task["status"] == "SUCCESS", task["fail_message"]
     finally:
         server.kill()
-    assert versions_of(books) == ["3.4.0"] * len(HOSTS)
+    assert fetch_node_versions(books) == ["3.4.0"] * len(HOSTS)
 
 
-async def test_lost_power_lost_networks_and_a_wrong_clock_only_delay_the_upgrade(
-    fake_books: Books, fast_home: Path, monkeypatch: pytest.MonkeyPatch
+async def test_upgrade_survives_power_loss_network_loss_and_clock_skew(
+    fake_books: BooksCluster, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     books, rack = fake_books, fake_books.rack
-    rack.clock("h2", _HOUR_S)
+    rack.set_clock_offset("h2", _HOUR_S)
 
-    def lose_power(name: str) -> None:
+    def simulate_power_loss(name: str) -> None:
         rack.run(name, _INSTALLING)
         rack.kill(name)
         rack.boot(name)
 
-    def lose_network(name: str) -> None:
+    def simulate_network_loss(name: str) -> None:
         rack.cut(name)
         time.sleep(10)
         rack.join(name)
 
-    def lose_other_hosts(name: str) -> None:
+    def simulate_network_partition(name: str) -> None:
         rack.part(name)
         time.sleep(30)  # long enough for the node to start and find no peers
         rack.join(name)
 
-    log_in(books, monkeypatch)
-    books.call("PUT", "/books?wait_for_active_shards=all").raise_for_status()
-    server, faults, hit = Server(fast_home), [lose_power, lose_network, lose_other_hosts], set[str]()
+    export_credentials(books, monkeypatch)
+    books.request("PUT", "/books?wait_for_active_shards=all").raise_for_status()
+    server, faults, hit = (
+        KillableServer(fast_home),
+        [simulate_power_loss, simulate_network_loss, simulate_network_partition],
+        set[str](),
+    )
     try:
         server.start()
-        adopt(books, fast_home)
-        findings = json.loads(command(fast_home, "check", "books", "--to", "opensearch:3.4.0", "--json"))["findings"]
+        adopt_over_ssh(books, fast_home)
+        findings = json.loads(run_cli_command(fast_home, "check", "books", "--to", "opensearch:3.4.0", "--json"))[
+            "findings"
+        ]
         assert [(one["subject"], one["evidence"]) for one in findings if "clock" in one["reason"]] == [
             ("h2", "they differ by 60 minutes; the host is ahead")
         ]
-        words = ("upgrade", "books", "--to", "opensearch:3.4.0", "--no-canary", "--json")
-        task_id = json.loads(command(fast_home, *words))["task_id"]
-        async with asyncio.timeout(UPGRADE_S):
+        args = ("upgrade", "books", "--to", "opensearch:3.4.0", "--no-canary", "--json")
+        task_id = json.loads(run_cli_command(fast_home, *args))["task_id"]
+        async with asyncio.timeout(UPGRADE_TIMEOUT_S):
             while faults:
-                task = await asyncio.to_thread(shown, fast_home, task_id)
+                task = await asyncio.to_thread(fetch_task_from_server, fast_home, task_id)
                 assert task is not None
                 assert task["status"] == "RUNNING", task["fail_message"]
                 installing = {
@@ -127,73 +141,76 @@ async def test_lost_power_lost_networks_and_a_wrong_clock_only_delay_the_upgrade
                 for name in installing - hit:
                     hit.add(name)
                     await asyncio.to_thread(faults.pop(0), name)
-        task = await ended(fast_home, server, task_id)
+        task = await approve_and_wait(fast_home, server, task_id)
         assert task["status"] == "SUCCESS", task["fail_message"]
-        await nothing_left(rack)
+        await wait_for_host_cleanup(rack)
     finally:
         server.kill()
-    assert versions_of(books) == ["3.4.0"] * len(HOSTS)
+    assert fetch_node_versions(books) == ["3.4.0"] * len(HOSTS)
 
 
-async def test_a_program_may_start_the_engine_at_any_time_but_not_rewrite_its_configuration(
-    fake_books: Books, fast_home: Path, monkeypatch: pytest.MonkeyPatch
+async def test_upgrade_tolerates_external_starts_but_not_config_rewrites(
+    fake_books: BooksCluster, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """On each host, one systemd unit restarts the engine immediately, and another overwrites its configuration."""
-    books, rack, server = fake_books, fake_books.rack, Server(fast_home)
+    books, rack, server = fake_books, fake_books.rack, KillableServer(fast_home)
     for name in HOSTS:
         rack.run(name, _PUPPET)
-    log_in(books, monkeypatch)
+    export_credentials(books, monkeypatch)
     try:
         server.start()
-        adopt(books, fast_home)
-        words = ("upgrade", "books", "--to", "opensearch:3.4.0", "--no-canary", "--json")
-        task_id = json.loads(command(fast_home, *words))["task_id"]
-        task = await ended(fast_home, server, task_id)
+        adopt_over_ssh(books, fast_home)
+        args = ("upgrade", "books", "--to", "opensearch:3.4.0", "--no-canary", "--json")
+        task_id = json.loads(run_cli_command(fast_home, *args))["task_id"]
+        task = await approve_and_wait(fast_home, server, task_id)
         assert "another program has changed /etc/opensearch/opensearch.yml" in json.dumps(task), task["fail_message"]
-        assert versions_of(books) == ["2.19.4"] * len(HOSTS)
+        assert fetch_node_versions(books) == ["2.19.4"] * len(HOSTS)
         for name in HOSTS:
             rack.run(name, "sudo systemctl stop puppet-writes")
-        command(fast_home, "task", "retry", task_id)
-        task = await ended(fast_home, server, task_id)
+        run_cli_command(fast_home, "task", "retry", task_id)
+        task = await approve_and_wait(fast_home, server, task_id)
         assert task["status"] == "SUCCESS", task["fail_message"]
-        await nothing_left(rack, recovered=True)
+        await wait_for_host_cleanup(rack, recovered=True)
     finally:
         server.kill()
-    assert versions_of(books) == ["3.4.0"] * len(HOSTS)
+    assert fetch_node_versions(books) == ["3.4.0"] * len(HOSTS)
 
 
-async def test_a_stranger_finishes_the_node_while_shardlift_is_lost(
-    fake_books: Books, fast_home: Path, monkeypatch: pytest.MonkeyPatch
+async def test_operator_can_finish_node_manually_after_server_crash(
+    fake_books: BooksCluster, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The server crashes after installing the package. The operator follows only the notes in the systemd drop-in."""
     books, rack, points = fake_books, fake_books.rack, fast_home / "crashes.json"
     await asyncio.to_thread(points.write_text, json.dumps([["acted", name, 7] for name in HOSTS]))
-    log_in(books, monkeypatch)
-    before, server = books.call("GET", "/_cluster/settings?flat_settings=true").json(), Server(fast_home, points)
+    export_credentials(books, monkeypatch)
+    before, server = (
+        books.request("GET", "/_cluster/settings?flat_settings=true").json(),
+        KillableServer(fast_home, points),
+    )
     try:
         server.start()
-        adopt(books, fast_home)
-        words = ("upgrade", "books", "--to", "opensearch:3.4.0", "--no-canary", "--json")
-        task_id = json.loads(command(fast_home, *words))["task_id"]
-        await asyncio.to_thread(server.process.wait, UPGRADE_S)
+        adopt_over_ssh(books, fast_home)
+        args = ("upgrade", "books", "--to", "opensearch:3.4.0", "--no-canary", "--json")
+        task_id = json.loads(run_cli_command(fast_home, *args))["task_id"]
+        await asyncio.to_thread(server.process.wait, UPGRADE_TIMEOUT_S)
         (name,) = {*HOSTS} - {node for _, node, _ in json.loads(await asyncio.to_thread(points.read_text))}
-        said = rack.run(name, "sudo systemctl start opensearch; systemctl cat opensearch")
-        assert f"shardlift task watch {task_id}" in said
+        unit_text = rack.run(name, "sudo systemctl start opensearch; systemctl cat opensearch")
+        assert f"shardlift task watch {task_id}" in unit_text
         rack.run(
-            name, "sudo sh -e", "\n".join(re.findall(r"^#     ((?:rm|systemctl) .*)", said, re.MULTILINE)).encode()
+            name, "sudo sh -e", "\n".join(re.findall(r"^#     ((?:rm|systemctl) .*)", unit_text, re.MULTILINE)).encode()
         )
-        books.call("GET", f"/_cluster/health?wait_for_nodes={len(HOSTS)}&timeout=50s", host=name).raise_for_status()
-        for body in re.findall(r"PUT _cluster/settings (.*)", said):
-            books.call("PUT", "/_cluster/settings", json.loads(body)).raise_for_status()
-        assert books.call("GET", "/_cluster/settings?flat_settings=true").json() == before
+        books.request("GET", f"/_cluster/health?wait_for_nodes={len(HOSTS)}&timeout=50s", host=name).raise_for_status()
+        for body in re.findall(r"PUT _cluster/settings (.*)", unit_text):
+            books.request("PUT", "/_cluster/settings", json.loads(body)).raise_for_status()
+        assert books.request("GET", "/_cluster/settings?flat_settings=true").json() == before
         process = rack.run(name, "systemctl show -p MainPID opensearch")
-        end_leases(fast_home)
-        server = Server(fast_home)
+        expire_leases(fast_home)
+        server = KillableServer(fast_home)
         server.start()
-        task = await ended(fast_home, server, task_id)
+        task = await approve_and_wait(fast_home, server, task_id)
         assert task["status"] == "SUCCESS", task["fail_message"]
         assert rack.run(name, "systemctl show -p MainPID opensearch") == process
-        await nothing_left(rack)
+        await wait_for_host_cleanup(rack)
     finally:
         server.kill()
-    assert versions_of(books) == ["3.4.0"] * len(HOSTS)
+    assert fetch_node_versions(books) == ["3.4.0"] * len(HOSTS)

@@ -10,22 +10,22 @@ import re
 import subprocess
 from pathlib import Path
 
-from tests.support.engine.secured import LOGIN
+from tests.support.engine.secured import UPGRADE_ACCOUNT
 from tests.support.real_hosts.books import VERSION
 from tests.support.real_hosts.fake_cluster import TARGET, create_fake_cluster
 from tests.support.real_hosts.rack import PROJECT, Rack
-from tests.support.real_hosts.upgrades import nothing_left, versions_of
+from tests.support.real_hosts.upgrades import fetch_node_versions, wait_for_host_cleanup
 
 HOST = "h1"
 
 
-def test_an_upgrade_outlives_its_terminal_and_is_rolled_back(rack: Rack, tmp_path: Path) -> None:
+def test_upgrade_survives_closed_terminal_and_can_be_rolled_back(rack: Rack, tmp_path: Path) -> None:
     books = create_fake_cluster(rack, tmp_path, count=1)
-    books.call("PUT", "/books", {"settings": {"number_of_replicas": 0}}).raise_for_status()
+    books.request("PUT", "/books", {"settings": {"number_of_replicas": 0}}).raise_for_status()
     bundle = max((PROJECT / "dist").glob("*.tar"), key=lambda file: file.stat().st_mtime)
     rack.run(HOST, "tar x && cd shardlift-* && sudo ./install", bundle.read_bytes())
-    rack.run(HOST, f"echo {LOGIN[1]} >password && cat >ca.pem", books.ca.read_bytes())
-    login = f"--user {LOGIN[0]} --password-file password --ca ca.pem"
+    rack.run(HOST, f"echo {UPGRADE_ACCOUNT[1]} >password && cat >ca.pem", books.ca.read_bytes())
+    login = f"--user {UPGRADE_ACCOUNT[0]} --password-file password --ca ca.pem"
 
     printed = rack.run(HOST, f"shardlift check {books.url} {login} --to {TARGET} --downtime || true")
     (adopt,) = re.findall(r"shardlift cluster adopt .*--here.*", printed)
@@ -41,9 +41,9 @@ def test_an_upgrade_outlives_its_terminal_and_is_rolled_back(rack: Rack, tmp_pat
         terminal.kill()
     assert "rehearsing the start" in "".join(lines)
     rack.run(HOST, "timeout 300 sh -c 'while pgrep -u ops -f \"shardlift [u]pgrade\"; do sleep 0.5; done'")
-    assert versions_of(books) == [TARGET]
+    assert fetch_node_versions(books) == [TARGET]
 
     rack.run(HOST, "shardlift task rollback books --yes --watch")
-    assert versions_of(books) == [VERSION]
-    assert books.call("HEAD", "/books").is_success
-    asyncio.run(nothing_left(rack, books.hosts, recovered=True))
+    assert fetch_node_versions(books) == [VERSION]
+    assert books.request("HEAD", "/books").is_success
+    asyncio.run(wait_for_host_cleanup(rack, books.hosts, recovered=True))

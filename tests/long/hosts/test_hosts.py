@@ -5,19 +5,19 @@ from __future__ import annotations
 import httpx
 import pytest
 
-from tests.support.engine.secured import LOGIN
-from tests.support.real_hosts.books import HOSTS, Books
+from tests.support.engine.secured import UPGRADE_ACCOUNT
+from tests.support.real_hosts.books import HOSTS, BooksCluster
 from tests.support.real_hosts.rack import Rack
 
 
-def test_operators_log_in_over_ssh_and_may_use_sudo(rack: Rack) -> None:
+def test_operator_has_ssh_and_sudo_access(rack: Rack) -> None:
     assert rack.run("h1", "hostname; id -un; sudo -n id -un").split() == ["h1", "ops", "root"]
 
 
-def test_the_cluster_is_green_with_tls_and_the_smallest_role(books: Books) -> None:
-    health = books.call("GET", "/_cluster/health", login=LOGIN).json()
+def test_cluster_is_green_and_enforces_tls_and_permissions(books: BooksCluster) -> None:
+    health = books.request("GET", "/_cluster/health", login=UPGRADE_ACCOUNT).json()
     assert (health["status"], health["number_of_nodes"]) == ("green", len(HOSTS))
-    assert books.call("PUT", "/private", login=LOGIN).status_code == httpx.codes.FORBIDDEN
+    assert books.request("PUT", "/private", login=UPGRADE_ACCOUNT).status_code == httpx.codes.FORBIDDEN
     assert httpx.get(books.url, verify=False).status_code == httpx.codes.UNAUTHORIZED
     with pytest.raises(httpx.ConnectError, match="certificate verify failed"):
         httpx.get(books.url)

@@ -10,10 +10,10 @@ import pytest
 
 from tests.support import needs
 from tests.support.real_hosts.fake_cluster import TARGET, create_fake_cluster
-from tests.support.real_hosts.operators import operating
-from tests.support.real_hosts.packages import fakes
-from tests.support.real_hosts.rack import Rack, temporary_rack
-from tests.support.real_hosts.upgrades import start_times, versions_of
+from tests.support.real_hosts.operators import start_operator_session
+from tests.support.real_hosts.packages import build_fake_releases
+from tests.support.real_hosts.rack import Rack, run_temporary_rack
+from tests.support.real_hosts.upgrades import fetch_node_versions, fetch_start_times
 
 # The hosts cannot reach Debian's mirrors, so cpio is repackaged into a local repository.
 _UNINSTALL_CPIO = """
@@ -31,9 +31,9 @@ _UPGRADE = ("upgrade", "books", "--to", TARGET, "--downtime", "--watch")
 
 @pytest.fixture
 def single_rack() -> Iterator[Rack]:
-    needs.root()
-    fakes()
-    with temporary_rack(1) as rack:
+    needs.require_root()
+    build_fake_releases()
+    with run_temporary_rack(1) as rack:
         yield rack
 
 
@@ -44,23 +44,23 @@ def test_missing_programs_block_only_the_tasks_that_need_them(
     books = create_fake_cluster(rack, tmp_path, "rpm", 1)
     rack.run("h1", "sudo sh", _UNINSTALL_CPIO.encode())
     rack.run("h1", "sudo mv /usr/bin/tar /usr/bin/cmp /root")
-    with operating(books, fast_home, monkeypatch) as operator:
+    with start_operator_session(books, fast_home, monkeypatch) as operator:
         assert "missing programs cmp, cpio, tar" in operator.run("cluster", "inspect", "books")
         (host,) = json.loads(operator.run("cluster", "inspect", "books", "--json")).values()
         assert host["missing_programs"] == ["cmp", "cpio", "tar"]
         operator.run("restart", "books", "--downtime", "--watch")
-        started = start_times(books)
+        started = fetch_start_times(books)
         assert "sudo apt-get install cpio diffutils tar" in operator.run(*_UPGRADE, code=3)
-        assert start_times(books) == started
+        assert fetch_start_times(books) == started
 
         rack.run("h1", "sudo mv /root/tar /root/cmp /usr/bin")  # dpkg cannot work without tar
         remedy = "sudo apt-get install cpio"
         assert remedy in operator.run("check", "books", "--to", TARGET, "--downtime", code=3)
         rack.run("h1", remedy)
         operator.run(*_UPGRADE)
-        assert versions_of(books) == [TARGET]
+        assert fetch_node_versions(books) == [TARGET]
 
         rack.run("h1", "sudo mv /usr/bin/cmp /root")
-        started = start_times(books)
+        started = fetch_start_times(books)
         assert "missing: cmp" in operator.run("task", "rollback", "books", "--yes", code=3)
-        assert start_times(books) == started
+        assert fetch_start_times(books) == started

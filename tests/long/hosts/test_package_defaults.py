@@ -17,12 +17,18 @@ from huaweicloudsdkcss.v1 import (
     UpgradeDetailRequest,
 )
 
-from tests.support.quick_start import command
+from tests.support.cli_process import run_cli_command
 from tests.support.real_hosts import archives
-from tests.support.real_hosts.books import HOSTS, SPARE, Books, create, install
-from tests.support.real_hosts.operators import operating
-from tests.support.real_hosts.rack import Rack, address
-from tests.support.real_hosts.upgrades import adopt, log_in, nothing_left, renew, start_times
+from tests.support.real_hosts.books import HOSTS, SPARE, BooksCluster, install_opensearch_node, provision_cluster
+from tests.support.real_hosts.operators import start_operator_session
+from tests.support.real_hosts.rack import Rack, get_host_address
+from tests.support.real_hosts.upgrades import (
+    adopt_over_ssh,
+    export_credentials,
+    fetch_start_times,
+    reset_host,
+    wait_for_host_cleanup,
+)
 
 _FLAG = "-Dlog4j2.formatMsgNoLookups=true"
 _LARGE_HEAP = "-Xms3g\n-Xmx3g\n-XX:TieredStopAtLevel=1\n"
@@ -38,7 +44,7 @@ sudo sed -i 's/^#ES_JAVA_OPTS=/ES_JAVA_OPTS="{_FLAG} -Dbooks.mark=own"/' /etc/de
 sudo systemctl enable -q --now --no-block elasticsearch
 """
 # The rehearsal node logs its JVM arguments and the heap size that the JVM reports.
-_READ_LOG_OF_COPY = """
+_READ_REHEARSAL_LOG = """
 log=/var/lib/shardlift-host/rehearsal/out
 until grep -qs 'heap size' $log || test -e /tmp/checked; do sleep 0.5; done
 grep -e 'heap size' -e 'JVM arguments' $log
@@ -47,21 +53,23 @@ _ZONES = dict(zip(HOSTS, "abc", strict=True))
 _DOCUMENTS = 30
 
 
-def test_elasticsearch_with_a_large_heap_and_java_options_is_rehearsed(
+def test_rehearsal_reduces_heap_and_keeps_custom_java_options(
     rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    books = Books(rack, tmp_path, "elasticsearch", archives.VERSION, hosts=("h1",))
-    alone = {"discovery.seed_hosts": [address("h1")], "cluster.initial_master_nodes": ["h1"]}
+    books = BooksCluster(rack, tmp_path, "elasticsearch", archives.VERSION, hosts=("h1",))
+    alone = {"discovery.seed_hosts": [get_host_address("h1")], "cluster.initial_master_nodes": ["h1"]}
     books.boot(saved=False)
-    create(books, partial(archives.install_by, _INSTALL_ELASTICSEARCH, more=alone), _LARGE_HEAP)
-    assert books.call("GET", "/_cat/nodes?h=heap.max").text.strip() == "3gb"
-    started = start_times(books)
-    log_in(books, monkeypatch)
-    adopt(books, fast_home)
+    provision_cluster(books, partial(archives.install_with_script, _INSTALL_ELASTICSEARCH, more=alone), _LARGE_HEAP)
+    assert books.request("GET", "/_cat/nodes?h=heap.max").text.strip() == "3gb"
+    started = fetch_start_times(books)
+    export_credentials(books, monkeypatch)
+    adopt_over_ssh(books, fast_home)
     with ThreadPoolExecutor() as threads:
-        reading = threads.submit(rack.run, "h1", "sudo sh", _READ_LOG_OF_COPY.encode())
+        reading = threads.submit(rack.run, "h1", "sudo sh", _READ_REHEARSAL_LOG.encode())
         try:
-            output = command(fast_home, "check", "books", "--to", archives.TARGET, "--downtime", "--rehearse", "--json")
+            output = run_cli_command(
+                fast_home, "check", "books", "--to", archives.TARGET, "--downtime", "--rehearse", "--json"
+            )
         finally:
             rack.run("h1", "touch /tmp/checked")
     assert "heap size [512mb]" in reading.result()
@@ -69,49 +77,49 @@ def test_elasticsearch_with_a_large_heap_and_java_options_is_rehearsed(
     findings = [one for one in json.loads(output)["findings"] if one["rule"] == "target_starts"]
     assert [one for one in findings if "will change" not in one["reason"]] == []
     rack.run("h1", "test -s /run/shardlift-rehearsed-elasticsearch.service")
-    assert start_times(books) == started
+    assert fetch_start_times(books) == started
 
 
 def install_in_zone(rack: Rack, host: str, certs: Path, java: str) -> None:
     settings = {"node.attr.zone": _ZONES[host], "cluster.routing.allocation.awareness.attributes": "zone"}
-    install(rack, host, certs, java, more=settings)
+    install_opensearch_node(rack, host, certs, java, more=settings)
 
 
 def connect_sdk(home: Path) -> CssClient:
-    keys = json.loads(command(home, "credentials", "--json"))
+    keys = json.loads(run_cli_command(home, "credentials", "--json"))
     credentials = BasicCredentials(keys["ak"], keys["sk"], keys["project_id"])
     url = json.loads((home / "serve.json").read_text())["url"]
     return CssClient.new_builder().with_credentials(credentials).with_endpoint(url).build()
 
 
-def test_a_zone_changes_through_the_sdk_with_the_default_data_path(
+def test_zone_migration_works_with_default_data_path(
     rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    books = Books(rack, tmp_path)
+    books = BooksCluster(rack, tmp_path)
     books.boot(saved=False)
-    create(books, install_in_zone)
-    books.call("PUT", "/books", {"settings": {"number_of_shards": 3, "number_of_replicas": 1}}).raise_for_status()
+    provision_cluster(books, install_in_zone)
+    books.request("PUT", "/books", {"settings": {"number_of_shards": 3, "number_of_replicas": 1}}).raise_for_status()
     for number in range(_DOCUMENTS):
-        books.call("PUT", f"/books/_doc/{number}", {"title": f"book {number}"}).raise_for_status()
-    books.call("GET", "/_cluster/health?wait_for_status=green").raise_for_status()
-    renew(books, SPARE)
-    with operating(books, fast_home, monkeypatch) as operator:
+        books.request("PUT", f"/books/_doc/{number}", {"title": f"book {number}"}).raise_for_status()
+    books.request("GET", "/_cluster/health?wait_for_status=green").raise_for_status()
+    reset_host(books, SPARE)
+    with start_operator_session(books, fast_home, monkeypatch) as operator:
         operator.run("host", "add", "books", SPARE, "--zone", "d")
         client = connect_sdk(fast_home)
-        cluster_id = json.loads(command(fast_home, "cluster", "show", "books", "--json"))["cluster_id"]
+        cluster_id = json.loads(run_cli_command(fast_home, "cluster", "show", "books", "--json"))["cluster_id"]
         body = UpdateAzByInstanceTypeReq("c", "d", "az_migrate", "css_agency", indices_backup_check=False)
         client.update_az_by_instance_type(UpdateAzByInstanceTypeRequest(cluster_id, "all", body))
         task = operator.wait_for(lambda one: one["status"] != "RUNNING")
         (detail,) = client.upgrade_detail(UpgradeDetailRequest(cluster_id, action_mode="AZ_MIGRATION")).detail_list
         assert (detail.status, detail.execute_times) == ("SUCCESS", "1"), task["fail_message"]
-        asyncio.run(nothing_left(rack, (*HOSTS, SPARE)))
-    nodes = books.call("GET", "/_nodes").json()["nodes"].values()
+        asyncio.run(wait_for_host_cleanup(rack, (*HOSTS, SPARE)))
+    nodes = books.request("GET", "/_nodes").json()["nodes"].values()
     assert {node["ip"]: node["attributes"]["zone"] for node in nodes} == {
-        address("h1"): "a",
-        address("h2"): "b",
-        address(SPARE): "d",
+        get_host_address("h1"): "a",
+        get_host_address("h2"): "b",
+        get_host_address(SPARE): "d",
     }
     assert {"nodes", "performance_analyzer_enabled.conf"} <= {*rack.run(SPARE, "sudo ls /var/lib/opensearch").split()}
-    books.call("GET", "/_cluster/health?wait_for_status=green").raise_for_status()
-    books.call("POST", "/books/_refresh").raise_for_status()
-    assert books.call("GET", "/books/_count", host=SPARE).json()["count"] == _DOCUMENTS
+    books.request("GET", "/_cluster/health?wait_for_status=green").raise_for_status()
+    books.request("POST", "/books/_refresh").raise_for_status()
+    assert books.request("GET", "/books/_count", host=SPARE).json()["count"] == _DOCUMENTS

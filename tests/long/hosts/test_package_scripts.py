@@ -11,20 +11,20 @@ from dataclasses import dataclass
 
 import pytest
 
-from shardlift.hosts.agent.systemd import HostAgent, JobState, program
+from shardlift.hosts.agent.systemd import HostAgent, JobState, build_agent_script
 from shardlift.hosts.ssh.commands import SshHosts
-from shardlift.model import SshLogin
+from shardlift.model import SshAccess
 from tests.support.real_hosts.early_packages import SECURITY_FILES, build_early_packages
 from tests.support.real_hosts.packages import (
     ELASTICSEARCH_7,
-    archive_name,
-    elastic_7_debs,
-    elastic_debs,
-    elastic_rpms,
-    fakes,
+    build_elasticsearch_7_debs,
+    build_elasticsearch_debs,
+    build_elasticsearch_rpms,
+    build_fake_releases,
+    format_archive_name,
 )
 from tests.support.real_hosts.rack import Rack
-from tests.support.real_hosts.upgrades import REPLACED, UPGRADE_S
+from tests.support.real_hosts.upgrades import REPLACED, UPGRADE_TIMEOUT_S
 
 _KEY = "task-1"
 _HOME, _SECURITY = "/usr/share/opensearch", "/etc/opensearch/opensearch-security"
@@ -32,7 +32,7 @@ _KEYSTORE, _TOOL = "/etc/elasticsearch/elasticsearch.keystore", "/usr/share/elas
 
 
 @dataclass(frozen=True)
-class Host:
+class PackageHost:
     rack: Rack
     agent: HostAgent
 
@@ -52,15 +52,15 @@ class Host:
     async def install(self, package: str, version: str) -> None:
         """Install a version as a task would. Installing the host's original version restores the backup."""
         unit = f"{package}.service"
-        if "tar" not in await self.agent.staged(package, version):
-            await self.agent.stage(package, version)
-        await self.agent.backup(_KEY, unit)
-        await self.agent.install(_KEY, unit, package, version)
-        async with asyncio.timeout(UPGRADE_S):
-            while (job := await self.agent.installing(_KEY)).state is JobState.RUNNING:
+        if "tar" not in await self.agent.list_staged_files(package, version):
+            await self.agent.stage_package(package, version)
+        await self.agent.back_up_config(_KEY, unit)
+        await self.agent.start_installation(_KEY, unit, package, version)
+        async with asyncio.timeout(UPGRADE_TIMEOUT_S):
+            while (job := await self.agent.poll_installation(_KEY)).state is JobState.RUNNING:
                 continue
         assert (job.state, job.version) == (JobState.DONE, version), job
-        await self.agent.finish(_KEY, unit)
+        await self.agent.finish_configuration(_KEY, unit)
 
     async def stage_plugin(self, name: str, version: str) -> None:
         buffer, descriptor = io.BytesIO(), f"version={version}\n".encode()
@@ -71,23 +71,23 @@ class Host:
         await self.upload(name, version, buffer.getvalue())
 
     async def upload(self, name: str, version: str, content: bytes) -> None:
-        await self.agent.receive("opensearch", version, name, 0, content)
-        await self.agent.received("opensearch", version, name, hashlib.sha256(content).hexdigest())
+        await self.agent.upload_part("opensearch", version, name, 0, content)
+        await self.agent.finish_upload("opensearch", version, name, hashlib.sha256(content).hexdigest())
 
 
 @pytest.fixture
-async def host(rack: Rack) -> AsyncIterator[Host]:
+async def host(rack: Rack) -> AsyncIterator[PackageHost]:
     rack.join("h1")
-    rack.renew("h1")
+    rack.reset_disk("h1")
     rack.boot("h1")
-    hosts = SshHosts(SshLogin(), config=str(rack.home / "ssh_config"))
+    hosts = SshHosts(SshAccess(), config=str(rack.home / "ssh_config"))
     try:
-        yield Host(rack, HostAgent(hosts.host("h1")))
+        yield PackageHost(rack, HostAgent(hosts.get_host("h1")))
     finally:
         await hosts.close()
 
 
-async def test_an_early_rpm_keeps_edited_plugin_configuration(host: Host) -> None:
+async def test_old_rpm_upgrade_preserves_edited_plugin_configuration(host: PackageHost) -> None:
     host.install_manually("rpm", "opensearch", "2.11.1", build_early_packages().name)
     edited, linked, untouched = (f"{_SECURITY}/{name}" for name in SECURITY_FILES)
     host.run(f"echo own >{edited}; chmod 600 {edited}; echo managed >/srv/roles.yml; ln -sf /srv/roles.yml {linked}")
@@ -99,24 +99,24 @@ async def test_an_early_rpm_keeps_edited_plugin_configuration(host: Host) -> Non
         assert host.run(f"cat {untouched}") == f"# default of {version}\n"
 
 
-async def test_the_security_configuration_of_opensearch_1_is_set_aside(host: Host) -> None:
+async def test_opensearch_1_security_configuration_is_archived(host: PackageHost) -> None:
     host.install_manually("deb", "opensearch", "1.3.20", build_early_packages().name)
     directory = f"{_HOME}/plugins/opensearch-security/securityconfig"
     host.run(f"echo own >{directory}/roles.yml")
     await host.install("opensearch", "2.13.0")
-    await host.agent.tidy(_KEY)
+    await host.agent.clean_up(_KEY)
     assert host.run(f"tar -xOf {REPLACED}/{_KEY}{directory}.tar ./roles.yml") == "own\n"
 
 
-async def test_a_removed_plugin_stays_removed_where_the_engine_user_owns_the_programs(host: Host) -> None:
+async def test_removed_plugin_stays_removed_in_engine_owned_installation(host: PackageHost) -> None:
     """dpkg keeps the owner of existing directories, but creates the plugin's directory as root."""
     host.install_manually("deb", "opensearch", "2.11.1", build_early_packages().name)
     host.run(f"rm -r {_HOME}/plugins/opensearch-security")
     await host.install("opensearch", "2.13.0")
-    assert await host.agent.plugins("opensearch.service") == ()
+    assert await host.agent.list_plugins("opensearch.service") == ()
 
 
-async def test_a_plugin_of_root_is_upgraded_where_the_engine_user_owns_the_programs(host: Host) -> None:
+async def test_root_owned_plugin_is_upgraded_in_engine_owned_installation(host: PackageHost) -> None:
     host.install_manually("deb", "opensearch", "2.11.1", build_early_packages().name)
     plugin = f"{_HOME}/plugins/extra"
     host.run(f"mkdir {plugin} {_HOME}/bin/extra; touch {plugin}/old.jar {_HOME}/bin/extra/tool")
@@ -135,9 +135,11 @@ async def test_a_plugin_of_root_is_upgraded_where_the_engine_user_owns_the_progr
     ["true", "chmod g-s /etc/elasticsearch", "chown -R elasticsearch /etc/elasticsearch"],
     ids=["as-packaged", "no-setgid", "owned-by-engine"],
 )
-async def test_the_engine_can_use_its_keystore_after_an_upgrade(host: Host, change: str) -> None:
+async def test_keystore_is_usable_after_upgrade(host: PackageHost, change: str) -> None:
     """The package script converts the keystore as root, using the real elasticsearch-keystore tool."""
-    host.install_manually("deb", "elasticsearch", ELASTICSEARCH_7, elastic_7_debs().name, elastic_debs().name)
+    host.install_manually(
+        "deb", "elasticsearch", ELASTICSEARCH_7, build_elasticsearch_7_debs().name, build_elasticsearch_debs().name
+    )
     host.run(f"echo secret | {_TOOL} add -x bootstrap.password; {change}")
     show_owner = f"stat -c '%n %U:%G %a' {_KEYSTORE}*"
     before = host.run(show_owner)
@@ -149,23 +151,29 @@ async def test_the_engine_can_use_its_keystore_after_an_upgrade(host: Host, chan
 
 
 @pytest.mark.parametrize("kind", ["deb", "rpm"])
-async def test_removing_elasticsearch_from_a_spare_host_keeps_its_account_and_logs(host: Host, kind: str) -> None:
+async def test_package_removal_preserves_account_and_logs(host: PackageHost, kind: str) -> None:
     host.run("useradd --system -U elasticsearch; mkdir /var/log/elasticsearch; echo old >/var/log/elasticsearch/a.log")
     show = "id elasticsearch; cat /var/log/elasticsearch/a.log"
     before = host.run(show)
-    host.install_manually(kind, "elasticsearch", "8.19.0", (elastic_debs() if kind == "deb" else elastic_rpms()).name)
+    host.install_manually(
+        kind,
+        "elasticsearch",
+        "8.19.0",
+        (build_elasticsearch_debs() if kind == "deb" else build_elasticsearch_rpms()).name,
+    )
     assert host.run("ls /etc/elasticsearch/certs").split() == ["http.p12", "http_ca.crt", "transport.p12"]
-    functions = program().decode().removesuffix('main "$@"\n')
+    functions = build_agent_script().decode().removesuffix('main "$@"\n')
     host.run(f"set +e\n{functions}\nkind='{kind} elasticsearch' format={kind}\ninstallation remove && ! has_package")
     assert host.run(show) == before
 
 
 @pytest.mark.parametrize("placement", ["ln -s", "mv"], ids=["side-by-side", "in-place"])
-async def test_a_new_archive_gets_the_selinux_labels_of_the_old_one(host: Host, placement: str) -> None:
+async def test_new_archive_inherits_selinux_labels(host: PackageHost, placement: str) -> None:
     """The SELinux labels are real extended attributes, but the test hosts enforce no policy."""
     host.run(f"""
         useradd --system --user-group opensearch
-        cd /srv && tar --no-same-owner -xf share/{fakes().name}/{archive_name("opensearch", "2.19.4")}
+        cd /srv &&
+        tar --no-same-owner -xf share/{build_fake_releases().name}/{format_archive_name("opensearch", "2.19.4")}
         {placement} opensearch-2.19.4 search
         cp -r search/config /etc/opensearch && echo 'path.data: /data' >/etc/opensearch/opensearch.yml
         printf '%s\\n' [Service] User=opensearch ExecStart=/srv/search/bin/opensearch \\
@@ -173,7 +181,7 @@ async def test_a_new_archive_gets_the_selinux_labels_of_the_old_one(host: Host, 
         chcon -hR system_u:object_r:usr_t:s0 search/
         chcon -R system_u:object_r:lib_t:s0 search/lib
         chcon system_u:object_r:bin_t:s0 search/bin/opensearch""")
-    await host.upload("tar", "3.4.0", (fakes() / archive_name("opensearch", "3.4.0")).read_bytes())
+    await host.upload("tar", "3.4.0", (build_fake_releases() / format_archive_name("opensearch", "3.4.0")).read_bytes())
     await host.install("opensearch", "3.4.0")
     paths = ". agent bin/opensearch-env bin/opensearch lib/opensearch-3.4.0.jar"
     types = host.run(f"cd /srv/search && stat -c %C {paths} | cut -d : -f 3").split()

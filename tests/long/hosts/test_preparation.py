@@ -11,11 +11,18 @@ import pytest
 from huaweicloudsdkcore.auth.credentials import BasicCredentials
 from huaweicloudsdkcss import v1
 
-from tests.support.engine.secured import LOGIN
-from tests.support.engine.server import Server
-from tests.support.quick_start import command
-from tests.support.real_hosts.books import HOSTS, Books
-from tests.support.real_hosts.upgrades import adopt, ended, log_in, nothing_left, refused, versions_of
+from tests.support.cli_process import run_cli_command
+from tests.support.engine.secured import UPGRADE_ACCOUNT
+from tests.support.engine.server import KillableServer
+from tests.support.real_hosts.books import HOSTS, BooksCluster
+from tests.support.real_hosts.upgrades import (
+    adopt_over_ssh,
+    approve_and_wait,
+    export_credentials,
+    fetch_node_versions,
+    run_blocked_command,
+    wait_for_host_cleanup,
+)
 
 _TARGET = "opensearch:3.4.0"
 # Only a rehearsal node has these Java options.
@@ -25,58 +32,58 @@ sudo mkdir -p /etc/systemd/system/opensearch.service.d
 printf '[Service]\\nEnvironment=BASH_ENV=/etc/slow.sh\\n' | sudo tee /etc/systemd/system/opensearch.service.d/slow.conf
 sudo systemctl daemon-reload
 """
-_NOWHERE = {"settings": {"index.routing.allocation.require._name": "nobody"}}
+_UNASSIGNABLE_INDEX = {"settings": {"index.routing.allocation.require._name": "nobody"}}
 
 
-def a_red_cluster_is_refused_without_a_word_to_its_hosts(books: Books, home: Path) -> None:
-    books.call("PUT", "/red?wait_for_active_shards=0", _NOWHERE).raise_for_status()
+def assert_red_cluster_refused_without_ssh(books: BooksCluster, home: Path) -> None:
+    books.request("PUT", "/red?wait_for_active_shards=0", _UNASSIGNABLE_INDEX).raise_for_status()
     log = home / "host-commands" / "ssh.log"
     before = log.read_text()
-    begun_s = time.monotonic()
-    assert "cluster_healthy" in refused(home, "upgrade", "books", "--to", _TARGET, "--json")
+    started_s = time.monotonic()
+    assert "cluster_healthy" in run_blocked_command(home, "upgrade", "books", "--to", _TARGET, "--json")
     refused_s = time.monotonic()
-    refused(home, "check", books.url, "--user", LOGIN[0], "--ca", str(books.ca), "--to", _TARGET)
-    print(f"refused after {refused_s - begun_s:.1f} s; check URL took {time.monotonic() - refused_s:.1f} s")
+    run_blocked_command(home, "check", books.url, "--user", UPGRADE_ACCOUNT[0], "--ca", str(books.ca), "--to", _TARGET)
+    print(f"refused after {refused_s - started_s:.1f} s; check URL took {time.monotonic() - refused_s:.1f} s")
     assert log.read_text() == before
-    books.call("DELETE", "/red").raise_for_status()
+    books.request("DELETE", "/red").raise_for_status()
 
 
-async def test_the_sdk_gets_its_answer_during_a_rehearsal_of_three_minutes(
-    books: Books, fast_home: Path, monkeypatch: pytest.MonkeyPatch
+async def test_sdk_request_does_not_time_out_during_slow_rehearsal(
+    books: BooksCluster, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    log_in(books, monkeypatch)
+    export_credentials(books, monkeypatch)
     books.rack.run(HOSTS[0], _SLOW)
-    server = Server(fast_home)
+    server = KillableServer(fast_home)
     try:
         server.start()
-        adopt(books, fast_home)
-        a_red_cluster_is_refused_without_a_word_to_its_hosts(books, fast_home)
-        keys = json.loads(command(fast_home, "credentials", "--json"))
+        adopt_over_ssh(books, fast_home)
+        assert_red_cluster_refused_without_ssh(books, fast_home)
+        keys = json.loads(run_cli_command(fast_home, "credentials", "--json"))
         url = json.loads((fast_home / "serve.json").read_text())["url"]
         credentials = BasicCredentials(keys["ak"], keys["sk"], keys["project_id"])
         sdk = v1.CssClient.new_builder().with_credentials(credentials).with_endpoint(url).build()
-        cluster = json.loads(command(fast_home, "cluster", "show", "books", "--json"))["cluster_id"]
+        cluster = json.loads(run_cli_command(fast_home, "cluster", "show", "books", "--json"))["cluster_id"]
         images = sdk.list_images(v1.ListImagesRequest(cluster, "cross")).image_info_list
         image = next(one for one in images if one.datastore_version == "3.4.0")
         body = {"target_image_id": image.id, "upgrade_type": "cross", "agency": "a", "indices_backup_check": False}
 
-        begun_s = time.monotonic()
+        started_s = time.monotonic()
         assert sdk.upgrade_core(v1.UpgradeCoreRequest(cluster, "all", body)).status_code == 200
-        print(f"200 after {time.monotonic() - begun_s:.0f} s")
-        said: list[str] = []
+        print(f"200 after {time.monotonic() - started_s:.0f} s")
+        messages: list[str] = []
         while True:
             (task,) = sdk.upgrade_detail(v1.UpgradeDetailRequest(cluster)).detail_list
             if (first := task.current_node_detail[0]).status != "WAITING":
                 break
             assert task.status == "RUNNING"
-            said += [] if first.desc in said else [first.desc]
+            messages += [] if first.desc in messages else [first.desc]
             await asyncio.sleep(1)
-        print(f"prepared after {time.monotonic() - begun_s:.0f} s", *said, sep="\n")
-        assert any(f"{HOSTS[0]}: rehearsing the start" in desc for desc in said)
-        done = await ended(fast_home, server, task.id)
+        print(f"prepared after {time.monotonic() - started_s:.0f} s", *messages, sep="\n")
+        assert any(f"{HOSTS[0]}: rehearsing the start" in desc for desc in messages)
+        done = await approve_and_wait(fast_home, server, task.id)
         assert done["status"] == "SUCCESS", done["fail_message"]
-        assert versions_of(books) == ["3.4.0"] * len(HOSTS)
-        await nothing_left(books.rack)
+        assert fetch_node_versions(books) == ["3.4.0"] * len(HOSTS)
+        await wait_for_host_cleanup(books.rack)
     finally:
         server.kill()
         print((fast_home / "server.log").read_text()[-3000:])

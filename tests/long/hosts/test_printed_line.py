@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from shardlift.model import PluginSeen, Version
-from shardlift.planning.advice.by_hand import before_downtime, upgrade_commands
-from shardlift.planning.advice.by_hand_back import rejection_instruction
-from tests.support.clusters.observations import member
+from shardlift.model import ObservedPlugin, Version
+from shardlift.planning.advice.manual_rejection import describe_manual_rejection
+from shardlift.planning.advice.manual_upgrade import build_download_and_stop_commands, build_upgrade_command
+from tests.support.clusters.observations import make_observed_node
 from tests.support.clusters.samples import make_image
-from tests.support.real_hosts.packages import fakes
+from tests.support.real_hosts.packages import build_fake_releases
 from tests.support.real_hosts.rack import Rack
 
 INSTALL = r"""
@@ -27,12 +27,14 @@ FILES = "sudo sh -c 'cd /etc/opensearch && sha256sum jvm.options log4j2.properti
 STARTS = "sudo journalctl -u opensearch | grep -c 'Started opensearch'; systemctl is-active opensearch"
 
 
-def test_the_printed_line_upgrades_a_host_and_starts_its_engine_once(rack: Rack) -> None:
-    rack.renew("h1")
+def test_printed_command_upgrades_host_and_starts_engine_once(rack: Rack) -> None:
+    rack.reset_disk("h1")
     rack.boot("h1")
-    rack.run("h1", INSTALL.replace("FAKES", fakes().name))
-    node = member("data-1", installed_as="deb", plugins=(PluginSeen("opensearch-security", "2.19.4.0"),))
-    missing, line = (upgrade_commands(node, make_image(version)) for version in ("3.9.9", "3.4.0"))
+    rack.run("h1", INSTALL.replace("FAKES", build_fake_releases().name))
+    node = make_observed_node(
+        "data-1", installed_as="deb", plugins=(ObservedPlugin("opensearch-security", "2.19.4.0"),)
+    )
+    missing, line = (build_upgrade_command(node, make_image(version)) for version in ("3.9.9", "3.4.0"))
     assert "was not found" in rack.run("h1", f"{missing} 2>&1 || true")
     assert rack.run("h1", STARTS).split() == ["1", "active"]
     rack.run("h1", str(line))
@@ -45,31 +47,34 @@ def test_the_printed_line_upgrades_a_host_and_starts_its_engine_once(rack: Rack)
     assert sorted(found) == [f"/etc/opensearch/jvm.options{end}" for end in ("", ".before-3.4.0")]
 
 
-def test_the_lines_of_a_downtime_download_then_stop_and_only_then_start(rack: Rack) -> None:
-    rack.renew("h1")
+def test_printed_downtime_commands_download_stop_and_start_in_order(rack: Rack) -> None:
+    rack.reset_disk("h1")
     rack.boot("h1")
-    rack.run("h1", INSTALL.replace("FAKES", fakes().name))
-    node, image = member("data-1", installed_as="deb"), make_image("3.4.0")
+    rack.run("h1", INSTALL.replace("FAKES", build_fake_releases().name))
+    node, image = make_observed_node("data-1", installed_as="deb"), make_image("3.4.0")
     state = f"{STARTS}; dpkg-query -Wf '${{Version}}' opensearch"
     states = []
-    for line in (*before_downtime(node, image), upgrade_commands(node, image)):
+    for line in (*build_download_and_stop_commands(node, image), build_upgrade_command(node, image)):
         rack.run("h1", str(line))
         states.append(rack.run("h1", state).split())
     assert states == [["1", "active", "2.19.4"], ["1", "inactive", "2.19.4"], ["2", "active", "3.4.0"]]
 
 
-def test_the_printed_line_takes_a_canary_back_once_it_has_no_initial_masters(rack: Rack) -> None:
-    rack.renew("h1")
+def test_printed_command_reverts_canary_only_without_initial_masters(rack: Rack) -> None:
+    rack.reset_disk("h1")
     rack.boot("h1")
-    rack.run("h1", INSTALL.replace("FAKES", fakes().name))
+    rack.run("h1", INSTALL.replace("FAKES", build_fake_releases().name))
     rack.run("h1", "timeout 60 sudo sh -c 'until test -e /etc/opensearch/*.keystore; do sleep 0.1; done'")
     rack.run("h1", BOOTSTRAP)
     before = rack.run("h1", FILES)
-    rack.run("h1", str(upgrade_commands(member("data-1", installed_as="deb"), make_image("3.4.0"), canary=True)))
+    rack.run(
+        "h1",
+        str(build_upgrade_command(make_observed_node("data-1", installed_as="deb"), make_image("3.4.0"), canary=True)),
+    )
     rack.run("h1", "sudo -u opensearch mkdir -p /var/lib/opensearch/nodes/new /var/lib/opensearch/backups")
     rack.run("h1", "echo newer | sudo tee -a /etc/opensearch/opensearch.keystore")
-    canary = replace(member("data-1", installed_as="deb"), version=Version(3, 4, 0))
-    line = rejection_instruction(canary, make_image("2.19.4"), "/var/lib/opensearch").split("`")[1]
+    canary = replace(make_observed_node("data-1", installed_as="deb"), version=Version(3, 4, 0))
+    line = describe_manual_rejection(canary, make_image("2.19.4"), "/var/lib/opensearch").split("`")[1]
     assert "remove this setting first" in rack.run("h1", f"{line} 2>&1 || true")
     assert rack.run("h1", STARTS).split() == ["2", "active"]
     rack.run("h1", "sudo sed -i /initial_/d /etc/opensearch/opensearch.yml")

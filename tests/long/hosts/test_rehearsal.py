@@ -12,16 +12,16 @@ import pytest
 
 from shardlift.hosts.agent.systemd import HostAgent
 from shardlift.hosts.ssh.commands import SshHosts
-from shardlift.model import Rehearsal, SshLogin
-from tests.support.quick_start import Shardlift
-from tests.support.real_hosts.books import Books
-from tests.support.real_hosts.rack import BACKUPS, Rack, address
-from tests.support.real_hosts.small import TARGETS, open_small_books
-from tests.support.real_hosts.upgrades import UPGRADE_S
+from shardlift.model import Rehearsal, SshAccess
+from tests.support.cli_process import ShardliftProcess
+from tests.support.real_hosts.books import BooksCluster
+from tests.support.real_hosts.rack import BACKUPS, Rack, get_host_address
+from tests.support.real_hosts.small_cluster import TARGETS, open_small_cluster
+from tests.support.real_hosts.upgrades import UPGRADE_TIMEOUT_S
 
-SmallBooks = Callable[[str, int], Books]
+SmallBooks = Callable[[str, int], BooksCluster]
 # Field mappings that only the old version accepts, and the new version's error messages.
-REFUSED = {
+INCOMPATIBLE_FIELDS = {
     "opensearch": ({"x" * 50_001: {"type": "keyword"}}, ["Name length (50001) exceeds the maximum allowed"]),
     "elasticsearch": ({"sent": {"type": "date", "format": "week_year"}}, ["[inbox/", "week_year"]),
 }
@@ -31,7 +31,7 @@ _ABILITIES = f"""
 until copy=$(pgrep -o -u ENGINE -f '[E]node.name=rehearsal'); do sleep 0.1; done
 for pid in $(systemctl show -p MainPID --value ENGINE) $copy; do
     sudo nsenter -t $pid -n -m setpriv --reuid ENGINE --regid ENGINE --init-groups bash -c '
-        timeout 2 bash -c ": </dev/tcp/{address("h2")}/22" 2>/dev/null && echo -n "network "
+        timeout 2 bash -c ": </dev/tcp/{get_host_address("h2")}/22" 2>/dev/null && echo -n "network "
         test -w {BACKUPS}/shelf && echo -n "repository "
         find /var/lib/ENGINE -name translog.ckp 2>/dev/null | grep -q . && echo -n "shards "
         echo looked'
@@ -57,104 +57,114 @@ sudo systemctl daemon-reload
 """
 
 
-def rehearse(books: Books, home: Path) -> list[dict[str, str]]:
+def run_rehearsal(books: BooksCluster, home: Path) -> list[dict[str, str]]:
     """Run a check with a rehearsal, and return its findings, excluding notices of file changes."""
     output, errors = home / "output", home / "errors"
     for file in (output, errors):
         file.unlink(missing_ok=True)
-    words = ("check", "books", "--to", TARGETS[books.engine], "--rehearse", "--json")
-    assert Shardlift(home, *words, output=output, errors=errors).wait(UPGRADE_S) in {0, 3}, errors.read_text()
+    args = ("check", "books", "--to", TARGETS[books.engine], "--rehearse", "--json")
+    assert ShardliftProcess(home, *args, output=output, errors=errors).wait(UPGRADE_TIMEOUT_S) in {0, 3}, (
+        errors.read_text()
+    )
     found = [one for one in json.loads(output.read_text())["findings"] if one["rule"] == "target_starts"]
     print(*found, sep="\n")
     return [one for one in found if "will change" not in one["reason"]]
 
 
-def add_refused_index(books: Books) -> None:
-    body = {"settings": {"auto_expand_replicas": "0-1"}, "mappings": {"properties": REFUSED[books.engine][0]}}
-    books.call("PUT", "/inbox", body).raise_for_status()
-    books.call("GET", "/_cluster/health?wait_for_status=green&wait_for_events=languid").raise_for_status()
+def add_incompatible_index(books: BooksCluster) -> None:
+    body = {
+        "settings": {"auto_expand_replicas": "0-1"},
+        "mappings": {"properties": INCOMPATIBLE_FIELDS[books.engine][0]},
+    }
+    books.request("PUT", "/inbox", body).raise_for_status()
+    books.request("GET", "/_cluster/health?wait_for_status=green&wait_for_events=languid").raise_for_status()
 
 
-def good_start(books: Books) -> str:
+def fetch_last_rehearsal_time(books: BooksCluster) -> str:
     """Return the timestamp of the last successful rehearsal."""
     return books.rack.run("h1", f"stat -c %y /run/shardlift-rehearsed-{books.engine}.service")
 
 
-def processes(books: Books) -> list[str]:
+def fetch_engine_pids(books: BooksCluster) -> list[str]:
     return [books.rack.run(name, f"systemctl show -p MainPID {books.engine}") for name in books.hosts]
 
 
-@pytest.mark.parametrize("engine", REFUSED)
-def test_a_lone_master_finds_refused_metadata_and_its_copy_touches_nothing(
+@pytest.mark.parametrize("engine", INCOMPATIBLE_FIELDS)
+def test_rehearsal_detects_incompatible_metadata_without_side_effects(
     small_books: SmallBooks, fast_home: Path, engine: str
 ) -> None:
     books = small_books(engine, 1)
-    books.call("PUT", "/books", {"settings": {"number_of_replicas": 0}}).raise_for_status()
-    books.call("PUT", "/_snapshot/shelf", {"type": "fs", "settings": {"location": "shelf"}}).raise_for_status()
-    books.call("PUT", "/_snapshot/shelf/good?wait_for_completion=true").raise_for_status()
-    add_refused_index(books)
-    files, running = _FILES.format(engine, BACKUPS), processes(books)
+    books.request("PUT", "/books", {"settings": {"number_of_replicas": 0}}).raise_for_status()
+    books.request("PUT", "/_snapshot/shelf", {"type": "fs", "settings": {"location": "shelf"}}).raise_for_status()
+    books.request("PUT", "/_snapshot/shelf/good?wait_for_completion=true").raise_for_status()
+    add_incompatible_index(books)
+    files, running = _FILES.format(engine, BACKUPS), fetch_engine_pids(books)
     before = books.rack.run("h1", files)
-    (finding,) = rehearse(books, fast_home)
+    (finding,) = run_rehearsal(books, fast_home)
     assert (finding["severity"], "rejects the node's metadata" in finding["reason"]) == ("block", True), finding
-    assert all(words in finding["evidence"] for words in REFUSED[engine][1]), finding
+    assert all(phrase in finding["evidence"] for phrase in INCOMPATIBLE_FIELDS[engine][1]), finding
     assert books.rack.run("h1", files) == before
 
-    books.call("DELETE", "/inbox").raise_for_status()
+    books.request("DELETE", "/inbox").raise_for_status()
     before = books.rack.run("h1", files)
     with ThreadPoolExecutor() as threads:
         abilities = threads.submit(
             books.rack.run, "h1", "timeout 500 sh", _ABILITIES.replace("ENGINE", engine).encode()
         )
-        assert rehearse(books, fast_home) == []
+        assert run_rehearsal(books, fast_home) == []
     assert abilities.result().splitlines() == ["network repository shards looked", "looked"]
     assert books.rack.run("h1", files) == before
-    assert processes(books) == running
+    assert fetch_engine_pids(books) == running
 
-    first = good_start(books)
-    assert (rehearse(books, fast_home), good_start(books)) == ([], first), "nothing has changed, so no copy starts"
+    first = fetch_last_rehearsal_time(books)
+    assert (run_rehearsal(books, fast_home), fetch_last_rehearsal_time(books)) == ([], first), (
+        "nothing has changed, so no copy starts"
+    )
 
 
 @asynccontextmanager
-async def one_start(books: Books) -> AsyncIterator[Callable[[], Awaitable[Rehearsal]]]:
+async def prepare_rehearsal(books: BooksCluster) -> AsyncIterator[Callable[[], Awaitable[Rehearsal]]]:
     """Yield a function that rehearses the target version once on the first node."""
-    hosts = SshHosts(SshLogin(), config=str(books.rack.home / "ssh_config"))
-    agent, release = HostAgent(hosts.host("h1")), TARGETS[books.engine].split(":")
+    hosts = SshHosts(SshAccess(), config=str(books.rack.home / "ssh_config"))
+    agent, release = HostAgent(hosts.get_host("h1")), TARGETS[books.engine].split(":")
     try:
-        await agent.stage(*release)
-        yield lambda: agent.rehearse(f"{books.engine}.service", *release, {})
+        await agent.stage_package(*release)
+        yield lambda: agent.rehearse_start(f"{books.engine}.service", *release, {})
     finally:
         await hosts.close()
 
 
-async def test_a_stray_file_in_a_second_data_folder_is_found(rack: Rack) -> None:
+async def test_rehearsal_detects_stray_file_in_second_data_path(rack: Rack) -> None:
     """Elasticsearch 8 moves the contents of nodes/0, and fails on unknown files."""
-    books = open_small_books(rack, "elasticsearch", 1)
+    books = open_small_cluster(rack, "elasticsearch", 1)
     rack.run("h1", _SECOND_PATH)
-    async with one_start(books) as start:
+    async with prepare_rehearsal(books) as start:
         ended = await start()
     assert (ended.starts, "/var/lib/second/nodes/0/notes.txt" in ended.cause) == (False, True), ended
     assert rack.run("h1", "sudo ls -A /var/lib/second").split() == ["nodes"]
 
 
-async def test_the_copy_of_one_of_three_masters_needs_no_master(rack: Rack) -> None:
+async def test_rehearsal_of_master_node_needs_no_quorum(rack: Rack) -> None:
     """Creating an index invalidates the cached result of a successful rehearsal."""
-    books = open_small_books(rack, "elasticsearch", 3)
-    running = processes(books)
-    async with one_start(books) as start:
+    books = open_small_cluster(rack, "elasticsearch", 3)
+    running = fetch_engine_pids(books)
+    async with prepare_rehearsal(books) as start:
         good = await start()
         assert (good.starts, good.metadata, good.start_limit_s, bool(good.start_s)) == (True, True, 900, True), good
-        add_refused_index(books)
+        add_incompatible_index(books)
         bad = await start()
-    assert (bad.starts, [word in bad.cause for word in REFUSED[books.engine][1]]) == (False, [True, True]), bad
-    assert processes(books) == running
+    assert (bad.starts, [word in bad.cause for word in INCOMPATIBLE_FIELDS[books.engine][1]]) == (
+        False,
+        [True, True],
+    ), bad
+    assert fetch_engine_pids(books) == running
 
 
-async def test_a_temporary_directory_inside_the_installation(rack: Rack) -> None:
+async def test_rehearsal_supports_temp_dir_inside_installation(rack: Rack) -> None:
     """Elastic recommends this temporary directory if /tmp is mounted noexec."""
-    books = open_small_books(rack, "elasticsearch", 1)
+    books = open_small_cluster(rack, "elasticsearch", 1)
     rack.run("h1", _OWN_TEMPORARY_DIRECTORY)
-    async with one_start(books) as start:
+    async with prepare_rehearsal(books) as start:
         good = await start()
         rack.run("h1", _READ_ONLY_USR)
         bad = await start()

@@ -7,15 +7,20 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.quick_start import command
-from tests.support.real_hosts.books import VERSION, Books
+from tests.support.cli_process import run_cli_command
+from tests.support.real_hosts.books import VERSION, BooksCluster
 from tests.support.real_hosts.earlier_releases import EarlierRelease
 from tests.support.real_hosts.fake_cluster import KINDS, TARGET, add_fake_images, create_fake_cluster, replace_release
 from tests.support.real_hosts.fake_release import PLUGIN
 from tests.support.real_hosts.installed_agent import InstalledAgent
-from tests.support.real_hosts.operators import Operator, operating
+from tests.support.real_hosts.operators import CliOperator, start_operator_session
 from tests.support.real_hosts.rack import Rack
-from tests.support.real_hosts.upgrades import log_in, nothing_left, start_times, versions_of
+from tests.support.real_hosts.upgrades import (
+    export_credentials,
+    fetch_node_versions,
+    fetch_start_times,
+    wait_for_host_cleanup,
+)
 
 _TO = ("books", "--to", f"opensearch:{TARGET}")
 _RESTART = ("restart", "books", "--downtime", "--watch")
@@ -33,45 +38,48 @@ awk -v RS= -v ORS='\\n\\n' '!/Version: {VERSION}/' $source/Packages | sudo tee /
 """
 
 
-def create_replaced_node(rack: Rack, directory: Path, kind: str = "deb", prepare: str = "") -> Books:
+def create_replaced_node(rack: Rack, directory: Path, kind: str = "deb", prepare: str = "") -> BooksCluster:
     """Create a single node whose installed release differs from the running one.
 
     Its index is in no snapshot, so an upgrade needs rollback data.
     """
     books = create_fake_cluster(rack, directory, kind, 1, prepare=prepare)
-    books.call("PUT", "/books", {"settings": {"number_of_replicas": 0}}).raise_for_status()
+    books.request("PUT", "/books", {"settings": {"number_of_replicas": 0}}).raise_for_status()
     replace_release(books, "h1", kind)
     return books
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_restart_is_blocked_and_a_rollback_restores_the_running_release(
+def test_restart_is_blocked_and_rollback_restores_running_release(
     kind: str, rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     books = create_fake_cluster(rack, tmp_path, kind, 1, prepare="" if kind == "archive" else _ADD_PLUGIN)
-    defaults, started = rack.run("h1", _SHOW_DEFAULTS), start_times(books)
+    defaults, started = rack.run("h1", _SHOW_DEFAULTS), fetch_start_times(books)
     replace_release(books, "h1", kind)
-    with operating(books, fast_home, monkeypatch) as operator:
+    with start_operator_session(books, fast_home, monkeypatch) as operator:
         add_fake_images(fast_home)
         assert f"--to opensearch:{TARGET}" in operator.run(*_RESTART, code=3)
-        assert start_times(books) == started
+        assert fetch_start_times(books) == started
         assert "could not verify" not in operator.run(*_UPGRADE)
-        assert versions_of(books) == [TARGET]
+        assert fetch_node_versions(books) == [TARGET]
         assert "could not verify" not in operator.run(*_ROLLBACK)
-        asyncio.run(nothing_left(rack, books.hosts, recovered=True))
-    assert versions_of(books) == [VERSION]
+        asyncio.run(wait_for_host_cleanup(rack, books.hosts, recovered=True))
+    assert fetch_node_versions(books) == [VERSION]
     assert rack.run("h1", _SHOW_DEFAULTS) == defaults
     if kind == "archive":
         rack.run("h1", f"test -e /opt/opensearch-{TARGET}/lib/opensearch-{TARGET}.jar")  # the operator installed it
 
 
-def test_no_rollback_is_promised_unless_the_running_release_is_available(
+def test_rollback_is_unavailable_without_package_of_running_release(
     rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     books = create_replaced_node(rack, tmp_path, prepare=_ADD_PLUGIN)
-    started, descriptor = start_times(books), f"/usr/share/opensearch/plugins/{PLUGIN}/plugin-descriptor.properties"
+    started, descriptor = (
+        fetch_start_times(books),
+        f"/usr/share/opensearch/plugins/{PLUGIN}/plugin-descriptor.properties",
+    )
     rack.run("h1", _HIDE_OLD_PACKAGE)
-    with operating(books, fast_home, monkeypatch) as operator:
+    with start_operator_session(books, fast_home, monkeypatch) as operator:
         add_fake_images(fast_home)
         assert _NO_ROLLBACK in operator.run(*_CHECK, code=3)
 
@@ -82,46 +90,46 @@ def test_no_rollback_is_promised_unless_the_running_release_is_available(
         assert PLUGIN in (printed := operator.run(*_CHECK, code=3))
         assert _NO_ROLLBACK in printed
         rack.run("h1", f"sudo sed -i s/{TARGET}/{VERSION}/ {descriptor}")
-    assert start_times(books) == started
+    assert fetch_start_times(books) == started
 
 
 @pytest.mark.parametrize("kind", ["deb", "archive"])
-def test_a_rejection_restores_the_running_release(
+def test_rejection_restores_running_release(
     kind: str, rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     books = create_fake_cluster(rack, tmp_path, kind)
     defaults = rack.run("h1", _SHOW_DEFAULTS)
     for host in books.hosts:
         replace_release(books, host, kind)
-    with operating(books, fast_home, monkeypatch) as operator:
+    with start_operator_session(books, fast_home, monkeypatch) as operator:
         add_fake_images(fast_home)
         canary = operator.upgrade_canary(TARGET, "--no-rehearse")
         operator.run("task", "reject", "books", "--watch")
-    assert versions_of(books) == [VERSION] * 3
+    assert fetch_node_versions(books) == [VERSION] * 3
     assert rack.run(canary, _SHOW_DEFAULTS) == defaults
 
 
 @pytest.mark.needs("git")
-def test_the_agent_and_the_wrong_rollback_data_of_an_earlier_release(
+def test_wrong_version_in_earlier_release_rollback_data_is_detected(
     rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     books, earlier = create_replaced_node(rack, tmp_path), EarlierRelease("46806acb", fast_home)
-    agent, operator = InstalledAgent(books), Operator(books, fast_home)
-    log_in(books, monkeypatch)
+    agent, operator = InstalledAgent(books), CliOperator(books, fast_home)
+    export_credentials(books, monkeypatch)
     monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # a busy machine can stall processes for seconds
     agent.install(earlier.run("host", "agent"))
-    separate = Operator(books, tmp_path / "separate")  # the earlier release could not open a migrated database
-    separate.run(*agent.adoption)
+    separate = CliOperator(books, tmp_path / "separate")  # the earlier release could not open a migrated database
+    separate.run(*agent.adopt_command)
     assert f"--to opensearch:{TARGET}" in separate.run(*_RESTART, code=3)
     printed = separate.run(*_CHECK, code=3)
     assert (_NO_ROLLBACK in printed, "shardlift host agent" in printed) == (True, True)
 
-    earlier.run(*agent.adoption)
+    earlier.run(*agent.adopt_command)
     earlier.run(*_UPGRADE)
-    started = start_times(books)
-    agent.install(command(fast_home, "host", "agent"))
+    started = fetch_start_times(books)
+    agent.install(run_cli_command(fast_home, "host", "agent"))
     assert f"{TARGET} instead of {VERSION}" in operator.run(*_ROLLBACK, code=3)
-    assert start_times(books) == started
+    assert fetch_start_times(books) == started
 
     agent.install(earlier.run("host", "agent"))
     assert f"{TARGET} instead of {VERSION}" in operator.run(*_ROLLBACK, "--no-rehearse", code=1)
@@ -131,4 +139,4 @@ def test_the_agent_and_the_wrong_rollback_data_of_an_earlier_release(
         "h1", f"sudo apt-get -qqy --allow-downgrades -o Dpkg::Options::=--force-confold install opensearch={VERSION}"
     )
     operator.run("task", "retry", "books", "--watch")
-    assert versions_of(books) == [VERSION]
+    assert fetch_node_versions(books) == [VERSION]

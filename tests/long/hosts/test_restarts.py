@@ -13,11 +13,19 @@ from uuid import uuid4
 
 import pytest
 
-from tests.support.engine.server import Server
-from tests.support.quick_start import Shardlift, command
-from tests.support.real_hosts.books import HOSTS, Books
+from tests.support.cli_process import ShardliftProcess, run_cli_command
+from tests.support.engine.server import KillableServer
+from tests.support.real_hosts.books import HOSTS, BooksCluster
 from tests.support.real_hosts.keystore import SET_KEYSTORE_PASSWORD
-from tests.support.real_hosts.upgrades import RevivingServer, adopt, ended, log_in, nothing_left, shown, versions_of
+from tests.support.real_hosts.upgrades import (
+    RestartingServer,
+    adopt_over_ssh,
+    approve_and_wait,
+    export_credentials,
+    fetch_node_versions,
+    fetch_task_from_server,
+    wait_for_host_cleanup,
+)
 
 _BOOT = "cat /proc/sys/kernel/random/boot_id"
 _PATCH = """#!/bin/bash
@@ -28,73 +36,75 @@ echo "$SHARDLIFT_NODE" | sudo tee -a /etc/patched
 """
 
 
-def restart(home: Path, *options: str) -> str:
-    return str(json.loads(command(home, "restart", "books", "--json", *options))["task_id"])
+def start_rolling_restart(home: Path, *options: str) -> str:
+    return str(json.loads(run_cli_command(home, "restart", "books", "--json", *options))["task_id"])
 
 
-async def test_each_host_is_patched_and_reboots_once_while_the_server_dies(
-    fake_books: Books, fast_home: Path, monkeypatch: pytest.MonkeyPatch
+async def test_each_host_is_patched_and_rebooted_once_despite_server_crashes(
+    fake_books: BooksCluster, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     books, rack, points, script = fake_books, fake_books.rack, fast_home / "crashes.json", fast_home / "patch.sh"
     before = {name: rack.run(name, _BOOT) for name in HOSTS}
     await asyncio.to_thread(points.write_text, json.dumps([["begun", "h1", 7], ["acted", "h2", 7], ["acted", "h3", 6]]))
     await asyncio.to_thread(script.write_text, _PATCH)
-    log_in(books, monkeypatch)
-    server = RevivingServer(fast_home, points)
+    export_credentials(books, monkeypatch)
+    server = RestartingServer(fast_home, points)
     try:
         server.start()
-        adopt(books, fast_home)
-        task = await ended(fast_home, server, restart(fast_home, "--run", str(script), "--reboot"))
+        adopt_over_ssh(books, fast_home)
+        task = await approve_and_wait(
+            fast_home, server, start_rolling_restart(fast_home, "--run", str(script), "--reboot")
+        )
         assert task["status"] == "SUCCESS", task["fail_message"]
-        await nothing_left(rack)
+        await wait_for_host_cleanup(rack)
     finally:
         server.kill()
     assert {name: rack.run(name, "cat /etc/patched") for name in HOSTS} == {name: f"{name}\n" for name in HOSTS}
     assert all(rack.run(name, _BOOT) != before[name] for name in HOSTS)
     assert all(not rack.run(name, "ls -A ~/.cache/shardlift") for name in HOSTS)
-    assert versions_of(books) == [books.version] * len(HOSTS)
+    assert fetch_node_versions(books) == [books.version] * len(HOSTS)
 
 
-async def test_a_script_that_hangs_and_a_reboot_that_never_ends_stop_the_task_at_one_node(
-    fake_books: Books, fast_home: Path, monkeypatch: pytest.MonkeyPatch
+async def test_script_or_reboot_timeout_fails_task_at_first_node(
+    fake_books: BooksCluster, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     books, rack, script = fake_books, fake_books.rack, fast_home / "patch.sh"
     await asyncio.to_thread(script.write_text, "sleep 1000")
-    log_in(books, monkeypatch)
+    export_credentials(books, monkeypatch)
     monkeypatch.setenv("SHARDLIFT_HOST_COMMAND_TIMEOUT_S", "5")
     monkeypatch.setenv("SHARDLIFT_REBOOT_TIMEOUT_S", "30")
-    server = Server(fast_home)
+    server = KillableServer(fast_home)
     try:
         server.start()
-        adopt(books, fast_home)
-        task_id = restart(fast_home, "--run", str(script), "--reboot")
-        task = await ended(fast_home, server, task_id)
+        adopt_over_ssh(books, fast_home)
+        task_id = start_rolling_restart(fast_home, "--run", str(script), "--reboot")
+        task = await approve_and_wait(fast_home, server, task_id)
         first = task["steps"][0]["node"]
         assert f"timed out on the host of {first}" in task["fail_message"]
         assert f"{first} is running again" in task["fail_message"]
-        assert versions_of(books) == [books.version] * len(HOSTS)
+        assert fetch_node_versions(books) == [books.version] * len(HOSTS)
         await asyncio.to_thread(script.write_text, "true")
-        command(fast_home, "task", "retry", task_id)
-        await reboots(fast_home, task_id)
+        run_cli_command(fast_home, "task", "retry", task_id)
+        await wait_until_rebooting(fast_home, task_id)
         rack.kill(first)
-        task = await ended(fast_home, server, task_id)
+        task = await approve_and_wait(fast_home, server, task_id)
         assert f"the host of {first} did not come back within 30 s" in task["fail_message"]
         rack.boot(first)
-        command(fast_home, "task", "retry", task_id)
-        task = await ended(fast_home, server, task_id)
+        run_cli_command(fast_home, "task", "retry", task_id)
+        task = await approve_and_wait(fast_home, server, task_id)
         assert task["status"] == "SUCCESS", task["fail_message"]
     finally:
         server.kill()
 
 
-async def reboots(home: Path, task_id: str) -> None:
+async def wait_until_rebooting(home: Path, task_id: str) -> None:
     """Poll until the task is waiting for a host to reboot."""
 
-    def waits(task: dict[str, Any] | None) -> bool:
+    def is_waiting_for_reboot(task: dict[str, Any] | None) -> bool:
         return task is not None and "the host to reboot" in json.dumps([step["progress"] for step in task["steps"]])
 
     async with asyncio.timeout(120):
-        while not waits(await asyncio.to_thread(shown, home, task_id)):  # noqa: ASYNC110  (no event to await)
+        while not is_waiting_for_reboot(await asyncio.to_thread(fetch_task_from_server, home, task_id)):  # noqa: ASYNC110  (no event to await)
             await asyncio.sleep(0.1)
 
 
@@ -112,16 +122,18 @@ sudo systemctl daemon-reload && sudo systemctl restart opensearch-performance-an
 """
 
 
-def test_a_restart_is_refused_only_if_a_node_certainly_could_not_start_again(
-    fake_books: Books, fast_home: Path, monkeypatch: pytest.MonkeyPatch
+def test_restart_is_blocked_only_if_node_is_certain_to_fail(
+    fake_books: BooksCluster, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     books, rack = fake_books, fake_books.rack
-    log_in(books, monkeypatch)
-    adopt(books, fast_home)
+    export_credentials(books, monkeypatch)
+    adopt_over_ssh(books, fast_home)
 
-    def found(*options: str) -> set[tuple[str, str, str]]:
+    def fetch_start_findings(*options: str) -> set[tuple[str, str, str]]:
         output, errors = fast_home / f"{uuid4()}.json", fast_home / "errors"
-        Shardlift(fast_home, "restart", "books", "--check", "--json", *options, output=output, errors=errors).wait(300)
+        ShardliftProcess(
+            fast_home, "restart", "books", "--check", "--json", *options, output=output, errors=errors
+        ).wait(300)
         findings = json.loads(output.read_text())["findings"]
         return {
             (one["subject"], one["severity"], one["evidence"]) for one in findings if one["rule"] == "node_can_start"
@@ -130,13 +142,15 @@ def test_a_restart_is_refused_only_if_a_node_certainly_could_not_start_again(
     rack.run("h1", SET_KEYSTORE_PASSWORD)
     rack.run("h2", "echo 'deb file:/srv/share/none ./' | sudo tee /etc/apt/sources.list.d/local.list")
     rack.run("h3", _ANALYZER)
-    before = found()
+    before = fetch_start_findings()
     assert all(severity == "warn" for _, severity, _ in before), before
     variable = "OPENSEARCH_KEYSTORE_PASSPHRASE_FILE"
-    assert found("--reboot") - before == {("h1", "block", f"{variable} is only set with `systemctl set-environment`")}
+    assert fetch_start_findings("--reboot") - before == {
+        ("h1", "block", f"{variable} is only set with `systemctl set-environment`")
+    }
     rack.run("h1", "sudo rm /etc/opensearch.secret")
     rack.run("h2", "echo -Xmx1t | sudo tee -a /etc/opensearch/jvm.options")
-    assert found() - before == {
+    assert fetch_start_findings() - before == {
         ("h1", "block", f"{variable} points to /etc/opensearch.secret"),
         ("h2", "warn", "/etc/opensearch/jvm.options"),
     }

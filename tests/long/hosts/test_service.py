@@ -11,14 +11,14 @@ from typing import Any
 
 import pytest
 
-from tests.support.engine.secured import LOGIN
-from tests.support.real_hosts.books import HOSTS, Books
+from tests.support.engine.secured import UPGRADE_ACCOUNT
+from tests.support.real_hosts.books import HOSTS, BooksCluster
 from tests.support.real_hosts.fake_cluster import create_fake_cluster
-from tests.support.real_hosts.rack import PROJECT, Rack, address
-from tests.support.scripting_page import list_units
+from tests.support.real_hosts.rack import PROJECT, Rack, get_host_address
+from tests.support.scripting_examples import list_units
 
 HOST = "h1"
-_PATIENCE_S = 900
+_TIMEOUT_S = 900
 _KEY = """
 sudo -u shardlift ssh-keygen -q -t ed25519 -N '' -f /var/lib/shardlift/.ssh/id_ed25519
 sudo cat /var/lib/shardlift/.ssh/id_ed25519.pub
@@ -38,7 +38,7 @@ _TASKS = (
 
 
 @pytest.fixture(scope="module")
-def books(rack: Rack, tmp_path_factory: pytest.TempPathFactory) -> Books:
+def books(rack: Rack, tmp_path_factory: pytest.TempPathFactory) -> BooksCluster:
     """A cluster of fake engines, whose first host also runs the Shardlift service."""
     bundle = max((PROJECT / "dist").glob("*.tar"), key=lambda file: file.stat().st_mtime)
     books = create_fake_cluster(rack, tmp_path_factory.mktemp("books"))
@@ -47,67 +47,76 @@ def books(rack: Rack, tmp_path_factory: pytest.TempPathFactory) -> Books:
     return books
 
 
-def ask(rack: Rack, *words: str) -> Any:
+def run_cli(rack: Rack, *words: str) -> Any:
     """Run a Shardlift command with sudo on the host, and return its parsed JSON output."""
     return json.loads(rack.run(HOST, f"sudo shardlift {' '.join(words)} --json"))
 
 
-def test_the_service_reaches_the_hosts_of_a_cluster_over_ssh(rack: Rack, books: Books) -> None:
+def test_service_reaches_cluster_hosts_over_ssh(rack: Rack, books: BooksCluster) -> None:
     key = rack.run(HOST, _KEY)
     for name in HOSTS:
         rack.run(name, "cat >>.ssh/authorized_keys", key.encode())
-        rack.run(HOST, f"sudo -u shardlift ssh -o StrictHostKeyChecking=accept-new ops@{address(name)} true")
+        rack.run(HOST, f"sudo -u shardlift ssh -o StrictHostKeyChecking=accept-new ops@{get_host_address(name)} true")
     rack.run(HOST, "cat >ca.pem", books.ca.read_bytes())
-    rack.run(HOST, "cat >password", LOGIN[1].encode())
-    ask(rack, "cluster adopt books", books.url, f"--user {LOGIN[0]} --password-file password --ca ca.pem --ssh ops@")
-    found = ask(rack, "cluster inspect books")
+    rack.run(HOST, "cat >password", UPGRADE_ACCOUNT[1].encode())
+    run_cli(
+        rack,
+        "cluster adopt books",
+        books.url,
+        f"--user {UPGRADE_ACCOUNT[0]} --password-file password --ca ca.pem --ssh ops@",
+    )
+    found = run_cli(rack, "cluster inspect books")
     assert [host["kind"] for host in found.values()] == ["deb"] * len(HOSTS)
 
 
-def test_without_the_server_root_works_as_the_user_of_the_service(rack: Rack, books: Books) -> None:
+def test_root_command_runs_as_service_user_when_server_is_stopped(rack: Rack, books: BooksCluster) -> None:
     rack.run(HOST, "sudo systemctl stop shardlift")
-    ask(rack, "project create second")
+    run_cli(rack, "project create second")
     assert rack.run(HOST, "sudo find /var/lib/shardlift ! -user shardlift") == ""
     rack.run(HOST, "sudo systemctl start shardlift")
-    assert "second" in {project["name"] for project in ask(rack, "project list")["projects"]}
+    assert "second" in {project["name"] for project in run_cli(rack, "project list")["projects"]}
 
 
-def test_a_real_upgrade_continues_after_a_restart_of_the_unit(rack: Rack, books: Books) -> None:
-    task = ask(rack, "upgrade books --to opensearch:3.4.0 --no-canary")["task_id"]
-    until_done(rack, task, 1)
+def test_upgrade_resumes_after_service_restart(rack: Rack, books: BooksCluster) -> None:
+    task = run_cli(rack, "upgrade books --to opensearch:3.4.0 --no-canary")["task_id"]
+    wait_for_completed_nodes(rack, task, 1)
     restart_unit(rack)
-    until_continued(rack, task)
-    ended = ask(rack, "task watch", task)
+    wait_until_resumed(rack, task)
+    ended = run_cli(rack, "task watch", task)
     assert ended["status"] == "SUCCESS", ended["fail_message"]
-    assert books.call("GET", "/_cat/nodes?h=version").text.split() == ["3.4.0"] * len(HOSTS)
+    assert books.request("GET", "/_cat/nodes?h=version").text.split() == ["3.4.0"] * len(HOSTS)
 
 
-def until_done(rack: Rack, task: str, nodes: int) -> None:
-    limit = time.monotonic() + _PATIENCE_S
-    while ask(rack, "task show", task)["nodes_completed"] < nodes:
-        assert time.monotonic() < limit
+def wait_for_completed_nodes(rack: Rack, task: str, nodes: int) -> None:
+    deadline_s = time.monotonic() + _TIMEOUT_S
+    while run_cli(rack, "task show", task)["nodes_completed"] < nodes:
+        assert time.monotonic() < deadline_s
         time.sleep(0.5)
 
 
-def until_continued(rack: Rack, task: str) -> None:
-    rack.run(HOST, f'timeout {_PATIENCE_S} sh -c "until {_TASKS} | grep {task}; do sleep 0.2; done"')
+def wait_until_resumed(rack: Rack, task: str) -> None:
+    rack.run(HOST, f'timeout {_TIMEOUT_S} sh -c "until {_TASKS} | grep {task}; do sleep 0.2; done"')
 
 
-def test_a_task_continues_after_a_restart_of_the_unit_and_of_the_machine(rack: Rack, books: Books) -> None:
+def test_task_resumes_after_service_restart_and_power_loss(rack: Rack, books: BooksCluster) -> None:
     # The simulation runs in real time, so each node takes about ten seconds.
-    ask(rack, "cluster create simulated --driver sim --image opensearch:2.19.4 --nodes 6 --speed 1 --project default")
-    task = ask(rack, "upgrade simulated --to opensearch:3.4.0")["task_id"]
-    for done, restart in enumerate((restart_unit, lose_power), start=1):
-        until_done(rack, task, done)
+    run_cli(
+        rack, "cluster create simulated --driver sim --image opensearch:2.19.4 --nodes 6 --speed 1 --project default"
+    )
+    task = run_cli(rack, "upgrade simulated --to opensearch:3.4.0")["task_id"]
+    for done, restart in enumerate((restart_unit, simulate_power_loss), start=1):
+        wait_for_completed_nodes(rack, task, done)
         restart(rack)
-        until_continued(rack, task)
-    assert ask(rack, "task watch", task)["status"] == "SUCCESS"
+        wait_until_resumed(rack, task)
+    assert run_cli(rack, "task watch", task)["status"] == "SUCCESS"
 
 
-def test_stopping_the_timer_unit_of_the_manual_leaves_no_node_down(rack: Rack, books: Books) -> None:
+def test_stopping_scheduled_upgrade_unit_leaves_no_node_down(rack: Rack, books: BooksCluster) -> None:
     unit = "upgrade-weekly.service"
     rack.run(HOST, "sudo systemctl stop shardlift")
-    ask(rack, "cluster create weekly --driver sim --image opensearch:2.19.4 --data 1MiB --speed 2 --project default")
+    run_cli(
+        rack, "cluster create weekly --driver sim --image opensearch:2.19.4 --data 1MiB --speed 2 --project default"
+    )
     for path, text in list_units().items():
         rack.run(HOST, f"sudo tee {path.replace('books', 'weekly')}", text.replace("books", "weekly").encode())
     rack.run(HOST, "sudo systemctl enable --now upgrade-weekly.timer")
@@ -115,15 +124,15 @@ def test_stopping_the_timer_unit_of_the_manual_leaves_no_node_down(rack: Rack, b
 
     rack.run(HOST, f"sudo systemctl start --no-block {unit}")
     stopped = f"sudo journalctl -u {unit} | grep ': stopped'"
-    rack.run(HOST, f'timeout {_PATIENCE_S} sh -c "until {stopped}; do sleep 0.1; done"')
+    rack.run(HOST, f'timeout {_TIMEOUT_S} sh -c "until {stopped}; do sleep 0.1; done"')
     rack.run(HOST, f"sudo systemctl stop {unit}")
     assert rack.run(HOST, f"systemctl show --value -p ExecMainStatus {unit}").strip() == "143"
-    status = ask(rack, "status weekly")
+    status = run_cli(rack, "status weekly")
     assert (status["interrupted"], all(node["version"] for node in status["nodes"])) == (True, True)
 
     for _ in range(2):
         rack.run(HOST, f"sudo systemctl start {unit}")
-    assert [task["status"] for task in ask(rack, "task list weekly")["tasks"]] == ["SUCCESS"]
+    assert [task["status"] for task in run_cli(rack, "task list weekly")["tasks"]] == ["SUCCESS"]
     rack.run(HOST, "sudo systemctl start shardlift")
 
 
@@ -131,33 +140,33 @@ def restart_unit(rack: Rack) -> None:
     rack.run(HOST, "sudo systemctl restart shardlift")
 
 
-def lose_power(rack: Rack) -> None:
+def simulate_power_loss(rack: Rack) -> None:
     rack.kill(HOST)
     rack.boot(HOST)
 
 
-def test_a_backup_becomes_the_home_of_the_service(rack: Rack, books: Books) -> None:
+def test_service_state_is_restored_from_backup(rack: Rack, books: BooksCluster) -> None:
     """Uses the backup and restore commands from docs/production.md."""
 
-    def known() -> tuple[Any, ...]:
+    def fetch_service_state() -> tuple[Any, ...]:
         """Return the projects, clusters and credentials.
 
         The live status of simulated clusters is omitted, because a backup does not include their nodes.
         """
         clusters = [
-            one | {"now": None} if one["driver"] == "sim" else one for one in ask(rack, "cluster list")["clusters"]
+            one | {"now": None} if one["driver"] == "sim" else one for one in run_cli(rack, "cluster list")["clusters"]
         ]
-        return ask(rack, "project list"), clusters, ask(rack, "credentials")
+        return run_cli(rack, "project list"), clusters, run_cli(rack, "credentials")
 
-    before = known()
+    before = fetch_service_state()
     rack.run(HOST, _RESTORE)
-    assert known() == before
+    assert fetch_service_state() == before
     assert rack.run(HOST, "sudo find /var/lib/shardlift ! -user shardlift") == ""
 
 
-def test_a_wrong_setting_is_named_and_a_removed_service_keeps_its_data(rack: Rack, books: Books) -> None:
+def test_install_reports_invalid_setting_and_remove_keeps_data(rack: Rack, books: BooksCluster) -> None:
     rack.run(HOST, "echo SHARDLIFT_PORT=none | sudo tee -a /etc/shardlift.env")
-    refused = rack.ssh(HOST, "sudo shardlift service install", capture_output=True)
+    refused = rack.run_ssh(HOST, "sudo shardlift service install", capture_output=True)
     assert refused.returncode == 1
     assert b"invalid value for the setting SHARDLIFT_PORT" in refused.stderr
     rack.run(HOST, "sudo sed -i /SHARDLIFT_PORT/d /etc/shardlift.env && sudo shardlift service install")

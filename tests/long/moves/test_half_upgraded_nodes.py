@@ -19,26 +19,26 @@ from pathlib import Path
 
 import pytest
 
-from shardlift.demo.client import Call
+from shardlift.demo.client import ClientRequest
 from shardlift.hosts.local import jvm
-from shardlift.hosts.local.users import owner
-from shardlift.images.catalogue import Catalogue
+from shardlift.hosts.local.users import find_directory_owner
+from shardlift.images.catalog import ImageCatalog
 from shardlift.images.store import ImageStore
 from shardlift.model import Image, Node, StepStatus, Strategy, Task, TaskStatus
 from shardlift.model.requests import UpgradeRequest
 from tests.support.engine import plugin
-from tests.support.engine.cluster import say
-from tests.support.engine.loaded_cluster import OLD, LoadedCluster, ess, loaded_cluster
+from tests.support.engine.cluster import log_progress
+from tests.support.engine.loaded_cluster import OLD, LoadedCluster, make_data_node_group, run_loaded_cluster
 
 pytestmark = pytest.mark.timeout(900)
 
-WAY = (OLD, "opensearch:3.4.0")
+UPGRADE_PATH = (OLD, "opensearch:3.4.0")
 HANDOVER, SHUTDOWN, REPLACEMENT, PLUGINS = 2, 6, 7, 9
-JOINS_WITHIN_S, LOOK_S = 240.0, 0.5
+JOIN_TIMEOUT_S, POLL_INTERVAL_S = 240.0, 0.5
 
 
 @dataclass
-class ByHand:
+class ManualLauncher:
     """A helper that starts nodes outside Shardlift. `started` maps node names to their processes."""
 
     real: LoadedCluster
@@ -46,19 +46,21 @@ class ByHand:
 
     async def start(self, node: Node, image: Image) -> None:
         """Start the node's engine, which must match `image`, and wait until the node has joined and holds shards."""
-        folder = self.real.folder(node)
-        user = owner(folder / "data")
-        java = jvm.choose(image, jvm.find(self.real.stage.settings))
-        tmp = folder / "run" / "tmp"
+        directory = self.real.get_node_dir(node)
+        user = find_directory_owner(directory / "data")
+        java = jvm.select_jvm(image, jvm.discover_jvms(self.real.stage.settings))
+        tmp = directory / "run" / "tmp"
         log = tmp / "by-hand.log"
         own = {"user": user.uid, "group": user.gid, "extra_groups": []} if user.drops else {}
         with log.open("wb") as sink:
             self.started[node.name] = await asyncio.create_subprocess_exec(
-                str(folder / "engine" / "bin" / "opensearch"),
+                str(directory / "engine" / "bin" / "opensearch"),
                 env={
                     "PATH": os.environ["PATH"],
-                    "OPENSEARCH_JAVA_HOME": str(jvm.reachable(java, user, self.real.stage.settings.home / "jvms").home),
-                    "OPENSEARCH_PATH_CONF": str(folder / "config"),
+                    "OPENSEARCH_JAVA_HOME": str(
+                        jvm.ensure_accessible(java, user, self.real.stage.settings.home / "jvms").home
+                    ),
+                    "OPENSEARCH_PATH_CONF": str(directory / "config"),
                     "OPENSEARCH_TMPDIR": str(tmp),
                 },
                 cwd=tmp,
@@ -66,29 +68,29 @@ class ByHand:
                 stderr=sink,
                 **own,
             )
-        end_s = time.monotonic() + JOINS_WITHIN_S
-        while node.name not in await self.real.members():
+        deadline_s = time.monotonic() + JOIN_TIMEOUT_S
+        while node.name not in await self.real.fetch_nodes():
             assert self.started[node.name].returncode is None, log.read_text()
-            assert time.monotonic() < end_s, f"{node.name} did not join"
-            await asyncio.sleep(LOOK_S)
+            assert time.monotonic() < deadline_s, f"{node.name} did not join"
+            await asyncio.sleep(POLL_INTERVAL_S)
         # After a minute, other nodes have rebuilt its copies. Rebalancing then moves some of them back.
-        mine: list[str] = []
-        while not mine:
-            assert time.monotonic() < end_s, f"{node.name} got no copies"
-            await asyncio.sleep(LOOK_S)
-            calm = "/_cluster/health?wait_for_status=green&wait_for_no_relocating_shards=true&timeout=20s"
-            if not (await self.real.client.call(Call("GET", calm))).ok:
+        shards: list[str] = []
+        while not shards:
+            assert time.monotonic() < deadline_s, f"{node.name} got no copies"
+            await asyncio.sleep(POLL_INTERVAL_S)
+            health_path = "/_cluster/health?wait_for_status=green&wait_for_no_relocating_shards=true&timeout=20s"
+            if not (await self.real.client.send_request(ClientRequest("GET", health_path))).ok:
                 continue
-            rows = await self.real.rest("GET", "/_cat/shards?format=json&h=index,shard,prirep,state,node")
+            rows = await self.real.request_engine("GET", "/_cat/shards?format=json&h=index,shard,prirep,state,node")
             held = [row for row in rows if row["node"] == node.name and row["state"] == "STARTED"]
-            mine = [f"{row['index']}[{row['shard']}]{row['prirep']}" for row in held]
-        say(f"{node.name} runs by hand as process {self.started[node.name].pid} with {', '.join(mine)}")
+            shards = [f"{row['index']}[{row['shard']}]{row['prirep']}" for row in held]
+        log_progress(f"{node.name} runs by hand as process {self.started[node.name].pid} with {', '.join(shards)}")
 
 
 @asynccontextmanager
-async def by_hand(real: LoadedCluster) -> AsyncIterator[ByHand]:
+async def open_manual_launcher(real: LoadedCluster) -> AsyncIterator[ManualLauncher]:
     """Yield a launcher, and kill the processes that it started on exit."""
-    operator = ByHand(real)
+    operator = ManualLauncher(real)
     try:
         yield operator
     finally:
@@ -98,112 +100,124 @@ async def by_hand(real: LoadedCluster) -> AsyncIterator[ByHand]:
             await process.wait()
 
 
-async def made_master(real: LoadedCluster, node: Node) -> None:
+async def elect_master(real: LoadedCluster, node: Node) -> None:
     """Make the node the elected master by briefly excluding the others from voting."""
     others = ",".join(one.name for one in real.stage.cluster.nodes if one.name != node.name)
-    await real.rest("POST", f"/_cluster/voting_config_exclusions?node_names={others}")
-    await real.rest("DELETE", "/_cluster/voting_config_exclusions?wait_for_removal=false")
-    assert await real.elected() == node.name
+    await real.request_engine("POST", f"/_cluster/voting_config_exclusions?node_names={others}")
+    await real.request_engine("DELETE", "/_cluster/voting_config_exclusions?wait_for_removal=false")
+    assert await real.fetch_elected_master() == node.name
 
 
-async def failed_at(real: LoadedCluster, order: int) -> Node:
+async def upgrade_until_failure(real: LoadedCluster, order: int) -> Node:
     """Run an in-place upgrade until it fails at the given sub-step, and return the stopped node."""
     await real.stage.service.upgrade(
         UpgradeRequest(real.stage.cluster.id, real.stage.target.id, strategy=Strategy.IN_PLACE)
     )
-    failed = await real.drive(status=TaskStatus.FAILED)
-    node = real.stage.cluster.node(failed.plan.nodes[0].name)
-    rows = failed.steps_of(node.name)
-    say(f"failed: {rows[order].desc}")
+    failed = await real.run_tasks(status=TaskStatus.FAILED)
+    node = real.stage.cluster.get_node(failed.plan.nodes[0].name)
+    rows = failed.get_node_steps(node.name)
+    log_progress(f"failed: {rows[order].desc}")
     assert [row.status for row in rows[: order + 1]] == [StepStatus.SUCCESS] * order + [StepStatus.FAILED]
-    assert node.name not in await real.members()
+    assert node.name not in await real.fetch_nodes()
     return node
 
 
-async def retried(real: LoadedCluster) -> Task:
-    await real.stage.service.retry((await real.task()).id)
-    return await real.drive()
+async def retry_task(real: LoadedCluster) -> Task:
+    await real.stage.service.retry((await real.load_latest_task()).id)
+    return await real.run_tasks()
 
 
-def effects(real: LoadedCluster, node: Node) -> list[str]:
+def read_host_effects(real: LoadedCluster, node: Node) -> list[str]:
     """Return the operations recorded in the node's host log, excluding those of cluster creation."""
-    lines = [json.loads(line) for line in (real.folder(node) / "host.log").read_text().splitlines()]
+    lines = [json.loads(line) for line in (real.get_node_dir(node) / "host.log").read_text().splitlines()]
     return [line["effect"] for line in lines[2:]]
 
 
-async def assert_upgraded_again(real: LoadedCluster, task: Task, node: Node, order: int, hand: ByHand) -> None:
+async def assert_upgraded_again(
+    real: LoadedCluster, task: Task, node: Node, order: int, launcher: ManualLauncher
+) -> None:
     """Assert that Shardlift checked and stopped the node like any running node, and completed its upgrade."""
-    rows = task.steps_of(node.name)
+    rows = task.get_node_steps(node.name)
     twice = {*range(SHUTDOWN + 1), order}
     assert [row.attempts for row in rows] == [2 if at_order in twice else 1 for at_order in range(13)]
     assert "All checks passed" in rows[1].desc
     assert rows[SHUTDOWN].desc.startswith("The engine process exited "), rows[SHUTDOWN].desc
     assert rows[SHUTDOWN].evidence["killed"] is False
-    assert await hand.started[node.name].wait() == 128 + signal.SIGTERM, "the JVM ended on SIGTERM"
-    assert effects(real, node).count("stop") == 2
-    assert effects(real, node)[-1] == "start"
-    assert await real.versions() == {str(real.stage.target.version)}
-    assert {*await real.members()} == {one.name for one in real.stage.cluster.nodes}
-    health = await real.rest("GET", "/_cluster/health?wait_for_status=green&timeout=60s")
+    assert await launcher.started[node.name].wait() == 128 + signal.SIGTERM, "the JVM ended on SIGTERM"
+    assert read_host_effects(real, node).count("stop") == 2
+    assert read_host_effects(real, node)[-1] == "start"
+    assert await real.fetch_versions() == {str(real.stage.target.version)}
+    assert {*await real.fetch_nodes()} == {one.name for one in real.stage.cluster.nodes}
+    health = await real.request_engine("GET", "/_cluster/health?wait_for_status=green&timeout=60s")
     assert health["status"] == "green"
 
 
-async def test_an_operator_starts_the_old_engine() -> None:
+async def test_retry_succeeds_after_operator_starts_old_version() -> None:
     """A leftover directory makes the engine replacement fail.
 
     The operator adds a setting, starts the old engine and removes the directory. The node becomes the elected master.
     """
-    async with loaded_cluster(ess(3), zones=("zone-a",), way=WAY) as real, by_hand(real) as hand:
-        before = await real.settings()
+    async with (
+        run_loaded_cluster(make_data_node_group(3), zones=("zone-a",), way=UPGRADE_PATH) as real,
+        open_manual_launcher(real) as launcher,
+    ):
+        before = await real.fetch_settings()
         report = await real.stage.service.check(UpgradeRequest(real.stage.cluster.id, real.stage.target.id))
         assert report.plan is not None
-        in_the_way = real.folder(real.stage.cluster.node(report.plan.nodes[0].name)) / "run" / "engine"
-        in_the_way.mkdir()
+        obstacle = real.get_node_dir(real.stage.cluster.get_node(report.plan.nodes[0].name)) / "run" / "engine"
+        obstacle.mkdir()
         node: list[Node] = []
 
-        async def act() -> Task:
-            node.append(await failed_at(real, REPLACEMENT))
-            _add(real.folder(node[0]) / "config" / "opensearch.yml", "node.attr.rack: r7\n")
-            await hand.start(node[0], Catalogue(real.stage.settings.images_path).find(OLD))
-            assert (await real.members())[node[0].name]["attributes"]["rack"] == "r7"
-            assert await real.versions() == {"2.19.4"}
-            await made_master(real, node[0])
-            shutil.rmtree(in_the_way)
-            return await retried(real)
+        async def fail_and_retry_upgrade() -> Task:
+            node.append(await upgrade_until_failure(real, REPLACEMENT))
+            _append_line(real.get_node_dir(node[0]) / "config" / "opensearch.yml", "node.attr.rack: r7\n")
+            await launcher.start(node[0], ImageCatalog(real.stage.settings.images_path).find(OLD))
+            assert (await real.fetch_nodes())[node[0].name]["attributes"]["rack"] == "r7"
+            assert await real.fetch_versions() == {"2.19.4"}
+            await elect_master(real, node[0])
+            shutil.rmtree(obstacle)
+            return await retry_task(real)
 
-        task = await real.under_load(act)
-        await assert_upgraded_again(real, task, node[0], REPLACEMENT, hand)
-        assert task.steps_of(node[0].name)[HANDOVER].desc.startswith("The node was the elected master")
-        assert (await real.members())[node[0].name]["attributes"].get("rack") == "r7", "the operator's setting stays"
-        assert await real.settings() == before
+        task = await real.run_under_load(fail_and_retry_upgrade)
+        await assert_upgraded_again(real, task, node[0], REPLACEMENT, launcher)
+        assert task.get_node_steps(node[0].name)[HANDOVER].desc.startswith("The node was the elected master")
+        assert (await real.fetch_nodes())[node[0].name]["attributes"].get("rack") == "r7", (
+            "the operator's setting stays"
+        )
+        assert await real.fetch_settings() == before
 
 
-async def test_an_operator_starts_the_new_engine() -> None:
+async def test_retry_succeeds_after_operator_starts_new_version() -> None:
     """The new engine lacks a plugin that was added to the old one.
 
     The operator starts the node on the new engine, and installs the plugin there.
     """
-    async with loaded_cluster(ess(3), zones=("zone-a",), way=WAY) as real, by_hand(real) as hand:
-        before = await real.settings()
+    async with (
+        run_loaded_cluster(make_data_node_group(3), zones=("zone-a",), way=UPGRADE_PATH) as real,
+        open_manual_launcher(real) as launcher,
+    ):
+        before = await real.fetch_settings()
         images = ImageStore(real.stage.settings.images_path)
-        plugin.install(images.engine_path(real.stage.cluster.image_id), name="tiny", version="2.19.4")
+        plugin.install_minimal_plugin(
+            images.get_engine_path(real.stage.cluster.image_id), name="tiny", version="2.19.4"
+        )
         node: list[Node] = []
 
-        async def act() -> Task:
-            node.append(await failed_at(real, PLUGINS))
-            await hand.start(node[0], real.stage.target)
-            assert await real.versions() == {"2.19.4", "3.4.0"}
-            plugin.install(images.engine_path(real.stage.target.id), name="tiny", version="3.4.0")
-            return await retried(real)
+        async def fail_and_retry_upgrade() -> Task:
+            node.append(await upgrade_until_failure(real, PLUGINS))
+            await launcher.start(node[0], real.stage.target)
+            assert await real.fetch_versions() == {"2.19.4", "3.4.0"}
+            plugin.install_minimal_plugin(images.get_engine_path(real.stage.target.id), name="tiny", version="3.4.0")
+            return await retry_task(real)
 
-        task = await real.under_load(act)
-        await assert_upgraded_again(real, task, node[0], PLUGINS, hand)
-        plugins = await real.rest("GET", "/_cat/plugins?format=json&h=name,component,version")
+        task = await real.run_under_load(fail_and_retry_upgrade)
+        await assert_upgraded_again(real, task, node[0], PLUGINS, launcher)
+        plugins = await real.request_engine("GET", "/_cat/plugins?format=json&h=name,component,version")
         loaded = {(row["name"], row["component"], row["version"]) for row in plugins}
         assert loaded == {(one.name, "tiny", "3.4.0") for one in real.stage.cluster.nodes}
-        assert await real.settings() == before
+        assert await real.fetch_settings() == before
 
 
-def _add(path: Path, line: str) -> None:
+def _append_line(path: Path, line: str) -> None:
     with path.open("a") as sink:
         sink.write(line)

@@ -13,23 +13,23 @@ from typing import Any
 
 import pytest
 
-from shardlift.demo.client import Call, ClusterClient, Outcome
-from shardlift.demo.load import INDICES
+from shardlift.demo.client import ClientRequest, ClusterClient, RequestResult
 from shardlift.demo.probe import Probe
-from shardlift.demo.verify import count, verify_probe
+from shardlift.demo.sample_data import INDICES
+from shardlift.demo.verification import count_documents, verify_probe
 from shardlift.errors import HookError
 from shardlift.load_balancers.haproxy import Haproxy
 from shardlift.model import Node, Strategy, TrafficHook
 from shardlift.model.hooks import HookKind
 from shardlift.model.requests import RestartRequest, UpgradeRequest
 from tests.support.clusters.observations import CLUSTER
-from tests.support.engine.cluster import real_home, say
-from tests.support.engine.loaded_cluster import OLD, LoadedCluster, ess, loaded_cluster
+from tests.support.engine.cluster import create_engine_state_dir, log_progress
+from tests.support.engine.loaded_cluster import OLD, LoadedCluster, make_data_node_group, run_loaded_cluster
 
 pytestmark = pytest.mark.timeout(900)
 
 _BACKEND = "opensearch"
-_WARM_S = 60
+_WARMUP_TIMEOUT_S = 60
 _REMOVAL, _REJOIN = 3, 11
 # HAProxy must not retry for the client, because that would hide failures.
 _CONFIG = """\
@@ -54,7 +54,7 @@ backend {backend}
 """
 
 
-class OnceOnly(ClusterClient):
+class NoRetryClient(ClusterClient):
     """A cluster client that never retries a request.
 
     It indexes documents by ID instead of creating them. If a primary stopped during a create, the engine would resend
@@ -65,34 +65,36 @@ class OnceOnly(ClusterClient):
         super().__init__([url], timeout_s=60, deadline_s=0)
         self.calls = 0
 
-    async def call(self, call: Call, *, good: Callable[[Any], bool] | None = None) -> Outcome:
+    async def send_request(self, call: ClientRequest, *, good: Callable[[Any], bool] | None = None) -> RequestResult:
         self.calls += 1
-        return await super().call(Call(call.method, call.again_path or call.path, call.body), good=good)
+        return await super().send_request(
+            ClientRequest(call.method, call.again_path or call.path, call.body), good=good
+        )
 
 
 @dataclass(frozen=True)
-class LoadBalancer:
+class RunningHaproxy:
     """A running HAProxy, with its address for clients and its runtime socket."""
 
     url: str
     socket: Path
 
-    async def command(self, command: str) -> str:
+    async def send_command(self, command: str) -> str:
         reader, writer = await asyncio.open_unix_connection(self.socket)
         writer.write(f"{command}\n".encode())
         await writer.drain()
-        answer = (await reader.read()).decode()
+        response = (await reader.read()).decode()
         writer.close()
-        return answer
+        return response
 
-    async def states(self) -> dict[str, tuple[str, str]]:
+    async def fetch_server_states(self) -> dict[str, tuple[str, str]]:
         """Return the operational and the administrative state of each server."""
-        head, *rows = (await self.command(f"show servers state {_BACKEND}")).partition("# ")[2].splitlines()
+        head, *rows = (await self.send_command(f"show servers state {_BACKEND}")).partition("# ")[2].splitlines()
         lines = [dict(zip(head.split(), row.split(), strict=False)) for row in rows if row.strip()]
         return {line["srv_name"]: (line["srv_op_state"], line["srv_admin_state"]) for line in lines}
 
 
-def haproxy() -> str:
+def require_haproxy() -> str:
     """Return the path to HAProxy. Fail the test, rather than skip it, if HAProxy is not installed."""
     found = shutil.which("haproxy") or shutil.which("haproxy", path="/usr/sbin:/usr/local/sbin")
     if found is None:
@@ -102,7 +104,7 @@ def haproxy() -> str:
     return found
 
 
-def free_port(address: str) -> int:
+def find_free_port(address: str) -> int:
     with socket.socket() as probe:
         probe.bind((address, 0))
         port: int = probe.getsockname()[1]
@@ -110,44 +112,46 @@ def free_port(address: str) -> int:
 
 
 @asynccontextmanager
-async def balancer_of(home: Path, nodes: Sequence[Node]) -> AsyncIterator[LoadBalancer]:
+async def start_haproxy(home: Path, nodes: Sequence[Node]) -> AsyncIterator[RunningHaproxy]:
     """Run HAProxy in front of the given nodes, and yield it once their health checks pass."""
     address = "127.0.0.1"
-    made = LoadBalancer(f"http://{address}:{free_port(address)}", home / "haproxy.sock")
+    proxy = RunningHaproxy(f"http://{address}:{find_free_port(address)}", home / "haproxy.sock")
     servers = "\n".join(f"    server s{number} {node.address}:{node.http_port}" for number, node in enumerate(nodes, 1))
     config = _CONFIG.format(
-        socket=made.socket, address=address, port=made.url.rpartition(":")[2], backend=_BACKEND, servers=servers
+        socket=proxy.socket, address=address, port=proxy.url.rpartition(":")[2], backend=_BACKEND, servers=servers
     )
     (home / "haproxy.cfg").write_text(config)
     with (home / "haproxy.log").open("wb") as log:
         process = await asyncio.create_subprocess_exec(
-            *(haproxy(), "-db", "-f", str(home / "haproxy.cfg")), stdout=log, stderr=log
+            *(require_haproxy(), "-db", "-f", str(home / "haproxy.cfg")), stdout=log, stderr=log
         )
     try:
         async with asyncio.timeout(20):
-            while not made.socket.exists():
+            while not proxy.socket.exists():
                 assert process.returncode is None, (home / "haproxy.log").read_text()
                 await asyncio.sleep(0.05)
-            while any(state != ("2", "0") for state in (await made.states()).values()):  # noqa: ASYNC110  (another process)
+            while any(state != ("2", "0") for state in (await proxy.fetch_server_states()).values()):  # noqa: ASYNC110  (another process)
                 await asyncio.sleep(0.05)
-        yield made
+        yield proxy
     finally:
         process.terminate()
         await process.wait()
-        say((home / "haproxy.log").read_text()[-3000:])
+        log_progress((home / "haproxy.log").read_text()[-3000:])
 
 
-def balancer_for(real: LoadedCluster) -> AbstractAsyncContextManager[LoadBalancer]:
-    return balancer_of(real.stage.settings.home, real.stage.cluster.nodes)
+def start_cluster_haproxy(real: LoadedCluster) -> AbstractAsyncContextManager[RunningHaproxy]:
+    return start_haproxy(real.stage.settings.home, real.stage.cluster.nodes)
 
 
-async def probed(real: LoadedCluster, load_balancer: LoadBalancer, act: Callable[[], Awaitable[object]]) -> Probe:
+async def run_with_probe(
+    real: LoadedCluster, load_balancer: RunningHaproxy, act: Callable[[], Awaitable[object]]
+) -> Probe:
     """Run `act` while a client writes through HAProxy. Assert that every copy has all acknowledged documents."""
-    async with OnceOnly(load_balancer.url) as client, ClusterClient(real.stage.urls, timeout_s=60) as reader:
+    async with NoRetryClient(load_balancer.url) as client, ClusterClient(real.stage.urls, timeout_s=60) as reader:
         probe, stop = Probe(client, INDICES), asyncio.Event()
         running = asyncio.create_task(probe.run(stop))
         try:
-            async with asyncio.timeout(_WARM_S):
+            async with asyncio.timeout(_WARMUP_TIMEOUT_S):
                 await probe.warm.wait()
             await act()
         finally:
@@ -155,29 +159,29 @@ async def probed(real: LoadedCluster, load_balancer: LoadBalancer, act: Callable
             await running
         assert client.calls == probe.writes.sent + probe.searches.sent, "the client sent each call once"
         verified = await verify_probe(reader, real.stage.urls, probe)
-        loaded = sum([await count(reader, index, {"term": {"run.keyword": "loaded"}}) for index in INDICES])
-    say(
+        loaded = sum([await count_documents(reader, index, {"term": {"run.keyword": "loaded"}}) for index in INDICES])
+    log_progress(
         f"{probe.writes.sent} writes, {probe.searches.sent} searches, failed {probe.writes.failed} and "
         f"{probe.searches.failed}; {verified}; {loaded} loaded documents; {probe.writes.failures[:3]}"
     )
-    assert verified.good, verified
+    assert verified.is_successful, verified
     assert loaded == real.stage.documents
     assert len(probe.acknowledged) > 100, "the client probed all the time"
     return probe
 
 
-class Stub:
-    """An HTTP server that answers health checks immediately, and holds other requests until `let` is set."""
+class StubBackend:
+    """An HTTP server that answers health checks immediately, and holds other requests until `released` is set."""
 
     def __init__(self) -> None:
-        self.let, self.asked = asyncio.Event(), asyncio.Event()
+        self.released, self.received = asyncio.Event(), asyncio.Event()
 
-    async def answer(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def handle_request(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
             head = await reader.readuntil(b"\r\n\r\n")
             if b"/_cluster/health" not in head:
-                self.asked.set()
-                await self.let.wait()
+                self.received.set()
+                await self.released.wait()
             writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nConnection: close\r\n\r\n{}")
             await writer.drain()
         except (ConnectionError, asyncio.IncompleteReadError):
@@ -186,83 +190,85 @@ class Stub:
             writer.close()
 
 
-async def test_a_real_haproxy_behaves_as_the_hook_expects() -> None:
-    stubs = [Stub() for _ in CLUSTER.nodes]
+async def test_traffic_hook_drains_and_restores_haproxy_servers() -> None:
+    stubs = [StubBackend() for _ in CLUSTER.nodes]
     async with AsyncExitStack() as stack:
-        home = stack.enter_context(real_home())
+        home = stack.enter_context(create_engine_state_dir())
         nodes, servers = [], []
         for at, (node, stub) in enumerate(zip(CLUSTER.nodes, stubs, strict=True)):
-            server = await asyncio.start_server(stub.answer, f"127.0.0.{at + 2}", 0)
+            server = await asyncio.start_server(stub.handle_request, f"127.0.0.{at + 2}", 0)
             await stack.enter_async_context(server)
             servers.append(server)
             nodes.append(replace(node, address=f"127.0.0.{at + 2}", http_port=server.sockets[0].getsockname()[1]))
-        load_balancer = await stack.enter_async_context(balancer_of(home, nodes))
+        load_balancer = await stack.enter_async_context(start_haproxy(home, nodes))
         hook = Haproxy(str(load_balancer.socket), (_BACKEND,), 10)
-        client = await stack.enter_async_context(OnceOnly(load_balancer.url))
-        assert await hook.pools(nodes[0]) == (_BACKEND,)
+        client = await stack.enter_async_context(NoRetryClient(load_balancer.url))
+        assert await hook.list_pools(nodes[0]) == (_BACKEND,)
 
         # With round robin, each server gets one of three calls.
-        calls = [asyncio.create_task(client.call(Call("GET", "/books"))) for _ in nodes]
+        calls = [asyncio.create_task(client.send_request(ClientRequest("GET", "/books"))) for _ in nodes]
         async with asyncio.timeout(20):
             for stub in stubs:
-                await stub.asked.wait()
-        assert await hook.sessions(nodes[0]) == 1
-        await hook.remove(nodes[0], None)
-        assert (await load_balancer.states())["s1"] == ("2", "8"), "HAProxy still checks its health"
-        assert await hook.pools(nodes[0]) == ()
-        assert await hook.sessions(nodes[0]) == 1, "a running request continues"
+                await stub.received.wait()
+        assert await hook.count_sessions(nodes[0]) == 1
+        await hook.remove_node(nodes[0], None)
+        assert (await load_balancer.fetch_server_states())["s1"] == ("2", "8"), "HAProxy still checks its health"
+        assert await hook.list_pools(nodes[0]) == ()
+        assert await hook.count_sessions(nodes[0]) == 1, "a running request continues"
         for stub in stubs:
-            stub.let.set()
-            stub.asked.clear()
+            stub.released.set()
+            stub.received.clear()
         assert all([(await call).ok for call in calls])
-        assert await hook.sessions(nodes[0]) == 0
-        assert all([(await client.call(Call("GET", "/books"))).ok for _ in range(12)])
-        assert [stub.asked.is_set() for stub in stubs] == [False, True, True]
+        assert await hook.count_sessions(nodes[0]) == 0
+        assert all([(await client.send_request(ClientRequest("GET", "/books"))).ok for _ in range(12)])
+        assert [stub.received.is_set() for stub in stubs] == [False, True, True]
 
-        await hook.remove(nodes[1], None)
+        await hook.remove_node(nodes[1], None)
         with pytest.raises(HookError, match="last working server"):
-            await hook.remove(nodes[2], None)
-        await hook.put_back(nodes[0], None)
-        await hook.put_back(nodes[1], None)
-        assert set((await load_balancer.states()).values()) == {("2", "0")}
+            await hook.remove_node(nodes[2], None)
+        await hook.restore_node(nodes[0], None)
+        await hook.restore_node(nodes[1], None)
+        assert set((await load_balancer.fetch_server_states()).values()) == {("2", "0")}
 
-        await hook.remove(nodes[0], None)
+        await hook.remove_node(nodes[0], None)
         servers[0].close()
         async with asyncio.timeout(20):
-            while (await load_balancer.states())["s1"][0] == "2":  # noqa: ASYNC110  (another process)
+            while (await load_balancer.fetch_server_states())["s1"][0] == "2":  # noqa: ASYNC110  (another process)
                 await asyncio.sleep(0.05)
         with pytest.raises(HookError, match="health check fails"):
-            await Haproxy(str(load_balancer.socket), (_BACKEND,), 2).put_back(nodes[0], None)
+            await Haproxy(str(load_balancer.socket), (_BACKEND,), 2).restore_node(nodes[0], None)
         with pytest.raises(HookError, match="did not list the servers of other"):
-            await Haproxy(str(load_balancer.socket), ("other",), 2).pools(nodes[0])
+            await Haproxy(str(load_balancer.socket), ("other",), 2).list_pools(nodes[0])
 
 
 @pytest.mark.parametrize("strategy", [Strategy.IN_PLACE, Strategy.DRAIN])
-async def test_a_client_that_never_retries_does_not_notice_an_upgrade(strategy: Strategy) -> None:
-    haproxy()
+async def test_upgrade_causes_no_errors_for_client_without_retries(strategy: Strategy) -> None:
+    require_haproxy()
     async with (
-        loaded_cluster(ess(3), zones=("zone-a",), way=(OLD, "opensearch:3.4.0")) as real,
-        balancer_for(real) as load_balancer,
+        run_loaded_cluster(make_data_node_group(3), zones=("zone-a",), way=(OLD, "opensearch:3.4.0")) as real,
+        start_cluster_haproxy(real) as load_balancer,
     ):
         service, cluster = real.stage.service, real.stage.cluster
         if strategy is Strategy.IN_PLACE:  # control case: requests fail without the hook
-            await service.move(RestartRequest(cluster.id, "node", cluster.nodes[0].id))
-            seen = await probed(real, load_balancer, real.drive)
+            await service.start_move(RestartRequest(cluster.id, "node", cluster.nodes[0].id))
+            seen = await run_with_probe(real, load_balancer, real.run_tasks)
             assert seen.writes.failed + seen.searches.failed > 0, "without a hook, the client notices a restart"
             real.events.clear()
 
         hook = TrafficHook(HookKind.HAPROXY, socket=str(load_balancer.socket), backends=(_BACKEND,))
         await service.set_hook(cluster.id, hook)
 
-        async def act() -> None:
+        async def run_upgrade() -> None:
             await service.upgrade(UpgradeRequest(cluster.id, real.stage.target.id, strategy=strategy))
-            await real.drive()
+            await real.run_tasks()
 
-        seen = await probed(real, load_balancer, act)
+        seen = await run_with_probe(real, load_balancer, run_upgrade)
         assert (seen.writes.failed, seen.searches.failed) == (0, 0), seen.writes.failures + seen.searches.failures
-        assert set((await load_balancer.states()).values()) == {("2", "0")}, "all servers get clients again"
-        versions = {one["version"] for one in (await real.rest("GET", "/_nodes"))["nodes"].values()}
+        assert set((await load_balancer.fetch_server_states()).values()) == {("2", "0")}, (
+            "all servers get clients again"
+        )
+        versions = {one["version"] for one in (await real.request_engine("GET", "/_nodes"))["nodes"].values()}
         assert versions == {"3.4.0"}
-        for row in (await real.task()).steps:
+        for row in (await real.load_latest_task()).steps:
             if row.order in (_REMOVAL, _REJOIN):
                 assert "opensearch/s" in str(row.evidence["hook_said"]), row

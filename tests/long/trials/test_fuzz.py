@@ -18,18 +18,18 @@ from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 
 from tests.support.api.api_client import BASE
-from tests.support.api.fuzzing import Stage, assert_documented, document, open_stage, operations
+from tests.support.api.fuzzing import FuzzTarget, assert_documented, document, get_api_operations, open_fuzz_target
 
 if TYPE_CHECKING:
     from schemathesis import Case
 
-MORE = int(os.environ.get("SHARDLIFT_FUZZ", "0"))
+RANDOM_EXAMPLES = int(os.environ.get("SHARDLIFT_FUZZ", "0"))
 CSS_KEYS = {"error_code", "error_msg", "errCode", "externalMessage"}
 # A cluster's event stream never ends, and a running task's stream lasts for an hour.
 STREAMS = {"cluster": "/api/v1/clusters/{cluster}/events", "task_id": "/api/v1/tasks/{task_id}/events"}
 FUZZ = settings(
-    max_examples=MORE or 4,
-    derandomize=not MORE,
+    max_examples=RANDOM_EXAMPLES or 4,
+    derandomize=not RANDOM_EXAMPLES,
     database=None,
     phases=[Phase.generate],
     suppress_health_check=list(HealthCheck),
@@ -37,12 +37,12 @@ FUZZ = settings(
 
 
 @pytest.fixture(scope="module")
-def stage() -> Iterator[Stage]:
-    with tempfile.TemporaryDirectory(prefix="shardlift-fuzz-") as home, open_stage(Path(home)) as ready:
+def stage() -> Iterator[FuzzTarget]:
+    with tempfile.TemporaryDirectory(prefix="shardlift-fuzz-") as home, open_fuzz_target(Path(home)) as ready:
         yield ready
 
 
-def with_real_ids(case: Case, stage: Stage, data: st.DataObject) -> None:
+def substitute_real_ids(case: Case, stage: FuzzTarget, data: st.DataObject) -> None:
     """Replace most generated IDs with existing ones, so that requests reach real resources."""
     for name in case.path_parameters or {}:
         known = stage.ids.get(name, ())
@@ -60,33 +60,33 @@ def with_real_ids(case: Case, stage: Stage, data: st.DataObject) -> None:
         case.query["wait_s"] = 0  # nothing will change, so skip the 30 s long poll
 
 
-def assert_sound(case: Case, answer: httpx.Response) -> None:
-    assert_documented(case, answer)
-    assert len(answer.headers["x-request-id"]) == 32
-    assert "Traceback" not in answer.text
-    if answer.status_code >= 400:
-        error = answer.json()
+def assert_valid_response(case: Case, response: httpx.Response) -> None:
+    assert_documented(case, response)
+    assert len(response.headers["x-request-id"]) == 32
+    assert "Traceback" not in response.text
+    if response.status_code >= 400:
+        error = response.json()
         assert error.keys() >= CSS_KEYS
         assert error["externalMessage"] == f"{error['errCode']} : {error['error_msg']}"
         if not case.path.startswith("/api/"):
             assert error.keys() == CSS_KEYS
 
 
-def clear_faults(stage: Stage) -> None:
+def clear_faults(stage: FuzzTarget) -> None:
     """Remove all injected faults, because their responses are not in the OpenAPI document."""
     for cluster in stage.ids["own"]:
         url = f"{BASE}/api/v1/faults?cluster={cluster}"
-        assert stage.send("DELETE", url, stage.token("", "", {}, b""), b"").status_code == 200
+        assert stage.send("DELETE", url, stage.add_project_token("", "", {}, b""), b"").status_code == 200
 
 
-def test_the_document_has_every_answer(stage: Stage, subtests: pytest.Subtests) -> None:
-    for name, operation in operations().items():
+def test_responses_conform_to_openapi_document(stage: FuzzTarget, subtests: pytest.Subtests) -> None:
+    for name, operation in get_api_operations().items():
         if "rolling" not in name:  # test_css_moves.py has the other spellings of a restart
             with subtests.test(name):
-                check_answers(stage, operation)
+                fuzz_operation(stage, operation)
 
 
-def check_answers(stage: Stage, operation: Any) -> None:
+def fuzz_operation(stage: FuzzTarget, operation: Any) -> None:
     from schemathesis import GenerationMode  # noqa: PLC0415  (slow, see tests/support/api/fuzzing.py)
 
     modes = [operation.as_strategy(GenerationMode.POSITIVE)]
@@ -96,55 +96,55 @@ def check_answers(stage: Stage, operation: Any) -> None:
     @FUZZ
     @given(case=st.one_of(modes), by_token=st.booleans(), data=st.data())
     def run(case: Case, by_token: bool, data: st.DataObject) -> None:
-        with_real_ids(case, stage, data)
-        answer = stage.call(case, stage.token if by_token else stage.signed)
-        assert_sound(case, answer)
+        substitute_real_ids(case, stage, data)
+        response = stage.call(case, stage.add_project_token if by_token else stage.sign_request)
+        assert_valid_response(case, response)
         if case.path.startswith("/api/v1/faults"):
             clear_faults(stage)
 
     run()
 
 
-def calls() -> Iterator[tuple[str, str, dict[str, Any]]]:
+def iter_documented_operations() -> Iterator[tuple[str, str, dict[str, Any]]]:
     """Yield (method, path, description) of each documented call."""
     for path, methods in document()["paths"].items():
         for method, call in methods.items():
             yield method.upper(), path, call
 
 
-def test_the_error_names_a_field_with_a_value_that_json_does_not_have(stage: Stage, subtests: pytest.Subtests) -> None:
-    """test_attacks_json.py covers more invalid values, and nested fields."""
+def test_invalid_json_value_error_identifies_field(stage: FuzzTarget, subtests: pytest.Subtests) -> None:
+    """test_invalid_json_values.py covers more invalid values, and nested fields."""
     busy = stage.ids["own"][1]  # the cluster of the first task
     real = {name: values[0] for name, values in stage.ids.items()} | {"cluster": busy, "cluster_id": busy}
     real["ak"] = "nobody"  # a rotation could revoke the key that these tests use
-    for method, path, call in calls():
+    for method, path, call in iter_documented_operations():
         content = call.get("requestBody", {}).get("content", {}).get("application/json", {})
-        where = BASE + re.sub(r"{(\w+)}", lambda name: real.get(name[1], "any"), path)
+        url = BASE + re.sub(r"{(\w+)}", lambda name: real.get(name[1], "any"), path)
         for field, value in zip(content.get("schema", {}).get("properties", {}), ("NaN", r'"\ud800"'), strict=False):
             with subtests.test(f"{method} {path}", field=field):
                 body = f'{{"{field}": {value}}}'.encode()
-                answer = stage.send(method, where, stage.token(method, where, {}, body), body)
-                if answer.status_code == 403:
-                    answer = stage.send(method, where, stage.owner(method, where, {}, body), body)
-                assert answer.status_code == 400, answer.text
-                assert field in answer.json()["error_msg"]
-                assert not path.startswith("/api/") or answer.json()["field"] == field
+                response = stage.send(method, url, stage.add_project_token(method, url, {}, body), body)
+                if response.status_code == 403:
+                    response = stage.send(method, url, stage.add_owner_token(method, url, {}, body), body)
+                assert response.status_code == 400, response.text
+                assert field in response.json()["error_msg"]
+                assert not path.startswith("/api/") or response.json()["field"] == field
 
 
-def test_a_foreign_id_in_the_query_is_like_an_unknown_one(stage: Stage) -> None:
+def test_other_projects_id_in_query_is_treated_as_unknown(stage: FuzzTarget) -> None:
     """test_tenancy.py covers IDs in URL paths."""
     foreign, unknown = stage.ids["foreign"][0], "00000000-0000-4000-8000-000000000000"
-    asked = 0
-    for method, path, call in calls():
+    checked = 0
+    for method, path, call in iter_documented_operations():
         for parameter in call.get("parameters", ()):
             if parameter["in"] != "query" or parameter["name"] not in ("cluster", "cluster_id", "task_id"):
                 continue
-            answers = []
+            results = []
             for one in (unknown, foreign):
                 url = f"{BASE}{path.replace('{fault_id}', 'any')}?{parameter['name']}={one}"
-                answer = stage.send(method, url, stage.token(method, url, {}, b""), b"")
-                answers.append((answer.status_code, answer.text.replace(one, "ID")))
-            assert answers[0] == answers[1]
-            assert answers[0][0] in (403, 404), (method, path)
-            asked += 1
-    assert asked == 3
+                response = stage.send(method, url, stage.add_project_token(method, url, {}, b""), b"")
+                results.append((response.status_code, response.text.replace(one, "ID")))
+            assert results[0] == results[1]
+            assert results[0][0] in (403, 404), (method, path)
+            checked += 1
+    assert checked == 3

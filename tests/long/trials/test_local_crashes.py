@@ -13,52 +13,70 @@ from typing import Any
 
 import pytest
 
-from shardlift.hosts.local.this_machine import FolderAgent, ThisMachine
-from tests.support.fake_hosts.driver_fakes import FakeHost
-from tests.support.fake_hosts.edited_node import KEY, edit, host
-from tests.support.forked import exit_code, fork
+from shardlift.hosts.local.local_host import LocalHost, LocalNodeAgent
+from tests.support.child_process import run_in_child_process, wait_for_exit_code
+from tests.support.fake_hosts.driver_fakes import FakeLocalHost
+from tests.support.fake_hosts.edited_node import KEY, customize_node, host
 
 __all__ = ["host"]
 
 
-async def _create(host: FakeHost) -> None:
-    await host.create()
+async def _create_node(host: FakeLocalHost) -> None:
+    await host.create_node()
 
 
-async def _backup(host: FakeHost) -> None:
-    await host.driver.backup(host.node, key=KEY)
+async def _back_up_config(host: FakeLocalHost) -> None:
+    await host.driver.back_up_config(host.node, key=KEY)
 
 
-async def _switch(host: FakeHost) -> None:
-    await host.driver.switch(host.node, host.target, key=KEY, fresh_data=True)
+async def _switch_version(host: FakeLocalHost) -> None:
+    await host.driver.switch_image(host.node, host.target, key=KEY, fresh_data=True)
 
 
-async def _restore(host: FakeHost) -> None:
-    await host.driver.restore(host.node, host.target, key=KEY)
+async def _restore_config(host: FakeLocalHost) -> None:
+    await host.driver.restore_config(host.node, host.target, key=KEY)
 
 
-async def _edit_again(host: FakeHost) -> None:
+async def _edit_config_again(host: FakeLocalHost) -> None:
     with (host.root / "config" / "opensearch.yml").open("a") as yml:
         yml.write("node.attr.rack: r7\n")
 
 
-async def _discard(host: FakeHost) -> None:
-    await host.driver.discard(host.node, key=KEY)
+async def _discard_old_data(host: FakeLocalHost) -> None:
+    await host.driver.discard_old_data(host.node, key=KEY)
 
 
-Step = Callable[[FakeHost], Coroutine[Any, Any, None]]
-STEPS: tuple[Step, ...] = (_create, edit, _backup, _switch, _edit_again, _backup, _restore, _discard)
-CHANGES = ("os.rename", "os.mkdir", "os.remove", "os.rmdir", "os.symlink", "os.chown", "os.chmod", "shutil.rmtree")
+Step = Callable[[FakeLocalHost], Coroutine[Any, Any, None]]
+STEPS: tuple[Step, ...] = (
+    _create_node,
+    customize_node,
+    _back_up_config,
+    _switch_version,
+    _edit_config_again,
+    _back_up_config,
+    _restore_config,
+    _discard_old_data,
+)
+DISK_CHANGE_EVENTS = (
+    "os.rename",
+    "os.mkdir",
+    "os.remove",
+    "os.rmdir",
+    "os.symlink",
+    "os.chown",
+    "os.chmod",
+    "shutil.rmtree",
+)
 
 
 # Prepended to the agent script. It counts calls of these programs, and kills the agent before call number $left.
-DEADLY = "".join(
+CRASH_PRELUDE = "".join(
     f'{name}() {{ echo >>"$tally"; test $(wc -l <"$tally") != $left || kill -9 0; command {name} "$@"; }}\n'
     for name in ("mkdir", "mv", "ln", "rm", "rmdir", "touch", "chown", "sync")
 )
 
 
-def _die_at(point: int, step: Step, host: FakeHost) -> bool:
+def _run_with_crash(point: int, step: Step, host: FakeLocalHost) -> bool:
     """Run the step in a subprocess that crashes before disk change number `point`. Return whether it crashed.
 
     The subprocess and its agent exit without cleanup, as with `kill -9`.
@@ -67,32 +85,32 @@ def _die_at(point: int, step: Step, host: FakeHost) -> bool:
     tally.write_text("")
     descriptor = os.open(tally, os.O_WRONLY | os.O_APPEND)
 
-    def change() -> None:
+    def count_change() -> None:
         os.write(descriptor, b"\n")
         if tally.stat().st_size == point:
             os._exit(42)
 
-    def count_down(event: str, arguments: tuple[Any, ...]) -> None:
+    def handle_audit_event(event: str, arguments: tuple[Any, ...]) -> None:
         opens = event == "open" and not isinstance(arguments[0], int) and isinstance(arguments[1], str)
-        if event in CHANGES or (opens and set(arguments[1]) & set("wax+")):
-            change()
+        if event in DISK_CHANGE_EVENTS or (opens and set(arguments[1]) & set("wax+")):
+            count_change()
 
-    class Deadly(ThisMachine):
+    class CrashingMachine(LocalHost):
         async def run(self, argv, **options):
-            words = list(argv)
-            at = words.index("-c") + 1
-            words[at] = f"tally={tally} left={point}\n{DEADLY}{words[at]}"
-            if "write" in words:  # this write runs as the engine's user
-                change()
-            ended = await super().run(words, **options)
-            return os._exit(42) if ended.code == 128 + signal.SIGKILL else ended
+            args = list(argv)
+            at = args.index("-c") + 1
+            args[at] = f"tally={tally} left={point}\n{CRASH_PRELUDE}{args[at]}"
+            if "write" in args:  # this write runs as the engine's user
+                count_change()
+            result = await super().run(args, **options)
+            return os._exit(42) if result.code == 128 + signal.SIGKILL else result
 
-    async def work() -> None:
-        host.driver.agent = lambda _node: FolderAgent(Deadly())
-        sys.addaudithook(count_down)
+    async def run_step() -> None:
+        host.driver.get_agent = lambda _node: LocalNodeAgent(CrashingMachine())
+        sys.addaudithook(handle_audit_event)
         await step(host)
 
-    code = exit_code(fork(work))
+    code = wait_for_exit_code(run_in_child_process(run_step))
     os.close(descriptor)
     assert code in (0, 42)
     return code == 42
@@ -101,26 +119,26 @@ def _die_at(point: int, step: Step, host: FakeHost) -> bool:
 @pytest.mark.parametrize(
     "index", [0, 2, 3, 5, 6, 7], ids=["create", "backup", "switch", "backup again", "restore", "discard"]
 )
-def test_a_repeated_step_completes_the_work_after_a_crash_at_any_point(host: FakeHost, index: int) -> None:
+def test_step_can_be_repeated_after_crash_at_any_point(host: FakeLocalHost, index: int) -> None:
     nodes, before = host.home / "nodes", host.home / "before"
     nodes.mkdir()
     for step in STEPS[:index]:
         asyncio.run(step(host))
     nodes.rename(before)
 
-    def begin() -> None:
+    def reset_node_files() -> None:
         shutil.rmtree(nodes, ignore_errors=True)
         subprocess.run(["cp", "-a", before, nodes], check=True)  # preserves ownership
 
-    begin()
+    reset_node_files()
     asyncio.run(STEPS[index](host))
-    wanted = host.tree()
+    expected = host.read_file_tree()
     for point in range(1, 500):
-        begin()
-        if not _die_at(point, STEPS[index], host):
+        reset_node_files()
+        if not _run_with_crash(point, STEPS[index], host):
             break
         asyncio.run(STEPS[index](host))
-        assert host.tree() == wanted, f"after a crash before change {point}"
+        assert host.read_file_tree() == expected, f"after a crash before change {point}"
     else:
         raise AssertionError("more than 500 points of change")
-    assert point > (2 if STEPS[index] is _discard else 3)  # discard only removes the script and the data
+    assert point > (2 if STEPS[index] is _discard_old_data else 3)  # discard only removes the script and the data

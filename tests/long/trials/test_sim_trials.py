@@ -11,15 +11,15 @@ import pytest
 
 from tests.support.clusters.mutations import MUTATIONS
 from tests.support.clusters.path_mutations import PATH_MUTATIONS
+from tests.support.clusters.recovery_mutations import RECOVERY_MUTATIONS
 from tests.support.clusters.trials import template
-from tests.support.clusters.way_back_mutations import WAY_BACK_MUTATIONS
 from trials.__main__ import main
-from trials.pool import run_trial, trials
+from trials.pool import run_trial, run_trials
 
 __all__ = ["template"]
 
 # For each bug, a seed that finds it.
-FOUND_BY = {
+SEED_BY_BUG = {
     "abort in the middle": 459,
     "canary takes shards": 86,
     "change before log": 128,
@@ -42,7 +42,7 @@ FOUND_BY = {
     "whole list is deleted": 9,
 }
 # For each upgrade path bug, a seed that finds it and part of the expected violation message.
-PATH_FOUND_BY = {
+SEED_BY_PATH_BUG = {
     "abort is missed": (1_000_016, "begins after an abort"),
     "aborted hop counts": (1_000_046, "the work has not ended"),
     "copy is not awaited": (1_000_000, "documents, and has 0"),
@@ -52,7 +52,7 @@ PATH_FOUND_BY = {
     "task does not prepare": (1_000_014, "without a good rehearsal"),
     "write block stays": (1_000_289, "half-built indices are left"),
 }
-WAY_BACK_FOUND_BY = {
+SEED_BY_RECOVERY_BUG = {
     "exclusion ends with the upgrade": (240, "takes a shard copy with the new version"),
     "failed node stays down": (3_000_003, "although its old version could start"),
     "kept settings are forgotten": (1798, "allocation.enable is 'primaries' at the end"),
@@ -62,26 +62,26 @@ WAY_BACK_FOUND_BY = {
 
 
 @pytest.mark.parametrize("bug", sorted(MUTATIONS))
-def test_planted_bug_is_found(bug: str, template: Path) -> None:
+def test_trial_detects_injected_bug(bug: str, template: Path) -> None:
     with MUTATIONS[bug]():
-        verdict = run_trial(FOUND_BY[bug], template.parent, template)
-    assert verdict.violations, f"the seed {FOUND_BY[bug]} no longer finds it"
+        verdict = run_trial(SEED_BY_BUG[bug], template.parent, template)
+    assert verdict.violations, f"the seed {SEED_BY_BUG[bug]} no longer finds it"
 
 
 @pytest.mark.parametrize("bug", sorted(PATH_MUTATIONS))
-def test_planted_bug_of_a_job_is_found(bug: str, template: Path) -> None:
-    seed, words = PATH_FOUND_BY[bug]
+def test_trial_detects_injected_upgrade_path_bug(bug: str, template: Path) -> None:
+    seed, message = SEED_BY_PATH_BUG[bug]
     with PATH_MUTATIONS[bug]():
         verdict = run_trial(seed, template.parent, template)
-    assert words in " ".join(verdict.violations), f"the seed {seed} no longer finds it"
+    assert message in " ".join(verdict.violations), f"the seed {seed} no longer finds it"
 
 
-@pytest.mark.parametrize("bug", sorted(WAY_BACK_MUTATIONS))
-def test_planted_bug_of_the_way_back_is_found(bug: str, template: Path) -> None:
-    seed, words = WAY_BACK_FOUND_BY[bug]
-    with WAY_BACK_MUTATIONS[bug]():
+@pytest.mark.parametrize("bug", sorted(RECOVERY_MUTATIONS))
+def test_trial_detects_injected_recovery_bug(bug: str, template: Path) -> None:
+    seed, message = SEED_BY_RECOVERY_BUG[bug]
+    with RECOVERY_MUTATIONS[bug]():
         verdict = run_trial(seed, template.parent, template)
-    assert words in " ".join(verdict.violations), f"the seed {seed} no longer finds it"
+    assert message in " ".join(verdict.violations), f"the seed {seed} no longer finds it"
 
 
 @pytest.mark.parametrize(
@@ -89,19 +89,19 @@ def test_planted_bug_of_the_way_back_is_found(bug: str, template: Path) -> None:
     [1676, 1_000_368, 1_000_423],
     ids=["the wait for requests ends", "the wait for a lease ends", "a frozen process wakes up"],
 )
-def test_a_seed_that_has_found_a_real_bug_finds_none(seed: int, template: Path) -> None:
+def test_regression_seed_finds_no_violations(seed: int, template: Path) -> None:
     assert run_trial(seed, template.parent, template).violations == ()
 
 
-def test_a_seed_always_gives_the_same_trial(template: Path) -> None:
+def test_same_seed_produces_same_trial(template: Path) -> None:
     """The result must also match in another process, where sets have a different iteration order."""
     seeds = (22, 1_000_005, 430)
     mine = [run_trial(seed, template.parent, template) for seed in seeds]
     assert [(one.outcome, one.violations) for one in mine] == [("SUCCESS", ()), ("SUCCESS", ()), ("rollback", ())]
-    assert [*trials(seeds, template.parent, 1)] == mine
+    assert [*run_trials(seeds, template.parent, 1)] == mine
 
 
-def test_the_command_counts_and_refuses_wrong_words(capsys: pytest.CaptureFixture[str]) -> None:
+def test_trial_command_prints_totals_and_rejects_invalid_arguments(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--seeds", "1", "--first", "25", "--jobs", "1"]) == 0
     assert "sim: 1 trials (1 SUCCESS)" in capsys.readouterr().out
     with pytest.raises(SystemExit) as refused:

@@ -7,14 +7,21 @@ from pathlib import Path
 
 from shardlift.config.settings import Settings
 from shardlift.server.backends import open_home_service
-from tests.support.databases.fleet import assert_survived, fleet, hit_by_faults, until_ended, upgrade_many, witnessed
-from tests.support.databases.postgresql import running
+from tests.support.databases.fleet import (
+    assert_fleet_recovered,
+    create_instrumented_database,
+    inject_worker_faults,
+    run_fleet,
+    submit_upgrades,
+    wait_for_tasks,
+)
+from tests.support.databases.postgresql import run_postgres_server
 
 
 async def test_workers_survive_every_fault(fast_home: Path) -> None:
-    with running() as server, fleet(fast_home, server, witnessed(server)) as workers:
+    with run_postgres_server() as server, run_fleet(fast_home, server, create_instrumented_database(server)) as workers:
         async with open_home_service(Settings(home=fast_home, database_url=workers.url), role="test") as service:
-            tasks = await upgrade_many(service, 6, speed=5)
-            hits = await asyncio.to_thread(hit_by_faults, workers)
-            ended = await until_ended(service, tasks)
-        assert_survived(workers, ended, hits)
+            tasks = await submit_upgrades(service, 6, speed=5)
+            hits = await asyncio.to_thread(inject_worker_faults, workers)
+            ended = await wait_for_tasks(service, tasks)
+        assert_fleet_recovered(workers, ended, hits)

@@ -13,27 +13,27 @@ import pytest
 
 from shardlift.config.settings import Settings
 from shardlift.demo.client import ClusterClient
-from shardlift.demo.load import INDICES, create_indices, load
+from shardlift.demo.environment import fetch_images, fetch_node_versions
 from shardlift.demo.probe import Probe, Rates
-from shardlift.demo.stage import fetch, versions
-from shardlift.demo.verify import verify_probe
+from shardlift.demo.sample_data import INDICES, create_indices, load_documents
+from shardlift.demo.verification import verify_probe
 from shardlift.model import Cluster, InstanceType, TaskStatus
-from shardlift.model.requests import CreateCluster, NodeGroup, UpgradeRequest
+from shardlift.model.requests import CreateClusterRequest, NodeGroup, UpgradeRequest
 from shardlift.server.backends import open_home_service
 from shardlift.service.service import Service
 from tests.support.databases.fleet import (
     NEW,
     OLD,
-    assert_survived,
-    fleet,
-    hit_by_faults,
-    next_release,
-    replace_all,
-    until_ended,
-    upgrade_many,
-    witnessed,
+    assert_fleet_recovered,
+    build_next_release,
+    create_instrumented_database,
+    inject_worker_faults,
+    replace_workers,
+    run_fleet,
+    submit_upgrades,
+    wait_for_tasks,
 )
-from tests.support.databases.postgresql import running
+from tests.support.databases.postgresql import run_postgres_server
 
 pytestmark = pytest.mark.timeout(3600)
 
@@ -50,61 +50,67 @@ def home() -> Iterator[Path]:
 
 
 @asynccontextmanager
-async def probed(service: Service, project_id: str, number: int) -> AsyncIterator[Cluster]:
+async def open_cluster_under_load(service: Service, project_id: str, number: int) -> AsyncIterator[Cluster]:
     """Yield a real cluster under client load, then assert that no request failed and no write was lost."""
     nodes = (NodeGroup(InstanceType.ESS, 3),)
     cluster = await service.create_cluster(
-        CreateCluster(project_id, f"real-{number}", OLD, nodes, ("a",), heap_mib=256)
+        CreateClusterRequest(project_id, f"real-{number}", OLD, nodes, ("a",), heap_mib=256)
     )
     try:
         urls = [node.url for node in cluster.nodes]
         async with ClusterClient(urls, timeout_s=60, deadline_s=300) as client:
             await create_indices(client)
-            await load(client, service.backend.image(OLD), _DOCUMENTS)
-            probe, over = Probe(client, INDICES, Rates(writes=5, searches=2)), asyncio.Event()
-            running = asyncio.create_task(probe.run(over))
+            await load_documents(client, service.backend.get_image(OLD), _DOCUMENTS)
+            probe, stop = Probe(client, INDICES, Rates(writes=5, searches=2)), asyncio.Event()
+            running = asyncio.create_task(probe.run(stop))
             try:
                 yield cluster
             finally:
-                over.set()
+                stop.set()
                 await running
             assert (probe.writes.failures, probe.searches.failures) == ([], [])
             found = await verify_probe(client, urls, probe)
-            assert found.good, found
-            print(f"{cluster.name}: all {found.acknowledged} writes found; versions {await versions(client, cluster)}")
+            assert found.is_successful, found
+            print(
+                f"{cluster.name}: all {found.acknowledged} writes found; "
+                f"versions {await fetch_node_versions(client, cluster)}"
+            )
     finally:
         for node in cluster.nodes:  # even if its task is still running
-            await service.backend.driver("local").delete(node)
+            await service.backend.get_driver("local").delete_node(node)
 
 
 async def test_workers_upgrade_200_simulated_and_3_real_clusters_under_faults(home: Path) -> None:
-    with running() as server:
-        url = witnessed(server)
-        made = Settings(home=home, database_url=url)
-        await asyncio.to_thread(fetch, made, (OLD, NEW))
-        async with open_home_service(made, role="test") as service, AsyncExitStack() as stack:
-            tasks = await upgrade_many(service, _SIMULATED, speed=4)  # they begin with the workers
+    with run_postgres_server() as server:
+        url = create_instrumented_database(server)
+        settings = Settings(home=home, database_url=url)
+        await asyncio.to_thread(fetch_images, settings, (OLD, NEW))
+        async with open_home_service(settings, role="test") as service, AsyncExitStack() as stack:
+            tasks = await submit_upgrades(service, _SIMULATED, speed=4)  # they begin with the workers
             project_id = (await service.create_project("real")).project_id
-            real = [await stack.enter_async_context(probed(service, project_id, one)) for one in range(_REAL)]
+            real = [
+                await stack.enter_async_context(open_cluster_under_load(service, project_id, one))
+                for one in range(_REAL)
+            ]
             tasks += [await service.upgrade(UpgradeRequest(one.id, NEW)) for one in real]
-            with fleet(home, server, url, SHARDLIFT_PROJECT_CLUSTERS_MAX="60") as workers:
-                hits = await asyncio.to_thread(hit_by_faults, workers, frozen_s=30)
+            with run_fleet(home, server, url, SHARDLIFT_PROJECT_CLUSTERS_MAX="60") as workers:
+                hits = await asyncio.to_thread(inject_worker_faults, workers, frozen_s=30)
                 assert any(one.id in hit.clusters for hit in hits for one in real), "a worker with a real cluster"
-                ended = await until_ended(service, tasks)
-                assert_survived(workers, ended, hits)
+                ended = await wait_for_tasks(service, tasks)
+                assert_fleet_recovered(workers, ended, hits)
 
 
-async def test_a_newer_release_replaces_every_process_during_a_real_upgrade(home: Path, tmp_path: Path) -> None:
-    with running() as server:
-        url = witnessed(server)
-        made = Settings(home=home, database_url=url)
-        await asyncio.to_thread(fetch, made, (OLD, NEW))
-        async with open_home_service(made, role="test") as service, AsyncExitStack() as stack:
+async def test_upgrade_continues_while_workers_are_updated_to_newer_release(home: Path, tmp_path: Path) -> None:
+    with run_postgres_server() as server:
+        url = create_instrumented_database(server)
+        settings = Settings(home=home, database_url=url)
+        await asyncio.to_thread(fetch_images, settings, (OLD, NEW))
+        async with open_home_service(settings, role="test") as service, AsyncExitStack() as stack:
             project_id = (await service.create_project("real")).project_id
-            cluster = await stack.enter_async_context(probed(service, project_id, 1))
+            cluster = await stack.enter_async_context(open_cluster_under_load(service, project_id, 1))
             tasks = [await service.upgrade(UpgradeRequest(cluster.id, NEW))]
-            with fleet(home, server, url, ("worker", "worker", "serve")) as workers:
-                await asyncio.to_thread(replace_all, workers, home, next_release(tmp_path))
-                assert (await service.task(tasks[0].id)).status is TaskStatus.RUNNING, "it ended too early"
-                ended = await until_ended(service, tasks)
-                assert_survived(workers, ended)
+            with run_fleet(home, server, url, ("worker", "worker", "serve")) as workers:
+                await asyncio.to_thread(replace_workers, workers, home, build_next_release(tmp_path))
+                assert (await service.load_task(tasks[0].id)).status is TaskStatus.RUNNING, "it ended too early"
+                ended = await wait_for_tasks(service, tasks)
+                assert_fleet_recovered(workers, ended)

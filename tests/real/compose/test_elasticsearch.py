@@ -3,24 +3,24 @@
 from __future__ import annotations
 
 from tests.support.compose import images
-from tests.support.compose.projects import NAME, Project
-from tests.support.compose.vendor_projects import EIGHT, SEVEN, assert_rehearsed, write_single_elasticsearch
+from tests.support.compose.projects import NAME, SampleProject
+from tests.support.compose.vendor_projects import EIGHT, SEVEN, assert_rehearsed, write_elasticsearch_project
 
 
-def test_a_node_keeps_its_documents_and_loses_a_removed_setting(project: Project) -> None:
+def test_upgrade_keeps_documents_and_drops_removed_setting(project: SampleProject) -> None:
     for version in (SEVEN, EIGHT):
         images.build_minimal_engine(project.docker, f"elasticsearch:{version}")
     variables = {"xpack.security.enabled": "false", "ES_LOG_STYLE": "file", "node.max_local_storage_nodes": "1"}
-    write_single_elasticsearch(project, SEVEN, variables)
-    project.up()
-    project.call("PUT", "/books/_doc/1", {"title": "Emma"}).raise_for_status()
+    write_elasticsearch_project(project, SEVEN, variables)
+    project.start_services()
+    project.request("PUT", "/books/_doc/1", {"title": "Emma"}).raise_for_status()
     project.adopt()
     text = project.read()
 
     assert_rehearsed(project.run("upgrade", NAME, "--to", EIGHT, "--downtime", "--watch"))
 
-    (node,) = project.call("GET", "/_nodes/_all/none").json()["nodes"].values()
+    (node,) = project.request("GET", "/_nodes/_all/none").json()["nodes"].values()
     assert (node["version"], node["build_type"]) == (EIGHT, "docker")
-    assert project.call("GET", "/books/_source/1").json() == {"title": "Emma"}
+    assert project.request("GET", "/books/_source/1").json() == {"title": "Emma"}
     assert project.read() == text.replace(SEVEN, EIGHT).replace('      node.max_local_storage_nodes: "1"\n', "")
-    project.assert_up_changes_nothing()
+    project.assert_compose_up_is_noop()

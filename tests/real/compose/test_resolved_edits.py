@@ -11,14 +11,14 @@ from shardlift.config.settings import Settings
 from shardlift.errors import DriverError
 from shardlift.hosts.compose.connection import ComposeConnection
 from shardlift.hosts.compose.definitions import get_environment, list_changed_services
-from shardlift.hosts.compose.project import Project
+from shardlift.hosts.compose.project import ProjectFiles
 from shardlift.hosts.compose.settings_edits import remove_bootstrap_variables
-from shardlift.hosts.configuration.translate import Release
-from shardlift.model import EngineKind, SshLogin, Version
+from shardlift.hosts.configuration.translation import EngineRelease
+from shardlift.model import EngineKind, SshAccess, Version
 from shardlift.model.access import ComposeProject
 
 _MASTERS = "cluster.initial_master_nodes"
-_SEVEN, _EIGHT = (Release(EngineKind.ELASTICSEARCH, Version.parse(one)) for one in ("7.17.29", "8.19.21"))
+_SEVEN, _EIGHT = (EngineRelease(EngineKind.ELASTICSEARCH, Version.parse(one)) for one in ("7.17.29", "8.19.21"))
 _SERVICES = f"""\
 x-env: &env
   {_MASTERS}: one
@@ -42,14 +42,14 @@ _STYLES = {
 
 
 @pytest.fixture
-async def files(project, tmp_path: Path) -> AsyncIterator[Project]:
+async def files(project, tmp_path: Path) -> AsyncIterator[ProjectFiles]:
     definition = ComposeProject(str(project.directory), name="shop", files=(str(project.directory / "compose.yaml"),))
-    connection = ComposeConnection(SshLogin(machine="this"), definition, Settings(home=tmp_path))
+    connection = ComposeConnection(SshAccess(machine="this"), definition, Settings(home=tmp_path))
     yield connection.services.project
     await connection.close()
 
 
-async def assert_masters_are_unset(project, files: Project) -> None:
+async def assert_masters_are_unset(project, files: ProjectFiles) -> None:
     sources, original = await files.load(), project.record_files()
 
     edits = (await remove_bootstrap_variables(files, sources, "search", _EIGHT)).edits
@@ -67,13 +67,13 @@ async def assert_masters_are_unset(project, files: Project) -> None:
 
 
 @pytest.mark.parametrize("lines", _STYLES.values(), ids=_STYLES.keys())
-async def test_a_setting_is_unset_wherever_it_comes_from(project, files: Project, lines: str) -> None:
+async def test_setting_is_unset_for_every_definition_style(project, files: ProjectFiles, lines: str) -> None:
     project.write({"compose.yaml": f"{_SERVICES}    {lines}\n", "search.env": f"{_MASTERS}=one\n"})
     await assert_masters_are_unset(project, files)
 
 
 @pytest.mark.parametrize("absolute", [False, True], ids=["relative", "absolute"])
-async def test_an_included_file_is_resolved_with_its_edit(project, files: Project, *, absolute: bool) -> None:
+async def test_setting_is_unset_in_included_file(project, files: ProjectFiles, *, absolute: bool) -> None:
     project.write({
         "compose.yaml": f"include: [{project.directory if absolute else '.'}/it's here/search.yaml]\n",
         "it's here/search.yaml": f"{_SERVICES}    env_file: search.env\n",
@@ -82,7 +82,7 @@ async def test_an_included_file_is_resolved_with_its_edit(project, files: Projec
     await assert_masters_are_unset(project, files)
 
 
-async def test_a_setting_in_the_env_file_of_the_project_is_never_emptied_on_8(project, files: Project) -> None:
+async def test_setting_in_project_env_file_is_blanked_only_before_version_8(project, files: ProjectFiles) -> None:
     project.write({"compose.yaml": f"{_SERVICES}    env_file: .env\n", ".env": f"{_MASTERS}=one\n"})
     sources = await files.load()
 
@@ -94,7 +94,7 @@ async def test_a_setting_in_the_env_file_of_the_project_is_never_emptied_on_8(pr
         assert get_environment(await files.resolve(), "search") == {_MASTERS: ""}
 
 
-async def test_the_refusal_names_the_env_file_that_the_service_overrides(project, files: Project) -> None:
+async def test_error_identifies_env_file_overridden_by_service(project, files: ProjectFiles) -> None:
     lines = f"    env_file: .env\n    environment:\n      {_MASTERS}: two\n"
     project.write({"compose.yaml": _SERVICES + lines, ".env": f"{_MASTERS}=one\n"})
 

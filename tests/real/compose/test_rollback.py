@@ -3,22 +3,22 @@
 from __future__ import annotations
 
 from tests.support.compose.examples import NEW, OLD, SECRET, define_idle_service, start_opensearch
-from tests.support.compose.projects import NAME, Project
+from tests.support.compose.projects import NAME, SampleProject
 from tests.support.compose.round_trip import upgrade_and_roll_back
-from tests.support.engine.application import Application
-from tests.support.engine.secured import LOGIN
+from tests.support.engine.application import SampleApplication
+from tests.support.engine.secured import UPGRADE_ACCOUNT
 
 
-def test_the_application_works_after_the_upgrade_and_the_rollback_of_an_unnamed_node_on_a_volume(
-    project: Project,
+def test_application_works_after_compose_upgrade_and_rollback(
+    project: SampleProject,
 ) -> None:
     start_opensearch(project, "data", define_idle_service("proxy", "network_mode: service:search"))
-    app, text = Application(project.call), project.read()
+    app, text = SampleApplication(project.request), project.read()
     app.install()
-    project.adopt("--user", LOGIN[0])
+    project.adopt("--user", UPGRADE_ACCOUNT[0])
     assert f"-VERSION={OLD} +VERSION={NEW}" in project.run("check", NAME, "--to", NEW, "--downtime")
 
-    changed = upgrade_and_roll_back(project, OLD, NEW, app.check, app.check)
+    changed = upgrade_and_roll_back(project, OLD, NEW, app.check_features, app.check_features)
 
     assert changed == {
         ".env": f"# Not in Git\r\nVERSION={NEW}\r\nPASSWORD={SECRET}\r\n",

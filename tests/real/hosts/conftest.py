@@ -8,15 +8,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.real_hosts.books import HOSTS, INSTALL, Books, create, install
-from tests.support.real_hosts.fixtures import running_rack
+from tests.support.real_hosts.books import HOSTS, INSTALL, BooksCluster, install_opensearch_node, provision_cluster
+from tests.support.real_hosts.fixtures import run_test_hosts
 from tests.support.real_hosts.minimal_hosts import MINIMAL_HOST, CreateCluster
 from tests.support.real_hosts.rack import Rack
 
 
 @pytest.fixture(scope="session")
 def rack() -> Iterator[Rack]:
-    with running_rack(full=False) as running:
+    with run_test_hosts(full=False) as running:
         yield running
 
 
@@ -27,11 +27,14 @@ def create_cluster(rack: Rack, tmp_path: Path) -> CreateCluster:
     Its `prepare` argument is a script that runs before apt.
     """
 
-    def create_on(count: int, settings: Mapping[str, object] | None = None, prepare: str = "") -> Books:
-        books = Books(rack, tmp_path, hosts=HOSTS[:count])
+    def create_deb_cluster(count: int, settings: Mapping[str, object] | None = None, prepare: str = "") -> BooksCluster:
+        books = BooksCluster(rack, tmp_path, hosts=HOSTS[:count])
         books.boot(saved=False)
         script = f"set -e\n{MINIMAL_HOST}\n{prepare}\n{INSTALL}"
-        create(books, partial(install, more={**books.discovery, **(settings or {})}, script=script))
+        provision_cluster(
+            books,
+            partial(install_opensearch_node, more={**books.discovery_settings, **(settings or {})}, script=script),
+        )
         return books
 
-    return create_on
+    return create_deb_cluster

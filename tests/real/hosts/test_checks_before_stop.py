@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.real_hosts.books import VERSION, Books
+from tests.support.real_hosts.books import VERSION, BooksCluster
 from tests.support.real_hosts.fake_cluster import TARGET, create_fake_cluster
-from tests.support.real_hosts.operators import operating
-from tests.support.real_hosts.package_lock import holding_lock
+from tests.support.real_hosts.operators import start_operator_session
+from tests.support.real_hosts.package_lock import hold_package_lock
 from tests.support.real_hosts.rack import Rack
-from tests.support.real_hosts.upgrades import start_times, versions_of
+from tests.support.real_hosts.upgrades import fetch_node_versions, fetch_start_times
 
 _UPGRADE = ("upgrade", "books", "--to", TARGET, "--downtime", "--no-rehearse", "--watch")
 _ROLLBACK = ("task", "rollback", "books", "--yes", "--no-rehearse", "--watch")
@@ -22,21 +22,21 @@ _MOUNT = "/var/lib/opensearch/nodes/0/mounted"
 
 
 @pytest.mark.parametrize("kind", ["deb", "rpm"])
-def test_a_package_lock_blocks_upgrade_and_rollback(
+def test_package_lock_blocks_upgrade_and_rollback(
     kind: str, rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     books = create_fake_cluster(rack, tmp_path, kind, 1)
-    with operating(books, fast_home, monkeypatch) as operator:
+    with start_operator_session(books, fast_home, monkeypatch) as operator:
         for command, code, again, version in ((_UPGRADE, 1, _RETRY, TARGET), (_ROLLBACK, 3, _ROLLBACK, VERSION)):
-            started = start_times(books)
-            with holding_lock(rack, "h1", kind):
+            started = fetch_start_times(books)
+            with hold_package_lock(rack, "h1", kind):
                 assert _LOCKED in operator.run(*command, code=code)
-            assert start_times(books) == started
+            assert fetch_start_times(books) == started
             operator.run(*again)
-            assert versions_of(books) == [version]
+            assert fetch_node_versions(books) == [version]
 
 
-def mount_inside_data(books: Books, host: str) -> None:
+def add_nested_mount(books: BooksCluster, host: str) -> None:
     """Add a bind mount inside the data directory.
 
     Its source is on the same file system, so it cannot be detected by device number.
@@ -48,41 +48,41 @@ def mount_inside_data(books: Books, host: str) -> None:
     )
 
 
-def unmount(books: Books, host: str) -> None:
+def remove_nested_mount(books: BooksCluster, host: str) -> None:
     books.rack.run(host, f"sudo test -e {_MOUNT}/file && sudo umount {_MOUNT} && sudo rmdir {_MOUNT}")
 
 
-def test_a_mount_inside_the_data_blocks_upgrade_and_rollback(
+def test_mount_inside_data_dir_blocks_upgrade_and_rollback(
     rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     books = create_fake_cluster(rack, tmp_path, count=1)
-    books.call("PUT", "/books", {}).raise_for_status()  # in no snapshot, so the upgrade needs rollback data
-    with operating(books, fast_home, monkeypatch) as operator:
+    books.request("PUT", "/books", {}).raise_for_status()  # in no snapshot, so the upgrade needs rollback data
+    with start_operator_session(books, fast_home, monkeypatch) as operator:
         for command, version in ((_UPGRADE, TARGET), (_ROLLBACK, VERSION)):
-            started = start_times(books)
-            mount_inside_data(books, "h1")
+            started = fetch_start_times(books)
+            add_nested_mount(books, "h1")
             assert _MOUNT in operator.run(*command, code=3)
-            assert start_times(books) == started
-            unmount(books, "h1")
+            assert fetch_start_times(books) == started
+            remove_nested_mount(books, "h1")
             operator.run(*command)
-            assert versions_of(books) == [version]
+            assert fetch_node_versions(books) == [version]
 
 
-def test_a_mount_inside_the_data_or_a_package_lock_blocks_a_rejection(
+def test_nested_mount_or_package_lock_blocks_rejection(
     rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     books = create_fake_cluster(rack, tmp_path)
-    with operating(books, fast_home, monkeypatch) as operator:
+    with start_operator_session(books, fast_home, monkeypatch) as operator:
         canary = operator.upgrade_canary(TARGET, "--no-rehearse")
-        started = start_times(books)
-        mount_inside_data(books, canary)
+        started = fetch_start_times(books)
+        add_nested_mount(books, canary)
         assert _MOUNT in operator.run(*_REJECT, code=3)
-        assert start_times(books) == started
-        unmount(books, canary)
+        assert fetch_start_times(books) == started
+        remove_nested_mount(books, canary)
 
-        with holding_lock(rack, canary, "deb"):
+        with hold_package_lock(rack, canary, "deb"):
             assert _LOCKED in operator.run(*_REJECT, code=3)
-        assert start_times(books) == started
+        assert fetch_start_times(books) == started
 
         operator.run(*_REJECT)
-    assert versions_of(books) == [VERSION] * 3
+    assert fetch_node_versions(books) == [VERSION] * 3

@@ -12,7 +12,7 @@ from tests.support.real_hosts.interruptions import interrupt_and_finish
 from tests.support.real_hosts.rack import Rack
 
 
-def test_an_interrupted_upgrade_leaves_no_node_down_and_the_same_command_finishes_it(
+def test_interrupted_upgrade_leaves_no_node_down_and_can_be_resumed(
     rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     books, steps = create_fake_cluster(rack, tmp_path), (SubStep.NODE_REPLACEMENT, SubStep.NODE_START)

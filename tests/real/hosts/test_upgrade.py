@@ -7,29 +7,39 @@ from pathlib import Path
 
 import pytest
 
-from shardlift.engine.roles import role_of
+from shardlift.engine.roles import build_role
 from shardlift.model import EngineKind
 from tests.support.real_hosts import shop
-from tests.support.real_hosts.books import HOSTS, Books
+from tests.support.real_hosts.books import HOSTS, BooksCluster
 from tests.support.real_hosts.minimal_hosts import CreateCluster
 from tests.support.real_hosts.packages import OPENSEARCH_PLUGIN
-from tests.support.real_hosts.upgrades import add_plugin, adopt, log_in, plugins_of, upgraded
+from tests.support.real_hosts.upgrades import (
+    add_plugin,
+    adopt_over_ssh,
+    export_credentials,
+    fetch_plugin_versions,
+    upgrade_and_verify,
+)
 
 
-def compare_first(books: Books, home: Path, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def verify_comparison(books: BooksCluster, home: Path, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Verify that a comparison on sampled data reports the searches that will match fewer documents.
 
     This reuses the upgrade test's cluster, which is slow to start.
     """
-    role = role_of(EngineKind.OPENSEARCH, upgrades=True, samples=True)
-    books.call("PUT", "/_plugins/_security/api/roles/shardlift", role).raise_for_status()
-    shop.create(books, "shop", {name: shop.SHOP[name] for name in ("title", "tag")}, number_of_shards=1)
-    shop.write(books, "shop", [{name: one[name] for name in ("title", "tag")} for one in shop.goods(500)])
-    log_in(books, monkeypatch)
-    adopt(books, home)
-    books.call("PUT", "/shop/_alias/cats", {"filter": {"term": {"tag": "cat"}}}).raise_for_status()
+    role = build_role(EngineKind.OPENSEARCH, upgrades=True, samples=True)
+    books.request("PUT", "/_plugins/_security/api/roles/shardlift", role).raise_for_status()
+    shop.create_index(books, "shop", {name: shop.SHOP[name] for name in ("title", "tag")}, number_of_shards=1)
+    shop.index_documents(
+        books, "shop", [{name: one[name] for name in ("title", "tag")} for one in shop.generate_products(500)]
+    )
+    export_credentials(books, monkeypatch)
+    adopt_over_ssh(books, home)
+    books.request("PUT", "/shop/_alias/cats", {"filter": {"term": {"tag": "cat"}}}).raise_for_status()
     (queries := folder / "queries.sh").write_text("curl localhost:9200/cats/_count")
-    found = shop.compare(home, folder, "3.4.0", "--on", "h1", "--queries", str(queries), "--fail-on", "application")
+    found = shop.run_comparison(
+        home, folder, "3.4.0", "--on", "h1", "--queries", str(queries), "--fail-on", "application"
+    )
     compared = [found["tallies"][source]["compared"] for source in ("file", "objects")]
     assert (found["gate"]["passed"], found["ok"], compared) == (True, False, [1, 1]), found
     assert sorted(one["title"] for one in found["differences"] if one["breaks"]) == [
@@ -37,10 +47,10 @@ def compare_first(books: Books, home: Path, folder: Path, monkeypatch: pytest.Mo
         "Searches with min_score match different documents",
     ]
     assert shop.SECRET not in str(found)
-    books.call("DELETE", "/shop").raise_for_status()
+    books.request("DELETE", "/shop").raise_for_status()
 
 
-async def test_a_cluster_is_compared_and_upgraded_by_apt(
+async def test_cluster_is_compared_and_upgraded_with_apt(
     create_cluster: CreateCluster, fast_home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """One host has a package hold, one has no package repository, and all have an extra plugin.
@@ -51,12 +61,12 @@ async def test_a_cluster_is_compared_and_upgraded_by_apt(
     rack = books.rack
     rack.run("h2", "sudo apt-mark hold opensearch")
     rack.run("h3", "sudo rm /etc/apt/sources.list.d/local.list && sudo apt-get update")
-    await asyncio.to_thread(compare_first, books, fast_home, tmp_path, monkeypatch)
+    await asyncio.to_thread(verify_comparison, books, fast_home, tmp_path, monkeypatch)
     add_plugin(books, OPENSEARCH_PLUGIN)
     files = "repo/opensearch_3.4.0_amd64.deb", f"plugins/{OPENSEARCH_PLUGIN}-3.4.0.0.zip"
-    found = await upgraded(books, "opensearch:3.4.0", fast_home, monkeypatch, "--no-rehearse", files=files)
+    found = await upgrade_and_verify(books, "opensearch:3.4.0", fast_home, monkeypatch, "--no-rehearse", files=files)
     assert {name: (host["kind"], host["held"]) for name, host in found.items()} == {
         "h1": ("deb", False), "h2": ("deb", True), "h3": ("deb", False)
     }  # fmt: skip
     assert rack.run("h2", "apt-mark showhold").split() == ["opensearch"]
-    assert plugins_of(books, OPENSEARCH_PLUGIN) == ["3.4.0.0"] * len(HOSTS)
+    assert fetch_plugin_versions(books, OPENSEARCH_PLUGIN) == ["3.4.0.0"] * len(HOSTS)

@@ -8,7 +8,7 @@ from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import Browser, Page, expect
 
 from tests.support.browser.gallery import Gallery
-from tests.support.browser.site import Site, fact
+from tests.support.browser.site import WebUiServer, locate_fact
 
 # The headline of each state, and whether operator action is required.
 STATES = {
@@ -28,7 +28,7 @@ STATES = {
     "running": ("search-prod: upgrading node", "No"),
     "hundred": ("warehouse: upgrading node", "No"),
 }
-OTHERS = (
+OTHER_PATHS = (
     "/", "/?group=version", "/add", "/wall", "/activity", "/releases", "/help", "/nowhere", "/sign-in",
     "/help/scripting",
     "/share", "/clusters/reviews/snapshots", "/clusters/reviews/rebuild", "/clusters/reviews/nodes/replace",
@@ -36,40 +36,40 @@ OTHERS = (
 )  # fmt: skip
 
 
-def agrees_with_the_cluster(site: Site, page: Page, name: str) -> None:
+def assert_page_matches_cluster(site: WebUiServer, page: Page, name: str) -> None:
     """Assert that the node status and progress on the page match the cluster and task in the API."""
-    nodes, said = site.ask("GET", f"clusters/{name}")["nodes"], page.locator("#state").inner_text()
-    tasks = site.ask("GET", f"clusters/{name}/tasks")["tasks"]
+    nodes, state_text = site.call_api("GET", f"clusters/{name}")["nodes"], page.locator("#state").inner_text()
+    tasks = site.call_api("GET", f"clusters/{name}/tasks")["tasks"]
     if name in {"search-prod", "warehouse", "shop"}:  # still changing, or unreachable
         return
     down = [one["name"] for one in nodes if one["version"] is None]
-    assert sorted(set(re.findall(r"([\w-]+-esn-\d+-1) is down", said))) == down, said
+    assert sorted(set(re.findall(r"([\w-]+-esn-\d+-1) is down", state_text))) == down, state_text
     if page.locator("#progress").count():
         done = f"{tasks[0]['nodes_completed']} of {len(nodes)} nodes done"
         expect(page.locator("#progress")).to_have_attribute("aria-label", done)
         assert tasks[0]["nodes_completed"] <= sum(one["version"] == "3.4.0" for one in nodes)
 
 
-def test_each_state(site: Site, browser: Browser) -> None:
+def test_each_ui_state_is_accurate_accessible_and_responsive(site: WebUiServer, browser: Browser) -> None:
     """Check the light theme on a narrow screen and the dark theme on a wide one.
 
     The dark theme differs only in color, so its accessibility check is limited to contrast.
     """
-    axe, paths = Axe(), Gallery(site).make(*STATES)
+    axe, paths = Axe(), Gallery(site).create_states(*STATES)
     below = [f"{paths['failed']}/{rest}" for rest in ("nodes/3", "history", "more", "rules")]
     for scheme, width, rules in (("light", 320, {}), ("dark", 1920, {"runOnly": ["color-contrast"]})):
         with browser.new_context(color_scheme=scheme, viewport={"width": width, "height": 800}) as context:
             page = site.sign_in(context)
-            others = (*OTHERS, *below, f"{paths['hundred']}/wall") if scheme == "light" else ("/", "/wall", "/add")
+            others = (*OTHER_PATHS, *below, f"{paths['hundred']}/wall") if scheme == "light" else ("/", "/wall", "/add")
             for state, path in (*reversed(paths.items()), *(("", path) for path in others)):
                 assert page.goto(site.url + path).status == (404 if path == "/nowhere" else 200), path
                 if state and scheme == "light":
                     headline, must_act = STATES[state]
                     expect(page.locator("h1")).to_contain_text(headline)
-                    answers = [re.compile(rf"^{must_act}\b")] if must_act else []
-                    expect(fact(page, "Action required")).to_have_text(answers)
+                    expected = [re.compile(rf"^{must_act}\b")] if must_act else []
+                    expect(locate_fact(page, "Action required")).to_have_text(expected)
                     assert page.locator("main .btn.main:not(.wide-only)").count() <= (must_act != "No"), state
-                    agrees_with_the_cluster(site, page, headline.split()[0].rstrip(":"))
+                    assert_page_matches_cluster(site, page, headline.split()[0].rstrip(":"))
                 found = axe.run(page, options={"resultTypes": ["violations"], **rules})
                 assert found.violations_count == 0, f"{path}: {found.generate_report()}"
                 assert page.evaluate("document.documentElement.scrollWidth") <= width, path

@@ -7,164 +7,176 @@ from typing import Any
 
 import pytest
 
-from shardlift.engine import calls, parse
+from shardlift.engine import calls, parsers
 from shardlift.errors import EngineError
 from shardlift.model import WRITE_BLOCK, EngineKind, IndexBody
 from shardlift.model.read_filters import FilterKind, ReadFilter, ReadFilters
 from tests.support.answers.recording import ADMIN, READER
-from tests.support.answers.stage import Stage
+from tests.support.answers.scene_context import SceneContext
 
 _MAPPINGS = {"_meta": {"shardlift": {"rebuilds": "books"}}, "properties": {"page": {"type": "long"}}}
 NEW = IndexBody("rebuilt-1-books", {"index.number_of_shards": "1", "index.number_of_replicas": "0"}, _MAPPINGS)
 
 
-async def scene_rebuild(stage: Stage) -> None:
+async def scene_rebuild(stage: SceneContext) -> None:
     """Copy an index and replace it with the copy. Without the reindex module, Shardlift copies the documents itself."""
-    if not stage.facts.since("7.0.0"):  # Shardlift does not rebuild indices on older versions
+    if not stage.facts.is_at_least("7.0.0"):  # Shardlift does not rebuild indices on older versions
         return
     indices = stage.admin.indices
-    await stage.index("books", {}, pages=1, aliases={"shelf": {}})
-    await stage.do("PUT books/_doc/routed?routing=r&refresh=true", {"page": 9})
-    old = await indices.read("books")
+    await stage.create_index("books", {}, pages=1, aliases={"shelf": {}})
+    await stage.send_request("PUT books/_doc/routed?routing=r&refresh=true", {"page": 9})
+    old = await indices.fetch_index("books")
     assert old is not None
     assert (old.settings["index.number_of_shards"], old.aliases, old.data_stream) == ("1", {"shelf": {}}, None)
     assert old.mappings == {"properties": {"page": {"type": "long"}}}
-    assert (await indices.read("shelf"), await indices.read("nothing"), await indices.marked()) == (None, None, ())
+    assert (
+        await indices.fetch_index("shelf"),
+        await indices.fetch_index("nothing"),
+        await indices.list_rebuilt_indices(),
+    ) == (None, None, ())
     await indices.create(NEW)
     await indices.create(NEW)
-    assert [(one.name, one.mappings["_meta"]) for one in await indices.marked()] == [(NEW.name, _MAPPINGS["_meta"])]
+    assert [(one.name, one.mappings["_meta"]) for one in await indices.list_rebuilt_indices()] == [
+        (NEW.name, _MAPPINGS["_meta"])
+    ]
     await indices.block_writes("books")
     await indices.block_writes("books")
-    task = await indices.begin_reindex("books", NEW.name, 10_000)
+    task = await indices.start_reindex("books", NEW.name, 10_000)
     if stage.facts.reindex:
-        await stage.until(f"_tasks/{task}", lambda found: found["completed"])
-    while (state := await indices.reindex_task(task)).running:  # noqa: ASYNC110  (no event to wait for)
+        await stage.wait_until(f"_tasks/{task}", lambda found: found["completed"])
+    while (state := await indices.fetch_reindex_task(task)).running:  # noqa: ASYNC110  (no event to wait for)
         await asyncio.sleep(0.01)
     assert (state.copied, state.total, state.failure) == (11, 11, "")
     assert await indices.count(NEW.name) == 11
     await indices.put_settings("books", {WRITE_BLOCK: None})
     await indices.replace("books", NEW.name, {"books": {}, "shelf": {}})
-    assert (await indices.read("books"), await indices.count("shelf")) == (None, 11)
+    assert (await indices.fetch_index("books"), await indices.count("shelf")) == (None, 11)
     await indices.delete(NEW.name)
     await indices.delete(NEW.name)
 
 
-async def scene_read_filters(stage: Stage) -> None:
+async def scene_read_filters(stage: SceneContext) -> None:
     """Count documents and detect the security filters that hide them from an account.
 
     Shard statistics include nested documents. Only OpenSearch's security plugin offers filters without a license.
     """
     indices = stage.admin.indices
-    assert await indices.read_filters() == ReadFilters()
-    if not stage.facts.since("7.0.0"):
+    assert await indices.fetch_read_filters() == ReadFilters()
+    if not stage.facts.is_at_least("7.0.0"):
         return
-    await stage.index("books", {"number_of_shards": 2}, mappings={"properties": {"notes": {"type": "nested"}}})
+    await stage.create_index("books", {"number_of_shards": 2}, mappings={"properties": {"notes": {"type": "nested"}}})
     assert not await indices.has_only_empty_documents("books")
-    await stage.do("PUT books/_doc/1?refresh=true", {})
+    await stage.send_request("PUT books/_doc/1?refresh=true", {})
     assert await indices.has_only_empty_documents("books")
-    await stage.do("PUT books/_doc/2?refresh=true", {"notes": [{"page": 1}, {"page": 2}]})
+    await stage.send_request("PUT books/_doc/2?refresh=true", {"notes": [{"page": 1}, {"page": 2}]})
     assert not await indices.has_only_empty_documents("books")
-    assert (await indices.count("books"), await indices.count_stored("books", 2)) == (2, 4)
+    assert (await indices.count("books"), await indices.count_stored_documents("books", 2)) == (2, 4)
     with pytest.raises(EngineError, match="2 of 3 primaries"):
-        await indices.count_stored("books", 3)
+        await indices.count_stored_documents("books", 3)
     if not stage.facts.secured:
         return
-    found = await stage.comparer.indices.read_filters()
+    found = await stage.comparer.indices.fetch_read_filters()
     if stage.facts.engine is EngineKind.ELASTICSEARCH:
         assert found == ReadFilters()
         return
     assert (found.known, found.unreadable_roles, bool(found.unknown)) == ((), ("compare", "shardlift"), True)
     api, patterns = "_plugins/_security/api", ["bo*"]
     filters = {"dls": '{"match_none": {}}', "fls": ["~title"], "masked_fields": ["author"]}
-    await stage.do(f"PUT {api}/roles/filtered", {"index_permissions": [{"index_patterns": patterns, **filters}]})
-    await stage.do(f"PUT {api}/rolesmapping/filtered", {"users": ["admin"]})
-    assert await indices.read_filters() == ReadFilters(
+    await stage.send_request(
+        f"PUT {api}/roles/filtered", {"index_permissions": [{"index_patterns": patterns, **filters}]}
+    )
+    await stage.send_request(f"PUT {api}/rolesmapping/filtered", {"users": ["admin"]})
+    assert await indices.fetch_read_filters() == ReadFilters(
         tuple(ReadFilter(kind, ("bo*",), "filtered") for kind in FilterKind)
     )
-    assert (await indices.count("books"), await indices.count_stored("books", 2)) == (0, 4)
-    await stage.do(f"DELETE {api}/rolesmapping/filtered")
-    await stage.do(f"DELETE {api}/roles/filtered")
+    assert (await indices.count("books"), await indices.count_stored_documents("books", 2)) == (0, 4)
+    await stage.send_request(f"DELETE {api}/rolesmapping/filtered")
+    await stage.send_request(f"DELETE {api}/roles/filtered")
 
 
-def _created(found: Any) -> int:
-    return sum(one["status"]["created"] for one in found["tasks"])
+def _count_created(response: Any) -> int:
+    return sum(task["status"]["created"] for task in response["tasks"])
 
 
-async def scene_running_task(stage: Stage) -> None:
+async def scene_running_task(stage: SceneContext) -> None:
     """Find and cancel a slow reindex task, then query failed and unknown tasks."""
     if not stage.facts.reindex:
         return
     indices = stage.admin.indices
-    await stage.index("books", {"number_of_shards": 2})
-    await stage.do("POST books/_bulk?refresh=true", '{"index":{}}\n{"page":1}\n' * 3000)
+    await stage.create_index("books", {"number_of_shards": 2})
+    await stage.send_request("POST books/_bulk?refresh=true", '{"index":{}}\n{"page":1}\n' * 3000)
     await indices.create(NEW)
-    task = await indices.begin_reindex("books", NEW.name, 1)
-    await stage.until("_tasks?actions=*reindex&group_by=none", lambda found: len(found["tasks"]) == 3)
-    assert (await indices.find_reindex(NEW.name), await indices.find_reindex("other")) == (task, None)
-    work = parse.running_work(await stage.transports[READER].ask(calls.RUNNING_WORK))
+    task = await indices.start_reindex("books", NEW.name, 1)
+    await stage.wait_until("_tasks?actions=*reindex&group_by=none", lambda found: len(found["tasks"]) == 3)
+    assert (await indices.find_reindex_task(NEW.name), await indices.find_reindex_task("other")) == (task, None)
+    work = parsers.parse_running_tasks(await stage.transports[READER].request(calls.RUNNING_WORK))
     assert work == (f"indices:data/write/reindex (task {task})",)
-    await stage.until("_tasks?actions=*reindex&group_by=none&detailed=true", lambda found: _created(found) == 2000)
-    state = await indices.reindex_task(task)
+    await stage.wait_until(
+        "_tasks?actions=*reindex&group_by=none&detailed=true", lambda found: _count_created(found) == 2000
+    )
+    state = await indices.fetch_reindex_task(task)
     assert (state.running, state.copied, state.total) == (True, 2000, 3000)
     await indices.rethrottle(task, 2)
     await indices.cancel_reindex(task)
-    await stage.until(f"_tasks/{task}", lambda found: found["completed"])
-    assert not (await indices.reindex_task(task)).running
+    await stage.wait_until(f"_tasks/{task}", lambda found: found["completed"])
+    assert not (await indices.fetch_reindex_task(task)).running
 
-    await stage.index("words", {})
-    await stage.do("PUT words/_doc/1?refresh=true", {"page": "no number"})
-    for old, says in (
+    await stage.create_index("words", {})
+    await stage.send_request("PUT words/_doc/1?refresh=true", {"page": "no number"})
+    for old, message in (
         ("words", "mapper_parsing_exception: failed to parse field [page]"),
         ("nothing", "no such index"),
     ):
-        task = await indices.begin_reindex(old, NEW.name, 1000)
-        await stage.until(f"_tasks/{task}", lambda found: found["completed"])
-        assert says in (await indices.reindex_task(task)).failure
-    assert (await indices.reindex_task(f"{task.partition(':')[0]}:99999999")).failure == "the engine has lost the task"
+        task = await indices.start_reindex(old, NEW.name, 1000)
+        await stage.wait_until(f"_tasks/{task}", lambda found: found["completed"])
+        assert message in (await indices.fetch_reindex_task(task)).failure
+    assert (
+        await indices.fetch_reindex_task(f"{task.partition(':')[0]}:99999999")
+    ).failure == "the engine has lost the task"
 
 
-async def scene_refused_document(stage: Stage) -> None:
+async def scene_refused_document(stage: SceneContext) -> None:
     """Report a document that the new index rejects while Shardlift does the copying itself."""
-    if stage.facts.reindex or not stage.facts.since("7.0.0"):
+    if stage.facts.reindex or not stage.facts.is_at_least("7.0.0"):
         return
     indices = stage.admin.indices
-    await stage.index("words", {})
-    await stage.do("PUT words/_doc/1?refresh=true", {"page": "no number"})
+    await stage.create_index("words", {})
+    await stage.send_request("PUT words/_doc/1?refresh=true", {"page": "no number"})
     await indices.create(NEW)
-    task = await indices.begin_reindex("words", NEW.name, 1000)
-    while (state := await indices.reindex_task(task)).running:  # noqa: ASYNC110  (no event to wait for)
+    task = await indices.start_reindex("words", NEW.name, 1000)
+    while (state := await indices.fetch_reindex_task(task)).running:  # noqa: ASYNC110  (no event to wait for)
         await asyncio.sleep(0.01)
     assert state.failure.startswith(f"{NEW.name} rejected the document 1: ")
     assert "failed to parse field [page]" in state.failure
 
 
-async def scene_write_under_way(stage: Stage) -> None:
-    await stage.index("lonely", {"number_of_replicas": 2})
-    await stage.begin("PUT lonely/_doc/1?wait_for_active_shards=all&timeout=2m", {})
-    await stage.until("_tasks?actions=*bulk[s]*", lambda found: found["nodes"])
-    tasks = await stage.transports[ADMIN].ask(calls.WRITE_TASKS)
-    assert parse.writes_to(tasks, "lonely")
-    assert parse.writes_to(tasks, "other") == set()
+async def scene_write_under_way(stage: SceneContext) -> None:
+    await stage.create_index("lonely", {"number_of_replicas": 2})
+    await stage.send_in_background("PUT lonely/_doc/1?wait_for_active_shards=all&timeout=2m", {})
+    await stage.wait_until("_tasks?actions=*bulk[s]*", lambda found: found["nodes"])
+    tasks = await stage.transports[ADMIN].request(calls.WRITE_TASKS)
+    assert parsers.parse_write_tasks(tasks, "lonely")
+    assert parsers.parse_write_tasks(tasks, "other") == set()
 
 
-async def scene_rollover(stage: Stage) -> None:
+async def scene_rollover(stage: SceneContext) -> None:
     """Roll over an alias and a data stream. The Elasticsearch test archives do not support data streams."""
-    if not stage.facts.since("7.0.0"):
+    if not stage.facts.is_at_least("7.0.0"):
         return
     indices = stage.admin.indices
-    await stage.index("logs-000001", {}, aliases={"logs": {"is_write_index": True}})
-    assert await indices.rolled_over_ms("logs-000001") is None
+    await stage.create_index("logs-000001", {}, aliases={"logs": {"is_write_index": True}})
+    assert await indices.fetch_rollover_time_ms("logs-000001") is None
     await indices.rollover("logs", "logs-000001")
-    assert (await indices.rolled_over_ms("logs-000001") or 0) > 1.7e12
-    if not stage.facts.since(None):
+    assert (await indices.fetch_rollover_time_ms("logs-000001") or 0) > 1.7e12
+    if not stage.facts.is_at_least(None):
         return
-    await stage.do("PUT _index_template/events", {"index_patterns": ["events"], "data_stream": {}})
-    await stage.do("PUT _data_stream/events")
-    first = await indices.write_index("events")
+    await stage.send_request("PUT _index_template/events", {"index_patterns": ["events"], "data_stream": {}})
+    await stage.send_request("PUT _data_stream/events")
+    first = await indices.fetch_write_index("events")
     await indices.rollover("events", first)
-    assert (first, await indices.write_index("events")) == (".ds-events-000001", ".ds-events-000002")
-    body = await indices.read(first)
+    assert (first, await indices.fetch_write_index("events")) == (".ds-events-000001", ".ds-events-000002")
+    body = await indices.fetch_index(first)
     assert body is not None
     assert body.data_stream == "events"
     with pytest.raises(EngineError):  # only Elasticsearch can replace the backing indices of a data stream
-        await indices.replace_in_stream("events", first, "logs-000001")
+        await indices.replace_backing_index("events", first, "logs-000001")

@@ -8,19 +8,19 @@ from typing import Any
 from shardlift.errors import EngineError
 from shardlift.model import EngineKind
 from shardlift.model.cluster_objects import ObjectKind
-from shardlift.model.restore import IndexRestore, NameKind, RestoreOrder
-from shardlift.planning.restoring.dependencies import creation_body
-from tests.support.answers.stage import Stage
+from shardlift.model.restore import IndexRestore, NameKind, RestoreSpec
+from shardlift.planning.restore.dependencies import build_creation_body
+from tests.support.answers.scene_context import SceneContext
 
 _UNPARSED = {"enabled": False}
 _NOWHERE = {"index.routing.allocation.require._name": "nobody"}
 
 
-def _copies(*names: str, repository: str = "own", snapshot: str = "all") -> RestoreOrder:
-    return RestoreOrder(repository, snapshot, names, pattern="^(.+)$", replacement="new-$1")
+def _make_renaming_restore(*names: str, repository: str = "own", snapshot: str = "all") -> RestoreSpec:
+    return RestoreSpec(repository, snapshot, names, pattern="^(.+)$", replacement="new-$1")
 
 
-async def _refusal(work: Any) -> EngineError | None:
+async def _catch_engine_error(work: Any) -> EngineError | None:
     try:
         await work
     except EngineError as error:
@@ -28,53 +28,53 @@ async def _refusal(work: Any) -> EngineError | None:
     return None
 
 
-async def _restored(stage: Stage) -> dict[str, IndexRestore]:
-    return {one.index: one for one in (await stage.reader.restores.seen()).restored}
+async def _fetch_restored_indices(stage: SceneContext) -> dict[str, IndexRestore]:
+    return {one.index: one for one in (await stage.reader.restores.fetch_progress()).restored}
 
 
-async def _saved(stage: Stage, **settings: str) -> None:
+async def _take_snapshot(stage: SceneContext, **settings: str) -> None:
     """Register the repository `own`, and take the snapshot `all`."""
-    place = {"location": f"{stage.facts.repositories}/own", **settings}
-    await stage.do("PUT _snapshot/own", {"type": "fs", "settings": place})
-    await stage.do("PUT _snapshot/own/all?wait_for_completion=true", {"partial": True})
+    options = {"location": f"{stage.facts.repositories}/own", **settings}
+    await stage.send_request("PUT _snapshot/own", {"type": "fs", "settings": options})
+    await stage.send_request("PUT _snapshot/own/all?wait_for_completion=true", {"partial": True})
 
 
-async def scene_restore(stage: Stage) -> None:
+async def scene_restore(stage: SceneContext) -> None:
     """Restore from a partial snapshot with an alias, a data stream, and an index that cannot be allocated."""
-    restores, streams = stage.restorer.restores, ("events",) if stage.facts.since(None) else ()
-    await stage.index("books", {"number_of_shards": 2}, pages=1, aliases={"shelf": {}})
-    await stage.index("films", {}, pages=1, aliases={"cinema": {}})
-    await stage.index("picky", {})
-    await stage.do("PUT picky/_settings", _NOWHERE)
+    restores, streams = stage.restorer.restores, ("events",) if stage.facts.is_at_least(None) else ()
+    await stage.create_index("books", {"number_of_shards": 2}, pages=1, aliases={"shelf": {}})
+    await stage.create_index("films", {}, pages=1, aliases={"cinema": {}})
+    await stage.create_index("picky", {})
+    await stage.send_request("PUT picky/_settings", _NOWHERE)
     if streams:
         template = {
             "index_patterns": ["events"],
             "data_stream": {},
             "template": {"settings": {"number_of_replicas": 0}},
         }
-        await stage.do("PUT _index_template/restored", template)
-        await stage.do("PUT _data_stream/events")
-        await stage.calm()
-    await stage.do("PUT lost?wait_for_active_shards=0", {"settings": {"number_of_shards": 1, **_NOWHERE}})
-    await _saved(stage)
-    await stage.do("DELETE lost,films")
-    await stage.index("shut", {})
-    await stage.do("POST shut/_close")
+        await stage.send_request("PUT _index_template/restored", template)
+        await stage.send_request("PUT _data_stream/events")
+        await stage.wait_until_stable()
+    await stage.send_request("PUT lost?wait_for_active_shards=0", {"settings": {"number_of_shards": 1, **_NOWHERE}})
+    await _take_snapshot(stage)
+    await stage.send_request("DELETE lost,films")
+    await stage.create_index("shut", {})
+    await stage.send_request("POST shut/_close")
 
-    holders, none = await restores.holders("all"), await restores.holders("all", "another-id")
-    contents = await restores.contents("own", "all")
-    await restores.begin(_copies("books", *(f".ds-{name}-000001" for name in streams), *streams))
-    await stage.until("_cluster/state/customs,routing_table", _has_ended)
-    twice = await _refusal(restores.begin(_copies("books")))
-    await restores.begin(RestoreOrder("own", "all", ("films",), aliases=True))
-    await stage.until("_cluster/state/customs,routing_table", _has_ended)
-    await restores.begin(_copies("picky"))
-    await stage.until("_cluster/state/routing_table/new-picky", lambda state: "deciders_no" in str(state))
-    names, found = await restores.names(), await _restored(stage)
-    await stage.do("DELETE new-picky")
+    holders, none = await restores.locate_snapshot("all"), await restores.locate_snapshot("all", "another-id")
+    contents = await restores.fetch_contents("own", "all")
+    await restores.start_restore(_make_renaming_restore("books", *(f".ds-{name}-000001" for name in streams), *streams))
+    await stage.wait_until("_cluster/state/customs,routing_table", _is_restore_finished)
+    twice = await _catch_engine_error(restores.start_restore(_make_renaming_restore("books")))
+    await restores.start_restore(RestoreSpec("own", "all", ("films",), aliases=True))
+    await stage.wait_until("_cluster/state/customs,routing_table", _is_restore_finished)
+    await restores.start_restore(_make_renaming_restore("picky"))
+    await stage.wait_until("_cluster/state/routing_table/new-picky", lambda state: "deciders_no" in str(state))
+    names, found = await restores.list_names(), await _fetch_restored_indices(stage)
+    await stage.send_request("DELETE new-picky")
     if streams:
-        await stage.do("DELETE _data_stream/*")
-        await stage.do("DELETE _index_template/restored")
+        await stage.send_request("DELETE _data_stream/*")
+        await stage.send_request("DELETE _index_template/restored")
 
     assert ([*holders], all(holders.values()), none) == (["own"], True, {})
     assert {"books", "films", "picky"} <= {*contents.indices}
@@ -92,41 +92,45 @@ async def scene_restore(stage: Stage) -> None:
     assert (picky.snapshot, picky.shards, picky.left, picky.failed, picky.problem) == ("all", 1, 1, 1, "")
 
 
-def _has_ended(state: Any) -> bool:
+def _is_restore_finished(state: Any) -> bool:
     return "recovery_source': {'type': 'SNAPSHOT" not in str(state) and not state.get("restore", {}).get("snapshots")
 
 
-async def scene_broken_restore(stage: Stage) -> None:
+async def scene_broken_restore(stage: SceneContext) -> None:
     """Restore from a repository with missing files, so that every attempt to recover the shard fails."""
-    await stage.index("books", {"index.allocation.max_retries": 1}, pages=1)
-    await _saved(stage)
-    await stage.damage("own")
-    await stage.restorer.restores.begin(_copies("books"))
-    await stage.until("_cluster/state/routing_table/new-books", lambda state: "deciders_no" in str(state))
-    found = (await _restored(stage))["new-books"]
-    await stage.do("DELETE new-books")
+    await stage.create_index("books", {"index.allocation.max_retries": 1}, pages=1)
+    await _take_snapshot(stage)
+    await stage.corrupt_repository("own")
+    await stage.restorer.restores.start_restore(_make_renaming_restore("books"))
+    await stage.wait_until("_cluster/state/routing_table/new-books", lambda state: "deciders_no" in str(state))
+    found = (await _fetch_restored_indices(stage))["new-books"]
+    await stage.send_request("DELETE new-books")
     assert (found.left, found.failed) == (1, 1)
     assert found.problem.removeprefix("java.nio.file.").startswith("NoSuchFileException"), found.problem
 
 
-async def scene_running_restore(stage: Stage) -> None:
+async def scene_running_restore(stage: SceneContext) -> None:
     """Re-register a repository during a restore, when the engine refuses to unregister it."""
-    await stage.index("books", {}, mappings=_UNPARSED if stage.facts.since("7.0.0") else {"_doc": _UNPARSED})
+    await stage.create_index(
+        "books", {}, mappings=_UNPARSED if stage.facts.is_at_least("7.0.0") else {"_doc": _UNPARSED}
+    )
     for number in range(9):
-        await stage.do(f"PUT books/_doc/{number}?refresh=true", {"noise": secrets.token_urlsafe(24_000)})
-    await _saved(stage, max_restore_bytes_per_sec="4kb")
+        await stage.send_request(f"PUT books/_doc/{number}?refresh=true", {"noise": secrets.token_urlsafe(24_000)})
+    await _take_snapshot(stage, max_restore_bytes_per_sec="4kb")
     engine = stage.restorer
-    definitions = await engine.repository_definitions()
-    await engine.register_again("own", definitions["own"])
-    await stage.do("DELETE _snapshot/own")  # simulate a crash between the two requests
-    await engine.register_again("own", definitions["own"])
-    bad = await _refusal(engine.register_again("bad", {"type": "fs", "settings": {"location": "/nowhere"}}))
-    await engine.restores.begin(_copies("books"))
-    await stage.until("new-books/_recovery", lambda found: "SNAPSHOT" in str(found))
-    used = await _refusal(engine.register_again("own", definitions["own"]))
-    found, after = (await _restored(stage))["new-books"], await engine.repository_definitions()
-    await stage.do("DELETE new-books")
-    await stage.until("_cluster/state/customs,routing_table", _has_ended)
+    definitions = await engine.fetch_repository_definitions()
+    await engine.reregister_repository("own", definitions["own"])
+    await stage.send_request("DELETE _snapshot/own")  # simulate a crash between the two requests
+    await engine.reregister_repository("own", definitions["own"])
+    bad = await _catch_engine_error(
+        engine.reregister_repository("bad", {"type": "fs", "settings": {"location": "/nowhere"}})
+    )
+    await engine.restores.start_restore(_make_renaming_restore("books"))
+    await stage.wait_until("new-books/_recovery", lambda found: "SNAPSHOT" in str(found))
+    used = await _catch_engine_error(engine.reregister_repository("own", definitions["own"]))
+    found, after = (await _fetch_restored_indices(stage))["new-books"], await engine.fetch_repository_definitions()
+    await stage.send_request("DELETE new-books")
+    await stage.wait_until("_cluster/state/customs,routing_table", _is_restore_finished)
 
     settings = {"location": f"{stage.facts.repositories}/own", "max_restore_bytes_per_sec": "4kb"}
     assert definitions == {"own": {"type": "fs", "settings": settings}}
@@ -135,25 +139,28 @@ async def scene_running_restore(stage: Stage) -> None:
     assert (found.snapshot, found.left, found.failed, found.started_at_ms > 0) == ("all", 1, 0, True)
 
 
-async def scene_way_back_privileges(stage: Stage) -> None:
+async def scene_way_back_privileges(stage: SceneContext) -> None:
     """Detect missing privileges for restores and rollbacks. On Elasticsearch, the upgrade role allows both."""
     facts = stage.facts
-    await stage.index("books", {})
-    await _saved(stage)
-    weak = stage.upgrader if facts.engine is EngineKind.OPENSEARCH else stage.reader
-    lacking = await weak.restores.lacking(facts.engine)
-    none = await stage.restorer.restores.lacking(facts.engine)
-    definition = (await weak.repository_definitions())["own"]
+    await stage.create_index("books", {})
+    await _take_snapshot(stage)
+    limited = stage.upgrader if facts.engine is EngineKind.OPENSEARCH else stage.reader
+    missing = await limited.restores.find_missing_privileges(facts.engine)
+    none = await stage.restorer.restores.find_missing_privileges(facts.engine)
+    definition = (await limited.fetch_repository_definitions())["own"]
     refused = []
     if facts.secured:
         refused = [
-            await _refusal(one)
-            for one in (weak.restores.begin(_copies("books")), weak.register_again("own", definition))
+            await _catch_engine_error(one)
+            for one in (
+                limited.restores.start_restore(_make_renaming_restore("books")),
+                limited.reregister_repository("own", definition),
+            )
         ]
-    left = await stage.restorer.repository_definitions()
+    remaining = await stage.restorer.fetch_repository_definitions()
 
-    assert (none, left) == ((), {"own": definition})
-    assert ("cluster:admin/repository/delete" in lacking, bool(lacking)) == (facts.secured, facts.secured)
+    assert (none, remaining) == ((), {"own": definition})
+    assert ("cluster:admin/repository/delete" in missing, bool(missing)) == (facts.secured, facts.secured)
     if facts.secured:
         assert [str(one).partition("the account lacks the privilege ")[2] for one in refused] == [
             "cluster:admin/snapshot/restore",
@@ -161,50 +168,54 @@ async def scene_way_back_privileges(stage: Stage) -> None:
         ]
 
 
-async def scene_objects(stage: Stage) -> None:
+async def scene_objects(stage: SceneContext) -> None:
     """Recreate pipelines, templates and aliases from the definitions that Shardlift reads.
 
     The test archives support neither stored scripts nor lifecycle policies.
     """
     facts, objects = stage.facts, stage.manager.objects
-    typeless, fields = facts.since("7.0.0"), {"properties": {"code": {"type": "keyword"}}}
+    typeless, fields = facts.is_at_least("7.0.0"), {"properties": {"code": {"type": "keyword"}}}
     cheap: dict[str, object] = {"filter": {"match_all": {}}}
     mappings = fields if typeless else {"_doc": fields}
     bodies: dict[ObjectKind, dict[str, object]] = {
         ObjectKind.INGEST_PIPELINE: {"processors": []},
         ObjectKind.LEGACY_TEMPLATE: {"index_patterns": ["own-*"], "mappings": mappings, "aliases": {"all": cheap}},
     }
-    if facts.since(None, "2.9.0"):
+    if facts.is_at_least(None, "2.9.0"):
         bodies[ObjectKind.SEARCH_PIPELINE] = {"request_processors": []}
-    if facts.since("7.8.0"):
+    if facts.is_at_least("7.8.0"):
         own = {"settings": {"default_pipeline": "own", "number_of_replicas": 0}, "mappings": fields}
         bodies[ObjectKind.COMPONENT_TEMPLATE] = {"template": own}
-        stream: dict[str, object] = {"data_stream": {}} if facts.since(None) else {}
+        stream: dict[str, object] = {"data_stream": {}} if facts.is_at_least(None) else {}
         bodies[ObjectKind.INDEX_TEMPLATE] = {"index_patterns": ["events"], "composed_of": ["own"], **stream}
     for kind, body in bodies.items():
-        await stage.do(f"PUT {kind.path.format('own')}", body)
-    await stage.index("logs-1", {"default_pipeline": "own"}, aliases={"logs": {"is_write_index": True}, "some": cheap})
-    await stage.do("POST logs/_rollover", {"settings": {"number_of_replicas": 0}})
-    if facts.since(None):
-        await stage.do("PUT _data_stream/events")
-    await stage.calm()
+        await stage.send_request(f"PUT {kind.path.format('own')}", body)
+    await stage.create_index(
+        "logs-1", {"default_pipeline": "own"}, aliases={"logs": {"is_write_index": True}, "some": cheap}
+    )
+    await stage.send_request("POST logs/_rollover", {"settings": {"number_of_replicas": 0}})
+    if facts.is_at_least(None):
+        await stage.send_request("PUT _data_stream/events")
+    await stage.wait_until_stable()
 
     saved, limited = await objects.read(facts.engine), await stage.upgrader.objects.read(facts.engine)
-    await _delete_own(stage, [*bodies])
+    await _delete_test_objects(stage, [*bodies])
     for kind in bodies:
-        await objects.create(kind, "own", creation_body(kind, saved.of_kind(kind)["own"], typeless=typeless))
-    twice = await _refusal(objects.create(ObjectKind.LEGACY_TEMPLATE, "own", {"index_patterns": ["other"]}))
+        await objects.create(
+            kind, "own", build_creation_body(kind, saved.get_definitions(kind)["own"], typeless=typeless)
+        )
+    twice = await _catch_engine_error(objects.create(ObjectKind.LEGACY_TEMPLATE, "own", {"index_patterns": ["other"]}))
     await objects.update_aliases([{"add": {"index": "logs-000002", "alias": "some", **cheap}}])
     again = await objects.read(facts.engine)
-    await _delete_own(stage, [*bodies])
+    await _delete_test_objects(stage, [*bodies])
 
-    assert {kind: again.of_kind(kind)["own"] for kind in bodies} == {
-        kind: saved.of_kind(kind)["own"] for kind in bodies
+    assert {kind: again.get_definitions(kind)["own"] for kind in bodies} == {
+        kind: saved.get_definitions(kind)["own"] for kind in bodies
     }
     assert (twice and twice.status, "already exists" in str(twice)) == (400, True)
     assert saved.aliases["logs-1"] == {"logs": {"is_write_index": False}, "some": cheap}
     assert again.group_by_alias()["some"] == {"logs-1": cheap, "logs-000002": cheap}
-    assert saved.data_streams == ({"events": (".ds-events-000001",)} if facts.since(None) else {})
+    assert saved.data_streams == ({"events": (".ds-events-000001",)} if facts.is_at_least(None) else {})
     links = saved.indices["logs-1"]
     assert (links.settings["index.default_pipeline"], "index.creation_date" in links.settings) == ("own", True)
     assert (links.rolled_over_ms is not None) == typeless
@@ -212,34 +223,34 @@ async def scene_objects(stage: Stage) -> None:
     assert limited.aliases["logs-1"].keys() == {"logs", "some"}
 
 
-async def _delete_own(stage: Stage, kinds: list[ObjectKind]) -> None:
-    if stage.facts.since(None):
-        await stage.do("DELETE _data_stream/*")
-    await stage.do("PUT logs-1/_settings", {"index.default_pipeline": None})
+async def _delete_test_objects(stage: SceneContext, kinds: list[ObjectKind]) -> None:
+    if stage.facts.is_at_least(None):
+        await stage.send_request("DELETE _data_stream/*")
+    await stage.send_request("PUT logs-1/_settings", {"index.default_pipeline": None})
     for kind in reversed(kinds):
-        await stage.do(f"DELETE {kind.path.format('own')}")
+        await stage.send_request(f"DELETE {kind.path.format('own')}")
 
 
-async def scene_replacing_restore(stage: Stage) -> None:
+async def scene_replacing_restore(stage: SceneContext) -> None:
     """Take a safety snapshot, then restore over a closed index."""
     engine = stage.manager
-    await stage.index("books", {}, pages=1)
-    await _saved(stage)
+    await stage.create_index("books", {}, pages=1)
+    await _take_snapshot(stage)
     for name, indices in (("safety", "books"), ("unused", "b*")):
         await engine.take_snapshot("own", name, indices, partial=name == "safety")
-        await stage.until(f"_snapshot/own/{name}", lambda found: found["snapshots"][0]["state"] == "SUCCESS")
-        await stage.until("_snapshot/_status", lambda found: not found["snapshots"])
+        await stage.wait_until(f"_snapshot/own/{name}", lambda found: found["snapshots"][0]["state"] == "SUCCESS")
+        await stage.wait_until("_snapshot/_status", lambda found: not found["snapshots"])
     await engine.delete_snapshot("own", "unused")
-    contents = await engine.restores.contents("own", "safety")
+    contents = await engine.restores.fetch_contents("own", "safety")
     await engine.indices.put_settings("books", {"index.refresh_interval": "9s"})
     kinds = []
     for closed in (True, False, True):
         await engine.restores.set_closed("books", closed=closed)
-        await stage.calm()
-        kinds.append((await engine.restores.names())["books"])
-    await engine.restores.begin(RestoreOrder("own", "all", ("books",)))
-    await stage.until("_cluster/state/customs,routing_table", _has_ended)
+        await stage.wait_until_stable()
+        kinds.append((await engine.restores.list_names())["books"])
+    await engine.restores.start_restore(RestoreSpec("own", "all", ("books",)))
+    await stage.wait_until("_cluster/state/customs,routing_table", _is_restore_finished)
 
     assert ("books" in contents.indices, contents.failures, contents.global_state) == (True, (), True)
     assert kinds == [NameKind.CLOSED, NameKind.INDEX, NameKind.CLOSED]
-    assert (await engine.restores.names())["books"] is NameKind.INDEX
+    assert (await engine.restores.list_names())["books"] is NameKind.INDEX

@@ -9,20 +9,37 @@ from http import HTTPStatus
 from tests.support.answers.recording import ADMIN, MANAGER, RESTORER, Exchange
 
 # The calls that no printed role allows, grouped by the feature that needs them. Documented in docs/connect.md.
-BEYOND = {
-    "the repository of a local cluster": {"snapshots.add_repository_call"},
+UNGRANTED_CALLS = {
+    "the repository of a local cluster": {"snapshots.build_add_repository_call"},
     "`reindex`": {
-        *("calls.index", "calls.marked_indices", "calls.create_index", "calls.delete_index"),
-        *("calls.block_writes", "calls.WRITE_TASKS", "calls.refresh", "calls.count"),
-        "indices.stored_documents_call",
-        *("calls.reindex", "calls.REINDEX_TASKS", "calls.reindex_task", "calls.reindex_slices"),
-        *("calls.rethrottle", "calls.cancel_task"),
-        *("calls.first_page", "calls.next_page", "calls.create_documents"),
-        *("calls.data_stream", "calls.rollover", "calls.rollover_info", "calls.modify_data_stream"),
+        *(
+            "calls.build_get_index_call",
+            "calls.build_index_markers_call",
+            "calls.build_create_index_call",
+            "calls.build_delete_index_call",
+        ),
+        *("calls.build_write_block_call", "calls.WRITE_TASKS", "calls.build_refresh_call", "calls.build_count_call"),
+        "indices.build_document_stats_call",
+        *(
+            "calls.build_reindex_call",
+            "calls.REINDEX_TASKS",
+            "calls.build_get_task_call",
+            "calls.build_reindex_slices_call",
+        ),
+        *("calls.build_rethrottle_call", "calls.build_cancel_task_call"),
+        *("calls.build_open_scroll_call", "calls.build_next_page_call", "calls.build_bulk_call"),
+        *(
+            "calls.build_get_data_stream_call",
+            "calls.build_rollover_call",
+            "calls.build_rollover_info_call",
+            "calls.build_modify_data_stream_call",
+        ),
     },
-    "the times of a search through a canary, which are left out without the privilege": {"calls.small_search"},
+    "the times of a search through a canary, which are left out without the privilege": {
+        "calls.build_test_search_call"
+    },
 }
-_EXPECTED = (
+_EXPECTED_DENIALS = (
     "GET /_plugins/_security/api/validate",  # no role can allow it; the rule security_documents_current warns
     'PUT /_cluster/settings {"persistent": {"refused"',  # a scene records the permission error
     "POST /_snapshot/denied/_verify",  # a scene shows that the read-only role cannot verify
@@ -34,16 +51,16 @@ _ONLY_RESTORER = ("POST /_snapshot/own/all/_restore", "PUT /_snapshot/own?")  # 
 _ONLY_MANAGER = ("GET /_alias",)  # a restore reports that it was refused
 
 
-def refusals(found: Iterable[Exchange]) -> list[str]:
+def find_denied_requests(exchanges: Iterable[Exchange]) -> list[str]:
     """Return the requests that the engine unexpectedly denied to a non-admin account.
 
     A denial can also be hidden among the per-node failures of a successful response.
     """
     return [
-        f"{one.by}: {one.request}: {json.dumps(one.answer)}"
-        for one in found
-        if one.by != ADMIN and not one.request.startswith(_EXPECTED)
-        if one.by == MANAGER or not one.request.startswith(_ONLY_MANAGER)
-        if one.by == RESTORER or not one.request.startswith(_ONLY_RESTORER)
-        if one.status in {HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN} or "security_exception" in str(one.answer)
+        f"{item.by}: {item.request}: {json.dumps(item.answer)}"
+        for item in exchanges
+        if item.by != ADMIN and not item.request.startswith(_EXPECTED_DENIALS)
+        if item.by == MANAGER or not item.request.startswith(_ONLY_MANAGER)
+        if item.by == RESTORER or not item.request.startswith(_ONLY_RESTORER)
+        if item.status in {HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN} or "security_exception" in str(item.answer)
     ]

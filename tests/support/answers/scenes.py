@@ -11,9 +11,9 @@ from collections.abc import Awaitable, Callable, Iterable
 
 from tests.support.answers import cluster_scenes, index_scenes, restore_scenes, sample_scenes, snapshot_scenes
 from tests.support.answers.recording import Exchange
-from tests.support.answers.stage import Running, Stage, live
+from tests.support.answers.scene_context import RecordingCluster, SceneContext, open_live_context
 
-SCENES: dict[str, Callable[[Stage], Awaitable[None]]] = {
+SCENES: dict[str, Callable[[SceneContext], Awaitable[None]]] = {
     name.removeprefix("scene_"): scene
     for module in (cluster_scenes, index_scenes, snapshot_scenes, restore_scenes, sample_scenes)
     for name, scene in vars(module).items()
@@ -21,10 +21,10 @@ SCENES: dict[str, Callable[[Stage], Awaitable[None]]] = {
 }
 
 
-async def play_all(cluster: Running, names: Iterable[str] = SCENES) -> dict[str, list[Exchange]]:
+async def record_scenes(cluster: RecordingCluster, names: Iterable[str] = SCENES) -> dict[str, list[Exchange]]:
     """Run the scenarios on real nodes and return their requests and responses, omitting scenarios that sent none."""
-    found: dict[str, list[Exchange]] = {name: [] for name in names}
-    for name, exchanges in found.items():
-        async with live(cluster, exchanges) as stage:
+    recorded: dict[str, list[Exchange]] = {name: [] for name in names}
+    for name, exchanges in recorded.items():
+        async with open_live_context(cluster, exchanges) as stage:
             await SCENES[name](stage)
-    return {name: exchanges for name, exchanges in found.items() if exchanges}
+    return {name: exchanges for name, exchanges in recorded.items() if exchanges}

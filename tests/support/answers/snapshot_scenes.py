@@ -9,92 +9,103 @@ import pytest
 
 from shardlift.errors import EngineError
 from shardlift.model import EXCLUDE_NAME, SnapshotState
-from tests.support.answers.stage import Stage
+from tests.support.answers.scene_context import SceneContext
 
 _UNPARSED = {"enabled": False}
 
 
-def _own(indices: Iterable[str]) -> list[str]:
+def _filter_user_indices(indices: Iterable[str]) -> list[str]:
     """Return the sorted index names without the system indices, which Elasticsearch adds to every snapshot."""
     return sorted(name for name in indices if not name.startswith("."))
 
 
-async def scene_backups(stage: Stage) -> None:
+async def scene_backups(stage: SceneContext) -> None:
     """Read the backup status of a cluster with two snapshots, a restored index and a read-only repository.
 
     The newer snapshot sorts first by name.
     """
-    admin, place = stage.admin, f"{stage.facts.repositories}/backups"
-    await stage.index("books", {"number_of_shards": 2}, pages=1)
-    await stage.index("films", {}, pages=1)
-    await admin.add_repository("own", {"location": place})
+    admin, location = stage.admin, f"{stage.facts.repositories}/backups"
+    await stage.create_index("books", {"number_of_shards": 2}, pages=1)
+    await stage.create_index("films", {}, pages=1)
+    await admin.add_repository("own", {"location": location})
     with pytest.raises(EngineError, match=r"path\.repo"):
         await admin.add_repository("bad", {"location": "/nowhere"})
     with pytest.raises(EngineError, match="no index matches"):
         await admin.take_snapshot("own", "none", "nothing-*")
     for name, indices in (("z-old", "books,fil*"), ("a-new", "books")):
         await admin.take_snapshot("own", name, indices)
-        await stage.until("_snapshot/_status", lambda found: not found["snapshots"])
+        await stage.wait_until("_snapshot/_status", lambda found: not found["snapshots"])
     await admin.take_snapshot("own", "a-new", "books")  # retry, as if the response had been lost
-    await stage.do("DELETE films")
-    await stage.do("POST _snapshot/own/z-old/_restore?wait_for_completion=true", {"indices": "films"})
-    await stage.index("later", {"index.routing.allocation.exclude.snapshot": "x"})  # matches the filter for mounts
-    await stage.do("PUT _snapshot/theirs", {"type": "fs", "settings": {"location": place, "readonly": True}})
+    await stage.send_request("DELETE films")
+    await stage.send_request("POST _snapshot/own/z-old/_restore?wait_for_completion=true", {"indices": "films"})
+    await stage.create_index(
+        "later", {"index.routing.allocation.exclude.snapshot": "x"}
+    )  # matches the filter for mounts
+    await stage.send_request(
+        "PUT _snapshot/theirs", {"type": "fs", "settings": {"location": location, "readonly": True}}
+    )
 
     seen = await stage.reader.observe(backups=True)
     assert [(one.name, one.read_only, one.problem) for one in seen.repositories] == [
         ("own", False, ""),
         ("theirs", True, ""),
     ]
-    assert {name: seen.backups[name].snapshot for name in _own(seen.backups)} == {"books": "a-new", "films": "z-old"}
-    assert _own(seen.snapshotted or ()) == ["books", "films"]
-    found = {one.name: one for one in await stage.reader.snapshots("own")}
+    assert {name: seen.backups[name].snapshot for name in _filter_user_indices(seen.backups)} == {
+        "books": "a-new",
+        "films": "z-old",
+    }
+    assert _filter_user_indices(seen.snapshotted or ()) == ["books", "films"]
+    found = {one.name: one for one in await stage.reader.list_snapshots("own")}
     new, old = found["a-new"], found["z-old"]
-    assert (new.state, _own(new.indices), new.failed_shards) == (SnapshotState.SUCCESS, ["books"], 0)
+    assert (new.state, _filter_user_indices(new.indices), new.failed_shards) == (SnapshotState.SUCCESS, ["books"], 0)
     assert new.shards == len(new.indices) + 1
-    assert (_own(old.indices), new.foreign, bool(new.version)) == (["books", "films"], False, True)
+    assert (_filter_user_indices(old.indices), new.foreign, bool(new.version)) == (["books", "films"], False, True)
     times = [at for one in (old, new) for at in (one.started_at, one.ended_at) if at is not None]
     assert (len(times), times) == (4, sorted(times))
-    assert (await stage.reader.snapshots("missing"), await stage.reader.mounts()) == ((), ())
+    assert (await stage.reader.list_snapshots("missing"), await stage.reader.list_mounted_indices()) == ((), ())
     for name in ("a-new", "a-new", "z-old"):
         await admin.delete_snapshot("own", name)
-    assert await admin.snapshots("own") == ()
+    assert await admin.list_snapshots("own") == ()
 
 
-async def scene_running_snapshot(stage: Stage) -> None:
+async def scene_running_snapshot(stage: SceneContext) -> None:
     """Query a cluster while a snapshot is running.
 
     In this state the master queries the nodes on behalf of the caller, which requires an additional privilege.
     """
-    await stage.index("books", {}, mappings=_UNPARSED if stage.facts.since("7.0.0") else {"_doc": _UNPARSED})
+    await stage.create_index(
+        "books", {}, mappings=_UNPARSED if stage.facts.is_at_least("7.0.0") else {"_doc": _UNPARSED}
+    )
     for number in range(9):  # many small files: the snapshot takes a minute, but can be aborted after each file
-        await stage.do(f"PUT books/_doc/{number}?refresh=true", {"noise": secrets.token_urlsafe(24_000)})
+        await stage.send_request(f"PUT books/_doc/{number}?refresh=true", {"noise": secrets.token_urlsafe(24_000)})
     slow = {"location": f"{stage.facts.repositories}/slow", "max_snapshot_bytes_per_sec": "4kb"}
     await stage.admin.add_repository("slow", slow)
     await stage.admin.take_snapshot("slow", "now", "books")
-    await stage.until(
+    await stage.wait_until(
         "_snapshot/_status", lambda found: found["snapshots"] and found["snapshots"][0]["shards_stats"]["started"]
     )
-    assert await stage.upgrader.snapshot_runs()
+    assert await stage.upgrader.is_snapshot_running()
     seen = await stage.reader.observe(backups=True)
     assert (seen.running_snapshots, seen.snapshotted, stage.reader.refused) == (1, frozenset(), [])
-    (running,) = await stage.reader.snapshots("slow")
+    (running,) = await stage.reader.list_snapshots("slow")
     assert (running.name, running.state, running.ended_at) == ("now", SnapshotState.RUNNING, None)
     assert running.started_at is not None
     await stage.upgrader.put_setting("persistent", EXCLUDE_NAME, "x")
     await stage.upgrader.flush()
-    await stage.upgrader.retry_failed()
-    assert await stage.upgrader.snapshot_runs(), "all these calls came while it ran"
+    await stage.upgrader.retry_failed_allocations()
+    assert await stage.upgrader.is_snapshot_running(), "all these calls came while it ran"
     await stage.admin.delete_snapshot("slow", "now")
-    await stage.until("_snapshot/_status", lambda found: not found["snapshots"])
-    assert not await stage.upgrader.snapshot_runs()
+    await stage.wait_until("_snapshot/_status", lambda found: not found["snapshots"])
+    assert not await stage.upgrader.is_snapshot_running()
 
 
-async def scene_repository_verification(stage: Stage) -> None:
+async def scene_repository_verification(stage: SceneContext) -> None:
     """Verify a repository in a shared directory, and one whose relative path differs on each node."""
     shared = f"{stage.facts.repositories}/verified"
     for name, location in (("shared", shared), ("denied", f"{shared}-too"), ("unshared", "relative")):
-        await stage.do(f"PUT _snapshot/{name}?verify=false", {"type": "fs", "settings": {"location": location}})
+        await stage.send_request(
+            f"PUT _snapshot/{name}?verify=false", {"type": "fs", "settings": {"location": location}}
+        )
     assert await stage.upgrader.verify_repository("shared") == ""
     failure = await stage.upgrader.verify_repository("unshared")
     assert failure.startswith(f"{stage.b} cannot read the test file")

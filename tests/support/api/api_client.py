@@ -16,20 +16,20 @@ from fastapi import FastAPI
 from shardlift.config.settings import Settings
 from shardlift.model.requests import Credentials
 from shardlift.server.app import create_app
-from shardlift.server.auth.signing import sign
+from shardlift.server.auth.signing import sign_request
 from shardlift.server.backends import open_backend
 from shardlift.service.service import Service
 from shardlift.store import postgresql
 from shardlift.store.database import Database
 from shardlift.store.sqlite import connect
-from shardlift.store.synchronous import OpenGate, SynchronousConnection
+from shardlift.store.sync_connection import NullConnectionHooks, SynchronousConnection
 from tests.support.databases.empty_database import copy_database
-from tests.support.databases.postgresql import url_of
+from tests.support.databases.postgresql import get_test_database_url
 
 BASE = "http://shardlift.test"
 
 
-class HandClock:
+class ManualClock:
     """A clock that advances only when the test tells it to."""
 
     def __init__(self) -> None:
@@ -42,9 +42,9 @@ class HandClock:
         return self.at.timestamp()
 
     async def sleep(self, seconds: float) -> None:
-        self.forward(seconds)
+        self.advance(seconds)
 
-    def forward(self, seconds: float) -> None:
+    def advance(self, seconds: float) -> None:
         self.at += timedelta(seconds=seconds)
 
 
@@ -54,7 +54,7 @@ class ApiClient:
 
     service: Service
     app: FastAPI
-    clock: HandClock
+    clock: ManualClock
 
     async def call(
         self,
@@ -69,7 +69,7 @@ class ApiClient:
         url = BASE + path
         headers = {"X-Auth-Token": who.token} if token else {}
         if not token:
-            headers = sign(method, url, ak=who.ak, sk=who.sk, now=self.clock.now(), body=body)
+            headers = sign_request(method, url, ak=who.ak, sk=who.sk, now=self.clock.now(), body=body)
         return await self.send(method, url, headers, body, client)
 
     async def send(
@@ -83,17 +83,19 @@ class ApiClient:
 @asynccontextmanager
 async def open_api(home: Path, backend: Any = None, clock: Any = None, **settings: Any) -> AsyncIterator[ApiClient]:
     """Yield a client for an in-process API. If `backend` is None, use the default backend without clusters."""
-    clock = clock or HandClock()
-    made = Settings(home=home, database_url=url_of(home), **settings)
-    await asyncio.to_thread(copy_database, made.database_path)
+    clock = clock or ManualClock()
+    config = Settings(home=home, database_url=get_test_database_url(home), **settings)
+    await asyncio.to_thread(copy_database, config.database_path)
     database: Database
-    if made.database_url:
-        database = postgresql.connect(made.database_url)
+    if config.database_url:
+        database = postgresql.connect(config.database_url)
         database.listen()
     else:
         # Statements run twice as fast in the event loop's thread as in a worker thread.
-        database = connect(made.database_path, lambda: SynchronousConnection(made.database_path, OpenGate()))
-    service = Service(database, backend or open_backend(made), made, clock, "test:1")
+        database = connect(
+            config.database_path, lambda: SynchronousConnection(config.database_path, NullConnectionHooks())
+        )
+    service = Service(database, backend or open_backend(config), config, clock, "test:1")
     try:
         yield ApiClient(service, create_app(service, clock=clock), clock)
         await service.keys.flush()
@@ -101,8 +103,8 @@ async def open_api(home: Path, backend: Any = None, clock: Any = None, **setting
         await database.close()
 
 
-def clusters(who: Credentials) -> str:
-    return f"/v1.0/{who.project_id}/clusters"
+def get_clusters_path(key: Credentials) -> str:
+    return f"/v1.0/{key.project_id}/clusters"
 
 
 def assert_error(response: httpx.Response, status: int, code: str) -> dict[str, Any]:

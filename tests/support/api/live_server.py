@@ -21,7 +21,7 @@ _COMMAND_TIMEOUT_S = 120
 
 
 @dataclass(frozen=True, slots=True)
-class Live:
+class LiveServer:
     """A server process that is upgrading `cluster_id` with the task `task_id`, which must succeed.
 
     Tests may modify the cluster `idle_id` and the task `waiting_id`, which is waiting for approval on a third cluster.
@@ -43,13 +43,13 @@ class Live:
         assert parsed.port is not None
         return parsed.host, parsed.port
 
-    def client(self, timeout_s: float = 30) -> httpx.Client:
+    def create_client(self, timeout_s: float = 30) -> httpx.Client:
         """Return an ordinary HTTP client that authenticates with the project's token."""
         return httpx.Client(base_url=self.url, headers={"X-Auth-Token": self.token}, timeout=timeout_s)
 
 
 @contextmanager
-def upgrading(home: Path, *, descriptors: int, speed: int, **settings: str) -> Iterator[Live]:
+def run_upgrading_server(home: Path, *, descriptors: int, speed: int, **settings: str) -> Iterator[LiveServer]:
     """Yield a server with an upgrade in progress.
 
     `descriptors`: the limit on open files.
@@ -65,13 +65,13 @@ def upgrading(home: Path, *, descriptors: int, speed: int, **settings: str) -> I
             text=True,
         )
     try:
-        url = _listening(process, home)
+        url = _wait_for_server(process, home)
         profile = tomllib.loads((home / "credentials.toml").read_text())["default"]
         with httpx.Client(base_url=f"{url}/api/v1", headers={"X-Auth-Token": profile["token"]}) as client:
-            ids = [_create(client, name, speed) for name in ("books", "idle", "third")]
-            task = _call(client, "/clusters/books/upgrade", {"image": NEW})
-            waiting = _call(client, "/clusters/third/upgrade", {"image": NEW, "policy": {"canary": True}})
-        yield Live(
+            ids = [_create_cluster(client, name, speed) for name in ("books", "idle", "third")]
+            task = _post_json(client, "/clusters/books/upgrade", {"image": NEW})
+            waiting = _post_json(client, "/clusters/third/upgrade", {"image": NEW, "policy": {"canary": True}})
+        yield LiveServer(
             process=process,
             home=home,
             url=url,
@@ -87,30 +87,32 @@ def upgrading(home: Path, *, descriptors: int, speed: int, **settings: str) -> I
         process.wait(10)
 
 
-def _create(client: httpx.Client, name: str, speed: int) -> str:
+def _create_cluster(client: httpx.Client, name: str, speed: int) -> str:
     """Create a simulated cluster, and return its id."""
-    made = _call(client, "/clusters", {"name": name, "image": OLD, "driver": "sim", "simulation": {"speed": speed}})
-    while made["status"] == "RUNNING":
-        path = f"/operations/{made['operation_id']}?wait_s=60"
-        made = client.get(path, timeout=_COMMAND_TIMEOUT_S).raise_for_status().json()
-    assert made["status"] == "SUCCESS", made
-    return str(made["cluster_id"])
+    operation = _post_json(
+        client, "/clusters", {"name": name, "image": OLD, "driver": "sim", "simulation": {"speed": speed}}
+    )
+    while operation["status"] == "RUNNING":
+        path = f"/operations/{operation['operation_id']}?wait_s=60"
+        operation = client.get(path, timeout=_COMMAND_TIMEOUT_S).raise_for_status().json()
+    assert operation["status"] == "SUCCESS", operation
+    return str(operation["cluster_id"])
 
 
-def _call(client: httpx.Client, path: str, body: dict[str, Any]) -> dict[str, Any]:
-    answer = client.post(path, json=body, timeout=_COMMAND_TIMEOUT_S)
-    assert answer.status_code == 202, answer.text
-    return dict(answer.json())
+def _post_json(client: httpx.Client, path: str, body: dict[str, Any]) -> dict[str, Any]:
+    response = client.post(path, json=body, timeout=_COMMAND_TIMEOUT_S)
+    assert response.status_code == 202, response.text
+    return dict(response.json())
 
 
-def _listening(process: subprocess.Popen[str], home: Path) -> str:
+def _wait_for_server(process: subprocess.Popen[str], state_dir: Path) -> str:
     """Wait until the server responds, and return its URL."""
     transport = httpx.HTTPTransport(retries=0)
     with httpx.Client(transport=transport, timeout=5) as client:
         for _ in range(10 * _COMMAND_TIMEOUT_S):
-            assert process.poll() is None, (home / "server.log").read_text()
+            assert process.poll() is None, (state_dir / "server.log").read_text()
             try:
-                url = str(json.loads((home / "serve.json").read_text())["url"])
+                url = str(json.loads((state_dir / "serve.json").read_text())["url"])
                 client.get(f"{url}/docs")
             except (OSError, ValueError, httpx.TransportError):
                 time.sleep(0.1)

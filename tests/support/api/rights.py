@@ -119,11 +119,11 @@ _ROUTES = {
     "manage the master key": "GET A/masterkey; POST A/masterkey/rotate",
     "sign out": "POST /enter/{link}; POST /sign-out",  # must be last: all other calls need the session
 }
-_BEGINNINGS = {"A": "/api/v1", "C": "/v1.0/{project_id}/clusters/{cluster_id}"}
+_PATH_PREFIXES = {"A": "/api/v1", "C": "/v1.0/{project_id}/clusters/{cluster_id}"}
 
 
 @dataclass(frozen=True)
-class Call:
+class RouteCall:
     right: str
     method: str
     path: str
@@ -133,17 +133,19 @@ class Call:
         return f"{self.method} {self.path} {self.body or ''}".strip()
 
     @property
-    def door(self) -> str:
+    def interface(self) -> str:
         if self.path.startswith(("/api/", "/metrics")):
             return "native"
         return "css" if self.path.startswith(("/v1.0/", "/v2.0/")) else "page"
 
 
-def _calls() -> Iterator[Call]:
-    for right, lines in _ROUTES.items():
+def _parse_routes() -> Iterator[RouteCall]:
+    for permission, lines in _ROUTES.items():
         for line in lines.strip().replace(";", "\n").splitlines():
             method, path, *body = line.split(maxsplit=2)
-            yield Call(right, method, _BEGINNINGS.get(path[0], "/") + path[1:], json.loads(*body or ["{}"]))
+            yield RouteCall(
+                permission, method, _PATH_PREFIXES.get(path[0], "/") + path[1:], json.loads(*body or ["{}"])
+            )
 
 
-CALLS = tuple(_calls())
+CALLS = tuple(_parse_routes())

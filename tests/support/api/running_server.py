@@ -24,36 +24,36 @@ from otcextensions import sdk
 from structlog.testing import capture_logs
 
 from shardlift.config.settings import Settings
-from shardlift.emulator.homes import temporary_home
-from shardlift.execution.backend import Backend
+from shardlift.emulator.state_dirs import create_temp_state_dir
+from shardlift.execution.backend import ClusterBackend
 from shardlift.model import Cluster, Health, Node, SubStep, Task, TaskStatus
 from shardlift.model.requests import Credentials
 from shardlift.server.app import create_app
-from shardlift.server.auth.signing import sign
-from shardlift.service.opening import open_service
+from shardlift.server.auth.signing import sign_request
 from shardlift.service.service import Service
+from shardlift.service.startup import open_service
 from shardlift.simulator.backend import SimBackend
-from shardlift.simulator.build import build_world, sim_image
+from shardlift.simulator.builder import build_world, make_sim_image
 from shardlift.simulator.driver import SimDriver
 from shardlift.simulator.engine import SimEngine
-from shardlift.simulator.parts import MIB, IndexSpec
-from shardlift.simulator.world import World
+from shardlift.simulator.entities import MIB, IndexSpec
+from shardlift.simulator.world import SimWorld
 from shardlift.system.clock import Clock, SystemClock
 from shardlift.work.runner import Runner
-from tests.support.api.served import served_here
+from tests.support.api.uvicorn_server import serve_in_event_loop
 from tests.support.clusters.fast_clock import FastClock
 from tests.support.clusters.worlds import make_cluster
 
 T = TypeVar("T")
 
-OLD, NEW = sim_image("2.19.4"), sim_image("3.4.0")
+OLD, NEW = make_sim_image("2.19.4"), make_sim_image("3.4.0")
 SAME = replace(OLD, id="image-opensearch-2.19.4-patched", display_name="2.19.4_1.1.0_1217", priority=2)
 ZONES = ("zone-a", "zone-b", "zone-c")
 _SPEED = 1000
-_PATIENCE_S = 60.0
-_ASK_AGAIN_S = 0.05
+_TIMEOUT_S = 60.0
+_POLL_INTERVAL_S = 0.05
 # In virtual seconds. Virtual hours pass during one client request, so timeouts must be long.
-_AMPLE_S = 1e7
+_VIRTUAL_TIMEOUT_S = 1e7
 _TIME = re.compile(r"20\d\d-\d\d-\d\dT\d\d:\d\d:\d\d")
 
 
@@ -63,36 +63,36 @@ class _Interceptor:
     def __init__(self) -> None:
         self.holds: dict[tuple[str, str], asyncio.Event] = {}
 
-    async def before(self, call: str, where: str, *, effect: bool) -> None:
+    async def before_call(self, call: str, where: str, *, effect: bool) -> None:
         del effect
         if (call, where) in self.holds:
             await self.holds[call, where].wait()
 
-    async def after(self, call: str, where: str, *, effect: bool) -> None:
+    async def after_call(self, call: str, where: str, *, effect: bool) -> None:
         """Do nothing."""
 
 
-class _Backend(Backend):
+class _Backend(ClusterBackend):
     """A backend with several independently simulated clusters."""
 
     def __init__(self) -> None:
         self.interceptor = _Interceptor()
-        self.worlds: dict[str, World] = {}
+        self.worlds: dict[str, SimWorld] = {}
 
-    def engine(self, cluster: Cluster) -> SimEngine:
+    def open_engine(self, cluster: Cluster) -> SimEngine:
         return SimEngine(self.worlds[cluster.id], self.interceptor)
 
-    def driver(self, _name: str) -> _Driver:
+    def get_driver(self, _name: str) -> _Driver:
         return _Driver(self)
 
-    def images(self) -> tuple:
+    def list_images(self) -> tuple:
         return (NEW, SAME, OLD)
 
-    def image(self, ref: str):
-        return SimBackend(next(iter(self.worlds.values())), self.images()).image(ref)
+    def get_image(self, ref: str):
+        return SimBackend(next(iter(self.worlds.values())), self.list_images()).get_image(ref)
 
-    def target(self, _cluster: Cluster, ref: str):
-        return self.image(ref)
+    def get_target_image(self, _cluster: Cluster, ref: str):
+        return self.get_image(ref)
 
 
 class _Driver(SimDriver):
@@ -102,7 +102,7 @@ class _Driver(SimDriver):
         super().__init__(None, backend.interceptor)
         self._worlds = backend.worlds
 
-    def _world_of(self, node: Node) -> World:
+    def _get_world(self, node: Node) -> SimWorld:
         return self._worlds[node.cluster_id]
 
 
@@ -115,11 +115,11 @@ class RunningServer:
         self._names = (f"css-{number}" for number in itertools.count(1))
         self._addresses = (f"127.77.{number // 250}.{number % 250 + 1}" for number in itertools.count())
 
-    def do(self, work: Coroutine[Any, Any, T]) -> T:
+    def run_coroutine(self, work: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine in the server's thread and return its result."""
-        return asyncio.run_coroutine_threadsafe(work, self._loop).result(_PATIENCE_S)
+        return asyncio.run_coroutine_threadsafe(work, self._loop).result(_TIMEOUT_S)
 
-    def add(
+    def add_cluster(
         self,
         name: str | None = None,
         *,
@@ -129,9 +129,13 @@ class RunningServer:
         settings: dict[str, str] | None = None,
     ) -> Cluster:
         """Add a green cluster with two indices of 10 MiB. `settings` apply to the second index."""
-        return self.do(self._add(name or next(self._names), nodes, zones, who or self.mine, settings or {}))
+        return self.run_coroutine(
+            self._add_cluster(name or next(self._names), nodes, zones, who or self.mine, settings or {})
+        )
 
-    async def _add(self, name: str, nodes: int, zones: tuple[str, ...], who: Credentials, settings: dict) -> Cluster:
+    async def _add_cluster(
+        self, name: str, nodes: int, zones: tuple[str, ...], who: Credentials, settings: dict
+    ) -> Cluster:
         cluster = make_cluster(who.project_id, nodes, zones, name)
         cluster = replace(cluster, nodes=tuple(replace(node, address=next(self._addresses)) for node in cluster.nodes))
         specs = [IndexSpec("books", 2, 1, 10 * MIB), IndexSpec("films", 1, 1, 10 * MIB, settings)]
@@ -141,79 +145,81 @@ class RunningServer:
 
     def create_index(self, cluster: Cluster, name: str) -> None:
         """Create an index, and wait until it is green."""
-        self.do(self._create_index(self.world(cluster), name))
+        self.run_coroutine(self._create_index(self.get_simulation(cluster), name))
 
-    async def _create_index(self, world: World, name: str) -> None:
+    async def _create_index(self, world: SimWorld, name: str) -> None:
         world.create_index(IndexSpec(name, 1, 1, MIB))
-        await SimEngine(world).health(wait_stable=True, wait_status=Health.GREEN, timeout_s=_AMPLE_S)
+        await SimEngine(world).fetch_health(wait_stable=True, wait_status=Health.GREEN, timeout_s=_VIRTUAL_TIMEOUT_S)
 
-    def world(self, cluster: Cluster) -> World:
+    def get_simulation(self, cluster: Cluster) -> SimWorld:
         return self._backend.worlds[cluster.id]
 
     @contextmanager
-    def held(self, call: str, node: str) -> Iterator[None]:
+    def block_call(self, call: str, node: str) -> Iterator[None]:
         """Block the given call for a node until the context exits."""
-        self.do(self._hold(call, node))
+        self.run_coroutine(self._block_call(call, node))
         try:
             yield
         finally:
-            self.do(self._release(call, node))
+            self.run_coroutine(self._release_call(call, node))
 
-    async def _hold(self, call: str, node: str) -> None:
+    async def _block_call(self, call: str, node: str) -> None:
         self._backend.interceptor.holds[call, node] = asyncio.Event()
 
-    async def _release(self, call: str, node: str) -> None:
+    async def _release_call(self, call: str, node: str) -> None:
         self._backend.interceptor.holds.pop((call, node)).set()
 
-    def tasks(self, cluster: Cluster) -> tuple[Task, ...]:
-        return self.do(self.service.tasks(cluster.id)).items
+    def list_tasks(self, cluster: Cluster) -> tuple[Task, ...]:
+        return self.run_coroutine(self.service.list_tasks(cluster.id)).items
 
-    def end(self, cluster: Cluster) -> str:
+    def abort_and_wait(self, cluster: Cluster) -> str:
         """Abort the running task immediately, wait for it to end, and return its ID."""
-        return self.do(self._end(cluster))
+        return self.run_coroutine(self._abort_and_wait(cluster))
 
-    async def _end(self, cluster: Cluster) -> str:
-        task = (await self.service.tasks(cluster.id)).items[0]
+    async def _abort_and_wait(self, cluster: Cluster) -> str:
+        task = (await self.service.list_tasks(cluster.id)).items[0]
         await self.service.abort(task.id)
-        while (task := await self.service.task(task.id)).status is TaskStatus.RUNNING:
-            await self.service.wait_task(task.id, task.revision, _AMPLE_S)
+        while (task := await self.service.load_task(task.id)).status is TaskStatus.RUNNING:
+            await self.service.wait_for_task_change(task.id, task.revision, _VIRTUAL_TIMEOUT_S)
         return task.id
 
-    def end_soon(self, cluster: Cluster) -> None:
+    def request_abort(self, cluster: Cluster) -> None:
         """Abort the running task without waiting for it to end."""
-        self.do(self.service.abort(self.tasks(cluster)[0].id))
+        self.run_coroutine(self.service.abort(self.list_tasks(cluster)[0].id))
 
-    def lose(self, cluster: Cluster) -> None:
+    def remove_simulation(self, cluster: Cluster) -> None:
         """Make all further calls to the cluster raise an error."""
         del self._backend.worlds[cluster.id]
 
-    def signed(self, method: str, path: str, *, body: bytes = b"", who: Credentials | None = None) -> dict[str, str]:
+    def sign_request(
+        self, method: str, path: str, *, body: bytes = b"", who: Credentials | None = None
+    ) -> dict[str, str]:
         """Return the headers of a signed request to this server."""
         who = who or self.mine
-        return sign(method, self.url + path, ak=who.ak, sk=who.sk, now=SystemClock().now(), body=body)
+        return sign_request(method, self.url + path, ak=who.ak, sk=who.sk, now=SystemClock().now(), body=body)
 
 
-def until(read: Callable[[], T], good: Callable[[T], bool]) -> T:
+def poll_until(read: Callable[[], T], condition: Callable[[T], bool]) -> T:
     """Call `read` until its result satisfies the condition, and return that result."""
-    end_s = time.monotonic() + _PATIENCE_S
-    while not good(seen := read()):
-        assert time.monotonic() < end_s, seen
-        time.sleep(_ASK_AGAIN_S)
-    return seen
+    deadline_s = time.monotonic() + _TIMEOUT_S
+    while not condition(result := read()):
+        assert time.monotonic() < deadline_s, result
+        time.sleep(_POLL_INTERVAL_S)
+    return result
 
 
 @contextmanager
-def running_server() -> Iterator[RunningServer]:
+def run_test_server() -> Iterator[RunningServer]:
     """Yield a server with two projects and an empty in-memory state directory. Assert that it logs no secrets."""
     before = structlog.get_config() if structlog.is_configured() else None
     # An earlier test may have set a different log level.
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.DEBUG))
     try:
-        with temporary_home() as home, capture_logs() as logged:
-            with _running(home) as made:
-                yield made
-                httpx.get(f"{made.url}/api/v1/keys", headers={"X-Auth-Token": "wrong"}, timeout=_PATIENCE_S)
-                secrets = [secret for who in (made.mine, made.other) for secret in (who.sk, who.token)]
+        with create_temp_state_dir() as state_dir, capture_logs() as logged:
+            with _run_server_thread(state_dir) as server:
+                yield server
+                httpx.get(f"{server.url}/api/v1/keys", headers={"X-Auth-Token": "wrong"}, timeout=_TIMEOUT_S)
+                secrets = [secret for key in (server.mine, server.other) for secret in (key.sk, key.token)]
             log = str(logged)
             assert "sign_in_refused" in log
             assert not [secret for secret in secrets if secret in log]
@@ -224,50 +230,54 @@ def running_server() -> Iterator[RunningServer]:
 
 
 @contextmanager
-def _running(home: Path) -> Iterator[RunningServer]:
-    made: list[RunningServer] = []
-    ready, over = threading.Event(), asyncio.Event()
-    broken: list[BaseException] = []
+def _run_server_thread(state_dir: Path) -> Iterator[RunningServer]:
+    servers: list[RunningServer] = []
+    ready, stop = threading.Event(), asyncio.Event()
+    errors: list[BaseException] = []
 
-    async def live() -> None:
-        bounds = dict.fromkeys(
-            ("drain_timeout_s", "handover_timeout_s", "boot_timeout_s", "rejoin_timeout_s"), _AMPLE_S
+    async def serve() -> None:
+        timeouts = dict.fromkeys(
+            ("drain_timeout_s", "handover_timeout_s", "boot_timeout_s", "rejoin_timeout_s"), _VIRTUAL_TIMEOUT_S
         )
         settings = Settings(
-            home=home, zones=",".join(ZONES), cluster_lease_s=_AMPLE_S, cluster_lease_renew_s=_AMPLE_S / 4, **bounds
+            home=state_dir,
+            zones=",".join(ZONES),
+            cluster_lease_s=_VIRTUAL_TIMEOUT_S,
+            cluster_lease_renew_s=_VIRTUAL_TIMEOUT_S / 4,
+            **timeouts,
         )
         clock: Clock = FastClock(_SPEED)
         backend = _Backend()
         async with open_service(settings, backend=backend, clock=clock, role="test", alone=True) as service:
             runner = Runner(service.store, service.leases, backend=backend, settings=settings, clock=clock)
             mine, other = await service.create_project("mine"), await service.create_project("other")
-            async with served_here(create_app(service)) as url, asyncio.TaskGroup() as group:
+            async with serve_in_event_loop(create_app(service)) as url, asyncio.TaskGroup() as group:
                 running = group.create_task(runner.run())
-                made.append(RunningServer(service, backend, url, mine, other))
+                servers.append(RunningServer(service, backend, url, mine, other))
                 ready.set()
-                await over.wait()
+                await stop.wait()
                 running.cancel()
 
     def run() -> None:
         try:
-            asyncio.run(live())
+            asyncio.run(serve())
         except BaseException as error:  # noqa: BLE001  (reported in the test thread)
-            broken.append(error)
+            errors.append(error)
         finally:
             ready.set()
 
     thread = threading.Thread(target=run, daemon=True)
     thread.start()
-    assert ready.wait(_PATIENCE_S)
+    assert ready.wait(_TIMEOUT_S)
     try:
-        assert made, broken
-        yield made[0]
+        assert servers, errors
+        yield servers[0]
     finally:
-        if made:
-            made[0]._loop.call_soon_threadsafe(over.set)
-        thread.join(_PATIENCE_S)
+        if servers:
+            servers[0]._loop.call_soon_threadsafe(stop.set)
+        thread.join(_TIMEOUT_S)
         assert not thread.is_alive(), "the server did not end"
-        assert not broken, broken
+        assert not errors, errors
 
 
 def connect_otc(server: RunningServer, token: str | None = None) -> Connection:
@@ -281,7 +291,7 @@ def connect_otc(server: RunningServer, token: str | None = None) -> Connection:
     return connection
 
 
-def stopping(task: dict[str, Any]) -> str | None:
+def find_stopping_node(task: dict[str, Any]) -> str | None:
     """Return the node that is being stopped according to an UpgradeDetail task, or None."""
     return task["currentNodeName"] if task["currentNodeDetail"][6]["status"] == "RUNNING" else None
 
@@ -297,10 +307,10 @@ def check_details(page: dict[str, Any], *, moves: bool = False) -> list[dict[str
     assert page.keys() == {"totalSize", "detailList"}
     assert type(page["totalSize"]) is int
     for task in page["detailList"]:
-        of_kind = {"migrateParam", "finalAzInfoMap"} if moves else {"imageInfo"}
+        kind_fields = {"migrateParam", "finalAzInfoMap"} if moves else {"imageInfo"}
         failed = {"failMessage"} if task["status"] in ("FAILED", "PARTIAL_FAILED") else set()
-        assert task.keys() == {*_STRINGS, "batchSize", "currentNodeDetail"} | of_kind | failed
-        for key in (*_STRINGS, *(of_kind - {"imageInfo"}), *failed):
+        assert task.keys() == {*_STRINGS, "batchSize", "currentNodeDetail"} | kind_fields | failed
+        for key in (*_STRINGS, *(kind_fields - {"imageInfo"}), *failed):
             assert type(task[key]) is str, key
         assert type(task["batchSize"]) is int
         assert task["status"] in ("RUNNING", "SUCCESS", "FAILED", "PARTIAL_FAILED")
@@ -335,18 +345,18 @@ def _check_steps(steps: list[dict[str, Any]]) -> None:
             assert not step[key] or _TIME.fullmatch(step[key])
 
 
-def check_cluster(shown: dict[str, Any]) -> dict[str, Any]:
+def check_cluster(detail: dict[str, Any]) -> dict[str, Any]:
     """Assert that a ClusterDetail response has the fields that clients need, and return it."""
-    assert type(shown["status"]) is str
-    assert type(shown["actions"]) is list
-    assert type(shown["actionProgress"]) is dict
-    assert shown["actions"] == list(shown["actionProgress"])
-    assert {type(value) for value in shown["actionProgress"].values()} <= {str}
-    assert "failedReason" in shown
-    assert shown["datastore"].keys() == {"type", "version", "subVersion"}
-    assert shown["instances"]
-    for node in shown["instances"]:
+    assert type(detail["status"]) is str
+    assert type(detail["actions"]) is list
+    assert type(detail["actionProgress"]) is dict
+    assert detail["actions"] == list(detail["actionProgress"])
+    assert {type(value) for value in detail["actionProgress"].values()} <= {str}
+    assert "failedReason" in detail
+    assert detail["datastore"].keys() == {"type", "version", "subVersion"}
+    assert detail["instances"]
+    for node in detail["instances"]:
         assert node.keys() == {"id", "name", "type", "status", "azCode", "ip", "specCode", "volume"}
         assert {type(value) for key, value in node.items() if key != "volume"} == {str}
         assert (type(node["volume"]["type"]), type(node["volume"]["size"])) == (str, int)
-    return shown
+    return detail

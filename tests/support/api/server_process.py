@@ -13,11 +13,11 @@ from typing import Any
 
 
 @contextmanager
-def started(
+def spawn_server(
     home: Path, *, files: int | str = "$(ulimit -n)", stderr: int = subprocess.PIPE, **settings: object
 ) -> Iterator[subprocess.Popen[str]]:
     """Run a server on a free port until the context exits. `files` is its limit on open files."""
-    given = {f"SHARDLIFT_{name.upper()}": str(value) for name, value in settings.items()}
+    variables = {f"SHARDLIFT_{name.upper()}": str(value) for name, value in settings.items()}
     process = subprocess.Popen(
         [
             "sh",
@@ -31,7 +31,7 @@ def started(
             "--port",
             "0",
         ],
-        env={**os.environ, "SHARDLIFT_HOME": str(home), **given},
+        env={**os.environ, "SHARDLIFT_HOME": str(home), **variables},
         stderr=stderr,
         stdout=subprocess.PIPE,
         text=True,
@@ -44,14 +44,14 @@ def started(
 
 
 @contextmanager
-def serving(home: Path, **options: Any) -> Iterator[tuple[subprocess.Popen[str], dict[str, str]]]:
+def run_server_process(state_dir: Path, **options: Any) -> Iterator[tuple[subprocess.Popen[str], dict[str, str]]]:
     """Start a server and wait until it is ready. Yield the process and the contents of `serve.json`."""
-    with started(home, **options) as process:
-        read_to(process, "serving")
-        yield process, json.loads((home / "serve.json").read_text())
+    with spawn_server(state_dir, **options) as process:
+        read_log_until(process, "serving")
+        yield process, json.loads((state_dir / "serve.json").read_text())
 
 
-def read_to(process: subprocess.Popen[str], word: str) -> list[str]:
+def read_log_until(process: subprocess.Popen[str], word: str) -> list[str]:
     """Return the log lines up to and including the first one that contains `word`."""
     assert process.stderr is not None
     lines = []

@@ -14,13 +14,13 @@ from fastapi import FastAPI
 
 from shardlift.model.requests import Credentials
 from shardlift.server.app import create_app
-from shardlift.server.auth.signing import sign
+from shardlift.server.auth.signing import sign_request
 from tests.support.api.api_client import BASE
-from tests.support.clusters.worlds import Lab, open_lab
+from tests.support.clusters.worlds import SimulationLab, open_lab
 
 
 @dataclass
-class Client:
+class StreamClient:
     """A client that opens an event stream and reads it as a browser would."""
 
     app: FastAPI
@@ -35,12 +35,12 @@ class Client:
     news: asyncio.Condition = field(default_factory=asyncio.Condition)
 
     async def run(self) -> None:
-        asked = False
+        request_sent = False
 
         async def receive() -> dict[str, Any]:
-            nonlocal asked
-            if not asked:
-                asked = True
+            nonlocal request_sent
+            if not request_sent:
+                request_sent = True
                 return {"type": "http.request", "body": b"", "more_body": False}
             await self.gone.wait()
             return {"type": "http.disconnect"}
@@ -57,11 +57,11 @@ class Client:
                 self.news.notify_all()
 
         path, _, query = self.path.partition("?")
-        named = [(key.lower().encode(), value.encode()) for key, value in self.headers.items()]
+        raw_headers = [(key.lower().encode(), value.encode()) for key, value in self.headers.items()]
         scope = {
             "type": "http", "asgi": {"version": "3.0", "spec_version": "2.3"}, "http_version": "1.1", "method": "GET",
             "scheme": "http", "path": path, "raw_path": path.encode(), "query_string": query.encode(), "root_path": "",
-            "headers": named, "client": ("127.0.0.1", 1), "server": ("shardlift.test", 80), "state": {},
+            "headers": raw_headers, "client": ("127.0.0.1", 1), "server": ("shardlift.test", 80), "state": {},
         }  # fmt: skip
         await self.app(scope, receive, send)  # type: ignore[arg-type]
 
@@ -76,7 +76,7 @@ class Client:
                 found.append((event["event"], event.get("id", ""), json.loads(event["data"])))
         return found
 
-    async def until(self, name: str, count: int = 1) -> list[tuple[str, str, dict[str, Any]]]:
+    async def wait_for_events(self, name: str, count: int = 1) -> list[tuple[str, str, dict[str, Any]]]:
         async with asyncio.timeout(20_000), self.news:
             await self.news.wait_for(lambda: sum(one[0] == name for one in self.events) >= count)
         return self.events
@@ -84,41 +84,41 @@ class Client:
 
 @dataclass
 class StreamingApi:
-    lab: Lab
+    lab: SimulationLab
     app: FastAPI
     mine: Credentials
     open_clients: list[asyncio.Task[None]] = field(default_factory=list)
 
-    def client(
+    def open_stream(
         self, path: str, *, takes: bool = True, who: Credentials | None = None, signed: bool = False, **headers: str
-    ) -> Client:
+    ) -> StreamClient:
         who = who or self.mine
         sent = {"X-Auth-Token": who.token}
         if signed:
-            sent = sign("GET", BASE + path, ak=who.ak, sk=who.sk, now=self.lab.clock.now())
+            sent = sign_request("GET", BASE + path, ak=who.ak, sk=who.sk, now=self.lab.clock.now())
         sent |= {key.replace("_", "-"): value for key, value in headers.items()}
-        client = Client(self.app, path, sent)
+        client = StreamClient(self.app, path, sent)
         if takes:
             client.takes.set()
         self.open_clients.append(asyncio.create_task(client.run()))
         return client
 
     @property
-    def streams(self) -> int:
+    def stream_count(self) -> int:
         return len(self.app.state.waiting)
 
-    async def all_closed(self) -> None:
+    async def wait_until_closed(self) -> None:
         async with asyncio.timeout(20_000):
             await asyncio.gather(*self.open_clients)
-        assert self.streams == 0
+        assert self.stream_count == 0
 
 
 @asynccontextmanager
-async def streaming_api(home: Path, **more: Any) -> AsyncIterator[StreamingApi]:
-    async with open_lab(home, **more) as lab:
+async def open_streaming_api(state_dir: Path, **options: Any) -> AsyncIterator[StreamingApi]:
+    async with open_lab(state_dir, **options) as lab:
         mine = await lab.service.create_project("mine")
-        own = replace(lab.cluster, project_id=mine.project_id)
+        cluster = replace(lab.cluster, project_id=mine.project_id)
         await lab.service.store.remove_cluster(lab.cluster.id)
-        await lab.service.store.add_cluster(own)
-        lab.cluster = own
+        await lab.service.store.add_cluster(cluster)
+        lab.cluster = cluster
         yield StreamingApi(lab, create_app(lab.service, clock=lab.clock), mine)

@@ -8,27 +8,27 @@ from contextlib import asynccontextmanager
 
 import httpx
 
-from shardlift.access.sessions import Person, Role
-from tests.support.api.api_world import World
+from shardlift.access.sessions import Role, SessionUser
+from tests.support.api.api_project import ApiProject
 
 BASE = "http://localhost"
 HTML = {"accept": "text/html"}
 
 
-def visitor(world: World, *, base: str = BASE) -> httpx.AsyncClient:
+def create_anonymous_client(world: ApiProject, *, base: str = BASE) -> httpx.AsyncClient:
     return httpx.AsyncClient(transport=httpx.ASGITransport(world.api.app), base_url=base, headers=HTML)
 
 
 @asynccontextmanager
-async def signed_in(world: World, role: Role, project_id: str | None) -> AsyncIterator[httpx.AsyncClient]:
-    async with visitor(world) as client:
-        link = await world.service.sessions.link(Person("ann", role, project_id))
-        answer = await client.get(f"/enter/{link}")
-        assert (answer.status_code, answer.headers["location"]) == (303, "/")
+async def open_web_session(world: ApiProject, role: Role, project_id: str | None) -> AsyncIterator[httpx.AsyncClient]:
+    async with create_anonymous_client(world) as client:
+        link = await world.service.sessions.create_link(SessionUser("ann", role, project_id))
+        response = await client.get(f"/enter/{link}")
+        assert (response.status_code, response.headers["location"]) == (303, "/")
         yield client
 
 
-def csrf_of(page: httpx.Response) -> str:
-    found = re.search(r'name="csrf" value="(\w+)"', page.text)
-    assert found is not None
-    return found[1]
+def extract_csrf_token(page: httpx.Response) -> str:
+    match = re.search(r'name="csrf" value="(\w+)"', page.text)
+    assert match is not None
+    return match[1]

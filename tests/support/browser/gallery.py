@@ -8,24 +8,24 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-from tests.support.browser.site import Site
+from tests.support.browser.site import WebUiServer
 
 TARGET = "opensearch:3.4.0"
-_PATIENCE_S = 300
+_TIMEOUT_S = 300
 
 
-def until(ask: Callable[[], object]) -> None:
-    end_s = time.monotonic() + _PATIENCE_S
-    while not ask():
-        assert time.monotonic() < end_s, "it did not come about"
+def wait_for_condition(condition: Callable[[], object]) -> None:
+    deadline_s = time.monotonic() + _TIMEOUT_S
+    while not condition():
+        assert time.monotonic() < deadline_s, "it did not come about"
         time.sleep(0.2)
 
 
-def closed_window() -> str:
+def make_closed_window() -> str:
     return f"{datetime.now(UTC) + timedelta(days=3):%a} 01:00-02:00 UTC".lower()
 
 
-def node(cluster: str, number: int) -> str:
+def format_node_name(cluster: str, number: int) -> str:
     return f"{cluster}-ess-esn-{number}-1"
 
 
@@ -35,98 +35,104 @@ class Gallery:
     Each state has a method of the same name, which creates a cluster in that state and returns its web UI path.
     """
 
-    def __init__(self, site: Site, speed: float = 60) -> None:
+    def __init__(self, site: WebUiServer, speed: float = 60) -> None:
         self._site, self._speed = site, speed
 
-    def make(self, *states: str) -> dict[str, str]:
+    def create_states(self, *states: str) -> dict[str, str]:
         with ThreadPoolExecutor(4) as pool:
             return dict(zip(states, pool.map(lambda state: getattr(self, state)(), states), strict=True))
 
-    def _create(self, name: str, nodes: int = 3, image: str = "opensearch:2.19.4", **simulation: object) -> None:
-        self._site.add(name, image, nodes, {"speed": self._speed, **simulation})
+    def _create_cluster(
+        self, name: str, nodes: int = 3, image: str = "opensearch:2.19.4", **simulation: object
+    ) -> None:
+        self._site.add_cluster(name, image, nodes, {"speed": self._speed, **simulation})
 
-    def _upgrade(self, name: str, reached: Callable[[dict[str, Any]], object], **body: object) -> str:
-        task = self._site.ask("POST", f"clusters/{name}/upgrade", {"image": TARGET, **body})["task_id"]
-        self._wait(task, reached)
+    def _upgrade_until(self, name: str, reached: Callable[[dict[str, Any]], object], **body: object) -> str:
+        task = self._site.call_api("POST", f"clusters/{name}/upgrade", {"image": TARGET, **body})["task_id"]
+        self._wait_for_task(task, reached)
         return f"/tasks/{task}"
 
-    def _wait(self, task: str, reached: Callable[[dict[str, Any]], object]) -> None:
-        until(lambda: reached(self._site.ask("GET", f"tasks/{task}")))
+    def _wait_for_task(self, task: str, reached: Callable[[dict[str, Any]], object]) -> None:
+        wait_for_condition(lambda: reached(self._site.call_api("GET", f"tasks/{task}")))
 
-    def _fault(self, name: str, kind: str, number: int) -> None:
-        self._site.ask("POST", "faults", {"cluster": name, "kind": kind, "node": node(name, number)})
+    def _inject_fault(self, name: str, kind: str, number: int) -> None:
+        self._site.call_api("POST", "faults", {"cluster": name, "kind": kind, "node": format_node_name(name, number)})
 
     def well(self) -> str:
-        self._create("crm-customers", 6)
+        self._create_cluster("crm-customers", 6)
         return "/clusters/crm-customers"
 
     def ready(self) -> str:
-        self._create("reviews", 6)
+        self._create_cluster("reviews", 6)
         return "/clusters/reviews/upgrade?canary=yes"
 
     def blocked(self) -> str:
-        self._create("geo-index")
-        self._fault("geo-index", "disk-full", 2)
+        self._create_cluster("geo-index")
+        self._inject_fault("geo-index", "disk-full", 2)
         return "/clusters/geo-index/upgrade?chosen=yes&backup_check=yes"
 
     def silent(self) -> str:
-        self._create("shop")
+        self._create_cluster("shop")
         for number in (1, 2, 3):
-            self._fault("shop", "dies", number)
+            self._inject_fault("shop", "dies", number)
         return "/clusters/shop"
 
     def red(self) -> str:
-        self._create("invoices", replicas=0)
-        self._fault("invoices", "dies", 3)
+        self._create_cluster("invoices", replicas=0)
+        self._inject_fault("invoices", "dies", 3)
         return "/clusters/invoices"
 
     def running(self, nodes: int = 12, done: int = 0) -> str:
-        self._create("search-prod", nodes, speed=1, data_bytes=4 * 2**30, indices=nodes)
-        return self._upgrade("search-prod", lambda task: task["nodes_completed"] >= done, strategy="drain")
+        self._create_cluster("search-prod", nodes, speed=1, data_bytes=4 * 2**30, indices=nodes)
+        return self._upgrade_until("search-prod", lambda task: task["nodes_completed"] >= done, strategy="drain")
 
     def hundred(self, done: int = 0) -> str:
-        self._create("warehouse", 100, speed=3, indices=20)
-        return self._upgrade("warehouse", lambda task: task["nodes_completed"] >= done)
+        self._create_cluster("warehouse", 100, speed=3, indices=20)
+        return self._upgrade_until("warehouse", lambda task: task["nodes_completed"] >= done)
 
     def approval(self) -> str:
-        self._create("logs-eu", 6)
-        return self._upgrade("logs-eu", _waits_for("approval"), policy={"canary": True})
+        self._create_cluster("logs-eu", 6)
+        return self._upgrade_until("logs-eu", _make_wait_predicate("approval"), policy={"canary": True})
 
     def by_hand(self) -> str:
-        self._create("prod-eu")
-        return self._upgrade("prod-eu", _waits_for("host"), policy={"by_hand": True})
+        self._create_cluster("prod-eu")
+        return self._upgrade_until("prod-eu", _make_wait_predicate("host"), policy={"by_hand": True})
 
     def window(self) -> str:
-        self._create("sessions")
-        return self._upgrade("sessions", _waits_for("window"), policy={"windows": [closed_window()]})
+        self._create_cluster("sessions")
+        return self._upgrade_until(
+            "sessions", _make_wait_predicate("window"), policy={"windows": [make_closed_window()]}
+        )
 
     def paused(self) -> str:
-        self._create("metrics", 6, speed=5)
-        path = self._upgrade("metrics", lambda task: task["nodes_completed"])
-        self._site.ask("POST", f"{path[1:]}/pause")
-        self._wait(path.rpartition("/")[2], _waits_for("pause"))
+        self._create_cluster("metrics", 6, speed=5)
+        path = self._upgrade_until("metrics", lambda task: task["nodes_completed"])
+        self._site.call_api("POST", f"{path[1:]}/pause")
+        self._wait_for_task(path.rpartition("/")[2], _make_wait_predicate("pause"))
         return path
 
     def failed(self, name: str = "audit-log") -> str:
-        self._create(name, 6)
-        self._fault(name, "no-start", 3)
-        return self._upgrade(name, lambda task: task["status"] == "FAILED")
+        self._create_cluster(name, 6)
+        self._inject_fault(name, "no-start", 3)
+        return self._upgrade_until(name, lambda task: task["status"] == "FAILED")
 
     def aborted(self) -> str:
         path = self.failed("orders")
-        self._site.ask("POST", f"{path[1:]}/abort")
+        self._site.call_api("POST", f"{path[1:]}/abort")
         return path
 
     def done(self) -> str:
-        self._create("books", 6)
-        return self._upgrade("books", lambda task: task["status"] == "SUCCESS", strategy="drain")
+        self._create_cluster("books", 6)
+        return self._upgrade_until("books", lambda task: task["status"] == "SUCCESS", strategy="drain")
 
     def old_indices(self) -> str:
-        self._create("mail-archive", image="elasticsearch:7.17.28")
-        self._site.ask("POST", "clusters/mail-archive/route", {"image": "elasticsearch:9.2.8"})
-        until(lambda: _waits_for("hop_blocked")(self._site.ask("GET", "clusters/mail-archive/route")))
+        self._create_cluster("mail-archive", image="elasticsearch:7.17.28")
+        self._site.call_api("POST", "clusters/mail-archive/route", {"image": "elasticsearch:9.2.8"})
+        wait_for_condition(
+            lambda: _make_wait_predicate("hop_blocked")(self._site.call_api("GET", "clusters/mail-archive/route"))
+        )
         return "/clusters/mail-archive"
 
 
-def _waits_for(kind: str) -> Callable[[dict[str, Any]], bool]:
-    return lambda found: (found["waits"] or {}).get("kind") == kind
+def _make_wait_predicate(kind: str) -> Callable[[dict[str, Any]], bool]:
+    return lambda task: (task["waits"] or {}).get("kind") == kind

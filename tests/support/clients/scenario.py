@@ -17,14 +17,14 @@ from typing import Any, Protocol
 import pytest
 
 from shardlift.model import SubStep
-from tests.support.clients.sdks import Otc, PythonSdk, RefusedError, started
+from tests.support.clients.sdks import OtcSdk, PythonSdk, SdkRequestError, run_sdk_client
 
 OLD, NEW, AGENCY = "2.19.4", "3.4.0", "css_agency"
-_TASK_S = 1500
+_TASK_TIMEOUT_S = 1500
 
 
 @dataclass(frozen=True)
-class Member:
+class ActualNodeState:
     """The actual state of a node. `process` changes on every start, and `data` whenever the disk is wiped."""
 
     version: str
@@ -35,7 +35,7 @@ class Member:
     data: str
 
 
-class Site(Protocol):
+class ClusterUnderTest(Protocol):
     """A cluster that a test can query and inject faults into without going through Shardlift.
 
     `pause_s`: the poll interval.
@@ -47,208 +47,218 @@ class Site(Protocol):
     pause_s: float
     lag_s: float
 
-    def members(self) -> Mapping[str, Member] | None:
+    def fetch_members(self) -> Mapping[str, ActualNodeState] | None:
         """Return the cluster's current nodes, or None if it has no master."""
 
-    def is_calm(self) -> bool:
+    def is_stable(self) -> bool:
         """Return whether the cluster is green and no shard is moving."""
 
-    def snapshots(self) -> Mapping[str, tuple[str, frozenset[str]]]:
+    def fetch_snapshots(self) -> Mapping[str, tuple[str, frozenset[str]]]:
         """Return the state and indices of each snapshot, by snapshot name."""
 
-    def offer_zone(self, zone: str) -> None:
+    def prepare_zone(self, zone: str) -> None:
         """Ensure that a node can move to the given zone."""
 
-    def broken(self, node: str, times: int) -> Any:
+    def inject_upgrade_failure(self, node: str, times: int) -> Any:
         """Return a context manager that fails the node's upgrade before its shutdown, at least `times` times."""
 
 
-class Scenario:
+class ClientScenario:
     """A test scenario that runs every operation with every client.
 
     `compared`: the number of verified responses per client.
     `states`: all instance statuses that the API has reported.
     """
 
-    def __init__(self, site: Site, clients: Sequence[Any]) -> None:
+    def __init__(self, site: ClusterUnderTest, clients: Sequence[Any]) -> None:
         self.site, self.clients = site, clients
         self.compared: Counter[str] = Counter()
         self.states: set[str] = set()
-        self._seen: deque[tuple[float, Mapping[str, Member] | None]] = deque()
+        self._recent_members: deque[tuple[float, Mapping[str, ActualNodeState] | None]] = deque()
 
-    def ask(self, client: Any, call: str, **request: Any) -> dict[str, Any]:
+    def call_api(self, client: Any, call: str, **request: Any) -> dict[str, Any]:
         return client(call, cluster_id=self.site.environment["CSS_CLUSTER_ID"], **request)
 
     def run(self) -> None:
-        self.idle()
+        self.assert_idle()
         for work in (self.snapshot, self.replace, self.move, self.restart, self.abort, self.refused):
-            for place, client in enumerate(self.clients):
+            for index, client in enumerate(self.clients):
                 print(f"{time.strftime('%X')} {client.name}: {work.__name__}", flush=True)
-                work(client, place)
+                work(client, index)
         self.upgrade_with_retries()
 
     # Client operations
 
     def snapshot(self, client: Any, _place: int) -> None:
         name = f"by-{client.name}"
-        self.ask(client, "CreateSnapshot", body={"name": name})
-        for _ in self._rounds():
-            if self.site.snapshots()[name][0] == "SUCCESS":
+        self.call_api(client, "CreateSnapshot", body={"name": name})
+        for _ in self._poll_until_timeout():
+            if self.site.fetch_snapshots()[name][0] == "SUCCESS":
                 break
         for reader in self.clients:
-            listed = self.ask(reader, "ListSnapshots")["backups"]
+            listed = self.call_api(reader, "ListSnapshots")["backups"]
             found = {one["name"]: (one["status"], frozenset(one["indices"].split(","))) for one in listed}
-            assert found == {name: ("COMPLETED", indices) for name, (_, indices) in self.site.snapshots().items()}
+            assert found == {name: ("COMPLETED", indices) for name, (_, indices) in self.site.fetch_snapshots().items()}
             assert {one["datastore"]["version"] for one in listed} == {OLD}
 
     def replace(self, client: Any, place: int) -> None:
-        node, before = self._node(place)
-        self.ask(client, "UpdateInstance", instance_id=node["id"])
-        assert self.follow("REPLACING", before)["status"] == "SUCCESS"
-        assert self._changed(before, "data") == {node["name"]}
+        node, before = self._pick_node(place)
+        self.call_api(client, "UpdateInstance", instance_id=node["id"])
+        assert self.watch_task("REPLACING", before)["status"] == "SUCCESS"
+        assert self._find_changed_nodes(before, "data") == {node["name"]}
 
     def move(self, client: Any, _place: int) -> None:
         if "UpdateAzByInstanceType" in client.lacks:
             return
-        node, before = self._node(-1)
+        node, before = self._pick_node(-1)
         source, target = node["azCode"], "d" if node["azCode"] == "c" else "c"
-        self.site.offer_zone(target)
-        asked = {"source_az": source, "target_az": target, "migrate_type": "az_migrate", "agency": AGENCY}
-        self.ask(client, "UpdateAzByInstanceType", inst_type="all", body=asked | {"indices_backup_check": False})
-        task = self.follow("AZ_MIGRATION", before)
+        self.site.prepare_zone(target)
+        request = {"source_az": source, "target_az": target, "migrate_type": "az_migrate", "agency": AGENCY}
+        self.call_api(client, "UpdateAzByInstanceType", inst_type="all", body=request | {"indices_backup_check": False})
+        task = self.watch_task("AZ_MIGRATION", before)
         assert (task["status"], json.loads(task["migrateParam"])["targetAz"]) == ("SUCCESS", target)
         final = {name: zone for zone, names in json.loads(task["finalAzInfoMap"]).items() for name in names.split(",")}
-        assert final == {name: one.zone for name, one in self.site.members().items()}
-        assert self._changed(before, "zone") == {node["name"]}
+        assert final == {name: one.zone for name, one in self.site.fetch_members().items()}
+        assert self._find_changed_nodes(before, "zone") == {node["name"]}
 
     def restart(self, client: Any, place: int) -> None:
-        node, before = self._node(place)
-        self.ask(client, "RestartCluster", body={"type": "node", "value": node["id"]})
-        assert self.follow("REBOOTING", before)["status"] == "SUCCESS"
-        assert self._changed(before, "process") == (set(before) if isinstance(client, Otc) else {node["name"]})
-        assert not self._changed(before, "data")
+        node, before = self._pick_node(place)
+        self.call_api(client, "RestartCluster", body={"type": "node", "value": node["id"]})
+        assert self.watch_task("REBOOTING", before)["status"] == "SUCCESS"
+        assert self._find_changed_nodes(before, "process") == (
+            set(before) if isinstance(client, OtcSdk) else {node["name"]}
+        )
+        assert not self._find_changed_nodes(before, "data")
 
     def abort(self, client: Any, _place: int) -> None:
-        task, before = self._upgrade(client)
-        self.ask(client, "RetryUpgradeTask", action_id=task["id"], retry_mode="abort")
-        task = self.follow("UPGRADING", before)
+        task, before = self._start_upgrade(client)
+        self.call_api(client, "RetryUpgradeTask", action_id=task["id"], retry_mode="abort")
+        task = self.watch_task("UPGRADING", before)
         assert (task["status"], task["completedNodes"]) == ("FAILED", "")
-        assert not self._changed(before, "process")
+        assert not self._find_changed_nodes(before, "process")
 
     def refused(self, client: Any, _place: int) -> None:
-        with pytest.raises(RefusedError) as caught:
-            self.ask(client, "RetryUpgradeTask", action_id="no-such-task")
+        with pytest.raises(SdkRequestError) as caught:
+            self.call_api(client, "RetryUpgradeTask", action_id="no-such-task")
         assert caught.value.args[:2] == (400, "CSS.0082")
-        if isinstance(client, Otc):
+        if isinstance(client, OtcSdk):
             return  # this client does not sign requests
-        with pytest.raises(RefusedError) as caught:  # uses characters that must be encoded for signing
-            self.ask(client, "RetryUpgradeTask", action_id="no-such-task", retry_mode="a b+c/d~ü")
+        with pytest.raises(SdkRequestError) as caught:  # uses characters that must be encoded for signing
+            self.call_api(client, "RetryUpgradeTask", action_id="no-such-task", retry_mode="a b+c/d~ü")
         assert caught.value.args[:2] == (400, "CSS.0001")
 
     def upgrade_with_retries(self) -> None:
-        task, before = self._upgrade(self.clients[0])
+        task, before = self._start_upgrade(self.clients[0])
         *others, last = task["totalNodes"].split(",")
-        with self.site.broken(last, len(self.clients)):
+        with self.site.inject_upgrade_failure(last, len(self.clients)):
             for runs, client in enumerate(self.clients, 1):
-                task = self.follow("UPGRADING", before, failed=True)
+                task = self.watch_task("UPGRADING", before, failed=True)
                 assert (task["status"], task["executeTimes"], task["currentNodeName"]) == ("FAILED", str(runs), last)
                 assert task["completedNodes"].split(",") == others
                 if client is not self.clients[-1]:
-                    self.ask(client, "RetryUpgradeTask", action_id=task["id"])
-        self.ask(self.clients[-1], "RetryUpgradeTask", action_id=task["id"])
-        assert self.follow("UPGRADING", before)["status"] == "SUCCESS"
-        assert {one.version for one in self.site.members().values()} == {NEW}
-        assert {one["datastore"]["version"] for one in self.ask(self.clients[0], "ListSnapshots")["backups"]} == {OLD}
+                    self.call_api(client, "RetryUpgradeTask", action_id=task["id"])
+        self.call_api(self.clients[-1], "RetryUpgradeTask", action_id=task["id"])
+        assert self.watch_task("UPGRADING", before)["status"] == "SUCCESS"
+        assert {one.version for one in self.site.fetch_members().values()} == {NEW}
+        assert {one["datastore"]["version"] for one in self.call_api(self.clients[0], "ListSnapshots")["backups"]} == {
+            OLD
+        }
 
-    def _upgrade(self, client: Any) -> tuple[dict[str, Any], Mapping[str, Member]]:
-        images = self.ask(client, "ListImages", upgrade_type="cross")["imageInfoList"]
-        image, (_, before) = next(one for one in images if one["datastoreVersion"] == NEW), self._node(0)
+    def _start_upgrade(self, client: Any) -> tuple[dict[str, Any], Mapping[str, ActualNodeState]]:
+        images = self.call_api(client, "ListImages", upgrade_type="cross")["imageInfoList"]
+        image, (_, before) = next(one for one in images if one["datastoreVersion"] == NEW), self._pick_node(0)
         body = {"target_image_id": image["id"], "upgrade_type": "cross", "agency": AGENCY}
         body |= {"indices_backup_check": True, "cluster_load_check": False}
-        self.ask(client, "UpgradeCore", inst_type="all", body=body)
-        task = self.ask(client, "UpgradeDetail")["detailList"][0]
+        self.call_api(client, "UpgradeCore", inst_type="all", body=body)
+        task = self.call_api(client, "UpgradeDetail")["detailList"][0]
         assert (task["status"], task["agencyName"], task["imageInfo"]["id"]) == ("RUNNING", AGENCY, image["id"])
         return task, before
 
-    def _node(self, place: int) -> tuple[dict[str, Any], Mapping[str, Member]]:
+    def _pick_node(self, index: int) -> tuple[dict[str, Any], Mapping[str, ActualNodeState]]:
         """Wait until the cluster is stable, then return one instance and the state of all nodes."""
-        for _ in self._rounds():
-            if self.site.is_calm():
+        for _ in self._poll_until_timeout():
+            if self.site.is_stable():
                 break
-        nodes = sorted(self.ask(self.clients[0], "ShowClusterDetail")["instances"], key=lambda one: one["name"])
-        return nodes[place % len(nodes)], self.site.members()
+        nodes = sorted(self.call_api(self.clients[0], "ShowClusterDetail")["instances"], key=lambda one: one["name"])
+        return nodes[index % len(nodes)], self.site.fetch_members()
 
-    def _changed(self, before: Mapping[str, Member], what: str) -> set[str]:
-        return {name for name, one in self.site.members().items() if getattr(one, what) != getattr(before[name], what)}
+    def _find_changed_nodes(self, before: Mapping[str, ActualNodeState], attribute: str) -> set[str]:
+        return {
+            name
+            for name, one in self.site.fetch_members().items()
+            if getattr(one, attribute) != getattr(before[name], attribute)
+        }
 
     # Response verification
 
-    def follow(self, kind: str, before: Mapping[str, Member], *, failed: bool = False) -> dict[str, Any]:
+    def watch_task(self, kind: str, before: Mapping[str, ActualNodeState], *, failed: bool = False) -> dict[str, Any]:
         """Compare every response with the actual cluster state until the task ends, and return the task."""
         completed: list[str] = []
         mode = {} if kind == "UPGRADING" else {"action_mode": kind}
-        for _ in self._rounds():
+        for _ in self._poll_until_timeout():
             for client in self.clients:
-                assert self._cluster(client)["actions"] in ([], [kind])
+                assert self._check_cluster_detail(client)["actions"] in ([], [kind])
                 if mode and "action_mode" in client.lacks:
                     continue
-                first = self._members()
-                task = self.ask(client, "UpgradeDetail", **mode)["detailList"][0]
-                done = _check_task(task, kind, before, first, self._members())
+                first = self._poll_members()
+                task = self.call_api(client, "UpgradeDetail", **mode)["detailList"][0]
+                done = _check_task(task, kind, before, first, self._poll_members())
                 assert set(done) >= set(completed), "completedNodes only grows"
                 completed = done
                 self.compared[client.name] += 1
             if task["status"] != "RUNNING":
                 break
-        self.idle(task["id"] if failed else None)
+        self.assert_idle(task["id"] if failed else None)
         return task
 
-    def idle(self, failed: str | None = None) -> None:
+    def assert_idle(self, failed: str | None = None) -> None:
         """Assert that each client reports the exact cluster state while no task is running.
 
         `failed`: the ID of a failed task that is waiting for a retry.
         """
-        members = self.site.members()
+        members = self.site.fetch_members()
         for client in self.clients:
-            shown = self._cluster(client)
-            assert (shown["status"], shown["actions"], shown["actionProgress"]) == ("200", [], {})
-            nodes = {one["name"]: (one["status"], one["azCode"], one["ip"]) for one in shown["instances"]}
+            detail = self._check_cluster_detail(client)
+            assert (detail["status"], detail["actions"], detail["actionProgress"]) == ("200", [], {})
+            nodes = {one["name"]: (one["status"], one["azCode"], one["ip"]) for one in detail["instances"]}
             assert nodes == {name: ("200", one.zone, one.address) for name, one in members.items()}
-            assert set(shown["endpoint"].split(",")) == {f"{one.address}:9200" for one in members.values()}
-            assert shown["datastore"]["version"] == min(one.version for one in members.values())
-            if not isinstance(client, Otc):  # otcextensions does not read this field
-                reason = (shown.get("failedReason") or {}).get("errorMsg", "")
+            assert set(detail["endpoint"].split(",")) == {f"{one.address}:9200" for one in members.values()}
+            assert detail["datastore"]["version"] == min(one.version for one in members.values())
+            if not isinstance(client, OtcSdk):  # otcextensions does not read this field
+                reason = (detail.get("failedReason") or {}).get("errorMsg", "")
                 assert failed in reason if failed else not reason
 
-    def _cluster(self, client: Any) -> dict[str, Any]:
-        self._members()
-        shown = self.ask(client, "ShowClusterDetail")
-        self._members()
-        lately = [members for _, members in self._seen]
-        assert (shown["httpsEnable"], shown["authorityEnable"]) == (self.site.secured, self.site.secured)
-        assert shown["status"] == "200" or None in lately, shown
-        for node in shown["instances"]:
-            seen = [(members or {}).get(node["name"]) for members in lately]
+    def _check_cluster_detail(self, client: Any) -> dict[str, Any]:
+        self._poll_members()
+        detail = self.call_api(client, "ShowClusterDetail")
+        self._poll_members()
+        recent = [members for _, members in self._recent_members]
+        assert (detail["httpsEnable"], detail["authorityEnable"]) == (self.site.secured, self.site.secured)
+        assert detail["status"] == "200" or None in recent, detail
+        for node in detail["instances"]:
+            seen = [(members or {}).get(node["name"]) for members in recent]
             states = {"303" if one is None else "200" for one in seen}
-            assert node["status"] in states or None in lately, (client.name, node, shown.get("failedReason"), seen)
+            assert node["status"] in states or None in recent, (client.name, node, detail.get("failedReason"), seen)
             assert node["volume"]["size"] in {one.disk_gib for one in seen if one} or not any(seen)
             self.states.add(node["status"])
         self.compared[client.name] += 1
-        return shown
+        return detail
 
-    def _members(self) -> Mapping[str, Member] | None:
+    def _poll_members(self) -> Mapping[str, ActualNodeState] | None:
         """Query the cluster directly for its nodes.
 
-        `_seen` keeps the results within the allowed lag, and those just before it.
+        `_recent_members` keeps the results within the allowed lag, and those just before it.
         """
-        self._seen.append((time.monotonic(), self.site.members()))
-        while len(self._seen) > 2 and self._seen[2][0] < self._seen[-1][0] - self.site.lag_s:
-            self._seen.popleft()
-        return self._seen[-1][1]
+        self._recent_members.append((time.monotonic(), self.site.fetch_members()))
+        while (
+            len(self._recent_members) > 2 and self._recent_members[2][0] < self._recent_members[-1][0] - self.site.lag_s
+        ):
+            self._recent_members.popleft()
+        return self._recent_members[-1][1]
 
-    def _rounds(self) -> Iterator[None]:
-        end_s = time.monotonic() + _TASK_S
-        while time.monotonic() < end_s:
+    def _poll_until_timeout(self) -> Iterator[None]:
+        deadline_s = time.monotonic() + _TASK_TIMEOUT_S
+        while time.monotonic() < deadline_s:
             yield
             time.sleep(self.site.pause_s)
         raise TimeoutError
@@ -257,9 +267,9 @@ class Scenario:
 def _check_task(
     task: dict[str, Any],
     kind: str,
-    before: Mapping[str, Member],
-    earlier: Mapping[str, Member] | None,
-    later: Mapping[str, Member] | None,
+    before: Mapping[str, ActualNodeState],
+    earlier: Mapping[str, ActualNodeState] | None,
+    later: Mapping[str, ActualNodeState] | None,
 ) -> list[str]:
     """Check a task against the node states just before and after the response. Return its completed nodes."""
     total, done, current = (
@@ -269,8 +279,8 @@ def _check_task(
     assert [step["order"] for step in steps] == list(SubStep)
     assert not set(done) & set(current)
     assert current or task["status"] != "RUNNING", "a running task names a node"
-    back = current if steps[SubStep.CLUSTER_REJOIN]["status"] == "SUCCESS" else []
-    for name in {*done, *back} & {*(later or ())}:
+    rejoined = current if steps[SubStep.CLUSTER_REJOIN]["status"] == "SUCCESS" else []
+    for name in {*done, *rejoined} & {*(later or ())}:
         assert later[name].process != before[name].process, f"{name} is done, but was never stopped"
         assert later[name].version == (NEW if kind == "UPGRADING" else OLD)
     stopped = current if steps[SubStep.NODE_SHUTDOWN]["status"] != "WAITING" else []
@@ -281,10 +291,10 @@ def _check_task(
 
 
 @contextmanager
-def scenario(site: Site, programs: Mapping[str, list[str]]) -> Iterator[Scenario]:
+def open_client_scenario(site: ClusterUnderTest, programs: Mapping[str, list[str]]) -> Iterator[ClientScenario]:
     with ExitStack() as stack:
-        others = [stack.enter_context(started(name, one, site.environment)) for name, one in programs.items()]
-        made = Scenario(site, [PythonSdk(site.environment), Otc(site.environment), *others])
-        yield made
-    assert made.states == {"200", "303"}, "the looks have missed all stops"
-    print(f"answers compared: {dict(made.compared)}")
+        others = [stack.enter_context(run_sdk_client(name, one, site.environment)) for name, one in programs.items()]
+        instance = ClientScenario(site, [PythonSdk(site.environment), OtcSdk(site.environment), *others])
+        yield instance
+    assert instance.states == {"200", "303"}, "the looks have missed all stops"
+    print(f"answers compared: {dict(instance.compared)}")

@@ -24,11 +24,11 @@ from otcextensions import sdk
 
 from tests.support import needs
 
-_BUILT = Path(__file__).parents[3] / ".cache" / "clients"
-_ANSWER_S = 600
+_BUILD_DIR = Path(__file__).parents[3] / ".cache" / "clients"
+_REQUEST_TIMEOUT_S = 600
 
 
-class RefusedError(Exception):
+class SdkRequestError(Exception):
     """An API error reported by an SDK. The arguments are the HTTP status, the error code and the message."""
 
 
@@ -37,8 +37,8 @@ class PythonSdk:
 
     def __init__(self, environment: Mapping[str, str]) -> None:
         keys = BasicCredentials(*(environment[f"CSS_{name}"] for name in ("AK", "SK", "PROJECT_ID")))
-        patient = HttpConfig(timeout=_ANSWER_S)
-        builders = {version: version.CssClient.new_builder().with_http_config(patient) for version in (v1, v2)}
+        config = HttpConfig(timeout=_REQUEST_TIMEOUT_S)
+        builders = {version: version.CssClient.new_builder().with_http_config(config) for version in (v1, v2)}
         self._clients = {
             version: builder.with_credentials(keys).with_endpoint(environment["CSS_URL"]).build()
             for version, builder in builders.items()
@@ -50,10 +50,10 @@ class PythonSdk:
         try:
             return sanitize_for_serialization(send(getattr(version, f"{call}Request")(**request)))
         except ServiceResponseException as error:
-            raise RefusedError(error.status_code, error.error_code, error.error_msg) from None
+            raise SdkRequestError(error.status_code, error.error_code, error.error_msg) from None
 
 
-class Otc:
+class OtcSdk:
     """An adapter for otcextensions, which cannot change zones, lists only upgrades, and always restarts all nodes."""
 
     name, lacks = "otcextensions", ("UpdateAzByInstanceType", "action_mode")
@@ -71,9 +71,11 @@ class Otc:
     def __call__(self, call: str, *, cluster_id: str, body: Any = None, **asked: Any) -> dict[str, Any]:
         css = self._css
         calls = {
-            "ShowClusterDetail": lambda: self._cluster(cluster_id),
-            "UpgradeDetail": lambda: {"detailList": list(map(_wire, css.get_cluster_upgrade_status(cluster_id)))},
-            "ListImages": lambda: _wire(css.get_cluster_version_upgrades(cluster_id, asked["upgrade_type"])),
+            "ShowClusterDetail": lambda: self._fetch_cluster(cluster_id),
+            "UpgradeDetail": lambda: {
+                "detailList": list(map(_to_api_fields, css.get_cluster_upgrade_status(cluster_id)))
+            },
+            "ListImages": lambda: _to_api_fields(css.get_cluster_version_upgrades(cluster_id, asked["upgrade_type"])),
             "UpgradeCore": lambda: css.update_cluster_kernel(cluster_id, **body),
             "RetryUpgradeTask": lambda: css.retry_cluster_upgrade_job(
                 cluster_id, asked["action_id"], asked.get("retry_mode")
@@ -81,28 +83,28 @@ class Otc:
             "UpdateInstance": lambda: css.replace_cluster_node(cluster_id, asked["instance_id"]),
             "RestartCluster": lambda: css.restart_cluster(cluster_id),
             "CreateSnapshot": lambda: css.create_snapshot(cluster_id, **body),
-            "ListSnapshots": lambda: {"backups": list(map(_wire, css.snapshots(cluster_id)))},
+            "ListSnapshots": lambda: {"backups": list(map(_to_api_fields, css.snapshots(cluster_id)))},
         }
         try:
             return calls[call]()
         except exceptions.HttpException as error:
-            said = error.response.json()
-            raise RefusedError(error.status_code, said["error_code"], said["error_msg"]) from None
+            details = error.response.json()
+            raise SdkRequestError(error.status_code, details["error_code"], details["error_msg"]) from None
 
-    def _cluster(self, cluster_id: str) -> dict[str, Any]:
+    def _fetch_cluster(self, cluster_id: str) -> dict[str, Any]:
         found = self._css.get_cluster(cluster_id)
-        return _wire(found) | {"status": str(found.status_code), "endpoint": ",".join(found.endpoints)}
+        return _to_api_fields(found) | {"status": str(found.status_code), "endpoint": ",".join(found.endpoints)}
 
 
-def _wire(read: Any) -> Any:
+def _to_api_fields(read: Any) -> Any:
     """Convert an SDK resource to a dict keyed by the API's field names."""
     if isinstance(read, Resource):
         found = {name: getattr(read, attribute) for name, attribute in read._body_mapping().items()}
-        return {name: _wire(value) for name, value in found.items() if value is not None}
-    return list(map(_wire, read)) if isinstance(read, list) else read
+        return {name: _to_api_fields(value) for name, value in found.items() if value is not None}
+    return list(map(_to_api_fields, read)) if isinstance(read, list) else read
 
 
-class Program:
+class SubprocessSdk:
     """An adapter for an SDK in another language, which runs as a subprocess."""
 
     lacks = ()
@@ -113,13 +115,13 @@ class Program:
     def __call__(self, call: str, **request: Any) -> dict[str, Any]:
         print(json.dumps([call, request]), file=self._process.stdin, flush=True)
         line = next(line for line in self._process.stdout if line.startswith("answer "))  # skip the SDK's log lines
-        answer = json.loads(line.removeprefix("answer "))
-        if "refused" in answer:
-            raise RefusedError(*answer["refused"])
-        return answer
+        response = json.loads(line.removeprefix("answer "))
+        if "refused" in response:
+            raise SdkRequestError(*response["refused"])
+        return response
 
 
-def build_programs() -> dict[str, list[str]]:
+def build_sdk_clients() -> dict[str, list[str]]:
     """Download the Go and Node.js SDKs, build the clients, and return the command that runs each."""
     go, node = needs.go(), needs.node()
     # go.sum is not committed because it would contain registry host names.
@@ -128,17 +130,17 @@ def build_programs() -> dict[str, list[str]]:
         "node": (("npm", "ci", "--silent", "--no-audit", "--no-fund"),),
     }
     for name, commands in steps.items():
-        shutil.copytree(Path(__file__).with_name(name), _BUILT / name, dirs_exist_ok=True)
+        shutil.copytree(Path(__file__).with_name(name), _BUILD_DIR / name, dirs_exist_ok=True)
         for command in commands:
-            subprocess.run(command, cwd=_BUILT / name, check=True)
-    return {"go": [str(_BUILT / "go/client")], "node": [node, str(_BUILT / "node/main.js")]}
+            subprocess.run(command, cwd=_BUILD_DIR / name, check=True)
+    return {"go": [str(_BUILD_DIR / "go/client")], "node": [node, str(_BUILD_DIR / "node/main.js")]}
 
 
 @contextmanager
-def started(name: str, command: list[str], environment: Mapping[str, str]) -> Iterator[Program]:
+def run_sdk_client(name: str, command: list[str], environment: Mapping[str, str]) -> Iterator[SubprocessSdk]:
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
     with subprocess.Popen(command, env={**os.environ, **environment}, **pipes) as process:
         try:
-            yield Program(name, process)
+            yield SubprocessSdk(name, process)
         finally:
             process.kill()

@@ -17,7 +17,7 @@ from tests.support.clusters.rest_cluster import QuietServer
 NAMES = ("data 1", "données-2", "data-3")
 
 
-class FakeCluster:
+class AdoptableCluster:
     """Fake nodes that respond to the requests that Shardlift sends when it adopts a cluster.
 
     `silent`: the nodes whose URL reaches a different node.
@@ -33,10 +33,10 @@ class FakeCluster:
     ) -> None:
         self.uuid = uuid
         self.silent, self.rack, self.members = silent, rack, [name for name in NAMES if name not in down]
-        self.servers = {name: QuietServer(("127.0.0.1", 0), self._handler(name)) for name in NAMES}
+        self.servers = {name: QuietServer(("127.0.0.1", 0), self._make_handler(name)) for name in NAMES}
         self.addresses = {name: f"127.0.0.1:{server.server_port}" for name, server in self.servers.items()}
-        self.logins: set[str | None] = set()
-        self.asked: list[str] = []
+        self.auth_headers: set[str | None] = set()
+        self.requested_paths: list[str] = []
         self._names: dict[str, str] = {}
         self.version = "8.19.0"
         self.repositories: dict[str, list[dict[str, object]]] = {}
@@ -45,12 +45,12 @@ class FakeCluster:
     def url(self) -> str:
         return f"http://{self.addresses[NAMES[0]]}"
 
-    def rename(self, name: str, new: str) -> None:
+    def rename_node(self, name: str, new: str) -> None:
         """Change the name that a node reports, without changing its ID."""
         self._names[name] = new
 
-    def answer(self, name: str, path: str) -> object:
-        self.asked.append(path)
+    def build_response(self, name: str, path: str) -> object:
+        self.requested_paths.append(path)
         if path.startswith("/_cluster/health"):
             counts = {f"{state}_shards": 0 for state in ("active", "relocating", "initializing", "unassigned")}
             counts |= {
@@ -65,31 +65,31 @@ class FakeCluster:
         if path.startswith("/_cluster/state"):
             nodes = {
                 f"id-{at}": {
-                    "name": self._names.get(one, one),
+                    "name": self._names.get(member, member),
                     "ephemeral_id": f"e{at}",
                     "transport_address": f"127.0.0.1:930{at}",
                 }
-                for at, one in enumerate(self.members)
+                for at, member in enumerate(self.members)
             }
             return {"cluster_uuid": self.uuid, "master_node": "id-0", "nodes": nodes}
         if path.startswith("/_nodes/_local"):
             return {"nodes": {"x": {"name": "another" if name in self.silent else name}}}
-        return {"nodes": {f"id-{at}": self._node(one) for at, one in enumerate(self.members)}}
+        return {"nodes": {f"id-{at}": self._build_node_info(member) for at, member in enumerate(self.members)}}
 
-    def snapshots(self, method: str, path: str) -> object:
-        self.asked.append(path)
+    def handle_snapshot_request(self, method: str, path: str) -> object:
+        self.requested_paths.append(path)
         _, _, repository, *name = path.partition("?")[0].split("/")
         if not name:
             return {name: {"type": "s3"} for name in self.repositories}
         if name == ["_verify"]:
-            return {"nodes": {f"id-{at}": {"name": one} for at, one in enumerate(self.members)}}
+            return {"nodes": {f"id-{at}": {"name": member} for at, member in enumerate(self.members)}}
         if method == "PUT":
-            taken = {"snapshot": name[0], "state": "SUCCESS", "indices": ["books"], "version": "8.19.0-8.19.3"}
-            taken |= dict.fromkeys(("start_time_in_millis", "end_time_in_millis"), 1_798_318_857_335)
-            self.repositories[repository].append(taken)
+            snapshot = {"snapshot": name[0], "state": "SUCCESS", "indices": ["books"], "version": "8.19.0-8.19.3"}
+            snapshot |= dict.fromkeys(("start_time_in_millis", "end_time_in_millis"), 1_798_318_857_335)
+            self.repositories[repository].append(snapshot)
         return {"snapshots": self.repositories[repository], "accepted": True}
 
-    def _node(self, name: str) -> dict[str, object]:
+    def _build_node_info(self, name: str) -> dict[str, object]:
         return {
             "name": self._names.get(name, name),
             "version": self.version,
@@ -101,16 +101,20 @@ class FakeCluster:
             "settings": {"path": {"home": "/usr/share/elasticsearch", "data": ["/data/1", "/data/2"]}},
         }
 
-    def _handler(self, name: str) -> type[BaseHTTPRequestHandler]:
+    def _make_handler(self, name: str) -> type[BaseHTTPRequestHandler]:
         cluster = self
 
         class Handler(BaseHTTPRequestHandler):
             def do_GET(self) -> None:
-                cluster.logins.add(self.headers.get("authorization"))
+                cluster.auth_headers.add(self.headers.get("authorization"))
                 self.rfile.read(int(self.headers.get("content-length", 0)))
-                saves = self.path.startswith("/_snapshot")
-                answer = cluster.snapshots(self.command, self.path) if saves else cluster.answer(name, self.path)
-                body = json.dumps(answer).encode()
+                is_snapshot = self.path.startswith("/_snapshot")
+                response = (
+                    cluster.handle_snapshot_request(self.command, self.path)
+                    if is_snapshot
+                    else cluster.build_response(name, self.path)
+                )
+                body = json.dumps(response).encode()
                 self.send_response(200)
                 self.send_header("Content-Type", "application/json")
                 self.send_header("Content-Length", str(len(body)))
@@ -126,15 +130,15 @@ class FakeCluster:
 
 
 @pytest.fixture
-def start() -> Iterator[Callable[..., FakeCluster]]:
+def start() -> Iterator[Callable[..., AdoptableCluster]]:
     with ExitStack() as running:
 
-        def run(**options: Any) -> FakeCluster:
-            cluster = FakeCluster(**options)
+        def start_cluster(**options: Any) -> AdoptableCluster:
+            cluster = AdoptableCluster(**options)
             for server in cluster.servers.values():
                 running.enter_context(server)
                 Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
                 running.callback(server.shutdown)
             return cluster
 
-        yield run
+        yield start_cluster

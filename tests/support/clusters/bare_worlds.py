@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from shardlift.simulator.build import build_world
-from shardlift.simulator.parts import IndexSpec
-from shardlift.simulator.world import World
+from shardlift.simulator.builder import build_world
+from shardlift.simulator.entities import IndexSpec
+from shardlift.simulator.world import SimWorld
 from tests.support.clusters.worlds import make_cluster
-from trials.time import VirtualClock
+from trials.virtual_time import VirtualClock
 
 
-def world_of(*specs: IndexSpec, nodes: int = 3, zones: tuple[str, ...] = ("a",)) -> World:
+def make_simulated_cluster(*specs: IndexSpec, nodes: int = 3, zones: tuple[str, ...] = ("a",)) -> SimWorld:
     return build_world(make_cluster("p", nodes, zones), VirtualClock(), indices=specs)
 
 
-def names(world: World) -> list[str]:
+def list_node_names(world: SimWorld) -> list[str]:
     return list(world.nodes)

@@ -6,15 +6,22 @@ import math
 from collections import Counter, defaultdict
 from dataclasses import replace
 
-from shardlift.model import ClusterSettings, InstanceType, Move, Node, NodeSeen, Plan, ShardCopy, Strategy, Version
+from shardlift.model import ClusterSettings, InstanceType, Move, Node, ObservedNode, Plan, ShardCopy, Strategy, Version
 from shardlift.planning.rules.rule_input import RuleInput
-from tests.support.clusters.observations import CLUSTER, NEW, copy, index, member, seen
+from tests.support.clusters.observations import (
+    CLUSTER,
+    NEW,
+    make_observation,
+    make_observed_index,
+    make_observed_node,
+    make_shard_copy,
+)
 
 ROUTING = "index.routing.allocation."
 AWARE = {"cluster.routing.allocation.awareness.attributes": "zone"}
 
 
-def many(names: list[str], zones: int) -> tuple[tuple[Node, ...], tuple[NodeSeen, ...]]:
+def make_zoned_nodes(names: list[str], zones: int) -> tuple[tuple[Node, ...], tuple[ObservedNode, ...]]:
     """Return node records and the matching observed nodes, distributed across `zones` zones.
 
     Each disk has a capacity of 1,000 bytes and is 10% full.
@@ -35,18 +42,19 @@ def many(names: list[str], zones: int) -> tuple[tuple[Node, ...], tuple[NodeSeen
         for at, name in enumerate(names)
     )
     members = tuple(
-        member(node.name, address=f"10.0.0.{at}:9300", attributes={"zone": node.zone}) for at, node in enumerate(nodes)
+        make_observed_node(node.name, address=f"10.0.0.{at}:9300", attributes={"zone": node.zone})
+        for at, node in enumerate(nodes)
     )
     return nodes, members
 
 
-def large_cluster(*, nodes: int, copies: int, kind: str, strategy: Strategy = Strategy.DRAIN) -> RuleInput:
+def make_large_cluster(*, nodes: int, copies: int, kind: str, strategy: Strategy = Strategy.DRAIN) -> RuleInput:
     """Return the rule input for a cluster whose indices have five shards and one replica, on adjacent nodes."""
     names = [f"node-{at:03}" for at in range(nodes)]
-    known, members = many(names, 3)
+    known, members = make_zoned_nodes(names, 3)
     members = tuple(replace(one, disk_total_bytes=10_000, disk_available_bytes=9_000) for one in members)
     shards = tuple(
-        copy(
+        make_shard_copy(
             names[(at + number) % nodes],
             primary=number == 0,
             index=f"index-{at // 5}",
@@ -58,9 +66,10 @@ def large_cluster(*, nodes: int, copies: int, kind: str, strategy: Strategy = St
     )
     settings = {"limited": {f"{ROUTING}total_shards_per_node": "2"}, "segment": {"index.replication.type": "SEGMENT"}}
     indices = tuple(
-        index(name, primaries=5, settings=settings.get(kind, {})) for name in sorted({one.index for one in shards})
+        make_observed_index(name, primaries=5, settings=settings.get(kind, {}))
+        for name in sorted({one.index for one in shards})
     )
-    observed = seen(
+    observed = make_observation(
         nodes=members,
         elected=names[-1],
         shards=shards,
@@ -70,10 +79,10 @@ def large_cluster(*, nodes: int, copies: int, kind: str, strategy: Strategy = St
     return RuleInput(seen=observed, cluster=replace(CLUSTER, nodes=known), image=NEW, strategy=strategy)
 
 
-class Naive:
+class MoveValidator:
     """A simple validator that checks each shard move against the allocation settings.
 
-    `wrong` collects the illegal moves and the reasons. The validator only sees moves. If a node still holds shard
+    `violations` collects the illegal moves and the reasons. The validator only sees moves. If a node still holds shard
     copies when the next node's evacuation starts, their location is unknown, so it sets `ended` and stops validating.
     """
 
@@ -81,20 +90,20 @@ class Naive:
         self.rule_input = rule_input
         self.order = [node.name for node in plan.nodes]
         self.members = {node.name: node for node in rule_input.seen.nodes}
-        self.where: dict[tuple[str, int], dict[str, ShardCopy]] = defaultdict(dict)
+        self.placements: dict[tuple[str, int], dict[str, ShardCopy]] = defaultdict(dict)
         for one in rule_input.seen.shards:
             if one.node is not None:
-                self.where[one.group][one.node] = one
+                self.placements[one.group][one.node] = one
         self.used = {node.name: node.disk_used_bytes or 0 for node in rule_input.seen.nodes}
         self.count = Counter(one.node for one in rule_input.seen.shards)
-        self.of_index = Counter((one.index, one.node) for one in rule_input.seen.shards)
+        self.count_by_index = Counter((one.index, one.node) for one in rule_input.seen.shards)
         self.indices = {one.name: one for one in rule_input.seen.indices}
         self.at = 0
         self.moves = 0
         self.ended = False
-        self.wrong: list[tuple[Move, str]] = []
+        self.violations: list[tuple[Move, str]] = []
 
-    def move(self, move: Move) -> None:
+    def record_move(self, move: Move) -> None:
         self.moves += 1
         while self.order[self.at] != move.source and not self.ended:
             self.ended = self.count[self.order[self.at]] > 0
@@ -103,38 +112,38 @@ class Naive:
             self.at += 1
         if self.ended:
             return
-        why = self.objection(move)
-        if why:
-            self.wrong.append((move, why))
-        moved = self.where[move.index, move.shard].pop(move.source)
-        self.where[move.index, move.shard][move.target] = moved
+        reason = self.describe_violations(move)
+        if reason:
+            self.violations.append((move, reason))
+        moved = self.placements[move.index, move.shard].pop(move.source)
+        self.placements[move.index, move.shard][move.target] = moved
         for name, sign in ((move.source, -1), (move.target, 1)):
             self.used[name] += sign * (moved.size_bytes or 0)
             self.count[name] += sign
-            self.of_index[move.index, name] += sign
+            self.count_by_index[move.index, name] += sign
 
-    def objection(self, move: Move) -> str:
+    def describe_violations(self, move: Move) -> str:
         """Return the reasons why the move is currently illegal, or an empty string if it is allowed."""
-        group = self.where[move.index, move.shard]
+        group = self.placements[move.index, move.shard]
         settings, target = self.indices[move.index].settings, self.members[move.target]
         limit, total = settings.get(f"{ROUTING}total_shards_per_node"), target.disk_total_bytes
         reasons = {
             "same shard": move.target in group,
-            "version": self._version_forbids(move, group),
-            "shards limit": limit is not None and self.of_index[move.index, move.target] >= int(limit),
+            "version": self._is_blocked_by_version(move, group),
+            "shards limit": limit is not None and self.count_by_index[move.index, move.target] >= int(limit),
             "require": settings.get(f"{ROUTING}require.zone") not in {None, target.attributes["zone"]},
             "exclude": target.name in settings.get(f"{ROUTING}exclude._name", "").split(","),
             "disk": self.used[target.name] + (group[move.source].size_bytes or 0) > 0.85 * (total or 0),
-            "awareness": self._zones_forbid(move, group),
+            "awareness": self._is_blocked_by_awareness(move, group),
         }
-        return ", ".join(why for why, forbids in reasons.items() if forbids)
+        return ", ".join(reason for reason, forbids in reasons.items() if forbids)
 
-    def _version_forbids(self, move: Move, group: dict[str, ShardCopy]) -> bool:
+    def _is_blocked_by_version(self, move: Move, group: dict[str, ShardCopy]) -> bool:
         target = self.members[move.target]
         primary = next(name for name, one in group.items() if one.primary)
         return target.release < self.members[primary].release
 
-    def _zones_forbid(self, move: Move, group: dict[str, ShardCopy]) -> bool:
+    def _is_blocked_by_awareness(self, move: Move, group: dict[str, ShardCopy]) -> bool:
         if not self.rule_input.seen.settings.persistent.get(next(iter(AWARE))):
             return False
         zone = {name: one.attributes["zone"] for name, one in self.members.items()}

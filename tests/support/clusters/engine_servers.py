@@ -12,7 +12,7 @@ from urllib.parse import parse_qsl, urlsplit
 
 
 @dataclass(frozen=True)
-class Asked:
+class ReceivedRequest:
     method: str
     path: str
     params: dict[str, str]
@@ -20,7 +20,7 @@ class Asked:
 
 
 @dataclass(frozen=True)
-class Reply:
+class FakeResponse:
     """An HTTP response with a status code and a JSON body.
 
     `reset`: close the connection instead of responding.
@@ -36,9 +36,9 @@ class Reply:
     location: str | None = None
 
 
-RESET = Reply(reset=True)
-HANG = Reply(hang=True)
-NO_MASTER = Reply(503, {"error": {"type": "master_not_discovered_exception", "reason": None}, "status": 503})
+RESET = FakeResponse(reset=True)
+HANG = FakeResponse(hang=True)
+NO_MASTER = FakeResponse(503, {"error": {"type": "master_not_discovered_exception", "reason": None}, "status": 503})
 
 
 @dataclass
@@ -49,18 +49,18 @@ class FakeNode:
     handles requests for the UUID itself and counts them in `named`.
     """
 
-    answer: Callable[[Asked], Reply]
+    answer: Callable[[ReceivedRequest], FakeResponse]
     cluster_uuid: str = "ours"
     named: int = 0
-    asked: list[Asked] = field(default_factory=list)
+    asked: list[ReceivedRequest] = field(default_factory=list)
     url: str = ""
 
-    async def handle(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def handle_connection(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
-            while (request := await _request(reader)) is not None:
+            while (request := await _read_request(reader)) is not None:
                 if request.params.get("filter_path") == "cluster_uuid" and self.cluster_uuid:
                     self.named += 1
-                    reply = Reply(200, {"cluster_uuid": self.cluster_uuid})
+                    reply = FakeResponse(200, {"cluster_uuid": self.cluster_uuid})
                 else:
                     self.asked.append(request)
                     reply = self.answer(request)
@@ -81,7 +81,7 @@ class FakeNode:
             writer.close()
 
 
-async def _request(reader: asyncio.StreamReader) -> Asked | None:
+async def _read_request(reader: asyncio.StreamReader) -> ReceivedRequest | None:
     line = await reader.readline()
     if not line:
         return None
@@ -93,25 +93,25 @@ async def _request(reader: asyncio.StreamReader) -> Asked | None:
             length = int(value)
     body = await reader.readexactly(length)
     parts = urlsplit(target)
-    return Asked(method, parts.path, dict(parse_qsl(parts.query)), json.loads(body) if body else None)
+    return ReceivedRequest(method, parts.path, dict(parse_qsl(parts.query)), json.loads(body) if body else None)
 
 
-def always(reply: Reply) -> Callable[[Asked], Reply]:
-    return lambda _asked: reply
+def respond_with(reply: FakeResponse) -> Callable[[ReceivedRequest], FakeResponse]:
+    return lambda _received: reply
 
 
-def in_turn(*replies: Reply) -> Callable[[Asked], Reply]:
+def respond_in_sequence(*replies: FakeResponse) -> Callable[[ReceivedRequest], FakeResponse]:
     """Return a handler that returns the responses in order and then repeats the last one."""
-    left = list(replies)
-    return lambda _asked: left.pop(0) if len(left) > 1 else left[0]
+    remaining = list(replies)
+    return lambda _received: remaining.pop(0) if len(remaining) > 1 else remaining[0]
 
 
 @asynccontextmanager
-async def listening(*nodes: FakeNode, tls: SSLContext | None = None) -> AsyncIterator[dict[str, str]]:
+async def serve_nodes(*nodes: FakeNode, tls: SSLContext | None = None) -> AsyncIterator[dict[str, str]]:
     """Start a server for each node and yield their URLs, keyed by node name (`n1`, `n2`, ...)."""
     servers = []
     for node in nodes:
-        server = await asyncio.start_server(node.handle, "127.0.0.1", 0, ssl=tls)
+        server = await asyncio.start_server(node.handle_connection, "127.0.0.1", 0, ssl=tls)
         node.url = f"{'https' if tls else 'http'}://127.0.0.1:{server.sockets[0].getsockname()[1]}"
         servers.append(server)
     try:
@@ -121,7 +121,7 @@ async def listening(*nodes: FakeNode, tls: SSLContext | None = None) -> AsyncIte
             server.close()
 
 
-async def unused_url() -> str:
+async def find_unused_url() -> str:
     """Return a local URL on which no server is listening."""
     server = await asyncio.start_server(lambda _reader, writer: writer.close(), "127.0.0.1", 0)
     port = server.sockets[0].getsockname()[1]

@@ -11,7 +11,7 @@ from urllib.parse import parse_qs, urlsplit
 
 
 @dataclass
-class Faults:
+class DocumentFaults:
     """Faults to inject, either on every nth write or on the nodes with the given numbers.
 
     `lose_every`: acknowledge the document without storing it.
@@ -33,14 +33,14 @@ class Faults:
 
 
 @dataclass
-class FakeCluster:
+class FakeDocumentCluster:
     """A context manager that runs `nodes` HTTP servers with a shared document store.
 
     The `reached` event is set after `enough` write requests.
     """
 
     nodes: int = 3
-    faults: Faults = field(default_factory=Faults)
+    faults: DocumentFaults = field(default_factory=DocumentFaults)
     docs: dict[tuple[str, str], list[dict]] = field(default_factory=dict)
     enough: int = 24
     puts: int = 0
@@ -49,7 +49,7 @@ class FakeCluster:
 
     def __enter__(self) -> Self:
         self._lock = threading.Lock()
-        self._servers = [ThreadingHTTPServer(("127.0.0.1", 0), self._handler(n)) for n in range(self.nodes)]
+        self._servers = [ThreadingHTTPServer(("127.0.0.1", 0), self._make_handler(n)) for n in range(self.nodes)]
         for server in self._servers:
             server.daemon_threads = True
             threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
@@ -64,7 +64,7 @@ class FakeCluster:
     def urls(self) -> list[str]:
         return [f"http://127.0.0.1:{server.server_port}" for server in self._servers]
 
-    def count_put(self) -> None:
+    def count_put_request(self) -> None:
         with self._lock:
             self.puts += 1
             if self.puts >= self.enough:
@@ -84,8 +84,8 @@ class FakeCluster:
             self.docs[index, doc_id] = [doc] * copies
             return 201
 
-    def _handler(self, node: int) -> type[Handler]:
-        return type("NodeHandler", (Handler,), {"cluster": self, "node": node})
+    def _make_handler(self, node: int) -> type[DocumentRequestHandler]:
+        return type("NodeHandler", (DocumentRequestHandler,), {"cluster": self, "node": node})
 
     def search(self, node: int, _index: str, _body: dict) -> dict:
         missed = int(node in self.faults.partial_searches)
@@ -109,53 +109,53 @@ class FakeCluster:
         return {"_shards": {"total": 2, "failed": 0}}
 
 
-class Handler(BaseHTTPRequestHandler):
+class DocumentRequestHandler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
     disable_nagle_algorithm = True  # otherwise each response body is delayed by 40 ms
-    cluster: FakeCluster
+    cluster: FakeDocumentCluster
     node: int
 
     def log_message(self, *_: object) -> None:
         """Suppress request logging."""
 
-    def answer(self, status: int, body: object) -> None:
+    def send_json(self, status: int, body: object) -> None:
         raw = json.dumps(body).encode()
         self.send_response(status)
         self.send_header("Content-Length", str(len(raw)))
         self.end_headers()
         self.wfile.write(raw)
 
-    def body(self) -> dict:
+    def read_body(self) -> dict:
         raw = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         return json.loads(raw) if raw else {}
 
-    def hangs_up(self, faults: frozenset[int]) -> bool:
+    def disconnect_if_faulty(self, faults: frozenset[int]) -> bool:
         if self.node in faults:
             self.close_connection = True
         return self.node in faults
 
     def do_PUT(self) -> None:
-        parts, doc = urlsplit(self.path), self.body()
+        parts, doc = urlsplit(self.path), self.read_body()
         _, index, _, doc_id = parts.path.split("/")
-        self.cluster.count_put()
+        self.cluster.count_put_request()
         faults = self.cluster.faults
-        if self.hangs_up(faults.hang_up):
+        if self.disconnect_if_faulty(faults.hang_up):
             return
         if self.node in faults.refuse_writes:
-            self.answer(500, {"error": "planned"})
+            self.send_json(500, {"error": "planned"})
             return
         status = self.cluster.put(index, doc_id, doc, create=parse_qs(parts.query).get("op_type") == ["create"])
-        if not self.hangs_up(faults.apply_then_hang_up):
-            self.answer(status, {"result": "created" if status == 201 else "conflict"})
+        if not self.disconnect_if_faulty(faults.apply_then_hang_up):
+            self.send_json(status, {"result": "created" if status == 201 else "conflict"})
 
     def do_POST(self) -> None:
-        body = self.body()
-        _, index, what = urlsplit(self.path).path.split("/")
-        acts = {
+        body = self.read_body()
+        _, index, endpoint = urlsplit(self.path).path.split("/")
+        handlers = {
             "_search": self.cluster.search,
             "_mget": self.cluster.mget,
             "_count": self.cluster.count,
             "_refresh": self.cluster.refresh,
         }
-        if not self.hangs_up(self.cluster.faults.hang_up):
-            self.answer(200, acts[what](self.node, index, body))
+        if not self.disconnect_if_faulty(self.cluster.faults.hang_up):
+            self.send_json(200, handlers[endpoint](self.node, index, body))

@@ -13,19 +13,19 @@ from shardlift.model import (
     EngineKind,
     Finding,
     Health,
-    HealthSeen,
     HostReport,
-    IndexSeen,
-    Installed,
-    NodeSeen,
+    InstalledPackage,
     Observation,
+    ObservedHealth,
+    ObservedIndex,
+    ObservedNode,
     Readiness,
     Severity,
     ShardCopy,
     Strategy,
     TaskKind,
     Version,
-    VotingSeen,
+    VotingConfig,
 )
 from shardlift.planning.rules.rule_input import RuleInput
 from tests.support.clusters.worlds import NEW, OLD, make_cluster
@@ -34,7 +34,7 @@ CLUSTER = make_cluster("p" * 32, 3, ("zone-a",))
 NAMES = tuple(node.name for node in CLUSTER.nodes)
 AWARENESS = "cluster.routing.allocation.awareness."
 HOST = HostReport(
-    installed=Installed("deb", "opensearch", "2.19.4", "installed"),
+    installed=InstalledPackage("deb", "opensearch", "2.19.4", "installed"),
     masked=False,
     enabled=True,
     home="/usr/share/opensearch",
@@ -57,8 +57,8 @@ HOST = HostReport(
 )
 
 
-def member(name: str, version: str = "2.19.4", **more: object) -> NodeSeen:
-    node = NodeSeen(
+def make_observed_node(name: str, version: str = "2.19.4", **more: object) -> ObservedNode:
+    node = ObservedNode(
         name=name,
         id=f"id-{name}",
         ephemeral_id=f"e-{name}",
@@ -79,14 +79,14 @@ def member(name: str, version: str = "2.19.4", **more: object) -> NodeSeen:
     return replace(node, **more)  # type: ignore[arg-type]
 
 
-def copy(node: str | None, *, primary: bool, index: str = "books", **more: object) -> ShardCopy:
+def make_shard_copy(node: str | None, *, primary: bool, index: str = "books", **more: object) -> ShardCopy:
     state = CopyState.UNASSIGNED if node is None else CopyState.STARTED
-    made = ShardCopy(index=index, shard=0, primary=primary, state=state, node=node, size_bytes=10)
-    return replace(made, **more)  # type: ignore[arg-type]
+    default = ShardCopy(index=index, shard=0, primary=primary, state=state, node=node, size_bytes=10)
+    return replace(default, **more)  # type: ignore[arg-type]
 
 
-def index(name: str = "books", **more: object) -> IndexSeen:
-    made = IndexSeen(
+def make_observed_index(name: str = "books", **more: object) -> ObservedIndex:
+    default = ObservedIndex(
         name=name,
         created_on=Version(2, 19, 4),
         created_by=EngineKind.OPENSEARCH,
@@ -95,67 +95,76 @@ def index(name: str = "books", **more: object) -> IndexSeen:
         closed=False,
         settings={},
     )
-    return replace(made, **more)  # type: ignore[arg-type]
+    return replace(default, **more)  # type: ignore[arg-type]
 
 
-def seen(**more: object) -> Observation:
+def make_observation(**more: object) -> Observation:
     healthy = Observation(
         at=datetime.now(UTC),
-        health=HealthSeen(Health.GREEN, 3, 2, 0, 0, 0, 0, timed_out=False),
-        nodes=tuple(member(name) for name in NAMES),
+        health=ObservedHealth(Health.GREEN, 3, 2, 0, 0, 0, 0, timed_out=False),
+        nodes=tuple(make_observed_node(name) for name in NAMES),
         elected=NAMES[0],
-        shards=(copy(NAMES[0], primary=True), copy(NAMES[1], primary=False)),
-        indices=(index(),),
+        shards=(make_shard_copy(NAMES[0], primary=True), make_shard_copy(NAMES[1], primary=False)),
+        indices=(make_observed_index(),),
         settings=ClusterSettings(),
         voting=None,
         running_snapshots=0,
         snapshotted=frozenset(),
     )
-    found = replace(healthy, **more)  # type: ignore[arg-type]
+    observation = replace(healthy, **more)  # type: ignore[arg-type]
     if "voting" in more:
-        return found
-    votes = frozenset(node.id for node in found.nodes if node.master_eligible)
-    return replace(found, voting=VotingSeen(votes, frozenset()))
+        return observation
+    votes = frozenset(node.id for node in observation.nodes if node.is_master_eligible)
+    return replace(observation, voting=VotingConfig(votes, frozenset()))
 
 
-def rule_input(strategy: Strategy = Strategy.DRAIN, **more: object) -> RuleInput:
+def make_rule_input(strategy: Strategy = Strategy.DRAIN, **more: object) -> RuleInput:
     """Return the rule input for a healthy cluster. Keyword arguments override its fields or the observation's."""
     own = {key: more.pop(key) for key in list(more) if key in RuleInput.__dataclass_fields__}
-    base = RuleInput(seen=seen(**more), cluster=CLUSTER, image=NEW, strategy=strategy)
+    base = RuleInput(seen=make_observation(**more), cluster=CLUSTER, image=NEW, strategy=strategy)
     return replace(base, **own)  # type: ignore[arg-type]
 
 
-def with_downtime(size: int = 2, **more: object) -> RuleInput:
+def make_full_restart_input(size: int = 2, **more: object) -> RuleInput:
     """Return the rule input for a full-cluster restart upgrade of `size` nodes that can save rollback data."""
     base: dict[str, object] = {
         "cluster": replace(CLUSTER, nodes=CLUSTER.nodes[:size]),
-        "nodes": tuple(map(member, NAMES[:size])),
-        "shards": (copy(NAMES[0], primary=True), copy(NAMES[1] if size > 1 else None, primary=False)),
+        "nodes": tuple(map(make_observed_node, NAMES[:size])),
+        "shards": (
+            make_shard_copy(NAMES[0], primary=True),
+            make_shard_copy(NAMES[1] if size > 1 else None, primary=False),
+        ),
         "downtime": True,
         "keep_problems": {},
     }
-    return rule_input(Strategy.IN_PLACE, **(base | more))
+    return make_rule_input(Strategy.IN_PLACE, **(base | more))
 
 
-def to_elasticsearch_9(*found: Deprecation, **more: object) -> RuleInput:
+def make_elasticsearch_9_input(*deprecations: Deprecation, **more: object) -> RuleInput:
     """Return the rule input for an upgrade from Elasticsearch 8.19.0 to 9.2.4, with the given deprecations."""
     es = EngineKind.ELASTICSEARCH
     base: dict[str, object] = {
-        "nodes": tuple(member(name, "8.19.0", engine=es, roles=frozenset({"data", "master"})) for name in NAMES),
-        "indices": (index(created_by=es, created_on=Version(8, 19, 0)),),
+        "nodes": tuple(
+            make_observed_node(name, "8.19.0", engine=es, roles=frozenset({"data", "master"})) for name in NAMES
+        ),
+        "indices": (make_observed_index(created_by=es, created_on=Version(8, 19, 0)),),
         "image": replace(NEW, engine=es, version=Version(9, 2, 4)),
-        "readiness": Readiness(deprecations=found),
+        "readiness": Readiness(deprecations=deprecations),
     }
-    return rule_input(**(base | more))
+    return make_rule_input(**(base | more))
 
 
-def with_roles(*roles: str, **more: object) -> RuleInput:
+def make_input_with_roles(*roles: str, **more: object) -> RuleInput:
     """Return the rule input for three nodes with the given roles, such as `data_hot+master`."""
-    nodes = tuple(member(name, roles=frozenset(own.split("+"))) for name, own in zip(NAMES, roles, strict=True))
-    return rule_input(nodes=nodes, **more)
+    nodes = tuple(
+        make_observed_node(name, roles=frozenset(own.split("+"))) for name, own in zip(NAMES, roles, strict=True)
+    )
+    return make_rule_input(nodes=nodes, **more)
 
 
-def moved(to_zones: dict[int, str], forced: str | None, replicas: int = 2, first: str = "zone-a") -> RuleInput:
+def make_zone_migration_input(
+    to_zones: dict[int, str], forced: str | None, replicas: int = 2, first: str = "zone-a"
+) -> RuleInput:
     """Return the rule input for a zone migration.
 
     The first node is in the zone `first`. The other two, and a node unknown to Shardlift, are in zone-b.
@@ -164,13 +173,13 @@ def moved(to_zones: dict[int, str], forced: str | None, replicas: int = 2, first
     `forced`: the forced awareness zones.
     """
     zones = zip((*NAMES, "stranger-9-1"), (first, "zone-b", "zone-b", "zone-b"), strict=True)
-    nodes = tuple(member(name, attributes={"zone": zone}) for name, zone in zones)
+    nodes = tuple(make_observed_node(name, attributes={"zone": zone}) for name, zone in zones)
     settings = ClusterSettings({AWARENESS + "attributes": "zone", AWARENESS + "force.zone.values": forced})
-    return rule_input(
+    return make_rule_input(
         nodes=nodes,
         settings=settings,
-        indices=(index(replicas=replicas),),
-        shards=tuple(copy(name, primary=name == NAMES[0]) for name in NAMES),
+        indices=(make_observed_index(replicas=replicas),),
+        shards=tuple(make_shard_copy(name, primary=name == NAMES[0]) for name in NAMES),
         kind=TaskKind.AZ_MIGRATION,
         image=OLD,
         chosen=frozenset(NAMES[at] for at in to_zones),
@@ -178,7 +187,7 @@ def moved(to_zones: dict[int, str], forced: str | None, replicas: int = 2, first
     )
 
 
-def rules_of(findings: Iterable[Finding], severity: Severity | None = None) -> set[str]:
+def get_rule_ids(findings: Iterable[Finding], severity: Severity | None = None) -> set[str]:
     """Return the rule IDs of the findings, optionally filtered by severity."""
     return {finding.rule for finding in findings if severity in {None, finding.severity}}
 
@@ -189,13 +198,13 @@ __all__ = [
     "NAMES",
     "NEW",
     "OLD",
-    "copy",
-    "index",
-    "member",
-    "moved",
-    "rule_input",
-    "rules_of",
-    "seen",
-    "to_elasticsearch_9",
-    "with_roles",
+    "get_rule_ids",
+    "make_elasticsearch_9_input",
+    "make_input_with_roles",
+    "make_observation",
+    "make_observed_index",
+    "make_observed_node",
+    "make_rule_input",
+    "make_shard_copy",
+    "make_zone_migration_input",
 ]

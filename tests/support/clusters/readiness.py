@@ -9,13 +9,13 @@ import pytest
 
 from shardlift.model import Observation, Readiness
 from shardlift.simulator.engine import SimEngine
-from tests.support.clusters.worlds import Lab
+from tests.support.clusters.worlds import SimulationLab
 
 
-def report_readiness(lab: Lab, monkeypatch: pytest.MonkeyPatch, ready: Readiness) -> None:
+def patch_readiness(lab: SimulationLab, monkeypatch: pytest.MonkeyPatch, ready: Readiness) -> None:
     class SecuredEngine(SimEngine):
         async def observe(self, **options: Any) -> Observation:
-            seen = await super().observe(**options)
-            return replace(seen, readiness=seen.readiness and ready)
+            observation = await super().observe(**options)
+            return replace(observation, readiness=observation.readiness and ready)
 
-    monkeypatch.setattr(lab.service.backend, "engine", lambda _cluster: SecuredEngine(lab.world))
+    monkeypatch.setattr(lab.service.backend, "open_engine", lambda _cluster: SecuredEngine(lab.world))

@@ -7,8 +7,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 from shardlift.engine.calls import Call
-from tests.support.clusters.engine_servers import Asked, Reply
-from tests.support.clusters.rest_cluster import filtered
+from tests.support.clusters.engine_servers import FakeResponse, ReceivedRequest
+from tests.support.clusters.rest_cluster import apply_filter_path
 
 DATA = Path(__file__).parents[2] / "data" / "engine"
 DEFAULTS = {
@@ -17,7 +17,7 @@ DEFAULTS = {
     "cluster.name": "lab",
 }
 LATER_MS = 2_000_000_000_000  # later than the creation time of the recorded indices
-MADE_UP: dict[str, object] = {
+SYNTHETIC_RESPONSES: dict[str, object] = {
     "GET /_snapshot/_all": {"r1": {"type": "fs", "settings": {}}},
     "GET /_snapshot/r1/s1": {
         "snapshots": [
@@ -28,7 +28,9 @@ MADE_UP: dict[str, object] = {
 }
 
 
-def recorded(cluster: str, overrides: dict[str, Reply] | None = None) -> Callable[[Asked], Reply]:
+def replay_responses(
+    cluster: str, overrides: dict[str, FakeResponse] | None = None
+) -> Callable[[ReceivedRequest], FakeResponse]:
     """Return a request handler that replays the recorded responses of a cluster.
 
     `overrides` maps a prefix of `METHOD path` to the response to return instead.
@@ -49,23 +51,23 @@ def recorded(cluster: str, overrides: dict[str, Reply] | None = None) -> Callabl
         "POST /_cluster/allocation/explain": "explain_stuck",
     }
 
-    def answer(asked: Asked) -> Reply:
+    def respond(asked: ReceivedRequest) -> FakeResponse:
         request = f"{asked.method} {asked.path}"
-        for start, reply in (overrides or {}).items():
-            if request.startswith(start):
+        for prefix, reply in (overrides or {}).items():
+            if request.startswith(prefix):
                 return reply
         if "reindex" in asked.params.get("actions", ""):
-            return Reply(200, {"tasks": [{"node": "x", "id": 7, "action": "indices:data/write/reindex"}]})
-        if request in MADE_UP:
-            return Reply(200, MADE_UP[request])
-        name = next((name for start, name in files.items() if request.startswith(start)), None)
+            return FakeResponse(200, {"tasks": [{"node": "x", "id": 7, "action": "indices:data/write/reindex"}]})
+        if request in SYNTHETIC_RESPONSES:
+            return FakeResponse(200, SYNTHETIC_RESPONSES[request])
+        name = next((name for prefix, name in files.items() if request.startswith(prefix)), None)
         body = json.loads((DATA / cluster / f"{name}.json").read_text("utf-8")) if name else {"acknowledged": True}
         if name == "settings" and "include_defaults" in asked.params:
             body["defaults"] = DEFAULTS
-        return Reply(200, body)
+        return FakeResponse(200, body)
 
-    return answer
+    return respond
 
 
-def asked(call: Call, body: dict) -> object:
-    return filtered(body, [path.split(".") for path in call.params["filter_path"].split(",")])
+def apply_call_filter(call: Call, body: dict) -> object:
+    return apply_filter_path(body, [path.split(".") for path in call.params["filter_path"].split(",")])

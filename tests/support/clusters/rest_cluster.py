@@ -55,7 +55,7 @@ DEFAULTS = {
 
 
 @dataclass(frozen=True)
-class Member:
+class RestNode:
     """A node of the fake cluster. If `joined` is false, the node is absent and its shard copies are unassigned."""
 
     name: str
@@ -75,7 +75,7 @@ class RestCluster:
     `new_each_s`: the interval in seconds between index creations, or 0 if no new indices are created.
     """
 
-    members: Sequence[Member]
+    members: Sequence[RestNode]
     indices: int = 3
     replicas: int = 1
     persistent: Mapping[str, str] = field(default_factory=dict)
@@ -93,7 +93,7 @@ class RestCluster:
         self.ids = {member.name: f"{at:022d}" for at, member in enumerate(self.members)}
         self._bodies: dict[tuple[str, str | None], bytes] = {}
 
-    def copies(self) -> Iterator[dict[str, Any]]:
+    def iter_shard_copies(self) -> Iterator[dict[str, Any]]:
         """Yield the routing table entries, with each index's primary first. Absent nodes hold no primaries."""
         for index in range(self.indices):
             places = [self.members[(index + copy) % len(self.members)] for copy in range(self.replicas + 1)]
@@ -105,7 +105,7 @@ class RestCluster:
                     "node": self.ids[member.name] if member.joined else None,
                     "relocating_node": None,
                     "shard": 0,
-                    "index": self.name_of(index),
+                    "index": self.format_index_name(index),
                 }
                 if member.joined:
                     entry["allocation_id"] = {"id": f"{index:020d}{at:02d}"}
@@ -114,10 +114,10 @@ class RestCluster:
                 yield entry
 
     @staticmethod
-    def name_of(index: int) -> str:
+    def format_index_name(index: int) -> str:
         return f"logs-2026.12.{index % 31 + 1:02d}-{index:06d}"
 
-    def answer(self, target: str) -> tuple[int, bytes]:
+    def build_response(self, target: str) -> tuple[int, bytes]:
         """Return the status code and response body for a request path, including its query string."""
         parts = urlsplit(target)
         refused = next((start for start in self.refused if parts.path.startswith(start)), None)
@@ -126,39 +126,39 @@ class RestCluster:
             return 403, json.dumps({"error": {"type": "security_exception", "reason": reason}}).encode()
         paths = dict(parse_qsl(parts.query)).get("filter_path")
         if (parts.path, paths) not in self._bodies:
-            document = self._document(parts.path)
+            document = self._build_body(parts.path)
             if document is None:
                 return 400, json.dumps({"error": {"type": "illegal_argument_exception", "reason": target}}).encode()
             if paths is not None:
-                document = filtered(document, [path.split(".") for path in paths.split(",")])
+                document = apply_filter_path(document, [path.split(".") for path in paths.split(",")])
             self._bodies[parts.path, paths] = json.dumps(document, separators=(",", ":")).encode()
         return 200, self._bodies[parts.path, paths]
 
-    def _document(self, path: str) -> Any:
-        answers: dict[str, Callable[[], Any]] = {
-            "/_cluster/health": self._health,
+    def _build_body(self, path: str) -> Any:
+        builders: dict[str, Callable[[], Any]] = {
+            "/_cluster/health": self._build_health,
             "/_cluster/settings": lambda: {"persistent": self.persistent, "transient": {}, "defaults": DEFAULTS},
-            "/_cluster/state/": lambda: self._state(path.rpartition("/")[2].split(",")),
-            "/_nodes/stats": self._stats,
-            "/_nodes": self._nodes,
+            "/_cluster/state/": lambda: self._build_cluster_state(path.rpartition("/")[2].split(",")),
+            "/_nodes/stats": self._build_node_stats,
+            "/_nodes": self._build_nodes_info,
             "/_tasks": lambda: {"tasks": []},
             "/_dangling": lambda: {"_nodes": {"failed": 0}, "dangling_indices": []},
             "/_snapshot": dict,
         }
-        return next((answer() for start, answer in answers.items() if path.startswith(start)), None)
+        return next((build() for prefix, build in builders.items() if path.startswith(prefix)), None)
 
-    def _joined(self) -> dict[str, Member]:
+    def _get_joined_nodes(self) -> dict[str, RestNode]:
         return {self.ids[member.name]: member for member in self.members if member.joined}
 
-    def _health(self) -> dict[str, Any]:
-        copies = list(self.copies())
+    def _build_health(self) -> dict[str, Any]:
+        copies = list(self.iter_shard_copies())
         missing = sum(copy["node"] is None for copy in copies)
         return {
             "cluster_name": "books",
             "status": "yellow" if missing else "green",
             "timed_out": False,
-            "number_of_nodes": len(self._joined()),
-            "number_of_data_nodes": len(self._joined()),
+            "number_of_nodes": len(self._get_joined_nodes()),
+            "number_of_data_nodes": len(self._get_joined_nodes()),
             "active_primary_shards": self.indices,
             "active_shards": len(copies) - missing,
             "relocating_shards": 0,
@@ -168,16 +168,16 @@ class RestCluster:
             "number_of_in_flight_fetch": 0,
         }
 
-    def _state(self, metrics: Sequence[str]) -> dict[str, Any]:
+    def _build_cluster_state(self, metrics: Sequence[str]) -> dict[str, Any]:
         parts: dict[str, Callable[[], Any]] = {
-            "master_node": lambda: next(iter(self._joined())),
-            "nodes": self._listed,
-            "metadata": self._metadata,
-            "routing_table": self._routing,
+            "master_node": lambda: next(iter(self._get_joined_nodes())),
+            "nodes": self._build_node_list,
+            "metadata": self._build_metadata,
+            "routing_table": self._build_routing_table,
         }
         return {"cluster_name": "books", "cluster_uuid": self.uuid} | {metric: parts[metric]() for metric in metrics}
 
-    def _listed(self) -> dict[str, Any]:
+    def _build_node_list(self) -> dict[str, Any]:
         return {
             node_id: {
                 "name": member.name,
@@ -185,22 +185,22 @@ class RestCluster:
                 "transport_address": f"10.0.{at // 250}.{at % 250 + 1}:9300",
                 "attributes": {self.zone_attribute: member.zone} | dict.fromkeys(self.own_attributes, member.name),
             }
-            for at, (node_id, member) in enumerate(self._joined().items())
+            for at, (node_id, member) in enumerate(self._get_joined_nodes().items())
         }
 
-    def _routing(self) -> dict[str, Any]:
+    def _build_routing_table(self) -> dict[str, Any]:
         indices: dict[str, Any] = {}
-        for copy in self.copies():
+        for copy in self.iter_shard_copies():
             indices.setdefault(copy["index"], {"shards": {"0": []}})["shards"]["0"].append(copy)
         return {"indices": indices}
 
-    def _metadata(self) -> dict[str, Any]:
-        voting = {"last_committed_config": list(self._joined())[:3], "voting_config_exclusions": []}
-        indices = {self.name_of(index): self._index(index) for index in range(self.indices)}
+    def _build_metadata(self) -> dict[str, Any]:
+        voting = {"last_committed_config": list(self._get_joined_nodes())[:3], "voting_config_exclusions": []}
+        indices = {self.format_index_name(index): self._build_index_metadata(index) for index in range(self.indices)}
         leaving = [{"node_id": self.ids[name], "type": "RESTART"} for name in self.leaving]
         return {"cluster_coordination": voting, "indices": indices, "node_shutdown": {"nodes": leaving}}
 
-    def _index(self, index: int) -> dict[str, Any]:
+    def _build_index_metadata(self, index: int) -> dict[str, Any]:
         return {
             "state": "open",
             "settings": {
@@ -209,7 +209,7 @@ class RestCluster:
                 else "1795499604534",
                 "index.number_of_replicas": str(self.replicas),
                 "index.number_of_shards": "1",
-                "index.provided_name": self.name_of(index),
+                "index.provided_name": self.format_index_name(index),
                 "index.uuid": f"{index:022d}",
                 "index.version.created": _CREATED,
             },
@@ -217,7 +217,7 @@ class RestCluster:
             "aliases": ["logs"],
         }
 
-    def _nodes(self) -> dict[str, Any]:
+    def _build_nodes_info(self) -> dict[str, Any]:
         modules = [{"name": f"module-{at}", "description": "words about it"} for at in range(20)]
         return {
             "nodes": {
@@ -233,14 +233,14 @@ class RestCluster:
                     "modules": modules,
                     **({"http": {"publish_address": self.http_address}} if self.http_address else {}),
                 }
-                for node_id, member in self._joined().items()
+                for node_id, member in self._get_joined_nodes().items()
             }
         }
 
-    def _stats(self) -> dict[str, Any]:
+    def _build_node_stats(self) -> dict[str, Any]:
         pool = {"threads": 8, "queue": 0, "active": 0, "rejected": 0, "completed": 123456}
-        shards: dict[str, Any] = {node_id: {} for node_id in self._joined()}
-        for copy in self.copies():
+        shards: dict[str, Any] = {node_id: {} for node_id in self._get_joined_nodes()}
+        for copy in self.iter_shard_copies():
             if copy["node"] is not None:
                 sizes = {"store": {"size_in_bytes": _GIB, "reserved_in_bytes": 0}, "docs": {"count": 1000}}
                 shards[copy["node"]][copy["index"]] = [{"0": sizes}]
@@ -260,27 +260,29 @@ class RestCluster:
                         "shards": shards[node_id],
                     },
                 }
-                for node_id, member in self._joined().items()
+                for node_id, member in self._get_joined_nodes().items()
             }
         }
 
 
-def filtered(value: object, paths: list[list[str]]) -> object:
+def apply_filter_path(value: object, paths: list[list[str]]) -> object:
     """Filter a response as the `filter_path` parameter does. A path that ends at a value keeps its whole subtree."""
     if any(not path for path in paths):
         return value
     if isinstance(value, list):
-        kept = [filtered(one, paths) for one in value]
-        return [one for one in kept if one not in ({}, [])]
+        kept = [apply_filter_path(item, paths) for item in value]
+        return [item for item in kept if item not in ({}, [])]
     if not isinstance(value, dict):
         return {}
-    found = {}
+    result = {}
     for key, inner in value.items():
-        below = [path[1:] for path in paths if path[0] in ("*", key) or ("*" in path[0] and fnmatchcase(key, path[0]))]
-        left = filtered(inner, below) if below else {}
-        if left not in ({}, []):
-            found[key] = left
-    return found
+        subpaths = [
+            path[1:] for path in paths if path[0] in ("*", key) or ("*" in path[0] and fnmatchcase(key, path[0]))
+        ]
+        subtree = apply_filter_path(inner, subpaths) if subpaths else {}
+        if subtree not in ({}, []):
+            result[key] = subtree
+    return result
 
 
 class QuietServer(ThreadingHTTPServer):
@@ -293,7 +295,7 @@ class QuietServer(ThreadingHTTPServer):
 
 
 @contextmanager
-def serving(cluster: RestCluster) -> Iterator[str]:
+def serve_cluster(cluster: RestCluster) -> Iterator[str]:
     """Serve the cluster on a local port and yield its URL."""
 
     class Handler(BaseHTTPRequestHandler):
@@ -301,14 +303,14 @@ def serving(cluster: RestCluster) -> Iterator[str]:
         disable_nagle_algorithm = True  # otherwise each response body is delayed by 40 ms
 
         def do_GET(self) -> None:
-            self.send(*cluster.answer(self.path))
+            self.send_json(*cluster.build_response(self.path))
 
         def do_POST(self) -> None:
             """Reject the request, because the cluster is read-only."""
             self.rfile.read(int(self.headers["Content-Length"]))
-            self.send(403, b'{"error": {"type": "security_exception", "reason": "only reads are allowed"}}')
+            self.send_json(403, b'{"error": {"type": "security_exception", "reason": "only reads are allowed"}}')
 
-        def send(self, status: int, body: bytes) -> None:
+        def send_json(self, status: int, body: bytes) -> None:
             cluster.asked.append((self.path, len(body)))
             self.send_response(status)
             self.send_header("Content-Type", "application/json")

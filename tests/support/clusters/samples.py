@@ -112,7 +112,7 @@ def make_steps(task_id: str, nodes: list[str], done: int) -> tuple[StepRow, ...]
     rows = []
     for at, (node, step) in enumerate((node, step) for node in nodes for step in SubStep):
         status = StepStatus.SUCCESS if at < done else StepStatus.RUNNING if at == done else StepStatus.WAITING
-        begun = status is not StepStatus.WAITING
+        started = status is not StepStatus.WAITING
         rows.append(
             StepRow(
                 task_id=task_id,
@@ -121,8 +121,8 @@ def make_steps(task_id: str, nodes: list[str], done: int) -> tuple[StepRow, ...]
                 name=step.title,
                 status=status,
                 desc=step.desc,
-                attempts=int(begun),
-                begin=START + timedelta(minutes=at) if begun else None,
+                attempts=int(started),
+                begin=START + timedelta(minutes=at) if started else None,
                 end=START + timedelta(minutes=at + 1) if status is StepStatus.SUCCESS else None,
             )
         )
@@ -133,7 +133,7 @@ IMAGE = make_image("3.4.0")
 FINDING = Finding("last_started_copy", Severity.BLOCK, "logs", "no other copy", "1 of 1 STARTED", "add a replica")
 
 
-def a_task(status: TaskStatus = TaskStatus.RUNNING, done: int = 0, **changes: object) -> Task:
+def make_sample_task(status: TaskStatus = TaskStatus.RUNNING, done: int = 0, **changes: object) -> Task:
     """Return task `t1` of the cluster `books`, with `done` completed sub-steps.
 
     The next sub-step has failed if the task has failed, and is running otherwise.
@@ -142,20 +142,20 @@ def a_task(status: TaskStatus = TaskStatus.RUNNING, done: int = 0, **changes: ob
     task = make_task(cluster, IMAGE, done=done, id="t1", revision=done + 1, bytes_moved=4096, agency="")
     rows = list(task.steps)
     if done < len(rows):
-        word = StepStatus.FAILED if status is TaskStatus.FAILED else StepStatus.RUNNING
-        rows[done] = replace(rows[done], status=word, progress={"waiting_for": "7 shards", "shards_left": 7})
+        step_status = StepStatus.FAILED if status is TaskStatus.FAILED else StepStatus.RUNNING
+        rows[done] = replace(rows[done], status=step_status, progress={"waiting_for": "7 shards", "shards_left": 7})
     if status is not TaskStatus.RUNNING:
         task = replace(task, status=status, ended_at=START + timedelta(minutes=len(rows)))
     message = "it did not start" if status is TaskStatus.FAILED else None
     return replace(task, **{"steps": tuple(rows), "fail_message": message, **changes})  # type: ignore[arg-type]
 
 
-def document(task: Task, now: datetime = START) -> dict[str, Any]:
+def serialize_task(task: Task, now: datetime = START) -> dict[str, Any]:
     """Return the task's JSON representation in the API."""
-    return TaskDocument.of(task, now).model_dump(mode="json")
+    return TaskDocument.from_task(task, now).model_dump(mode="json")
 
 
-class Raises:
+class FailingApplication:
     """A fake application that simulates a bug by raising the given error on every request."""
 
     name = "test"

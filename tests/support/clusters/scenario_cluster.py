@@ -12,13 +12,13 @@ from dataclasses import dataclass, field
 from typing import Protocol, TypeVar
 
 from shardlift.engine.protocol import Engine
-from shardlift.execution.executor import Event
+from shardlift.execution.executor import StepEvent
 from shardlift.hosts.protocol import Driver
 from shardlift.model import (
     CopyState,
     Health,
-    HealthSeen,
     Node,
+    ObservedHealth,
     ShardCopy,
     StepRow,
     StepStatus,
@@ -31,53 +31,53 @@ from shardlift.service.service import Service
 
 T = TypeVar("T")
 
-FIRST, SECOND, THIRD = PLACES = ("first", "second", "third")
+FIRST, SECOND, THIRD = POSITIONS = ("first", "second", "third")
 REBALANCE = "cluster.routing.rebalance.enable"
 INCLUDE = "index.routing.allocation.include._name"
-_UNTIL_S, _ASK_AGAIN_S, _STABLE_S = 400.0, 0.05, 30.0  # shards move slowly under load
+_WAIT_TIMEOUT_S, _POLL_INTERVAL_S, _STABLE_TIMEOUT_S = 400.0, 0.05, 30.0  # shards move slowly under load
 
 
-class Operator(Protocol):
+class ScenarioOperator(Protocol):
     """Operator actions on the cluster and its hosts that the engine and driver protocols do not cover."""
 
     async def create_index(self, name: str, node: str) -> None:
         """Create a single-shard index of about 100 KiB without replicas, pinned to the node by `include._name`."""
 
-    async def put_index(self, name: str, settings: Mapping[str, str | None]) -> None:
+    async def update_index_settings(self, name: str, settings: Mapping[str, str | None]) -> None:
         """Update index settings. A value of None removes the setting."""
 
     async def delete_index(self, name: str) -> None:
         """Delete the index."""
 
-    async def break_start(self, node: str) -> None:
+    async def break_startup(self, node: str) -> None:
         """Make the node's next startup fail."""
 
-    async def repair_start(self, node: str) -> None:
+    async def repair_startup(self, node: str) -> None:
         """Remove the injected startup failure from the node."""
 
-    async def drive(self, observer: Callable[[Event], None]) -> None:
+    async def run_tasks(self, observer: Callable[[StepEvent], None]) -> None:
         """Run the cluster's tasks as a server would."""
 
 
-StepSeen = tuple[str, int, StepStatus, int]
+StepRecord = tuple[str, int, StepStatus, int]
 """A sub-step as a tuple of node, order, status and number of attempts."""
-FindingSeen = tuple[str, str, str, frozenset[str]]
+FindingRecord = tuple[str, str, str, frozenset[str]]
 """A finding as a tuple of rule ID, severity, subject and allocation deciders."""
-Copies = dict[str, tuple[str, ...]]
+ShardPlacement = dict[str, tuple[str, ...]]
 """A mapping from index name to the nodes that hold its primary and its replica."""
 
 
 @dataclass(frozen=True)
-class Outcome:
+class ScenarioOutcome:
     """The state of the task and the shards after the task has finished or failed.
 
     `logged`: whether the engine's log shows why its startup failed.
     """
 
     status: TaskStatus
-    steps: tuple[StepSeen, ...]
-    copies: Copies
-    findings: tuple[FindingSeen, ...] = ()
+    steps: tuple[StepRecord, ...]
+    copies: ShardPlacement
+    findings: tuple[FindingRecord, ...] = ()
     logged: bool = False
 
 
@@ -92,117 +92,121 @@ class ScenarioCluster:
     engine: Engine
     driver: Driver
     cluster_id: str
-    operator: Operator
+    operator: ScenarioOperator
     names: dict[str, str] = field(default_factory=dict)
     parts: dict[str, str] = field(default_factory=dict)
 
-    async def plan(self, target: str, strategy: Strategy) -> UpgradeRequest:
+    async def plan_upgrade(self, target: str, strategy: Strategy) -> UpgradeRequest:
         """Plan the upgrade, record each node's position in the plan, and return the upgrade request."""
         request = UpgradeRequest(self.cluster_id, target, strategy)
         report = await self.service.check(request)
         assert report.plan is not None, [str(one) for one in report.blocking]
-        self.names = {place: node.name for place, node in zip(PLACES, report.plan.nodes, strict=True)}
+        self.names = {position: node.name for position, node in zip(POSITIONS, report.plan.nodes, strict=True)}
         return request
 
-    async def node(self, place: str) -> Node:
-        return (await self.service.cluster(self.cluster_id)).node(self.names[place])
+    async def load_node(self, position: str) -> Node:
+        return (await self.service.load_cluster(self.cluster_id)).get_node(self.names[position])
 
-    def place(self, name: str | None) -> str:
-        return next(place for place, known in self.names.items() if known == name)
+    def get_position(self, name: str | None) -> str:
+        return next(position for position, known in self.names.items() if known == name)
 
-    async def until(self, ask: Callable[[], Awaitable[T]], good: Callable[[T], bool]) -> T:
+    async def poll_until(self, fetch: Callable[[], Awaitable[T]], condition: Callable[[T], bool]) -> T:
         """Poll until the result satisfies the condition, and return it. There is no event to wait for instead."""
         clock = self.service.clock
-        end_s = clock.elapsed_s() + _UNTIL_S
-        while not good(seen := await ask()):
-            assert clock.elapsed_s() < end_s, seen
-            await clock.sleep(_ASK_AGAIN_S)
-        return seen
+        deadline_s = clock.elapsed_s() + _WAIT_TIMEOUT_S
+        while not condition(result := await fetch()):
+            assert clock.elapsed_s() < deadline_s, result
+            await clock.sleep(_POLL_INTERVAL_S)
+        return result
 
-    async def stable(self) -> None:
+    async def wait_until_stable(self) -> None:
         """Wait until the cluster is green and stable."""
 
-        async def ask() -> HealthSeen:
-            return await self.engine.health(wait_stable=True, wait_status=Health.GREEN, timeout_s=_STABLE_S)
+        async def fetch_health() -> ObservedHealth:
+            return await self.engine.fetch_health(
+                wait_stable=True, wait_status=Health.GREEN, timeout_s=_STABLE_TIMEOUT_S
+            )
 
-        await self.until(ask, lambda health: health.stable and health.status is Health.GREEN)
+        await self.poll_until(fetch_health, lambda health: health.is_stable and health.status is Health.GREEN)
 
-    async def on(self, place: str) -> list[ShardCopy]:
-        return [copy for copy in await self.engine.shards() if copy.node == self.names[place]]
+    async def fetch_node_shards(self, position: str) -> list[ShardCopy]:
+        return [copy for copy in await self.engine.fetch_shards() if copy.node == self.names[position]]
 
-    async def copies(self) -> Copies:
+    async def fetch_shard_placement(self) -> ShardPlacement:
         found: dict[str, list[ShardCopy]] = {}
-        for copy in await self.engine.shards():
+        for copy in await self.engine.fetch_shards():
             assert copy.state is CopyState.STARTED, copy
             found.setdefault(self.parts.get(copy.index, copy.index), []).append(copy)
         return {
-            index: tuple(self.place(copy.node) for copy in sorted(copies, key=lambda one: not one.primary))
+            index: tuple(self.get_position(copy.node) for copy in sorted(copies, key=lambda one: not one.primary))
             for index, copies in found.items()
         }
 
-    async def outcome(self, task: Task) -> Outcome:
+    async def collect_outcome(self, task: Task) -> ScenarioOutcome:
         """Return the state after the task, and assert that Shardlift has restored the cluster settings."""
-        await self.stable()
-        task = await self.service.task(task.id)
+        await self.wait_until_stable()
+        task = await self.service.load_task(task.id)
         # In virtual time, two sub-steps can start at the same instant. The stable sort keeps them in plan order.
-        begun = sorted((row for row in task.steps if row.begin), key=lambda row: row.begin or task.created_at)
-        failed = next((row for row in begun if row.status is StepStatus.FAILED), None)
-        settings, voting = await self.engine.settings(), await self.engine.voting()
+        started = sorted((row for row in task.steps if row.begin), key=lambda row: row.begin or task.created_at)
+        failed = next((row for row in started if row.status is StepStatus.FAILED), None)
+        settings, voting = await self.engine.fetch_settings(), await self.engine.fetch_voting_config()
         assert (settings.persistent, settings.transient) == ({REBALANCE: "none"}, {})
         assert voting is not None
         assert not voting.excluded_names
-        return Outcome(
+        return ScenarioOutcome(
             status=task.status,
-            steps=tuple((self.place(row.node), row.order, row.status, row.attempts) for row in begun),
-            copies=await self.copies(),
-            findings=() if failed is None else self._findings(failed),
+            steps=tuple((self.get_position(row.node), row.order, row.status, row.attempts) for row in started),
+            copies=await self.fetch_shard_placement(),
+            findings=() if failed is None else self._extract_findings(failed),
             logged=failed is not None and "Unrecognized VM option 'Nonsense'" in str(failed.evidence.get("log")),
         )
 
-    def _findings(self, row: StepRow) -> tuple[FindingSeen, ...]:
-        found = row.evidence.get("findings", [])
-        assert isinstance(found, list)
+    def _extract_findings(self, row: StepRow) -> tuple[FindingRecord, ...]:
+        findings = row.evidence.get("findings", [])
+        assert isinstance(findings, list)
         parts = {name: part for part, name in self.names.items()}
         return tuple(
             (
-                str(one["rule"]),
-                str(one["severity"]),
+                str(finding["rule"]),
+                str(finding["severity"]),
                 re.sub(
-                    r"[^ \[\]]+", lambda word: self.parts.get(word[0], parts.get(word[0], word[0])), str(one["subject"])
+                    r"[^ \[\]]+",
+                    lambda word: self.parts.get(word[0], parts.get(word[0], word[0])),
+                    str(finding["subject"]),
                 ),
-                frozenset(re.findall(r"(?:^|; )[^:;]+: ([a-z_]+): ", str(one["evidence"]))),
+                frozenset(re.findall(r"(?:^|; )[^:;]+: ([a-z_]+): ", str(finding["evidence"]))),
             )
-            for one in found
+            for finding in findings
         )
 
-    async def put_index(self, index: str, primary: str, replica: str | None = None) -> None:
+    async def create_index(self, index: str, primary: str, replica: str | None = None) -> None:
         """Create a single-shard index on the given nodes. Without a replica, the index stays pinned to its node."""
         await self.operator.create_index(index, self.names[primary])
         if replica is None:
             return
         both = f"{self.names[primary]},{self.names[replica]}"
-        await self.operator.put_index(index, {INCLUDE: both, "index.number_of_replicas": "1"})
-        await self.stable()
-        await self.operator.put_index(index, {INCLUDE: None})
+        await self.operator.update_index_settings(index, {INCLUDE: both, "index.number_of_replicas": "1"})
+        await self.wait_until_stable()
+        await self.operator.update_index_settings(index, {INCLUDE: None})
 
     async def delete_indices(self) -> None:
-        for index in {copy.index for copy in await self.engine.shards()}:
+        for index in {copy.index for copy in await self.engine.fetch_shards()}:
             await self.operator.delete_index(index)
 
-    async def put_ring(self) -> None:
+    async def create_ring_indices(self) -> None:
         """Disable rebalancing and create one index per node, each with its replica on the next node."""
         await self.engine.put_setting("persistent", REBALANCE, "none")
-        for at, place in enumerate(PLACES):
-            await self.put_index(f"ring-{at + 1}", place, PLACES[(at + 1) % 3])
-        await self.stable()
+        for at, position in enumerate(POSITIONS):
+            await self.create_index(f"ring-{at + 1}", position, POSITIONS[(at + 1) % 3])
+        await self.wait_until_stable()
 
-    async def drive(self, observer: Callable[[Event], None] = lambda _event: None) -> None:
-        await self.operator.drive(observer)
+    async def run_tasks(self, observer: Callable[[StepEvent], None] = lambda _event: None) -> None:
+        await self.operator.run_tasks(observer)
 
 
-def succeeded(place: str, orders: range, **tries: int) -> tuple[StepSeen, ...]:
+def make_successful_steps(position: str, orders: range, **tries: int) -> tuple[StepRecord, ...]:
     """Return the expected records of successful sub-steps. `_4=2` means that sub-step 4 took two attempts."""
-    return tuple((place, order, StepStatus.SUCCESS, tries.get(f"_{order}", 1)) for order in orders)
+    return tuple((position, order, StepStatus.SUCCESS, tries.get(f"_{order}", 1)) for order in orders)
 
 
-WHOLE = range(13)
+ALL_STEPS = range(13)

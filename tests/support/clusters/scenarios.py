@@ -14,130 +14,136 @@ import asyncio
 from dataclasses import dataclass
 
 from shardlift.errors import EngineError
-from shardlift.execution.executor import Event
+from shardlift.execution.executor import StepEvent
 from shardlift.model import CopyState, Image, Node, ShardCopy, StepStatus, Strategy, Task, TaskStatus
 from shardlift.model.requests import UpgradeRequest
 from tests.support.clusters.scenario_cluster import (
+    ALL_STEPS,
     FIRST,
     INCLUDE,
-    PLACES,
+    POSITIONS,
     REBALANCE,
     SECOND,
     THIRD,
-    WHOLE,
-    Outcome,
     ScenarioCluster,
-    succeeded,
+    ScenarioOutcome,
+    make_successful_steps,
 )
-from tests.support.clusters.worlds import once
+from tests.support.clusters.worlds import trigger_once
 
 _EXCLUDE = "cluster.routing.allocation.exclude._name"
 _RATE = "indices.recovery.max_bytes_per_sec"
 _REQUIRE = "index.routing.allocation.require._name"
-_STOP_S = 60.0
-_TRAPS = 6
+_STOP_TIMEOUT_S = 60.0
+_DEADLOCK_INDEX_COUNT = 6
 
 
-async def in_place(cluster: ScenarioCluster, target: str) -> Outcome:
+async def run_in_place_scenario(cluster: ScenarioCluster, target: str) -> ScenarioOutcome:
     """Run an in-place upgrade. While a node is down, its shards are not reallocated and replicas are promoted."""
-    request = await cluster.plan(target, Strategy.IN_PLACE)
-    await cluster.put_ring()
+    request = await cluster.plan_upgrade(target, Strategy.IN_PLACE)
+    await cluster.create_ring_indices()
     task = await cluster.service.upgrade(request)
-    await cluster.drive()
-    seen = await cluster.outcome(task)
+    await cluster.run_tasks()
+    outcome = await cluster.collect_outcome(task)
     await cluster.delete_indices()
-    return seen
+    return outcome
 
 
-IN_PLACE = Outcome(
+IN_PLACE = ScenarioOutcome(
     status=TaskStatus.SUCCESS,
-    steps=tuple(row for place in PLACES for row in succeeded(place, WHOLE)),
+    steps=tuple(row for place in POSITIONS for row in make_successful_steps(place, ALL_STEPS)),
     copies={"ring-1": (FIRST, SECOND), "ring-2": (SECOND, THIRD), "ring-3": (FIRST, THIRD)},
 )
 
 
 @dataclass(frozen=True)
-class Drained:
+class DrainScenarioResult:
     """The outcomes of the drain scenario: after a stuck shard copy, after a failed startup, and at the end.
 
     `balanced`: the number of shard copies per node after rebalancing.
     """
 
-    stuck: Outcome
-    down: Outcome
-    done: Outcome
+    stuck: ScenarioOutcome
+    down: ScenarioOutcome
+    done: ScenarioOutcome
     balanced: dict[str, int]
 
 
-async def drain(cluster: ScenarioCluster, target: str) -> Drained:
+async def run_drain_scenario(cluster: ScenarioCluster, target: str) -> DrainScenarioResult:
     """Run an upgrade with the drain strategy, retrying after each of two injected failures.
 
     A shard copy cannot leave the first node, and the second node fails to start.
     """
-    request = await cluster.plan(target, Strategy.DRAIN)
-    await cluster.put_ring()
+    request = await cluster.plan_upgrade(target, Strategy.DRAIN)
+    await cluster.create_ring_indices()
     for solo in ("solo-1", "solo-2"):
-        await cluster.put_index(solo, FIRST)
+        await cluster.create_index(solo, FIRST)
         # Leave each index only one possible target node.
-        await cluster.operator.put_index(solo, {INCLUDE: f"{cluster.names[FIRST]},{cluster.names[SECOND]}"})
-    await cluster.stable()
-    task, pinned = await _pinned_during_the_evacuation(cluster, request)
-    stuck = await cluster.outcome(task)
+        await cluster.operator.update_index_settings(solo, {INCLUDE: f"{cluster.names[FIRST]},{cluster.names[SECOND]}"})
+    await cluster.wait_until_stable()
+    task, pinned = await _pin_shard_during_evacuation(cluster, request)
+    stuck = await cluster.collect_outcome(task)
 
-    await cluster.operator.put_index(pinned, {_REQUIRE: None})
-    await cluster.operator.break_start(cluster.names[SECOND])
+    await cluster.operator.update_index_settings(pinned, {_REQUIRE: None})
+    await cluster.operator.break_startup(cluster.names[SECOND])
     await cluster.service.retry(task.id)
-    await cluster.drive()
-    down = await cluster.outcome(task)
+    await cluster.run_tasks()
+    down = await cluster.collect_outcome(task)
 
-    await cluster.operator.repair_start(cluster.names[SECOND])
+    await cluster.operator.repair_startup(cluster.names[SECOND])
     await cluster.service.retry(task.id)
-    await cluster.drive()
-    done = await cluster.outcome(task)
-    balanced = await _balanced(cluster)
+    await cluster.run_tasks()
+    done = await cluster.collect_outcome(task)
+    balanced = await _rebalance_shards(cluster)
     await cluster.delete_indices()
-    return Drained(stuck, down, done, balanced)
+    return DrainScenarioResult(stuck, down, done, balanced)
 
 
-async def _pinned_during_the_evacuation(cluster: ScenarioCluster, request: UpgradeRequest) -> tuple[Task, str]:
+async def _pin_shard_during_evacuation(cluster: ScenarioCluster, request: UpgradeRequest) -> tuple[Task, str]:
     """Pin a queued shard copy to the first node while that node is evacuated. Return the task and the index name."""
     # Copies move slowly and one at a time, so one is still queued while the other is relocating.
     await cluster.engine.put_setting("transient", _RATE, "40kb")
     task = await cluster.service.upgrade(request)
-    begun = asyncio.Event()
-    driving = asyncio.create_task(cluster.drive(once(Event("begun", cluster.names[FIRST], 0), begun.set)))
-    await begun.wait()
+    started = asyncio.Event()
+    runner = asyncio.create_task(
+        cluster.run_tasks(trigger_once(StepEvent("begun", cluster.names[FIRST], 0), started.set))
+    )
+    await started.wait()
 
-    async def solos() -> dict[CopyState, str]:
-        return {copy.state: copy.index for copy in await cluster.on(FIRST) if copy.index.startswith("solo")}
+    async def fetch_unreplicated_indices() -> dict[CopyState, str]:
+        return {
+            copy.state: copy.index for copy in await cluster.fetch_node_shards(FIRST) if copy.index.startswith("solo")
+        }
 
-    seen = await cluster.until(solos, lambda seen: set(seen) == {CopyState.RELOCATING, CopyState.STARTED})
-    pinned = seen[CopyState.STARTED]
-    cluster.parts = {pinned: "pinned", seen[CopyState.RELOCATING]: "moved"}
-    await cluster.operator.put_index(pinned, {_REQUIRE: cluster.names[FIRST]})
+    by_state = await cluster.poll_until(
+        fetch_unreplicated_indices, lambda by_state: set(by_state) == {CopyState.RELOCATING, CopyState.STARTED}
+    )
+    pinned = by_state[CopyState.STARTED]
+    cluster.parts = {pinned: "pinned", by_state[CopyState.RELOCATING]: "moved"}
+    await cluster.operator.update_index_settings(pinned, {_REQUIRE: cluster.names[FIRST]})
     await cluster.engine.put_setting("transient", _RATE, None)
-    await driving
+    await runner
     return task, pinned
 
 
-async def _balanced(cluster: ScenarioCluster) -> dict[str, int]:
+async def _rebalance_shards(cluster: ScenarioCluster) -> dict[str, int]:
     """Rebalance the six shard copies, which are on two nodes, and return the number of copies per node."""
     for solo in cluster.parts:
         await cluster.operator.delete_index(solo)
     await cluster.engine.put_setting("persistent", REBALANCE, None)
 
-    async def counts() -> dict[str, int]:
-        copies = await cluster.engine.shards()
+    async def count_copies_per_node() -> dict[str, int]:
+        copies = await cluster.engine.fetch_shards()
         assert not any(copy.state is CopyState.UNASSIGNED for copy in copies), copies
         return {place: sum(copy.node == name for copy in copies) for place, name in cluster.names.items()}
 
-    seen = await cluster.until(counts, lambda seen: len(set(seen.values())) == 1)
-    await cluster.stable()
+    seen = await cluster.poll_until(count_copies_per_node, lambda seen: len(set(seen.values())) == 1)
+    await cluster.wait_until_stable()
     return seen
 
 
-DRAIN = Drained(
-    stuck=Outcome(
+DRAIN = DrainScenarioResult(
+    stuck=ScenarioOutcome(
         status=TaskStatus.FAILED,
         steps=((FIRST, 0, StepStatus.FAILED, 1),),
         copies={
@@ -149,11 +155,11 @@ DRAIN = Drained(
         },
         findings=(("drain_can_end", "block", f"pinned[0] on {FIRST}", frozenset({"filter"})),),
     ),
-    down=Outcome(
+    down=ScenarioOutcome(
         status=TaskStatus.FAILED,
         steps=(
-            *succeeded(FIRST, WHOLE, _0=2),
-            *succeeded(SECOND, range(10)),
+            *make_successful_steps(FIRST, ALL_STEPS, _0=2),
+            *make_successful_steps(SECOND, range(10)),
             (SECOND, 10, StepStatus.FAILED, 1),
         ),
         copies={
@@ -165,9 +171,13 @@ DRAIN = Drained(
         },
         logged=True,
     ),
-    done=Outcome(
+    done=ScenarioOutcome(
         status=TaskStatus.SUCCESS,
-        steps=(*succeeded(FIRST, WHOLE, _0=2), *succeeded(SECOND, WHOLE, _10=2), *succeeded(THIRD, WHOLE)),
+        steps=(
+            *make_successful_steps(FIRST, ALL_STEPS, _0=2),
+            *make_successful_steps(SECOND, ALL_STEPS, _10=2),
+            *make_successful_steps(THIRD, ALL_STEPS),
+        ),
         copies={
             "ring-1": (SECOND, FIRST),
             "ring-2": (FIRST, SECOND),
@@ -181,7 +191,7 @@ DRAIN = Drained(
 
 
 @dataclass(frozen=True)
-class Why:
+class StuckShardReason:
     """The reason why a shard copy cannot move: the engine's decision and the rejecting deciders for each node."""
 
     role: str
@@ -191,97 +201,104 @@ class Why:
 
 
 @dataclass(frozen=True)
-class Trapped:
+class DeadlockScenarioResult:
     """The shard copies that cannot leave the second node, before (`held`) and after (`stuck`) rebalancing.
 
     `went_over`: the numbers of primaries and replicas that the balancer moved to the upgraded node.
     """
 
-    held: tuple[Why, ...]
+    held: tuple[StuckShardReason, ...]
     went_over: tuple[int, int]
-    stuck: tuple[Why, ...]
+    stuck: tuple[StuckShardReason, ...]
 
 
-async def version_deadlock(cluster: ScenarioCluster, target: str) -> Trapped:
+async def run_version_deadlock_scenario(cluster: ScenarioCluster, target: str) -> DeadlockScenarioResult:
     """Upgrade the first node manually, then evacuate the second node both before and after rebalancing.
 
     If a primary is on an upgraded node, its replica cannot be allocated to an old one. All primaries start on the third
     node, so the balancer always moves a third of them.
     """
-    await cluster.plan(target, Strategy.DRAIN)
+    await cluster.plan_upgrade(target, Strategy.DRAIN)
     await cluster.engine.put_setting("persistent", REBALANCE, "none")
-    for number in range(_TRAPS):
-        await cluster.put_index(f"trap-{number}", THIRD, SECOND)
-    await cluster.stable()
-    await _upgraded_by_hand(cluster, await cluster.node(FIRST), cluster.service.backend.image(target))
+    for number in range(_DEADLOCK_INDEX_COUNT):
+        await cluster.create_index(f"trap-{number}", THIRD, SECOND)
+    await cluster.wait_until_stable()
+    await _upgrade_manually(cluster, await cluster.load_node(FIRST), cluster.service.backend.get_image(target))
 
-    held = await _left_by_an_evacuation(cluster, SECOND)
-    back = await _left_by_an_evacuation(cluster, FIRST)
+    held = await _evacuate_node(cluster, SECOND)
+    back = await _evacuate_node(cluster, FIRST)
     assert back == (), "the first node is empty again"
 
     await cluster.engine.put_setting("persistent", REBALANCE, "all")
-    await cluster.until(lambda: cluster.on(FIRST), lambda seen: len(seen) == 2 * _TRAPS // len(PLACES))
-    await cluster.stable()
-    primaries = [copy.primary for copy in await cluster.on(FIRST)]
-    stuck = await _left_by_an_evacuation(cluster, SECOND)
-    return Trapped(held, (primaries.count(True), primaries.count(False)), stuck)
+    await cluster.poll_until(
+        lambda: cluster.fetch_node_shards(FIRST), lambda seen: len(seen) == 2 * _DEADLOCK_INDEX_COUNT // len(POSITIONS)
+    )
+    await cluster.wait_until_stable()
+    primaries = [copy.primary for copy in await cluster.fetch_node_shards(FIRST)]
+    stuck = await _evacuate_node(cluster, SECOND)
+    return DeadlockScenarioResult(held, (primaries.count(True), primaries.count(False)), stuck)
 
 
-async def _upgraded_by_hand(cluster: ScenarioCluster, node: Node, image: Image) -> None:
+async def _upgrade_manually(cluster: ScenarioCluster, node: Node, image: Image) -> None:
     """Upgrade the node as described in the engine's documentation, with an empty data path."""
     driver = cluster.driver
-    await driver.prepare(image)
-    await driver.backup(node, key="by-hand")
-    await driver.stop(node, timeout_s=_STOP_S)
-    await driver.switch(node, image, key="by-hand", fresh_data=True)
-    await driver.restore(node, image, key="by-hand")
+    await driver.prepare_image(image)
+    await driver.back_up_config(node, key="by-hand")
+    await driver.stop(node, timeout_s=_STOP_TIMEOUT_S)
+    await driver.switch_image(node, image, key="by-hand", fresh_data=True)
+    await driver.restore_config(node, image, key="by-hand")
     await driver.start(node)
 
-    async def version() -> str | None:
-        if not await cluster.engine.answers(node.name):
+    async def fetch_version() -> str | None:
+        if not await cluster.engine.is_reachable(node.name):
             return None
-        return next((str(seen.version) for seen in await cluster.engine.nodes() if seen.name == node.name), None)
+        return next((str(seen.version) for seen in await cluster.engine.fetch_nodes() if seen.name == node.name), None)
 
-    await cluster.until(version, lambda seen: seen == str(image.version))
-    await cluster.stable()
+    await cluster.poll_until(fetch_version, lambda seen: seen == str(image.version))
+    await cluster.wait_until_stable()
 
 
-async def _left_by_an_evacuation(cluster: ScenarioCluster, place: str) -> tuple[Why, ...]:
+async def _evacuate_node(cluster: ScenarioCluster, position: str) -> tuple[StuckShardReason, ...]:
     """Evacuate the node, remove the exclusion, and return the reason why each remaining shard copy is stuck."""
-    await cluster.engine.put_setting("persistent", _EXCLUDE, cluster.names[place])
+    await cluster.engine.put_setting("persistent", _EXCLUDE, cluster.names[position])
 
-    async def left() -> tuple[Why, ...] | None:
-        await cluster.stable()
+    async def explain_remaining_shards() -> tuple[StuckShardReason, ...] | None:
+        await cluster.wait_until_stable()
         try:
-            return tuple([await _why(cluster, copy) for copy in await cluster.on(place)])
+            return tuple(
+                [await _explain_allocation(cluster, copy) for copy in await cluster.fetch_node_shards(position)]
+            )
         except EngineError:  # the copy has moved in the meantime
             return None
 
-    seen = await cluster.until(left, lambda seen: seen is not None and all(why.can_move == "no" for why in seen))
+    reasons = await cluster.poll_until(
+        explain_remaining_shards,
+        lambda reasons: reasons is not None and all(reason.can_move == "no" for reason in reasons),
+    )
     await cluster.engine.put_setting("persistent", _EXCLUDE, None)
-    assert seen is not None
-    return seen
+    assert reasons is not None
+    return reasons
 
 
-async def _why(cluster: ScenarioCluster, copy: ShardCopy) -> Why:
-    explained = await cluster.engine.explain(copy)
-    primary = next(one for one in await cluster.engine.shards() if one.group == copy.group and one.primary)
+async def _explain_allocation(cluster: ScenarioCluster, copy: ShardCopy) -> StuckShardReason:
+    explained = await cluster.engine.explain_allocation(copy)
+    primary = next(one for one in await cluster.engine.fetch_shards() if one.group == copy.group and one.primary)
     deciders: dict[str, set[str]] = {}
     for decision in explained.decisions:
         if decision.verdict == "NO" and decision.node not in {None, copy.node}:
-            deciders.setdefault(cluster.place(decision.node), set()).add(decision.decider)
-    return Why(
+            deciders.setdefault(cluster.get_position(decision.node), set()).add(decision.decider)
+    return StuckShardReason(
         role="primary" if copy.primary else "replica",
-        primary_on=cluster.place(primary.node),
+        primary_on=cluster.get_position(primary.node),
         can_move=explained.can_move,
-        deciders=tuple((place, frozenset(deciders[place])) for place in PLACES if place in deciders),
+        deciders=tuple((place, frozenset(deciders[place])) for place in POSITIONS if place in deciders),
     )
 
 
-_STUCK_REPLICA = Why(
+_STUCK_REPLICA = StuckShardReason(
     role="replica",
     primary_on=FIRST,
     can_move="no",
     deciders=((FIRST, frozenset({"same_shard"})), (THIRD, frozenset({"node_version"}))),
 )
-DEADLOCK = Trapped(held=(), went_over=(2, 2), stuck=(_STUCK_REPLICA, _STUCK_REPLICA))
+DEADLOCK = DeadlockScenarioResult(held=(), went_over=(2, 2), stuck=(_STUCK_REPLICA, _STUCK_REPLICA))

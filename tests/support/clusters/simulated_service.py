@@ -8,10 +8,10 @@ from pathlib import Path
 
 from shardlift.config.settings import Settings
 from shardlift.model import Cluster, InstanceType, Simulation
-from shardlift.model.requests import CreateCluster, NodeGroup
+from shardlift.model.requests import CreateClusterRequest, NodeGroup
 from shardlift.server.backends import open_backend
-from shardlift.service.opening import open_service
 from shardlift.service.service import Service
+from shardlift.service.startup import open_service
 from tests.support.databases.empty_database import copy_database
 
 OLD, NEW = "opensearch:2.19.4", "opensearch:3.4.0"
@@ -19,16 +19,16 @@ FAST = Simulation(speed=2000)
 
 
 @asynccontextmanager
-async def opened(home: Path, *, in_memory: bool = False) -> AsyncIterator[Service]:
+async def open_simulated_service(home: Path, *, in_memory: bool = False) -> AsyncIterator[Service]:
     settings = Settings(home=home)
     copy_database(settings.database_path)
     async with open_service(settings, backend=open_backend(settings, in_memory=in_memory)) as service:
         yield service
 
 
-async def created(service: Service, name: str = "books", **more: object) -> Cluster:
-    projects = await service.projects()
+async def create_simulated_cluster(service: Service, name: str = "books", **more: object) -> Cluster:
+    projects = await service.list_projects()
     project_id = projects[0].id if projects else (await service.create_project("p")).project_id
     groups = more.pop("groups", (NodeGroup(InstanceType.ESS, 3),))
-    asked = {"image": OLD, "zones": ("a", "b", "c"), "driver": "sim", "simulation": FAST, **more}
-    return await service.create_cluster(CreateCluster(project_id, name, groups=groups, **asked))
+    options = {"image": OLD, "zones": ("a", "b", "c"), "driver": "sim", "simulation": FAST, **more}
+    return await service.create_cluster(CreateClusterRequest(project_id, name, groups=groups, **options))

@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from shardlift.background.loops import Loops, running
+from shardlift.background.loops import Loops, run_loops
 from shardlift.config.settings import Settings
-from shardlift.execution.executor import Event
+from shardlift.execution.executor import StepEvent
 from shardlift.model import (
     Cluster,
     ClusterStatus,
@@ -29,72 +29,72 @@ from shardlift.model import (
     TaskStatus,
 )
 from shardlift.model.requests import UpgradeRequest
-from shardlift.service.opening import open_service
 from shardlift.service.service import Service
+from shardlift.service.startup import open_service
 from shardlift.simulator.backend import SimBackend
-from shardlift.simulator.build import build_world, sim_image
-from shardlift.simulator.parts import MIB, IndexSpec
-from shardlift.simulator.world import World
+from shardlift.simulator.builder import build_world, make_sim_image
+from shardlift.simulator.entities import MIB, IndexSpec
+from shardlift.simulator.world import SimWorld
 from shardlift.store import postgresql
 from shardlift.store.database import Database
 from shardlift.store.sqlite import SqliteDatabase, connect
-from shardlift.store.synchronous import SynchronousConnection
+from shardlift.store.sync_connection import SynchronousConnection
 from shardlift.system.clock import Clock
 from shardlift.work.runner import Runner
 from tests.support.clusters.fast_clock import FastClock
 from tests.support.databases.empty_database import copy_database
-from tests.support.databases.postgresql import InstantConnection, url_of
-from trials.time import VirtualClock, VirtualLoop
+from tests.support.databases.postgresql import BlockingConnection, get_test_database_url
+from trials.virtual_time import VirtualClock, VirtualLoop
 
 
 class Crash(BaseException):
     """A simulated `kill -9`: an exception that no application code catches."""
 
 
-OLD, NEW = sim_image("2.19.4"), sim_image("3.4.0")
-Observer = Callable[[Event], None]
-Fault = Callable[[str, str, str], None]
+OLD, NEW = make_sim_image("2.19.4"), make_sim_image("3.4.0")
+Observer = Callable[[StepEvent], None]
+FaultHook = Callable[[str, str, str], None]
 
 
 class LabInterceptor:
     """An interceptor that calls the `fault` hook before and after each call that has side effects."""
 
     def __init__(self) -> None:
-        self.fault: Fault = lambda _when, _what, _where: None
+        self.fault: FaultHook = lambda _when, _what, _where: None
 
-    async def before(self, call: str, where: str, *, effect: bool) -> None:
+    async def before_call(self, call: str, where: str, *, effect: bool) -> None:
         if effect:
             self.fault("before", call, where)
 
-    async def after(self, call: str, where: str, *, effect: bool) -> None:
+    async def after_call(self, call: str, where: str, *, effect: bool) -> None:
         if effect:
             self.fault("after", call, where)
 
 
-class _NoGate:
-    def before(self) -> None: ...
+class _NullGate:
+    def before_statement(self) -> None: ...
 
-    def locking(self) -> None: ...
+    def before_write_lock(self) -> None: ...
 
-    def committed(self) -> None: ...
+    def after_commit(self) -> None: ...
 
 
-def once(event: Event, act: Callable[[], object] | BaseException) -> Observer:
-    """Return an observer that calls or raises `act` the first time that the event occurs."""
-    left = [act]
+def trigger_once(event: StepEvent, action: Callable[[], object] | BaseException) -> Observer:
+    """Return an observer that calls or raises `action` the first time that the event occurs."""
+    pending = [action]
 
-    def observe(seen: Event) -> None:
-        if seen == event and left:
-            now = left.pop()
-            if isinstance(now, BaseException):
-                raise now
-            now()
+    def observe(seen: StepEvent) -> None:
+        if seen == event and pending:
+            current = pending.pop()
+            if isinstance(current, BaseException):
+                raise current
+            current()
 
     return observe
 
 
 @dataclass
-class Lab:
+class SimulationLab:
     """A test harness with one simulated cluster that is managed by a real service.
 
     `fault(when, what, where)` is called before and after each change to the cluster or a host, and can raise an
@@ -102,82 +102,82 @@ class Lab:
     """
 
     service: Service
-    world: World
+    world: SimWorld
     cluster: Cluster
     clock: Clock
     _interceptor: LabInterceptor
 
     @property
-    def fault(self) -> Fault:
+    def fault(self) -> FaultHook:
         return self._interceptor.fault
 
     @fault.setter
-    def fault(self, fault: Fault) -> None:
+    def fault(self, fault: FaultHook) -> None:
         self._interceptor.fault = fault
 
     @asynccontextmanager
-    async def on_home(self, home: Path) -> AsyncIterator[Lab]:
+    async def use_state_dir(self, home: Path) -> AsyncIterator[SimulationLab]:
         """Yield a harness for the same cluster whose service uses a different state directory."""
         settings = self.service.settings.model_copy(update={"home": home})
         virtual = isinstance(self.clock, VirtualClock)
-        async with _service(settings, self.service.backend, self.clock, virtual=virtual) as service:  # type: ignore[arg-type]  # always a `SimBackend`
+        async with _open_test_service(settings, self.service.backend, self.clock, virtual=virtual) as service:  # type: ignore[arg-type]  # always a `SimBackend`
             yield replace(self, service=service)
 
-    async def submit(self, strategy: Strategy = Strategy.DRAIN, **more: object) -> Task:
+    async def submit_upgrade(self, strategy: Strategy = Strategy.DRAIN, **more: object) -> Task:
         request = UpgradeRequest(cluster_id=self.cluster.id, image=NEW.id, strategy=strategy, **more)  # type: ignore[arg-type]
         return await self.service.upgrade(request)
 
-    async def crash_everywhere(self, task_id: str, *, not_at: Collection[str] = ()) -> tuple[set[object], int]:
+    async def crash_at_every_step(self, task_id: str, *, not_at: Collection[str] = ()) -> tuple[set[object], int]:
         """Run one task to completion, crashing once at each event and once before and after each side effect.
 
         Return the crash points and the number of crashes. `not_at` lists nodes to skip because equivalent nodes are
         covered.
         """
-        met: set[object] = set()
+        visited: set[object] = set()
 
         def crash_once(point: object) -> None:
-            if point not in met and not any(name in str(point) for name in not_at):
-                met.add(point)
+            if point not in visited and not any(name in str(point) for name in not_at):
+                visited.add(point)
                 raise Crash
 
         self.fault = lambda *point: crash_once(point)
         crashes = 0
-        while (await self.service.task(task_id)).status is TaskStatus.RUNNING:
+        while (await self.service.load_task(task_id)).status is TaskStatus.RUNNING:
             try:
-                await self.drive(crash_once)
+                await self.run_tasks(crash_once)
             except Crash:
                 crashes += 1
             assert crashes < 1000, "the task must come to an end"
         self.fault = lambda *_point: None
-        return met, crashes
+        return visited, crashes
 
-    async def drive(self, observer: Observer = lambda _event: None) -> Task:
+    async def run_tasks(self, observer: Observer = lambda _event: None) -> Task:
         """Run the cluster's tasks until they finish or `observer` raises an exception. Return the latest task.
 
         Simulated clients write documents throughout.
         """
 
-        def observe(event: Event) -> None:
+        def observe(event: StepEvent) -> None:
             self.world.write()
             observer(event)
 
         try:
-            await self.runner(observe).finish()
+            await self.make_runner(observe).finish_pending_work()
         except Crash:
             # The next process would do this, once the state directory's lock shows that this process is dead.
-            await self.service.leases.reap("test:")
+            await self.service.leases.release_stale_leases("test:")
             raise
-        return (await self.service.tasks(self.cluster.id)).items[0]
+        return (await self.service.list_tasks(self.cluster.id)).items[0]
 
-    async def advance(self) -> None:
+    async def advance_jobs(self) -> None:
         """Run each due job until it has to wait or has started its next upgrade."""
-        await self.service.runner().finish()
+        await self.service.create_runner().finish_pending_work()
 
-    def working(self) -> AbstractAsyncContextManager[None]:
+    def run_background_worker(self) -> AbstractAsyncContextManager[None]:
         """Return a context manager that runs tasks and jobs in the background, as a server does."""
-        return running(self.service, self.service.runner(), Loops.RUNNER)
+        return run_loops(self.service, self.service.create_runner(), Loops.RUNNER)
 
-    def runner(self, observer: Observer = lambda _event: None) -> Runner:
+    def make_runner(self, observer: Observer = lambda _event: None) -> Runner:
         service = self.service
         return Runner(
             service.store,
@@ -188,63 +188,65 @@ class Lab:
             observer=observer,
         )
 
-    def load_at_once(self, index: str, *, renewed_after_s: float = 30.0) -> None:
+    def simulate_bulk_load(self, index: str, *, renewed_after_s: float = 30.0) -> None:
         """Simulate a bulk load: retention leases do not reflect the new documents until the engine renews them."""
         self.world.advance()
         self.world.indices[index].leases_renewed_s = self.world.now_s + renewed_after_s
 
-    async def finish(self, task: Task, observer: Observer = lambda _event: None) -> Task:
+    async def finish_upgrade(self, task: Task, observer: Observer = lambda _event: None) -> Task:
         """Run the upgrade to completion, assert that it succeeded, and return the task."""
-        await self.drive(observer)
+        await self.run_tasks(observer)
         return await self.assert_upgraded(task.id)
 
-    async def crash_at(self, *event: object) -> Task:
+    async def crash_at_event(self, *event: object) -> Task:
         """Run tasks until the given event (kind, node, order), simulate a crash, and return the latest task.
 
         Tests also use this to stop early when the rest of the task would only cost time.
         """
         with pytest.raises(Crash):
-            await self.drive(once(Event(*event), Crash()))  # type: ignore[arg-type]
-        return (await self.service.tasks(self.cluster.id)).items[0]
+            await self.run_tasks(trigger_once(StepEvent(*event), Crash()))  # type: ignore[arg-type]
+        return (await self.service.list_tasks(self.cluster.id)).items[0]
 
     @asynccontextmanager
-    async def driven(self, observer: Observer = lambda _event: None) -> AsyncIterator[asyncio.Task[Task]]:
+    async def run_tasks_in_background(
+        self, observer: Observer = lambda _event: None
+    ) -> AsyncIterator[asyncio.Task[Task]]:
         """Run the cluster's tasks in the background until the context exits."""
-        driving = asyncio.create_task(self.drive(observer))
+        background = asyncio.create_task(self.run_tasks(observer))
         try:
-            yield driving
+            yield background
         finally:
-            driving.cancel()
+            background.cancel()
             with suppress(asyncio.CancelledError, Crash):
-                await driving
+                await background
 
-    async def task(self, task: Task) -> Task:
-        return await self.service.task(task.id)
+    async def reload_task(self, task: Task) -> Task:
+        return await self.service.load_task(task.id)
 
-    async def until_blocked(self, task: Task, words: str) -> Task:
+    async def wait_until_blocked(self, task: Task, text: str) -> Task:
         """Wait until the task ends or is blocked for a reason that contains the given text. Return the task."""
         async with asyncio.timeout(20_000):
             while True:
-                now = await self.task(task)
-                if words in (now.blocked_by or "") or now.status is not TaskStatus.RUNNING:
-                    return now
+                current = await self.reload_task(task)
+                if text in (current.blocked_by or "") or current.status is not TaskStatus.RUNNING:
+                    return current
                 await self.clock.sleep(1)
 
-    async def until_completed(self, task: Task, nodes: int) -> Task:
+    async def wait_for_completed_nodes(self, task: Task, nodes: int) -> Task:
         """Wait until the given number of nodes has been upgraded, and return the task."""
         async with asyncio.timeout(20_000):
-            while len((now := await self.task(task)).completed) < nodes:
+            while len((current := await self.reload_task(task)).completed) < nodes:
                 await self.clock.sleep(1)
-        return now
+        return current
 
-    def versions(self) -> set[str]:
+    def get_versions(self) -> set[str]:
         return {str(node.version) for node in self.world.nodes.values()}
 
-    def effects_of(self, what: str) -> list[str]:
-        return [node for effect, node in self.world.effects if effect == what]
+    def list_affected_nodes(self, kind: str) -> list[str]:
+        return [node for effect, node in self.world.effects if effect == kind]
 
     @property
-    def copied(self) -> Counter[str]:
+    def copied_bytes(self) -> Counter[str]:
         """The number of bytes copied by shard recoveries, per index."""
         copied: Counter[str] = Counter()
         for move in self.world.recovered:
@@ -263,25 +265,25 @@ class Lab:
 
     async def assert_success(self, task_id: str, persistent: Mapping[str, str] | None = None) -> Task:
         """Assert that the task succeeded without data loss and left only the given persistent settings. Return it."""
-        task = await self.service.task(task_id)
+        task = await self.service.load_task(task_id)
         assert task.status is TaskStatus.SUCCESS, task.fail_message
         assert task.completed == task.total
         assert all(row.status is StepStatus.SUCCESS for row in task.steps)
-        assert self.world.lost() == {}
+        assert self.world.count_lost_writes() == {}
         assert self.settings == (persistent or {}, {}, set())
-        assert (await self.service.cluster(self.cluster.id)).busy_with is None
+        assert (await self.service.load_cluster(self.cluster.id)).busy_with is None
         return task
 
-    def assert_no_work_twice(self) -> None:
-        twice = {pair: count for pair, count in Counter(self.world.effects).items() if count > 1}
-        assert twice == {}, "Shardlift did the same work on a host twice"
+    def assert_no_repeated_work(self) -> None:
+        repeated = {pair: count for pair, count in Counter(self.world.effects).items() if count > 1}
+        assert repeated == {}, "Shardlift did the same work on a host twice"
 
     async def assert_upgraded(self, task_id: str) -> Task:
         """Assert the postconditions of a successful upgrade, which must hold regardless of crashes."""
         task = await self.assert_success(task_id)
-        self.assert_no_work_twice()
-        assert self.versions() == {"3.4.0"}
-        cluster = await self.service.cluster(self.cluster.id)
+        self.assert_no_repeated_work()
+        assert self.get_versions() == {"3.4.0"}
+        cluster = await self.service.load_cluster(self.cluster.id)
         assert (cluster.image_id, str(cluster.version)) == (NEW.id, "3.4.0")
         assert {node.image_id for node in cluster.nodes} == {NEW.id}
         return task
@@ -308,7 +310,7 @@ def make_cluster(
     now = datetime.now(UTC)
     data_only = nodes if masters else data_only
 
-    def node(number: int, name: str, kind: InstanceType, roles: tuple[str, ...], zone: str) -> Node:
+    def make_node(number: int, name: str, kind: InstanceType, roles: tuple[str, ...], zone: str) -> Node:
         return Node(
             id=str(uuid.uuid4()),
             cluster_id=cluster_id,
@@ -336,7 +338,7 @@ def make_cluster(
         updated_at=now,
         heap_mib=512,
         nodes=tuple(
-            node(
+            make_node(
                 number,
                 f"{name}-ess-esn-{number}-1",
                 InstanceType.ESS,
@@ -346,17 +348,17 @@ def make_cluster(
             for number in range(1, nodes + 1)
         )
         + tuple(
-            node(nodes + at, f"{name}-ess-master-{at}-1", InstanceType.MASTER, (master_role(image),), zone)
+            make_node(nodes + at, f"{name}-ess-master-{at}-1", InstanceType.MASTER, (get_master_role(image),), zone)
             for at, zone in enumerate(masters, 1)
         )
         + tuple(
-            node(100 + at, f"{name}-ess-client-{at}-1", InstanceType.CLIENT, ("ingest",), zones[0])
+            make_node(100 + at, f"{name}-ess-client-{at}-1", InstanceType.CLIENT, ("ingest",), zones[0])
             for at in range(1, clients + 1)
         ),
     )
 
 
-def master_role(image: Image) -> str:
+def get_master_role(image: Image) -> str:
     return "cluster_manager" if image.engine is EngineKind.OPENSEARCH else "master"
 
 
@@ -375,7 +377,7 @@ async def open_lab(
     masters: Sequence[str] = (),
     clients: int = 0,
     **settings: object,
-) -> AsyncIterator[Lab]:
+) -> AsyncIterator[SimulationLab]:
     """Yield a test harness with a simulated cluster and a real service.
 
     Sleeps take no time in a `VirtualLoop`, and a hundredth of their duration otherwise.
@@ -383,24 +385,26 @@ async def open_lab(
     virtual = isinstance(asyncio.get_running_loop(), VirtualLoop)
     clock: Clock = VirtualClock() if virtual else FastClock(100)
     # Hours of virtual time pass in a test, and the cluster lease must not expire.
-    bounds: dict[str, object] = {"cluster_lease_s": 100_000, "cluster_lease_renew_s": 20_000, "drain_timeout_s": 6000}
-    bounds["zones"] = "zone-a,zone-b,zone-c,zone-d"
-    bounds |= dict.fromkeys(("handover_timeout_s", "boot_timeout_s", "rejoin_timeout_s"), 300)
-    made = Settings(home=home, **{**bounds, **settings})  # type: ignore[arg-type]
+    defaults: dict[str, object] = {"cluster_lease_s": 100_000, "cluster_lease_renew_s": 20_000, "drain_timeout_s": 6000}
+    defaults["zones"] = "zone-a,zone-b,zone-c,zone-d"
+    defaults |= dict.fromkeys(("handover_timeout_s", "boot_timeout_s", "rejoin_timeout_s"), 300)
+    config = Settings(home=home, **{**defaults, **settings})  # type: ignore[arg-type]
     cluster = make_cluster("p" * 32, nodes, zones, image=runs, data_only=data_only, masters=masters, clients=clients)
     specs = [IndexSpec(f"index-{at}", shards, replicas, 100 * MIB) for at in range(indices)]
     world = build_world(cluster, clock, indices=specs)
     interceptor = LabInterceptor()
     backend = SimBackend(world, images, interceptor)
-    async with _service(made, backend, clock, virtual=virtual) as service:
+    async with _open_test_service(config, backend, clock, virtual=virtual) as service:
         await service.store.add_project("p" * 32, "lab", clock.now())
         await service.store.add_cluster(cluster)
-        yield Lab(service, world, cluster, clock, interceptor)
+        yield SimulationLab(service, world, cluster, clock, interceptor)
 
 
 @asynccontextmanager
-async def _service(settings: Settings, backend: SimBackend, clock: Clock, *, virtual: bool) -> AsyncIterator[Service]:
-    settings = settings.model_copy(update={"database_url": url_of(settings.home)})
+async def _open_test_service(
+    settings: Settings, backend: SimBackend, clock: Clock, *, virtual: bool
+) -> AsyncIterator[Service]:
+    settings = settings.model_copy(update={"database_url": get_test_database_url(settings.home)})
     if not virtual:
         if not settings.database_url:
             copy_database(settings.database_path)
@@ -408,12 +412,12 @@ async def _service(settings: Settings, backend: SimBackend, clock: Clock, *, vir
             yield service
         return
     if settings.database_url:
-        info = postgresql.parameters(settings.database_url)
-        database: Database = postgresql.connect(settings.database_url, lambda: InstantConnection.connect(info))
+        info = postgresql.build_conninfo(settings.database_url)
+        database: Database = postgresql.connect(settings.database_url, lambda: BlockingConnection.connect(info))
         engine = None
     else:
         copy_database(settings.database_path)
-        engine = _free_engines.pop() if _free_engines else _Engine()
+        engine = _free_engines.pop() if _free_engines else _ReusableEngine()
         database = engine.connect(settings.database_path)
     try:
         yield Service(database, backend, settings, clock, "test:1")
@@ -423,7 +427,7 @@ async def _service(settings: Settings, backend: SimBackend, clock: Clock, *, vir
             _free_engines.append(engine)
 
 
-class _Engine:
+class _ReusableEngine:
     """A SQLAlchemy engine that is reused across databases, because a new one would recompile all statements."""
 
     def __init__(self) -> None:
@@ -433,11 +437,11 @@ class _Engine:
     def connect(self, path: Path) -> SqliteDatabase:
         self._path = path
         if self._first is None:
-            self._first = connect(path, lambda: SynchronousConnection(self._path, _NoGate()))
+            self._first = connect(path, lambda: SynchronousConnection(self._path, _NullGate()))
             return self._first
         # The previous test can leave a task behind that has reconnected to its database.
         self._first._engine.sync_engine.dispose(close=False)
         return SqliteDatabase(self._first._engine, path)
 
 
-_free_engines: list[_Engine] = []
+_free_engines: list[_ReusableEngine] = []

@@ -19,7 +19,13 @@ from pathlib import Path
 from tests.support import needs
 from tests.support.conda import install_package
 from tests.support.real_hosts import base
-from tests.support.real_hosts.rack import _end, _enter_network, _groups, _processes, _start
+from tests.support.real_hosts.rack import (
+    _enter_network,
+    _get_cgroup_root,
+    _kill_cgroup,
+    _list_cgroup_pids,
+    _start_in_cgroup,
+)
 
 REGISTRY, SSH_HOST = "localhost:5000", "docker-host"
 _PACKAGES = ("docker.io", "containerd", "runc", "docker-registry", "openssh-server")
@@ -36,15 +42,15 @@ echo "ops:x:4321:4321::$0/ops:/bin/sh" >>/etc/passwd && echo ops:x:4321: >>/etc/
 
 
 def _unpack_programs(folder: Path) -> None:
-    base.need(*_LIBRARIES)
-    base._apt("download", *_PACKAGES, folder=folder)
+    base.ensure_debian_packages(*_LIBRARIES)
+    base._run_apt_get("download", *_PACKAGES, folder=folder)
     for package in folder.glob("*.deb"):
         subprocess.run(["dpkg", "-x", package, folder], check=True)
 
 
 def find_programs() -> Path:
     """Return the directory that contains `usr/bin/docker` and related binaries, downloading them on first use."""
-    return base.complete(base.cache() / "docker-programs", _unpack_programs)
+    return base.build_dir_once(base.get_cache_dir() / "docker-programs", _unpack_programs)
 
 
 def _find_compose() -> Path:
@@ -54,8 +60,8 @@ def _find_compose() -> Path:
     """
     version = os.environ.get("COMPOSE_TEST_VERSION")
     install = partial(install_package, f"docker-compose={version or '*'}", dependencies=False)
-    directory = base.cache() / f"compose-{version or 'latest'}".replace(".", "-")
-    return base.complete(directory, install) / "bin/docker-compose"
+    directory = base.get_cache_dir() / f"compose-{version or 'latest'}".replace(".", "-")
+    return base.build_dir_once(directory, install) / "bin/docker-compose"
 
 
 def _configure_client(directory: Path) -> None:
@@ -70,7 +76,7 @@ class DockerEngine:
     home: Path
 
     @property
-    def programs(self) -> str:
+    def search_path(self) -> str:
         """The directories that contain the engine's binaries, in PATH format."""
         return f"{find_programs()}/usr/bin:{find_programs()}/usr/sbin"
 
@@ -78,7 +84,7 @@ class DockerEngine:
     def environment(self) -> dict[str, str]:
         """The environment variables that make `docker` connect to this engine only."""
         return {
-            "PATH": f"{self.programs}:{os.environ['PATH']}",
+            "PATH": f"{self.search_path}:{os.environ['PATH']}",
             "DOCKER_HOST": f"unix://{self.home}/docker.sock",
             "DOCKER_CONFIG": str(self.home / "client"),
             "DOCKER_CONTEXT": "",
@@ -86,8 +92,8 @@ class DockerEngine:
         }
 
     @property
-    def _group(self) -> Path:
-        return _groups() / f"docker{str(self.home).replace('/', '-')}"
+    def _cgroup(self) -> Path:
+        return _get_cgroup_root() / f"docker{str(self.home).replace('/', '-')}"
 
     def run(self, *arguments: object, stdin: bytes = b"", cwd: Path | None = None, check: bool = True) -> str:
         """Run `docker` and return its combined stdout and stderr."""
@@ -99,67 +105,79 @@ class DockerEngine:
         assert not (check and result.returncode), f"docker {arguments}: {output}"
         return output
 
-    def inside(self, *command: object) -> list[str]:
+    def build_nsenter_command(self, *command: object) -> list[str]:
         """Return a command line that runs in the engine's namespaces."""
-        (holder,) = _processes(self._group / "namespaces")
+        (holder,) = _list_cgroup_pids(self._cgroup / "namespaces")
         return ["nsenter", "-t", str(holder), "--mount", "--net", "--", *map(str, command)]
 
     def create(self) -> None:
         programs, log = find_programs() / "usr", self.home / "engine.log"
         _configure_client(self.home / "client")
-        _start(self._group / "namespaces", "unshare", "--mount", "--net", "sh", "-ec", _NAMESPACES, self.home, log=log)
+        _start_in_cgroup(
+            self._cgroup / "namespaces", "unshare", "--mount", "--net", "sh", "-ec", _NAMESPACES, self.home, log=log
+        )
         self._wait_for((self.home / "ready").exists)
         registry = self.home / "registry.yml"
         storage = f"{{filesystem: {{rootdirectory: {self.home}/registry}}}}"
         registry.write_text(f"{{version: 0.1, http: {{addr: '{REGISTRY}'}}, storage: {storage}}}")
-        _start(self._group / "others", *self.inside(programs / "bin/docker-registry", "serve", registry), log=log)
-        _start(self._group / "others", *self.inside(programs / "sbin/sshd", "-Def", self._configure_ssh()), log=log)
+        _start_in_cgroup(
+            self._cgroup / "others",
+            *self.build_nsenter_command(programs / "bin/docker-registry", "serve", registry),
+            log=log,
+        )
+        _start_in_cgroup(
+            self._cgroup / "others",
+            *self.build_nsenter_command(programs / "sbin/sshd", "-Def", self._configure_ssh()),
+            log=log,
+        )
         self.boot()
 
     def boot(self) -> None:
         """Start Docker. Containers with a restart policy start with it."""
-        daemon = self.inside("env", "-i", f"PATH={self.programs}:/usr/sbin:/usr/bin", *self._prepare_daemon())
-        _start(self._group / "engine/daemon", *daemon, log=self.home / "engine.log")
+        daemon = self.build_nsenter_command(
+            "env", "-i", f"PATH={self.search_path}:/usr/sbin:/usr/bin", *self._prepare_daemon()
+        )
+        _start_in_cgroup(self._cgroup / "engine/daemon", *daemon, log=self.home / "engine.log")
         self._wait_for(lambda: "Server:" in self.run("version", check=False))
 
     def _prepare_daemon(self) -> tuple[object, ...]:
         """Return the command that starts the daemon."""
         return (
             "dockerd", "--host", f"unix://{self.home}/docker.sock", "--group=4321",
-            "--data-root", self.home / "data", "--cgroup-parent", f"/{self._group.name}/engine", "--dns=127.0.0.1",
+            "--data-root", self.home / "data", "--cgroup-parent", f"/{self._cgroup.name}/engine", "--dns=127.0.0.1",
             "--exec-opt", "native.cgroupdriver=cgroupfs", "--exec-root", f"/run/docker-{time.monotonic_ns()}",
             "--pidfile", f"/run/docker-{time.monotonic_ns()}.pid",
         )  # fmt: skip
 
     def power_off(self) -> None:
         """Kill Docker and all containers without warning."""
-        _end(self._group / "engine")
+        _kill_cgroup(self._cgroup / "engine")
         unmount = "for network in /run/docker-*/netns/*; do umount $network; done"  # to free their addresses
-        subprocess.run(self.inside("sh", "-c", unmount), check=False, stderr=subprocess.DEVNULL)
+        subprocess.run(self.build_nsenter_command("sh", "-c", unmount), check=False, stderr=subprocess.DEVNULL)
 
     def remove(self) -> None:
-        _end(self._group)
+        _kill_cgroup(self._cgroup)
         shutil.rmtree(self.home)
 
-    def host_network(self) -> AbstractContextManager[None]:
+    def join_host_network(self) -> AbstractContextManager[None]:
         """Move this thread and its children to the network namespace with the published ports and the SSH server."""
-        (holder,) = _processes(self._group / "namespaces")
+        (holder,) = _list_cgroup_pids(self._cgroup / "namespaces")
         return join_network(holder)
 
-    def network(self) -> AbstractContextManager[None]:
+    def join_container_network(self) -> AbstractContextManager[None]:
         """Move this thread and its children to the network namespace that has a route to the containers."""
-        return self.host_network()
+        return self.join_host_network()
 
     def _configure_ssh(self) -> Path:
         """Configure SSH access for the user `ops`, whose group has access to Docker."""
-        key, home = base.key(), self.home
+        key, home = base.get_ssh_key(), self.home
         (home / "ops").mkdir()
         shutil.copy(key.with_suffix(".pub"), home / "authorized_keys")
         (home / "authorized_keys").chmod(0o644)
         _configure_client(client := home / "ops/.docker")  # Compose 2 writes to it
         for directory in (client, home / "ops"):
             os.chown(directory, 4321, 4321)
-        variables = self.environment | {"PATH": f"{self.programs}:/usr/bin:/bin", "DOCKER_CONFIG": str(client)}
+        variables = self.environment | {"PATH": f"{self.search_path}:/usr/bin:/bin", "DOCKER_CONFIG": str(client)}
         (home / "sshd_config").write_text(
             f"ListenAddress 127.0.0.1\nHostKey {key}\nAuthorizedKeysFile {home}/authorized_keys\nStrictModes no\n"
             f"PidFile none\nSetEnv {' '.join(f'{name}={value}' for name, value in variables.items() if value)}\n"
@@ -188,12 +206,12 @@ def join_network(pid: int) -> Iterator[None]:
 
 
 @contextmanager
-def running_engine(kind: type[DockerEngine] = DockerEngine) -> Iterator[DockerEngine]:
+def run_docker_engine(kind: type[DockerEngine] = DockerEngine) -> Iterator[DockerEngine]:
     """Start a private Docker engine and yield it.
 
     If DOCKER_TEST_DIR points to a running engine, reuse it so that its images are built only once.
     """
-    needs.root()
+    needs.require_root()
     if kind is DockerEngine and (reused := os.environ.get("DOCKER_TEST_DIR")):
         yield DockerEngine(Path(reused))
         return

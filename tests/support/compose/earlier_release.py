@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from tests.support.compose.examples import FAKE_NEW
-from tests.support.compose.projects import NAME, Project
+from tests.support.compose.projects import NAME, SampleProject
 from tests.support.real_hosts.earlier_releases import EarlierRelease
 
 RECORDINGS = Path(__file__).parents[2] / "data" / "compose"
@@ -13,9 +13,9 @@ RECORDINGS = Path(__file__).parents[2] / "data" / "compose"
 COMMITS = ("46806acb",)
 
 
-def upgrade_with_earlier_release(project: Project, commit: str) -> None:
+def upgrade_with_earlier_release(project: SampleProject, commit: str) -> None:
     """Adopt and upgrade a running project with the fake engine. Then create the index `newer`."""
     earlier = EarlierRelease(commit, project.home)
     earlier.run("cluster", "adopt", NAME, "--compose", str(project.directory))
     earlier.run("upgrade", NAME, "--to", FAKE_NEW, "--downtime", "--no-rehearse", "--watch")
-    project.call("PUT", "/newer", {"settings": {"number_of_replicas": 0}}).raise_for_status()
+    project.request("PUT", "/newer", {"settings": {"number_of_replicas": 0}}).raise_for_status()

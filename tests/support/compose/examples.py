@@ -7,19 +7,19 @@ import os
 import tempfile
 from pathlib import Path
 
-from shardlift.engine.roles import role_of
+from shardlift.engine.roles import build_role
 from shardlift.model import EngineKind
 from tests.support.compose import images
-from tests.support.compose.projects import Project
+from tests.support.compose.projects import SampleProject
 from tests.support.engine.application import ROLES, USER
-from tests.support.engine.secured import ADMIN, LOGIN, bcrypt
-from tests.support.fake_hosts.certificates import Authority
-from tests.support.real_hosts.books import security
+from tests.support.engine.secured import ADMIN, UPGRADE_ACCOUNT, hash_with_bcrypt
+from tests.support.fake_hosts.certificates import CertificateAuthority
+from tests.support.real_hosts.books import build_security_config
 
 OLD, NEW = "2.19.1", "3.5.0"
 FAKE_OLD, FAKE_NEW = "2.19.4", "3.4.0"
-OPENSEARCH, FAKE = images.name_repository("opensearch"), images.name_repository("opensearch", fake=True)
-DASHBOARDS = images.name_repository("opensearch-dashboards")
+OPENSEARCH, FAKE = images.format_repository_name("opensearch"), images.format_repository_name("opensearch", fake=True)
+DASHBOARDS = images.format_repository_name("opensearch-dashboards")
 SECRET = "Hidden-horse-3"
 THREE = ("one", "two", "three")
 _JAVA = "-Xms512m -Xmx512m -XX:TieredStopAtLevel=1"
@@ -61,7 +61,7 @@ _SECURITY_PLUGIN = {
 _SECURED_ELASTICSEARCH = f"""\
 services:
   search:
-    image: "{images.name_repository("elasticsearch")}:VERSION"
+    image: "{images.format_repository_name("elasticsearch")}:VERSION"
     restart: unless-stopped
     environment:
       discovery.type: single-node
@@ -132,7 +132,7 @@ def define_idle_service(name: str, *lines: str) -> str:
     return f"  {name}:\n" + "".join(f"    {entry}\n" for entry in entries)
 
 
-def start_opensearch(project: Project, data: str, more: str = "") -> None:
+def start_opensearch(project: SampleProject, data: str, more: str = "") -> None:
     """Start one unnamed OpenSearch node with TLS and users.
 
     `data`: the volume name `data`, or a directory such as `./data`.
@@ -140,40 +140,40 @@ def start_opensearch(project: Project, data: str, more: str = "") -> None:
     for version in (OLD, NEW):
         images.build_engine(project.docker, f"opensearch:{version}")
     settings = "".join(f"{name}: {json.dumps(value)}\n" for name, value in _SECURITY_PLUGIN.items())
-    project.write({name: json.dumps(content) for name, content in security().items()})
+    project.write({name: json.dumps(content) for name, content in build_security_config().items()})
     project.write({"opensearch.yml": settings, ".env": f"# Not in Git\r\nVERSION={OLD}\r\nPASSWORD={SECRET}\r\n"})
     (project.directory / ".env").chmod(0o640)
-    _start_secured(project, _SECURED_OPENSEARCH.replace("MORE", more), data)
+    _start_with_tls(project, _SECURED_OPENSEARCH.replace("MORE", more), data)
 
 
-def start_elasticsearch(project: Project, version: str, data: str, more: str = "") -> None:
+def start_elasticsearch(project: SampleProject, version: str, data: str, more: str = "") -> None:
     """Start one Elasticsearch node like `start_opensearch`, but with the version in the Compose file.
 
     `more`: additional services.
     """
-    logins = {ADMIN: "superuser", LOGIN: "shardlift", USER: "shop"}
-    roles = {"shardlift": role_of(EngineKind.ELASTICSEARCH, upgrades=True), "shop": ROLES["elasticsearch"]}
+    accounts = {ADMIN: "superuser", UPGRADE_ACCOUNT: "shardlift", USER: "shop"}
+    roles = {"shardlift": build_role(EngineKind.ELASTICSEARCH, upgrades=True), "shop": ROLES["elasticsearch"]}
     project.write({
-        "users": "".join(f"{user}:{bcrypt(password)}\n" for user, password in logins),
-        "users_roles": "".join(f"{role}:{user}\n" for (user, _), role in logins.items()),
+        "users": "".join(f"{user}:{hash_with_bcrypt(password)}\n" for user, password in accounts),
+        "users_roles": "".join(f"{role}:{user}\n" for (user, _), role in accounts.items()),
         "roles.yml": "".join(f"{name}: {json.dumps(role)}\n" for name, role in roles.items()),
     })  # fmt: skip
-    _start_secured(project, _SECURED_ELASTICSEARCH.replace("MORE", more).replace("VERSION", version), data)
+    _start_with_tls(project, _SECURED_ELASTICSEARCH.replace("MORE", more).replace("VERSION", version), data)
 
 
-def _start_secured(project: Project, text: str, data: str) -> None:
+def _start_with_tls(project: SampleProject, text: str, data: str) -> None:
     with tempfile.TemporaryDirectory() as directory:
-        Authority(Path(directory)).issue("node", name="localhost")
+        CertificateAuthority(Path(directory)).issue_certificate("node", name="localhost")
         project.write({f"certs/{file.name}": file.read_bytes() for file in Path(directory).iterdir()})
     if data.startswith("."):
         (project.directory / data).mkdir()
         os.chown(project.directory / data, 1000, 1000)
     project.write({"compose.yaml": text.replace("DATA", data)})
     project.scheme = "https"
-    project.up()
+    project.start_services()
 
 
-def start_three_nodes(project: Project, *, fake: bool, more: str = "") -> None:
+def start_three_nodes(project: SampleProject, *, fake: bool, more: str = "") -> None:
     """Start three nodes that share their image through a YAML anchor. Only the first publishes its port."""
     for version in (FAKE_OLD, FAKE_NEW) if fake else (OLD, NEW):
         (images.build_fake_engine if fake else images.build_engine)(project.docker, f"opensearch:{version}")
@@ -184,10 +184,10 @@ def start_three_nodes(project: Project, *, fake: bool, more: str = "") -> None:
     text = _THREE_NODES.replace("IMAGE", FAKE if fake else OPENSEARCH) + "".join(members) + f"{more}volumes:\n{volumes}"
     project.write({"compose.yaml": text, ".env": f"VERSION={FAKE_OLD if fake else OLD}\n"})
     project.nodes = THREE
-    project.up()
+    project.start_services()
 
 
-def write_fake_node(project: Project, more: str = "") -> None:
+def write_fake_node(project: SampleProject, more: str = "") -> None:
     """Write a project with one unnamed fake node, which starts within a second.
 
     `more` adds lines to its service, or additional services. If the node is started on the data of a newer version, it
@@ -202,7 +202,7 @@ def write_fake_node(project: Project, more: str = "") -> None:
     project.write({"compose.yaml": _FAKE_NODE.replace("MORE", more), ".env": f"VERSION={FAKE_OLD}\n"})
 
 
-def start_fake_node(project: Project, more: str = "") -> None:
+def start_fake_node(project: SampleProject, more: str = "") -> None:
     write_fake_node(project, more)
-    project.up()
-    project.call("PUT", "/books", {"settings": {"number_of_replicas": 0}}).raise_for_status()
+    project.start_services()
+    project.request("PUT", "/books", {"settings": {"number_of_replicas": 0}}).raise_for_status()

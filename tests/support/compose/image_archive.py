@@ -24,12 +24,12 @@ SetOwner = Callable[[tarfile.TarInfo], tarfile.TarInfo]
 def find_base_layer() -> Path:
     """Return a tar file of a minimal Debian system. Its digest is in the `digest` file in the same directory."""
 
-    def pack(directory: Path) -> None:
-        layer, excluded = directory / "layer.tar", (f"--exclude={one}" for one in _UNUSED)
-        subprocess.run(["tar", "-C", base.base(), *excluded, "-cf", layer, "."], check=True)
+    def pack_layer(directory: Path) -> None:
+        layer, excluded = directory / "layer.tar", (f"--exclude={pattern}" for pattern in _UNUSED)
+        subprocess.run(["tar", "-C", base.get_base_system(), *excluded, "-cf", layer, "."], check=True)
         (directory / "digest").write_text(_compute_digest(layer))
 
-    return base.shared("image-layer", [Path(__file__), Path(base.__file__)], pack) / "layer.tar"
+    return base.build_cached_dir("image-layer", [Path(__file__), Path(base.__file__)], pack_layer) / "layer.tar"
 
 
 def load_image(docker: DockerEngine, name: str, root: Path, config: Mapping[str, object], set_owner: SetOwner) -> None:

@@ -26,17 +26,17 @@ def is_compatible() -> bool:
         request = Request(f"{url}/_nodes/_all/none", headers=headers)
         with suppress(OSError), urlopen(request, timeout=5, context=ssl._create_unverified_context()) as response:
             versions = [node["version"].split(".") for node in json.load(response)["nodes"].values()]
-            return all(int(one[0]) == major and int(one[1]) >= minor for one in versions)
+            return all(int(version[0]) == major and int(version[1]) >= minor for version in versions)
     return False
 
 
-class Status(BaseHTTPRequestHandler):
+class StatusHandler(BaseHTTPRequestHandler):
     has_started = False
 
     def do_GET(self) -> None:
         compatible = is_compatible()
-        Status.has_started |= compatible and os.environ.get("STUCK_VERSION") != os.environ["VERSION"]
-        if not Status.has_started:
+        StatusHandler.has_started |= compatible and os.environ.get("STUCK_VERSION") != os.environ["VERSION"]
+        if not StatusHandler.has_started:
             status, body = 503, "server is not ready yet"
         elif os.environ["PRODUCT"] == "kibana":
             overall = {"level": "available" if compatible else "unavailable"}
@@ -69,4 +69,4 @@ if __name__ == "__main__":
     if not (identity := Path("data/uuid")).exists():
         identity.write_text(str(uuid.uuid4()))
     signal.signal(signal.SIGTERM, lambda *_: sys.exit())
-    HTTPServer(("0.0.0.0", 5601), Status).serve_forever()
+    HTTPServer(("0.0.0.0", 5601), StatusHandler).serve_forever()

@@ -29,8 +29,8 @@ mount -t tmpfs tmpfs /dev/shm && exec "$@"
 
 
 def _unpack_docker_28(directory: Path) -> None:
-    base.need("libslirp0", "libsubid4")
-    base._apt("download", "slirp4netns", "uidmap", folder=directory)
+    base.ensure_debian_packages("libslirp0", "libsubid4")
+    base._run_apt_get("download", "slirp4netns", "uidmap", folder=directory)
     for suite, packages in _NEWER_PACKAGES.items():
         _download_packages(suite, packages, directory)
     _extract_packages(directory)
@@ -38,7 +38,7 @@ def _unpack_docker_28(directory: Path) -> None:
 
 def _unpack_podman(directory: Path) -> None:
     install_package("podman", directory)
-    base._apt("download", "podman-docker", folder=directory)
+    base._run_apt_get("download", "podman-docker", folder=directory)
     _extract_packages(directory)
 
 
@@ -53,8 +53,8 @@ def _download_packages(suite: str, packages: tuple[str, ...], directory: Path) -
             f"-oDir::Etc::SourceList={state}/sources.list", "-oDir::Etc::SourceParts=-",
             f"-oDir::State::Lists={state}/lists", f"-oDir::Cache={state}",
         )  # fmt: skip
-        base._apt(*options, "--error-on=any", "update")
-        base._apt(*options, "download", *packages, folder=directory)
+        base._run_apt_get(*options, "--error-on=any", "update")
+        base._run_apt_get(*options, "download", *packages, folder=directory)
 
 
 def _extract_packages(directory: Path) -> None:
@@ -67,11 +67,11 @@ def _extract_packages(directory: Path) -> None:
 
 
 def _find_docker_28() -> Path:
-    return base.complete(base.cache() / "docker-28-programs", _unpack_docker_28)
+    return base.build_dir_once(base.get_cache_dir() / "docker-28-programs", _unpack_docker_28)
 
 
 def _find_podman() -> Path:
-    return base.complete(base.cache() / "podman-programs", _unpack_podman)
+    return base.build_dir_once(base.get_cache_dir() / "podman-programs", _unpack_podman)
 
 
 class Docker28(DockerEngine):
@@ -80,8 +80,8 @@ class Docker28(DockerEngine):
     _storage = "--feature=containerd-snapshotter=false"
 
     @property
-    def programs(self) -> str:
-        return f"{_find_docker_28()}/usr/bin:{_find_docker_28()}/usr/sbin:{super().programs}"
+    def search_path(self) -> str:
+        return f"{_find_docker_28()}/usr/bin:{_find_docker_28()}/usr/sbin:{super().search_path}"
 
     def _prepare_daemon(self) -> tuple[object, ...]:
         return *super()._prepare_daemon(), self._storage
@@ -96,22 +96,24 @@ class ContainerdStore(Docker28):
         A pull has the same result if another image has already unpacked the layer.
         """
         script = '"$0" --address /run/docker-*/containerd/containerd.sock --namespace moby content delete "$1"'
-        subprocess.run(self.inside("sh", "-c", script, _find_docker_28() / "usr/bin/ctr", digest), check=True)
+        subprocess.run(
+            self.build_nsenter_command("sh", "-c", script, _find_docker_28() / "usr/bin/ctr", digest), check=True
+        )
 
 
 class RootlessWithoutCgroup(Docker28):
     """Rootless Docker, run by the user `ops`, who cannot create control groups."""
 
     @property
-    def programs(self) -> str:
-        return f"/run/setuid:{super().programs}"
+    def search_path(self) -> str:
+        return f"/run/setuid:{super().search_path}"
 
-    def network(self) -> AbstractContextManager[None]:
+    def join_container_network(self) -> AbstractContextManager[None]:
         return join_network(int((self.home / "ops/run/child_pid").read_text()))
 
     def _prepare_daemon(self) -> tuple[object, ...]:
         home = self.home / "ops"
-        subprocess.run(self.inside("sh", "-ec", _ALLOW_ROOTLESS, _find_docker_28()), check=True)
+        subprocess.run(self.build_nsenter_command("sh", "-ec", _ALLOW_ROOTLESS, _find_docker_28()), check=True)
         (self.home / "docker.sock").symlink_to(home / "docker.sock")
         return (
             f"HOME={home}", f"XDG_RUNTIME_DIR={home}", "setpriv", f"--reuid={OWNER}", f"--regid={OWNER}",
@@ -121,15 +123,15 @@ class RootlessWithoutCgroup(Docker28):
         )  # fmt: skip
 
 
-class Rootless(RootlessWithoutCgroup):
+class RootlessDocker(RootlessWithoutCgroup):
     """Rootless Docker whose user owns a control group, as if systemd had delegated one."""
 
     def _prepare_daemon(self) -> tuple[object, ...]:
-        group = self._group / "engine"
+        group = self._cgroup / "engine"
         (group / "daemon").mkdir(parents=True)
         for path in (group, *group.rglob("*")):
             os.chown(path, OWNER, OWNER)
-        return *super()._prepare_daemon(), f"--cgroup-parent=/{self._group.name}/engine"
+        return *super()._prepare_daemon(), f"--cgroup-parent=/{self._cgroup.name}/engine"
 
 
 class Podman(Docker28):
@@ -141,7 +143,7 @@ class Podman(Docker28):
         shim.parent.mkdir(exist_ok=True)
         text = (_find_podman() / "usr/bin/docker").read_text()
         assert "exec /usr/bin/podman" in text
-        shim.write_text(text.replace("/usr/bin/podman", shlex.join(self.inside(*self._build_command()))))
+        shim.write_text(text.replace("/usr/bin/podman", shlex.join(self.build_nsenter_command(*self._build_command()))))
         shim.chmod(0o755)
         return shim.parent
 
@@ -154,7 +156,7 @@ class Podman(Docker28):
         return "sh", "-ec", _ISOLATE_PODMAN, "sh", *self._build_command(), *service
 
     def _build_command(self) -> tuple[str, ...]:
-        path = f"PATH={self.programs}:{_find_podman()}/bin:/usr/sbin:/usr/bin"  # with Debian's runc
+        path = f"PATH={self.search_path}:{_find_podman()}/bin:/usr/sbin:/usr/bin"  # with Debian's runc
         variables = path, f"HOME={self.home}", f"CONTAINERS_CONF={self.home}/containers.conf"
         return (
             "env",

@@ -17,11 +17,11 @@ from typing import Any
 
 import httpx
 
+from tests.support.cli_process import ShardliftProcess
 from tests.support.compose.docker_engine import DockerEngine
 from tests.support.engine.secured import ADMIN
-from tests.support.quick_start import Shardlift
 from tests.support.real_hosts.operators import Task
-from tests.support.real_hosts.upgrades import RevivingServer, shown
+from tests.support.real_hosts.upgrades import RestartingServer, fetch_task_from_server
 
 NAME = "shop"
 OWNER = 4321  # the user `ops`
@@ -29,13 +29,13 @@ _TIMEOUT_S = 1200
 
 
 @dataclass
-class Project:
+class SampleProject:
     """A Compose project under test.
 
     `home`: Shardlift's state directory.
     `nodes`: the services that run a node.
 
-    Only `call` and `client` have a network route to the containers. Shardlift has none.
+    Only `request` and `open_client` have a network route to the containers. Shardlift has none.
     """
 
     docker: DockerEngine
@@ -67,13 +67,13 @@ class Project:
             if "data/nodes/" not in (name := str(path.relative_to(self.directory)))
         }
 
-    def compose(self, *arguments: str, check: bool = True) -> str:
+    def run_compose(self, *arguments: str, check: bool = True) -> str:
         return self.docker.run("compose", *arguments, cwd=self.directory, check=check)
 
-    def up(self) -> None:
-        self.compose("up", "-d")
+    def start_services(self) -> None:
+        self.run_compose("up", "-d")
         self.wait_for(lambda: self.is_serving() or self.inspect(self.nodes[0])["RestartCount"])
-        assert self.is_serving(), self.compose("logs", "--tail=40")
+        assert self.is_serving(), self.run_compose("logs", "--tail=40")
 
     def inspect(self, service: str) -> dict[str, Any]:
         return dict(json.loads(self.docker.run("inspect", f"{NAME}-{service}-1"))[0])
@@ -81,29 +81,29 @@ class Project:
     def get_tag(self, service: str) -> str:
         return str(self.inspect(service)["Config"]["Image"]).rpartition(":")[2]
 
-    def list_starts(self) -> list[str]:
+    def list_start_times(self) -> list[str]:
         """Return the ID and start time of each running container. Equal results prove that nothing was restarted."""
-        ids = self.compose("ps", "--quiet").split()
+        ids = self.run_compose("ps", "--quiet").split()
         return sorted(self.docker.run("inspect", "--format", "{{.Id}} {{.State.StartedAt}}", *ids).splitlines())
 
-    def start(self, *words: str, output: Path) -> Shardlift:
-        return Shardlift(self.home, *words, output=output)
+    def start_command(self, *words: str, output: Path) -> ShardliftProcess:
+        return ShardliftProcess(self.home, *words, output=output)
 
-    def try_run(self, *words: str) -> tuple[int, str]:
+    def try_run(self, *arguments: str) -> tuple[int, str]:
         with tempfile.TemporaryDirectory() as directory:
             output = Path(directory) / "output"
-            process = self.start(*words, output=output)
+            process = self.start_command(*arguments, output=output)
             try:
                 return process.wait(_TIMEOUT_S), output.read_text()
             finally:
                 process.kill()
-                print("$ shardlift", *words, "\n" + output.read_text())
+                print("$ shardlift", *arguments, "\n" + output.read_text())
 
     def run(self, *words: str, code: int = 0) -> str:
         """Run a Shardlift command, assert its exit code, and return its output joined into one line."""
-        found, printed = self.try_run(*words)
-        assert found == code, f"{printed}\n{self.compose('logs', '--tail=40', check=False)}"
-        return " ".join(printed.split())
+        exit_code, output = self.try_run(*words)
+        assert exit_code == code, f"{output}\n{self.run_compose('logs', '--tail=40', check=False)}"
+        return " ".join(output.split())
 
     def adopt(self, *options: str, code: int = 0) -> str:
         return self.run("cluster", "adopt", NAME, "--compose", str(self.directory), *options, code=code)
@@ -111,7 +111,7 @@ class Project:
     def wait_for_task(self, condition: Callable[[Task], object]) -> Task:
         """Wait until the latest task meets the condition, and return it. Requires a running server."""
         deadline_s = time.monotonic() + _TIMEOUT_S
-        while (task := shown(self.home, NAME)) is None or not condition(task):
+        while (task := fetch_task_from_server(self.home, NAME)) is None or not condition(task):
             assert time.monotonic() < deadline_s, json.dumps(task)
             time.sleep(0.2)
         return task
@@ -127,14 +127,14 @@ class Project:
         return str(task["current_nodes"][0])
 
     @contextmanager
-    def serving(self, crashes: Sequence[object] = ()) -> Iterator[None]:
+    def run_server(self, crashes: Sequence[object] = ()) -> Iterator[None]:
         """Run a server that kills itself at each of the given events, and assert that all of them occurred.
 
         See `crashing_serve.py`.
         """
         points = self.home / "crashes.json"
         points.write_text(json.dumps(crashes))
-        server = RevivingServer(self.home, points)
+        server = RestartingServer(self.home, points)
         server.start()
         try:
             yield
@@ -152,22 +152,25 @@ class Project:
         return f"{self.scheme}://{network['IPAddress'] or '127.0.0.1'}:9200"
 
     @contextmanager
-    def client(self, service: str = "") -> Iterator[httpx.Client]:
+    def open_client(self, service: str = "") -> Iterator[httpx.Client]:
         url = self.find_url(service)
-        with self.docker.network(), httpx.Client(base_url=url, auth=ADMIN, verify=unverified(), timeout=150) as client:
+        with (
+            self.docker.join_container_network(),
+            httpx.Client(base_url=url, auth=ADMIN, verify=make_unverified_ssl_context(), timeout=150) as client,
+        ):
             yield client
 
-    def call(self, method: str, path: str, body: object = None, login: tuple[str, str] = ADMIN) -> httpx.Response:
-        with self.client() as client:
+    def request(self, method: str, path: str, body: object = None, login: tuple[str, str] = ADMIN) -> httpx.Response:
+        with self.open_client() as client:
             return client.request(method, path, json=body, auth=login)
 
     def list_versions(self) -> list[str]:
-        return sorted(self.call("GET", "/_cat/nodes?h=version").raise_for_status().text.split())
+        return sorted(self.request("GET", "/_cat/nodes?h=version").raise_for_status().text.split())
 
     def is_serving(self) -> bool:
         health = f"/_cluster/health?wait_for_status=yellow&wait_for_nodes={len(self.nodes)}&timeout=1s"
         with suppress(httpx.TransportError, AssertionError):  # a container can be missing while it is recreated
-            return self.call("GET", health).is_success
+            return self.request("GET", health).is_success
         return False
 
     def wait_until_serving(self) -> None:
@@ -176,33 +179,33 @@ class Project:
     def wait_for(self, condition: Callable[[], object], timeout_s: float = 300) -> None:
         deadline_s = time.monotonic() + timeout_s
         while not condition():
-            assert time.monotonic() < deadline_s, self.compose("logs", "--tail=40")
+            assert time.monotonic() < deadline_s, self.run_compose("logs", "--tail=40")
             time.sleep(0.2)
 
-    def assert_refused(self, reason: str, *words: str, code: int = 3) -> str:
+    def assert_refused(self, reason: str, *arguments: str, code: int = 3) -> str:
         """Assert that the command fails for the given reason, without restarting a container or changing a file."""
-        starts, files = self.list_starts(), self.record_files()
-        printed = self.run(*words, code=code)
-        assert reason.lower() in printed.lower()
-        assert (self.list_starts(), self.record_files()) == (starts, files)
-        return printed
+        starts, files = self.list_start_times(), self.record_files()
+        output = self.run(*arguments, code=code)
+        assert reason.lower() in output.lower()
+        assert (self.list_start_times(), self.record_files()) == (starts, files)
+        return output
 
-    def follow_up_command(self, printed: str) -> None:
+    def run_suggested_command(self, output: str) -> None:
         """Run the `docker compose up` command that the output suggests for applying an edit."""
-        self.compose(*re.findall(r"docker compose (up -d --no-deps --force-recreate \w+)", printed)[0].split())
+        self.run_compose(*re.findall(r"docker compose (up -d --no-deps --force-recreate \w+)", output)[0].split())
 
-    def assert_up_changes_nothing(self) -> None:
-        before = self.list_starts()
-        self.compose("up", "-d")
-        assert self.list_starts() == before
+    def assert_compose_up_is_noop(self) -> None:
+        before = self.list_start_times()
+        self.run_compose("up", "-d")
+        assert self.list_start_times() == before
 
-    def assert_nothing_left(self) -> None:
+    def assert_no_leftovers(self) -> None:
         """Assert that Shardlift left no container, volume, image tag or file behind."""
         assert "hardlift" not in self.read().replace("x-shardlift-image", "")
         for listing in (("ps", "--all", "--no-trunc"), ("volume", "ls"), ("images",)):
             assert "shardlift" not in self.docker.run(*listing).replace(str(self.directory), "")
         for service in self.nodes:
-            names = self.compose("exec", "-T", service, "ls", "-A", "data").split()
+            names = self.run_compose("exec", "-T", service, "ls", "-A", "data").split()
             assert [name for name in names if name.startswith(("shardlift", ".old"))] == []
         for state in (self.home / "compose", self.docker.home / "ops/.local/state/shardlift-compose"):
             assert not state.exists(), [file.read_text() for file in state.iterdir()]
@@ -212,14 +215,14 @@ def has_ended(task: Task) -> bool:
     return str(task["status"]) != "RUNNING"
 
 
-def unverified() -> ssl.SSLContext:
+def make_unverified_ssl_context() -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     return context
 
 
 @contextmanager
-def temporary_project(docker: DockerEngine, home: Path) -> Iterator[Project]:
+def create_temporary_project(docker: DockerEngine, home: Path) -> Iterator[SampleProject]:
     """Yield an empty project owned by `ops`. On exit, remove all containers and volumes from the Docker engine."""
     with tempfile.TemporaryDirectory(prefix="compose-") as parent:
         Path(parent).chmod(0o755)
@@ -227,7 +230,7 @@ def temporary_project(docker: DockerEngine, home: Path) -> Iterator[Project]:
         directory.mkdir()
         os.chown(directory, OWNER, OWNER)
         try:
-            yield Project(docker, directory, home)
+            yield SampleProject(docker, directory, home)
         finally:
             if ids := docker.run("ps", "--all", "--quiet").split():
                 docker.run("rm", "--force", *ids, check=False)

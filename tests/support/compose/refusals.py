@@ -6,13 +6,13 @@ from tests.support.compose.examples import (
     FAKE_NEW,
     SECRET,
 )
-from tests.support.compose.projects import NAME, Project
+from tests.support.compose.projects import NAME, SampleProject
 
 CHECK = ("check", NAME, "--to", FAKE_NEW, "--downtime")
 UPGRADE = ("upgrade", *CHECK[1:], "--no-rehearse", "--watch")
 
 
-def refuse(project: Project, reason: str, *words: str, code: int = 3) -> str:
-    printed = project.assert_refused(reason, *(words or UPGRADE), code=code)
-    assert SECRET not in printed
-    return printed
+def assert_command_refused(project: SampleProject, reason: str, *words: str, code: int = 3) -> str:
+    output = project.assert_refused(reason, *(words or UPGRADE), code=code)
+    assert SECRET not in output
+    return output

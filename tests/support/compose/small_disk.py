@@ -7,11 +7,11 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
-from tests.support.compose.projects import OWNER, Project
+from tests.support.compose.projects import OWNER, SampleProject
 
 
 @contextmanager
-def small_disk(project: Project, path: Path) -> Iterator[None]:
+def mount_small_disk(project: SampleProject, path: Path) -> Iterator[None]:
     """Mount a 1 GiB file system at the path, in both the current mount namespace and Docker's."""
     image = project.directory.with_name("disk")
     path.mkdir(exist_ok=True)
@@ -19,7 +19,7 @@ def small_disk(project: Project, path: Path) -> Iterator[None]:
     with ExitStack() as stack:
         device = subprocess.check_output(["losetup", "--find", "--show", image], text=True).strip()
         stack.callback(subprocess.run, ["losetup", "--detach", device], check=True)
-        for prefix in ([], project.docker.inside()):
+        for prefix in ([], project.docker.build_nsenter_command()):
             subprocess.run([*prefix, "mount", device, path], check=True)
             stack.callback(subprocess.run, [*prefix, "umount", "--lazy", path], check=True)
         (path / "lost+found").rmdir()
@@ -27,7 +27,7 @@ def small_disk(project: Project, path: Path) -> Iterator[None]:
 
 
 @contextmanager
-def filled(path: Path) -> Iterator[None]:
+def fill_disk(path: Path) -> Iterator[None]:
     """Temporarily use up all free space on the disk that contains the directory."""
     filler = path / "filler"
     with filler.open("wb", buffering=0) as file:

@@ -7,10 +7,10 @@ from collections.abc import Mapping
 
 from tests.support.compose import images
 from tests.support.compose.examples import FAKE, NEW, OLD, OPENSEARCH, THREE
-from tests.support.compose.projects import Project
+from tests.support.compose.projects import SampleProject
 from tests.support.engine.secured import ADMIN
 
-ELASTICSEARCH = images.name_repository("elasticsearch")
+ELASTICSEARCH = images.format_repository_name("elasticsearch")
 SEVEN, EIGHT, NINE = "7.17.29", "8.19.21", "9.5.3"
 _QUICK_START = "-XX:TieredStopAtLevel=1"
 _JAVA = f"-Xms512m -Xmx512m {_QUICK_START}"
@@ -71,16 +71,16 @@ _FAKE_DEMO_MEMBER = f"""\
 """
 
 
-def start_fake_demo_cluster(project: Project, version: str) -> None:
+def start_fake_demo_cluster(project: SampleProject, version: str) -> None:
     """Start three fake nodes that use the demo CA of the given version."""
     images.build_fake_engine(project.docker, f"opensearch:{version}")
     members = "".join(_FAKE_DEMO_MEMBER.replace("NAME", name) for name in THREE)
     project.write({"compose.yaml": f"services:\n{members}", ".env": f"VERSION={version}\n"})
     project.nodes = THREE
-    project.up()
+    project.start_services()
 
 
-def start_demo_security(project: Project) -> None:
+def start_demo_security_node(project: SampleProject) -> None:
     """Start one OpenSearch node with the image's default security setup.
 
     The real demo installer runs in each new container.
@@ -89,10 +89,10 @@ def start_demo_security(project: Project) -> None:
         images.build_engine(project.docker, f"opensearch:{version}")
     project.write({"compose.yaml": _DEMO_SECURITY, ".env": f"OPENSEARCH_INITIAL_ADMIN_PASSWORD={ADMIN[1]}\n"})
     project.scheme = "https"
-    project.up()
+    project.start_services()
 
 
-def write_single_elasticsearch(project: Project, version: str, variables: Mapping[str, str]) -> None:
+def write_elasticsearch_project(project: SampleProject, version: str, variables: Mapping[str, str]) -> None:
     """Write a single-node project that is configured only through environment variables.
 
     The caller must build the images and start the project.
@@ -101,7 +101,9 @@ def write_single_elasticsearch(project: Project, version: str, variables: Mappin
     project.write({"compose.yaml": _SINGLE_NODE.replace("VERSION", version) + lines})
 
 
-def start_shared_settings(project: Project, old: str, new: str, *, in_anchor: str = "", in_file: str = "") -> None:
+def start_nodes_with_shared_settings(
+    project: SampleProject, old: str, new: str, *, in_anchor: str = "", in_file: str = ""
+) -> None:
     """Start three Elasticsearch nodes that inherit settings from a YAML anchor and an `env_file`.
 
     `in_anchor` and `in_file` add lines to the anchor and the file.
@@ -116,9 +118,9 @@ def start_shared_settings(project: Project, old: str, new: str, *, in_anchor: st
         ".env": f"VERSION={old}\n",
     })  # fmt: skip
     project.nodes = THREE
-    project.up()
+    project.start_services()
 
 
-def assert_rehearsed(printed: str) -> None:
-    assert "rehearsing the start" in printed
-    assert "rehearsal could not verify" not in printed, "the rehearsal must be conclusive"
+def assert_rehearsed(output: str) -> None:
+    assert "rehearsing the start" in output
+    assert "rehearsal could not verify" not in output, "the rehearsal must be conclusive"

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.cli_process import ShardliftProcess
 from tests.support.compose.docker_engine import find_programs
-from tests.support.compose.projects import Project
-from tests.support.quick_start import Shardlift
+from tests.support.compose.projects import SampleProject
 from tests.support.real_hosts.installed_agent import INJECTED
 
 # A call is named after its verb: `stop`, `up:--no-start`, `helper:keep`, `write:file`. The injection point (`place`) of
@@ -67,20 +67,22 @@ class WrappedDocker:
     There is only one host, so the methods ignore the host argument.
     """
 
-    project: Project
+    project: SampleProject
 
     @property
-    def _state(self) -> Path:
+    def _state_dir(self) -> Path:
         return self.project.directory.with_name("wrapper")
 
     def install(self, monkeypatch: pytest.MonkeyPatch) -> None:
         """Add the wrappers to the PATH of all commands and servers that start later."""
         programs = self.project.directory.with_name("bin")
         programs.mkdir()
-        self._state.mkdir()
-        self._state.chmod(0o777)  # files are written as their owner
+        self._state_dir.mkdir()
+        self._state_dir.chmod(0o777)  # files are written as their owner
         for name, real in (("docker", find_programs() / "usr/bin/docker"), ("sync", shutil.which("sync"))):
-            text = _WRAPPER.replace("REAL", str(real)).replace("STATE", str(self._state)).replace("INJECTED", INJECTED)
+            text = (
+                _WRAPPER.replace("REAL", str(real)).replace("STATE", str(self._state_dir)).replace("INJECTED", INJECTED)
+            )
             (programs / name).write_text(text)
             (programs / name).chmod(0o755)
         monkeypatch.setenv("PATH", f"{programs}:{os.environ['PATH']}")
@@ -92,44 +94,44 @@ class WrappedDocker:
         """
         self._set_fault("permanent" if permanent else "once")
 
-    def pause_before(self, call: str) -> None:
+    def pause_before_call(self, call: str) -> None:
         """Block the first call with the given name until `repair` is called."""
         self._set_fault(f"pause {call}")
 
-    def step_through(self, process: Shardlift) -> Iterator[str]:
-        """Yield the name of each modifying call while that call is paused. Call `pause_always` first."""
-        waiting = self._state / "waiting"
+    def step_through_calls(self, process: ShardliftProcess) -> Iterator[str]:
+        """Yield the name of each modifying call while that call is paused. Call `enable_stepping` first."""
+        waiting = self._state_dir / "waiting"
         while process.poll() is None:
             if waiting.exists() and (name := waiting.read_text().strip()):
                 yield name
                 waiting.unlink()
             time.sleep(0.02)
 
-    def pause_always(self) -> None:
+    def enable_stepping(self) -> None:
         self._set_fault("step")
 
     @property
     def has_triggered(self) -> bool:
-        return (self._state / "failed").exists()
+        return (self._state_dir / "failed").exists()
 
     def repair(self, _host: str = "") -> int:
-        (self._state / "fault").unlink(missing_ok=True)
-        return len((self._state / "failed").read_text().split()) if self.has_triggered else 0
+        (self._state_dir / "fault").unlink(missing_ok=True)
+        return len((self._state_dir / "failed").read_text().split()) if self.has_triggered else 0
 
     def wait_for_cleanup(self, _host: str = "") -> None:
         """Wait until the cleanup that follows a successful task has run, or a call has failed."""
         self.project.wait_for(lambda: self.has_triggered or self.project.is_idle(), 120)
 
-    def list_places(self) -> list[str]:
+    def list_injection_points(self) -> list[str]:
         """Return the injection points at which a call has failed, each with its failure mode."""
-        return (self._state / "places").read_text().splitlines()
+        return (self._state_dir / "places").read_text().splitlines()
 
-    def skip_once(self) -> None:
+    def skip_transient_fault(self) -> None:
         """Skip the one-time failure at the injection point of the last permanent failure."""
-        with (self._state / "skipped").open("a") as file:
-            file.write(self.list_places()[-1].replace("permanent", "once") + "\n")
+        with (self._state_dir / "skipped").open("a") as file:
+            file.write(self.list_injection_points()[-1].replace("permanent", "once") + "\n")
 
     def _set_fault(self, fault: str) -> None:
         for name in ("changes", "failed"):
-            (self._state / name).unlink(missing_ok=True)
-        (self._state / "fault").write_text(f"{fault}\n")
+            (self._state_dir / name).unlink(missing_ok=True)
+        (self._state_dir / "fault").write_text(f"{fault}\n")

@@ -30,7 +30,7 @@ class _SharedCache:
 
 
 @contextmanager
-def sharing_compiled_statements() -> Iterator[None]:
+def share_compiled_statements() -> Iterator[None]:
     """Share one statement cache among all asynchronous engines.
 
     This is safe because Shardlift configures all engines of a dialect identically.

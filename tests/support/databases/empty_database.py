@@ -8,7 +8,7 @@ from contextlib import closing
 from functools import cache
 from pathlib import Path
 
-from shardlift.store.sqlite_schema import _upgrade, is_empty
+from shardlift.store.sqlite_schema import _run_migrations, is_empty
 
 
 def copy_database(path: Path) -> None:
@@ -17,19 +17,19 @@ def copy_database(path: Path) -> None:
         return
     path.parent.mkdir(exist_ok=True)
     path.touch(mode=0o600)
-    path.write_bytes(_empty())
+    path.write_bytes(_build_template())
 
 
 def copy_or_migrate(path: Path) -> None:
     """Initialize an empty database from the template, or migrate an existing one.
 
-    A faster replacement for `sqlite_schema._upgrade`.
+    A faster replacement for `sqlite_schema._run_migrations`.
     """
     if not is_empty(path):
-        _upgrade(path)
+        _run_migrations(path)
         return
-    with tempfile.TemporaryDirectory() as folder:
-        template = Path(folder) / path.name
+    with tempfile.TemporaryDirectory() as directory:
+        template = Path(directory) / path.name
         copy_database(template)
         with closing(sqlite3.connect(template)) as source, closing(sqlite3.connect(path)) as target:
             source.backup(target)  # unlike a write to the file, this respects the locks of other connections
@@ -37,10 +37,10 @@ def copy_or_migrate(path: Path) -> None:
 
 
 @cache
-def _empty() -> bytes:
-    with tempfile.TemporaryDirectory() as folder:
-        path = Path(folder) / "shardlift.db"
-        _upgrade(path)
+def _build_template() -> bytes:
+    with tempfile.TemporaryDirectory() as directory:
+        path = Path(directory) / "shardlift.db"
+        _run_migrations(path)
         with closing(sqlite3.connect(path)) as database:
             database.execute("PRAGMA wal_checkpoint(TRUNCATE)")
         return path.read_bytes()

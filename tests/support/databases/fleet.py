@@ -25,19 +25,19 @@ import psycopg
 from sqlalchemy import select
 
 import shardlift
-from shardlift.config.home import file_lock
+from shardlift.config.state_dir import create_file_lock
 from shardlift.model import InstanceType, Simulation, Strategy, Task, TaskStatus
-from shardlift.model.requests import CreateCluster, NodeGroup, UpgradeRequest
+from shardlift.model.requests import CreateClusterRequest, NodeGroup, UpgradeRequest
 from shardlift.service.service import Service
 from shardlift.store import schema
 from shardlift.store.database import StoreError
 from shardlift.store.tables import task
-from tests.support.databases.postgresql import Server
-from tests.support.quick_start import Shardlift
+from tests.support.cli_process import ShardliftProcess
+from tests.support.databases.postgresql import PostgresServer
 
 OLD, NEW = "opensearch:2.19.4", "opensearch:3.4.0"
-_START_S = 120
-_WITNESS = """
+_TIMEOUT_S = 120
+_ACTIVITY_LOG_DDL = """
 CREATE TABLE seen (
     id bigserial PRIMARY KEY, at timestamptz DEFAULT clock_timestamp(),
     cluster_id text, owner text, epoch int, step text, status text, attempts int
@@ -73,7 +73,7 @@ def upgrade() -> None:
 
 
 @dataclass(frozen=True, slots=True)
-class Hit:
+class WorkerFault:
     """A fault injected into a worker, and the clusters that the worker was upgrading at the time."""
 
     what: str
@@ -83,7 +83,7 @@ class Hit:
 
 
 @dataclass(frozen=True, slots=True)
-class Seen:
+class WorkerLogEntry:
     """A record that a worker started or ended a sub-step or, if `step` is None, acquired or released a lease."""
 
     at_s: float
@@ -95,7 +95,7 @@ class Seen:
     attempts: int | None
 
 
-class Relay:
+class DatabaseProxy:
     """A TCP proxy between a worker and the database. It can stall all traffic without closing connections."""
 
     def __init__(self, url: str) -> None:
@@ -107,35 +107,35 @@ class Relay:
         self._open.set()
         self._sockets: list[socket.socket] = []
         self.url = url.replace(f":{target.port}/", f":{self._listener.getsockname()[1]}/")
-        threading.Thread(target=self._accept, daemon=True).start()
+        threading.Thread(target=self._accept_connections, daemon=True).start()
 
-    def cut(self) -> None:
+    def block_traffic(self) -> None:
         self._open.clear()
 
-    def repair(self) -> None:
+    def resume_traffic(self) -> None:
         self._open.set()
 
     def close(self) -> None:
-        self.repair()
+        self.resume_traffic()
         for one in (self._listener, *self._sockets):
             with suppress(OSError):
                 one.shutdown(socket.SHUT_RDWR)
             one.close()
 
-    def _accept(self) -> None:
+    def _accept_connections(self) -> None:
         with suppress(OSError):  # the listener is closed
             while True:
-                near = self._listener.accept()[0]
+                client = self._listener.accept()[0]
                 try:
-                    far = socket.create_connection(self._target)
+                    upstream = socket.create_connection(self._target)
                 except OSError:  # the server is down
-                    near.close()
+                    client.close()
                     continue
-                self._sockets += [near, far]
-                for source, sink in ((near, far), (far, near)):
-                    threading.Thread(target=self._copy, args=(source, sink), daemon=True).start()
+                self._sockets += [client, upstream]
+                for source, sink in ((client, upstream), (upstream, client)):
+                    threading.Thread(target=self._forward_data, args=(source, sink), daemon=True).start()
 
-    def _copy(self, source: socket.socket, sink: socket.socket) -> None:
+    def _forward_data(self, source: socket.socket, sink: socket.socket) -> None:
         with suppress(OSError):
             while data := source.recv(1 << 16):
                 self._open.wait()
@@ -147,40 +147,40 @@ class Relay:
 class Worker:
     """A `shardlift worker` or `shardlift serve` process that connects to the database through a proxy."""
 
-    def __init__(self, home: Path, relay: Relay, command: str = "worker", **settings: str) -> None:
+    def __init__(self, home: Path, relay: DatabaseProxy, command: str = "worker", **settings: str) -> None:
         self.home = home
         self.relay = relay
         self.command = command
         self.log = home / f"worker-{time.monotonic_ns()}.log"
         self.log.touch()
         settings = {"SHARDLIFT_DATABASE_URL": relay.url, "SHARDLIFT_PORT": "0", **settings}
-        self.process = _start(home, command, self.log, settings)
+        self.process = _start_process(home, command, self.log, settings)
         self.name = f"{command}:{socket.gethostname()}:{self.process.pid}"
 
-    def wait_ready(self) -> None:
-        end_s = time.monotonic() + _START_S
+    def wait_until_ready(self) -> None:
+        deadline_s = time.monotonic() + _TIMEOUT_S
         ready = {"worker": '"working"', "serve": '"serving"'}[self.command]
         while ready not in self.log.read_text():
             assert self.process.poll() is None, self.log.read_text()
-            assert time.monotonic() < end_s, "the worker does not work"
+            assert time.monotonic() < deadline_s, "the worker does not work"
             time.sleep(0.3)
 
-    def send(self, number: signal.Signals) -> None:
+    def send_signal(self, number: signal.Signals) -> None:
         self.process.send_signal(number)
 
     def freeze(self) -> None:
         """Suspend the worker, but not while it holds a simulated cluster's lock, which would freeze the cluster too."""
         with ExitStack() as stack:
             for path in sorted(self.home.glob("sim/*.lock")):
-                stack.enter_context(file_lock(path).acquire(timeout=_START_S, poll_interval=0.001))
-            self.send(signal.SIGSTOP)
+                stack.enter_context(create_file_lock(path).acquire(timeout=_TIMEOUT_S, poll_interval=0.001))
+            self.send_signal(signal.SIGSTOP)
 
-    def end(self) -> None:
+    def shut_down(self) -> None:
         """Stop the worker with SIGTERM and wait for it to exit."""
-        self.relay.repair()
+        self.relay.resume_traffic()
         if self.process.poll() is None:
-            self.send(signal.SIGCONT)
-            self.send(signal.SIGTERM)
+            self.send_signal(signal.SIGCONT)
+            self.send_signal(signal.SIGTERM)
         try:
             self.process.wait(60)
         except subprocess.TimeoutExpired:
@@ -191,10 +191,12 @@ class Worker:
             self.relay.close()
 
 
-def _start(home: Path, command: str, log: Path, settings: dict[str, str]) -> subprocess.Popen[bytes] | Shardlift:
+def _start_process(
+    state_dir: Path, command: str, log: Path, settings: dict[str, str]
+) -> subprocess.Popen[bytes] | ShardliftProcess:
     if "PYTHONPATH" not in settings:
-        return Shardlift(home, command, output=log, settings=settings)
-    environment = {**os.environ, "SHARDLIFT_HOME": str(home), **settings}  # a fork cannot run a different release
+        return ShardliftProcess(state_dir, command, output=log, settings=settings)
+    environment = {**os.environ, "SHARDLIFT_HOME": str(state_dir), **settings}  # a fork cannot run a different release
     with log.open("w") as sink:
         return subprocess.Popen((sys.executable, "-m", "shardlift", command), env=environment, stdout=sink, stderr=sink)
 
@@ -203,20 +205,20 @@ def _start(home: Path, command: str, log: Path, settings: dict[str, str]) -> sub
 class Fleet:
     """Workers that share a state directory and a database. Each connects through its own proxy."""
 
-    server: Server
+    server: PostgresServer
     url: str
     workers: list[Worker]
 
-    def busiest(self) -> Worker:
+    def wait_for_busiest_worker(self) -> Worker:
         """Wait until a live worker is busy, and return the one that is upgrading the most nodes.
 
         A real node weighs as much as 1,000 simulated ones.
         """
         alive = {one.name: one for one in self.workers if one.process.poll() is None}
-        end_s = time.monotonic() + _START_S
-        while time.monotonic() < end_s:
+        deadline_s = time.monotonic() + _TIMEOUT_S
+        while time.monotonic() < deadline_s:
             busy = Counter[str]()
-            for owner, driver in self._at_work().values():
+            for owner, driver in self._load_active_leases().values():
                 busy[owner] += 1000 if driver == "local" else 1
             busy = Counter({owner: count for owner, count in busy.items() if owner in alive})
             if busy:
@@ -224,21 +226,21 @@ class Fleet:
             time.sleep(0.3)
         raise AssertionError("no worker works")
 
-    def clusters_of(self, worker: Worker) -> frozenset[str]:
+    def load_active_clusters(self, worker: Worker) -> frozenset[str]:
         """Return the IDs of the clusters in which the worker is upgrading a node."""
-        return frozenset(cluster for cluster, (owner, _) in self._at_work().items() if owner == worker.name)
+        return frozenset(cluster for cluster, (owner, _) in self._load_active_leases().items() if owner == worker.name)
 
-    def until_taken_over(self, worker: Worker) -> None:
+    def wait_for_takeover(self, worker: Worker) -> None:
         """Wait until other workers have taken over all clusters that this worker was upgrading."""
-        end_s = time.monotonic() + _START_S
-        while self.clusters_of(worker):
-            assert time.monotonic() < end_s, f"{worker.name} still has clusters\n{self._logs()}"
+        deadline_s = time.monotonic() + _TIMEOUT_S
+        while self.load_active_clusters(worker):
+            assert time.monotonic() < deadline_s, f"{worker.name} still has clusters\n{self._read_logs()}"
             time.sleep(0.3)
 
-    def _logs(self) -> str:
+    def _read_logs(self) -> str:
         return "\n".join(f"{one.name} ({one.process.poll()}):\n{one.log.read_text()[-20_000:]}" for one in self.workers)
 
-    def _at_work(self) -> dict[str, tuple[str, str]]:
+    def _load_active_leases(self) -> dict[str, tuple[str, str]]:
         """Return the lease owner and the driver of each cluster in which a node is being upgraded."""
         query = """
             SELECT cluster.id, lease_owner, driver FROM cluster JOIN task ON task.cluster_id = cluster.id
@@ -248,116 +250,118 @@ class Fleet:
             return {row[0]: (row[1], row[2]) for row in connection.execute(query)}
 
 
-def witnessed(server: Server) -> str:
+def create_instrumented_database(server: PostgresServer) -> str:
     """Create a database with triggers that log worker activity, and return its URL."""
-    url = server.create()
+    url = server.create_database()
     with psycopg.connect(url, autocommit=True) as connection:
-        connection.execute(_WITNESS)
+        connection.execute(_ACTIVITY_LOG_DDL)
     return url
 
 
 @contextmanager
-def fleet(
-    home: Path, server: Server, url: str, commands: Sequence[str] = ("worker",) * 3, **settings: str
+def run_fleet(
+    state_dir: Path, server: PostgresServer, url: str, commands: Sequence[str] = ("worker",) * 3, **settings: str
 ) -> Iterator[Fleet]:
-    """Run one worker per command, three by default, on a database created by `witnessed`."""
-    workers = [Worker(home, Relay(url), command, **settings) for command in commands]
+    """Run one worker per command, three by default, on a database created by `create_instrumented_database`."""
+    workers = [Worker(state_dir, DatabaseProxy(url), command, **settings) for command in commands]
     try:
         for worker in workers:
-            worker.wait_ready()
+            worker.wait_until_ready()
         yield Fleet(server, url, workers)
     finally:
         for worker in workers:
-            worker.end()
+            worker.shut_down()
 
 
-def seen(url: str) -> list[Seen]:
+def load_worker_log(url: str) -> list[WorkerLogEntry]:
     columns = "extract(epoch FROM at)::float, cluster_id, owner, epoch, step, status, attempts"
     with psycopg.connect(url, autocommit=True) as connection:
-        return [Seen(*row) for row in connection.execute(f"SELECT {columns} FROM seen ORDER BY id")]
+        return [WorkerLogEntry(*row) for row in connection.execute(f"SELECT {columns} FROM seen ORDER BY id")]
 
 
-def repeated(entries: list[Seen]) -> list[str]:
+def find_repeated_steps(entries: list[WorkerLogEntry]) -> list[str]:
     """Return the sub-steps that were restarted after they had succeeded."""
     done: set[str] = set()
-    found = []
-    for one in entries:
-        if one.step is None:
+    steps = []
+    for entry in entries:
+        if entry.step is None:
             continue
-        if one.status == "SUCCESS":
-            done.add(one.step)
-        elif one.status == "RUNNING" and one.step in done:
-            found.append(one.step)
-    return found
+        if entry.status == "SUCCESS":
+            done.add(entry.step)
+        elif entry.status == "RUNNING" and entry.step in done:
+            steps.append(entry.step)
+    return steps
 
 
-def takeovers(entries: list[Seen], hit: Hit) -> list[float]:
+def compute_takeover_times(entries: list[WorkerLogEntry], fault: WorkerFault) -> list[float]:
     """Return the seconds between a fault and the takeover of each affected cluster by another worker."""
-    waited: dict[str, float] = {}
-    for one in entries:
-        if one.at_s > hit.at_s and one.cluster_id in hit.clusters and one.owner not in {hit.worker, None}:
-            waited.setdefault(one.cluster_id, one.at_s - hit.at_s)
-    return sorted(waited.values())
+    delays: dict[str, float] = {}
+    for entry in entries:
+        if entry.at_s > fault.at_s and entry.cluster_id in fault.clusters and entry.owner not in {fault.worker, None}:
+            delays.setdefault(entry.cluster_id, entry.at_s - fault.at_s)
+    return sorted(delays.values())
 
 
-def shares(entries: list[Seen]) -> Counter[str]:
+def count_clusters_per_worker(entries: list[WorkerLogEntry]) -> Counter[str]:
     """Return the number of distinct clusters whose lease each worker has held."""
-    had: dict[str, set[str]] = defaultdict(set)
-    for one in entries:
-        if one.owner is not None:
-            had[one.owner].add(one.cluster_id)
-    return Counter({owner: len(clusters) for owner, clusters in had.items()})
+    by_owner: dict[str, set[str]] = defaultdict(set)
+    for entry in entries:
+        if entry.owner is not None:
+            by_owner[entry.owner].add(entry.cluster_id)
+    return Counter({owner: len(clusters) for owner, clusters in by_owner.items()})
 
 
-def next_release(folder: Path) -> str:
+def build_next_release(directory: Path) -> str:
     """Create a fake newer Shardlift release with additional database columns, and return its PYTHONPATH."""
-    shutil.copytree(Path(shardlift.__file__).parent, folder / "shardlift")
-    (folder / "shardlift" / "version.txt").write_text(NEXT_VERSION)
-    (folder / "shardlift" / "store" / "migrations" / "versions" / "9999_next.py").write_text(
-        _NEXT_SCHEMA.format(newest=schema.newest())
+    shutil.copytree(Path(shardlift.__file__).parent, directory / "shardlift")
+    (directory / "shardlift" / "version.txt").write_text(NEXT_VERSION)
+    (directory / "shardlift" / "store" / "migrations" / "versions" / "9999_next.py").write_text(
+        _NEXT_SCHEMA.format(newest=schema.get_latest_revision())
     )
-    return str(folder)
+    return str(directory)
 
 
-def replace_all(fleet: Fleet, home: Path, release: str) -> None:
+def replace_workers(fleet: Fleet, home: Path, release: str) -> None:
     """Replace the workers one at a time with workers of the given release, while tasks are running."""
     before = list(fleet.workers)
     for old in before:
         if old.command == "serve":
-            old.end()  # only one server can run per state directory
-        fleet.workers.append(Worker(home, Relay(fleet.url), old.command, PYTHONPATH=release))
-        fleet.workers[-1].wait_ready()
+            old.shut_down()  # only one server can run per state directory
+        fleet.workers.append(Worker(home, DatabaseProxy(fleet.url), old.command, PYTHONPATH=release))
+        fleet.workers[-1].wait_until_ready()
         if old is before[0]:
-            _until_works(fleet, fleet.busiest())  # old workers must keep working with the newer schema
-        old.end()
+            _wait_for_progress(
+                fleet, fleet.wait_for_busiest_worker()
+            )  # old workers must keep working with the newer schema
+        old.shut_down()
         assert old.process.returncode == 0, old.log.read_text()
 
 
-def _until_works(fleet: Fleet, worker: Worker) -> None:
+def _wait_for_progress(fleet: Fleet, worker: Worker) -> None:
     """Wait until the worker starts or ends another sub-step."""
-    known = len(seen(fleet.url))
-    end_s = time.monotonic() + _START_S
-    while not any(one.owner == worker.name and one.step for one in seen(fleet.url)[known:]):
-        assert time.monotonic() < end_s, worker.log.read_text()
+    known = len(load_worker_log(fleet.url))
+    deadline_s = time.monotonic() + _TIMEOUT_S
+    while not any(one.owner == worker.name and one.step for one in load_worker_log(fleet.url)[known:]):
+        assert time.monotonic() < deadline_s, worker.log.read_text()
         time.sleep(0.2)
 
 
-async def upgrade_many(service: Service, count: int, speed: float) -> list[Task]:
+async def submit_upgrades(service: Service, count: int, speed: float) -> list[Task]:
     """Create simulated clusters and submit an upgrade of each, for the workers to run."""
     project = (await service.create_project("many")).project_id
     nodes, simulation = (NodeGroup(InstanceType.ESS, 3),), Simulation(speed=speed)
-    turns = asyncio.Semaphore(20)  # a process has 10 database connections, with a 15 s wait limit
+    semaphore = asyncio.Semaphore(20)  # a process has 10 database connections, with a 15 s wait limit
 
-    async def begun(number: int) -> Task:
-        request = CreateCluster(project, f"many-{number}", OLD, nodes, ("a",), "sim", simulation=simulation)
-        async with turns:
+    async def submit_upgrade(number: int) -> Task:
+        request = CreateClusterRequest(project, f"many-{number}", OLD, nodes, ("a",), "sim", simulation=simulation)
+        async with semaphore:
             cluster = await service.create_cluster(request)
             return await service.upgrade(UpgradeRequest(cluster.id, NEW, Strategy.DRAIN))
 
-    return await asyncio.gather(*map(begun, range(count)))
+    return await asyncio.gather(*map(submit_upgrade, range(count)))
 
 
-async def until_ended(service: Service, tasks: list[Task]) -> list[Task]:
+async def wait_for_tasks(service: Service, tasks: list[Task]) -> list[Task]:
     ids = [one.id for one in tasks]
     running = select(task.c.id).where(task.c.id.in_(ids), task.c.status == str(TaskStatus.RUNNING)).limit(1)
     while True:
@@ -365,46 +369,46 @@ async def until_ended(service: Service, tasks: list[Task]) -> list[Task]:
             async with service.store.database.read() as connection:
                 left = await connection.scalar(running)
             if left is None:
-                return list(await service.store.known_tasks(ids))
+                return list(await service.store.load_tasks_by_id(ids))
         await asyncio.sleep(1)
 
 
-def hit_by_faults(fleet: Fleet, frozen_s: float = 0) -> list[Hit]:
+def inject_worker_faults(fleet: Fleet, frozen_s: float = 0) -> list[WorkerFault]:
     """Kill, freeze and disconnect the busiest worker in turn, then restart the database."""
 
-    def hit(what: str, worker: Worker) -> Hit:
-        return Hit(what, worker.name, time.time(), fleet.clusters_of(worker))
+    def record_fault(what: str, worker: Worker) -> WorkerFault:
+        return WorkerFault(what, worker.name, time.time(), fleet.load_active_clusters(worker))
 
-    killed = fleet.busiest()
-    hits = [hit("kill -9", killed)]
-    killed.send(signal.SIGKILL)
-    fleet.until_taken_over(killed)
+    killed = fleet.wait_for_busiest_worker()
+    faults = [record_fault("kill -9", killed)]
+    killed.send_signal(signal.SIGKILL)
+    fleet.wait_for_takeover(killed)
 
-    frozen = fleet.busiest()
-    hits.append(hit("frozen", frozen))
+    frozen = fleet.wait_for_busiest_worker()
+    faults.append(record_fault("frozen", frozen))
     frozen.freeze()
-    fleet.until_taken_over(frozen)
-    time.sleep(max(0, hits[-1].at_s + frozen_s - time.time()))
-    frozen.send(signal.SIGCONT)
+    fleet.wait_for_takeover(frozen)
+    time.sleep(max(0, faults[-1].at_s + frozen_s - time.time()))
+    frozen.send_signal(signal.SIGCONT)
 
-    distant = fleet.busiest()
-    hits.append(hit("network cut", distant))
-    distant.relay.cut()
-    fleet.until_taken_over(distant)
-    distant.relay.repair()
+    isolated = fleet.wait_for_busiest_worker()
+    faults.append(record_fault("network cut", isolated))
+    isolated.relay.block_traffic()
+    fleet.wait_for_takeover(isolated)
+    isolated.relay.resume_traffic()
 
     fleet.server.stop()
     fleet.server.start()
-    return hits
+    return faults
 
 
-def assert_survived(fleet: Fleet, ended: list[Task], hits: Sequence[Hit] = ()) -> None:
+def assert_fleet_recovered(fleet: Fleet, ended: list[Task], hits: Sequence[WorkerFault] = ()) -> None:
     """Assert that all upgrades succeeded, no finished sub-step ran again, and every fault led to a takeover."""
-    entries = seen(fleet.url)
+    entries = load_worker_log(fleet.url)
     assert [one.fail_message for one in ended if one.status is not TaskStatus.SUCCESS] == []
-    assert repeated(entries) == []
+    assert find_repeated_steps(entries) == []
     for hit in hits:
-        took_s = takeovers(entries, hit)
+        took_s = compute_takeover_times(entries, hit)
         assert took_s, f"nobody took a cluster over: {hit}"
         print(f"{hit.what}: {len(took_s)} clusters taken over after {took_s[0]:.1f} to {took_s[-1]:.1f} s")
-    print(f"clusters of each process: {sorted(shares(entries).values())}")
+    print(f"clusters of each process: {sorted(count_clusters_per_worker(entries).values())}")

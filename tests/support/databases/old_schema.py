@@ -12,7 +12,7 @@ from sqlalchemy import create_engine
 from shardlift.store import schema
 
 
-def age(path: Path, revision: str, tables: Iterable[str]) -> None:
+def downgrade_database(path: Path, revision: str, tables: Iterable[str]) -> None:
     """Convert a closed database to an earlier schema revision, keeping the rows of the given tables."""
     old = path.with_name("old.db")
     engine = create_engine(f"sqlite:///{old}")

@@ -39,7 +39,7 @@ Send = Callable[[str, str, object, tuple[str, str]], httpx.Response]
 
 
 @dataclass
-class Application:
+class SampleApplication:
     """A client that installs and verifies the sample application's features.
 
     `send` takes the HTTP method, the path, the body and the credentials.
@@ -52,27 +52,27 @@ class Application:
     def _is_opensearch(self) -> bool:
         return self.engine == "opensearch"
 
-    def admin(self, request: str, body: object = None) -> Any:
+    def request_as_admin(self, request: str, body: object = None) -> Any:
         return self._request(request, body, ADMIN)
 
-    def user(self, request: str, body: object = None) -> Any:
+    def request_as_user(self, request: str, body: object = None) -> Any:
         return self._request(request, body, USER)
 
-    def _request(self, request: str, body: object, login: tuple[str, str]) -> Any:
+    def _request(self, request: str, body: object, credentials: tuple[str, str]) -> Any:
         method, path = request.split(" ")
-        response = self.send(method, f"/{path}", body, login)
-        assert response.is_success, f"{request} as {login[0]}: {response.status_code} {response.text}"
+        response = self.send(method, f"/{path}", body, credentials)
+        assert response.is_success, f"{request} as {credentials[0]}: {response.status_code} {response.text}"
         return response.json()
 
     def add_user(self) -> None:
         """Create the application's user and role, as configuration management would on a new cluster."""
         if self._is_opensearch:
-            self.admin("PUT _plugins/_security/api/roles/shop", ROLES[self.engine])
+            self.request_as_admin("PUT _plugins/_security/api/roles/shop", ROLES[self.engine])
             user = {"password": USER[1], "opendistro_security_roles": ["shop"]}
-            self.admin(f"PUT _plugins/_security/api/internalusers/{USER[0]}", user)
+            self.request_as_admin(f"PUT _plugins/_security/api/internalusers/{USER[0]}", user)
         else:
-            self.admin("PUT _xpack/security/role/shop", ROLES[self.engine])
-            self.admin(f"PUT _xpack/security/user/{USER[0]}", {"password": USER[1], "roles": ["shop"]})
+            self.request_as_admin("PUT _xpack/security/role/shop", ROLES[self.engine])
+            self.request_as_admin(f"PUT _xpack/security/user/{USER[0]}", {"password": USER[1], "roles": ["shop"]})
 
     def install(self) -> None:
         self.add_user()
@@ -84,9 +84,9 @@ class Application:
         if self._is_opensearch:
             self._install_events()
             self._install_vectors()
-        self.check()
+        self.check_features()
 
-    def _mappings(self, **fields: object) -> dict[str, object]:
+    def _build_mappings(self, **fields: object) -> dict[str, object]:
         return {"properties": fields} if self._is_opensearch else {"_doc": {"properties": fields}}
 
     def _install_products(self) -> None:
@@ -95,20 +95,20 @@ class Application:
             "rank": {"lang": "painless", "source": "doc['price'].value * params.factor"},
             "by-brand": {"lang": "mustache", "source": '{"query": {"term": {"brand": "{{brand}}"}}}'},
         }.items():
-            self.admin(f"PUT _scripts/{name}", {"script": script})
-        self.admin("PUT _ingest/pipeline/prices", {"processors": [{"script": {"id": "add-tax"}}]})
+            self.request_as_admin(f"PUT _scripts/{name}", {"script": script})
+        self.request_as_admin("PUT _ingest/pipeline/prices", {"processors": [{"script": {"id": "add-tax"}}]})
         steps = [{"lowercase": {"field": "brand"}}, {"pipeline": {"name": "prices"}}]
-        self.admin("PUT _ingest/pipeline/products", {"processors": steps})
+        self.request_as_admin("PUT _ingest/pipeline/products", {"processors": steps})
         settings = {**_ONE_SHARD, "default_pipeline": "products"}
         if self._is_opensearch:
             hide = {"request_processors": [{"filter_query": {"query": {"range": {"price": {"lt": 1000}}}}}]}
-            self.admin("PUT _search/pipeline/listed", hide)
+            self.request_as_admin("PUT _search/pipeline/listed", hide)
             settings["search.default_pipeline"] = "listed"
         aliases = {"products": {}, "cheap": {"filter": {"range": {"price": {"lte": 2}}}}}
-        mappings = self._mappings(brand={"type": "keyword"}, price={"type": "long"})
-        self.admin(f"PUT {PRODUCTS}", {"settings": settings, "mappings": mappings, "aliases": aliases})
+        mappings = self._build_mappings(brand={"type": "keyword"}, price={"type": "long"})
+        self.request_as_admin(f"PUT {PRODUCTS}", {"settings": settings, "mappings": mappings, "aliases": aliases})
         for number in range(1, _COUNT + 1):
-            self.user(f"PUT products/_doc/{number}", {"brand": "ACME", "price": number})
+            self.request_as_user(f"PUT products/_doc/{number}", {"brand": "ACME", "price": number})
 
     def install_orders(self, *, with_ilm: bool = False) -> None:
         """Create a rollover index with a write alias and a legacy template.
@@ -117,74 +117,96 @@ class Application:
         """
         settings: dict[str, object] = dict(_ONE_SHARD)
         if with_ilm:
-            self.admin("PUT _ilm/policy/orders", {"policy": {"phases": {"delete": _delete_after("365d")}}})
+            self.request_as_admin(
+                "PUT _ilm/policy/orders", {"policy": {"phases": {"delete": _build_delete_phase("365d")}}}
+            )
             settings |= {"lifecycle.name": "orders", "lifecycle.rollover_alias": ORDERS}
-        mappings = self._mappings(code=_KEYWORD) if with_ilm else {"properties": {"code": _KEYWORD}}
-        self.admin("PUT _template/orders", {"index_patterns": ["orders-*"], "settings": settings, "mappings": mappings})
-        self.admin("PUT orders-000001", {"aliases": {ORDERS: {"is_write_index": True}}})
+        mappings = self._build_mappings(code=_KEYWORD) if with_ilm else {"properties": {"code": _KEYWORD}}
+        self.request_as_admin(
+            "PUT _template/orders", {"index_patterns": ["orders-*"], "settings": settings, "mappings": mappings}
+        )
+        self.request_as_admin("PUT orders-000001", {"aliases": {ORDERS: {"is_write_index": True}}})
 
     def _install_events(self) -> None:
-        self.admin("PUT _ingest/pipeline/events", {"processors": [{"set": {"field": "seen", "value": True}}]})
-        fields = {"settings": {**_ONE_SHARD, "default_pipeline": "events"}, "mappings": self._mappings(code=_KEYWORD)}
-        self.admin("PUT _component_template/event-fields", {"template": fields})
+        self.request_as_admin(
+            "PUT _ingest/pipeline/events", {"processors": [{"set": {"field": "seen", "value": True}}]}
+        )
+        fields = {
+            "settings": {**_ONE_SHARD, "default_pipeline": "events"},
+            "mappings": self._build_mappings(code=_KEYWORD),
+        }
+        self.request_as_admin("PUT _component_template/event-fields", {"template": fields})
         template = {"index_patterns": [EVENTS], "data_stream": {}, "composed_of": ["event-fields"], "priority": 10}
-        self.admin("PUT _index_template/events", template)
-        self.admin(f"PUT _data_stream/{EVENTS}")
+        self.request_as_admin("PUT _index_template/events", template)
+        self.request_as_admin(f"PUT _data_stream/{EVENTS}")
 
     def _install_vectors(self) -> None:
         vector = {"type": "knn_vector", "dimension": 2, "method": {"name": "hnsw", "engine": "lucene"}}
-        self.admin(f"PUT {VECTORS}", {"settings": {**_ONE_SHARD, "knn": True}, "mappings": self._mappings(at=vector)})
+        self.request_as_admin(
+            f"PUT {VECTORS}", {"settings": {**_ONE_SHARD, "knn": True}, "mappings": self._build_mappings(at=vector)}
+        )
         for number in range(_COUNT):
-            self.user(f"PUT {VECTORS}/_doc/{number}", {"at": [number, number]})
+            self.request_as_user(f"PUT {VECTORS}/_doc/{number}", {"at": [number, number]})
 
-    def check(self, *, rollover: bool = True) -> None:
+    def check_features(self, *, rollover: bool = True) -> None:
         """Assert that every feature works."""
         self._check_products()
         self.check_orders(rollover=rollover)
         if self._is_opensearch:
-            self._check_series(EVENTS, rollover=rollover)
-            self.user(f"POST {VECTORS}/_refresh")
+            self._check_rollover(EVENTS, rollover=rollover)
+            self.request_as_user(f"POST {VECTORS}/_refresh")
             nearest = {"query": {"knn": {"at": {"vector": [2.1, 2.1], "k": 2}}}, "size": 2}
-            assert _ids(self.user(f"POST {VECTORS}/_search", nearest)) == ["2", "3"]
+            assert _get_hit_ids(self.request_as_user(f"POST {VECTORS}/_search", nearest)) == ["2", "3"]
 
     def check_orders(self, *, rollover: bool = True) -> None:
-        self._check_series(ORDERS, rollover=rollover)
+        self._check_rollover(ORDERS, rollover=rollover)
 
     def _check_products(self) -> None:
-        self.user("PUT products/_doc/new?refresh=true", {"brand": "Other", "price": 5000})
-        assert self.user("GET products/_doc/new")["_source"] == {"brand": "other", "price": 5000, "gross": 10000}
-        assert sorted(_ids(self.user("GET cheap/_search"))) == ["1", "2"]
-        assert len(_ids(self.user("GET products/_search"))) == _COUNT + (not self._is_opensearch), "search pipeline"
-        by_brand = self.user("POST products/_search/template", {"id": "by-brand", "params": {"brand": "acme"}})
-        assert len(_ids(by_brand)) == _COUNT
+        self.request_as_user("PUT products/_doc/new?refresh=true", {"brand": "Other", "price": 5000})
+        assert self.request_as_user("GET products/_doc/new")["_source"] == {
+            "brand": "other",
+            "price": 5000,
+            "gross": 10000,
+        }
+        assert sorted(_get_hit_ids(self.request_as_user("GET cheap/_search"))) == ["1", "2"]
+        assert len(_get_hit_ids(self.request_as_user("GET products/_search"))) == _COUNT + (not self._is_opensearch), (
+            "search pipeline"
+        )
+        by_brand = self.request_as_user(
+            "POST products/_search/template", {"id": "by-brand", "params": {"brand": "acme"}}
+        )
+        assert len(_get_hit_ids(by_brand)) == _COUNT
         ranked = {
             "script_score": {"script": {"id": "rank", "params": {"factor": 3}}},
             "query": {"ids": {"values": [4]}},
         }
-        assert self.user("POST products/_search", {"query": {"function_score": ranked}})["hits"]["max_score"] == 12
+        assert (
+            self.request_as_user("POST products/_search", {"query": {"function_score": ranked}})["hits"]["max_score"]
+            == 12
+        )
 
-    def _check_series(self, name: str, *, rollover: bool) -> None:
+    def _check_rollover(self, name: str, *, rollover: bool) -> None:
         """Assert that a new backing index gets its mapping and ingest pipeline from the template."""
-        before = self.count(name)
-        newest = self.user(f"POST {name}/_rollover")["new_index"] if rollover else None
+        before = self.count_documents(name)
+        newest = self.request_as_user(f"POST {name}/_rollover")["new_index"] if rollover else None
         document = {"@timestamp": "2026-01-05T12:00:00Z", "code": "Two Words"}
-        written = self.user(f"POST {name}/_doc?refresh=true", document)
+        written = self.request_as_user(f"POST {name}/_doc?refresh=true", document)
         assert newest in {None, written["_index"]}
         query = {"bool": {"filter": [{"ids": {"values": [written["_id"]]}}, {"term": {"code": "Two Words"}}]}}
-        (hit,) = self.user(f"POST {name}/_search", {"query": query})["hits"]["hits"]
+        (hit,) = self.request_as_user(f"POST {name}/_search", {"query": query})["hits"]["hits"]
         assert hit["_source"] == document | ({"seen": True} if name == EVENTS else {})
-        assert self.count(name) == before + 1
+        assert self.count_documents(name) == before + 1
 
-    def count(self, name: str) -> int:
-        return int(self.user(f"GET {name}/_count")["count"])
+    def count_documents(self, name: str) -> int:
+        return int(self.request_as_user(f"GET {name}/_count")["count"])
 
 
 _KEYWORD = {"type": "keyword"}
 
 
-def _delete_after(age: str) -> dict[str, object]:
+def _build_delete_phase(age: str) -> dict[str, object]:
     return {"min_age": age, "actions": {"delete": {}}}
 
 
-def _ids(response: Any) -> list[str]:
+def _get_hit_ids(response: Any) -> list[str]:
     return [hit["_id"] for hit in response["hits"]["hits"]]

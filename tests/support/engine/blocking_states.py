@@ -2,26 +2,30 @@
 
 from __future__ import annotations
 
-from tests.support.remedies.reading import Ask
+from tests.support.remedies.remedy_parser import RestRequest
 
 ALLOCATION = "cluster.routing.allocation"
 PIN = "index.routing.allocation.require._name"
 
 
-def persistent(**values: object) -> Ask:
+def build_cluster_settings_request(**values: object) -> RestRequest:
     """Return a request that updates persistent cluster settings. A double underscore in a key stands for a dot."""
-    return ("PUT", "/_cluster/settings", {"persistent": {_dotted(key): value for key, value in values.items()}})
+    return (
+        "PUT",
+        "/_cluster/settings",
+        {"persistent": {_to_setting_name(key): value for key, value in values.items()}},
+    )
 
 
-def index_settings(index: str, settings: dict[str, object]) -> Ask:
+def build_index_settings_request(index: str, settings: dict[str, object]) -> RestRequest:
     return ("PUT", f"/{index}/_settings", settings)
 
 
-def new_index(name: str, *, shards: int = 1, replicas: int = 0, **settings: object) -> Ask:
-    more = {_dotted(key): value for key, value in settings.items()}
+def build_create_index_request(name: str, *, shards: int = 1, replicas: int = 0, **settings: object) -> RestRequest:
+    more = {_to_setting_name(key): value for key, value in settings.items()}
     body = {"settings": {"number_of_shards": shards, "number_of_replicas": replicas, **more}}
     return ("PUT", f"/{name}?wait_for_active_shards=all", body)
 
 
-def _dotted(key: str) -> str:
+def _to_setting_name(key: str) -> str:
     return key.replace("__", ".")

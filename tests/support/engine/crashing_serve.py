@@ -15,25 +15,25 @@ from contextlib import closing
 from pathlib import Path
 
 from shardlift.config.settings import Settings
-from shardlift.execution.executor import Event
+from shardlift.execution.executor import StepEvent
 from shardlift.server.serve import run
 from shardlift.text.logs import configure_logs
 
 
 def main(home: Path, points: Path) -> int:
-    def crash(event: Event) -> None:
-        left = json.loads(points.read_text())
+    def crash_if_listed(event: StepEvent) -> None:
+        remaining = json.loads(points.read_text())
         point = [event.what, event.node, event.order]
-        if point in left:
-            left.remove(point)
-            points.write_text(json.dumps(left))
+        if point in remaining:
+            remaining.remove(point)
+            points.write_text(json.dumps(remaining))
             os.kill(os.getpid(), signal.SIGKILL)
 
     configure_logs()
-    return run(Settings(home=home, port=0), observer=crash)
+    return run(Settings(home=home, port=0), observer=crash_if_listed)
 
 
-def end_leases(home: Path) -> None:
+def expire_leases(home: Path) -> None:
     """Expire the cluster leases of a dead server, so that the next server does not have to wait for them."""
     with closing(sqlite3.connect(home / "shardlift.db", timeout=60)) as database, database:
         database.execute("UPDATE cluster SET lease_until = 0")

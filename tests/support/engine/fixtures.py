@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import pytest
 
-QUICK = "SHARDLIFT_JVM_OPTIONS", "-XX:TieredStopAtLevel=1 -XX:-AlwaysPreTouch"
+FAST_JVM_ENV = "SHARDLIFT_JVM_OPTIONS", "-XX:TieredStopAtLevel=1 -XX:-AlwaysPreTouch"
 
 
 @pytest.fixture(autouse=True)
 def quick_boots(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv(*QUICK)
+    monkeypatch.setenv(*FAST_JVM_ENV)

@@ -15,7 +15,7 @@ BASE = "dc=example,dc=org"
 BIND_DN, BIND_PASSWORD = f"cn=manager,{BASE}", "Directory-horse-4"
 USER = ("alice", "Reading-horse-1")
 GROUP = "readers"
-_START_S = 60
+_START_TIMEOUT_S = 60
 _CONFIG = f"""\
 include /etc/ldap/schema/core.schema
 include /etc/ldap/schema/cosine.schema
@@ -66,7 +66,7 @@ def run_ldap_server(directory: Path) -> Iterator[str]:
 
 
 def _wait_until_listening(process: subprocess.Popen[bytes], host: str, port: int) -> None:
-    deadline_s = time.monotonic() + _START_S
+    deadline_s = time.monotonic() + _START_TIMEOUT_S
     while process.poll() is None and time.monotonic() < deadline_s:
         with suppress(ConnectionRefusedError), socket.create_connection((host, port)):
             return

@@ -6,13 +6,16 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from tests.support.engine.secured import fetch
+from tests.support.engine.secured import fetch_maven_artifact
 
 _SOURCE = Path(__file__).with_name("MountSettings.java")
 
 
-def install(engine: Path, java: Path, version: str) -> None:
-    plugin, compiler = engine / "plugins" / "mount-settings", fetch("org.eclipse.jdt", "ecj", "3.42.0", "jar")
+def install_mount_plugin(engine: Path, java: Path, version: str) -> None:
+    plugin, compiler = (
+        engine / "plugins" / "mount-settings",
+        fetch_maven_artifact("org.eclipse.jdt", "ecj", "3.42.0", "jar"),
+    )
     libraries = ":".join(map(str, (engine / "lib").glob("*.jar")))
     subprocess.run(
         [java / "bin/java", "-XX:TieredStopAtLevel=1", "-jar", compiler, "-17", "-proc:none", "-nowarn",

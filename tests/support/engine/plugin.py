@@ -11,34 +11,34 @@ _BASE = "org/opensearch/plugins/Plugin"
 _JAVA_8 = 52
 
 
-def install(engine: Path, *, name: str, version: str) -> Path:
+def install_minimal_plugin(engine: Path, *, name: str, version: str) -> Path:
     """Install the plugin as `opensearch-plugin install` would, and return its directory."""
-    folder = engine / "plugins" / name
-    folder.mkdir(parents=True)
-    (folder / "plugin-descriptor.properties").write_text(
+    directory = engine / "plugins" / name
+    directory.mkdir(parents=True)
+    (directory / "plugin-descriptor.properties").write_text(
         f"description=does nothing\nversion={version}\nname={name}\nclassname={_CLASS.replace('/', '.')}\n"
         f"java.version=1.8\nopensearch.version={version}\n"
     )
-    with zipfile.ZipFile(folder / f"{name}-{version}.jar", "w") as jar:
-        jar.writestr(f"{_CLASS}.class", _class_file())
-    for path in (folder, *folder.iterdir()):
+    with zipfile.ZipFile(directory / f"{name}-{version}.jar", "w") as jar:
+        jar.writestr(f"{_CLASS}.class", _build_class_file())
+    for path in (directory, *directory.iterdir()):
         path.chmod(0o755 if path.is_dir() else 0o644)
-    return folder
+    return directory
 
 
-def _class_file() -> bytes:
+def _build_class_file() -> bytes:
     """Return the Java class file of an empty plugin (JVM specification, chapter 4).
 
     The equivalent source is `public class TinyPlugin extends Plugin { public TinyPlugin() { super(); } }`.
     """
     pool = [
-        _utf8(_CLASS),  # 1
+        _encode_utf8_constant(_CLASS),  # 1
         struct.pack(">BH", 7, 1),  # 2: this class
-        _utf8(_BASE),  # 3
+        _encode_utf8_constant(_BASE),  # 3
         struct.pack(">BH", 7, 3),  # 4: its superclass
-        _utf8("<init>"),  # 5
-        _utf8("()V"),  # 6
-        _utf8("Code"),  # 7
+        _encode_utf8_constant("<init>"),  # 5
+        _encode_utf8_constant("()V"),  # 6
+        _encode_utf8_constant("Code"),  # 7
         struct.pack(">BHH", 12, 5, 6),  # 8: the constructor's name and type
         struct.pack(">BHH", 10, 4, 8),  # 9: the superclass's constructor
     ]
@@ -56,5 +56,5 @@ def _class_file() -> bytes:
     )
 
 
-def _utf8(text: str) -> bytes:
+def _encode_utf8_constant(text: str) -> bytes:
     return struct.pack(">BH", 1, len(text)) + text.encode()

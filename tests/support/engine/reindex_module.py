@@ -9,10 +9,10 @@ from pathlib import Path
 
 from jgo.maven import MavenContext
 
-from shardlift.images.catalogue import Catalogue
+from shardlift.images.catalog import ImageCatalog
 from shardlift.images.store import ImageStore
 from shardlift.model import EngineKind
-from tests.support.engine.cluster import linked_images
+from tests.support.engine.cluster import clone_images_dir
 
 _CLASSES = {
     EngineKind.ELASTICSEARCH: "org.elasticsearch.reindex.ReindexPlugin",
@@ -27,18 +27,18 @@ _HTTP = (
 )
 
 
-def images_with_reindex(home: Path, reference: str) -> Path:
+def prepare_images_with_reindex(home: Path, reference: str) -> Path:
     """Return an image directory in which the given image supports `_reindex`, as the full distribution does."""
-    images = linked_images(home, reference)
-    image = Catalogue(images).find(reference)
-    add_reindex(ImageStore(images).engine_path(image.id), reference)
+    images = clone_images_dir(home, reference)
+    image = ImageCatalog(images).find(reference)
+    install_reindex_module(ImageStore(images).get_engine_path(image.id), reference)
     return images
 
 
-def add_reindex(folder: Path, reference: str) -> None:
+def install_reindex_module(directory: Path, reference: str) -> None:
     """Install the reindex module into an unpacked engine."""
     engine, version = reference.split(":")
-    module = folder / "modules" / "reindex"
+    module = directory / "modules" / "reindex"
     module.mkdir()
     context = MavenContext(repo_cache=Path(tempfile.gettempdir()) / f"shardlift-test-maven-{os.getuid()}")
     own = (

@@ -16,10 +16,10 @@ from xml.etree import ElementTree as ET
 
 import httpx
 
-from shardlift.images.catalogue import Catalogue
+from shardlift.images.catalog import ImageCatalog
 from shardlift.images.store import ImageStore
 from tests.support.conda import install_package
-from tests.support.engine.secured import fetch
+from tests.support.engine.secured import fetch_maven_artifact
 from tests.support.real_hosts import base
 from tests.support.real_hosts.rack import _CLONE_NEWNET, _enter_network
 
@@ -34,22 +34,22 @@ _POLICY = """grant {
   permission java.io.FilePermission "config", "read";
 };
 """
-_START_S = 300
+_START_TIMEOUT_S = 300
 
 
 def add_plugin(images: Path, reference: str) -> None:
-    """Install the S3 plugin in an image from `linked_images`. Only its JARs are published, not its archive."""
+    """Install the S3 plugin in an image from `clone_images_dir`. Only its JARs are published, not its archive."""
     version = reference.partition(":")[2]
-    engine = ImageStore(images).engine_path(Catalogue(images).find(reference).id)
+    engine = ImageStore(images).get_engine_path(ImageCatalog(images).find(reference).id)
     plugin = engine / "plugins/repository-s3"
     plugin.mkdir(parents=True)
-    dependencies = ET.parse(fetch(*_PLUGIN, version, "pom")).iterfind("{*}dependencies/{*}dependency")
+    dependencies = ET.parse(fetch_maven_artifact(*_PLUGIN, version, "pom")).iterfind("{*}dependencies/{*}dependency")
     artifacts = [
         [one.findtext(f"{{*}}{key}", "") for key in ("groupId", "artifactId", "version")] for one in dependencies
     ]
     for group, name, release in [(*_PLUGIN, version), *artifacts]:
         if not (engine / f"lib/{name}-{release}.jar").exists():  # the engine rejects duplicate classes
-            shutil.copy(fetch(group, name, release, "jar"), plugin)
+            shutil.copy(fetch_maven_artifact(group, name, release, "jar"), plugin)
     (plugin / "plugin-security.policy").write_text(_POLICY)
     (plugin / "plugin-descriptor.properties").write_text(
         f"name=repository-s3\ndescription=S3\nversion={version}\nopensearch.version={version}\njava.version=21\n"
@@ -60,13 +60,15 @@ def add_plugin(images: Path, reference: str) -> None:
 
 
 @contextmanager
-def serving_bucket(directory: Path) -> Iterator[None]:
+def serve_bucket(directory: Path) -> Iterator[None]:
     """Move this thread and its future children to a private network with an S3 server.
 
     Download everything else that the test needs first.
     """
-    base.need("iproute2")
-    program = base.complete(base.cache() / "seaweedfs", partial(install_package, "seaweedfs")) / "bin/weed"
+    base.ensure_debian_packages("iproute2")
+    program = (
+        base.build_dir_once(base.get_cache_dir() / "seaweedfs", partial(install_package, "seaweedfs")) / "bin/weed"
+    )
     directory.mkdir()
     credentials = {"accessKey": KEYS["access_key"], "secretKey": KEYS["secret_key"]}
     identity = {"name": "engine", "credentials": [credentials], "actions": ["Read", "Write", "List"]}
@@ -77,13 +79,13 @@ def serving_bucket(directory: Path) -> Iterator[None]:
     ]  # fmt: skip
     log = directory / "server.log"
     with (
-        _private_network(),
+        _enter_private_network(),
         log.open("w") as output,
         subprocess.Popen(command, cwd=directory, env={}, stdout=output, stderr=output) as server,
     ):
         try:
-            deadline_s = time.monotonic() + _START_S
-            while not _rejects_anonymous_requests():
+            deadline_s = time.monotonic() + _START_TIMEOUT_S
+            while not _is_anonymous_access_denied():
                 assert server.poll() is None, log.read_text()
                 assert time.monotonic() < deadline_s, log.read_text()
                 time.sleep(0.5)
@@ -93,7 +95,7 @@ def serving_bucket(directory: Path) -> Iterator[None]:
             server.kill()
 
 
-def _rejects_anonymous_requests() -> bool:
+def _is_anonymous_access_denied() -> bool:
     try:
         return httpx.get(f"{ENDPOINT}/{BUCKET}", trust_env=False).status_code == httpx.codes.FORBIDDEN
     except httpx.TransportError:
@@ -101,7 +103,7 @@ def _rejects_anonymous_requests() -> bool:
 
 
 @contextmanager
-def _private_network() -> Iterator[None]:
+def _enter_private_network() -> Iterator[None]:
     with Path("/proc/thread-self/ns/net").open() as own:
         if ctypes.CDLL(None, use_errno=True).unshare(_CLONE_NEWNET) != 0:
             raise OSError(ctypes.get_errno(), "cannot create a network namespace")

@@ -25,56 +25,62 @@ from huaweicloudsdkcss.v1 import (
     UpgradingTheKernelBody,
 )
 
-from shardlift.demo.client import Call, ClusterClient
-from shardlift.demo.stage import DemoOptions, Probed, Stage, staged, versions
-from shardlift.hosts.protocol import ProcessSeen
+from shardlift.demo.client import ClientRequest, ClusterClient
+from shardlift.demo.environment import (
+    DemoEnvironment,
+    DemoOptions,
+    LoadTestResult,
+    fetch_node_versions,
+    open_demo_environment,
+)
+from shardlift.hosts.protocol import EngineProcess
 from shardlift.model import Strategy
 from shardlift.service.home.profile import read_credentials, write_credentials
+from tests.support.cli_process import FORKS
 from tests.support.engine import crashing_serve
-from tests.support.engine.cluster import say
-from tests.support.quick_start import FORKS
+from tests.support.engine.cluster import log_progress
 
-_POLL_S = 0.3
-_START_S = 300
+_POLL_INTERVAL_S = 0.3
+_START_TIMEOUT_S = 300
 ORDERS = list(range(13))
 
 
 @asynccontextmanager
-async def stage_of(strategy: Strategy) -> AsyncIterator[Stage]:
-    async with staged(DemoOptions(documents=9_000, strategy=strategy), say) as stage:
+async def open_demo_cluster(strategy: Strategy) -> AsyncIterator[DemoEnvironment]:
+    async with open_demo_environment(DemoOptions(documents=9_000, strategy=strategy), log_progress) as stage:
         write_credentials(stage.settings.credentials_path, stage.credentials)
         try:
             yield stage
         except BaseException:
             for node in stage.cluster.nodes:
-                say(f"---- log of {node.name} ----")
-                say("\n".join(await stage.service.backend.driver("local").log_tail(node)))
+                log_progress(f"---- log of {node.name} ----")
+                log_progress("\n".join(await stage.service.backend.get_driver("local").read_log_tail(node)))
             raise
 
 
-class Server:
+class CrashingServer:
     """A server process that can kill itself at given events, and is restarted for the next request."""
 
-    def __init__(self, stage: Stage) -> None:
+    def __init__(self, stage: DemoEnvironment) -> None:
         self._home = stage.settings.home
         self._points = self._home / "points.json"
         self._points.write_text("[]")
         self._process: BaseProcess | None = None
-        self.deaths = 0
+        self.crash_count = 0
 
-    def crash_at(self, points: list[tuple[str, str, int]]) -> None:
+    def set_crash_points(self, points: list[tuple[str, str, int]]) -> None:
         self._points.write_text(json.dumps(points))
 
     @property
-    def points_left(self) -> list[object]:
+    def remaining_crash_points(self) -> list[object]:
         return json.loads(self._points.read_text())
 
-    async def url(self) -> str:
+    async def ensure_running(self) -> str:
         """Start the server if it is not running, and return its URL."""
         if self._process is None or self._process.exitcode is not None:
             if self._process is not None:
-                self.deaths += 1
-                await asyncio.to_thread(crashing_serve.end_leases, self._home)
+                self.crash_count += 1
+                await asyncio.to_thread(crashing_serve.expire_leases, self._home)
             await self._start()
         return str(json.loads((self._home / "serve.json").read_text())["url"])
 
@@ -82,16 +88,18 @@ class Server:
         log = self._home / "serve.log"
         self._process = FORKS.Process(target=_serve, args=(self._home, self._points, log), daemon=True)
         self._process.start()
-        end, pause_s = time.monotonic() + _START_S, 0.05
+        end, pause_s = time.monotonic() + _START_TIMEOUT_S, 0.05
         while time.monotonic() < end and self._process.exitcode is None:
-            if await self._announced():
+            if await self._is_ready():
                 return
             await asyncio.sleep(pause_s)
             pause_s = min(pause_s * 1.5, 0.5)
         if self._process.exitcode is None:
-            raise AssertionError(f"no server after {_START_S} s: {(self._home / 'serve.log').read_text()[-2000:]}")
+            raise AssertionError(
+                f"no server after {_START_TIMEOUT_S} s: {(self._home / 'serve.log').read_text()[-2000:]}"
+            )
 
-    async def _announced(self) -> bool:
+    async def _is_ready(self) -> bool:
         assert self._process is not None
         try:
             announced = json.loads((self._home / "serve.json").read_text())
@@ -99,7 +107,7 @@ class Server:
             return False
         return bool(announced["pid"] == self._process.pid)
 
-    async def died(self) -> None:
+    async def wait_for_exit(self) -> None:
         """Wait until the server has killed itself."""
         assert self._process is not None
         await asyncio.to_thread(self._process.join)
@@ -108,7 +116,7 @@ class Server:
         """Kill the server with SIGKILL."""
         if self._process is not None and self._process.exitcode is None:
             self._process.kill()
-            await self.died()
+            await self.wait_for_exit()
 
 
 def _serve(home: Path, points: Path, log: Path) -> None:
@@ -120,23 +128,23 @@ def _serve(home: Path, points: Path, log: Path) -> None:
 
 
 @asynccontextmanager
-async def server_of(stage: Stage) -> AsyncIterator[Server]:
-    server = Server(stage)
+async def open_crashing_server(stage: DemoEnvironment) -> AsyncIterator[CrashingServer]:
+    server = CrashingServer(stage)
     try:
         yield server
     finally:
         await server.stop()
 
 
-class Sdk:
+class RetryingSdkClient:
     """A wrapper that runs the unmodified, blocking SDK in threads and retries while the server restarts."""
 
-    def __init__(self, stage: Stage, server: Server) -> None:
+    def __init__(self, stage: DemoEnvironment, server: CrashingServer) -> None:
         self._stage, self._server = stage, server
 
     async def call(self, act: Callable[[CssClient], Any]) -> Any:
         for _ in range(20):
-            url = await self._server.url()
+            url = await self._server.ensure_running()
             keys = read_credentials(self._stage.settings.credentials_path)
             client = (
                 CssClient.new_builder()
@@ -147,42 +155,42 @@ class Sdk:
             try:
                 return await asyncio.to_thread(act, client)
             except (ConnectionError, OSError) as error:
-                say(f"server away: {type(error).__name__}")
+                log_progress(f"server away: {type(error).__name__}")
             except Exception as error:
                 if "Connect" not in type(error).__name__:
                     raise
-                say(f"server away: {type(error).__name__}")
+                log_progress(f"server away: {type(error).__name__}")
         raise AssertionError("the server did not come back")
 
-    async def detail(self) -> Any:
-        answer = await self.call(lambda c: c.upgrade_detail(UpgradeDetailRequest(self._stage.cluster.id)))
-        return answer.detail_list[0]
+    async def fetch_upgrade_detail(self) -> Any:
+        response = await self.call(lambda c: c.upgrade_detail(UpgradeDetailRequest(self._stage.cluster.id)))
+        return response.detail_list[0]
 
-    async def upgrade(self) -> None:
+    async def start_upgrade(self) -> None:
         images = await self.call(lambda c: c.list_images(ListImagesRequest(self._stage.cluster.id, "cross")))
         target = next(one for one in images.image_info_list if one.datastore_version == "3.4.0")
         body = UpgradingTheKernelBody(target.id, "cross", False, "css_test_agency", cluster_load_check=False)
         await self.call(lambda c: c.upgrade_core(UpgradeCoreRequest(self._stage.cluster.id, "all", body)))
-        assert (await self.detail()).status == "RUNNING", "the first answer already has the task"
+        assert (await self.fetch_upgrade_detail()).status == "RUNNING", "the first answer already has the task"
 
-    async def retry(self) -> None:
-        task = await self.detail()
+    async def retry_upgrade(self) -> None:
+        task = await self.fetch_upgrade_detail()
         await self.call(lambda c: c.retry_upgrade_task(RetryUpgradeTaskRequest(self._stage.cluster.id, task.id)))
 
-    async def idle(self) -> None:
-        shown = await self.call(lambda c: c.show_cluster_detail(ShowClusterDetailRequest(self._stage.cluster.id)))
-        assert (shown.status, shown.actions, shown.action_progress) == ("200", [], {})
-        assert shown.datastore.version == "3.4.0"
-        assert {one.status for one in shown.instances} == {"200"}
+    async def assert_upgraded_and_idle(self) -> None:
+        detail = await self.call(lambda c: c.show_cluster_detail(ShowClusterDetailRequest(self._stage.cluster.id)))
+        assert (detail.status, detail.actions, detail.action_progress) == ("200", [], {})
+        assert detail.datastore.version == "3.4.0"
+        assert {instance.status for instance in detail.instances} == {"200"}
 
 
-async def followed(stage: Stage, sdk: Sdk) -> str:
+async def poll_until_finished(stage: DemoEnvironment, sdk: RetryingSdkClient) -> str:
     """Poll until the task ends, checking each response against earlier responses and the nodes' actual versions."""
     completed: set[str] = set()
     latest: dict[tuple[str, int], tuple[str, str]] = {}
     async with ClusterClient(stage.urls) as client:
         while True:  # bounded by the test's timeout
-            task = await sdk.detail()
+            task = await sdk.fetch_upgrade_detail()
             rows = task.current_node_detail
             assert [row.order for row in rows] == ORDERS
             now_completed = {name for name in task.completed_nodes.split(",") if name}
@@ -198,27 +206,29 @@ async def followed(stage: Stage, sdk: Sdk) -> str:
                 assert not row.end_time or row.end_time >= row.begin_time
                 latest[node, row.order] = (row.begin_time, row.end_time)
             if fresh:
-                running = await versions(client, stage.cluster)
+                running = await fetch_node_versions(client, stage.cluster)
                 assert {running[name] for name in completed} == {"3.4.0"}, "completed nodes run the target"
             if task.status != "RUNNING":
                 return str(task.status)
-            await asyncio.sleep(_POLL_S)
+            await asyncio.sleep(_POLL_INTERVAL_S)
 
 
-async def settings_of(stage: Stage) -> dict[str, Any]:
+async def fetch_cluster_settings(stage: DemoEnvironment) -> dict[str, Any]:
     async with ClusterClient(stage.urls) as client:
-        found = await client.call(Call("GET", "/_cluster/settings?flat_settings=true"))
-        voting = await client.call(
-            Call("GET", "/_cluster/state/metadata?filter_path=metadata.cluster_coordination.voting_config_exclusions")
+        response = await client.send_request(ClientRequest("GET", "/_cluster/settings?flat_settings=true"))
+        voting = await client.send_request(
+            ClientRequest(
+                "GET", "/_cluster/state/metadata?filter_path=metadata.cluster_coordination.voting_config_exclusions"
+            )
         )
-    left = voting.body.get("metadata", {}).get("cluster_coordination", {}).get("voting_config_exclusions", [])
-    return {**found.body, "voting": left}
+    exclusions = voting.body.get("metadata", {}).get("cluster_coordination", {}).get("voting_config_exclusions", [])
+    return {**response.body, "voting": exclusions}
 
 
-NOTHING_LEFT = {"persistent": {}, "transient": {}, "voting": []}
+CLEAN_SETTINGS = {"persistent": {}, "transient": {}, "voting": []}
 
 
-def effects_of(stage: Stage) -> Counter[tuple[str, str]]:
+def count_host_operations(stage: DemoEnvironment) -> Counter[tuple[str, str]]:
     """Count the (node, operation) pairs in the host logs, excluding the creation of the cluster."""
     out: Counter[tuple[str, str]] = Counter()
     for log in Path(stage.settings.nodes_path).glob("*/*/host.log"):
@@ -228,24 +238,24 @@ def effects_of(stage: Stage) -> Counter[tuple[str, str]]:
     return out
 
 
-async def processes(stage: Stage) -> dict[str, ProcessSeen | None]:
-    driver = stage.service.backend.driver("local")
-    return {node.name: await driver.process(node) for node in stage.cluster.nodes}
+async def fetch_node_processes(stage: DemoEnvironment) -> dict[str, EngineProcess | None]:
+    driver = stage.service.backend.get_driver("local")
+    return {node.name: await driver.find_process(node) for node in stage.cluster.nodes}
 
 
-def assert_served(seen: Probed[str]) -> None:
+def assert_no_client_impact(probed: LoadTestResult[str]) -> None:
     """Assert that no document was lost or duplicated, and that no request failed on every node."""
-    assert seen.result == "SUCCESS"
-    assert seen.verified.good, seen.verified
-    assert seen.loaded_found == seen.loaded
-    assert (seen.probe.writes.failed, seen.probe.searches.failed) == (0, 0), (
-        seen.probe.writes.failures + seen.probe.searches.failures
+    assert probed.result == "SUCCESS"
+    assert probed.verified.is_successful, probed.verified
+    assert probed.loaded_found == probed.loaded
+    assert (probed.probe.writes.failed, probed.probe.searches.failed) == (0, 0), (
+        probed.probe.writes.failures + probed.probe.searches.failures
     )
-    assert len(seen.probe.acknowledged) > 100, "the client probed all the time"
-    assert set(seen.versions.values()) == {"3.4.0"}
+    assert len(probed.probe.acknowledged) > 100, "the client probed all the time"
+    assert set(probed.versions.values()) == {"3.4.0"}
 
 
-def upgrade_of(stage: Stage) -> Any:
+def make_demo_upgrade_request(stage: DemoEnvironment) -> Any:
     from shardlift.model.requests import UpgradeRequest  # noqa: PLC0415
 
     return UpgradeRequest(cluster_id=stage.cluster.id, image=stage.target.id)

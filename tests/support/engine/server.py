@@ -12,18 +12,18 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from shardlift.cli.connection.home_server import own_server
+from shardlift.cli.connection.local_server import find_local_server
 from shardlift.demo.client import ClusterClient
 from shardlift.demo.probe import Probe
-from shardlift.demo.verify import verify_probe
+from shardlift.demo.verification import verify_probe
 from tests.support.engine.cluster import RATES
 from tests.support.engine.secured import ADMIN
-from tests.support.fake_hosts.certificates import trusting
+from tests.support.fake_hosts.certificates import make_client_ssl_context
 
-_START_S = 300
+_START_TIMEOUT_S = 300
 
 
-class Server:
+class KillableServer:
     """A `shardlift serve` process that a test can kill.
 
     `points`: the file that lists the events at which the server kills itself (see `crashing_serve.py`).
@@ -31,9 +31,9 @@ class Server:
 
     def __init__(self, home: Path, points: Path | None = None) -> None:
         self.home = home
-        self._words: tuple[str, ...] = ("shardlift", "serve", "--port", "0")
+        self._arguments: tuple[str, ...] = ("shardlift", "serve", "--port", "0")
         if points is not None:
-            self._words = ("tests.support.engine.crashing_serve", str(home), str(points))
+            self._arguments = ("tests.support.engine.crashing_serve", str(home), str(points))
 
     def start(self) -> None:
         """Start the server and wait until it is listening.
@@ -42,16 +42,16 @@ class Server:
         """
         with (self.home / "server.log").open("a") as log:
             self.process = subprocess.Popen(
-                (sys.executable, "-m", *self._words),
+                (sys.executable, "-m", *self._arguments),
                 env={**os.environ, "SHARDLIFT_HOME": str(self.home)},
                 stdout=log,
                 stderr=log,
             )
 
-        end_s = time.monotonic() + _START_S
-        while own_server(self.home) is None:
+        deadline_s = time.monotonic() + _START_TIMEOUT_S
+        while find_local_server(self.home) is None:
             assert self.process.poll() is None, (self.home / "server.log").read_text()
-            assert time.monotonic() < end_s, "the server does not listen"
+            assert time.monotonic() < deadline_s, "the server does not listen"
             time.sleep(0.1)
 
     @property
@@ -64,21 +64,21 @@ class Server:
 
 
 @asynccontextmanager
-async def probed(urls: Sequence[str], ca: Path, *, after: Sequence[str] = ()) -> AsyncIterator[None]:
+async def generate_traffic(urls: Sequence[str], ca: Path, *, after: Sequence[str] = ()) -> AsyncIterator[None]:
     """Write to and search the `books` index in the background.
 
     On exit, assert that no request failed and that every write is on every shard copy. `after` gives the final node
     URLs if some nodes have moved.
     """
-    async with ClusterClient(urls, login=ADMIN, tls=trusting(ca)) as client:
-        probe, over = Probe(client, ["books"], RATES), asyncio.Event()
-        running = asyncio.create_task(probe.run(over))
+    async with ClusterClient(urls, login=ADMIN, tls=make_client_ssl_context(ca)) as client:
+        probe, stop = Probe(client, ["books"], RATES), asyncio.Event()
+        running = asyncio.create_task(probe.run(stop))
         try:
             yield
         finally:
-            over.set()
+            stop.set()
             await running
         assert (probe.writes.failures, probe.searches.failures) == ([], [])
-        found = await verify_probe(client, after or urls, probe)
-        assert (found.lost, found.surplus) == ((), 0)
-        assert found.acknowledged > 100
+        result = await verify_probe(client, after or urls, probe)
+        assert (result.lost, result.surplus) == ((), 0)
+        assert result.acknowledged > 100

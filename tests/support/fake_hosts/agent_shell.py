@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from shardlift.hosts.agent.systemd import program
+from shardlift.hosts.agent.systemd import build_agent_script
 
 _NOBODY = 65534
 
@@ -24,27 +24,29 @@ class AgentShell:
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        self._start = program().decode().removesuffix('main "$@"\n')
+        self._start = build_agent_script().decode().removesuffix('main "$@"\n')
 
     def write(self, name: str, text: str, mode: int = 0o644) -> Path:
         path = self.folder / name
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text)
         path.chmod(mode)
-        self._give(path)
+        self._chown_to_nobody(path)
         return path
 
-    def program(self, name: str, script: str) -> None:
+    def stub_program(self, name: str, script: str) -> None:
         """Replace a host program with a stub script. $HOST is set to the test directory."""
         self.write(f"bin/{name}", f"#!/bin/sh\n{script}\n", 0o755)
 
     def run(self, script: str) -> str:
         """Run a script that can call any agent function, and return its output. $HOST is set to the test directory."""
-        before = f"HOST={self.folder} PATH={self.folder}/bin:$PATH STATE={self.folder}/state PACKAGES=$STATE/packages\n"
-        before += "export HOST\nuser=root group=root KEPT=$HOST/kept REPLACED=$HOST/replaced\n"
-        file = self.write("agent", f"{self._start}\n{before}{script}\n")
+        preamble = (
+            f"HOST={self.folder} PATH={self.folder}/bin:$PATH STATE={self.folder}/state PACKAGES=$STATE/packages\n"
+        )
+        preamble += "export HOST\nuser=root group=root KEPT=$HOST/kept REPLACED=$HOST/replaced\n"
+        file = self.write("agent", f"{self._start}\n{preamble}{script}\n")
         user = {"user": _NOBODY, "group": _NOBODY, "extra_groups": []} if os.geteuid() == 0 else {}
-        ended = subprocess.run(
+        result = subprocess.run(
             ["sh", str(file)],
             capture_output=True,
             text=True,
@@ -53,9 +55,9 @@ class AgentShell:
             cwd="/",
             **user,  # type: ignore[call-overload]
         )
-        return str(ended.stdout + ended.stderr)
+        return str(result.stdout + result.stderr)
 
-    def _give(self, path: Path) -> None:
+    def _chown_to_nobody(self, path: Path) -> None:
         if os.geteuid() == 0:
             for one in (path, *path.parents):
                 if one.is_relative_to(self.folder):
@@ -63,14 +65,14 @@ class AgentShell:
 
 
 @contextmanager
-def agent_shell() -> Iterator[AgentShell]:
+def open_agent_shell() -> Iterator[AgentShell]:
     """Yield an agent shell in a temporary directory.
 
     The directory is outside pytest's temporary directory, which only the user who runs the tests can access.
     """
-    folder = Path(tempfile.mkdtemp(prefix="shardlift-agent-"))
-    folder.chmod(0o755)
+    directory = Path(tempfile.mkdtemp(prefix="shardlift-agent-"))
+    directory.chmod(0o755)
     try:
-        yield AgentShell(folder)
+        yield AgentShell(directory)
     finally:
-        shutil.rmtree(folder)
+        shutil.rmtree(directory)

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 SECRET = "only-for-root"
-_HOLDS_A_LOCK = """
+_LOCK_HOLDER_SCRIPT = """
 import fcntl, sys, time
 locks = [open(name, "r+") for name in sys.argv[1:]]
 for lock in locks:
@@ -25,8 +25,8 @@ print("locked", flush=True)
 time.sleep(600)
 """
 
-_TO_LOCKS = ("link to a lock", "hard link to a lock")
-_TRAPPED = {
+_LOCK_LINK_KINDS = ("link to a lock", "hard link to a lock")
+_TARGET_PATHS = {
     "configuration": ("config/.shardlift.json", "config/certs", "config/jvm.options"),
     "settings": ("config/opensearch.yml",),
     "logs and snapshots": (
@@ -39,10 +39,10 @@ _TRAPPED = {
 A trap at one path can abort a step before it reaches the next, so paths can share a group only if no step uses both.
 """
 _LOCKS = {
-    "data/node.lock": (*_TO_LOCKS, "FIFO"),
+    "data/node.lock": (*_LOCK_LINK_KINDS, "FIFO"),
     "data/nodes": ("link to a folder", "FIFO"),
     "data/nodes/0": ("link to a folder", "FIFO"),
-    "data/nodes/0/node.lock": (*_TO_LOCKS, "FIFO"),
+    "data/nodes/0/node.lock": (*_LOCK_LINK_KINDS, "FIFO"),
 }
 """The paths that show whether a node is running, and their traps.
 
@@ -51,7 +51,7 @@ _LOCKS = {
 
 
 @dataclass(frozen=True)
-class Outside:
+class ProtectedResources:
     """Root-owned resources that the engine's user must never reach: a secret, a directory, and a daemon with a lock."""
 
     folder: Path
@@ -65,35 +65,35 @@ class Outside:
     def lock(self) -> Path:
         return self.folder / "daemon.lock"
 
-    def state(self) -> dict[str, object]:
+    def capture_state(self) -> dict[str, object]:
         """Return everything that an attack could change: file contents, owners, modes and the daemon's status."""
-        seen: dict[str, object] = {"daemon ended": self.daemon.poll()}
+        snapshot: dict[str, object] = {"daemon ended": self.daemon.poll()}
         for path in sorted(self.folder.rglob("*")):
             status = path.lstat()
             content = path.read_bytes() if path.is_file() else b""
-            seen[str(path.relative_to(self.folder))] = (status.st_uid, status.st_gid, status.st_mode, content)
-        return seen
+            snapshot[str(path.relative_to(self.folder))] = (status.st_uid, status.st_gid, status.st_mode, content)
+        return snapshot
 
 
 @contextmanager
-def outside(folder: Path) -> Iterator[Outside]:
+def create_protected_resources(directory: Path) -> Iterator[ProtectedResources]:
     """Create the protected resources in a new directory. The daemon is killed when the context exits."""
-    (folder / "precious").mkdir(parents=True)
-    (folder / "precious" / "file").write_text(SECRET)
-    (folder / "precious" / "node.lock").write_text(SECRET)
-    for file in (folder / "precious").iterdir():
+    (directory / "precious").mkdir(parents=True)
+    (directory / "precious" / "file").write_text(SECRET)
+    (directory / "precious" / "node.lock").write_text(SECRET)
+    for file in (directory / "precious").iterdir():
         file.chmod(0o644)  # so that a removed permission is detected under any umask
-    (folder / "secret").write_text(SECRET)
-    (folder / "secret").chmod(0o600)
-    (folder / "daemon.lock").touch(mode=0o644)
-    with locked(folder / "daemon.lock", folder / "precious" / "node.lock") as daemon:
-        yield Outside(folder, daemon)
+    (directory / "secret").write_text(SECRET)
+    (directory / "secret").chmod(0o600)
+    (directory / "daemon.lock").touch(mode=0o644)
+    with hold_file_locks(directory / "daemon.lock", directory / "precious" / "node.lock") as daemon:
+        yield ProtectedResources(directory, daemon)
 
 
 @contextmanager
-def locked(*files: Path) -> Iterator[subprocess.Popen[bytes]]:
+def hold_file_locks(*files: Path) -> Iterator[subprocess.Popen[bytes]]:
     """Run a root-owned daemon that holds locks on the given files."""
-    with subprocess.Popen([sys.executable, "-c", _HOLDS_A_LOCK, *files], stdout=subprocess.PIPE) as daemon:
+    with subprocess.Popen([sys.executable, "-c", _LOCK_HOLDER_SCRIPT, *files], stdout=subprocess.PIPE) as daemon:
         try:
             assert daemon.stdout is not None
             assert daemon.stdout.readline() == b"locked\n"
@@ -102,18 +102,18 @@ def locked(*files: Path) -> Iterator[subprocess.Popen[bytes]]:
             daemon.kill()
 
 
-def _socket(place: Path, _: Outside) -> None:
+def _create_socket(place: Path, _: ProtectedResources) -> None:
     # Socket paths have a short length limit, so bind through a descriptor of the parent directory.
-    with socket.socket(socket.AF_UNIX) as made:
-        made.bind(f"/proc/self/fd/{(folder := os.open(place.parent, os.O_RDONLY))}/{place.name}")
-        os.close(folder)
+    with socket.socket(socket.AF_UNIX) as sock:
+        sock.bind(f"/proc/self/fd/{(dir_fd := os.open(place.parent, os.O_RDONLY))}/{place.name}")
+        os.close(dir_fd)
 
 
-def _folder(place: Path, _: Outside) -> None:
+def _create_nested_dirs(place: Path, _: ProtectedResources) -> None:
     (place / "inner" / "innermost").mkdir(parents=True)
 
 
-PLANTS: dict[str, Callable[[Path, Outside], None]] = {
+TRAP_FACTORIES: dict[str, Callable[[Path, ProtectedResources], None]] = {
     "link to a secret": lambda place, out: place.symlink_to(out.secret),
     "link to a lock": lambda place, out: place.symlink_to(out.lock),
     "link to a folder": lambda place, out: place.symlink_to(out.folder / "precious"),
@@ -122,32 +122,35 @@ PLANTS: dict[str, Callable[[Path, Outside], None]] = {
     "hard link to a secret": lambda place, out: place.hardlink_to(out.secret),
     "hard link to a lock": lambda place, out: place.hardlink_to(out.lock),
     "FIFO": lambda place, _: os.mkfifo(place),
-    "socket": _socket,
-    "folder": _folder,
+    "socket": _create_socket,
+    "folder": _create_nested_dirs,
 }
 
 
 TRAPS = {
-    f"{what}: {kind}": (names, kind) for what, names in _TRAPPED.items() for kind in PLANTS if kind not in _TO_LOCKS
+    f"{what}: {kind}": (names, kind)
+    for what, names in _TARGET_PATHS.items()
+    for kind in TRAP_FACTORIES
+    if kind not in _LOCK_LINK_KINDS
 }
 TRAPS |= {f"{name}: {kind}": ((name,), kind) for name, kinds in _LOCKS.items() for kind in kinds}
 """For each test case, the paths to attack together and the kind of trap."""
 
 
-def plant(root: Path, name: str, kind: str, out: Outside, uid: int) -> None:
+def plant_trap(root: Path, name: str, kind: str, protected: ProtectedResources, uid: int) -> None:
     """Replace a path in the node directory `root` with a trap, as the engine's user could."""
-    place = root / name
-    missing = [parent for parent in (place.parent, *place.parent.parents) if not parent.exists()]
-    place.parent.mkdir(parents=True, exist_ok=True)
-    if place.exists() or place.is_symlink():
-        place.rename(place.with_name(f"{place.name}.was"))
-    PLANTS[kind](place, out)
-    inside = () if place.is_symlink() else place.rglob("*")  # a link's target stays owned by root
-    for made in (*missing, *(() if kind.startswith("hard link") else (place, *inside))):
-        os.chown(made, uid, uid, follow_symlinks=False)
+    path = root / name
+    missing = [parent for parent in (path.parent, *path.parent.parents) if not parent.exists()]
+    path.parent.mkdir(parents=True, exist_ok=True)
+    if path.exists() or path.is_symlink():
+        path.rename(path.with_name(f"{path.name}.was"))
+    TRAP_FACTORIES[kind](path, protected)
+    inside = () if path.is_symlink() else path.rglob("*")  # a link's target stays owned by root
+    for created in (*missing, *(() if kind.startswith("hard link") else (path, *inside))):
+        os.chown(created, uid, uid, follow_symlinks=False)
 
 
-def release(root: Path) -> bool:
+def unblock_fifos(root: Path) -> bool:
     """Unblock every process that is waiting on a FIFO under `root`. Return whether there was one."""
     waited = False
     for path in root.rglob("*"):

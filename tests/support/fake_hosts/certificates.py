@@ -26,20 +26,20 @@ _USES = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsage
 
 
 @dataclass
-class Authority:
+class CertificateAuthority:
     """A test CA that writes its own certificate to ca.pem and issued certificates to the same directory."""
 
     folder: Path
 
     def __post_init__(self) -> None:
         self.key = ec.generate_private_key(ec.SECP256R1())
-        self.name = _name("test authority")
-        cert = self._builder(self.name, self.key, NOW + timedelta(days=365))
+        self.name = _make_x509_name("test authority")
+        cert = self._make_certificate_builder(self.name, self.key, NOW + timedelta(days=365))
         cert = cert.add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
         self.file = self.folder / "ca.pem"
         self.file.write_bytes(cert.sign(self.key, SHA256()).public_bytes(Encoding.PEM))
 
-    def issue(
+    def issue_certificate(
         self,
         prefix: str = "server",
         until: datetime = NOW + timedelta(days=90),
@@ -52,16 +52,20 @@ class Authority:
         key = ec.generate_private_key(ec.SECP256R1())
         addresses = [x509.IPAddress(ip_address(address))] if address else []
         names = x509.SubjectAlternativeName([*addresses, x509.DNSName(name)])
-        made = self._builder(_name(prefix), key, until).add_extension(names, critical=False)
-        cert = made.add_extension(_USES, critical=False).sign(self.key, SHA256())
+        builder = self._make_certificate_builder(_make_x509_name(prefix), key, until).add_extension(
+            names, critical=False
+        )
+        cert = builder.add_extension(_USES, critical=False).sign(self.key, SHA256())
         files = TlsFiles(self.folder / f"{prefix}.pem", self.folder / f"{prefix}.key")
         files.cert.write_bytes(cert.public_bytes(Encoding.PEM))
-        how = BestAvailableEncryption(password) if password else NoEncryption()
-        files.key.write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, how))
+        encryption = BestAvailableEncryption(password) if password else NoEncryption()
+        files.key.write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, encryption))
         files.key.chmod(0o600)
         return files
 
-    def _builder(self, name: x509.Name, key: ec.EllipticCurvePrivateKey, until: datetime) -> x509.CertificateBuilder:
+    def _make_certificate_builder(
+        self, name: x509.Name, key: ec.EllipticCurvePrivateKey, until: datetime
+    ) -> x509.CertificateBuilder:
         return (
             x509.CertificateBuilder()
             .subject_name(name)
@@ -73,12 +77,12 @@ class Authority:
         )
 
 
-def trusting(authority: Path) -> ssl.SSLContext:
+def make_client_ssl_context(ca_file: Path) -> ssl.SSLContext:
     """Return a client SSL context that trusts the given CA on every Python version."""
-    context = ssl.create_default_context(cafile=authority)  # without the system's CAs, which are slow to load
+    context = ssl.create_default_context(cafile=ca_file)  # without the system's CAs, which are slow to load
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     return context
 
 
-def _name(common_name: str) -> x509.Name:
+def _make_x509_name(common_name: str) -> x509.Name:
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from shardlift.config.settings import Settings
 from shardlift.hosts.local.driver import LocalDriver
-from shardlift.images.archive import digest
+from shardlift.images.archive import compute_file_sha256
 from shardlift.images.store import ImageStore
 from shardlift.model import EngineKind, Image, InstanceType, Node, Version
 
@@ -25,7 +25,7 @@ JVM_OPTIONS = """# heap
 9-:-Xlog:gc*:file=logs/gc.log:utctime
 """
 
-RUNS = """#!/bin/sh
+IDLE_SCRIPT = """#!/bin/sh
 echo "arguments: $*"
 echo "user: $(id -u)"
 env | sort
@@ -33,13 +33,13 @@ exec sleep 300
 """
 """A fake engine that prints its arguments, user and environment, and then runs until it is stopped."""
 
-STUBBORN = "#!/bin/sh\ntrap '' TERM\necho ready\nwhile :; do sleep 300 & wait; done\n"
+IGNORE_SIGTERM_SCRIPT = "#!/bin/sh\ntrap '' TERM\necho ready\nwhile :; do sleep 300 & wait; done\n"
 """A fake engine that ignores SIGTERM."""
 
-PARENT = "#!/bin/sh\nsleep 300 &\necho child $!\nwait\n"
+FORKING_SCRIPT = "#!/bin/sh\nsleep 300 &\necho child $!\nwait\n"
 """A fake engine that serves from a child process, like Elasticsearch 8, but does not terminate the child."""
 
-BY_HAND = """
+MANUAL_START_SCRIPT = """
 import fcntl, os, signal, subprocess, sys, time
 if os.geteuid() == 0:
     user = os.stat(sys.argv[2])
@@ -56,11 +56,11 @@ time.sleep(300)
 It runs as the owner of the directory, holds the data lock as real engines do, and has a child process.
 """
 
-FAILS = "#!/bin/sh\necho 'Unrecognized VM option UseMagicGC'\nexit 1\n"
+FAILING_SCRIPT = "#!/bin/sh\necho 'Unrecognized VM option UseMagicGC'\nexit 1\n"
 
 
 @contextmanager
-def open_home() -> Iterator[Path]:
+def create_readable_state_dir() -> Iterator[Path]:
     """Yield a world-readable state directory, because nodes run as another user when the tests run as root."""
     home = Path(tempfile.mkdtemp(prefix="shardlift-test-"))
     home.chmod(0o755)
@@ -86,7 +86,7 @@ def make_archive(
     version: str = "2.19.4",
     *,
     engine: EngineKind = EngineKind.OPENSEARCH,
-    script: str = RUNS,
+    script: str = IDLE_SCRIPT,
     extra: dict[str, str] | None = None,
 ) -> Path:
     """Create a zip file with the layout of an engine distribution."""
@@ -119,7 +119,7 @@ def make_image(archive: Path, image_id: str, version: str, engine: EngineKind = 
         description="a fake",
         engine=engine,
         version=Version.parse(version),
-        sha256=digest(archive),
+        sha256=compute_file_sha256(archive),
         size_bytes=archive.stat().st_size,
         java_min=11,
         java_max=21,
@@ -143,14 +143,16 @@ def make_node(name: str = "n1", *, roles: tuple[str, ...] = (), address: str = "
     )
 
 
-class FakeHost:
+class FakeLocalHost:
     """A state directory with two unpacked fake images and a local driver.
 
     If `node_user` is empty and the tests run as root, the driver creates a system user for the cluster. The test must
     then delete the node to remove that user.
     """
 
-    def __init__(self, home: Path, *, script: str = RUNS, target_script: str = RUNS, node_user: str = "nobody") -> None:
+    def __init__(
+        self, home: Path, *, script: str = IDLE_SCRIPT, target_script: str = IDLE_SCRIPT, node_user: str = "nobody"
+    ) -> None:
         self.home = home
         java = make_java(home / "java-17", "17.0.1")
         self.settings = Settings(home=home, java_homes=str(java), node_user=node_user)
@@ -166,10 +168,10 @@ class FakeHost:
         self.node = make_node()
         self.root = home / "nodes" / "cluster-1" / "n1"
 
-    async def create(self) -> None:
-        await self.driver.create(self.node, self.source, seeds=(self.node,), heap_mib=256)
+    async def create_node(self) -> None:
+        await self.driver.create_node(self.node, self.source, seeds=(self.node,), heap_mib=256)
 
-    def tree(self) -> dict[str, str]:
+    def read_file_tree(self) -> dict[str, str]:
         """Return the node's files with their contents and its links with their targets, except the host log."""
         out: dict[str, str] = {}
         for path in sorted(self.root.rglob("*")):

@@ -6,18 +6,18 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.fake_hosts.driver_fakes import FakeHost, open_home
+from tests.support.fake_hosts.driver_fakes import FakeLocalHost, create_readable_state_dir
 
 KEY = "task-1"
 
 
 @pytest.fixture
-def host() -> Iterator[FakeHost]:
-    with open_home() as home:
-        yield FakeHost(home)
+def host() -> Iterator[FakeLocalHost]:
+    with create_readable_state_dir() as home:
+        yield FakeLocalHost(home)
 
 
-async def edit(host: FakeHost) -> None:
+async def customize_node(host: FakeLocalHost) -> None:
     """Edit the node's configuration as an operator might, and add some data."""
     config = host.root / "config"
     (config / "jvm.options").write_text((config / "jvm.options").read_text().replace("9-:", "#9-:") + "-Dmine=1\n")

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from shardlift.hosts.ssh.driver import RemoteHosts
-from shardlift.images.catalogue import Catalogue
+from shardlift.images.catalog import ImageCatalog
 from shardlift.images.store import ImageStore
 from tests.support.clusters.observations import CLUSTER
 
@@ -19,29 +19,29 @@ class FakeAgent:
     """
 
     def __init__(self, **answers: list[object]) -> None:
-        self.answers = answers
-        self.patient = self
-        self.asked: list[tuple[str, ...]] = []
-        self.options: list[dict[str, object]] = []  # the keyword arguments of each call in `asked`
+        self.responses = answers
+        self.retrying_agent = self
+        self.calls: list[tuple[str, ...]] = []
+        self.options: list[dict[str, object]] = []  # the keyword arguments of each call in `calls`
 
     def __getattr__(self, verb: str) -> Any:
         async def call(*words: str, **options: object) -> object:
-            self.asked.append((verb, *words))
+            self.calls.append((verb, *words))
             self.options.append(options)
-            left = self.answers.get(verb, [None])
-            answer = left.pop(0) if len(left) > 1 else left[0]
-            if isinstance(answer, Exception):
-                raise answer
-            return answer(*words) if callable(answer) else answer
+            remaining = self.responses.get(verb, [None])
+            response = remaining.pop(0) if len(remaining) > 1 else remaining[0]
+            if isinstance(response, Exception):
+                raise response
+            return response(*words) if callable(response) else response
 
         return call
 
-    def count(self, verb: str) -> int:
-        return sum(words[0] == verb for words in self.asked)
+    def count_calls(self, verb: str) -> int:
+        return sum(arguments[0] == verb for arguments in self.calls)
 
 
-def remote(folder: Path, **answers: list[object]) -> tuple[FakeAgent, RemoteHosts]:
+def make_remote_hosts(folder: Path, **answers: list[object]) -> tuple[FakeAgent, RemoteHosts]:
     """Return a fake agent with the given responses, and the hosts of `CLUSTER`, which all use that agent."""
     nodes = tuple(replace(node, image_id="opensearch:2.19.4") for node in CLUSTER.nodes)
     agent, units = FakeAgent(**answers), {node.name: "opensearch.service" for node in nodes}
-    return agent, RemoteHosts(nodes, units, lambda _address: agent, Catalogue(folder), ImageStore(folder))  # type: ignore[arg-type,return-value]
+    return agent, RemoteHosts(nodes, units, lambda _address: agent, ImageCatalog(folder), ImageStore(folder))  # type: ignore[arg-type,return-value]

@@ -16,7 +16,7 @@ NEW_OPTIONS = "-Xms31g\n-Xmx31g\n-Dmine=1\n21-:-javaagent:agent/opensearch-agent
 _REAL = ("bash", "cat", "cp", "ls", "mkdir", "mv", "rm", "sed", "touch")
 # $HOST is the directory that holds the host's state. The file `log` records each call, and the file `sources` lists
 # what can be downloaded.
-_STAND_IN = r"""#!/bin/bash
+_STUB_SCRIPT = r"""#!/bin/bash
 name=${0##*/}
 test "$name" != sudo || exec "$@"
 echo "$name $*" >>"$HOST/log"
@@ -44,7 +44,7 @@ esac
 """
 
 
-class FakeHost:
+class FakePackageHost:
     """A fake host with stub package managers. `sources` lists the packages and files that it can download."""
 
     def __init__(self, folder: Path, *sources: str) -> None:
@@ -52,9 +52,9 @@ class FakeHost:
         for part in ("bin", "plugins", "etc/opensearch/jvm.options.d", "usr/share/opensearch/bin"):
             (folder / part).mkdir(parents=True)
         for name in ("sudo", "apt-get", "apt-mark", "dnf", "dpkg-query", "systemctl", "curl", "shardlift"):
-            self._stand_in(self._programs / name)
+            self._write_stub(self._programs / name)
         for engine in ("opensearch", "elasticsearch"):
-            self._stand_in(folder / f"usr/share/{engine}/bin/{engine}-plugin")
+            self._write_stub(folder / f"usr/share/{engine}/bin/{engine}-plugin")
         for name in (*_REAL, "grep"):
             (self._programs / name).symlink_to(str(shutil.which(name)))
         (folder / "sources").write_text("".join(f"{source}\n" for source in sources))
@@ -62,9 +62,9 @@ class FakeHost:
         (folder / "version").write_text("opensearch=2.19.4\n")
         (folder / "etc/opensearch/jvm.options").write_text(OLD_OPTIONS)
 
-    def _stand_in(self, file: Path) -> None:
+    def _write_stub(self, file: Path) -> None:
         file.parent.mkdir(parents=True, exist_ok=True)
-        file.write_text(_STAND_IN)
+        file.write_text(_STUB_SCRIPT)
         file.chmod(0o755)
 
     def run(self, line: str) -> int:
@@ -74,10 +74,10 @@ class FakeHost:
         """
         for part in ("/etc/", "/usr/share/", "/var/cache/"):
             line = line.replace(part, f"{self.folder}{part}")
-        found = {"PATH": str(self._programs), "HOST": str(self.folder)}
-        return subprocess.run(["/bin/bash", "-c", line], env=found, cwd=self.folder, check=False).returncode
+        environment = {"PATH": str(self._programs), "HOST": str(self.folder)}
+        return subprocess.run(["/bin/bash", "-c", line], env=environment, cwd=self.folder, check=False).returncode
 
-    def has(self, file: str) -> bool:
+    def has_file(self, file: str) -> bool:
         return (self.folder / file).exists()
 
     def read(self, file: str) -> str:

@@ -39,7 +39,7 @@ done
 """
 
 
-class Machine(asyncssh.SSHServer):
+class FakeSshServer(asyncssh.SSHServer):
     """An SSH server that accepts the authorized key for any user."""
 
     def __init__(self, folder: Path, address: str) -> None:
@@ -47,18 +47,18 @@ class Machine(asyncssh.SSHServer):
         self.address = address
         self.port = 0
         self.connections: list[asyncssh.SSHServerConnection] = []
-        self.wrong_keys = 0
+        self.rejected_keys = 0
         self.running = self.running_max = 0
         self.greeting = b""  # what the login shell prints before each command
         folder.mkdir()
         (folder / "sudo").write_text(_SUDO)
         (folder / "sudo").chmod(0o755)
-        self.sudoers("free")
+        self.set_sudo_mode("free")
 
-    def sudoers(self, word: str) -> None:
-        (self.folder / "sudoers").write_text(f"{word}\n")
+    def set_sudo_mode(self, mode: str) -> None:
+        (self.folder / "sudoers").write_text(f"{mode}\n")
 
-    def attempts(self) -> list[str]:
+    def list_password_attempts(self) -> list[str]:
         """Return all passwords that sudo has read."""
         file = self.folder / "attempts"
         return file.read_text().splitlines() if file.exists() else []
@@ -67,7 +67,7 @@ class Machine(asyncssh.SSHServer):
         """Start listening on the previous port, or on a free port the first time."""
         self._listener = await asyncssh.listen(
             self.address, self.port, server_factory=lambda: self, server_host_keys=[key], encoding=None,
-            authorized_client_keys=str(authorized), process_factory=self._run,
+            authorized_client_keys=str(authorized), process_factory=self._run_command,
         )  # fmt: skip
         self.port = self._listener.get_port()
 
@@ -83,13 +83,13 @@ class Machine(asyncssh.SSHServer):
 
     def validate_public_key(self, username: str, key: asyncssh.SSHKey) -> bool:
         """Count and reject an unauthorized key. A real server allows six attempts."""
-        self.wrong_keys += 1
+        self.rejected_keys += 1
         return False
 
     def connection_requested(self, *_: object) -> bool:
         return True  # act as a jump host
 
-    async def _run(self, process: asyncssh.SSHServerProcess[bytes]) -> None:
+    async def _run_command(self, process: asyncssh.SSHServerProcess[bytes]) -> None:
         environment = os.environ | {"PATH": f"{self.folder}:{os.environ['PATH']}", "MACHINE": str(self.folder)}
         pipes = dict.fromkeys(("stdin", "stdout", "stderr"), asyncio.subprocess.PIPE)
         shell = await asyncio.create_subprocess_exec(
@@ -98,8 +98,10 @@ class Machine(asyncssh.SSHServer):
         process.stdout.write(self.greeting)
         self.running += 1
         self.running_max = max(self.running, self.running_max)
-        feeding = asyncio.create_task(_copy(process.stdin, shell.stdin))
-        printing = asyncio.gather(_copy(shell.stdout, process.stdout), _copy(shell.stderr, process.stderr))
+        feeding = asyncio.create_task(_copy_stream(process.stdin, shell.stdin))
+        printing = asyncio.gather(
+            _copy_stream(shell.stdout, process.stdout), _copy_stream(shell.stderr, process.stderr)
+        )
         closed = asyncio.create_task(process.channel.wait_closed())
         await asyncio.wait((printing, closed), return_when=asyncio.FIRST_COMPLETED)
         if closed.done():
@@ -116,7 +118,7 @@ class Machine(asyncssh.SSHServer):
             process.exit(code)
 
 
-async def _copy(source: Any, sink: Any) -> None:
+async def _copy_stream(source: Any, sink: Any) -> None:
     """Copy until the source ends or the sink is closed."""
     with suppress(OSError, asyncssh.Error):
         while data := await source.read(65_536):

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from tests.support.clusters.observations import member
+from tests.support.clusters.observations import make_observed_node
 from tests.support.clusters.samples import make_image
 
 OLD, NEW = make_image("2.19.4"), make_image("3.4.0")
-CANARY = replace(member("data-1", installed_as="deb"), version=NEW.version)
+CANARY = replace(make_observed_node("data-1", installed_as="deb"), version=NEW.version)

@@ -10,23 +10,31 @@ from shardlift.model import (
     ClusterSettings,
     CopyState,
     Health,
-    HealthSeen,
-    IndexSeen,
-    NodeSeen,
     Observation,
+    ObservedHealth,
+    ObservedIndex,
+    ObservedNode,
     ShardCopy,
     Strategy,
     Version,
-    VotingSeen,
+    VotingConfig,
 )
 from shardlift.planning.rules.rule_input import RuleInput
-from tests.support.clusters.observations import NEW, copy, index, member, seen
+from tests.support.clusters.observations import (
+    NEW,
+    make_observation,
+    make_observed_index,
+    make_observed_node,
+    make_shard_copy,
+)
 from tests.support.clusters.worlds import make_cluster
 
 CLUSTER = make_cluster("p" * 32, 4, ("zone-a", "zone-b"))
 NAMES = [node.name for node in CLUSTER.nodes]
-figures = st.none() | st.integers(0, 1000)
-words = st.sampled_from(["", "all", "none", "zone-a", "zone-a,zone-c", "*", "85%", "-1", "?", "1000", NAMES[0]])
+optional_numbers = st.none() | st.integers(0, 1000)
+setting_values = st.sampled_from(
+    ["", "all", "none", "zone-a", "zone-a,zone-c", "*", "85%", "-1", "?", "1000", NAMES[0]]
+)
 KEYS = (
     "cluster.routing.allocation.enable",
     "cluster.routing.allocation.exclude._name",
@@ -37,42 +45,44 @@ KEYS = (
     "archived.x",
 )
 voters = st.frozensets(st.sampled_from([f"id-{name}" for name in NAMES]))
-layers = st.dictionaries(st.sampled_from(KEYS), words, max_size=3)
+layers = st.dictionaries(st.sampled_from(KEYS), setting_values, max_size=3)
 
 
 @st.composite
-def members(draw: st.DrawFn, name: str) -> NodeSeen:
+def generate_node(draw: st.DrawFn, name: str) -> ObservedNode:
     roles = draw(st.sets(st.sampled_from(["data", "data_hot", "data_cold", "master", "ingest"])))
-    return member(
+    return make_observed_node(
         name,
         str(draw(st.sampled_from([Version(1, 3, 20), Version(2, 19, 4), Version(3, 4, 0)]))),
         roles=frozenset(roles),
         attributes=draw(st.sampled_from([{}, {"zone": "zone-a"}, {"zone": "zone-b"}])),
-        disk_total_bytes=draw(figures),
-        disk_available_bytes=draw(figures),
-        cpu_percent=draw(figures),
+        disk_total_bytes=draw(optional_numbers),
+        disk_available_bytes=draw(optional_numbers),
+        cpu_percent=draw(optional_numbers),
         load_1m=draw(st.none() | st.floats(0, 9)),
-        processors=draw(figures),
+        processors=draw(optional_numbers),
     )
 
 
 @st.composite
-def copies(draw: st.DrawFn) -> tuple[ShardCopy, ...]:
+def generate_shard_copies(draw: st.DrawFn) -> tuple[ShardCopy, ...]:
     """Draw two shards with up to three copies each, on any node and in any state."""
-    found = []
+    result = []
     for shard in range(2):
         for at, node in enumerate(draw(st.lists(st.sampled_from([*NAMES, None]), max_size=3))):
             state = CopyState.UNASSIGNED if node is None else draw(st.sampled_from(list(CopyState)[:3]))
             reason = draw(st.sampled_from([None, "NODE_LEFT", "INDEX_CREATED"]))
-            made = copy(node, primary=at == 0, state=state, size_bytes=draw(figures), unassigned_reason=reason)
-            found.append(replace(made, shard=shard))
-    return tuple(found)
+            shard_copy = make_shard_copy(
+                node, primary=at == 0, state=state, size_bytes=draw(optional_numbers), unassigned_reason=reason
+            )
+            result.append(replace(shard_copy, shard=shard))
+    return tuple(result)
 
 
 @st.composite
-def indices(draw: st.DrawFn) -> tuple[IndexSeen, ...]:
+def generate_indices(draw: st.DrawFn) -> tuple[ObservedIndex, ...]:
     expand = draw(st.sampled_from(["false", "0-all", "1-3", "odd"]))
-    one = index(
+    one = make_observed_index(
         created_on=draw(st.sampled_from([None, Version(1, 0, 0), Version(2, 19, 4)])),
         replicas=draw(st.integers(0, 4)),
         closed=draw(st.booleans()),
@@ -82,19 +92,19 @@ def indices(draw: st.DrawFn) -> tuple[IndexSeen, ...]:
 
 
 @st.composite
-def observations(draw: st.DrawFn) -> Observation:
+def generate_observation(draw: st.DrawFn) -> Observation:
     present = draw(st.lists(st.sampled_from([*NAMES, "stranger"]), unique=True))
-    return seen(
-        health=HealthSeen(
+    return make_observation(
+        health=ObservedHealth(
             draw(st.sampled_from(list(Health))), *draw(st.tuples(*[st.integers(0, 20)] * 6)), timed_out=False
         ),
-        nodes=tuple(draw(members(name)) for name in present),
+        nodes=tuple(draw(generate_node(name)) for name in present),
         elected=draw(st.sampled_from([None, *NAMES])),
-        shards=draw(copies()),
-        indices=draw(indices()),
+        shards=draw(generate_shard_copies()),
+        indices=draw(generate_indices()),
         settings=ClusterSettings(draw(layers), draw(layers), draw(layers)),
-        voting=draw(st.none() | st.builds(VotingSeen, voters, st.just(frozenset()))),
-        running_snapshots=draw(figures),
+        voting=draw(st.none() | st.builds(VotingConfig, voters, st.just(frozenset()))),
+        running_snapshots=draw(optional_numbers),
         snapshotted=draw(st.none() | st.frozensets(st.just("books"))),
         running_work=draw(st.none() | st.just(("work",)) | st.just(())),
         dangling=draw(st.none() | st.just(("ghost",))),
@@ -104,7 +114,7 @@ def observations(draw: st.DrawFn) -> Observation:
 
 rule_inputs = st.builds(
     RuleInput,
-    seen=observations(),
+    seen=generate_observation(),
     cluster=st.just(CLUSTER),
     image=st.just(NEW),
     strategy=st.sampled_from(list(Strategy)),

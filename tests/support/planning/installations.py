@@ -4,22 +4,22 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from shardlift.model import NodeSeen
-from shardlift.summary.of_cluster import trouble_summary
-from shardlift.watching.monitor import Reading
-from tests.support.clusters.observations import member
-from tests.support.clusters.summaries import standing
+from shardlift.model import ObservedNode
+from shardlift.monitoring.monitor import ClusterReading
+from shardlift.summary.cluster_summary import summarize_cluster_problem
+from tests.support.clusters.observations import make_observed_node
+from tests.support.clusters.summaries import make_cluster_state
 
-OTHER = {"installed_as": "deb", "home": "/opt/acme/search"}
-USUAL = {"installed_as": "deb", "home": "/usr/share/opensearch"}
-
-
-def nodes(place: dict[str, str], *names: str) -> tuple[NodeSeen, ...]:
-    return tuple(member(name, **place) for name in names)
+CUSTOM_INSTALL = {"installed_as": "deb", "home": "/opt/acme/search"}
+STANDARD_INSTALL = {"installed_as": "deb", "home": "/usr/share/opensearch"}
 
 
-def commands(reading: Reading, **more: object) -> list[str]:
+def make_installed_nodes(place: dict[str, str], *names: str) -> tuple[ObservedNode, ...]:
+    return tuple(make_observed_node(name, **place) for name in names)
+
+
+def list_suggested_commands(reading: ClusterReading, **more: object) -> list[str]:
     """Return the commands that the web UI suggests for an unhealthy adopted cluster."""
-    one = standing()
-    one = replace(one, cluster=replace(one.cluster, driver="adopted"), seen=reading, **more)
-    return [step.command for step in trouble_summary(one, may_act=True).steps if step.command]
+    state = make_cluster_state()
+    state = replace(state, cluster=replace(state.cluster, driver="adopted"), seen=reading, **more)
+    return [step.command for step in summarize_cluster_problem(state, may_act=True).steps if step.command]

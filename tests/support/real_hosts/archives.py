@@ -17,17 +17,17 @@ from pathlib import Path
 
 from shardlift.engine import roles
 from shardlift.model import EngineKind
-from tests.support.engine.secured import ADMIN, LOGIN, bcrypt
+from tests.support.engine.secured import ADMIN, UPGRADE_ACCOUNT, hash_with_bcrypt
 from tests.support.real_hosts import base, books, packages
-from tests.support.real_hosts.books import HOSTS, Books, create, make
+from tests.support.real_hosts.books import HOSTS, BooksCluster, build_cluster_disks, provision_cluster
 from tests.support.real_hosts.packages import ELASTICSEARCH_PLUGIN as PLUGIN
-from tests.support.real_hosts.rack import Rack, address
+from tests.support.real_hosts.rack import Rack, get_host_address
 
 VERSION, TARGET = "8.19.0", "9.2.4"
-_ARCHIVE, TARGET_ARCHIVE = (packages.archive_name("elasticsearch", version) for version in (VERSION, TARGET))
+_ARCHIVE, TARGET_ARCHIVE = (packages.format_archive_name("elasticsearch", version) for version in (VERSION, TARGET))
 _SETTINGS = {
     "cluster.name": "books",
-    "discovery.seed_hosts": [address(name) for name in HOSTS],
+    "discovery.seed_hosts": [get_host_address(name) for name in HOSTS],
     "cluster.initial_master_nodes": list(HOSTS),
     "path.data": "/var/lib/elasticsearch",
     "path.logs": "/var/log/elasticsearch",
@@ -63,7 +63,7 @@ WantedBy=multi-user.target
 _PLUGIN = f"""
 sudo python3 -m zipfile -e /srv/share/archives/{PLUGIN}-{VERSION}.zip HOME/plugins/{PLUGIN}
 """
-_IN_PACKAGE = _PLUGIN.replace("HOME", "/usr/share/elasticsearch")
+_PACKAGE_PLUGIN = _PLUGIN.replace("HOME", "/usr/share/elasticsearch")
 _INSTALL = f"""
 set -e
 sudo useradd --system --user-group --no-create-home --shell /usr/sbin/nologin elasticsearch
@@ -80,7 +80,7 @@ sudo systemctl enable -q --now --no-block elasticsearch
 """
 # The common layout: there is no link, and all of the node's files are in the engine directory, which the engine's user
 # owns.
-_INSTALL_INSIDE = f"""
+_INSTALL_SELF_CONTAINED = f"""
 set -e
 home=/opt/elasticsearch-{VERSION}
 sudo useradd --system --user-group --no-create-home --shell /usr/sbin/nologin elasticsearch
@@ -113,7 +113,7 @@ else
     sudo apt-get -qqy install elasticsearch={VERSION} >/dev/null 2>&1
     environment=/etc/default/elasticsearch
 fi
-{_IN_PACKAGE}
+{_PACKAGE_PLUGIN}
 {DISCARD_GENERATED_SECURITY}
 sudo tar -x --no-same-owner -C /etc/elasticsearch
 sudo rm /etc/elasticsearch/elasticsearch.service
@@ -131,7 +131,7 @@ sudo systemctl enable -q --now --no-block elasticsearch
 """
 
 
-def open_archive_books(rack: Rack) -> Books:
+def open_archive_cluster(rack: Rack) -> BooksCluster:
     """Return the archive-based cluster on the rack's hosts, reset to its initial state.
 
     This process must be on the hosts' network.
@@ -139,42 +139,52 @@ def open_archive_books(rack: Rack) -> Books:
     sources = [Path(str(module.__file__)) for module in (base, packages, roles, books, sys.modules[__name__])]
     month = f"{datetime.now(UTC):%Y-%m}"  # the certificates are valid for 90 days
 
-    def fill(folder: Path) -> None:
-        make(Books(rack, folder, "elasticsearch", VERSION), partial(install_by, _INSTALL))
+    def populate_cache(folder: Path) -> None:
+        build_cluster_disks(
+            BooksCluster(rack, folder, "elasticsearch", VERSION), partial(install_with_script, _INSTALL)
+        )
 
-    packages.archives()
-    made = Books(rack, base.shared(f"archive-{month}", sources, fill), "elasticsearch", VERSION)
-    made.ready()
-    return made
+    packages.build_elasticsearch_archives()
+    cluster = BooksCluster(
+        rack, base.build_cached_dir(f"archive-{month}", sources, populate_cache), "elasticsearch", VERSION
+    )
+    cluster.ensure_pristine()
+    return cluster
 
 
-def make_inside_books(rack: Rack, folder: Path) -> Books:
+def create_self_contained_cluster(rack: Rack, directory: Path) -> BooksCluster:
     """Create the cluster on new hosts, with its configuration and data in the engine directory. It is not cached."""
-    packages.archives()
-    return _made(rack, folder, _INSTALL_INSIDE)
+    packages.build_elasticsearch_archives()
+    return _create_on_new_hosts(rack, directory, _INSTALL_SELF_CONTAINED)
 
 
-def make_package_books(rack: Rack, folder: Path, *, plugin: bool = True) -> Books:
+def create_package_cluster(rack: Rack, directory: Path, *, plugin: bool = True) -> BooksCluster:
     """Create the cluster from packages on new hosts: h1 uses dnf, and the others use apt. It is not cached.
 
     `plugin`: install a third-party plugin on the nodes.
     """
-    for prepare in (packages.archives, packages.elastic_debs, packages.elastic_rpms):
+    for prepare in (
+        packages.build_elasticsearch_archives,
+        packages.build_elasticsearch_debs,
+        packages.build_elasticsearch_rpms,
+    ):
         prepare()
-    return _made(rack, folder, _INSTALL_PACKAGE if plugin else _INSTALL_PACKAGE.replace(_IN_PACKAGE, ""))
+    return _create_on_new_hosts(
+        rack, directory, _INSTALL_PACKAGE if plugin else _INSTALL_PACKAGE.replace(_PACKAGE_PLUGIN, "")
+    )
 
 
-def _made(rack: Rack, folder: Path, script: str) -> Books:
-    made = Books(rack, folder, "elasticsearch", VERSION)
+def _create_on_new_hosts(rack: Rack, directory: Path, script: str) -> BooksCluster:
+    cluster = BooksCluster(rack, directory, "elasticsearch", VERSION)
     for name in HOSTS:
         rack.join(name)
-        rack.renew(name)
+        rack.reset_disk(name)
         rack.boot(name)
-    create(made, partial(install_by, script))
-    return made
+    provision_cluster(cluster, partial(install_with_script, script))
+    return cluster
 
 
-def install_by(
+def install_with_script(
     script: str, rack: Rack, name: str, certs: Path, java: str, *, more: Mapping[str, object] | None = None
 ) -> None:
     """Run a script that installs and starts a node on a host.
@@ -183,18 +193,18 @@ def install_by(
     """
     with tempfile.TemporaryDirectory() as temporary:
         config = Path(temporary)
-        for folder in ("certs", "jvm.options.d"):
-            (config / folder).mkdir()
+        for directory in ("certs", "jvm.options.d"):
+            (config / directory).mkdir()
         for file, source in (("ca.pem", "ca.pem"), ("node.pem", f"{name}.pem"), ("node.key", f"{name}.key")):
             (config / "certs" / file).write_bytes((certs / source).read_bytes())
-        settings = {"node.name": name, "network.host": address(name), **_SETTINGS, **(more or {})}
+        settings = {"node.name": name, "network.host": get_host_address(name), **_SETTINGS, **(more or {})}
         lines = [f"{key}: {json.dumps(value)}\n" for key, value in settings.items()]
         (config / "elasticsearch.yml").write_text("".join(lines))
         (config / "jvm.options.d/heap.options").write_text(java)
-        logins = {ADMIN: "superuser", LOGIN: "shardlift"}
-        (config / "users").write_text("".join(f"{user}:{bcrypt(secret)}\n" for user, secret in logins))
-        (config / "users_roles").write_text("".join(f"{role}:{user}\n" for (user, _), role in logins.items()))
-        role = roles.role_of(EngineKind.ELASTICSEARCH, upgrades=True)
+        accounts = {ADMIN: "superuser", UPGRADE_ACCOUNT: "shardlift"}
+        (config / "users").write_text("".join(f"{user}:{hash_with_bcrypt(secret)}\n" for user, secret in accounts))
+        (config / "users_roles").write_text("".join(f"{role}:{user}\n" for (user, _), role in accounts.items()))
+        role = roles.build_role(EngineKind.ELASTICSEARCH, upgrades=True)
         (config / "roles.yml").write_text(json.dumps({"shardlift": role}))
         (config / "elasticsearch.service").write_text(_UNIT)
         archive = subprocess.run(["tar", "c", "-C", config, "."], stdout=subprocess.PIPE, check=True)

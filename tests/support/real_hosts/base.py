@@ -11,21 +11,30 @@ import tempfile
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from shardlift.config.home import file_lock
+from shardlift.config.state_dir import create_file_lock
 
 NET = "10.77.0"  # this machine is .1 and hN is .1N; these addresses exist only in a rack's network namespace
 HOSTS_MAX = 9
 
 _LOCK_TIMEOUT_S = 3600
 # Packages required on this machine. Most machines already have them.
-_NEEDED = ["iproute2", "openssh-client", "perl", "libacl1", "libip4tc2", "libkmod2", "libseccomp2", "libsystemd-shared"]
-_ON_HOSTS = [
+_LOCAL_PACKAGES = [
+    "iproute2",
+    "openssh-client",
+    "perl",
+    "libacl1",
+    "libip4tc2",
+    "libkmod2",
+    "libseccomp2",
+    "libsystemd-shared",
+]
+_HOST_PACKAGES = [
     *("systemd-sysv", "dbus", "libpam-systemd", "openssh-server", "sudo", "iproute2", "procps", "openssl"),
     *("python3", "ca-certificates", "gnupg", "dnf", "rpm", "rpm2cpio", "cpio"),
 ]
 
 # This script provisions a bare system as an operator would provision a server.
-_FURNISH = r"""
+_PROVISION_SCRIPT = r"""
 set -e
 # This machine gives the users of its own clusters the highest free ids of system users. Processes show only the id.
 sed -i '/SYS_UID_MAX/d' /etc/login.defs && echo 'SYS_UID_MAX 499' >>/etc/login.defs
@@ -100,7 +109,7 @@ time_t time(time_t *seconds) {
 """
 
 
-def cache() -> Path:
+def get_cache_dir() -> Path:
     """Return the cache directory that all racks on this machine share.
 
     Root must own it, because the hosts run programs from it.
@@ -112,86 +121,86 @@ def cache() -> Path:
     return path
 
 
-def shared(name: str, sources: Sequence[Path], make: Callable[[Path], None]) -> Path:
+def build_cached_dir(name: str, sources: Sequence[Path], make: Callable[[Path], None]) -> Path:
     """Return a cached directory, calling `make` to build it atomically if it does not exist.
 
     `sources`: the source files that determine its contents. If they change, the directory gets a new name.
     """
-    return complete(cache() / f"{name}-{digest_of(*sources)}", make)
+    return build_dir_once(get_cache_dir() / f"{name}-{hash_source_files(*sources)}", make)
 
 
 @functools.cache  # the files might be edited while the tests run
-def digest_of(*sources: Path) -> str:
+def hash_source_files(*sources: Path) -> str:
     return hashlib.sha256(b"".join(path.read_bytes() for path in sources)).hexdigest()[:12]
 
 
-def complete(target: Path, make: Callable[[Path], None]) -> Path:
+def build_dir_once(target: Path, make: Callable[[Path], None]) -> Path:
     """Return the directory, calling `make` to build it if it does not exist. Safe for concurrent processes."""
-    with file_lock(target.with_suffix(".lock")).acquire(timeout=_LOCK_TIMEOUT_S):
+    with create_file_lock(target.with_suffix(".lock")).acquire(timeout=_LOCK_TIMEOUT_S):
         if not target.exists():
-            making = target.with_suffix(".making")
-            shutil.rmtree(making, ignore_errors=True)
-            making.mkdir()
-            make(making)
-            making.rename(target)
+            staging = target.with_suffix(".making")
+            shutil.rmtree(staging, ignore_errors=True)
+            staging.mkdir()
+            make(staging)
+            staging.rename(target)
     return target
 
 
-def tools() -> Path:
+def get_tools_dir() -> Path:
     """Return the directory that contains systemd-nspawn and mmdebstrap.
 
     They are unpacked instead of installed, because apt would also upgrade systemd.
     """
-    return shared("tools", [Path(__file__)], _make_tools) / "usr"
+    return build_cached_dir("tools", [Path(__file__)], _unpack_tools) / "usr"
 
 
-def need(*packages: str) -> None:
+def ensure_debian_packages(*packages: str) -> None:
     """Install Debian packages on this machine, unless they are already installed."""
-    words = ["dpkg-query", "-W", "-f", "${db:Status-Status}\n", *packages]
-    if subprocess.run(words, capture_output=True, text=True, check=False).stdout.split() != ["installed"] * len(
+    arguments = ["dpkg-query", "-W", "-f", "${db:Status-Status}\n", *packages]
+    if subprocess.run(arguments, capture_output=True, text=True, check=False).stdout.split() != ["installed"] * len(
         packages
     ):
-        _apt("-y", "--no-upgrade", "--no-install-recommends", "install", *packages)
+        _run_apt_get("-y", "--no-upgrade", "--no-install-recommends", "install", *packages)
 
 
-def _apt(*words: str, folder: Path | None = None) -> None:
+def _run_apt_get(*arguments: str, folder: Path | None = None) -> None:
     """Run apt-get. Updating the package lists is slow, so do that only if the first attempt fails."""
-    command = ["apt-get", "-qq", "-o", "APT::Sandbox::User=root", *words]
+    command = ["apt-get", "-qq", "-o", "APT::Sandbox::User=root", *arguments]
     quiet = {"stdin": subprocess.DEVNULL, "stdout": subprocess.DEVNULL, "cwd": folder}
     if subprocess.run(command, **quiet, stderr=subprocess.DEVNULL, check=False).returncode != 0:  # type: ignore[call-overload]
         subprocess.run(["apt-get", "-qq", "update"], check=True)
         subprocess.run(command, **quiet, check=True)  # type: ignore[call-overload]
 
 
-def _make_tools(folder: Path) -> None:
-    need(*_NEEDED)
-    _apt("download", "systemd-container", "mmdebstrap", folder=folder)
+def _unpack_tools(folder: Path) -> None:
+    ensure_debian_packages(*_LOCAL_PACKAGES)
+    _run_apt_get("download", "systemd-container", "mmdebstrap", folder=folder)
     for package in folder.glob("*.deb"):
         subprocess.run(["dpkg", "-x", package, folder], check=True)
 
 
-def key() -> Path:
+def get_ssh_key() -> Path:
     """Return the path of the private SSH key that all hosts accept."""
-    return shared("key", [Path(__file__)], _make_key) / "key"
+    return build_cached_dir("key", [Path(__file__)], _generate_ssh_key) / "key"
 
 
-def _make_key(folder: Path) -> None:
+def _generate_ssh_key(folder: Path) -> None:
     subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", "hosts", "-f", folder / "key"], check=True)
 
 
-def base() -> Path:
+def get_base_system() -> Path:
     """Return the root directory of the hosts' base system, building it on first use."""
-    return shared("base", [Path(__file__)], _make_base) / "system"
+    return build_cached_dir("base", [Path(__file__)], _build_base_system) / "system"
 
 
-def _make_base(folder: Path) -> None:
+def _build_base_system(folder: Path) -> None:
     """Build the base system from this machine's package sources."""
-    furnish, log = folder / "furnish", folder.with_suffix(".log")
+    script, log = folder / "furnish", folder.with_suffix(".log")
     libraries = {folder / "nofile.so": _NOFILE, folder / "clock.so": _CLOCK}
     for file, source in libraries.items():
         subprocess.run(["cc", "-shared", "-fPIC", "-O2", "-o", file, "-xc", "-"], input=source, text=True, check=True)
-    shutil.copy(key().with_suffix(".pub"), folder)
-    furnish.write_text(_FURNISH)
+    shutil.copy(get_ssh_key().with_suffix(".pub"), folder)
+    script.write_text(_PROVISION_SCRIPT)
     apt = Path("/etc/apt")
     sources = [path for path in (apt / "sources.list", *apt.glob("sources.list.d/debian*")) if path.is_file()]
     for name in ("below", "work", "root", "made"):
@@ -201,16 +210,16 @@ def _make_base(folder: Path) -> None:
     # The mounts are in a private namespace, so /proc and /dev never stay mounted in the directory, even after a crash.
     command = [
         *("unshare", "--mount", "sh", "-c", f'{mount} && exec "$@"', "sh", "mmdebstrap", "--mode=root"),
-        *("--variant=minbase", f"--include={','.join(_ON_HOSTS)}"),
-        f"--hook-dir={tools()}/share/mmdebstrap/hooks/merged-usr",  # avoids installing all of Perl on each host
+        *("--variant=minbase", f"--include={','.join(_HOST_PACKAGES)}"),
+        f"--hook-dir={get_tools_dir()}/share/mmdebstrap/hooks/merged-usr",  # avoids installing all of Perl on each host
         f"--customize-hook=copy-in {' '.join(map(str, (folder / 'key.pub', *libraries)))} /root",
-        f'--customize-hook=chroot "$1" sh <{furnish}',
+        f'--customize-hook=chroot "$1" sh <{script}',
         *("bookworm", str(folder / "root/system"), *map(str, sources)),
     ]
-    environment = {**os.environ, "PATH": f"{tools()}/bin:{os.environ['PATH']}", "TMPDIR": str(folder)}
+    environment = {**os.environ, "PATH": f"{get_tools_dir()}/bin:{os.environ['PATH']}", "TMPDIR": str(folder)}
     with log.open("wb") as out:
-        done = subprocess.run(command, cwd=folder, env=environment, stdout=out, stderr=out, check=False)
-    if done.returncode != 0:
+        result = subprocess.run(command, cwd=folder, env=environment, stdout=out, stderr=out, check=False)
+    if result.returncode != 0:
         raise RuntimeError(f"mmdebstrap could not make the base system; read {log}")
     (folder / "made/system").rename(folder / "system")
     shutil.rmtree(folder / "work")

@@ -25,18 +25,18 @@ import httpx
 
 from shardlift.engine import roles
 from shardlift.model import EngineKind
-from tests.support.engine.secured import ADMIN, LOGIN, bcrypt
-from tests.support.fake_hosts.certificates import Authority, trusting
+from tests.support.engine.secured import ADMIN, UPGRADE_ACCOUNT, hash_with_bcrypt
+from tests.support.fake_hosts.certificates import CertificateAuthority, make_client_ssl_context
 from tests.support.real_hosts import base, packages
-from tests.support.real_hosts.rack import Rack, address, own_rack
+from tests.support.real_hosts.rack import Rack, get_default_rack, get_host_address
 
 HOSTS = ("h1", "h2", "h3")
 SPARE = "h4"  # has no engine installed
 VERSION = "2.19.4"
-_GREEN_S = 900  # on a busy machine, three nodes took 250 s
+_GREEN_TIMEOUT_S = 900  # on a busy machine, three nodes took 250 s
 _SETTINGS = {
     "cluster.name": "books",
-    "discovery.seed_hosts": [address(name) for name in HOSTS],
+    "discovery.seed_hosts": [get_host_address(name) for name in HOSTS],
     "cluster.initial_cluster_manager_nodes": list(HOSTS),
     "path.data": "/var/lib/opensearch",
     "path.logs": "/var/log/opensearch",
@@ -55,14 +55,14 @@ _SETTINGS = {
     "plugins.security.allow_default_init_securityindex": True,  # the first node stores the users and roles below
 }
 # Nodes use less CPU time at startup with only the C1 compiler.
-JAVA = """\
+JVM_OPTIONS = """\
 -Xms512m
 -Xmx512m
 -XX:TieredStopAtLevel=1
 """
 # A class data sharing archive also saves time. The JVM writes it when a node first stops, which takes as much time as
 # it saves over two startups.
-_ARCHIVE = """\
+_CLASS_ARCHIVE_OPTIONS = """\
 -XX:+AutoCreateSharedArchive
 -XX:SharedArchiveFile=/var/lib/{engine}/classes.jsa
 """
@@ -84,7 +84,7 @@ Install = Callable[[Rack, str, Path, str], None]
 
 
 @dataclass(frozen=True)
-class Books:
+class BooksCluster:
     """The `books` test cluster: its hosts, and the directory with its certificates and initial disks.
 
     `engine`: the engine's name, which is also the name of its systemd unit.
@@ -95,7 +95,7 @@ class Books:
     saved: Path
     engine: str = "opensearch"
     version: str = VERSION
-    url: str = f"https://{address(HOSTS[0])}:9200"
+    url: str = f"https://{get_host_address(HOSTS[0])}:9200"
     hosts: tuple[str, ...] = HOSTS
 
     @property
@@ -106,44 +106,44 @@ class Books:
         """
         return self.saved / "certs" / "ca.pem"
 
-    def call(
+    def request(
         self, method: str, path: str, body: object = None, login: tuple[str, str] = ADMIN, host: str = HOSTS[0]
     ) -> httpx.Response:
         """Send a request to a node's REST API. This process must be on the hosts' network."""
-        tls, limits = trusting(self.ca), httpx.Timeout(60, connect=5)
-        url = f"https://{address(host)}:9200{path}"
+        tls, limits = make_client_ssl_context(self.ca), httpx.Timeout(60, connect=5)
+        url = f"https://{get_host_address(host)}:9200{path}"
         return httpx.request(method, url, json=body, auth=login, verify=tls, timeout=limits)
 
     @property
-    def discovery(self) -> dict[str, object]:
+    def discovery_settings(self) -> dict[str, object]:
         """The discovery settings that make exactly these hosts form an OpenSearch cluster."""
         return {
-            "discovery.seed_hosts": [address(name) for name in self.hosts],
+            "discovery.seed_hosts": [get_host_address(name) for name in self.hosts],
             "cluster.initial_cluster_manager_nodes": list(self.hosts),
         }
 
-    def is_new(self) -> bool:
+    def is_pristine(self) -> bool:
         """Return whether the cluster is green, runs its original version, and has no cluster settings or test data."""
         health = f"/_cluster/health?wait_for_status=green&wait_for_nodes={len(self.hosts)}&timeout=1s"
         try:
             return (
-                all(self.call("GET", health, host=name).is_success for name in self.hosts)
-                and self.call("GET", "/_cat/nodes?h=version").text.split() == [self.version] * len(self.hosts)
-                and not any(self.call("GET", "/_cluster/settings").json().values())
-                and self.call("HEAD", "/books").status_code == httpx.codes.NOT_FOUND
+                all(self.request("GET", health, host=name).is_success for name in self.hosts)
+                and self.request("GET", "/_cat/nodes?h=version").text.split() == [self.version] * len(self.hosts)
+                and not any(self.request("GET", "/_cluster/settings").json().values())
+                and self.request("HEAD", "/books").status_code == httpx.codes.NOT_FOUND
             )
         except httpx.HTTPError:
             return False
 
-    def ready(self) -> None:
+    def ensure_pristine(self) -> None:
         """Reset the cluster if a test has upgraded or modified it."""
-        if not self.is_new():
+        if not self.is_pristine():
             self.reset()
 
     def reset(self) -> None:
         """Boot the hosts from their initial disks, discarding all data and changes."""
         self.boot(saved=True)
-        self.wait()
+        self.wait_until_ready()
 
     def boot(self, *, saved: bool) -> None:
         """Boot the hosts with fresh disks.
@@ -151,71 +151,73 @@ class Books:
         If `saved` is true, the hosts that run a node start from the cluster's saved disks. Otherwise, the hosts without
         a node stay powered off.
         """
-        clear_spare(self.rack)
+        wipe_spare_host(self.rack)
         names = [name for name in HOSTS if (self.rack.home / name).exists()]
         for name in names:
             self.rack.join(name)
-            self.rack.renew(name, self.saved / name if saved and name in self.hosts else None)
+            self.rack.reset_disk(name, self.saved / name if saved and name in self.hosts else None)
         names = names if saved else list(self.hosts)
         for name in names:
             self.rack.boot(name, wait=False)
         for name in names:
-            self.rack.wait(name)
+            self.rack.wait_for_ssh(name)
 
-    def wait(self) -> None:
+    def wait_until_ready(self) -> None:
         """Wait until the cluster is in its initial state and all systemd units are active."""
-        limit = time.monotonic() + _GREEN_S
-        while not self.is_new():
-            if time.monotonic() > limit:
+        deadline_s = time.monotonic() + _GREEN_TIMEOUT_S
+        while not self.is_pristine():
+            if time.monotonic() > deadline_s:
                 log = self.rack.run(HOSTS[0], f"sudo tail -n 30 /var/log/{self.engine}/books.log")
-                raise RuntimeError(f"the cluster was not green within {_GREEN_S} s; the log of {HOSTS[0]} ends: {log}")
+                raise RuntimeError(
+                    f"the cluster was not green within {_GREEN_TIMEOUT_S} s; the log of {HOSTS[0]} ends: {log}"
+                )
             time.sleep(0.5)
         for name in self.hosts:
             self.rack.run(name, f"timeout 60 sh -c 'until systemctl -q is-active {self.engine}; do sleep 0.2; done'")
 
 
-def clear_spare(rack: Rack) -> None:
+def wipe_spare_host(rack: Rack) -> None:
     """Power off the spare host and erase its disk, so that a leftover node cannot join the next cluster."""
     if (rack.home / SPARE).exists():
-        rack.renew(SPARE)
+        rack.reset_disk(SPARE)
 
 
-def open_books(rack: Rack) -> Books:
+def open_books_cluster(rack: Rack) -> BooksCluster:
     """Return the cluster on the rack's hosts, reset to its initial state.
 
     This process must be on the hosts' network.
     """
     sources = [*packages.SOURCES, *(Path(str(module.__file__)) for module in (base, roles, sys.modules[__name__]))]
     month = f"{datetime.now(UTC):%Y-%m}"  # the certificates are valid for 90 days
-    books = Books(rack, base.shared(f"books-{month}", sources, partial(_make, rack)))
-    books.ready()
+    books = BooksCluster(rack, base.build_cached_dir(f"books-{month}", sources, partial(_populate_cache, rack)))
+    books.ensure_pristine()
     return books
 
 
-def _make(rack: Rack, folder: Path) -> None:
-    make(Books(rack, folder), install)
+def _populate_cache(rack: Rack, folder: Path) -> None:
+    build_cluster_disks(BooksCluster(rack, folder), install_opensearch_node)
 
 
-def create(books: Books, install: Install, java: str = JAVA) -> None:
+def provision_cluster(books: BooksCluster, install: Install, java: str = JVM_OPTIONS) -> None:
     """Issue certificates, install the cluster on fresh hosts, and wait until it is ready."""
     rack, certs = books.rack, books.saved / "certs"
     certs.mkdir()
-    authority = Authority(certs)
-    authority.issue("admin")
+    ca = CertificateAuthority(certs)
+    ca.issue_certificate("admin")
     for name in (*HOSTS, SPARE):
-        authority.issue(name, address=address(name))
-        authority.issue(f"{name}-renewed", address=address(name))
-        authority.issue(f"{name}-expired", datetime.now(UTC) - timedelta(days=1), address=address(name))
+        ca.issue_certificate(name, address=get_host_address(name))
+        ca.issue_certificate(f"{name}-renewed", address=get_host_address(name))
+        ca.issue_certificate(f"{name}-expired", datetime.now(UTC) - timedelta(days=1), address=get_host_address(name))
     for name in books.hosts:
         install(rack, name, certs, java)
-    books.wait()
+    books.wait_until_ready()
 
 
-def make(books: Books, install: Install) -> None:
+def build_cluster_disks(books: BooksCluster, install: Install) -> None:
     """Create the cluster on the hosts, stop it, and save the hosts' disks."""
-    rack, folder = books.rack, books.saved
+    rack, directory = books.rack, books.saved
     books.boot(saved=False)
-    create(books, install, JAVA + _ARCHIVE.format(engine=books.engine))
+    provision_cluster(books, install, JVM_OPTIONS + _CLASS_ARCHIVE_OPTIONS.format(engine=books.engine))
     for name in books.hosts:
         rack.run(name, f"sudo systemctl stop --no-block {books.engine}")
     for name in books.hosts:
@@ -226,50 +228,53 @@ def make(books: Books, install: Install) -> None:
         # The class archive exists now, so stop recreating it.
         rack.run(name, f"sudo sed -i /AutoCreate/d /etc/{books.engine}/jvm.options.d/heap.options")
         rack.kill(name)
-        subprocess.run(["mv", rack.home / name / "disk", folder / name], check=True)
+        subprocess.run(["mv", rack.home / name / "disk", directory / name], check=True)
 
 
-def install(
+def install_opensearch_node(
     rack: Rack, name: str, certs: Path, java: str, *, more: Mapping[str, object] | None = None, script: str = INSTALL
 ) -> None:
     """Install and configure the package on a host, and start the node. `more` adds node settings."""
     with tempfile.TemporaryDirectory() as temporary:
         config = Path(temporary)
-        for folder in ("certs", "jvm.options.d", "opensearch-security"):
-            (config / folder).mkdir()
+        for directory in ("certs", "jvm.options.d", "opensearch-security"):
+            (config / directory).mkdir()
         for file, source in (("ca.pem", "ca.pem"), ("node.pem", f"{name}.pem"), ("node.key", f"{name}.key")):
             (config / "certs" / file).write_bytes((certs / source).read_bytes())
-        settings = {"node.name": name, "network.host": address(name), **_SETTINGS, **(more or {})}
+        settings = {"node.name": name, "network.host": get_host_address(name), **_SETTINGS, **(more or {})}
         lines = [f"{key}: {json.dumps(value)}\n" for key, value in settings.items()]
         (config / "opensearch.yml").write_text("".join(lines))
         (config / "jvm.options.d/heap.options").write_text(java)
-        for file, content in security().items():
+        for file, content in build_security_config().items():
             (config / "opensearch-security" / file).write_text(json.dumps(content))
         archive = subprocess.run(["tar", "c", "-C", config, "."], stdout=subprocess.PIPE, check=True)
         rack.run(name, script, archive.stdout)
 
 
-def security() -> dict[str, dict[str, object]]:
+def build_security_config() -> dict[str, dict[str, object]]:
     """Return the users and roles files, which define an administrator and an account with upgrade permissions."""
     return {
         "internal_users.yml": {
             "_meta": {"type": "internalusers", "config_version": 2},
-            ADMIN[0]: {"hash": bcrypt(ADMIN[1]), "backend_roles": ["admin"]},
-            LOGIN[0]: {"hash": bcrypt(LOGIN[1]), "opendistro_security_roles": ["shardlift"]},
+            ADMIN[0]: {"hash": hash_with_bcrypt(ADMIN[1]), "backend_roles": ["admin"]},
+            UPGRADE_ACCOUNT[0]: {
+                "hash": hash_with_bcrypt(UPGRADE_ACCOUNT[1]),
+                "opendistro_security_roles": ["shardlift"],
+            },
         },
         "roles.yml": {
             "_meta": {"type": "roles", "config_version": 2},
-            "shardlift": roles.role_of(EngineKind.OPENSEARCH, upgrades=True),
+            "shardlift": roles.build_role(EngineKind.OPENSEARCH, upgrades=True),
         },
     }
 
 
 def main() -> None:
     """Create or reset the cluster on the running rack."""
-    rack = own_rack()
-    with rack.network():
-        books = open_books(rack)
-    print(f"{books.url}\nCA: {books.ca}\nlogins: {':'.join(ADMIN)} {':'.join(LOGIN)}")
+    rack = get_default_rack()
+    with rack.join_host_network():
+        books = open_books_cluster(rack)
+    print(f"{books.url}\nCA: {books.ca}\nlogins: {':'.join(ADMIN)} {':'.join(UPGRADE_ACCOUNT)}")
 
 
 if __name__ == "__main__":

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import json
 
-from tests.support.engine.application import Application
+from tests.support.engine.application import SampleApplication
 from tests.support.real_hosts import shop
-from tests.support.real_hosts.books import Books
+from tests.support.real_hosts.books import BooksCluster
 from tests.support.real_hosts.shop import SECRET
 
 _SETTINGS = {"number_of_replicas": 0}
@@ -23,23 +23,23 @@ UNAFFECTED = {
 }
 
 
-def weekdays(*, fixed: bool) -> dict[str, object]:
+def build_weekday_query(*, fixed: bool) -> dict[str, object]:
     script = f"doc['sold'].value.{'get(ChronoField.DAY_OF_WEEK)' if fixed else 'dayOfWeek'}"
     return {"size": 0, "aggs": {"days": {"terms": {"script": script}}}}
 
 
-def query_file(*, fixed: bool) -> str:
+def build_query_file(*, fixed: bool) -> str:
     """Return the contents of a query file in which the three incompatible searches are on lines 1, 3 and 5."""
     breaking = [("shop/_search", STORED_SCRIPT), ("shop/_search/template", TEMPLATE)]
-    requests = [*breaking, ("shop/_search", weekdays(fixed=fixed)), *UNAFFECTED.items()]
+    requests = [*breaking, ("shop/_search", build_weekday_query(fixed=fixed)), *UNAFFECTED.items()]
     return "".join(f"GET {path}\n{json.dumps(body)}\n" for path, body in requests)
 
 
-def store_objects(app: Application, *, fixed: bool) -> None:
+def store_scripts_and_pipeline(app: SampleApplication, *, fixed: bool) -> None:
     millis = f"doc['sold'].value.{'toInstant().toEpochMilli()' if fixed else 'millis'}"
-    app.admin("PUT _scripts/sold-at", {"script": {"lang": "painless", "source": millis}})
+    app.request_as_admin("PUT _scripts/sold-at", {"script": {"lang": "painless", "source": millis}})
     search = {"query": {"match": {"title": "{{text}}"}}, **({} if fixed else {"min_score": 2.5})}
-    app.admin("PUT _scripts/relevant", {"script": {"lang": "mustache", "source": search}})
+    app.request_as_admin("PUT _scripts/relevant", {"script": {"lang": "mustache", "source": search}})
     date = {"field": "issued", "formats": ["d MMMM yyyy"], **({"locale": "en"} if fixed else {})}
     received = {"field": "received", "value": "{{_ingest.timestamp}}"}
     minute = {
@@ -48,29 +48,31 @@ def store_objects(app: Application, *, fixed: bool) -> None:
         "formats": ["ISO8601"],
         "output_format": "yyyy-MM-dd HH:mm",
     }
-    app.admin("PUT _ingest/pipeline/invoices", {"processors": [{"date": date}, {"set": received}, {"date": minute}]})
+    app.request_as_admin(
+        "PUT _ingest/pipeline/invoices", {"processors": [{"date": date}, {"set": received}, {"date": minute}]}
+    )
 
 
-def install(books: Books, app: Application) -> None:
-    shop.create(books, "shop", shop.SHOP, number_of_shards=1)
-    shop.write(books, "shop", shop.goods(1000))
-    store_objects(app, fixed=False)
-    app.admin("PUT invoices", {"settings": {**_SETTINGS, "default_pipeline": "invoices"}})
-    app.admin("POST invoices/_doc?refresh=true", INVOICE)
+def install_breaking_features(books: BooksCluster, app: SampleApplication) -> None:
+    shop.create_index(books, "shop", shop.SHOP, number_of_shards=1)
+    shop.index_documents(books, "shop", shop.generate_products(1000))
+    store_scripts_and_pipeline(app, fixed=False)
+    app.request_as_admin("PUT invoices", {"settings": {**_SETTINGS, "default_pipeline": "invoices"}})
+    app.request_as_admin("POST invoices/_doc?refresh=true", INVOICE)
     consuming = [{"rename": {"field": "raw", "target_field": "parsed", "ignore_missing": True}}]
-    app.admin("PUT _ingest/pipeline/consuming", {"processors": consuming})
+    app.request_as_admin("PUT _ingest/pipeline/consuming", {"processors": consuming})
     for name in ("security-auditlog-2026.01.05", "top_queries-2026.01.05-1"):
-        app.admin(f"PUT {name}", {"settings": _SETTINGS})
+        app.request_as_admin(f"PUT {name}", {"settings": _SETTINGS})
     fields = {
         "labels": {"type": "flat_object"},
         "family": {"type": "join", "relations": {"question": "reply"}},
         "alert": {"type": "percolator"},
         "title": {"type": "text"},
     }
-    app.admin("PUT logs-forum-eu", {"settings": _SETTINGS, "mappings": {"properties": fields}})
+    app.request_as_admin("PUT logs-forum-eu", {"settings": _SETTINGS, "mappings": {"properties": fields}})
     documents = [
         {"family": "question", "labels": {"app": {"tier": SECRET}}},
         {"family": {"name": "reply", "parent": "0"}, "alert": {"match": {"title": SECRET}}},
     ]
     for number, document in enumerate(documents):
-        app.admin(f"PUT logs-forum-eu/_doc/{number}?routing=0&refresh=true", document)
+        app.request_as_admin(f"PUT logs-forum-eu/_doc/{number}?routing=0&refresh=true", document)

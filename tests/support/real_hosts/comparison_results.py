@@ -8,10 +8,10 @@ from typing import Any
 from tests.support.real_hosts.shop import SECRET
 
 
-def sources(found: dict[str, Any]) -> dict[str, str]:
-    return {one["index"]: one["snapshot"] for one in found["copied"]}
+def get_source_snapshots(report: dict[str, Any]) -> dict[str, str]:
+    return {entry["index"]: entry["snapshot"] for entry in report["copied"]}
 
 
-def with_secret(*folders: Path) -> list[str]:
-    files = [file for folder in folders for file in folder.rglob("*") if file.is_file()]
+def find_files_with_secret(*directories: Path) -> list[str]:
+    files = [file for directory in directories for file in directory.rglob("*") if file.is_file()]
     return sorted(file.name for file in files if SECRET.encode() in file.read_bytes())

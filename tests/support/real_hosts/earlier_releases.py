@@ -14,10 +14,10 @@ from functools import cache
 from pathlib import Path
 
 from shardlift.model import SubStep
-from tests.support.engine.crashing_serve import end_leases
+from tests.support.engine.crashing_serve import expire_leases
 from tests.support.real_hosts.books import HOSTS
 from tests.support.real_hosts.rack import PROJECT
-from tests.support.real_hosts.upgrades import UPGRADE_S
+from tests.support.real_hosts.upgrades import UPGRADE_TIMEOUT_S
 
 COMMITS = ("3e474f9c", "1f3a1b29", "46806acb")
 
@@ -43,33 +43,33 @@ class EarlierRelease:
         """Run a command, assert its exit code, and return its output."""
         return self._run_module("shardlift", *words, code=code)
 
-    def run_until(self, text: str, *words: str) -> None:
+    def run_until_output(self, text: str, *arguments: str) -> None:
         """Run a command and kill it as soon as it prints the given text."""
-        with self._start("shardlift", *words) as process:
+        with self._start_process("shardlift", *arguments) as process:
             assert process.stdout is not None
-            printed = ""
-            while text not in printed:
+            output = ""
+            while text not in output:
                 line = process.stdout.readline()
-                assert line, printed
-                printed += line
+                assert line, output
+                output += line
 
-    def crash_after(self, step: SubStep) -> None:
+    def crash_after_step(self, step: SubStep) -> None:
         """Run the current task until this sub-step has taken effect on one node, but is not yet recorded."""
         points = self.home / "crashes.json"
         points.write_text(json.dumps([["acted", host, step] for host in HOSTS]))
         # The module comes from the earlier release's checkout, which has it at this path.
         self._run_module("tests.engine.crashing_serve", str(self.home), str(points), code=-signal.SIGKILL)
 
-    def _run_module(self, *words: str, code: int) -> str:
-        with self._start(*words) as process:
-            printed, _ = process.communicate(timeout=UPGRADE_S)
-        assert process.returncode == code, printed
-        return printed
+    def _run_module(self, *arguments: str, code: int) -> str:
+        with self._start_process(*arguments) as process:
+            output, _ = process.communicate(timeout=UPGRADE_TIMEOUT_S)
+        assert process.returncode == code, output
+        return output
 
     @contextmanager
-    def _start(self, *words: str) -> Iterator[subprocess.Popen[str]]:
+    def _start_process(self, *arguments: str) -> Iterator[subprocess.Popen[str]]:
         with subprocess.Popen(
-            [".venv/bin/python", "-m", *words],
+            [".venv/bin/python", "-m", *arguments],
             cwd=install_earlier_release(self.commit),
             env={**os.environ, "SHARDLIFT_HOME": str(self.home)},
             stdout=subprocess.PIPE,
@@ -81,4 +81,4 @@ class EarlierRelease:
             finally:
                 process.kill()
         if process.returncode == -signal.SIGKILL:
-            end_leases(self.home)
+            expire_leases(self.home)

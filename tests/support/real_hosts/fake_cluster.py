@@ -6,11 +6,11 @@ from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
 
-from tests.support.quick_start import command
-from tests.support.real_hosts.books import HOSTS, VERSION, Books, create, install
+from tests.support.cli_process import run_cli_command
+from tests.support.real_hosts.books import HOSTS, VERSION, BooksCluster, install_opensearch_node, provision_cluster
 from tests.support.real_hosts.fake_engine import FAILING_VERSION
 from tests.support.real_hosts.fake_release import PLUGIN
-from tests.support.real_hosts.packages import archive_name, fakes
+from tests.support.real_hosts.packages import build_fake_releases, format_archive_name
 from tests.support.real_hosts.rack import Rack
 
 TARGET = "3.4.0"
@@ -39,7 +39,7 @@ sudo dnf -qy install opensearch-{VERSION}
     "archive": f"""
 home=/opt/opensearch
 sudo useradd --system --user-group --no-create-home --shell /usr/sbin/nologin opensearch
-sudo tar -xzf $releases/{archive_name("opensearch", VERSION)} -C /opt --no-same-owner
+sudo tar -xzf $releases/{format_archive_name("opensearch", VERSION)} -C /opt --no-same-owner
 sudo ln -s opensearch-{VERSION} $home
 sudo install -d -o opensearch -g opensearch -m 750 /var/lib/opensearch /var/log/opensearch $home/logs
 sudo cp -rn $home/config/. /etc/opensearch
@@ -51,7 +51,7 @@ _REPLACE = {
     "deb": f"sudo SYSTEMD_OFFLINE=1 apt-get -qqy -o Dpkg::Options::=--force-confold install opensearch={TARGET}",
     "rpm": f"sudo SYSTEMD_OFFLINE=1 dnf -qy install opensearch-{TARGET}",
     "archive": f"""
-sudo tar -xzf $releases/{archive_name("opensearch", TARGET)} -C /opt --no-same-owner
+sudo tar -xzf $releases/{format_archive_name("opensearch", TARGET)} -C /opt --no-same-owner
 sudo chown opensearch:opensearch /opt/opensearch-{TARGET}/logs
 sudo ln -sfn opensearch-{TARGET} /opt/opensearch
 """,
@@ -77,15 +77,17 @@ def create_fake_cluster(
     *,
     settings: Mapping[str, object] | None = None,
     prepare: str = "",
-) -> Books:
+) -> BooksCluster:
     """Create the cluster on the first `count` hosts, with new disks. `directory` receives its certificates.
 
     `prepare` is a script that runs on each host before the first start. It can use `$home` and `$releases`.
     """
-    books = Books(rack, directory, hosts=HOSTS[:count])
-    script = _SCRIPT.format(releases=fakes().name, install=_INSTALL[kind], prepare=prepare)
+    books = BooksCluster(rack, directory, hosts=HOSTS[:count])
+    script = _SCRIPT.format(releases=build_fake_releases().name, install=_INSTALL[kind], prepare=prepare)
     books.boot(saved=False)
-    create(books, partial(install, more={**books.discovery, **(settings or {})}, script=script))
+    provision_cluster(
+        books, partial(install_opensearch_node, more={**books.discovery_settings, **(settings or {})}, script=script)
+    )
     return books
 
 
@@ -94,17 +96,17 @@ def add_fake_images(home: Path) -> None:
 
     Packages come from the hosts' own repositories.
     """
-    for name in (archive_name("opensearch", TARGET), f"{PLUGIN}-{TARGET}.zip"):
-        command(home, "image", "add", str(fakes() / name))
+    for name in (format_archive_name("opensearch", TARGET), f"{PLUGIN}-{TARGET}.zip"):
+        run_cli_command(home, "image", "add", str(build_fake_releases() / name))
 
 
-def replace_release(books: Books, host: str, kind: str) -> None:
+def replace_release(books: BooksCluster, host: str, kind: str) -> None:
     """Install the target version on a host without using Shardlift. The node keeps running its old version."""
-    script = f"set -e\nreleases=/srv/share/{fakes().name}\n{_REPLACE[kind]}\nsudo systemctl daemon-reload"
+    script = f"set -e\nreleases=/srv/share/{build_fake_releases().name}\n{_REPLACE[kind]}\nsudo systemctl daemon-reload"
     books.rack.run(host, script)
 
 
-def break_version(books: Books, version: str) -> None:
+def break_version(books: BooksCluster, version: str) -> None:
     """Make the given version exit on all hosts before it opens its data. Rehearsals still pass.
 
     Pass an empty string to undo this.
@@ -113,7 +115,7 @@ def break_version(books: Books, version: str) -> None:
         books.rack.run(name, f"echo {version} | sudo tee {FAILING_VERSION}")
 
 
-def add_service_setting(books: Books, line: str) -> None:
+def add_service_setting(books: BooksCluster, line: str) -> None:
     """Add a line to the engine's systemd service on all hosts, such as a command that runs at each start or stop."""
     drop_in = "/etc/systemd/system/opensearch.service.d/test.conf"
     script = f"sudo install -D -m 644 /dev/stdin {drop_in} && sudo systemctl daemon-reload"

@@ -22,12 +22,12 @@ class DataPaths:
 
     def __init__(self, paths: list[str], version: str) -> None:
         self._nodes = [Path(path) / "nodes/0" for path in paths]
-        self._locks = [_lock(node) for node in self._nodes]
+        self._locks = [_acquire_node_lock(node) for node in self._nodes]
         self._version = version
         self._open_shards: set[str] = set()
         commits = [json.loads((node / _COMMIT).read_text()) for node in self._nodes if (node / _COMMIT).exists()]
         for commit in commits:
-            if _parse(commit["version"]) > _parse(version):
+            if _parse_version(commit["version"]) > _parse_version(version):
                 if refusals := os.environ.get("FAKE_ENGINE_REFUSALS"):  # a container's log is deleted with it
                     Path(refusals).touch()
                 raise SystemExit(
@@ -62,7 +62,7 @@ class DataPaths:
         self._open_shards = index_uuids
 
 
-def _lock(node: Path) -> IO[str]:
+def _acquire_node_lock(node: Path) -> IO[str]:
     try:
         (node / "_state").mkdir(parents=True, exist_ok=True)
         file = (node / "node.lock").open("a")
@@ -72,7 +72,7 @@ def _lock(node: Path) -> IO[str]:
     return file
 
 
-def _parse(version: str) -> list[int]:
+def _parse_version(version: str) -> list[int]:
     return [int(part) for part in version.split(".")]
 
 
@@ -89,7 +89,7 @@ def _write_generation(directory: Path, pattern: str, content: bytes) -> None:
 
 def _encode_node_metadata(node_id: str, version: str) -> bytes:
     """Encode the node metadata as a SMILE document with a Lucene header and footer."""
-    major, minor, patch = _parse(version)
+    major, minor, patch = _parse_version(version)
     zigzag = ((major * 1_000_000 + minor * 10_000 + patch * 100 + 99) ^ 0x08000000) << 1
     number = bytes([*(zigzag >> shift & 0x7F for shift in (27, 20, 13, 6)), 0x80 | zigzag & 0x3F])
     document = b":)\n\x05\xfa\x86node_id\x55" + node_id.encode() + b"\x8bnode_version\x24" + number + b"\xfb"

@@ -29,33 +29,33 @@ from tests.support.real_hosts.fake_disk import DataPaths
 Json = dict[str, Any]
 
 FAILING_VERSION = Path("/etc/fake-engine-fails")  # the version in this file does not start, except in a rehearsal
-_LOOK_S = 0.2
-_SILENT_S = 5.0  # a node that does not respond within this time has left the cluster
+_POLL_INTERVAL_S = 0.2
+_PEER_TIMEOUT_S = 5.0  # a node that does not respond within this time has left the cluster
 _JAVA = "21.0.8"
 _REMOVED = {"gateway.recover_after_nodes": 3}  # setting -> first major version that rejects it
 _GIB = 2**30
 _NO_MASTER = 503, {"error": {"type": "cluster_manager_not_discovered_exception", "reason": None}, "status": 503}
 
 
-def configuration(words: list[str], home: Path) -> Json:
+def load_node_settings(arguments: list[str], home: Path) -> Json:
     """Load the node's settings. `-E` command-line options override the file.
 
     Only flat keys are supported, with JSON, plain text or a block list as the value.
     """
-    folder = Path(os.environ["OPENSEARCH_PATH_CONF"])
-    lines = re.sub(r"(?m)(^| )#.*", "", (folder / "opensearch.yml").read_text()).splitlines()
-    lines += [word[2:].replace("=", ":", 1) for word in words if word.startswith("-E")]
-    found: Json = {"path.logs": str(home / "logs"), "network.host": "127.0.0.1"}
+    config_dir = Path(os.environ["OPENSEARCH_PATH_CONF"])
+    lines = re.sub(r"(?m)(^| )#.*", "", (config_dir / "opensearch.yml").read_text()).splitlines()
+    lines += [argument[2:].replace("=", ":", 1) for argument in arguments if argument.startswith("-E")]
+    settings: Json = {"path.logs": str(home / "logs"), "network.host": "127.0.0.1"}
     key = ""
     for line in lines:
         if setting := re.fullmatch(r"([a-z_.]+):(.*)", line):
             key = setting[1]
-            found[key] = _parse_value(setting[2])
+            settings[key] = _parse_value(setting[2])
         elif item := re.fullmatch(r" *- (.*)", line):
-            found[key] = [*found[key], _parse_value(item[1])]
-    if isinstance(found.get("path.data"), str):
-        found["path.data"] = found["path.data"].split(",")
-    return found
+            settings[key] = [*settings[key], _parse_value(item[1])]
+    if isinstance(settings.get("path.data"), str):
+        settings["path.data"] = settings["path.data"].split(",")
+    return settings
 
 
 def _parse_value(text: str) -> Any:
@@ -86,8 +86,8 @@ def _check_startup(settings: Json, home: Path, version: str) -> None:
         raise SystemExit("java.lang.IllegalStateException: injected startup failure")
 
 
-class Node:
-    """A node of the fake cluster. `own` describes the node, and `state` is its copy of the cluster state."""
+class FakeEngineNode:
+    """A node of the fake cluster. `info` describes the node, and `state` is its copy of the cluster state."""
 
     def __init__(self, settings: Json, home: Path, build_type: str) -> None:
         (jar,) = (home / "lib").glob("opensearch-[0-9]*.jar")
@@ -97,7 +97,7 @@ class Node:
         self.settings, self.address = settings, str(settings["network.host"])
         self.paths = [str(home / path) for path in settings.get("path.data", ["data"])]
         self.disk = DataPaths(self.paths, version)
-        self.own: Json = {
+        self.info: Json = {
             "id": self.disk.node_id,
             "build_type": build_type,
             "data_paths": {path: _describe_mount(path) for path in self.paths},
@@ -107,7 +107,7 @@ class Node:
             "version": version,
             "pid": os.getpid(),
             "started_ms": int(time.time() * 1000),
-            "plugins": _plugins(home),
+            "plugins": _list_plugins(home),
             "attributes": {key[10:]: value for key, value in settings.items() if key.startswith("node.attr.")},
             "settings": settings | {"path.home": str(home)},
         }
@@ -115,131 +115,139 @@ class Node:
         self.state: Json = self.disk.loaded_state or empty
         self.master: str | None = None  # the name of the master that this node follows
         self.lock = threading.RLock()
-        self.alive: dict[str, Json] = {}
+        self.peers: dict[str, Json] = {}
         alone = settings.get("discovery.type") == "single-node"
         for table in self.state["indices"].values() if alone else ():  # a recreated container has a new name
-            table["nodes"][:1] = [self.own["name"]]
+            table["nodes"][:1] = [self.info["name"]]
         self.seeds = [] if alone else [one for one in settings.get("discovery.seed_hosts", []) if one != self.address]
         self.majority = (len(self.seeds) + 1) // 2 + 1
         self.watched: set[str] = set()
 
-    def said(self) -> Json:
+    def get_status(self) -> Json:
         with self.lock:
-            return {"own": self.own, "master": self.master, "state": self.state}
+            return {"own": self.info, "master": self.master, "state": self.state}
 
-    def meet(self, address: str) -> None:
+    def add_peer(self, address: str) -> None:
         """Start polling another node, which is either a seed or a node that has contacted this one."""
         with self.lock:
             new = address not in self.watched
             self.watched.add(address)
         if new:
-            threading.Thread(target=self.watch, args=(address,)).start()
+            threading.Thread(target=self.poll_peer, args=(address,)).start()
 
-    def watch(self, address: str) -> None:
+    def poll_peer(self, address: str) -> None:
         """Continuously poll another node for its status and cluster state."""
-        connection = HTTPConnection(address, 9300, timeout=_SILENT_S)  # reconnects after `close`
+        connection = HTTPConnection(address, 9300, timeout=_PEER_TIMEOUT_S)  # reconnects after `close`
         while True:
             try:
                 connection.request("GET", "/said", headers={"From": self.address})  # can be a host name
-                said = json.load(connection.getresponse())
+                status = json.load(connection.getresponse())
             except (OSError, ValueError, HTTPException):
                 connection.close()
-                said = None
+                status = None
             with self.lock:
-                if said is None:
-                    self.alive.pop(address, None)
+                if status is None:
+                    self.peers.pop(address, None)
                 else:
-                    self.alive[address] = said
-            time.sleep(_LOOK_S)
+                    self.peers[address] = status
+            time.sleep(_POLL_INTERVAL_S)
 
-    def lead(self) -> None:
+    def run_election_loop(self) -> None:
         """Continuously elect a master: the current one if it is available, or else a node with the latest state."""
         while True:
             with self.lock:
                 before = self.master
-                self.master = self._choose()
+                self.master = self._elect_master()
                 if self.master != before:
                     log(f"the master is {self.master}")
-                if self.master == self.own["name"] and before != self.master:
-                    self.change(term=self.state["term"] + 1, uuid=self.state["uuid"] or uuid.uuid4().hex[:22])
-                if self.master == self.own["name"]:
-                    self._drain_excluded()
+                if self.master == self.info["name"] and before != self.master:
+                    self.update_state(term=self.state["term"] + 1, uuid=self.state["uuid"] or uuid.uuid4().hex[:22])
+                if self.master == self.info["name"]:
+                    self._drain_excluded_nodes()
                 if self.master is not None:
                     self._open_shards()
-            time.sleep(_LOOK_S)
+            time.sleep(_POLL_INTERVAL_S)
 
-    def allocatable(self) -> list[str]:
+    def list_allocatable_nodes(self) -> list[str]:
         """Return the names of the nodes that may receive shards."""
-        return [one["name"] for one in self.members() if one["name"] not in self._allocation_exclusions()]
+        return [one["name"] for one in self.list_members() if one["name"] not in self._get_allocation_exclusions()]
 
-    def _allocation_exclusions(self) -> list[str]:
+    def _get_allocation_exclusions(self) -> list[str]:
         return str(self.state["settings"].get("cluster.routing.allocation.exclude._name", "")).split(",")
 
-    def _drain_excluded(self) -> None:
+    def _drain_excluded_nodes(self) -> None:
         for index in self.state["indices"]:
-            for source in self._allocation_exclusions():
-                for target in self.allocatable():
+            for source in self._get_allocation_exclusions():
+                for target in self.list_allocatable_nodes():
                     if self.can_move(index, source, target):
-                        self.move(index, source, target)
+                        self.move_shard(index, source, target)
 
     def can_move(self, index: str, source: str, target: str) -> bool:
         holders = self.state["indices"][index]["nodes"]
-        return source in holders and target not in holders and target in self.allocatable()
+        return source in holders and target not in holders and target in self.list_allocatable_nodes()
 
-    def move(self, index: str, source: str, target: str) -> None:
+    def move_shard(self, index: str, source: str, target: str) -> None:
         with self.lock:
             table = self.state["indices"][index]
             holders = [target if name == source else name for name in table["nodes"]]
-            self.change(indices=self.state["indices"] | {index: table | {"nodes": holders}})
+            self.update_state(indices=self.state["indices"] | {index: table | {"nodes": holders}})
 
     def _open_shards(self) -> None:
         tables = self.state["indices"].values()
-        self.disk.assign_shards({table["uuid"] for table in tables if self.own["name"] in table["nodes"]})
+        self.disk.assign_shards({table["uuid"] for table in tables if self.info["name"] in table["nodes"]})
 
     def wait_for_publication(self) -> None:
         """Wait until all reachable nodes have stored the current state, so that it survives this node."""
         with self.lock:
-            age, end = _age(self.state), time.monotonic() + _SILENT_S / 2
+            version, deadline_s = _get_state_version(self.state), time.monotonic() + _PEER_TIMEOUT_S / 2
             self._open_shards()
-        while any(_age(one["state"]) < age for one in list(self.alive.values())) and time.monotonic() < end:
-            time.sleep(_LOOK_S / 4)
+        while (
+            any(_get_state_version(peer["state"]) < version for peer in list(self.peers.values()))
+            and time.monotonic() < deadline_s
+        ):
+            time.sleep(_POLL_INTERVAL_S / 4)
 
-    def _choose(self) -> str | None:
-        others = list(self.alive.values())
-        newest = max((one["state"] for one in others), key=_age, default=self.state)
-        if _age(newest) > _age(self.state):
+    def _elect_master(self) -> str | None:
+        others = list(self.peers.values())
+        newest = max((peer["state"] for peer in others), key=_get_state_version, default=self.state)
+        if _get_state_version(newest) > _get_state_version(self.state):
             self.state = newest
-            self._save()
+            self._save_state()
         if len(others) + 1 < self.majority:
             return None
-        every = [self.said(), *others]
-        excluded = self.state["excluded"] if len(self.state["excluded"]) < len(every) else []
-        able = [one for one in every if one["own"]["name"] not in excluded]
-        leading = [one for one in able if one["master"] == one["own"]["name"]]
-        chosen = min(leading or able, key=lambda one: ([-part for part in _age(one["state"])], one["own"]["name"]))
-        if _age(chosen["state"]) == _age(self.state) and chosen["state"] != self.state:  # both won the first election
+        statuses = [self.get_status(), *others]
+        excluded = self.state["excluded"] if len(self.state["excluded"]) < len(statuses) else []
+        eligible = [peer for peer in statuses if peer["own"]["name"] not in excluded]
+        leading = [peer for peer in eligible if peer["master"] == peer["own"]["name"]]
+        chosen = min(
+            leading or eligible,
+            key=lambda peer: ([-part for part in _get_state_version(peer["state"])], peer["own"]["name"]),
+        )
+        if (
+            _get_state_version(chosen["state"]) == _get_state_version(self.state) and chosen["state"] != self.state
+        ):  # both won the first election
             self.state = chosen["state"]
-            self._save()
+            self._save_state()
         return str(chosen["own"]["name"])
 
-    def change(self, **parts: Any) -> None:
+    def update_state(self, **parts: Any) -> None:
         with self.lock:
             self.state = self.state | parts | {"edition": self.state["edition"] + 1}
-            self._save()
+            self._save_state()
 
-    def _save(self) -> None:
+    def _save_state(self) -> None:
         self.disk.save_state(self.state)
 
-    def members(self) -> list[Json]:
+    def list_members(self) -> list[Json]:
         """Return all reachable nodes, starting with this one."""
         with self.lock:
-            return [self.own, *(one["own"] for one in self.alive.values())]
+            return [self.info, *(one["own"] for one in self.peers.values())]
 
-    def master_address(self) -> str | None:
-        return next((one["address"] for one in self.members() if one["name"] == self.master), None)
+    def find_master_address(self) -> str | None:
+        return next((one["address"] for one in self.list_members() if one["name"] == self.master), None)
 
 
-def _age(state: Json) -> tuple[int, int]:
+def _get_state_version(state: Json) -> tuple[int, int]:
     return state["term"], state["edition"]
 
 
@@ -250,12 +258,12 @@ def _describe_mount(path: str) -> Json:
     return {"mount": f"{point} ({device})", "type": kind}
 
 
-def _security_config() -> Json:
+def _build_security_config() -> Json:
     types = {"http_authenticator": {"type": "basic"}, "authentication_backend": {"type": "intern"}}
     return {"config": {"dynamic": {"authc": {"basic_internal_auth_domain": {"http_enabled": True, **types}}}}}
 
 
-def _plugins(home: Path) -> list[Json]:
+def _list_plugins(home: Path) -> list[Json]:
     found = []
     for file in sorted(home.glob("plugins/*/plugin-descriptor.properties")):
         version = re.search("(?m)^version=(.*)", file.read_text())
@@ -263,40 +271,40 @@ def _plugins(home: Path) -> list[Json]:
     return found
 
 
-def ask(address: str, method: str, path: str, body: bytes = b"") -> tuple[int, bytes]:
+def send_transport_request(address: str, method: str, path: str, body: bytes = b"") -> tuple[int, bytes]:
     """Send a request to another node's transport port, and return the status code and body."""
-    connection = HTTPConnection(address, 9300, timeout=_SILENT_S)
+    connection = HTTPConnection(address, 9300, timeout=_PEER_TIMEOUT_S)
     try:
         connection.request(method, path, body)
-        answer = connection.getresponse()
-        return answer.status, answer.read()
+        response = connection.getresponse()
+        return response.status, response.read()
     finally:
         connection.close()
 
 
-class Master:
+class FakeMaster:
     """A handler for cluster-level requests that uses its node's copy of the cluster state."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: FakeEngineNode) -> None:
         self.node = node
 
-    def answer(self, method: str, path: str, params: dict[str, str], body: Any) -> tuple[int, Any]:
+    def dispatch_request(self, method: str, path: str, params: dict[str, str], body: Any) -> tuple[int, Any]:
         """Return the status code and body for a request.
 
         An unknown request is an error, so that no test accidentally relies on an empty response.
         """
         routes = {
-            "GET /_cluster/health": lambda: self._wait(params),
+            "GET /_cluster/health": lambda: self._wait_for_health(params),
             "GET /_cluster/settings": lambda: {
                 "persistent": self.node.state["settings"],
                 "transient": {},
                 "defaults": {},
             },
-            "PUT /_cluster/settings": lambda: self._put(body),
-            "GET /_cluster/state/": self._state,
-            "POST /_cluster/voting_config_exclusions": lambda: self._exclude([params["node_names"]]),
-            "DELETE /_cluster/voting_config_exclusions": lambda: self._exclude([]),
-            "GET /_nodes": lambda: self._nodes(path, flat="flat_settings" in params),
+            "PUT /_cluster/settings": lambda: self._update_settings(body),
+            "GET /_cluster/state/": self._build_cluster_state,
+            "POST /_cluster/voting_config_exclusions": lambda: self._set_voting_exclusions([params["node_names"]]),
+            "DELETE /_cluster/voting_config_exclusions": lambda: self._set_voting_exclusions([]),
+            "GET /_nodes": lambda: self._build_nodes_response(path, flat="flat_settings" in params),
             "POST /_cluster/reroute": lambda: self._reroute(body or {}, dry_run="dry_run" in params),
             "GET /_tasks": lambda: {"tasks": []},
             "GET /_dangling": lambda: {"_nodes": {"failed": 0}, "dangling_indices": []},
@@ -305,8 +313,8 @@ class Master:
             "GET /_recovery": dict,
             "POST /_flush": lambda: {"_shards": {"total": 1, "successful": 1, "failed": 0}},
             "GET /_plugins/_security/api/validate": lambda: {"message": "the configuration is already migrated"},
-            "GET /_plugins/_security/api/securityconfig": _security_config,
-            "GET /_cat/nodes": lambda: "".join(f"{one['version']}\n" for one in self.node.members()),
+            "GET /_plugins/_security/api/securityconfig": _build_security_config,
+            "GET /_cat/nodes": lambda: "".join(f"{one['version']}\n" for one in self.node.list_members()),
         }
         for start, route in routes.items():
             if f"{method} {path}".startswith(start):
@@ -314,12 +322,12 @@ class Master:
                 late = isinstance(document, dict) and document.get("timed_out")
                 return (408 if late else 200), document
         if re.fullmatch(r"/[a-z]+", path) and method in {"PUT", "HEAD"}:
-            return self._index(method, path[1:], body or {})
+            return self._handle_index_request(method, path[1:], body or {})
         return 400, {"error": {"type": "illegal_argument_exception", "reason": f"{method} {path}"}, "status": 400}
 
-    def _put(self, body: Json) -> Json:
+    def _update_settings(self, body: Json) -> Json:
         settings = self.node.state["settings"] | body.get("persistent", {}) | body.get("transient", {})
-        self.node.change(settings={key: value for key, value in settings.items() if value is not None})
+        self.node.update_state(settings={key: value for key, value in settings.items() if value is not None})
         return {"acknowledged": True}
 
     def _reroute(self, body: Json, *, dry_run: bool) -> Json:
@@ -328,40 +336,40 @@ class Master:
             route = move["index"], move["from_node"], move["to_node"]
             allowed = self.node.can_move(*route)
             if allowed and not dry_run:
-                self.node.move(*route)
+                self.node.move_shard(*route)
             decision = {"decider": "filter", "decision": "YES" if allowed else "NO", "explanation": "by node name"}
             explanations.append({"command": "move", "parameters": move, "decisions": [decision]})
         return {"acknowledged": True, "explanations": explanations}
 
-    def _exclude(self, names: list[str]) -> Json:
-        self.node.change(excluded=names)
+    def _set_voting_exclusions(self, names: list[str]) -> Json:
+        self.node.update_state(excluded=names)
         return {}
 
-    def _index(self, method: str, name: str, body: Json) -> tuple[int, Any]:
+    def _handle_index_request(self, method: str, name: str, body: Json) -> tuple[int, Any]:
         indices = self.node.state["indices"]
         if method == "HEAD":
             return (200 if name in indices else 404), {}
         replicas = int(body.get("settings", {}).get("number_of_replicas", 1))
-        nodes = self.node.allocatable()[: replicas + 1]
-        self.node.change(indices=indices | {name: {"uuid": uuid.uuid4().hex[:22], "nodes": nodes}})
+        nodes = self.node.list_allocatable_nodes()[: replicas + 1]
+        self.node.update_state(indices=indices | {name: {"uuid": uuid.uuid4().hex[:22], "nodes": nodes}})
         return 200, {"acknowledged": True}
 
-    def _copies(self) -> list[Json]:
+    def _list_shard_copies(self) -> list[Json]:
         """Return the routing table entries. A copy whose node is down stays unassigned until the node returns."""
-        ids = {one["name"]: one["id"] for one in self.node.members()}
-        found = []
+        ids = {one["name"]: one["id"] for one in self.node.list_members()}
+        entries = []
         for index, table in self.node.state["indices"].items():
-            there = [name for name in table["nodes"] if name in ids]
+            available = [name for name in table["nodes"] if name in ids]
             for name in table["nodes"]:
-                entry: Json = {"index": index, "shard": 0, "primary": name == (there or table["nodes"])[0]}
+                entry: Json = {"index": index, "shard": 0, "primary": name == (available or table["nodes"])[0]}
                 entry |= (
                     {"state": "STARTED", "node": ids[name]} if name in ids else {"state": "UNASSIGNED", "node": None}
                 )
-                found.append(entry | {"relocating_node": None, "unassigned_info": {"reason": "NODE_LEFT"}})
-        return found
+                entries.append(entry | {"relocating_node": None, "unassigned_info": {"reason": "NODE_LEFT"}})
+        return entries
 
-    def _health(self) -> Json:
-        copies, count = self._copies(), len(self.node.members())
+    def _build_health(self) -> Json:
+        copies, count = self._list_shard_copies(), len(self.node.list_members())
         missing = [copy for copy in copies if copy["node"] is None]
         return {
             "cluster_name": self.node.settings.get("cluster.name"),
@@ -375,44 +383,46 @@ class Master:
             **dict.fromkeys(("number_of_pending_tasks", "number_of_in_flight_fetch"), 0),
         }
 
-    def _wait(self, params: dict[str, str]) -> Json:
+    def _wait_for_health(self, params: dict[str, str]) -> Json:
         """Return the cluster health once it has the requested status and node count, or when the timeout expires."""
         number, unit = re.fullmatch(r"(\d+)(ms|s)", params.get("timeout", "30s")).groups()  # type: ignore[union-attr]
-        end = time.monotonic() + min(int(number) / (1000 if unit == "ms" else 1), _SILENT_S - 1)
+        end = time.monotonic() + min(int(number) / (1000 if unit == "ms" else 1), _PEER_TIMEOUT_S - 1)
         while True:
-            health = self._health()
-            colours = ("green", "yellow", "red")
-            good = colours.index(health["status"]) <= colours.index(params.get("wait_for_status", "red"))
+            health = self._build_health()
+            statuses = ("green", "yellow", "red")
+            good = statuses.index(health["status"]) <= statuses.index(params.get("wait_for_status", "red"))
             if good and health["number_of_nodes"] >= int(params.get("wait_for_nodes", "0").removeprefix(">=")):
                 return health
             if time.monotonic() > end:
                 return health | {"timed_out": True}
-            time.sleep(_LOOK_S)
+            time.sleep(_POLL_INTERVAL_S)
 
-    def _state(self) -> Json:
-        members, state = self.node.members(), self.node.state
+    def _build_cluster_state(self) -> Json:
+        members, state = self.node.list_members(), self.node.state
         tables: Json = {}
-        for copy in self._copies():
+        for copy in self._list_shard_copies():
             tables.setdefault(copy["index"], {"shards": {"0": []}})["shards"]["0"].append(copy)
         return {
             "cluster_name": self.node.settings.get("cluster.name"),
             "cluster_uuid": state["uuid"],
             "blocks": {},
-            "master_node": self.node.own["id"],
+            "master_node": self.node.info["id"],
             "nodes": {
-                one["id"]: {
-                    "name": one["name"],
-                    "ephemeral_id": one["ephemeral_id"],
-                    "transport_address": f"{one['address']}:9300",
-                    "attributes": one["attributes"],
+                member["id"]: {
+                    "name": member["name"],
+                    "ephemeral_id": member["ephemeral_id"],
+                    "transport_address": f"{member['address']}:9300",
+                    "attributes": member["attributes"],
                 }
-                for one in members
+                for member in members
             },
             "routing_table": {"indices": tables},
             "metadata": {
                 "cluster_uuid": state["uuid"],
                 "cluster_coordination": {
-                    "last_committed_config": [one["id"] for one in members if one["name"] not in state["excluded"]],
+                    "last_committed_config": [
+                        member["id"] for member in members if member["name"] not in state["excluded"]
+                    ],
                     "voting_config_exclusions": [{"node_name": name} for name in state["excluded"]],
                 },
                 "indices": {
@@ -430,32 +440,32 @@ class Master:
             },
         }
 
-    def _nodes(self, path: str, *, flat: bool) -> Json:
-        members, word = self.node.members(), path.split("/")[2] if path.count("/") > 1 else "_all"
-        word = self.node.own["name"] if word == "_master" else word
-        chosen = [one for one in members if word in {one["name"], one["id"]}]
-        if not chosen and re.fullmatch(r"h\d", word):  # a node that has left
+    def _build_nodes_response(self, path: str, *, flat: bool) -> Json:
+        members, selector = self.node.list_members(), path.split("/")[2] if path.count("/") > 1 else "_all"
+        selector = self.node.info["name"] if selector == "_master" else selector
+        chosen = [member for member in members if selector in {member["name"], member["id"]}]
+        if not chosen and re.fullmatch(r"h\d", selector):  # a node that has left
             return {"nodes": {}}
-        found = {one["id"]: _described(one, flat=flat) for one in chosen or members}
-        for copy in self._copies():
+        found = {member["id"]: _build_node_info(member, flat=flat) for member in chosen or members}
+        for copy in self._list_shard_copies():
             if copy["node"] in found:
                 found[copy["node"]]["indices"]["shards"][copy["index"]] = [{"0": {"store": {"size_in_bytes": 2**20}}}]
         return {"nodes": found}
 
 
-def _described(one: Json, *, flat: bool) -> Json:
+def _build_node_info(node: Json, *, flat: bool) -> Json:
     """Return a node's entry for the `/_nodes` and `/_nodes/stats` responses."""
-    paths = {key.partition(".")[2]: value for key, value in one["settings"].items() if key.startswith("path.")}
+    paths = {key.partition(".")[2]: value for key, value in node["settings"].items() if key.startswith("path.")}
     return {
-        "name": one["name"],
-        "version": one["version"],
-        "build_type": one["build_type"],
+        "name": node["name"],
+        "version": node["version"],
+        "build_type": node["build_type"],
         "roles": ["cluster_manager", "data", "ingest"],
-        "attributes": one["attributes"],
-        "plugins": one["plugins"],
+        "attributes": node["attributes"],
+        "plugins": node["plugins"],
         "jvm": {
-            "pid": one["pid"],
-            "start_time_in_millis": one["started_ms"],
+            "pid": node["pid"],
+            "start_time_in_millis": node["started_ms"],
             "version": _JAVA,
             "using_bundled_jdk": True,
             "gc_collectors": ["G1 Young Generation"],
@@ -463,26 +473,26 @@ def _described(one: Json, *, flat: bool) -> Json:
         },
         "os": {"allocated_processors": 2, "available_processors": 2, "cpu": {"load_average": {"1m": 0.5}}},
         "process": {"cpu": {"percent": 1}},
-        "http": {"publish_address": f"{one['address']}:9200"},
-        "settings": one["settings"] if flat else {"path": paths},
+        "http": {"publish_address": f"{node['address']}:9200"},
+        "settings": node["settings"] if flat else {"path": paths},
         "fs": {
             "total": {"total_in_bytes": 100 * _GIB, "available_in_bytes": 80 * _GIB},
-            "data": [{"path": f"{path}/nodes/0", **mount} for path, mount in one["data_paths"].items()],
+            "data": [{"path": f"{path}/nodes/0", **mount} for path, mount in node["data_paths"].items()],
         },
         "thread_pool": {pool: {"queue": 0, "rejected": 0} for pool in ("search", "write")},
         "indices": {"shards": {}},
     }
 
 
-class Handler(BaseHTTPRequestHandler):
+class NodeRequestHandler(BaseHTTPRequestHandler):
     """The base HTTP handler for a node's ports. Requests that are not about the local node go to the master."""
 
     protocol_version = "HTTP/1.1"
-    node: Node
+    node: FakeEngineNode
 
     def handle_request(self) -> None:
         length = int(self.headers.get("Content-Length") or 0)
-        status, document = self.answer(self.rfile.read(length))
+        status, document = self.build_response(self.rfile.read(length))
         body = document if isinstance(document, bytes) else json.dumps(document).encode()
         if isinstance(document, str):
             body = document.encode()
@@ -495,13 +505,15 @@ class Handler(BaseHTTPRequestHandler):
 
     do_GET = do_PUT = do_POST = do_DELETE = do_HEAD = handle_request  # noqa: N815
 
-    def answer(self, body: bytes) -> tuple[int, Any]:
+    def build_response(self, body: bytes) -> tuple[int, Any]:
         raise NotImplementedError
 
-    def ask_master(self, body: bytes) -> tuple[int, Any]:
+    def handle_as_master(self, body: bytes) -> tuple[int, Any]:
         parts = urlsplit(self.path)
         params = {key: values[0] for key, values in parse_qs(parts.query).items()}
-        response = Master(self.node).answer(self.command, parts.path, params, json.loads(body) if body else None)
+        response = FakeMaster(self.node).dispatch_request(
+            self.command, parts.path, params, json.loads(body) if body else None
+        )
         if self.command not in {"GET", "HEAD"}:
             self.node.wait_for_publication()
         return response
@@ -510,23 +522,23 @@ class Handler(BaseHTTPRequestHandler):
         """Suppress request logging."""
 
 
-class Transport(Handler):
+class TransportPortHandler(NodeRequestHandler):
     """The handler for requests from other nodes."""
 
-    def answer(self, body: bytes) -> tuple[int, Any]:
+    def build_response(self, body: bytes) -> tuple[int, Any]:
         if self.path == "/said":
-            self.node.meet(self.headers["From"])
-            return 200, self.node.said()
-        return self.ask_master(body) if self.node.master == self.node.own["name"] else _NO_MASTER
+            self.node.add_peer(self.headers["From"])
+            return 200, self.node.get_status()
+        return self.handle_as_master(body) if self.node.master == self.node.info["name"] else _NO_MASTER
 
 
-class Rest(Handler):
+class RestPortHandler(NodeRequestHandler):
     """The handler for client requests."""
 
-    def answer(self, body: bytes) -> tuple[int, Any]:
+    def build_response(self, body: bytes) -> tuple[int, Any]:
         if self.node.settings.get("plugins.security.ssl.http.enabled") and "Authorization" not in self.headers:
             return 401, "Unauthorized"
-        own = self.node.own
+        own = self.node.info
         if self.path == "/":
             version = {"distribution": "opensearch", "number": own["version"]}
             return 200, {
@@ -535,23 +547,23 @@ class Rest(Handler):
                 "version": version,
             }
         if self.path.startswith("/_nodes/_local"):
-            return 200, {"nodes": {own["id"]: _described(own, flat=False)}}
+            return 200, {"nodes": {own["id"]: _build_node_info(own, flat=False)}}
         if self.path.startswith("/_cluster/state/master_node?local=true"):
             return 200, {"cluster_uuid": self.node.state["uuid"] or "_na_"}
-        return self._forward(body)
+        return self._forward_to_master(body)
 
-    def _forward(self, body: bytes) -> tuple[int, Any]:
-        master = self.node.master_address()
+    def _forward_to_master(self, body: bytes) -> tuple[int, Any]:
+        master = self.node.find_master_address()
         if master == self.node.address:
-            return self.ask_master(body)
+            return self.handle_as_master(body)
         if master is not None:
             with suppress(OSError):
-                status, answer = ask(master, self.command, self.path, body)
-                return status, answer.decode() if self.path.startswith("/_cat") else answer
+                status, response = send_transport_request(master, self.command, self.path, body)
+                return status, response.decode() if self.path.startswith("/_cat") else response
         return _NO_MASTER
 
 
-class Server(ThreadingHTTPServer):
+class NodeHttpServer(ThreadingHTTPServer):
     daemon_threads = True
     allow_reuse_address = True
     tls: ssl.SSLContext | None = None
@@ -571,9 +583,9 @@ def log(text: str) -> None:
     print(f"[{time.strftime('%Y-%m-%dT%H:%M:%S')}][INFO ][o.o.n.Node] {text}", flush=True)
 
 
-def create_keystore(folder: Path) -> None:
+def create_keystore(directory: Path) -> None:
     """Create an empty keystore without a password if none exists. It consists of the format header and a zero byte."""
-    file, title = folder / "opensearch.keystore", b"opensearch.keystore"
+    file, title = directory / "opensearch.keystore", b"opensearch.keystore"
     if not file.exists():
         file.write_bytes(b"\x3f\xd7\x6c\x17" + bytes([len(title)]) + title + b"\x00\x00\x00\x04" + b"\x00")
 
@@ -584,23 +596,26 @@ def main(words: list[str]) -> None:
         return
     properties = dict(word[2:].split("=", 1) for word in words if word.startswith("-Dopensearch."))
     home = Path(properties["opensearch.path.home"])
-    settings, folder = configuration(words, home), Path(os.environ["OPENSEARCH_PATH_CONF"])
-    create_keystore(folder)
+    settings, directory = load_node_settings(words, home), Path(os.environ["OPENSEARCH_PATH_CONF"])
+    create_keystore(directory)
     if os.getpid() == 1:  # PID 1 in a container ignores signals that have no handler
         signal.signal(signal.SIGTERM, lambda *_: os._exit(143))
-    node = Handler.node = Node(settings, home, properties["opensearch.distribution.type"])
-    servers = [Server((node.address, 9300), Transport), Server((node.address, 9200), Rest)]
+    node = NodeRequestHandler.node = FakeEngineNode(settings, home, properties["opensearch.distribution.type"])
+    servers = [
+        NodeHttpServer((node.address, 9300), TransportPortHandler),
+        NodeHttpServer((node.address, 9200), RestPortHandler),
+    ]
     if settings.get("plugins.security.ssl.http.enabled"):
-        files = [folder / settings[f"plugins.security.ssl.http.{name}_filepath"] for name in ("pemcert", "pemkey")]
+        files = [directory / settings[f"plugins.security.ssl.http.{name}_filepath"] for name in ("pemcert", "pemkey")]
         servers[1].tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         servers[1].tls.load_cert_chain(*files)
-    work = [node.lead, *(server.serve_forever for server in servers)]
+    work = [node.run_election_loop, *(server.serve_forever for server in servers)]
     threads = [threading.Thread(target=one) for one in work]
     for thread in threads:
         thread.start()
     for seed in node.seeds:
-        node.meet(seed)
-    log(f"{node.own['name']} started")
+        node.add_peer(seed)
+    log(f"{node.info['name']} started")
 
 
 if __name__ == "__main__":

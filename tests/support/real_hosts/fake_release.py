@@ -27,7 +27,7 @@ grep -q '^plugins.security' opensearch.yml || echo 'plugins.security.ssl.http.en
 """
 
 
-def unpack(reference: str, root: Path) -> Path:
+def write_fake_release(reference: str, root: Path) -> Path:
     """Write the release to a new directory below `root`, in the layout of an archive, and return that directory."""
     version = reference.partition(":")[2]
     engine = root / version
@@ -37,7 +37,9 @@ def unpack(reference: str, root: Path) -> Path:
         "bin/opensearch-keystore": "#!/bin/sh\n",
         f"lib/opensearch-{version}.jar": "",
         f"lib/opensearch-core-{version}.jar": "",
-        "plugins/opensearch-security/plugin-descriptor.properties": _describe_plugin("opensearch-security", version),
+        "plugins/opensearch-security/plugin-descriptor.properties": _format_plugin_descriptor(
+            "opensearch-security", version
+        ),
         "plugins/opensearch-security/tools/install_demo_configuration.sh": _DEMO_INSTALLER,
         "config/opensearch.yml": f"# the settings of {version}\n",
         "config/jvm.options": f"# the options of {version}\n-Xms1g\n-Xmx1g\n",
@@ -61,9 +63,9 @@ def unpack(reference: str, root: Path) -> Path:
 def pack_plugin(version: str, directory: Path) -> None:
     """Write the .zip file of a plugin that the release does not bundle."""
     with zipfile.ZipFile(directory / f"{PLUGIN}-{version}.zip", "w", zipfile.ZIP_DEFLATED) as archive:
-        archive.writestr("plugin-descriptor.properties", _describe_plugin(PLUGIN, version))
+        archive.writestr("plugin-descriptor.properties", _format_plugin_descriptor(PLUGIN, version))
         archive.writestr(f"{PLUGIN}-{version}.jar", "")
 
 
-def _describe_plugin(name: str, version: str) -> str:
+def _format_plugin_descriptor(name: str, version: str) -> str:
     return f"name={name}\nversion={version}.0\nopensearch.version={version}\n"

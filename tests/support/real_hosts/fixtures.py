@@ -14,72 +14,72 @@ from pathlib import Path
 import pytest
 
 from tests.support import needs
-from tests.support.real_hosts.books import HOSTS, Books, open_books
+from tests.support.real_hosts.books import HOSTS, BooksCluster, open_books_cluster
 from tests.support.real_hosts.earlier_releases import install_earlier_releases
 from tests.support.real_hosts.fake_cluster import create_fake_cluster
-from tests.support.real_hosts.full_cluster import full_debs
-from tests.support.real_hosts.packages import fakes, prepare_all
-from tests.support.real_hosts.rack import Rack, own_rack, temporary_rack
-from tests.support.real_hosts.shop import patch_release
-from tests.support.real_hosts.small import open_small_books
+from tests.support.real_hosts.full_cluster import build_full_debs
+from tests.support.real_hosts.packages import build_all_packages, build_fake_releases
+from tests.support.real_hosts.rack import Rack, get_default_rack, run_temporary_rack
+from tests.support.real_hosts.shop import build_patch_repository
+from tests.support.real_hosts.small_cluster import open_small_cluster
 from tests.support.real_hosts.systems import build_uutils_system
-from tests.support.real_hosts.upgrades import adopt, log_in
+from tests.support.real_hosts.upgrades import adopt_over_ssh, export_credentials
 
 
 @contextmanager
-def running_rack(*, full: bool = True) -> Iterator[Rack]:
+def run_test_hosts(*, full: bool = True) -> Iterator[Rack]:
     """Yield three running hosts, with this process attached to their network.
 
     `full`: also build all packages and operating systems, and add the spare host.
     """
-    needs.root()
-    fakes()  # the hosts' network is isolated, so download everything first
-    full_debs()
+    needs.require_root()
+    build_fake_releases()  # the hosts' network is isolated, so download everything first
+    build_full_debs()
     if full:
-        prepare_all()
-        patch_release()
+        build_all_packages()
+        build_patch_repository()
         install_earlier_releases()
         build_uutils_system()
-    own = own_rack()
-    if own.is_running and os.environ.get("PYTEST_XDIST_WORKER", "gw0") == "gw0":  # two workers cannot share hosts
-        with own.network():
-            yield own
+    existing = get_default_rack()
+    if existing.is_running and os.environ.get("PYTEST_XDIST_WORKER", "gw0") == "gw0":  # two workers cannot share hosts
+        with existing.join_host_network():
+            yield existing
         return
-    with temporary_rack(len(HOSTS) + full) as made:
-        yield made
+    with run_temporary_rack(len(HOSTS) + full) as temporary:
+        yield temporary
 
 
 @pytest.fixture(scope="session")
 def rack() -> Iterator[Rack]:
     """The running test hosts. The tests join their network, and the hosts are removed when the session ends."""
-    with running_rack() as made:
-        yield made
+    with run_test_hosts() as hosts:
+        yield hosts
 
 
 @pytest.fixture
-def books(rack: Rack) -> Books:
+def books(rack: Rack) -> BooksCluster:
     """The secured `books` cluster in its initial state. It is only reset if an earlier test has modified it."""
-    return open_books(rack)
+    return open_books_cluster(rack)
 
 
 @pytest.fixture
-def small_books(rack: Rack, fast_home: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[str, int], Books]:
+def small_books(rack: Rack, fast_home: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[str, int], BooksCluster]:
     """A factory that takes an engine and a node count, and returns a fresh cluster.
 
     The cluster is adopted over SSH into `fast_home`.
     """
 
-    def adopted(engine: str, count: int) -> Books:
-        made = open_small_books(rack, engine, count)
-        log_in(made, monkeypatch)
-        adopt(made, fast_home)
-        return made
+    def open_and_adopt(engine: str, count: int) -> BooksCluster:
+        cluster = open_small_cluster(rack, engine, count)
+        export_credentials(cluster, monkeypatch)
+        adopt_over_ssh(cluster, fast_home)
+        return cluster
 
-    return adopted
+    return open_and_adopt
 
 
 @pytest.fixture
-def fake_books(rack: Rack, tmp_path: Path) -> Books:
+def fake_books(rack: Rack, tmp_path: Path) -> BooksCluster:
     """The `books` cluster on fresh hosts, running the fake engine (`fake_engine.py`).
 
     Everything else is real: packages, systemd units, users, certificates and the network.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.support.real_hosts.books import Books
+from tests.support.real_hosts.books import BooksCluster
 
 DATA = "/var/lib/opensearch"
 _ROOTS = f"{DATA}/backups {DATA}/.profile '{DATA}/heap dump.hprof' {DATA}-other /etc/opensearch/analysis"
@@ -21,6 +21,6 @@ sudo mount --bind /srv/repository {DATA}/backups/nfs
 _LIST = f"sudo find {_ROOTS} -printf '%p %y %u %g %m\\n' -type f -exec sha256sum {{}} + 2>&1 | sort"
 
 
-def list_foreign_files(books: Books, host: str) -> list[str]:
+def list_foreign_files(books: BooksCluster, host: str) -> list[str]:
     """Return the names, owners, modes and digests of the unrelated files. A missing file appears as an error line."""
     return books.rack.run(host, _LIST).splitlines()

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from tests.support.engine.secured import LOGIN
-from tests.support.real_hosts.books import Books
+from tests.support.engine.secured import UPGRADE_ACCOUNT
+from tests.support.real_hosts.books import BooksCluster
 
 USER = "opw"
 INJECTED = "injected agent failure"
@@ -48,12 +48,12 @@ echo '{USER} ALL=(root) NOPASSWD: {_AGENT}' | sudo tee /etc/sudoers.d/{USER}
 class InstalledAgent:
     """The wrapped host agent on all hosts of a cluster."""
 
-    books: Books
+    books: BooksCluster
 
     @property
-    def adoption(self) -> tuple[str, ...]:
+    def adopt_command(self) -> tuple[str, ...]:
         """The command that adopts the cluster with the restricted account."""
-        access = ("--user", LOGIN[0], "--ca", str(self.books.ca), "--ssh", f"{USER}@")
+        access = ("--user", UPGRADE_ACCOUNT[0], "--ca", str(self.books.ca), "--ssh", f"{USER}@")
         return "cluster", "adopt", "books", self.books.url, *access
 
     def install(self, program: str) -> None:

@@ -16,37 +16,42 @@ from pathlib import Path
 
 from shardlift.cli.connection.session import Session
 from shardlift.model import Cluster
-from shardlift.server.backends import Backends
+from shardlift.server.backends import CompositeBackend
 
 _TIMEOUT_S = 900
 
 
-def run_interrupted(home: Path, how: str, order: int, *words: str, but: str = "") -> tuple[int, str]:
+def run_and_interrupt(home: Path, mode: str, order: int, *arguments: str, but: str = "") -> tuple[int, str]:
     """Run and interrupt a command. Return its exit code and the node at which it was interrupted."""
-    ended = subprocess.run(
-        [sys.executable, "-m", __name__, how, str(order), but, *words], env=os.environ | {"SHARDLIFT_HOME": str(home)},
-        stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=_TIMEOUT_S, check=False,
-    )  # fmt: skip
-    print(f"---- {how} at sub-step {order}\n{ended.stderr}")
-    return ended.returncode, ended.stdout.strip()
+    result = subprocess.run(
+        [sys.executable, "-m", __name__, mode, str(order), but, *arguments],
+        env=os.environ | {"SHARDLIFT_HOME": str(home)},
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        timeout=_TIMEOUT_S,
+        check=False,
+    )
+    print(f"---- {mode} at sub-step {order}\n{result.stderr}")
+    return result.returncode, result.stdout.strip()
 
 
 def main() -> None:
-    how, order, but = sys.argv[1:4]
+    mode, order, skipped_node = sys.argv[1:4]
     del sys.argv[1:4]
     session, interrupted = Session(), []
 
-    def interrupt(_backends: Backends, _cluster: Cluster, what: str, node: str, step: int) -> None:
-        if (what, step) != ("acted" if how == "kill" else "begun", int(order)) or node == but or interrupted:
+    def interrupt(_backends: CompositeBackend, _cluster: Cluster, what: str, node: str, step: int) -> None:
+        if (what, step) != ("acted" if mode == "kill" else "begun", int(order)) or node == skipped_node or interrupted:
             return
         interrupted.append(node)
         print(node, flush=True)
-        if how == "timeout":
+        if mode == "timeout":
             session.deadline.start(0)
         else:
-            os.kill(os.getpid(), signal.SIGKILL if how == "kill" else signal.SIGTERM)
+            os.kill(os.getpid(), signal.SIGKILL if mode == "kill" else signal.SIGTERM)
 
-    Backends.on_step_event = interrupt  # real hosts do not use this hook
+    CompositeBackend.on_step_event = interrupt  # real hosts do not use this hook
     cli = importlib.import_module("shardlift.cli.main")  # the package has a function of the same name
     cli.Session = lambda: session
     cli.main()

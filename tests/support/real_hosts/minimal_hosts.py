@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from tests.support.real_hosts.books import Books
+from tests.support.real_hosts.books import BooksCluster
 
-CreateCluster = Callable[..., Books]
+CreateCluster = Callable[..., BooksCluster]
 MINIMAL_HOST = "sudo rm /usr/bin/python3* /usr/bin/dnf* /usr/bin/rpm* /usr/bin/cpio"  # the agent must not need them

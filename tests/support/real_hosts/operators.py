@@ -13,35 +13,41 @@ from typing import Any
 
 import pytest
 
-from tests.support.engine.server import Server
-from tests.support.quick_start import Shardlift
-from tests.support.real_hosts.books import Books
-from tests.support.real_hosts.upgrades import UPGRADE_S, adopt, log_in, logs, shown
+from tests.support.cli_process import ShardliftProcess
+from tests.support.engine.server import KillableServer
+from tests.support.real_hosts.books import BooksCluster
+from tests.support.real_hosts.upgrades import (
+    UPGRADE_TIMEOUT_S,
+    adopt_over_ssh,
+    export_credentials,
+    fetch_engine_logs,
+    fetch_task_from_server,
+)
 
 Task = dict[str, Any]
 
 
 @dataclass(frozen=True)
-class Operator:
+class CliOperator:
     """A helper that runs CLI commands. `home` is a state directory with the adopted cluster and a running server."""
 
-    books: Books
+    books: BooksCluster
     home: Path
 
     def run(self, *words: str, code: int = 0) -> str:
         """Run a command, assert its exit code, and return its output joined into one line."""
         with tempfile.TemporaryDirectory() as directory:
             output = Path(directory) / "output"
-            found = Shardlift(self.home, *words, output=output).wait(UPGRADE_S)
+            exit_code = ShardliftProcess(self.home, *words, output=output).wait(UPGRADE_TIMEOUT_S)
             print("$ shardlift", *words, "\n" + (printed := output.read_text()))
-        assert found == code, f"{printed}\n{logs(self.books)}"
+        assert exit_code == code, f"{printed}\n{fetch_engine_logs(self.books)}"
         return " ".join(printed.split())
 
     def wait_for(self, condition: Callable[[Task], object]) -> Task:
         """Wait until the cluster's latest task meets the condition, and return it."""
-        end_s = time.monotonic() + UPGRADE_S
-        while (task := shown(self.home, "books")) is None or not condition(task):
-            assert time.monotonic() < end_s, json.dumps(task)
+        deadline_s = time.monotonic() + UPGRADE_TIMEOUT_S
+        while (task := fetch_task_from_server(self.home, "books")) is None or not condition(task):
+            assert time.monotonic() < deadline_s, json.dumps(task)
             time.sleep(0.2)
         return task
 
@@ -49,21 +55,21 @@ class Operator:
         """Start a rolling upgrade, and return the canary's name once it is waiting for approval."""
         self.run("upgrade", "books", "--to", target, *options)
         task = self.wait_for(lambda one: one["status"] != "RUNNING" or (one["waits"] or {}).get("kind") == "approval")
-        assert task["status"] == "RUNNING", f"{task['fail_message']}\n{logs(self.books)}"
+        assert task["status"] == "RUNNING", f"{task['fail_message']}\n{fetch_engine_logs(self.books)}"
         (canary,) = task["current_nodes"]
         return str(canary)
 
 
 @contextmanager
-def operating(books: Books, home: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Operator]:
+def start_operator_session(books: BooksCluster, home: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[CliOperator]:
     """Start a server, and adopt the cluster over SSH."""
-    log_in(books, monkeypatch)
+    export_credentials(books, monkeypatch)
     monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # processes can stall for seconds on a busy machine
-    server = Server(home)
+    server = KillableServer(home)
     server.start()
     try:
-        adopt(books, home)
-        yield Operator(books, home)
+        adopt_over_ssh(books, home)
+        yield CliOperator(books, home)
     finally:
         if not server.is_dead:
             server.kill()

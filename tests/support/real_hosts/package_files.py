@@ -202,16 +202,16 @@ class Package:
         return self.name == "opensearch"
 
     @property
-    def environment(self) -> str:
+    def environment_file(self) -> str:
         """The path of the environment file that the engine's scripts read."""
         return f"/etc/{'default' if self.kind == 'deb' else 'sysconfig'}/{self.name}"
 
-    def filled(self, text: str) -> str:
+    def expand_placeholders(self, text: str) -> str:
         prefix = "OPENSEARCH" if self.is_opensearch else "ES"
-        text = text.replace("ENVIRONMENT", self.environment).replace("PREFIX", prefix)
+        text = text.replace("ENVIRONMENT", self.environment_file).replace("PREFIX", prefix)
         return re.sub(r"\bNAME\b", self.name, text)
 
-    def adapted(self, text: str) -> str:
+    def adapt_archive_file(self, text: str) -> str:
         """Rewrite a file from the archive to use the package's directories and environment file."""
         changes = {
             "#path.data: .*": f"path.data: /var/lib/{self.name}",
@@ -219,24 +219,24 @@ class Package:
             "HeapDumpPath=data": f"HeapDumpPath=/var/lib/{self.name}",
             r"(?<==|:)logs/": f"/var/log/{self.name}/",
             r"(?<=DISTRIBUTION_TYPE=)\w+": self.kind,
-            r'if \[ -z "\$\w+" \]; then \w+="\$\w+"/config; fi': f"source {self.environment}",
+            r'if \[ -z "\$\w+" \]; then \w+="\$\w+"/config; fi': f"source {self.environment_file}",
         }
         for old, new in changes.items():
             text = re.sub(old, new, text)
         return text
 
-    def files(self) -> dict[str, str]:
+    def render_files(self) -> dict[str, str]:
         """Return the contents of each additional file, keyed by its installation path."""
         files = self._list_opensearch_files() if self.is_opensearch else self._list_elasticsearch_files()
         files["/usr/lib/sysctl.d/NAME.conf"] = "vm.max_map_count=262144\n"
         files["/usr/lib/tmpfiles.d/NAME.conf"] = "d /run/NAME 0750 NAME NAME\n"
-        return {self.filled(path): self.filled(text) for path, text in files.items()}
+        return {self.expand_placeholders(path): self.expand_placeholders(text) for path, text in files.items()}
 
     def _list_elasticsearch_files(self) -> dict[str, str]:
         files = {
             "/usr/share/NAME/bin/systemd-entrypoint": f"#!/bin/sh\n{_ENTRY}",
             f"{UNITS}/NAME.service": _HEADER + _AFTER_NETWORK + _SERVICE + _ELASTICSEARCH + _INSTALLED,
-            self.environment: _VARIABLES,
+            self.environment_file: _VARIABLES,
         }
         if self._release < (8,) and self.kind == "deb":
             files["/etc/init.d/NAME"] = _INIT_SCRIPT
@@ -256,7 +256,7 @@ class Package:
             "/var/lib/NAME/performance_analyzer_enabled.conf": "true\n",
         }
         if self.kind == "deb":  # the deb has both environment files, and they differ
-            files[self.environment] = _VARIABLES + (_OPENSEARCH_VARIABLES if self._release >= (3,) else "")
+            files[self.environment_file] = _VARIABLES + (_OPENSEARCH_VARIABLES if self._release >= (3,) else "")
         if self._release < _WITHOUT_RCA:
             files["/var/lib/NAME/rca_enabled.conf"] = "true\n"
         return files
@@ -264,15 +264,17 @@ class Package:
     def list_rpm_files(self) -> str:
         """Return the %files section of the spec."""
         if not self.is_opensearch:
-            return self.filled(_ELASTICSEARCH_RPM_FILES)
+            return self.expand_placeholders(_ELASTICSEARCH_RPM_FILES)
         if self._release < ROOT_OWNS_HOME:
             files = _OPENSEARCH_RPM_FILES.format(home_owner="NAME", file_mode="0644", directory_mode="0755")
         else:
             files = _OPENSEARCH_RPM_FILES.format(home_owner="root", file_mode="0640", directory_mode="0750")
         keeps_all = self._release >= _RPM_KEEPS_PLUGIN_CONFIGURATION
-        return self.filled(files + (_ALL_CONFIGURATION if keeps_all else _CORE_CONFIGURATION))
+        return self.expand_placeholders(files + (_ALL_CONFIGURATION if keeps_all else _CORE_CONFIGURATION))
 
-    def scripts(self) -> dict[str, str]:
+    def render_scripts(self) -> dict[str, str]:
         """Return the maintainer scripts by name."""
         build = build_opensearch_scripts if self.is_opensearch else build_elasticsearch_scripts
-        return {name: "set -e\n" + self.filled(text) for name, text in build(self._release, self.kind).items()}
+        return {
+            name: "set -e\n" + self.expand_placeholders(text) for name, text in build(self._release, self.kind).items()
+        }

@@ -30,12 +30,12 @@ def install_lock_unit(rack: Rack, host: str, kind: str) -> None:
 
 
 @contextmanager
-def holding_lock(rack: Rack, host: str, kind: str) -> Iterator[None]:
+def hold_package_lock(rack: Rack, host: str, kind: str) -> Iterator[None]:
     """Hold the package manager's lock. The host's clock runs fast, so the agent's two-minute wait takes seconds."""
     install_lock_unit(rack, host, kind)
-    rack.clock(host, 0)
+    rack.set_clock_offset(host, 0)
     rack.run(host, f"sudo systemctl start {LOCK_UNIT}")
     rack.run(host, f"sudo systemd-run --collect --unit fast-clock sh -c {shlex.quote(_FAST_CLOCK)}")
     yield
     rack.run(host, f"sudo systemctl stop {LOCK_UNIT} fast-clock")
-    rack.clock(host, 0)
+    rack.set_clock_offset(host, 0)

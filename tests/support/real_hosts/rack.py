@@ -38,21 +38,21 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from tests.support.real_hosts.base import HOSTS_MAX, NET, base, cache, key, tools
+from tests.support.real_hosts.base import HOSTS_MAX, NET, get_base_system, get_cache_dir, get_ssh_key, get_tools_dir
 
 PROJECT = Path(__file__).parents[3]
 _COMMAND = "python -m tests.support.real_hosts.rack"
 BACKUPS = "/srv/backups"
 _DATA = "var/lib/opensearch"  # where `disk` mounts the data disk
-_DISK = "volatile,redirect_dir=on"  # redirect_dir allows renaming the directories of a saved disk
-_BOOT_S = 300
-_END_S = 60
-_COMMAND_S = 600
+_OPTIONS = "volatile,redirect_dir=on"  # redirect_dir allows renaming the directories of a saved disk
+_BOOT_TIMEOUT_S = 300
+_KILL_TIMEOUT_S = 60
+_COMMAND_TIMEOUT_S = 600
 _CLONE_NEWNET = 0x40000000
 _HOST_KEY = "ssh_host_ed25519_key"
 
 
-def _groups() -> Path:
+def _get_cgroup_root() -> Path:
     """Return the cgroup v2 mount point, under which each rack has its control group."""
     for line in Path("/proc/mounts").read_text().splitlines():
         _, where, kind, *_ = line.split()
@@ -61,16 +61,16 @@ def _groups() -> Path:
     raise RuntimeError("this machine has no cgroup v2 mounted; mount it: mount -t cgroup2 cgroup2 FOLDER")
 
 
-def _processes(group: Path) -> list[int]:
+def _list_cgroup_pids(group: Path) -> list[int]:
     return [int(pid) for path in group.rglob("cgroup.procs") for pid in path.read_text().split()]
 
 
-def _end(group: Path) -> None:
+def _kill_cgroup(group: Path) -> None:
     """Kill all processes in a control group, and then remove the group.
 
     Exiting processes keep the group busy for a moment, so the removal is retried.
     """
-    limit = time.monotonic() + _END_S
+    deadline_s = time.monotonic() + _KILL_TIMEOUT_S
     while group.exists():
         (group / "cgroup.kill").write_text("1")
         try:
@@ -78,18 +78,18 @@ def _end(group: Path) -> None:
                 path.rmdir()
             group.rmdir()
         except OSError:
-            if time.monotonic() > limit:
+            if time.monotonic() > deadline_s:
                 raise
             time.sleep(0.02)
 
 
-def _start(group: Path, *command: object, log: Path) -> None:
+def _start_in_cgroup(group: Path, *command: object, log: Path) -> None:
     """Start a command in its own control group. The command outlives the calling process."""
     group.mkdir(parents=True, exist_ok=True)
-    words = ["sh", "-c", 'echo $$ >"$0" && exec "$@"', group / "cgroup.procs", *command]
+    arguments = ["sh", "-c", 'echo $$ >"$0" && exec "$@"', group / "cgroup.procs", *command]
     with log.open("ab") as out:
         subprocess.Popen(
-            [str(word) for word in words], stdin=subprocess.DEVNULL, stdout=out, stderr=out, start_new_session=True
+            [str(word) for word in arguments], stdin=subprocess.DEVNULL, stdout=out, stderr=out, start_new_session=True
         )
 
 
@@ -107,31 +107,31 @@ class Rack:
     home: Path
 
     @property
-    def _group(self) -> Path:
+    def _cgroup(self) -> Path:
         """The control group that contains all of the rack's processes. It outlives the process that started them."""
-        return _groups() / ("hosts" + str(self.home.resolve()).replace("/", "-"))
+        return _get_cgroup_root() / ("hosts" + str(self.home.resolve()).replace("/", "-"))
 
     @property
     def is_running(self) -> bool:
-        return bool(_processes(self._group / "rack"))
+        return bool(_list_cgroup_pids(self._cgroup / "rack"))
 
     @property
-    def _holder(self) -> int:
+    def _namespace_pid(self) -> int:
         """The PID of the idle process that keeps the rack's namespaces alive."""
-        pids = _processes(self._group / "rack")
+        pids = _list_cgroup_pids(self._cgroup / "rack")
         if not pids:
             raise RuntimeError(f"no hosts are running in {self.home}; start some: {_COMMAND} up 3")
         return pids[0]
 
-    def _inside(self, *command: object, namespaces: tuple[str, ...] = ("--mount", "--net")) -> list[str]:
+    def _build_nsenter_command(self, *command: object, namespaces: tuple[str, ...] = ("--mount", "--net")) -> list[str]:
         """Return the command line that runs a command in the rack's namespaces."""
-        return [str(word) for word in ("nsenter", "-t", self._holder, *namespaces, "--", *command)]
+        return [str(word) for word in ("nsenter", "-t", self._namespace_pid, *namespaces, "--", *command)]
 
-    def _do(self, script: str) -> None:
+    def _run_in_namespaces(self, script: str) -> None:
         """Run a shell script in the rack's namespaces."""
-        subprocess.run(self._inside("sh", "-ec", script), check=True, timeout=_COMMAND_S)
+        subprocess.run(self._build_nsenter_command("sh", "-ec", script), check=True, timeout=_COMMAND_TIMEOUT_S)
 
-    def up(self, count: int, system: Path | None = None) -> None:
+    def start_hosts(self, count: int, system: Path | None = None) -> None:
         """Boot the hosts and wait until all of them accept SSH connections.
 
         `system`: an operating system from `systems.py` to use instead of Debian 12.
@@ -143,69 +143,73 @@ class Rack:
         if (self.home / "share").is_symlink():
             raise RuntimeError(f"{self.home} has hosts already, perhaps of a crash; remove them: {_COMMAND} down")
         with ThreadPoolExecutor() as threads:
-            making = [threads.submit(make) for make in (packages.java, packages.debs, packages.plugins)]
-            system = system or base()
-            for one in making:
-                one.result()
+            futures = [
+                threads.submit(make)
+                for make in (packages.build_shared_jdk, packages.build_opensearch_debs, packages.fetch_extra_plugins)
+            ]
+            system = system or get_base_system()
+            for future in futures:
+                future.result()
         self.home.mkdir(parents=True, exist_ok=True)
-        (self.home / "share").symlink_to(packages.share())
+        (self.home / "share").symlink_to(packages.get_share_dir())
         (self.home / "system").symlink_to(system)
-        self._hold()
+        self._create_namespaces()
         names = [f"h{number}" for number in range(1, count + 1)]
         for name in names:
-            self._connect(name)
-            self.renew(name)
+            self._create_host(name)
+            self.reset_disk(name)
         self._configure_ssh(names)
         for name in names:
             self.boot(name, wait=False)
         for name in names:
-            self.wait(name)
+            self.wait_for_ssh(name)
 
     def _configure_ssh(self, names: list[str]) -> None:
         """Write the `ssh_config` and `known_hosts` files for connecting to the hosts."""
         known = [
-            f"{address(name)},{name} {(self.home / name / _HOST_KEY).with_suffix('.pub').read_text()}" for name in names
+            f"{get_host_address(name)},{name} {(self.home / name / _HOST_KEY).with_suffix('.pub').read_text()}"
+            for name in names
         ]
         (self.home / "known_hosts").write_text("".join(known))
         (self.home / "ssh_config").write_text(
-            "".join(f"Host {name}\n  HostName {address(name)}\n" for name in names)
-            + f"Host *\n  User ops\n  IdentityFile {key()}\n  IdentitiesOnly yes\n  BatchMode yes\n"
+            "".join(f"Host {name}\n  HostName {get_host_address(name)}\n" for name in names)
+            + f"Host *\n  User ops\n  IdentityFile {get_ssh_key()}\n  IdentitiesOnly yes\n  BatchMode yes\n"
             "  ConnectTimeout 5\n  ServerAliveInterval 5\n"
             f"  UserKnownHostsFile {self.home}/known_hosts\n  StrictHostKeyChecking yes\n"
         )
 
-    def _hold(self) -> None:
+    def _create_namespaces(self) -> None:
         """Start the idle process that keeps the rack's namespaces alive, and set up the network in them."""
-        group = self._group / "rack"
-        _start(group, "unshare", "--mount", "--net", "sleep", "infinity", log=self.home / "rack.log")
-        limit = time.monotonic() + _BOOT_S
-        while "sleep" not in [Path(f"/proc/{pid}/comm").read_text().strip() for pid in _processes(group)]:
-            if time.monotonic() > limit:
-                raise RuntimeError(f"the rack did not start within {_BOOT_S} s; read {self.home / 'rack.log'}")
+        group = self._cgroup / "rack"
+        _start_in_cgroup(group, "unshare", "--mount", "--net", "sleep", "infinity", log=self.home / "rack.log")
+        deadline_s = time.monotonic() + _BOOT_TIMEOUT_S
+        while "sleep" not in [Path(f"/proc/{pid}/comm").read_text().strip() for pid in _list_cgroup_pids(group)]:
+            if time.monotonic() > deadline_s:
+                raise RuntimeError(f"the rack did not start within {_BOOT_TIMEOUT_S} s; read {self.home / 'rack.log'}")
             time.sleep(0.01)
         # An empty /run and a plain cgroup v2 give systemd-nspawn the same environment on every machine.
-        self._do(f"""
+        self._run_in_namespaces(f"""
             mount -t tmpfs tmpfs /run && mount -t cgroup2 cgroup2 /sys/fs/cgroup
             ip link set lo up && ip link add br0 type bridge
             ip address add {NET}.1/24 dev br0 && ip link set br0 up""")
 
-    def _connect(self, name: str) -> None:
+    def _create_host(self, name: str) -> None:
         """Create a host's network interface and SSH host key."""
         (self.home / name).mkdir()
         host_key = self.home / name / _HOST_KEY
         subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", name, "-f", host_key], check=True)
-        self._do(f"""
+        self._run_in_namespaces(f"""
             ip netns add {name}
             ip link add {name} type veth peer name eth0 netns {name} && ip link set {name} master br0
-            ip -n {name} address add {address(name)}/24 dev eth0
+            ip -n {name} address add {get_host_address(name)}/24 dev eth0
             ip -n {name} link set lo up && ip -n {name} link set eth0 up""")
 
-    def renew(self, name: str, start: Path | None = None) -> None:
+    def reset_disk(self, name: str, start: Path | None = None) -> None:
         """Power off the host and give it a fresh disk. `start` is an optional saved disk to initialize it from."""
         home = self.home / name
-        _end(self._group / name)
-        for folder in ("disk", "work"):
-            shutil.rmtree(home / folder, ignore_errors=True)
+        _kill_cgroup(self._cgroup / name)
+        for directory in ("disk", "work"):
+            shutil.rmtree(home / directory, ignore_errors=True)
         (home / "data.img").unlink(missing_ok=True)
         (home / "start").unlink(missing_ok=True)
         if start is not None:
@@ -217,69 +221,73 @@ class Rack:
 
     def boot(self, name: str, *, wait: bool = True) -> None:
         """Power on a host. If `wait` is true, wait until it accepts SSH connections."""
-        if _processes(self._group / name):
+        if _list_cgroup_pids(self._cgroup / name):
             raise RuntimeError(f"{name} is already running; to restart it, power it off first")
-        _end(self._group / name)
-        self._port(name, "up")
+        _kill_cgroup(self._cgroup / name)
+        self._set_link_state(name, "up")
         home = self.home / name
-        below = [folder.resolve() for folder in (home / "start", self.home / "system") if folder.exists()]
+        layers = [layer.resolve() for layer in (home / "start", self.home / "system") if layer.exists()]
         # The mounts disappear with the host. The disk is volatile (it ignores fsync), because no host outlives this
         # machine. systemd-nspawn exits with code 133 when the host reboots, so restart it in that case.
         run = f"""
             cd {home} && rm -rf work && mkdir -p work root && mkdir -p -m 1777 ../backups
-            mount -t overlay -o lowerdir={":".join(map(str, below))},upperdir=disk,workdir=work,{_DISK} {name} root
+            mount -t overlay -o lowerdir={":".join(map(str, layers))},upperdir=disk,workdir=work,{_OPTIONS} {name} root
             if test -f data.img; then mkdir -p root/{_DATA} && mount data.img root/{_DATA}; fi
-            while {tools()}/bin/systemd-nspawn --quiet --directory=root --boot --capability=CAP_NET_ADMIN \\
+            while {get_tools_dir()}/bin/systemd-nspawn --quiet --directory=root --boot --capability=CAP_NET_ADMIN \\
                 --register=no --keep-unit --hostname={name} --network-namespace-path=/run/netns/{name} \\
                 --bind-ro={(self.home / "share").resolve()}:/srv/share --bind={self.home}/backups:{BACKUPS} \\
                 --resolv-conf=off --timezone=off --link-journal=no --console=pipe
                 test $? = 133; do :; done"""
-        command = self._inside("unshare", "--mount", "sh", "-c", run)
-        _start(self._group / name, *command, log=home / "console.log")
+        command = self._build_nsenter_command("unshare", "--mount", "sh", "-c", run)
+        _start_in_cgroup(self._cgroup / name, *command, log=home / "console.log")
         if wait:
-            self.wait(name)
+            self.wait_for_ssh(name)
 
-    def wait(self, name: str) -> None:
+    def wait_for_ssh(self, name: str) -> None:
         """Wait until the host accepts SSH connections."""
-        limit = time.monotonic() + _BOOT_S
-        while self.ssh(name, "true", stderr=subprocess.DEVNULL).returncode != 0:
-            if time.monotonic() > limit:
+        deadline_s = time.monotonic() + _BOOT_TIMEOUT_S
+        while self.run_ssh(name, "true", stderr=subprocess.DEVNULL).returncode != 0:
+            if time.monotonic() > deadline_s:
                 log = self.home / name / "console.log"
-                raise RuntimeError(f"{name} did not answer within {_BOOT_S} s; read {log}")
+                raise RuntimeError(f"{name} did not answer within {_BOOT_TIMEOUT_S} s; read {log}")
             time.sleep(0.1)
 
-    def ssh(
-        self, name: str, *command: str, timeout: float | None = _COMMAND_S, **options: Any
+    def run_ssh(
+        self, name: str, *command: str, timeout: float | None = _COMMAND_TIMEOUT_S, **options: Any
     ) -> subprocess.CompletedProcess[bytes]:
         """Run a command on a host as `ops`. Keyword arguments are passed to `subprocess.run`."""
-        words = self._inside("ssh", "-F", self.home / "ssh_config", name, *command, namespaces=("--net",))
-        return subprocess.run(words, check=False, timeout=timeout, **options)
+        arguments = self._build_nsenter_command(
+            "ssh", "-F", self.home / "ssh_config", name, *command, namespaces=("--net",)
+        )
+        return subprocess.run(arguments, check=False, timeout=timeout, **options)
 
     def run(self, name: str, script: str, stdin: bytes = b"") -> str:
         """Run a shell script on a host as `ops`, assert that it succeeded, and return its stdout."""
-        done = self.ssh(name, script, capture_output=True, input=stdin)
-        printed = done.stdout.decode()
-        assert done.returncode == 0, f"{name}: {script!r} ended with {done.returncode}: {printed}{done.stderr.decode()}"
-        return printed
+        result = self.run_ssh(name, script, capture_output=True, input=stdin)
+        output = result.stdout.decode()
+        assert result.returncode == 0, (
+            f"{name}: {script!r} ended with {result.returncode}: {output}{result.stderr.decode()}"
+        )
+        return output
 
-    def edit(self, name: str, command: str, *lines: str) -> None:
+    def run_with_editor(self, name: str, command: str, *lines: str) -> None:
         """Run a command that opens an editor in a terminal, and have the editor write the given lines."""
         editor = f"#!/bin/sh\nfor file; do :; done\nprintf '%s\\n' {shlex.join(lines)} >\"$file\"\n"
         self.run(name, "sudo install -m 755 /dev/stdin /usr/local/bin/editor", editor.encode())
-        done = self.ssh(name, "-tt", command, stdin=subprocess.DEVNULL, capture_output=True)
-        assert done.returncode == 0, done.stdout
+        result = self.run_ssh(name, "-tt", command, stdin=subprocess.DEVNULL, capture_output=True)
+        assert result.returncode == 0, result.stdout
 
-    def _port(self, name: str, state: str) -> None:
-        self._do(f"ip link set dev {name} {state}")
+    def _set_link_state(self, name: str, state: str) -> None:
+        self._run_in_namespaces(f"ip link set dev {name} {state}")
 
     def cut(self, name: str) -> None:
         """Disconnect the host from the network, as if its cable were unplugged."""
-        self._port(name, "down")
+        self._set_link_state(name, "down")
 
     def kill(self, name: str) -> None:
         """Power off a host without a clean shutdown."""
         self.cut(name)  # first, or the kernel would close the killed processes' connections cleanly
-        _end(self._group / name)
+        _kill_cgroup(self._cgroup / name)
 
     def part(self, name: str, *, parted: bool = True) -> None:
         """Partition a host from the other hosts, or end the partition.
@@ -288,18 +296,18 @@ class Rack:
         a real network partition.
         """
         for other in {path.name for path in self.home.glob("h[1-9]")} - {name}:
-            neighbour = f"{address(other)} dev eth0"
+            neighbor = f"{get_host_address(other)} dev eth0"
             if parted:
-                self._do(f"ip -n {name} neigh replace {neighbour} lladdr 02:00:00:00:00:01 nud permanent")
+                self._run_in_namespaces(f"ip -n {name} neigh replace {neighbor} lladdr 02:00:00:00:00:01 nud permanent")
             else:
-                self._do(f"ip -n {name} neigh del {neighbour} 2>/dev/null || true")
+                self._run_in_namespaces(f"ip -n {name} neigh del {neighbor} 2>/dev/null || true")
 
     def join(self, name: str) -> None:
         """Reconnect the host to the network and end any partition."""
-        self._port(name, "up")
+        self._set_link_state(name, "up")
         self.part(name, parted=False)
 
-    def clock(self, name: str, offset_s: int) -> None:
+    def set_clock_offset(self, name: str, offset_s: int) -> None:
         """Shift the clock by `offset_s` seconds for all programs that the host starts from now on."""
         self.run(
             name,
@@ -307,24 +315,24 @@ class Rack:
             "echo /usr/local/lib/clock.so | sudo tee /etc/ld.so.preload",
         )
 
-    def network_statistics(self) -> str:
+    def read_network_statistics(self) -> str:
         """Return the rack's /proc/net/dev table. Traffic that a host sends counts as received on its bridge port."""
-        return Path(f"/proc/{self._holder}/net/dev").read_text()
+        return Path(f"/proc/{self._namespace_pid}/net/dev").read_text()
 
-    def disk(self, name: str, size: str) -> None:
+    def add_data_disk(self, name: str, size: str) -> None:
         """Give a host a separate, empty data disk, starting with its next boot."""
         image = self.home / name / "data.img"
         subprocess.run(["truncate", "-s", size, image], check=True)
         subprocess.run(["mkfs.ext4", "-q", "-m", "0", image], check=True)
 
-    def running(self) -> dict[str, int]:
+    def list_running_hosts(self) -> dict[str, int]:
         """Return the number of processes on each running host."""
-        counts = {path.name: len(_processes(path)) for path in sorted(self._group.glob("h[1-9]"))}
+        counts = {path.name: len(_list_cgroup_pids(path)) for path in sorted(self._cgroup.glob("h[1-9]"))}
         return {name: count for name, count in counts.items() if count}
 
-    def down(self) -> None:
+    def remove_hosts(self) -> None:
         """Stop and remove all hosts, including any that a crash left behind."""
-        _end(self._group)
+        _kill_cgroup(self._cgroup)
         for path in self.home.glob("h[1-9]"):
             shutil.rmtree(path)
         for name in ("share", "system", "rack.log", "known_hosts", "ssh_config"):
@@ -333,9 +341,9 @@ class Rack:
             self.home.rmdir()
 
     @contextmanager
-    def network(self) -> Iterator[None]:
+    def join_host_network(self) -> Iterator[None]:
         """Temporarily move this thread, and any threads and processes that it starts, to the hosts' network."""
-        with Path("/proc/thread-self/ns/net").open() as own, Path(f"/proc/{self._holder}/ns/net").open() as ours:
+        with Path("/proc/thread-self/ns/net").open() as own, Path(f"/proc/{self._namespace_pid}/ns/net").open() as ours:
             _enter_network(ours.fileno())
             try:
                 yield
@@ -343,13 +351,13 @@ class Rack:
                 _enter_network(own.fileno())
 
     @contextmanager
-    def membership(self) -> Iterator[None]:
+    def join_cgroup(self) -> Iterator[None]:
         """Temporarily move this process into the rack's control group.
 
-        If the process is killed, `down` then terminates everything that it started.
+        If the process is killed, `remove_hosts` then terminates everything that it started.
         """
         line = next(line for line in Path("/proc/self/cgroup").read_text().splitlines() if line.startswith("0::"))
-        before, group = _groups() / line.removeprefix("0::/"), self._group / "tests"
+        before, group = _get_cgroup_root() / line.removeprefix("0::/"), self._cgroup / "tests"
         group.mkdir(parents=True, exist_ok=True)
         (group / "cgroup.procs").write_text(str(os.getpid()))
         try:
@@ -357,19 +365,19 @@ class Rack:
         finally:
             (before / "cgroup.procs").write_text(str(os.getpid()))
 
-    def execute(self, *command: str) -> None:
+    def exec_command(self, *command: str) -> None:
         """Replace this process with a command on the hosts' network. The command is killed when the rack is removed."""
-        with self.membership(), self.network():
+        with self.join_cgroup(), self.join_host_network():
             os.execvp(command[0], command)
 
 
-def address(name: str) -> str:
+def get_host_address(name: str) -> str:
     """Return the IP address of a host."""
     return f"{NET}.1{name[1:]}"
 
 
 @contextmanager
-def temporary_rack(count: int, system: Path | None = None) -> Iterator[Rack]:
+def run_temporary_rack(count: int, system: Path | None = None) -> Iterator[Rack]:
     """Boot temporary hosts and join their network. They are removed even if this process is killed."""
     rack = Rack(Path(tempfile.mkdtemp(prefix="shardlift-hosts-")))
     # The guard removes the rack when its stdin closes. The kernel closes it even if this process is killed.
@@ -379,50 +387,50 @@ def temporary_rack(count: int, system: Path | None = None) -> Iterator[Rack]:
     )  # fmt: skip
     assert guard.stdin is not None
     try:
-        with rack.membership():
-            rack.up(count, system)
-            with rack.network():
+        with rack.join_cgroup():
+            rack.start_hosts(count, system)
+            with rack.join_host_network():
                 yield rack
     finally:
         guard.stdin.close()
-        if guard.wait(_COMMAND_S) != 0:
+        if guard.wait(_COMMAND_TIMEOUT_S) != 0:
             raise RuntimeError(f"hosts may still run; remove them: HOSTS_DIR={rack.home} {_COMMAND} down")
 
 
-def own_rack() -> Rack:
+def get_default_rack() -> Rack:
     """Return the rack in the directory that the HOSTS_DIR variable specifies."""
     return Rack(Path(os.environ.get("HOSTS_DIR", "/var/tmp/shardlift-hosts")).absolute())
 
 
-def _purge(rack: Rack) -> None:
-    rack.down()
-    others = [path.name for path in _groups().glob("hosts-*")]
+def _purge_cache(rack: Rack) -> None:
+    rack.remove_hosts()
+    others = [path.name for path in _get_cgroup_root().glob("hosts-*")]
     if others:
         raise RuntimeError(f"other racks use the shared files, so they stay: {', '.join(others)}")
-    shutil.rmtree(cache())
+    shutil.rmtree(get_cache_dir())
 
 
 def main(verb: str = "help", *words: str) -> int:
     """Run a subcommand and return its exit code. For SSH, that is the exit code of the remote command."""
-    rack = own_rack()
+    rack = get_default_rack()
     match verb, words:
         case "up", (count,):
-            rack.up(int(count))
+            rack.start_hosts(int(count))
         case "ssh", (name, *command):
-            return rack.ssh(name, *command, timeout=None).returncode
+            return rack.run_ssh(name, *command, timeout=None).returncode
         case "exec", (_, *_):
-            rack.execute(*words)
+            rack.exec_command(*words)
         case (("kill" | "boot" | "cut" | "join" | "part"), (name,)):
             getattr(rack, verb)(name)
         case "disk", (name, size):
-            rack.disk(name, size)
+            rack.add_data_disk(name, size)
         case "ls", ():
-            for host, processes in rack.running().items():
-                print(f"{host}  {address(host)}  {processes} processes")
+            for host, processes in rack.list_running_hosts().items():
+                print(f"{host}  {get_host_address(host)}  {processes} processes")
         case "down", ():
-            rack.down()
+            rack.remove_hosts()
         case "purge", ():
-            _purge(rack)
+            _purge_cache(rack)
         case _:
             print(__doc__)
             return 2

@@ -12,12 +12,12 @@ import signal
 import sys
 from pathlib import Path
 
-from tests.support.engine.crashing_serve import end_leases, main
+from tests.support.engine.crashing_serve import expire_leases, main
 
 _SET_DEATH_SIGNAL = 1
 
 
-def revive(home: Path, points: Path) -> int:
+def serve_with_restarts(home: Path, points: Path) -> int:
     """Restart the server after each SIGKILL. Return its exit code when it exits for any other reason."""
     while True:
         pid = os.fork()
@@ -27,8 +27,8 @@ def revive(home: Path, points: Path) -> int:
         code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
         if code != -signal.SIGKILL:
             return code
-        end_leases(home)
+        expire_leases(home)
 
 
 if __name__ == "__main__":
-    sys.exit(revive(Path(sys.argv[1]), Path(sys.argv[2])))
+    sys.exit(serve_with_restarts(Path(sys.argv[1]), Path(sys.argv[2])))

@@ -21,10 +21,10 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.support.quick_start import Shardlift
+from tests.support.cli_process import ShardliftProcess
 from tests.support.real_hosts.installed_agent import INJECTED
 from tests.support.real_hosts.operators import Task
-from tests.support.real_hosts.upgrades import shown
+from tests.support.real_hosts.upgrades import fetch_task_from_server
 
 _TIMEOUT_S = 180
 _RECOVERY_COMMAND = re.compile(r"^ +shardlift (task retry .*)", re.MULTILINE)
@@ -42,7 +42,7 @@ def find_trigger(calls: list[str], position: int) -> list[str]:
     return calls[:1]
 
 
-class Sweep(ABC):
+class FailureSweep(ABC):
     """A base class that repeatedly runs one command on the same cluster, with a different fault each time.
 
     Shardlift itself restores the initial state between runs.
@@ -69,7 +69,7 @@ class Sweep(ABC):
         """Prepare the cluster for the command, and set `host` to the host that the command will change."""
 
     @abstractmethod
-    def call(self, method: str, path: str) -> httpx.Response:
+    def request(self, method: str, path: str) -> httpx.Response:
         """Send a request to the node on `host`."""
 
     @abstractmethod
@@ -80,16 +80,16 @@ class Sweep(ABC):
     def assert_restored(self) -> None:
         """Assert that the cluster and its hosts are in their starting state."""
 
-    def sweep(self) -> None:
+    def run_sweep(self) -> None:
         calls = self.discover_calls()
         print("==== calls:", *calls)
         assert {"stop", "start"} <= {*calls}
-        repeated = self.fail_each(calls, range(int(os.environ.get("SWEEP_FROM", "0")), len(calls)), permanent=True)
-        self.fail_each(calls, repeated, permanent=False)  # for other calls, this would repeat the same run
+        repeated = self.fail_each_call(calls, range(int(os.environ.get("SWEEP_FROM", "0")), len(calls)), permanent=True)
+        self.fail_each_call(calls, repeated, permanent=False)  # for other calls, this would repeat the same run
         assert self.hidden_causes == [], "the output must show the agent's error"
 
     def list_versions(self) -> list[str]:
-        return self.call("GET", "/_cat/nodes?h=version").text.split()
+        return self.request("GET", "/_cat/nodes?h=version").text.split()
 
     def discover_calls(self) -> list[str]:
         self.prepare()
@@ -100,7 +100,7 @@ class Sweep(ABC):
         self.finish()
         return calls
 
-    def fail_each(self, calls: list[str], positions: Sequence[int], *, permanent: bool) -> list[int]:
+    def fail_each_call(self, calls: list[str], positions: Sequence[int], *, permanent: bool) -> list[int]:
         """Inject a failure at each position. Return the positions at which the same verb failed more than once."""
         repeated = []
         for position in positions:
@@ -123,15 +123,15 @@ class Sweep(ABC):
             self.prepare()
         before = self._get_task()
         self.agent.inject(self.host, *trigger, permanent=permanent)
-        code, printed = self._run_with_fault(self._printed_command or self.words)
+        code, output = self._run_with_fault(self._printed_command or self.words)
         if code == 0:
             self.agent.wait_for_cleanup(self.host)
         failures, serving, task = self.agent.repair(self.host), self._is_serving(), self._get_task()
         print(f"==== {code=}, {failures=}, {serving=}, {task['kind']} {task['status']}")
-        assert "Traceback" not in printed
-        if code and INJECTED not in " ".join(printed.split()):
+        assert "Traceback" not in output
+        if code and INJECTED not in " ".join(output.split()):
             assert failures, "the command has failed without a fault"
-            self.hidden_causes.append(trigger or [printed])
+            self.hidden_causes.append(trigger or [output])
         assert self.list_foreign_files() == self._foreign
         if code and all(task[field] == before[field] for field in ("task_id", "status", "ended_at")):
             assert serving or self._printed_command, "a refused command has stopped a node"
@@ -139,7 +139,7 @@ class Sweep(ABC):
             self._printed_command = ()
             self.finish()
         else:
-            found = _RECOVERY_COMMAND.findall(printed)
+            found = _RECOVERY_COMMAND.findall(output)
             assert found, "the task has failed, and no command was printed"
             self._printed_command = found[-1].split()
             if task["kind"] == "ROLLING_BACK" and "rollback" not in self.words:  # an automatic rollback
@@ -158,19 +158,19 @@ class Sweep(ABC):
             self.operator.run("task", "rollback", self.name, "--yes", "--no-rehearse", "--watch")
         self.assert_restored()
 
-    def _run_with_fault(self, words: Sequence[str]) -> tuple[int, str]:
+    def _run_with_fault(self, arguments: Sequence[str]) -> tuple[int, str]:
         """Run the command and return its exit code and output.
 
         If the task reports that it is waiting because of the injected fault, remove the fault.
         """
         output = self.home / "output"
         output.write_text("")
-        process = Shardlift(self.home, *words, output=output)
+        process = ShardliftProcess(self.home, *arguments, output=output)
         try:
             for _ in range(_TIMEOUT_S // 5):
                 with suppress(subprocess.TimeoutExpired):
                     return process.wait(5), output.read_text()
-                if INJECTED in json.dumps((shown(self.home, self.name) or {}).get("waits")):
+                if INJECTED in json.dumps((fetch_task_from_server(self.home, self.name) or {}).get("waits")):
                     self.agent.repair(self.host)
             pytest.fail("the command neither exits nor reports the cause")
         finally:
@@ -183,6 +183,6 @@ class Sweep(ABC):
     def _is_serving(self) -> bool:
         health = f"/_cluster/health?wait_for_status=green&wait_for_nodes={self.node_count}"
         try:
-            return self.call("GET", health).is_success
+            return self.request("GET", health).is_success
         except httpx.TransportError:
             return False

@@ -50,13 +50,16 @@ chmod u+s /usr/bin/sudo
 
 def build_debian_13() -> Path:
     """Return the root directory of Debian 13."""
-    return base.shared("debian-13", _SOURCES, partial(_derive_system, base.base(), _UPGRADE)) / "system"
+    return (
+        base.build_cached_dir("debian-13", _SOURCES, partial(_derive_system, base.get_base_system(), _UPGRADE))
+        / "system"
+    )
 
 
 def build_uutils_system() -> Path:
     """Return the root directory of a Debian 13 system that uses uutils and sudo-rs."""
     derive = partial(_derive_system, build_debian_13(), _USE_RUST_TOOLS)
-    return base.shared("uutils", _SOURCES, derive) / "system"
+    return base.build_cached_dir("uutils", _SOURCES, derive) / "system"
 
 
 def _find_mirror() -> str:

@@ -6,9 +6,15 @@ from dataclasses import dataclass, field
 
 from shardlift.model import Strategy, TaskKind
 from shardlift.model.requests import Intent
-from tests.support.engine.blocking_states import ALLOCATION, PIN, index_settings, new_index, persistent
-from tests.support.remedies import troubles
-from tests.support.remedies.reading import Ask
+from tests.support.engine.blocking_states import (
+    ALLOCATION,
+    PIN,
+    build_cluster_settings_request,
+    build_create_index_request,
+    build_index_settings_request,
+)
+from tests.support.remedies import failure_probes
+from tests.support.remedies.remedy_parser import RestRequest
 
 OPENSEARCH, ELASTICSEARCH = "opensearch", "elasticsearch"
 DOCUMENTS = 3
@@ -20,12 +26,12 @@ _AWARE, _ENABLE = f"{ALLOCATION}.awareness", f"{ALLOCATION}.enable"
 _LIMIT = "routing.allocation.total_shards_per_node"
 _OVERRIDE = "compatibility.override_main_response_version"
 # OpenSearch 3 calls this setting slow_cluster_manager_task_logging_threshold.
-UNKNOWN_LATER = "cluster.service.slow_master_task_logging_threshold"
-UNKNOWN_TO_INDICES = "index.store.hybrid.mmap.extensions"
+REMOVED_CLUSTER_SETTING = "cluster.service.slow_master_task_logging_threshold"
+REMOVED_INDEX_SETTING = "index.store.hybrid.mmap.extensions"
 
 
 @dataclass(frozen=True)
-class Case:
+class RemedyCase:
     """A cluster state that triggers a finding. Each alternative in the finding's remedy is tested.
 
     `cause`: the requests that make `rule` report a finding that contains `words`.
@@ -40,258 +46,277 @@ class Case:
     source: str
     rule: str
     words: str
-    cause: tuple[Ask, ...]
-    trouble: troubles.Trouble | None
+    cause: tuple[RestRequest, ...]
+    trouble: failure_probes.FailureProbe | None
     intent: Intent = field(default=_DRAIN)
     engine: str | None = None
     asked: str = "check"
 
 
-def filled(name: str = "bad", *, mappings: object = None, **settings: object) -> tuple[Ask, ...]:
-    method, path, body = new_index(name, **settings)
+def build_populate_requests(
+    name: str = "bad", *, mappings: object = None, **settings: object
+) -> tuple[RestRequest, ...]:
+    method, path, body = build_create_index_request(name, **settings)
     created = (method, path, body if mappings is None else {**body, "mappings": mappings})
     return (created, *(("PUT", f"/{name}/_doc/{at}?refresh=true", {"at": at}) for at in range(DOCUMENTS)))
 
 
-def both_layers(key: str, hidden: object, shown: object) -> Ask:
+def build_layered_setting_request(key: str, hidden: object, shown: object) -> RestRequest:
     return ("PUT", "/_cluster/settings", {"persistent": {key: hidden}, "transient": {key: shown}})
 
 
-def _bad(**settings: object) -> Ask:
-    return index_settings("bad", {key.replace("__", "."): value for key, value in settings.items()})
+def _build_settings_update(**settings: object) -> RestRequest:
+    return build_index_settings_request("bad", {key.replace("__", "."): value for key, value in settings.items()})
 
 
-_PAIR, _EVERYWHERE = filled(replicas=1), filled(replicas=2)
+_PAIR, _EVERYWHERE = build_populate_requests(replicas=1), build_populate_requests(replicas=2)
 _FORCED = {f"{_AWARE}.attributes": "zone", f"{_AWARE}.force.zone.values": "a,b,c"}
 
 CASES = {
-    "indices without replicas": Case(
-        "availability.only_copies",
+    "indices without replicas": RemedyCase(
+        "availability.report_last_started_copies",
         "last_started_copy",
         "bad[0]",
-        (*filled(shards=3), *filled("bad-too", shards=3, auto_expand_replicas="0-0")),
-        troubles.red_without_a_node,
+        (*build_populate_requests(shards=3), *build_populate_requests("bad-too", shards=3, auto_expand_replicas="0-0")),
+        failure_probes.is_red_with_node_down,
         _IN_PLACE,
         OPENSEARCH,
     ),
-    "writes wait for all copies": Case(
+    "writes wait for all copies": RemedyCase(
         "availability.writes_go_on",
         "writes_go_on",
         "bad",
         tuple(
             ask
             for name in ("bad", "bad-too")
-            for ask in filled(name, replicas=2, index__write__wait_for_active_shards="all")
+            for ask in build_populate_requests(name, replicas=2, index__write__wait_for_active_shards="all")
         ),
-        troubles.writes_fail_without_a_node,
+        failure_probes.has_write_errors_with_node_down,
         _IN_PLACE,
         OPENSEARCH,
     ),
-    "too many shards for two nodes": Case(
+    "too many shards for two nodes": RemedyCase(
         "placement.shard_limit_room",
         "shard_limit_room",
         "max_shards_per_node is 2",
-        (*filled(shards=3, replicas=1), both_layers("cluster.max_shards_per_node", 900, 2)),
-        troubles.no_new_index_without_a_node,
+        (
+            *build_populate_requests(shards=3, replicas=1),
+            build_layered_setting_request("cluster.max_shards_per_node", 900, 2),
+        ),
+        failure_probes.is_creation_blocked_with_node_down,
         _IN_PLACE,
         OPENSEARCH,
     ),
-    "one replica too many": Case(
-        "cluster_state._surplus_replicas",
+    "one replica too many": RemedyCase(
+        "cluster_state._suggest_fewer_replicas",
         "cluster_healthy",
         "unassigned",
-        (*filled(shards=2, replicas=2), _bad(number_of_replicas=3)),
-        troubles.not_green,
+        (*build_populate_requests(shards=2, replicas=2), _build_settings_update(number_of_replicas=3)),
+        failure_probes.is_degraded,
         _IN_PLACE,
     ),
-    "an index that expands to more nodes than there are": Case(
-        "cluster_state._surplus_replicas",
+    "an index that expands to more nodes than there are": RemedyCase(
+        "cluster_state._suggest_fewer_replicas",
         "cluster_healthy",
         "unassigned",
-        (*_EVERYWHERE, _bad(auto_expand_replicas="3-all", number_of_replicas=3)),
-        troubles.not_green,
+        (*_EVERYWHERE, _build_settings_update(auto_expand_replicas="3-all", number_of_replicas=3)),
+        failure_probes.is_degraded,
         _IN_PLACE,
     ),
-    "a copy on each node": Case("placement.copies_fit", "copies_fit", "bad", _EVERYWHERE, troubles.copies_stay),
-    "at least a copy on each node": Case(
+    "a copy on each node": RemedyCase(
+        "placement.copies_fit", "copies_fit", "bad", _EVERYWHERE, failure_probes.is_evacuation_blocked
+    ),
+    "at least a copy on each node": RemedyCase(
         "placement.copies_fit",
         "copies_fit",
         "bad",
-        (*_EVERYWHERE, _bad(auto_expand_replicas="2-2")),
-        troubles.copies_stay,
+        (*_EVERYWHERE, _build_settings_update(auto_expand_replicas="2-2")),
+        failure_probes.is_evacuation_blocked,
     ),
-    "an exclusion hides another": Case(
-        "leftovers.foreign_excludes",
+    "an exclusion hides another": RemedyCase(
+        "leftovers.iter_foreign_exclusions",
         "no_leftover_excludes",
         THIRD,
-        (*_PAIR, both_layers(f"{ALLOCATION}.exclude._name", "test-1", THIRD)),
-        troubles.copies_stay,
+        (*_PAIR, build_layered_setting_request(f"{ALLOCATION}.exclude._name", "test-1", THIRD)),
+        failure_probes.is_evacuation_blocked,
     ),
-    "an exclusion names a node and a stranger": Case(
-        "leftovers.foreign_excludes",
+    "an exclusion names a node and a stranger": RemedyCase(
+        "leftovers.iter_foreign_exclusions",
         "no_leftover_excludes",
         THIRD,
-        (*_PAIR, persistent(**{f"{ALLOCATION}.exclude._name": f"gone,{THIRD}"})),
-        troubles.copies_stay,
+        (*_PAIR, build_cluster_settings_request(**{f"{ALLOCATION}.exclude._name": f"gone,{THIRD}"})),
+        failure_probes.is_evacuation_blocked,
     ),
-    "allocation is restricted in both layers": Case(
+    "allocation is restricted in both layers": RemedyCase(
         "leftovers.allocation_enabled",
         "allocation_enabled",
         "'none'",
-        (*_PAIR, both_layers(_ENABLE, "primaries", "none")),
-        troubles.replica_stays_away,
+        (*_PAIR, build_layered_setting_request(_ENABLE, "primaries", "none")),
+        failure_probes.is_replica_unassignable,
         _IN_PLACE,
     ),
-    "allocation is restricted for an index": Case(
+    "allocation is restricted for an index": RemedyCase(
         "leftovers.allocation_enabled",
         "allocation_enabled",
         "'primaries'",
-        (*_PAIR, _bad(index__routing__allocation__enable="primaries")),
-        troubles.replica_stays_away,
+        (*_PAIR, _build_settings_update(index__routing__allocation__enable="primaries")),
+        failure_probes.is_replica_unassignable,
         _IN_PLACE,
     ),
-    "no copy may move": Case(
-        "remedies._enable",
+    "no copy may move": RemedyCase(
+        "remedies._suggest_enabling_allocation",
         "drain_can_end",
         "(enable)",
-        (*filled(), both_layers(_ENABLE, "new_primaries", "none")),
-        troubles.copies_stay,
+        (*build_populate_requests(), build_layered_setting_request(_ENABLE, "new_primaries", "none")),
+        failure_probes.is_evacuation_blocked,
     ),
-    "no copy of an index may move": Case(
-        "remedies._enable",
+    "no copy of an index may move": RemedyCase(
+        "remedies._suggest_enabling_allocation",
         "drain_can_end",
         "(enable)",
-        (*filled(), _bad(index__routing__allocation__enable="none")),
-        troubles.copies_stay,
+        (*build_populate_requests(), _build_settings_update(index__routing__allocation__enable="none")),
+        failure_probes.is_evacuation_blocked,
     ),
-    "a node may not vote": Case(
+    "a node may not vote": RemedyCase(
         "leftovers.voting_exclusions_clean",
         "voting_exclusions_clean",
         THIRD,
         (("POST", f"/_cluster/voting_config_exclusions?node_names={THIRD}", None),),
-        troubles.a_vote_is_missing,
+        failure_probes.is_voting_config_incomplete,
     ),
-    "the cluster is read-only in both layers": Case(
+    "the cluster is read-only in both layers": RemedyCase(
         "leftovers.cluster_writable",
         "cluster_writable",
         "read_only",
-        (*_PAIR, both_layers("cluster.blocks.read_only", hidden=True, shown=True)),
-        troubles.settings_refused,
+        (*_PAIR, build_layered_setting_request("cluster.blocks.read_only", hidden=True, shown=True)),
+        failure_probes.is_settings_update_rejected,
     ),
-    "a forced rack has no node": Case(
+    "a forced rack has no node": RemedyCase(
         "placement.zones_present",
         "zones_present",
         "r1,r2,r3",
         (
-            *filled(),
-            persistent(**{f"{_AWARE}.attributes": "rack", f"{_AWARE}.force.rack.values": "r1,r2,r3"}),
-            _bad(number_of_replicas=2),
+            *build_populate_requests(),
+            build_cluster_settings_request(
+                **{f"{_AWARE}.attributes": "rack", f"{_AWARE}.force.rack.values": "r1,r2,r3"}
+            ),
+            _build_settings_update(number_of_replicas=2),
         ),
-        troubles.not_green,
+        failure_probes.is_degraded,
         _IN_PLACE,
     ),
-    "an index is bound to a node": Case(
-        "remedies._filter",
+    "an index is bound to a node": RemedyCase(
+        "remedies._suggest_filter_remedy",
         "drain_can_end",
         "(filter)",
-        filled(index__routing__allocation__exclude___name="gone", **{PIN: THIRD}),
-        troubles.copies_stay,
+        build_populate_requests(index__routing__allocation__exclude___name="gone", **{PIN: THIRD}),
+        failure_probes.is_evacuation_blocked,
     ),
-    "the cluster is bound to a rack, and an index has a harmless filter": Case(
-        "remedies._filter",
+    "the cluster is bound to a rack, and an index has a harmless filter": RemedyCase(
+        "remedies._suggest_filter_remedy",
         "drain_can_end",
         "(filter)",
         (
-            *filled(index__routing__allocation__exclude___name="gone"),
-            both_layers(f"{ALLOCATION}.include.rack", "r2", "r2"),
+            *build_populate_requests(index__routing__allocation__exclude___name="gone"),
+            build_layered_setting_request(f"{ALLOCATION}.include.rack", "r2", "r2"),
         ),
-        troubles.copies_stay,
+        failure_probes.is_evacuation_blocked,
     ),
-    "each node has all that it may of an index": Case(
-        "remedies._shards_limit",
+    "each node has all that it may of an index": RemedyCase(
+        "remedies._suggest_shard_limit_remedy",
         "drain_can_end",
         "(shards_limit)",
-        filled(shards=3, **{f"index.{_LIMIT}": 1}),
-        troubles.copies_stay,
+        build_populate_requests(shards=3, **{f"index.{_LIMIT}": 1}),
+        failure_probes.is_evacuation_blocked,
     ),
-    "each node has all that it may, and the index has no limit": Case(
-        "remedies._shards_limit",
+    "each node has all that it may, and the index has no limit": RemedyCase(
+        "remedies._suggest_shard_limit_remedy",
         "drain_can_end",
         "(shards_limit)",
-        (*filled(shards=3, **{f"index.{_LIMIT}": -1}), both_layers(f"cluster.{_LIMIT}", 1, 1)),
-        troubles.copies_stay,
+        (
+            *build_populate_requests(shards=3, **{f"index.{_LIMIT}": -1}),
+            build_layered_setting_request(f"cluster.{_LIMIT}", 1, 1),
+        ),
+        failure_probes.is_evacuation_blocked,
     ),
-    "a tier has one node": Case(
-        "remedies._data_tier",
+    "a tier has one node": RemedyCase(
+        "remedies._suggest_data_tier_remedy",
         "drain_can_end",
         "(data_tier)",
-        filled(index__routing__allocation__include___tier_preference="data_warm"),
-        troubles.copies_stay,
+        build_populate_requests(index__routing__allocation__include___tier_preference="data_warm"),
+        failure_probes.is_evacuation_blocked,
         engine=ELASTICSEARCH,
     ),
-    "a zone will have two nodes": Case(
+    "a zone will have two nodes": RemedyCase(
         "zones.zone_ceiling",
         "zone_ceiling",
         "only 2 of 3",
-        (*_EVERYWHERE, persistent(**{**_FORCED, f"{_AWARE}.force.zone.values": "a,b,c,d"})),
-        troubles.replica_stays_away_after_the_move,
+        (*_EVERYWHERE, build_cluster_settings_request(**{**_FORCED, f"{_AWARE}.force.zone.values": "a,b,c,d"})),
+        failure_probes.is_replica_unassigned_after_move,
         _MOVE,
     ),
-    "three copies will not divide by two zones": Case(
-        "replica_balance.balance_findings",
+    "three copies will not divide by two zones": RemedyCase(
+        "replica_balance.check_replica_balance",
         "zone_ceiling",
         "not a multiple of 2",
-        (*_EVERYWHERE, persistent(**_FORCED, **{f"{_AWARE}.balance": True})),
-        troubles.no_new_index_in_two_zones,
+        (*_EVERYWHERE, build_cluster_settings_request(**_FORCED, **{f"{_AWARE}.balance": True})),
+        failure_probes.is_creation_blocked_in_two_zones,
         _MOVE,
         OPENSEARCH,
     ),
-    "does not support these cluster settings": Case(
-        "leftovers.removal",
+    "does not support these cluster settings": RemedyCase(
+        "leftovers.format_settings_removal",
         "no_archived_settings",
-        UNKNOWN_LATER,
-        (both_layers(UNKNOWN_LATER, "20s", "30s"),),
-        troubles.still_listed("/_cluster/settings?flat_settings=true", UNKNOWN_LATER),
+        REMOVED_CLUSTER_SETTING,
+        (build_layered_setting_request(REMOVED_CLUSTER_SETTING, "20s", "30s"),),
+        failure_probes.make_presence_probe("/_cluster/settings?flat_settings=true", REMOVED_CLUSTER_SETTING),
         engine=OPENSEARCH,
     ),
-    "the cluster pretends to be Elasticsearch": Case(
+    "the cluster pretends to be Elasticsearch": RemedyCase(
         "readiness.clients_supported",
         "clients_supported",
         _OVERRIDE,
-        (persistent(**{_OVERRIDE: True}),),
-        troubles.still_listed("/", '"7.10.2"'),
+        (build_cluster_settings_request(**{_OVERRIDE: True}),),
+        failure_probes.make_presence_probe("/", '"7.10.2"'),
         engine=OPENSEARCH,
     ),
-    "the target does not know a setting of an index": Case(
-        "removed_settings._while_closed",
+    "the target does not know a setting of an index": RemedyCase(
+        "removed_settings._advise_static_setting_removal",
         "no_removed_settings",
-        UNKNOWN_TO_INDICES,
-        filled(replicas=1, **{UNKNOWN_TO_INDICES: ["dvd"]}),
-        troubles.still_listed("/bad/_settings?flat_settings=true", UNKNOWN_TO_INDICES),
+        REMOVED_INDEX_SETTING,
+        build_populate_requests(replicas=1, **{REMOVED_INDEX_SETTING: ["dvd"]}),
+        failure_probes.make_presence_probe("/bad/_settings?flat_settings=true", REMOVED_INDEX_SETTING),
         engine=OPENSEARCH,
     ),
-    "an index is too old": Case("hosts._rebuild", "index_compatible", "bad", _PAIR, None, asked="far"),
-    "an old index is closed": Case(
-        "reindexing._state",
+    "an index is too old": RemedyCase(
+        "hosts._advise_index_rebuild", "index_compatible", "bad", _PAIR, None, asked="far"
+    ),
+    "an old index is closed": RemedyCase(
+        "reindexing._check_index_state",
         "index_compatible",
         "it is closed",
         (*_PAIR, ("POST", "/bad/_close", None)),
-        troubles.index_unreadable,
+        failure_probes.is_rebuild_blocked,
         asked="rebuild",
     ),
-    "an old index has several blocks": Case(
-        "reindexing._state",
+    "an old index has several blocks": RemedyCase(
+        "reindexing._check_index_state",
         "index_compatible",
         "an index block prevents it",
-        (*_PAIR, _bad(index__blocks__read=True, index__blocks__read_only=True, index__blocks__metadata=True)),
-        troubles.index_unreadable,
+        (
+            *_PAIR,
+            _build_settings_update(
+                index__blocks__read=True, index__blocks__read_only=True, index__blocks__metadata=True
+            ),
+        ),
+        failure_probes.is_rebuild_blocked,
         asked="rebuild",
     ),
-    "an old index has no source": Case(
-        "reindexing._content",
+    "an old index has no source": RemedyCase(
+        "reindexing._check_index_content",
         "index_compatible",
         "complete documents",
-        filled(mappings={"_source": {"enabled": False}}),
+        build_populate_requests(mappings={"_source": {"enabled": False}}),
         None,
         asked="rebuild",
     ),

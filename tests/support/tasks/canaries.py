@@ -14,41 +14,41 @@ from shardlift.model import (
     TaskStatus,
     TrafficHook,
 )
-from tests.support.clusters.worlds import OLD, Lab
+from tests.support.clusters.worlds import OLD, SimulationLab
 
 CANARY = Policy(canary=True)
 HOOK = TrafficHook(HookKind.HAPROXY, socket="/run/haproxy.sock", backends=("nodes",))
 
 
-async def until_it_waits(lab: Lab, task: Task) -> Task:
+async def run_until_approval_needed(lab: SimulationLab, task: Task) -> Task:
     """Run the task until its canary is waiting for approval, and then stop the runner."""
-    async with lab.driven():
-        task = await lab.until_blocked(task, "approval")
-    await lab.service.leases.reap("test:")
+    async with lab.run_tasks_in_background():
+        task = await lab.wait_until_blocked(task, "approval")
+    await lab.service.leases.release_stale_leases("test:")
     assert task.status is TaskStatus.RUNNING, task.fail_message
     return task
 
 
-async def waiting(lab: Lab, strategy: Strategy = Strategy.IN_PLACE) -> Task:
-    return await until_it_waits(lab, await lab.submit(strategy, policy=CANARY))
+async def start_canary_upgrade(lab: SimulationLab, strategy: Strategy = Strategy.IN_PLACE) -> Task:
+    return await run_until_approval_needed(lab, await lab.submit_upgrade(strategy, policy=CANARY))
 
 
-async def assert_taken_back(lab: Lab, upgrade: Task, old: Image = OLD) -> Task:
+async def assert_canary_reverted(lab: SimulationLab, upgrade: Task, old: Image = OLD) -> Task:
     """Assert the postconditions of a canary rejection, regardless of crashes, and return the rejection task."""
-    rejection, ended = await lab.assert_success(upgrade.rejection_id), await lab.task(upgrade)
+    rejection, ended = await lab.assert_success(upgrade.rejection_id), await lab.reload_task(upgrade)
     assert (rejection.kind, rejection.total) == (TaskKind.REJECTING, upgrade.total[:1])
     assert (ended.status, ended.rejected, ended.completed) == (TaskStatus.FAILED, True, ())
     assert StepStatus.RUNNING not in {row.status for row in ended.steps}
     assert {(node.engine, node.version, node.up) for node in lab.world.nodes.values()} == {
         (old.engine, old.version, True)
     }
-    cluster = await lab.service.cluster(lab.cluster.id)
+    cluster = await lab.service.load_cluster(lab.cluster.id)
     assert {cluster.image_id, *(node.image_id for node in cluster.nodes)} == {old.id}
     assert not any(disk for node in lab.world.nodes.values() for disk in node.set_aside.values())
-    assert (lab.world.without_clients, await lab.service.leases.claimable()) == (set(), ())
+    assert (lab.world.without_clients, await lab.service.leases.list_claimable()) == (set(), ())
     return rejection
 
 
-def is_kept_out(lab: Lab, canary: str) -> bool:
+def is_canary_excluded(lab: SimulationLab, canary: str) -> bool:
     lab.world.advance()
-    return lab.world.persistent.get(EXCLUDE_NAME) == canary and not lab.world.placed_on(canary)
+    return lab.world.persistent.get(EXCLUDE_NAME) == canary and not lab.world.get_allocated_copies(canary)

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from shardlift.model import Task
-from tests.support.clusters.worlds import OLD, Lab
+from tests.support.clusters.worlds import OLD, SimulationLab
 
 
-async def assert_moved(lab: Lab, task: Task, persistent: Mapping[str, str] | None = None) -> Task:
+async def assert_moved(lab: SimulationLab, task: Task, persistent: Mapping[str, str] | None = None) -> Task:
     """Assert that the task succeeded and that the database records the nodes' new zones."""
     done = await lab.assert_success(task.id, persistent)
-    lab.assert_no_work_twice()
-    after = await lab.service.cluster(lab.cluster.id)
+    lab.assert_no_repeated_work()
+    after = await lab.service.load_cluster(lab.cluster.id)
     same = [(node.id, node.name, node.address) for node in lab.cluster.nodes]
     assert [(node.id, node.name, node.address) for node in after.nodes] == same
     assert {node.name: node.zone for node in after.nodes} == {node.name: node.zone for node in lab.world.nodes.values()}

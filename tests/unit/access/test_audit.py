@@ -11,53 +11,53 @@ from typing import Any
 import pytest
 from sqlalchemy.exc import DBAPIError
 
-from shardlift.access.audit import ACCEPTED, FAILED, REFUSED, SIGN_IN, Act, acting, note
+from shardlift.access.audit import ACCEPTED, FAILED, REFUSED, SIGN_IN, AuditEntry, set_audit_action, use_audit_entry
 from shardlift.store.audit import AuditRow
-from tests.support.api.api_client import ApiClient, clusters, open_api
-from tests.support.api.api_world import World
+from tests.support.api.api_client import ApiClient, get_clusters_path, open_api
+from tests.support.api.api_project import ApiProject
 
 pytestmark = pytest.mark.databases
 
 
-def brief(row: AuditRow) -> tuple[str, ...]:
+def summarize_record(row: AuditRow) -> tuple[str, ...]:
     return row.actor, row.action, row.outcome, row.code
 
 
-async def records(api: ApiClient, project_id: str | None = None) -> list[AuditRow]:
+async def list_records(api: ApiClient, project_id: str | None = None) -> list[AuditRow]:
     return list((await api.service.audit.list(project_id)).items)
 
 
 @pytest.mark.asyncio(loop_scope="session")
-async def test_the_log_has_a_change_before_its_answer(world: World) -> None:
+async def test_change_is_audited_before_response_is_sent(world: ApiProject) -> None:
     body = {"target_image_id": world.target.id, "upgrade_type": "cross", "indices_backup_check": False, "agency": "a"}
     bad = {**body, "agency": "not ok"}
-    path = world.path("/inst-type/all/image/upgrade")
-    answers = [await world.call("POST", path, body=asked) for asked in (bad, body, body)]
-    assert [answer.status_code for answer in answers] == [400, 200, 409]
-    task = (await world.service.tasks(world.cluster.id)).items[0]
+    path = world.get_cluster_path("/inst-type/all/image/upgrade")
+    responses = [await world.call("POST", path, body=payload) for payload in (bad, body, body)]
+    assert [response.status_code for response in responses] == [400, 200, 409]
+    task = (await world.service.list_tasks(world.cluster.id)).items[0]
     await world.call("POST", f"/api/v1/tasks/{task.id}/pause", token=True)
-    await world.call("PUT", world.path(f"/upgrade/{task.id}/retry"), {"retry_mode": "abort"})
-    await world.call("GET", world.path("/upgrade/detail"))
-    found = list(reversed(await records(world.api, world.mine.project_id)))
-    assert [brief(row) for row in found] == [
+    await world.call("PUT", world.get_cluster_path(f"/upgrade/{task.id}/retry"), {"retry_mode": "abort"})
+    await world.call("GET", world.get_cluster_path("/upgrade/detail"))
+    rows = list(reversed(await list_records(world.api, world.mine.project_id)))
+    assert [summarize_record(row) for row in rows] == [
         (world.mine.ak, "upgrade", "refused", "CSS.5130"),
         (world.mine.ak, "upgrade", "accepted", ""),
         (world.mine.ak, "upgrade", "refused", "CSS.0011"),
         (world.mine.ak, "pause", "accepted", ""),
         (world.mine.ak, "abort", "accepted", ""),
     ]
-    assert {(row.cluster_id, row.address) for row in found} == {(world.cluster.id, "192.0.2.7")}
-    assert [row.task_id for row in found] == ["", task.id, "", task.id, task.id]
-    assert [row.door for row in found] == ["css", "css", "css", "native", "css"]
-    assert [row.request_id for row in found[:3]] == [answer.headers["x-request-id"] for answer in answers]
+    assert {(row.cluster_id, row.address) for row in rows} == {(world.cluster.id, "192.0.2.7")}
+    assert [row.task_id for row in rows] == ["", task.id, "", task.id, task.id]
+    assert [row.door for row in rows] == ["css", "css", "css", "native", "css"]
+    assert [row.request_id for row in rows[:3]] == [response.headers["x-request-id"] for response in responses]
     for secret in (world.mine.sk, world.mine.token):
-        assert secret not in str(found)
+        assert secret not in str(rows)
 
 
 @pytest.mark.asyncio(loop_scope="session")
-async def test_calls_that_change_nothing_have_no_record(world: World) -> None:
+async def test_read_only_requests_are_not_audited(world: ApiProject) -> None:
     upgrade, node = {"image": world.target.id}, world.cluster.nodes[0]
-    asked = {
+    bodies = {
         "checks": upgrade,
         "plan": upgrade,
         "route/checks": upgrade,
@@ -65,21 +65,21 @@ async def test_calls_that_change_nothing_have_no_record(world: World) -> None:
         "replace/checks": {"node": node.name},
         "restart/checks": {},
     }
-    for path, body in asked.items():
-        answer = await world.call("POST", f"/api/v1/clusters/{world.cluster.id}/{path}", body=body, token=True)
-        assert answer.status_code == 200, (path, answer.text)
-    assert await records(world.api, world.mine.project_id) == []
+    for path, body in bodies.items():
+        response = await world.call("POST", f"/api/v1/clusters/{world.cluster.id}/{path}", body=body, token=True)
+        assert response.status_code == 200, (path, response.text)
+    assert await list_records(world.api, world.mine.project_id) == []
 
 
-async def test_a_refused_sign_in_has_the_owner_of_the_key(fast_home: Path) -> None:
+async def test_failed_sign_in_is_recorded_in_key_owners_project(fast_home: Path) -> None:
     async with open_api(fast_home) as api:
         mine, other = await api.service.create_project("one"), await api.service.create_project("two")
         secret_in_the_wrong_field = "d" * 40
-        await api.call(replace(mine, sk="wrong"), "GET", clusters(mine))
-        await api.call(replace(mine, ak=secret_in_the_wrong_field), "GET", clusters(mine))
-        await api.call(replace(mine, token="guessed"), "GET", clusters(mine), token=True)
-        everything = await records(api)
-        assert [brief(row) for row in everything] == [
+        await api.call(replace(mine, sk="wrong"), "GET", get_clusters_path(mine))
+        await api.call(replace(mine, ak=secret_in_the_wrong_field), "GET", get_clusters_path(mine))
+        await api.call(replace(mine, token="guessed"), "GET", get_clusters_path(mine), token=True)
+        everything = await list_records(api)
+        assert [summarize_record(row) for row in everything] == [
             ("token or header", SIGN_IN, "refused", "APIGW.0301"),
             ("dddddd...", SIGN_IN, "refused", "APIGW.0301"),
             (mine.ak, SIGN_IN, "refused", "APIGW.0301"),
@@ -90,42 +90,42 @@ async def test_a_refused_sign_in_has_the_owner_of_the_key(fast_home: Path) -> No
         assert (await api.call(other, "GET", "/api/v1/audit")).json() == {"total": 0, "records": []}
 
 
-async def test_pages_are_newest_first(fast_home: Path) -> None:
+async def test_audit_records_are_paginated_newest_first(fast_home: Path) -> None:
     async with open_api(fast_home) as api:
-        made = await api.service.create_project("one")
+        key = await api.service.create_project("one")
         for number in range(5):
-            act = Act("css", actor=str(number), project_id=made.project_id, action="x")
+            act = AuditEntry("css", actor=str(number), project_id=key.project_id, action="x")
             await api.service.audit.record(act, ACCEPTED)
-        page = (await api.call(made, "GET", "/api/v1/audit?start=2&limit=2")).json()
+        page = (await api.call(key, "GET", "/api/v1/audit?start=2&limit=2")).json()
         assert (page["total"], [record["actor"] for record in page["records"]]) == (5, ["3", "2"])
-        assert (await api.call(made, "GET", "/api/v1/audit?start=0")).status_code == 400
+        assert (await api.call(key, "GET", "/api/v1/audit?start=0")).status_code == 400
 
 
-async def test_the_log_has_limits_per_project_and_in_time(fast_home: Path) -> None:
+async def test_prune_enforces_project_limit_and_retention_period(fast_home: Path) -> None:
     async with open_api(fast_home, audit_records_max=20, audit_days=10) as api:
         audit = api.service.audit
 
-        async def add(project_id: str, action: str, count: int) -> None:
+        async def add_records(project_id: str, action: str, count: int) -> None:
             for _ in range(count):
-                await audit.record(Act("css", project_id=project_id, action=action), ACCEPTED)
+                await audit.record(AuditEntry("css", project_id=project_id, action=action), ACCEPTED)
 
-        await add("quiet", "upgrade", 1)
-        await add("loud", SIGN_IN, 50)
-        await add("loud", "upgrade", 50)
+        await add_records("quiet", "upgrade", 1)
+        await add_records("loud", SIGN_IN, 50)
+        await add_records("loud", "upgrade", 50)
         assert (await audit.list("loud")).total < 20 + 2 + 2 * 16, "it grew without a limit"
         await audit.prune()
         kept = [row.action for row in (await audit.list("loud")).items]
         assert (kept.count("upgrade"), kept.count(SIGN_IN)) == (20, 2)
         assert (await audit.list("quiet")).total == 1, "a busy project removed the record of another one"
-        api.clock.forward(timedelta(days=11).total_seconds())
+        api.clock.advance(timedelta(days=11).total_seconds())
         await audit.prune()
         assert (await audit.list()).total == 0
 
 
-async def test_refused_requests_do_not_remove_accepted_changes(fast_home: Path) -> None:
+async def test_rejected_requests_do_not_evict_accepted_records(fast_home: Path) -> None:
     async with open_api(fast_home, audit_records_max=20) as api:
         audit = api.service.audit
-        mine = Act("css", actor="key", project_id="mine", action="upgrade")
+        mine = AuditEntry("css", actor="key", project_id="mine", action="upgrade")
         await audit.record(mine, ACCEPTED)
         for outcome in (REFUSED, FAILED):
             for _ in range(50):
@@ -136,7 +136,7 @@ async def test_refused_requests_do_not_remove_accepted_changes(fast_home: Path) 
         assert len(kept) == 1 + 20, "refused requests have a limit of their own"
 
 
-async def test_links_of_a_read_only_key_do_not_remove_accepted_changes(fast_home: Path) -> None:
+async def test_links_from_read_only_key_do_not_evict_accepted_records(fast_home: Path) -> None:
     async with open_api(fast_home, audit_records_max=20, key_rate_per_s=0) as api:
         project = await api.service.create_project("one")
         viewer = await api.service.keys.create(project.project_id, viewer=True)
@@ -144,41 +144,41 @@ async def test_links_of_a_read_only_key_do_not_remove_accepted_changes(fast_home
         for body in (b"", b'{"shared": true}') * 25:
             assert (await api.call(viewer, "POST", "/api/v1/page-links", token=True, body=body)).status_code == 201
         await api.service.audit.prune()
-        assert [row.actor for row in await records(api)] == [viewer.ak, viewer.ak, project.ak]
+        assert [row.actor for row in await list_records(api)] == [viewer.ak, viewer.ak, project.ak]
         assert (await api.service.audit.verify()).problem == ""
 
 
-async def test_records_cannot_be_changed(fast_home: Path) -> None:
+async def test_audit_log_is_append_only(fast_home: Path) -> None:
     async with open_api(fast_home) as api:
-        await api.service.audit.record(Act("css", actor="me", action="upgrade"), ACCEPTED)
+        await api.service.audit.record(AuditEntry("css", actor="me", action="upgrade"), ACCEPTED)
         with pytest.raises(DBAPIError, match="append-only"):
             async with api.service.store.database.write() as connection:
                 await connection.exec_driver_sql("UPDATE audit SET actor = 'somebody else'")
-        assert (await records(api))[0].actor == "me"
+        assert (await list_records(api))[0].actor == "me"
 
 
-async def test_the_log_cuts_long_values(fast_home: Path) -> None:
+async def test_audit_log_truncates_long_values(fast_home: Path) -> None:
     async with open_api(fast_home) as api:
-        await api.service.audit.record(Act("css", actor="x" * 1000, action="y" * 1000), ACCEPTED)
-        row = (await records(api))[0]
+        await api.service.audit.record(AuditEntry("css", actor="x" * 1000, action="y" * 1000), ACCEPTED)
+        row = (await list_records(api))[0]
         assert (len(row.actor), len(row.action)) == (140, 64)
 
 
-def test_a_note_without_a_request_has_no_effect() -> None:
-    note("upgrade", cluster_id="c")
-    with acting(Act("css")) as act:
-        note("upgrade", cluster_id="c")
-        note("upgrade", task_id="t")
-    note("abort")
+def test_audit_note_outside_request_is_ignored() -> None:
+    set_audit_action("upgrade", cluster_id="c")
+    with use_audit_entry(AuditEntry("css")) as act:
+        set_audit_action("upgrade", cluster_id="c")
+        set_audit_action("upgrade", task_id="t")
+    set_audit_action("abort")
     assert (act.action, act.cluster_id, act.task_id) == ("upgrade", "c", "t")
 
 
 @pytest.fixture
 def command(shardlift) -> Callable[..., tuple[int, Any, str]]:
-    return lambda *words: shardlift(*words, "--json")
+    return lambda *args: shardlift(*args, "--json")
 
 
-def test_the_log_has_commands_too(command) -> None:
+def test_cli_commands_are_audited(command) -> None:
     _, first, _ = command("project", "create", "one")
     _, second, _ = command("key", "create", "--name", "terraform")
     command("key", "rotate", second["ak"], "--overlap-s", "0")
@@ -198,23 +198,23 @@ def test_the_log_has_commands_too(command) -> None:
         ("key.revoke", "refused", "CSS.0001", second["ak"]),
     ]
     assert all(row["actor"].startswith("user:") and row["door"] == "command" for row in rows)
-    for made in (first, second):
-        assert made["sk"] not in str(found)
-        assert made["token"] not in str(found)
+    for key in (first, second):
+        assert key["sk"] not in str(found)
+        assert key["token"] not in str(found)
 
 
-def test_a_command_refuses_names_that_are_not_unicode(command) -> None:
+def test_cli_rejects_invalid_unicode_names(command) -> None:
     """Reject lone surrogates, which Python produces when a terminal sends bytes that are not valid UTF-8."""
     command("project", "create", "one")
-    for words in (("task", "list"), ("key", "revoke"), ("agency", "delete")):
-        code, refused, _ = command(*words, "A\udcff")
+    for args in (("task", "list"), ("key", "revoke"), ("agency", "delete")):
+        code, refused, _ = command(*args, "A\udcff")
         assert (code, refused["error"]) == (2, "usage")
         assert r"A\udcff" in refused["message"]
     code, refused, _ = command("key", "create", "--name", "A\udcff")
     assert (code, refused["error"]) == (2, "usage")
 
 
-def test_a_profile_follows_the_rotation_of_its_own_key(command) -> None:
+def test_profile_is_updated_when_its_key_is_rotated(command) -> None:
     _, first, _ = command("project", "create", "one")
     _, second, _ = command("key", "create")
     _, rotated, err = command("key", "rotate", second["ak"])
@@ -230,7 +230,7 @@ def test_a_profile_follows_the_rotation_of_its_own_key(command) -> None:
     assert not {"sk", "token", "secret"} & keys["keys"][0].keys()
 
 
-def test_a_command_shows_and_rotates_the_master_key(command, fast_home: Path) -> None:
+def test_cli_shows_and_rotates_master_key(command, fast_home: Path) -> None:
     command("project", "create", "one")
     _, before, _ = command("masterkey", "show")
     assert (before["file"], before["secrets"]) == (str(fast_home / "master.key"), 1)

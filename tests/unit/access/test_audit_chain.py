@@ -12,12 +12,12 @@ from pathlib import Path
 
 import pytest
 
-from shardlift.access.audit import ACCEPTED, REFUSED, SIGN_IN, Act
+from shardlift.access.audit import ACCEPTED, REFUSED, SIGN_IN, AuditEntry
 from shardlift.store.audit import AuditRow
-from shardlift.store.audit_chain import line_of, verify_lines
+from shardlift.store.audit_chain import serialize_audit_record, verify_lines
 from shardlift.store.sqlite_schema import migrate
 from tests.support.api.api_client import ApiClient, open_api
-from tests.support.databases.old_schema import age
+from tests.support.databases.old_schema import downgrade_database
 
 ROW = AuditRow(
     id=7,
@@ -39,13 +39,13 @@ ROW = AuditRow(
 )
 
 
-async def add(api: ApiClient, count: int, project_id: str = "mine", action: str = "upgrade") -> None:
+async def add_records(api: ApiClient, count: int, project_id: str = "mine", action: str = "upgrade") -> None:
     for number in range(count):
         outcome = REFUSED if action == SIGN_IN or number % 3 == 2 else ACCEPTED
-        await api.service.audit.record(Act("css", actor="me", project_id=project_id, action=action), outcome)
+        await api.service.audit.record(AuditEntry("css", actor="me", project_id=project_id, action=action), outcome)
 
 
-def change(home: Path, *statements: str) -> None:
+def tamper_with_log(home: Path, *statements: str) -> None:
     """Modify the audit log directly in the database file, as an attacker with file access could."""
     with closing(sqlite3.connect(home / "shardlift.db", isolation_level=None)) as database:
         database.execute("DROP TRIGGER IF EXISTS audit_is_append_only")
@@ -53,13 +53,13 @@ def change(home: Path, *statements: str) -> None:
             database.execute(statement)
 
 
-async def exported(api: ApiClient) -> list[str]:
+async def export_log(api: ApiClient) -> list[str]:
     """Return the entire audit log in export format, one line per record."""
     rows = (await api.service.audit.list(limit=1000)).items
-    return [line_of(row.as_dict()) for row in reversed(rows)]
+    return [serialize_audit_record(row.as_dict()) for row in reversed(rows)]
 
 
-COPY = (
+INSERT_FORGED_COPY = (
     "INSERT INTO audit SELECT (SELECT max(id) + 1 FROM audit), at, project_id, signin, 'somebody', address, door, "
     "action, cluster_id, task_id, subject, outcome, code, request_id, previous, digest FROM audit WHERE id = 8"
 )
@@ -74,141 +74,141 @@ COPY = (
         ("DELETE FROM audit WHERE id = 4", 5),
         ("DELETE FROM audit WHERE id = 8", 8),
         ("DELETE FROM audit", 6),
-        (COPY, 11),
+        (INSERT_FORGED_COPY, 11),
     ],
 )
-async def test_a_change_of_the_database_is_noticed(fast_home: Path, statement: str, problem_id: int) -> None:
+async def test_verify_detects_database_tampering(fast_home: Path, statement: str, problem_id: int) -> None:
     async with open_api(fast_home) as api:
-        await add(api, 8)
-        await add(api, 2, "other")
-        found = await api.service.audit.verify()
-        assert (found.records, found.newest_id, found.problem) == (10, 10, "")
-        await asyncio.to_thread(change, fast_home, statement)
-        found = await api.service.audit.verify()
-        assert (found.problem_id, bool(found.problem)) == (problem_id, True), found
-        await add(api, 1)  # logging still works
+        await add_records(api, 8)
+        await add_records(api, 2, "other")
+        result = await api.service.audit.verify()
+        assert (result.records, result.newest_id, result.problem) == (10, 10, "")
+        await asyncio.to_thread(tamper_with_log, fast_home, statement)
+        result = await api.service.audit.verify()
+        assert (result.problem_id, bool(result.problem)) == (problem_id, True), result
+        await add_records(api, 1)  # logging still works
         assert (await api.service.audit.verify()).problem_id is not None, "a new record must not hide it"
 
 
-async def test_removed_old_records_are_no_problem(fast_home: Path) -> None:
+async def test_verify_passes_after_pruning(fast_home: Path) -> None:
     async with open_api(fast_home, audit_records_max=20, audit_days=10) as api:
-        await add(api, 3, "quiet")
-        await add(api, 40, "loud", SIGN_IN)
-        api.clock.forward(timedelta(days=6).total_seconds())
-        await add(api, 70, "loud")
+        await add_records(api, 3, "quiet")
+        await add_records(api, 40, "loud", SIGN_IN)
+        api.clock.advance(timedelta(days=6).total_seconds())
+        await add_records(api, 70, "loud")
         await api.service.audit.prune()
-        found = await api.service.audit.verify()
-        assert (found.problem, found.records) == ("", 3 + 2 + 20 + 20)
-        api.clock.forward(timedelta(days=6).total_seconds())
+        result = await api.service.audit.verify()
+        assert (result.problem, result.records) == ("", 3 + 2 + 20 + 20)
+        api.clock.advance(timedelta(days=6).total_seconds())
         await api.service.audit.prune()
         assert (await api.service.audit.verify()).records == 40, "the oldest ones are gone"
-        api.clock.forward(timedelta(days=6).total_seconds())
+        api.clock.advance(timedelta(days=6).total_seconds())
         await api.service.audit.prune()
         assert (await api.service.audit.verify()).records == 0
-        await add(api, 3, "quiet")
-        found = await api.service.audit.verify()
-        assert (found.problem, found.records) == ("", 3)
+        await add_records(api, 3, "quiet")
+        result = await api.service.audit.verify()
+        assert (result.problem, result.records) == ("", 3)
 
 
-async def test_a_wrong_clock_makes_no_gap(fast_home: Path) -> None:
+async def test_clock_jump_does_not_break_hash_chain(fast_home: Path) -> None:
     async with open_api(fast_home, audit_days=10) as api:
         for days in (0, -20, 20):
-            api.clock.forward(timedelta(days=days).total_seconds())
-            await add(api, 2)
+            api.clock.advance(timedelta(days=days).total_seconds())
+            await add_records(api, 2)
         await api.service.audit.prune()
-        found = await api.service.audit.verify()
-        assert (found.problem, found.records) == ("", 6)
+        result = await api.service.audit.verify()
+        assert (result.problem, result.records) == ("", 6)
 
 
-async def test_two_processes_write_one_chain(fast_home: Path) -> None:
+async def test_concurrent_writers_keep_hash_chain_valid(fast_home: Path) -> None:
     async with open_api(fast_home) as one, open_api(fast_home) as other:
-        await asyncio.gather(*(add(api, 10, project) for api in (one, other) for project in ("mine", "yours")))
-        found = await one.service.audit.verify()
-        assert (found.problem, found.records, found.newest_id) == ("", 40, 40)
-        assert verify_lines(await exported(other)).records == 40
+        await asyncio.gather(*(add_records(api, 10, project) for api in (one, other) for project in ("mine", "yours")))
+        result = await one.service.audit.verify()
+        assert (result.problem, result.records, result.newest_id) == ("", 40, 40)
+        assert verify_lines(await export_log(other)).records == 40
 
 
-async def test_a_change_of_an_exported_file_is_noticed(fast_home: Path) -> None:
+async def test_verify_detects_modified_export(fast_home: Path) -> None:
     async with open_api(fast_home) as api:
-        await add(api, 8)
-        await add(api, 2, "other")
-        lines = await exported(api)
+        await add_records(api, 8)
+        await add_records(api, 2, "other")
+        lines = await export_log(api)
     assert verify_lines(lines).records == 10
     assert verify_lines([*lines[:6], lines[6][:50], *lines[3:]]).records == 10, "a repetition after a crash"
     assert verify_lines([f"<85>1 2026 host shardlift - audit - {line}" for line in lines]).records == 10
     changed = lines[4].replace('"me"', '"somebody"')
-    for wrong, problem_id in (
+    for tampered, problem_id in (
         ([*lines[:4], changed, *lines[5:]], 5),
         ([*lines, changed], 5),
         ([*lines[:4], *lines[5:]], 6),
         ([*lines[:4], lines[5], lines[4], *lines[6:]], 6),
         ([*lines[5:], *lines[:5]], 1),
     ):
-        assert verify_lines(wrong).problem_id == problem_id
+        assert verify_lines(tampered).problem_id == problem_id
 
 
-def test_the_digest_of_a_record_stays_the_same_in_later_versions() -> None:
+def test_record_digest_is_stable_across_versions() -> None:
     """The digest format must not change, or all existing audit logs would fail verification.
 
     `jq -caSj 'del(.digest)' | sha256sum` gives the same digest.
     """
-    assert verify_lines([line_of(ROW.as_dict())]).records == 1
+    assert verify_lines([serialize_audit_record(ROW.as_dict())]).records == 1
 
 
-async def test_records_of_older_versions_stay_without_digests(fast_home: Path) -> None:
+async def test_migration_keeps_legacy_records_without_digests(fast_home: Path) -> None:
     path = fast_home / "shardlift.db"
     async with open_api(fast_home) as api:
-        await add(api, 3)
-    await asyncio.to_thread(age, path, "0013", ("audit",))
+        await add_records(api, 3)
+    await asyncio.to_thread(downgrade_database, path, "0013", ("audit",))
     await asyncio.to_thread(migrate, path)
     async with open_api(fast_home) as api:
         assert (await api.service.audit.list()).total == 3
         assert (await api.service.audit.verify()).records == 0
-        await add(api, 3)
-        found = await api.service.audit.verify()
-        assert (found.problem, found.records, found.newest_id) == ("", 3, 6)
+        await add_records(api, 3)
+        result = await api.service.audit.verify()
+        assert (result.problem, result.records, result.newest_id) == ("", 3, 6)
 
 
-OLDER = (
+INSERT_LEGACY_RECORD = (
     "INSERT INTO audit (id, at, project_id, signin, actor, address, door, action, cluster_id, task_id, subject,"
     " outcome, code, request_id) SELECT (SELECT max(id) + 1 FROM audit), at, project_id, signin, actor, address, door,"
     " action, cluster_id, task_id, subject, outcome, code, request_id FROM audit WHERE id = 1"
 )
 
 
-async def test_records_of_an_older_server_are_no_forgery(fast_home: Path) -> None:
+async def test_verify_accepts_records_written_by_older_server(fast_home: Path) -> None:
     """An older server can keep writing audit records after a newer version has migrated the database."""
     async with open_api(fast_home) as api:
         for _ in range(2):
-            await add(api, 3)
-            await asyncio.to_thread(change, fast_home, OLDER)
-        await add(api, 1)
-        found = await api.service.audit.verify()
-        assert (found.problem, found.records, found.undigested, found.newest_id) == ("", 7, 2, 9)
-        lines = await exported(api)
-        assert verify_lines([*lines, lines[3]]) == found
+            await add_records(api, 3)
+            await asyncio.to_thread(tamper_with_log, fast_home, INSERT_LEGACY_RECORD)
+        await add_records(api, 1)
+        result = await api.service.audit.verify()
+        assert (result.problem, result.records, result.undigested, result.newest_id) == ("", 7, 2, 9)
+        lines = await export_log(api)
+        assert verify_lines([*lines, lines[3]]) == result
 
 
-def test_the_command_names_the_first_wrong_record(
+def test_verify_command_reports_first_modified_record(
     shardlift: Callable[..., tuple[int, str, str]], fast_home: Path
 ) -> None:
     for name in ("one", "two", "three"):
         shardlift("project", "create", name)
     assert shardlift("audit", "verify")[:2] == (0, "all 3 records match their digests; the latest is record 3\n")
-    change(fast_home, "UPDATE audit SET actor = 'somebody else' WHERE id = 2")
+    tamper_with_log(fast_home, "UPDATE audit SET actor = 'somebody else' WHERE id = 2")
     code, _, err = shardlift("audit", "verify")
     assert code == 1
     assert "record 2 was modified or inserted" in err
 
 
-async def _lines(home: Path) -> list[str]:
+async def _create_sample_export(home: Path) -> list[str]:
     async with open_api(home) as api:
-        await add(api, 9)
-        return await exported(api)
+        await add_records(api, 9)
+        return await export_log(api)
 
 
-def test_the_command_verifies_rotated_files(shardlift: Callable[..., tuple[int, str, str]], fast_home: Path) -> None:
-    lines = asyncio.run(_lines(fast_home))
+def test_verify_command_reads_rotated_files(shardlift: Callable[..., tuple[int, str, str]], fast_home: Path) -> None:
+    lines = asyncio.run(_create_sample_export(fast_home))
     old, new = fast_home / "audit.log.1.gz", fast_home / "audit.log"
     old.write_bytes(gzip.compress("\n".join(lines[:5]).encode()))
     new.write_text("\n".join(lines[5:]))
@@ -218,8 +218,8 @@ def test_the_command_verifies_rotated_files(shardlift: Callable[..., tuple[int, 
         0,
         "all 9 records match their digests; the latest is record 9\n",
     )
-    code, found, _ = shardlift("audit", "verify", str(new), str(old), "--json")
-    assert (code, found["field"], found["value"]) == (1, "record", 1)
+    code, result, _ = shardlift("audit", "verify", str(new), str(old), "--json")
+    assert (code, result["field"], result["value"]) == (1, "record", 1)
     for text in ("", "no records", '{"id": 1}', "{" * 100_000):
         new.write_text(text)
         code, _, err = shardlift("audit", "verify", str(new))

@@ -16,74 +16,74 @@ from typing import Any
 import pytest
 from structlog.testing import capture_logs
 
-from shardlift.access.audit import ACCEPTED, Act
-from shardlift.background.audit_export import AuditExport
+from shardlift.access.audit import ACCEPTED, AuditEntry
+from shardlift.background.audit_export import AuditExporter
 from shardlift.config.settings import load_settings
 from shardlift.errors import UsageError
 from shardlift.store.audit_chain import verify_lines
 from shardlift.store.audit_export import AuditExportStore
 from tests.support.api.api_client import ApiClient, open_api
-from tests.support.web_receiver import Receiver, receiving, running
+from tests.support.web_receiver import WebhookReceiver, run_webhook_receiver, serve_in_thread
 
 pytestmark = pytest.mark.databases
 
 
 @pytest.fixture
 def receiver() -> Iterator[str]:
-    with receiving() as url:
+    with run_webhook_receiver() as url:
         yield url
 
 
-async def add(api: ApiClient, count: int) -> None:
+async def add_records(api: ApiClient, count: int) -> None:
     for _ in range(count):
-        await api.service.audit.record(Act("css", actor="me", project_id="mine", action="upgrade"), ACCEPTED)
+        await api.service.audit.record(AuditEntry("css", actor="me", project_id="mine", action="upgrade"), ACCEPTED)
 
 
-async def started(api: ApiClient) -> AuditExport:
+async def start_export(api: ApiClient) -> AuditExporter:
     """Start a fresh audit export, as a newly started process would."""
-    export = AuditExport(api.service)
-    await export.begin()
+    export = AuditExporter(api.service)
+    await export.register_channels()
     return export
 
 
-async def send_all(export: AuditExport, channel: str) -> None:
-    while await export.send(channel):
+async def send_all(export: AuditExporter, channel: str) -> None:
+    while await export.send_next_batch(channel):
         pass
 
 
-async def test_a_file_gets_each_record_once_also_across_restarts_and_rotation(fast_home: Path) -> None:
+async def test_file_export_writes_each_record_once_across_restart_and_rotation(fast_home: Path) -> None:
     file, old = fast_home / "audit.log", fast_home / "audit.log.1"
     async with open_api(fast_home) as api:
-        await add(api, 2)  # recorded before the export was enabled
+        await add_records(api, 2)  # recorded before the export was enabled
     async with open_api(fast_home, audit_file=str(file)) as api:
-        export = await started(api)
-        await add(api, 105)  # more than one batch
+        export = await start_export(api)
+        await add_records(api, 105)  # more than one batch
         await send_all(export, "file")
         file.rename(old)
-        await add(api, 3)  # the process exits before it exports these
+        await add_records(api, 3)  # the process exits before it exports these
     async with open_api(fast_home, audit_file=str(file)) as api:
-        await send_all(await started(api), "file")
+        await send_all(await start_export(api), "file")
         lines = [*old.read_text().splitlines(), *file.read_text().splitlines()]
         assert [json.loads(line)["id"] for line in lines] == list(range(3, 111))
         assert verify_lines(lines).problem == ""
         assert file.stat().st_mode & 0o077 == 0
 
 
-async def test_a_line_that_was_cut_off_spoils_no_other(fast_home: Path) -> None:
+async def test_truncated_line_does_not_corrupt_later_records(fast_home: Path) -> None:
     file = fast_home / "audit.log"
     async with open_api(fast_home, audit_file=str(file)) as api:
-        export = await started(api)
-        await add(api, 1)
+        export = await start_export(api)
+        await add_records(api, 1)
         await send_all(export, "file")
         with file.open("a") as sink:
             sink.write('{"action":"upg')
-        await add(api, 1)
+        await add_records(api, 1)
         await send_all(export, "file")
     found = verify_lines(file.read_text().splitlines())
     assert (found.records, found.problem) == (2, "")
 
 
-async def test_a_file_that_others_could_replace_stays_closed(fast_home: Path) -> None:
+async def test_file_export_refuses_paths_that_other_users_can_replace(fast_home: Path) -> None:
     """Another user could replace the audit file with a symlink and make root write to an arbitrary file."""
     target, shared = fast_home / "target", fast_home / "shared"
     target.touch()
@@ -94,66 +94,66 @@ async def test_a_file_that_others_could_replace_stays_closed(fast_home: Path) ->
     os.mkfifo(fast_home / "fifo.log")
     for number, name in enumerate(("shared/audit.log", "link.log", "linked/target", "fifo.log")):
         async with open_api(fast_home, audit_file=str(fast_home / name)) as api:
-            export = await started(api)
-            await add(api, 1)
-            assert not await export.send("file"), name
+            export = await start_export(api)
+            await add_records(api, 1)
+            assert not await export.send_next_batch("file"), name
             assert await AuditExportStore(api.service.store.database).claim("file", api.clock.now()) is None
             assert (await api.service.audit.list()).total == number + 1
     assert (target.read_bytes(), list(shared.iterdir())) == (b"", [])
 
 
-async def test_a_url_gets_signed_lines_again_after_a_failure(fast_home: Path, receiver: str) -> None:
+async def test_url_export_is_signed_and_retried_after_failure(fast_home: Path, receiver: str) -> None:
     (fast_home / "secret").write_text("secret\n")
     settings: dict[str, Any] = {"audit_url": receiver, "notify_secret_file": str(fast_home / "secret")}
     async with open_api(fast_home, **settings) as api:
-        export = await started(api)
-        await add(api, 2)
-        Receiver.answers = [500, 302]
+        export = await start_export(api)
+        await add_records(api, 2)
+        WebhookReceiver.answers = [500, 302]
         with capture_logs() as logs:
             for pause_s in (5, 10):
-                assert not await export.send("url")
-                assert not await export.send("url"), "it must wait first"
-                api.clock.forward(pause_s)
+                assert not await export.send_next_batch("url")
+                assert not await export.send_next_batch("url"), "it must wait first"
+                api.clock.advance(pause_s)
         assert [log["error"].split()[3] for log in logs] == ["500", "302"]
         assert receiver not in str(logs), "the URL of a receiver can be a secret"
-        assert Receiver.got == []
-        assert await export.send("url")
-        assert not await export.send("url")
-    ((body, signature),) = Receiver.got
+        assert WebhookReceiver.got == []
+        assert await export.send_next_batch("url")
+        assert not await export.send_next_batch("url")
+    ((body, signature),) = WebhookReceiver.got
     assert verify_lines(body.decode().splitlines()).records == 2
     assert signature == f"sha256={hmac.new(b'secret', body, hashlib.sha256).hexdigest()}"
 
 
-async def test_records_that_were_removed_too_early_are_counted(fast_home: Path, receiver: str) -> None:
+async def test_records_pruned_before_export_are_counted(fast_home: Path, receiver: str) -> None:
     async with open_api(fast_home, audit_url=receiver, audit_records_max=10) as api:
-        export = await started(api)
-        await add(api, 30)
+        export = await start_export(api)
+        await add_records(api, 30)
         await api.service.audit.prune()
         with capture_logs() as logs:
             await send_all(export, "url")
         assert [(log["event"], log["records"]) for log in logs] == [("audit_records_not_exported", 20)]
-    assert len(Receiver.got[0][0].splitlines()) == 10
+    assert len(WebhookReceiver.got[0][0].splitlines()) == 10
 
 
-async def test_one_of_two_servers_sends_a_record_and_another_one_after_a_crash(fast_home: Path, receiver: str) -> None:
+async def test_two_servers_export_each_record_once_and_fail_over(fast_home: Path, receiver: str) -> None:
     async with open_api(fast_home, audit_url=receiver) as one, open_api(fast_home, audit_url=receiver) as two:
-        exports = [await started(api) for api in (one, two)]
-        await add(one, 60)
-        await add(two, 60)
+        exports = [await start_export(api) for api in (one, two)]
+        await add_records(one, 60)
+        await add_records(two, 60)
         await asyncio.gather(*(send_all(export, "url") for export in exports))
         await send_all(exports[0], "url")
-        lines = b"".join(body for body, _ in Receiver.got).splitlines()
+        lines = b"".join(body for body, _ in WebhookReceiver.got).splitlines()
         assert [json.loads(line)["id"] for line in lines] == list(range(1, 121))
-        await add(one, 1)
+        await add_records(one, 1)
         store = AuditExportStore(one.service.store.database)
         assert await store.claim("url", one.clock.now()) is not None, "and this process crashes"
-        assert not await exports[1].send("url")
-        two.clock.forward(60)
-        assert await exports[1].send("url")
-    assert json.loads(Receiver.got[-1][0])["id"] == 121
+        assert not await exports[1].send_next_batch("url")
+        two.clock.advance(60)
+        assert await exports[1].send_next_batch("url")
+    assert json.loads(WebhookReceiver.got[-1][0])["id"] == 121
 
 
-def _datagrams(family: int, address: Any) -> socket.socket:
+def _bind_datagram_socket(family: int, address: Any) -> socket.socket:
     receiver = socket.socket(family, socket.SOCK_DGRAM)
     receiver.settimeout(30)
     receiver.bind(address)
@@ -161,22 +161,22 @@ def _datagrams(family: int, address: Any) -> socket.socket:
 
 
 @pytest.mark.parametrize("scheme", ["udp", "unix"])
-async def test_syslog_gets_a_message_for_each_record(fast_home: Path, scheme: str) -> None:
+async def test_syslog_export_sends_one_message_per_record(fast_home: Path, scheme: str) -> None:
     path = str(fast_home / "log")
     place = (socket.AF_INET, ("127.0.0.1", 0)) if scheme == "udp" else (socket.AF_UNIX, path)
-    with _datagrams(*place) as server:
+    with _bind_datagram_socket(*place) as server:
         address = f"udp://127.0.0.1:{server.getsockname()[1]}" if scheme == "udp" else f"unix://{path}"
         async with open_api(fast_home, audit_syslog=address) as api:
-            export = await started(api)
-            await add(api, 3)
-            assert await export.send("syslog")
+            export = await start_export(api)
+            await add_records(api, 3)
+            assert await export.send_next_batch("syslog")
         messages = [server.recv(65_536).decode() for _ in range(3)]
     head, _, _ = messages[0].partition("{")
     assert head == f"<85>1 2026-11-24T12:00:00+00:00 {socket.gethostname()} shardlift - audit - "
     assert verify_lines(messages).records == 3
 
 
-class Counted(socketserver.StreamRequestHandler):
+class SyslogTcpHandler(socketserver.StreamRequestHandler):
     """Request handler that reads length-prefixed syslog messages."""
 
     got: list[str]
@@ -186,19 +186,19 @@ class Counted(socketserver.StreamRequestHandler):
             self.got.append(self.rfile.read(int(length)).decode())
 
 
-async def test_syslog_over_tcp_waits_for_a_server_that_is_away(fast_home: Path) -> None:
-    Counted.got = []
-    server = socketserver.ThreadingTCPServer(("127.0.0.1", 0), Counted, bind_and_activate=False)
+async def test_tcp_syslog_export_retries_until_server_is_reachable(fast_home: Path) -> None:
+    SyslogTcpHandler.got = []
+    server = socketserver.ThreadingTCPServer(("127.0.0.1", 0), SyslogTcpHandler, bind_and_activate=False)
     server.server_bind()  # not listening yet
     async with open_api(fast_home, audit_syslog=f"tcp://127.0.0.1:{server.server_address[1]}") as api:
-        export = await started(api)
-        await add(api, 3)
-        assert not await export.send("syslog")
+        export = await start_export(api)
+        await add_records(api, 3)
+        assert not await export.send_next_batch("syslog")
         server.server_activate()
-        with running(server):
-            api.clock.forward(5)
-            assert await export.send("syslog")
-    assert verify_lines(Counted.got).records == 3
+        with serve_in_thread(server):
+            api.clock.advance(5)
+            assert await export.send_next_batch("syslog")
+    assert verify_lines(SyslogTcpHandler.got).records == 3
 
 
 @pytest.mark.parametrize(
@@ -214,7 +214,7 @@ async def test_syslog_over_tcp_waits_for_a_server_that_is_away(fast_home: Path) 
         ("smtp_url", "smtps://ann:hu#sh@mail"),
     ],
 )
-def test_a_wrong_receiver_is_refused(name: str, value: str) -> None:
+def test_invalid_receiver_url_is_rejected(name: str, value: str) -> None:
     with pytest.raises(UsageError, match="is not a URL such as") as refused:
         load_settings(**{name: value})
     shown = f"{refused.value.message} {refused.value.value}"

@@ -9,8 +9,8 @@ import stat
 
 import pytest
 
-from shardlift.cli.connection.client import patience_s
-from tests.support.clusters.samples import Raises
+from shardlift.cli.connection.client import get_request_timeout_s
+from tests.support.clusters.samples import FailingApplication
 
 TO = ("--to", "opensearch:3.4.0")
 CREATE = ("cluster", "create", "books", "--image", "opensearch:2.19.4", "--driver", "sim")
@@ -22,7 +22,7 @@ def test_version(shardlift):
     assert out.startswith("shardlift 0.")
 
 
-def test_cluster_create_deals_roles_and_zones_and_shows_the_nodes(shardlift):
+def test_cluster_create_assigns_roles_and_zones(shardlift):
     code, out, err = shardlift(
         *(
             "cluster",
@@ -49,39 +49,39 @@ def test_cluster_create_deals_roles_and_zones_and_shows_the_nodes(shardlift):
     assert "starting 7 nodes of opensearch:3.4.0" in err
 
 
-def test_a_new_home_gets_its_first_project_with_the_first_cluster(books, fast_home):
+def test_first_cluster_creates_default_project(books, fast_home):
     code, out, _ = books("credentials", "--json")
     assert code == 0
     assert out["project_id"] == books("cluster", "show", "books", "--json")[1]["project_id"]
     assert stat.S_IMODE((fast_home / "credentials.toml").stat().st_mode) == 0o600
 
 
-def test_the_error_says_how_to_get_credentials(shardlift):
+def test_missing_credentials_error_has_remedy(shardlift):
     code, out, err = shardlift("credentials", "--json")
     assert code == 4
     assert out["error"] == "not_found"
     assert "remedy: start `shardlift serve` once" in err
 
 
-def test_the_error_names_a_damaged_credentials_file(shardlift, fast_home):
+def test_corrupt_credentials_error_includes_file_path(shardlift, fast_home):
     (fast_home / "credentials.toml").write_text("[default\n")
     code, _, err = shardlift("credentials")
     assert code == 2
     assert str(fast_home / "credentials.toml") in err
 
 
-def test_with_several_projects_and_no_profile_a_person_chooses_one(shardlift, fast_home):
+def test_project_option_is_required_with_several_projects_and_no_profile(shardlift, fast_home):
     shardlift("project", "create", "one")
     _, two, _ = shardlift("project", "create", "two", "--json")
     (fast_home / "credentials.toml").unlink()
     code, _, err = shardlift(*CREATE)
     assert code == 2
     assert "one, two" in err
-    code, made, _ = shardlift(*CREATE, "--project", "two", "--json")
-    assert (code, made["project_id"]) == (0, two["project_id"])
+    code, created, _ = shardlift(*CREATE, "--project", "two", "--json")
+    assert (code, created["project_id"]) == (0, two["project_id"])
 
 
-def test_only_the_first_projects_keys_are_kept(shardlift, fast_home):
+def test_credentials_are_saved_only_for_first_project(shardlift, fast_home):
     _, first, _ = shardlift("project", "create", "one", "--json")
     _, _, err = shardlift("project", "create", "two")
     assert "save these secrets now" in err
@@ -90,7 +90,7 @@ def test_only_the_first_projects_keys_are_kept(shardlift, fast_home):
     assert [project["name"] for project in out["projects"]] == ["one", "two"]
 
 
-def test_unusable_roles_are_refused_by_name(shardlift):
+def test_invalid_roles_are_rejected(shardlift):
     for roles in ("data", "data=x", "kings=3", "data=1,data=2", "", "data=-1"):
         code, _, err = shardlift("cluster", "create", "b", "--image", "opensearch:3.4.0", "--roles", roles)
         assert code == 2
@@ -98,7 +98,7 @@ def test_unusable_roles_are_refused_by_name(shardlift):
         assert "remedy: " in err
 
 
-def test_each_error_has_its_exit_code_and_one_document(books):
+def test_errors_set_exit_code_and_print_one_json_document(books):
     for code, *arguments in (
         (4, "cluster", "show", "nothing"),
         (4, "upgrade", "nothing", *TO),
@@ -124,11 +124,11 @@ def test_each_error_has_its_exit_code_and_one_document(books):
 
 
 @pytest.mark.parametrize(("typed", "left"), [("books", 0), ("yes", 1), ("", 1)])
-def test_at_a_terminal_a_person_types_the_name_of_the_cluster(books, monkeypatch, typed, left):
+def test_interactive_delete_requires_typing_cluster_name(books, monkeypatch, typed, left):
     main, terminal = pty.openpty()
-    with os.fdopen(main, "w") as keyboard, os.fdopen(terminal) as stdin, monkeypatch.context() as person:
-        person.setattr("sys.stdin", stdin)
-        person.setattr("sys.stderr.isatty", lambda: True)
+    with os.fdopen(main, "w") as keyboard, os.fdopen(terminal) as stdin, monkeypatch.context() as patch:
+        patch.setattr("sys.stdin", stdin)
+        patch.setattr("sys.stderr.isatty", lambda: True)
         keyboard.write(f"{typed}\n")
         keyboard.flush()
         code, _, err = books("cluster", "delete", "books")
@@ -136,7 +136,7 @@ def test_at_a_terminal_a_person_types_the_name_of_the_cluster(books, monkeypatch
     assert "Type books to delete it:" in err
 
 
-def test_check_reports_findings_and_ends_with_three_when_one_blocks(books):
+def test_check_exits_with_code_3_on_blocking_finding(books):
     code, out, _ = books("check", "books", *TO, "--json")
     assert (code, out["ok"], len(out["plan"]["batches"])) == (0, True, 3)
     code, out, _ = books("check", "books", *TO, "--backup-check", "--json")
@@ -145,7 +145,7 @@ def test_check_reports_findings_and_ends_with_three_when_one_blocks(books):
     assert (code, text.splitlines()[0]) == (3, "✗ books cannot be upgraded to OpenSearch 3.4.0 yet. Fix 1 issue first.")
 
 
-def test_check_writes_its_report_for_a_known_cluster_too(books, tmp_path):
+def test_check_writes_html_report_for_registered_cluster(books, tmp_path):
     page = tmp_path / "report.html"
     assert books("check", "books", *TO, "--report", str(page))[0] == 0
     text = page.read_text()
@@ -157,7 +157,7 @@ def test_check_writes_its_report_for_a_known_cluster_too(books, tmp_path):
 
 
 @pytest.mark.parametrize("words", [("restart",), ("migrate", "--from", "zone-a", "--to", "b")])
-def test_nodes_are_chosen_by_the_roles_of_cluster_create(books, words):
+def test_type_option_accepts_role_names(books, words):
     code, report, _ = books(*words, "books", "--type", "Data", "--check", "--json")
     assert (code, len(report["forecast"]["nodes"])) == (0, 3)
     code, _, err = books(*words, "books", "--type", "dta", "--check")
@@ -166,7 +166,7 @@ def test_nodes_are_chosen_by_the_roles_of_cluster_create(books, words):
     assert "ess-master" in err, "it names the choices"
 
 
-def test_a_refused_upgrade_names_rule_evidence_and_remedy(books):
+def test_refused_upgrade_reports_rule_evidence_and_remedy(books):
     code, out, err = books("upgrade", "books", *TO, "--backup-check", "--json")
     assert code == 3
     assert out["findings"][0]["evidence"] == "no index is in a snapshot"
@@ -175,43 +175,43 @@ def test_a_refused_upgrade_names_rule_evidence_and_remedy(books):
     assert books("task", "list", "books", "--json")[1]["total"] == 0
 
 
-def test_a_task_without_a_server_waits_can_be_controlled_and_protects_the_cluster(books):
+def test_task_without_server_is_controllable_and_locks_cluster(books):
     arguments = ("upgrade", "books", *TO, "--strategy", "in_place", "--batch-size", "2")
     code, task, err = books(*arguments, "--json")
     assert code == 0
-    wanted = {"task_id", "status", "nodes_total", "nodes_completed", "bytes_moved", "eta_s", "blocked_by", "steps"}
-    assert wanted <= task.keys()
+    expected = {"task_id", "status", "nodes_total", "nodes_completed", "bytes_moved", "eta_s", "blocked_by", "steps"}
+    assert expected <= task.keys()
     assert {"node", "order", "name", "status", "begin", "end", "desc"} <= task["steps"][0].keys()
     assert (task["status"], len(task["steps"]), task["eta_s"]) == ("RUNNING", 39, None)
-    number = task["task_id"]
-    assert f"run `shardlift task watch {number}`, which runs the task itself" in err
+    task_id = task["task_id"]
+    assert f"run `shardlift task watch {task_id}`, which runs the task itself" in err
     assert books("cluster", "delete", "books")[0] == 5
     assert books("cluster", "delete", "books", "--yes")[0] == 5
     assert books("upgrade", "books", *TO)[0] == 5
-    assert number in books("task", "list", "books")[1]
-    assert "upgrade from 2.19.4 to 3.4.0" in books("task", "show", number)[1]
-    assert "books is paused" in books("task", "pause", number)[1]
-    assert books("task", "retry", number)[0] == 3
-    assert books("task", "abort", number, "--json")[1]["aborting"] is True
+    assert task_id in books("task", "list", "books")[1]
+    assert "upgrade from 2.19.4 to 3.4.0" in books("task", "show", task_id)[1]
+    assert "books is paused" in books("task", "pause", task_id)[1]
+    assert books("task", "retry", task_id)[0] == 3
+    assert books("task", "abort", task_id, "--json")[1]["aborting"] is True
 
 
-def test_ctrl_c_ends_cleanly_and_says_what_happens_to_the_task(shardlift):
-    interrupted = Raises(KeyboardInterrupt)
+def test_ctrl_c_exits_cleanly_and_reports_that_task_continues(shardlift):
+    interrupted = FailingApplication(KeyboardInterrupt)
     assert shardlift("cluster", "show", "books", application=interrupted)[0] == 130
     code, _, err = shardlift("task", "watch", "t1", application=interrupted)
     assert code == 130
     assert "the server continues the task; run `shardlift task watch t1` to follow it again" in err
 
 
-def test_an_unexpected_error_is_one_line_and_a_log(shardlift, fast_home):
-    code, out, err = shardlift("cluster", "show", "books", "--json", application=Raises(ZeroDivisionError))
+def test_unexpected_error_prints_one_line_and_logs_details(shardlift, fast_home):
+    code, out, err = shardlift("cluster", "show", "books", "--json", application=FailingApplication(ZeroDivisionError))
     assert code == 1
     assert str(fast_home / "shardlift.log") in out["message"]
     assert err.startswith("error: unexpected ZeroDivisionError")
     assert "a bug" in (fast_home / "shardlift.log").read_text()
 
 
-def test_tables_show_the_same_as_the_documents(books):
+def test_table_output_matches_json_output(books):
     document = books("cluster", "show", "books", "--json")[1]
     assert "books" in books("cluster", "list")[1]
     assert "administrator" in books("key", "list")[1]
@@ -223,7 +223,7 @@ def test_tables_show_the_same_as_the_documents(books):
     assert "no response" in books("cluster", "show", "books")[1]
 
 
-def test_the_error_names_a_bad_setting_and_its_value(shardlift, monkeypatch):
+def test_invalid_setting_error_includes_name_and_value(shardlift, monkeypatch):
     monkeypatch.setenv("SHARDLIFT_PORT", "many")
     code, _, err = shardlift("cluster", "list")
     assert code == 2
@@ -237,7 +237,7 @@ def test_images_are_listed(shardlift):
     assert not any(image["pulled"] for image in out["images"])
 
 
-def test_a_traffic_hook_is_set_shown_and_removed_without_its_secrets(books):
+def test_traffic_hook_commands_do_not_print_secrets(books):
     code, out, err = books(
         *("cluster", "hook", "books", "--url", "https://lb/hush/{node}/{action}", "--header", "X-Auth: hush"),
         *("--timeout", "3s", "--json"),
@@ -258,25 +258,25 @@ def test_a_traffic_hook_is_set_shown_and_removed_without_its_secrets(books):
     assert "has no traffic hook" in books("cluster", "hook", "books")[2]
 
 
-def test_secrets_of_a_hook_come_from_a_file_or_standard_input(books, fast_home, monkeypatch):
+def test_hook_secrets_can_be_read_from_file_or_stdin(books, fast_home, monkeypatch):
     (fast_home / "headers").write_text("X-Auth: hush\n\nX-Other: hush2\n")
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"https://lb/hush/{action}/{node}\n")))
-    words = ("cluster", "hook", "books", "--url", "@-", "--header", f"@{fast_home / 'headers'}", "--json")
-    code, out, err = books(*words)
+    args = ("cluster", "hook", "books", "--url", "@-", "--header", f"@{fast_home / 'headers'}", "--json")
+    code, out, err = books(*args)
     assert code == 0, err
     assert (out["traffic_hook"]["url"], out["traffic_hook"]["headers"]) == (
         "POST https://lb/...",
         ["X-Auth", "X-Other"],
     )
     assert "process list" not in err
-    words = ("--url", "https://lb/{action}/{node}", "--header", "X-Auth: hush")
-    _, _, err = books("cluster", "hook", "books", *words)
+    args = ("--url", "https://lb/{action}/{node}", "--header", "X-Auth: hush")
+    _, _, err = books("cluster", "hook", "books", *args)
     assert "warning: every user on this machine can see --header in the process list" in err
     assert "hush" not in err
 
 
-def test_an_impossible_traffic_hook_is_refused(books):
-    for words in (
+def test_invalid_traffic_hook_is_rejected(books):
+    for args in (
         ("--url", "@/nowhere"),
         ("--url", "http://h/", "--header", "@/dev/null"),
         ("--url", "http://h/", "--none"),
@@ -286,12 +286,12 @@ def test_an_impossible_traffic_hook_is_refused(books):
         ("--url", "http://h/{action}/{node}", "--header", "no colon"),
         ("--haproxy", "/s", "--backend", "b", "--types", "es"),
     ):
-        code, _, err = books("cluster", "hook", "books", *words)
-        assert (code, words) == (2, words)
+        code, _, err = books("cluster", "hook", "books", *args)
+        assert (code, args) == (2, args)
         assert err
 
 
-def test_docs_show_a_page_a_section_and_all_titles(shardlift):
+def test_docs_command_shows_index_page_and_section(shardlift):
     assert "production" in shardlift("docs")[1]
     whole = shardlift("docs", "production")[1]
     assert whole.startswith("# Shardlift as a service")
@@ -301,13 +301,13 @@ def test_docs_show_a_page_a_section_and_all_titles(shardlift):
     assert "\n## " not in section
     assert shardlift("docs", "production", "--json")[1]["text"] + "\n" == whole
     assert "<!--" not in shardlift("docs", "settings")[1]
-    for wrong in ("../README", "production#none"):
-        code, _, err = shardlift("docs", wrong)
+    for invalid in ("../README", "production#none"):
+        code, _, err = shardlift("docs", invalid)
         assert (code, "remedy: " in err) == (4, True)
 
 
-def test_a_command_waits_for_the_verification_of_a_long_log_as_for_other_long_work() -> None:
-    work_s = patience_s("POST", "/api/v1/clusters/books/upgrade")
-    assert patience_s("GET", "/api/v1/audit/verification") == work_s
-    assert patience_s("GET", "/api/v1/clusters/books/hosts?project=a") == work_s
-    assert patience_s("GET", "/api/v1/clusters/books") < work_s
+def test_audit_verification_uses_long_request_timeout() -> None:
+    work_s = get_request_timeout_s("POST", "/api/v1/clusters/books/upgrade")
+    assert get_request_timeout_s("GET", "/api/v1/audit/verification") == work_s
+    assert get_request_timeout_s("GET", "/api/v1/clusters/books/hosts?project=a") == work_s
+    assert get_request_timeout_s("GET", "/api/v1/clusters/books") < work_s

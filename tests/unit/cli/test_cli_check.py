@@ -9,15 +9,15 @@ from datetime import UTC, datetime
 
 import pytest
 
-from shardlift.cli.display.check import check_sheet
+from shardlift.cli.display.check import render_check_report
 from shardlift.model import EngineKind, Version
-from shardlift.planning.rules.lists import BATCH_RULES, PLAN_RULES
-from shardlift.summary.costs import support
-from tests.support.clusters.rest_cluster import Member, RestCluster, serving
+from shardlift.planning.rules.registry import BATCH_RULES, PLAN_RULES
+from shardlift.summary.estimates import describe_end_of_life
+from tests.support.clusters.rest_cluster import RestCluster, RestNode, serve_cluster
 from tests.support.clusters.samples import IMAGE, make_cluster
 
 Command = Callable[..., tuple[int, str, str]]
-THREE = tuple(Member(f"data-{at}", zone=f"z{at}") for at in range(3))
+THREE = tuple(RestNode(f"data-{at}", zone=f"z{at}") for at in range(3))
 ONE, TWO = "books-ess-esn-1-1", "books-ess-esn-2-1"
 
 
@@ -27,18 +27,18 @@ def narrow(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setenv(name, value)
 
 
-def by_url(shardlift: Command, cluster: RestCluster, *options: str) -> tuple[int, str]:
-    with serving(cluster) as url:
+def run_check_by_url(shardlift: Command, cluster: RestCluster, *options: str) -> tuple[int, str]:
+    with serve_cluster(cluster) as url:
         return shardlift("check", url, *options)[:2]
 
 
 @pytest.mark.usefixtures("narrow")
-def test_a_check_by_url_takes_the_newest_release_and_says_so(shardlift: Command, snapshot) -> None:
-    assert by_url(shardlift, RestCluster(THREE)) == (0, snapshot)
+def test_check_by_url_defaults_to_newest_release(shardlift: Command, snapshot) -> None:
+    assert run_check_by_url(shardlift, RestCluster(THREE)) == (0, snapshot)
 
 
 @pytest.mark.usefixtures("narrow")
-def test_a_single_node_is_shown_the_plan_with_downtime(shardlift: Command, snapshot) -> None:
+def test_single_node_check_shows_plan_with_downtime(shardlift: Command, snapshot) -> None:
     simulated = ("--image", "opensearch:2.19.4", "--driver", "sim", "--nodes", "1", "--replicas", "0")
     assert shardlift("cluster", "create", "shop", *simulated)[0] == 0
     assert shardlift("check", "shop", "--to", "3.4")[:2] == (3, snapshot)
@@ -47,10 +47,10 @@ def test_a_single_node_is_shown_the_plan_with_downtime(shardlift: Command, snaps
     assert [node["name"] for node in found["downtime_forecast"]["nodes"]] == ["shop-ess-esn-1-1"]
 
 
-def test_without_a_target_a_cluster_finishes_its_upgrade_or_is_up_to_date(shardlift: Command) -> None:
+def test_check_without_target_handles_mixed_and_up_to_date_clusters(shardlift: Command) -> None:
     half = RestCluster((replace(THREE[0], version="3.4.0"), *THREE[1:]))
-    assert by_url(shardlift, half)[1].startswith("◆ books can be upgraded to OpenSearch 3.4.0 after you fix")
-    code, out = by_url(shardlift, RestCluster([replace(one, version="3.99.0") for one in THREE]))
+    assert run_check_by_url(shardlift, half)[1].startswith("◆ books can be upgraded to OpenSearch 3.4.0 after you fix")
+    code, out = run_check_by_url(shardlift, RestCluster([replace(one, version="3.99.0") for one in THREE]))
     assert (code, out.splitlines()[0], len(out.splitlines())) == (0, "✓ books is up to date with OpenSearch 3.99.0.", 2)
     assert shardlift("cluster", "create", "fresh", "--image", "opensearch:latest", "--driver", "sim")[0] == 0
     code, out, _ = shardlift("check", "fresh")
@@ -60,14 +60,14 @@ def test_without_a_target_a_cluster_finishes_its_upgrade_or_is_up_to_date(shardl
 
 
 @pytest.mark.usefixtures("narrow")
-def test_a_hundred_nodes_need_three_lines(shardlift: Command, snapshot) -> None:
-    members = [Member(f"data-{at}", zone=f"z{at % 3}") for at in range(100)]
-    out = by_url(shardlift, RestCluster(members, indices=100), "--strategy", "drain")[1]
+def test_plan_for_100_nodes_is_condensed_to_three_lines(shardlift: Command, snapshot) -> None:
+    members = [RestNode(f"data-{at}", zone=f"z{at % 3}") for at in range(100)]
+    out = run_check_by_url(shardlift, RestCluster(members, indices=100), "--strategy", "drain")[1]
     assert out.partition("Plan: ")[2].partition("\n\n")[0] == snapshot
 
 
 @pytest.mark.usefixtures("narrow")
-def test_a_refused_upgrade_looks_like_its_check(books: Command, snapshot) -> None:
+def test_refused_upgrade_prints_same_findings_as_check(books: Command, snapshot) -> None:
     verdict = "✗ books cannot be upgraded to OpenSearch 3.4.0 yet. Fix 1 issue first.\n"
     code, out, _ = books("check", "books", "--to", "3.4", "--backup-check")
     refusal = out.partition("\nPlan: ")[0].removeprefix(f"{verdict}  Nothing was started.\n\n")
@@ -76,22 +76,22 @@ def test_a_refused_upgrade_looks_like_its_check(books: Command, snapshot) -> Non
     assert (code, out, err.endswith(f"{verdict}\n{refusal}")) == (3, "", True), err
 
 
-def test_a_blocked_plan_names_its_canary(books: Command) -> None:
+def test_blocked_plan_shows_canary_node(books: Command) -> None:
     code, out, _ = books("check", "books", "--backup-check", "--canary")
     assert (code, f"  1  {TWO}  canary; " in out) == (3, True)
 
 
-def test_the_printed_command_begins_what_was_checked(books: Command) -> None:
+def test_suggested_upgrade_command_matches_check_options(books: Command) -> None:
     out = books("check", "books", "--canary", "--strategy", "in_place")[1]
     assert f"  1  {TWO}  canary; 10 copies (" in out
     assert "From the canary; rebalancing moves more afterwards" in out
-    _, *words, watch = shlex.split(out.splitlines()[-1])
-    task = books(*words, "--json")[1]
+    _, *args, watch = shlex.split(out.splitlines()[-1])
+    task = books(*args, "--json")[1]
     assert (watch, task["strategy"], task["policy"]["canary"]) == ("--watch", "in_place", True)
     assert task["batches"][0] == [TWO]
 
 
-def test_only_rules_that_had_something_to_judge_are_said_to_hold(books: Command) -> None:
+def test_only_applicable_rules_are_reported_as_passed(books: Command) -> None:
     usual, more = (books("check", "books", *one, "--json")[1] for one in ((), ("--load-check", "--backup-check")))
     assert set(more["rules_held"]) - set(usual["rules_held"]) == {"load_low"}, "the other one has a finding"
     assert {"target_starts", "hosts_ready"}.isdisjoint(usual["rules_held"]), "no host was asked"
@@ -99,14 +99,14 @@ def test_only_rules_that_had_something_to_judge_are_said_to_hold(books: Command)
     assert f"\n{len(usual['rules_held'])} checks passed. Nothing was changed.\n" in books("check", "books")[1]
 
 
-def test_an_upgrade_without_a_target_lists_the_possible_ones(books: Command) -> None:
+def test_upgrade_without_target_lists_available_versions(books: Command) -> None:
     code, _, err = books("upgrade", "books")
     assert (code, "--to is missing. books can be upgraded directly to OpenSearch 3.8.0, " in err) == (2, True)
     assert "2.19.6" in err
     assert books("upgrade", "nobody")[0] == 2
 
 
-def test_work_on_nodes_says_which_nodes_and_zones(books: Command) -> None:
+def test_node_operation_check_shows_affected_nodes_and_zones(books: Command) -> None:
     moved = books("migrate", "books", "--from", "zone-a", "--to", "b", "--check")[1]
     assert moved.startswith("✓ books can move 3 nodes from zone-a to zone b now.\n")
     assert moved.count("rejoins in zone b") == 3
@@ -118,7 +118,7 @@ def test_work_on_nodes_says_which_nodes_and_zones(books: Command) -> None:
     assert facts["Data to move"] == f"{report['forecast']['size_bytes'] / 2**20:.1f} MiB", "each copy counts once"
 
 
-def test_a_repair_names_the_cause_that_remains_and_the_nodes_that_follow(books: Command) -> None:
+def test_repair_check_shows_failure_cause_and_remaining_nodes(books: Command) -> None:
     assert books("fault", "add", "books", "no-start", "--node", "2")[0] == 0
     task = books("upgrade", "books", "--to", "3.4", "--watch", "--json")[1]
     books("task", "abort", task["task_id"], "--watch")
@@ -132,7 +132,7 @@ def test_a_repair_names_the_cause_that_remains_and_the_nodes_that_follow(books: 
     assert ("try again" in out, "No blocking issues" in out, "Then start the upgrade:" in out) == (False, False, True)
 
 
-def test_a_path_that_can_go_has_no_finding_of_the_single_upgrade(shardlift: Command, tmp_path) -> None:
+def test_valid_upgrade_path_omits_direct_upgrade_findings(shardlift: Command, tmp_path) -> None:
     assert shardlift("cluster", "create", "mail", "--image", "elasticsearch:7.17", "--driver", "sim")[0] == 0
     page = tmp_path / "report.html"
     code, out, _ = shardlift("check", "mail", "--to", "9.5.3", "--report", str(page))
@@ -165,22 +165,22 @@ def test_a_path_that_can_go_has_no_finding_of_the_single_upgrade(shardlift: Comm
         ),
     ],
 )
-def test_the_end_of_life_is_only_told_where_a_day_is_published(release: str, today: str, words: str | None) -> None:
+def test_end_of_life_is_shown_only_if_date_is_published(release: str, today: str, words: str | None) -> None:
     engine, version = release.split(":")
     cluster = replace(make_cluster("p1", IMAGE, "logs"), engine=EngineKind(engine), version=Version.parse(version))
-    facts = support(cluster, datetime.fromisoformat(today).replace(tzinfo=UTC))
+    facts = describe_end_of_life(cluster, datetime.fromisoformat(today).replace(tzinfo=UTC))
     assert [f"{one.answer}: {one.why}" for one in facts] == ([words] if words else [])
 
 
-def test_the_answer_of_an_older_server_is_shown_too(books: Command, capsys) -> None:
+def test_check_response_from_older_server_is_rendered(books: Command, capsys) -> None:
     report = books("check", "books", "--to", "3.4", "--json")[1]
     newer = ("summary", "rules_held", "elected_master")
-    check_sheet({name: value for name, value in report.items() if name not in newer}, "books").print()
+    render_check_report({name: value for name, value in report.items() if name not in newer}, "books").print()
     assert capsys.readouterr().out.startswith("✓ All checks passed.\n\nPlan: 3 nodes, one at a time\n")
 
 
-def test_a_check_by_url_applies_the_load_check_and_the_path(shardlift: Command) -> None:
-    with serving(RestCluster(THREE, cpu_percent=99)) as url:
+def test_check_by_url_honors_load_check_and_via_options(shardlift: Command) -> None:
+    with serve_cluster(RestCluster(THREE, cpu_percent=99)) as url:
         check = ("check", url, "--to", "3.4.0", "--json")
         assert (shardlift(*check)[0], shardlift(*check, "--via", "9.9.9")[0]) == (0, 3)
         code, found, _ = shardlift(*check, "--load-check")

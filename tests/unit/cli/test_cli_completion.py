@@ -13,7 +13,7 @@ def complete(monkeypatch, capsys, fast_home):
     monkeypatch.setenv("SHARDLIFT_HOME", str(fast_home))
     monkeypatch.delenv("SHARDLIFT_URL", raising=False)
 
-    def call(line: str, shell: str = "bash") -> str:
+    def complete_line(line: str, shell: str = "bash") -> str:
         monkeypatch.setenv("_SHARDLIFT_COMPLETE", f"complete_{shell}")
         monkeypatch.setenv("COMP_WORDS", line)
         monkeypatch.setenv("COMP_CWORD", str(line.count(" ")))
@@ -25,34 +25,34 @@ def complete(monkeypatch, capsys, fast_home):
         monkeypatch.delenv("_SHARDLIFT_COMPLETE")
         return capsys.readouterr().out
 
-    return call
+    return complete_line
 
 
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
-def test_commands_options_and_clusters(books, complete, shell):
+def test_completes_commands_options_and_cluster_names(books, complete, shell):
     assert "cluster" in complete("shardlift cl", shell)
     assert "--canary" in complete("shardlift upgrade books --ca", shell)
     assert "books" in complete("shardlift upgrade b", shell)
 
 
-def test_completion_writes_nothing_and_asks_no_server(books, complete, fast_home, monkeypatch):
-    def files():
+def test_completion_does_not_write_files_or_contact_server(books, complete, fast_home, monkeypatch):
+    def get_mtimes():
         return {path: path.stat().st_mtime_ns for path in fast_home.rglob("*")}
 
-    before = files()
+    before = get_mtimes()
     assert complete("shardlift cluster show ").split() == ["books"]
-    assert files() == before
+    assert get_mtimes() == before
     monkeypatch.setenv("SHARDLIFT_URL", "https://127.0.0.1:1")
     assert complete("shardlift cluster show ").split() == []
 
 
-def test_a_missing_home_stays_missing(complete, fast_home, monkeypatch):
+def test_completion_does_not_create_state_dir(complete, fast_home, monkeypatch):
     monkeypatch.setenv("SHARDLIFT_HOME", str(fast_home / "none"))
     assert complete("shardlift cluster show ").split() == []
     assert not (fast_home / "none").exists()
 
 
-def test_versions_and_snapshots(books, complete):
+def test_completes_versions_and_snapshot_names(books, complete):
     assert books("snapshot", "create", "books", "--name", "nightly")[0] == 0
     assert complete("shardlift snapshot restore books n").split() == ["nightly"]
     assert complete("shardlift snapshot delete other ").split() == []

@@ -7,32 +7,32 @@ import json
 import pytest
 
 from shardlift.cli.display.findings import add_findings
-from shardlift.cli.display.layout import Sheet
-from shardlift.cli.display.output import stdout
+from shardlift.cli.display.layout import OutputBuffer
+from shardlift.cli.display.output import make_stdout_console
 from shardlift.model import Finding
-from shardlift.summary.of_check import to_know, verdict
+from shardlift.summary.check_summary import build_check_verdict, list_other_warnings
 from tests.support.clusters.samples import IMAGE, make_cluster
-from tests.support.remedies.reading import commands, ways
+from tests.support.remedies.remedy_parser import extract_shell_commands, parse_remedy_options
 
 
 def print_findings(findings) -> None:
-    add_findings(Sheet(stdout()), findings).print()
+    add_findings(OutputBuffer(make_stdout_console()), findings).print()
 
 
-def found(rule: str, subject: str, remedy: str = "free the disk") -> dict[str, str]:
-    said = {"reason": f"{rule} fails", "evidence": "seen", "remedy": remedy}
-    return {"rule": rule, "severity": "block", "subject": subject, **said}
+def make_finding(rule: str, subject: str, remedy: str = "free the disk") -> dict[str, str]:
+    details = {"reason": f"{rule} fails", "evidence": "seen", "remedy": remedy}
+    return {"rule": rule, "severity": "block", "subject": subject, **details}
 
 
-MANY = [
-    *(found("index_compatible", f"logs-{at}", f"DELETE logs-{at}") for at in range(5000)),
-    found("java_available", "n1"),
-    *(found("disk_watermarks", f"n{at}") for at in range(500)),
+MANY_FINDINGS = [
+    *(make_finding("index_compatible", f"logs-{at}", f"DELETE logs-{at}") for at in range(5000)),
+    make_finding("java_available", "n1"),
+    *(make_finding("disk_watermarks", f"n{at}") for at in range(500)),
 ]
 
 
-def test_equal_findings_are_printed_once_and_hide_no_other(capsys) -> None:
-    print_findings(MANY)
+def test_duplicate_findings_are_grouped_without_hiding_others(capsys) -> None:
+    print_findings(MANY_FINDINGS)
     lines = capsys.readouterr().out.splitlines()
     assert lines[:5] == [
         "✗ index_compatible fails  [index_compatible]",
@@ -56,20 +56,20 @@ def test_equal_findings_are_printed_once_and_hide_no_other(capsys) -> None:
         ([("h1, h2", "line 3"), ("h1, h2", "line 9")], ("h1, h2", "line 3; line 9")),
     ],
 )
-def test_a_warning_about_a_few_hosts_is_shown_once_with_all_evidence(capsys, evidence, merged) -> None:
-    findings = [found("target_starts", host) | {"severity": "warn", "evidence": seen} for host, seen in evidence]
+def test_warnings_for_several_hosts_are_merged_with_all_evidence(capsys, evidence, merged) -> None:
+    findings = [make_finding("target_starts", host) | {"severity": "warn", "evidence": seen} for host, seen in evidence]
     print_findings(findings)
     assert capsys.readouterr().out.splitlines()[1:] == [
         f"    {merged[0]}",
         f"    Evidence: {merged[1]}",
         "    Free the disk",
     ]
-    ((_, on_the_page),) = to_know(make_cluster("p1", IMAGE, "logs"), map(Finding.from_dict, findings))
-    assert (on_the_page["subject"], on_the_page["evidence"]) == merged
+    ((_, web_finding),) = list_other_warnings(make_cluster("p1", IMAGE, "logs"), map(Finding.from_dict, findings))
+    assert (web_finding["subject"], web_finding["evidence"]) == merged
 
 
-def test_a_few_keep_their_own_remedies(capsys) -> None:
-    print_findings(MANY[:3])
+def test_small_finding_group_shows_each_remedy(capsys) -> None:
+    print_findings(MANY_FINDINGS[:3])
     assert capsys.readouterr().out.splitlines()[3::5] == [f"      DELETE logs-{at}" for at in range(3)]
 
 
@@ -81,17 +81,19 @@ def test_a_few_keep_their_own_remedies(capsys) -> None:
         "choose another (`shardlift image list`), or POST _dangling/UUID?accept_data_loss=true: it imports",
     ],
 )
-def test_each_line_to_copy_is_exactly_what_the_tests_of_remedies_carry_out(remedy: str, capsys, monkeypatch) -> None:
+def test_printed_remedy_commands_match_tested_commands(remedy: str, capsys, monkeypatch) -> None:
     monkeypatch.setenv("FORCE_COLOR", "1")
     monkeypatch.setenv("COLUMNS", "40")
-    print_findings([found("rule", "n1", remedy)])
+    print_findings([make_finding("rule", "n1", remedy)])
     lines = [line.strip() for line in capsys.readouterr().out.splitlines() if line.startswith(" " * 6)]
-    requests = [one for way in ways(remedy) for one in way.requests]
-    assert lines == commands(remedy) + [
+    requests = [one for way in parse_remedy_options(remedy) for one in way.requests]
+    assert lines == extract_shell_commands(remedy) + [
         f"{method} {path[1:]}" + (f" {json.dumps(body)}" if body else "") for method, path, body in requests
     ]
 
 
-def test_the_verdict_counts_them_as_one_problem() -> None:
-    said = verdict(make_cluster("p1", IMAGE, "logs"), "go", [Finding(**one) for one in MANY], ()).sentence
-    assert said.endswith("Fix 3 issues first")
+def test_verdict_counts_duplicate_findings_as_one_issue() -> None:
+    sentence = build_check_verdict(
+        make_cluster("p1", IMAGE, "logs"), "go", [Finding(**one) for one in MANY_FINDINGS], ()
+    ).sentence
+    assert sentence.endswith("Fix 3 issues first")

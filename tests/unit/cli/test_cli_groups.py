@@ -14,25 +14,25 @@ TO = ("--to", "opensearch:3.4.0")
 def two(shardlift):
     """Return a CLI runner whose state directory has the simulated clusters `prod` and `staging`."""
     for name in ("prod", "staging"):
-        create(shardlift, name, "opensearch:2.19.4")
+        create_cluster(shardlift, name, "opensearch:2.19.4")
     return shardlift
 
 
-def create(shardlift, name: str, image: str) -> None:
-    shape = ("--image", image, "--driver", "sim", "--data", "1MiB", "--speed", "5000")
-    assert shardlift("cluster", "create", name, *shape)[0] == 0
+def create_cluster(shardlift, name: str, image: str) -> None:
+    options = ("--image", image, "--driver", "sim", "--data", "1MiB", "--speed", "5000")
+    assert shardlift("cluster", "create", name, *options)[0] == 0
 
 
-def tasks(shardlift, name: str) -> list[dict]:
+def list_tasks(shardlift, name: str) -> list[dict]:
     return shardlift("task", "list", name, "--json")[1]["tasks"]
 
 
-def test_clusters_go_in_the_typed_order_each_after_its_snapshot(two) -> None:
+def test_clusters_are_snapshotted_and_upgraded_in_argument_order(two) -> None:
     code, group, err = two("upgrade", "staging", "prod", *TO, "--snapshot", "--watch", "--json")
     assert (code, group["status"], err.count("runs the task itself")) == (0, "SUCCESS", 1)
     assert group["summary"]["sentence"] == "Both clusters are upgraded to OpenSearch 3.4.0"
     assert [(one["name"], one["route"]["snapshot"]) for one in group["clusters"]] == [("staging", True), ("prod", True)]
-    assert tasks(two, "staging")[0]["ended_at"] <= tasks(two, "prod")[0]["created_at"]
+    assert list_tasks(two, "staging")[0]["ended_at"] <= list_tasks(two, "prod")[0]["created_at"]
     for one in group["clusters"]:
         (snapshot,) = two("snapshot", "list", one["name"], "--json")[1]["snapshots"]
         assert snapshot["name"] == f"before-{one['route']['route_id'][:8]}"
@@ -40,7 +40,7 @@ def test_clusters_go_in_the_typed_order_each_after_its_snapshot(two) -> None:
     assert [one["cluster_id"] for one in reversed(records)] == [one["cluster_id"] for one in group["clusters"]]
 
 
-def test_a_failure_holds_the_rest_and_watching_the_last_cluster_continues_all(two) -> None:
+def test_failure_blocks_later_clusters_until_retry_and_watch(two) -> None:
     assert two("fault", "add", "staging", "no-start", "--node", "1", "--times", "1")[0] == 0
     code, out, err = two("upgrade", "staging", "prod", *TO)
     assert (code, "`shardlift route watch prod`" in err) == (0, True)
@@ -48,16 +48,16 @@ def test_a_failure_holds_the_rest_and_watching_the_last_cluster_continues_all(tw
     assert out.splitlines()[-1].split() == ["◷", "prod", "Starts", "after", "staging"]
 
     code, path, err = two("route", "watch", "prod", "--json")
-    assert (code, path["hop"], tasks(two, "prod")) == (1, 0, [])
+    assert (code, path["hop"], list_tasks(two, "prod")) == (1, 0, [])
     assert "`shardlift route watch prod`" in err
-    assert two("task", "retry", tasks(two, "staging")[0]["task_id"])[0] == 0
+    assert two("task", "retry", list_tasks(two, "staging")[0]["task_id"])[0] == 0
     code, path, _ = two("route", "watch", "prod", "--json")
-    assert (code, path["status"], tasks(two, "staging")[0]["status"]) == (0, "SUCCESS", "SUCCESS")
+    assert (code, path["status"], list_tasks(two, "staging")[0]["status"]) == (0, "SUCCESS", "SUCCESS")
 
 
-def test_nothing_begins_unless_all_clusters_can(two) -> None:
+def test_group_upgrade_starts_only_if_all_clusters_pass_checks(two) -> None:
     assert two("fault", "add", "prod", "disk-full", "--node", "1")[0] == 0
-    create(two, "legacy", "opensearch:1.3.20")
+    create_cluster(two, "legacy", "opensearch:1.3.20")
     code, error, _ = two("upgrade", "staging", "prod", *TO, "--json")
     assert (code, error["message"]) == (3, "no upgrade was started, because prod cannot be upgraded now")
     assert all(one["subject"].endswith("prod") for one in error["findings"])
@@ -65,12 +65,12 @@ def test_nothing_begins_unless_all_clusters_can(two) -> None:
     assert (code, "add --yes" in err, "with --reindex" in err) == (3, True, True)
     assert "It takes 2 hops, through opensearch:2.19.6; 5 indices must be rebuilt between hops." in out
     assert "2 clusters have no complete snapshot" in out
-    for words, expected in ((["staging"], 2), (["nowhere"], 4), (["prod", "--commands"], 2)):
-        assert two("upgrade", "staging", *words, *TO)[0] == expected
+    for args, expected in ((["staging"], 2), (["nowhere"], 4), (["prod", "--commands"], 2)):
+        assert two("upgrade", "staging", *args, *TO)[0] == expected
     assert two("route", "show", "staging")[0] == 4
 
 
-def test_the_report_of_a_check_has_what_a_change_request_asks_for(two, tmp_path: Path) -> None:
+def test_check_report_includes_window_gates_and_canary(two, tmp_path: Path) -> None:
     chosen = ("--canary", "--window", "Sat 01:00-05:00 UTC", "--gate", "heap_percent=85")
     code, out, err = two("check", "prod", *TO, *chosen, "--report", str(tmp_path / "plan.html"))
     assert (code, "--gate heap_percent=85 --window" in out) == (0, True), err
@@ -81,7 +81,7 @@ def test_the_report_of_a_check_has_what_a_change_request_asks_for(two, tmp_path:
     assert facts["Canary"].endswith("-1 goes first, and waits for approval")
 
 
-def test_a_snapshot_first_is_enough_for_the_backup_check(two) -> None:
+def test_snapshot_option_satisfies_backup_check(two) -> None:
     assert two("check", "prod", *TO, "--backup-check")[0] == 3
     assert two("check", "prod", *TO, "--backup-check", "--snapshot")[0] == 0
     code, path, _ = two("upgrade", "prod", *TO, "--backup-check", "--snapshot", "--json")

@@ -7,16 +7,16 @@ import shlex
 
 import pytest
 
-from shardlift.cli.help.pages import examples, words
+from shardlift.cli.help.pages import list_command_examples, load_help_texts
 from shardlift.cli.main import COMMANDS
-from tests.support.terminal import too_wide
+from tests.support.terminal import find_overlong_lines
 from tests.support.tool_loader import load_tool
 
 
 @pytest.fixture(scope="module")
 def leaves():
     with pytest.MonkeyPatch.context() as patch:
-        return load_tool("reference", patch).leaves()
+        return load_tool("reference", patch).list_leaf_commands()
 
 
 @pytest.fixture
@@ -25,8 +25,8 @@ def help_of(shardlift, monkeypatch):
     return lambda name: shardlift(*name.split(), "--help")[1]
 
 
-def test_the_first_page_has_first_steps_and_each_command_in_a_group(shardlift, help_of):
-    assert sorted(" ".join(words()["command_groups"].values()).split()) == sorted(COMMANDS)
+def test_top_level_help_shows_quick_start_and_command_groups(shardlift, help_of):
+    assert sorted(" ".join(load_help_texts()["command_groups"].values()).split()) == sorted(COMMANDS)
     lines = help_of("").splitlines()
     assert lines[:8] == [
         "Upgrade Elasticsearch and OpenSearch clusters node by node.",
@@ -43,27 +43,27 @@ def test_the_first_page_has_first_steps_and_each_command_in_a_group(shardlift, h
     assert (code, out.rstrip()) == (2, "\n".join(lines).rstrip())
 
 
-def test_each_page_fits_and_shows_no_type(help_of, leaves):
+def test_help_fits_80_columns_and_shows_no_python_types(help_of, leaves):
     for name in ("", *COMMANDS, *leaves):
         page = help_of(name)
-        assert too_wide(page, 80) == [], name
+        assert find_overlong_lines(page, 80) == [], name
         assert not re.search(r"<(bool|str|int|list)|\bNone\b", page), name
 
 
-def test_each_command_accepts_its_two_examples(leaves):
-    assert words()["examples"].keys() == leaves.keys()
+def test_each_command_has_two_valid_examples(leaves):
+    assert load_help_texts()["examples"].keys() == leaves.keys()
     for name, command in leaves.items():
-        assert len(set(examples(name))) == 2, name
-        for example in examples(name):
+        assert len(set(list_command_examples(name))) == 2, name
+        for example in list_command_examples(name):
             command.make_context(name, shlex.split(example)[1 + len(name.split()) :])
 
 
-def test_each_named_option_exists(leaves):
+def test_options_referenced_in_help_exist(leaves):
     options = {f"{at}{one.opts[0]}" for name, its in leaves.items() for one in its.params for at in ("", f"{name} ")}
-    assert {*words()["values"], *" ".join(words()["option_groups"].values()).split()} <= options
+    assert {*load_help_texts()["values"], *" ".join(load_help_texts()["option_groups"].values()).split()} <= options
 
 
-def test_many_options_stand_in_groups_with_named_values(help_of):
+def test_help_groups_options_and_shows_metavars(help_of):
     page = help_of("upgrade")
     titles = re.findall(r"^([A-Z][a-z ]+)\n  ", page, re.MULTILINE)
     assert titles == ["Examples", "Arguments", "Options", "Safety", "Timing", "Host access", "Output"]
@@ -84,11 +84,11 @@ def test_many_options_stand_in_groups_with_named_values(help_of):
         ("restore prod nightly", "shardlift snapshot restore prod nightly"),
     ],
 )
-def test_words_of_other_programs_get_a_suggestion(shardlift, typed: str, suggested: str):
+def test_commands_from_other_tools_get_a_suggestion(shardlift, typed: str, suggested: str):
     code, error, _ = shardlift(*typed.split(), "--json")
     assert (code, error["commands"][0]) == (2, suggested)
 
 
-def test_the_choices_of_a_missing_argument_are_on_one_line(shardlift):
+def test_missing_argument_error_lists_choices_on_one_line(shardlift):
     code, _, error = shardlift("cluster", "role")
     assert (code, "elasticsearch, opensearch" in error) == (2, True)

@@ -10,24 +10,24 @@ from hypothesis import strategies as st
 from rich.cells import cell_len
 from rich.console import Console
 
-from shardlift.cli.display.layout import PIPE_WIDTH, Sheet
+from shardlift.cli.display.layout import PIPE_WIDTH, OutputBuffer
 from shardlift.text.remedy import advise, get_commands
 
 COLUMNS = ["NODE", "ADDRESS", "ZONE", "EMPTY", "NOW"]
 ROWS = [("es-1", "10.0.0.1:9200", "a", None, "elected master, so it goes last"), ("es-2", "10.0.0.2:9200", "b", "", "")]
 
 
-def sheet(width: int, encoding: str = "utf-8") -> Sheet:
-    return Sheet(Console(width=width, file=io.TextIOWrapper(io.BytesIO(), encoding)))
+def make_sheet(width: int, encoding: str = "utf-8") -> OutputBuffer:
+    return OutputBuffer(Console(width=width, file=io.TextIOWrapper(io.BytesIO(), encoding)))
 
 
-def lines(made: Sheet) -> list[str]:
-    return [line.plain for line in made.lines]
+def get_lines(output: OutputBuffer) -> list[str]:
+    return [line.plain for line in output.lines]
 
 
-def test_fields_wrap_below_their_value_and_leave_out_nothing_but_empty_ones():
+def test_fields_wrap_with_indent_and_empty_fields_are_omitted():
     fields = {"health": "green, with 42 indices on three nodes", "task": None, "zones": ["a", "b"], "left": 0}
-    assert lines(sheet(30).fields(fields)) == [
+    assert get_lines(make_sheet(30).add_fields(fields)) == [
         "health  green, with 42 indices",
         "        on three nodes",
         "zones   a, b",
@@ -35,10 +35,10 @@ def test_fields_wrap_below_their_value_and_leave_out_nothing_but_empty_ones():
     ]
 
 
-def test_a_command_or_a_request_gets_a_line_of_its_own_however_long():
+def test_commands_and_requests_are_never_wrapped():
     put = 'PUT orders/_settings {"index.blocks.write": null}'
-    said = advise("after `task pause`, run `shardlift reindex production --for 3.8`; or `{}`, then try again", put)
-    assert lines(sheet(28).text(said, lead="remedy: ")) == [
+    message = advise("after `task pause`, run `shardlift reindex production --for 3.8`; or `{}`, then try again", put)
+    assert get_lines(make_sheet(28).text(message, lead="remedy: ")) == [
         "remedy: after `task pause`,",
         "        run",
         "  shardlift reindex production --for 3.8",
@@ -46,43 +46,43 @@ def test_a_command_or_a_request_gets_a_line_of_its_own_however_long():
         f"  {put}",
         "        then try again",
     ]
-    assert lines(sheet(PIPE_WIDTH).text(said)) == [said]
+    assert get_lines(make_sheet(PIPE_WIDTH).text(message)) == [message]
 
 
 @pytest.mark.parametrize("name", ["first DELETE /books then", "first `rm -rf /srv/books` then"])
-def test_a_name_is_never_laid_out_as_a_command(name):
+def test_name_is_never_formatted_as_command(name):
     request = "PUT _ingest/pipeline/clean {}"
-    for said in (f"the pipeline {name} is missing in this cluster", advise("{} is missing: `{}`", name, request)):
-        own_lines = [line for line in lines(sheet(40).text(said)) if line.startswith("  ")]
-        assert own_lines == [f"  {one}" for one in get_commands(said)]
+    for message in (f"the pipeline {name} is missing in this cluster", advise("{} is missing: `{}`", name, request)):
+        own_lines = [line for line in get_lines(make_sheet(40).text(message)) if line.startswith("  ")]
+        assert own_lines == [f"  {one}" for one in get_commands(message)]
 
 
-def test_a_narrow_table_wraps_then_drops_columns_and_at_last_becomes_blocks():
-    assert lines(sheet(48).table(COLUMNS, ROWS, drop=["ADDRESS"])) == [
+def test_narrow_table_wraps_then_drops_columns_then_goes_vertical():
+    assert get_lines(make_sheet(48).add_table(COLUMNS, ROWS, drop=["ADDRESS"])) == [
         "NODE  ADDRESS        ZONE  NOW",
         "es-1  10.0.0.1:9200  a     elected master, so it",
         "                           goes last",
         "es-2  10.0.0.2:9200  b",
     ]
-    assert lines(sheet(44).table(COLUMNS, ROWS, drop=["ADDRESS", "ZONE"]))[:2] == [
+    assert get_lines(make_sheet(44).add_table(COLUMNS, ROWS, drop=["ADDRESS", "ZONE"]))[:2] == [
         "NODE  ZONE  NOW",
         "es-1  a     elected master, so it goes last",
     ]
-    assert lines(sheet(44).table(COLUMNS, ROWS))[3:6] == [
+    assert get_lines(make_sheet(44).add_table(COLUMNS, ROWS))[3:6] == [
         "now      elected master, so it goes last",
         "",
         "node     es-2",
     ]
 
 
-def test_a_terminal_without_utf_8_gets_other_marks():
-    assert lines(sheet(80).headline("trouble", "logs is red.")) == ["✗ logs is red."]
-    assert lines(sheet(80, "ascii").headline("trouble", "logs is red.")) == ["x logs is red."]
+def test_non_utf8_terminal_uses_ascii_symbols():
+    assert get_lines(make_sheet(80).add_headline("trouble", "logs is red.")) == ["✗ logs is red."]
+    assert get_lines(make_sheet(80, "ascii").add_headline("trouble", "logs is red.")) == ["x logs is red."]
 
 
 @settings(derandomize=True, max_examples=100, deadline=None)
 @given(st.lists(st.text("ab-.日", min_size=1, max_size=30), max_size=30), st.integers(20, 80))
-def test_wrapping_keeps_each_word_and_only_one_word_may_be_too_wide(words, width):
-    made = lines(sheet(width).text(" ".join(words), indent=2))
-    assert " ".join(made).split() == words
-    assert all(cell_len(line) <= width or len(line.split()) == 1 for line in made)
+def test_wrapping_preserves_words_and_respects_width(words, width):
+    wrapped = get_lines(make_sheet(width).text(" ".join(words), indent=2))
+    assert " ".join(wrapped).split() == words
+    assert all(cell_len(line) <= width or len(line.split()) == 1 for line in wrapped)

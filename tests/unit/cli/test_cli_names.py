@@ -2,23 +2,25 @@
 
 from __future__ import annotations
 
-from shardlift.cli.display.naming import by_name
+from shardlift.cli.display.task_references import shorten_task_reference
 
 TO = ("--to", "opensearch:3.4.0")
 SIM = ("--image", "opensearch:2.19.4", "--driver", "sim", "--data", "1MiB", "--speed", "5000")
 
 
-def test_a_task_is_named_by_its_cluster_or_by_the_start_of_its_id(books) -> None:
+def test_task_is_resolved_by_cluster_name_or_id_prefix(books) -> None:
     code, _, err = books("task", "show", "books")
     assert (code, "cluster books has no tasks yet" in err) == (4, True)
-    begun = books("upgrade", "books", *TO, "--json")[1]
-    first = begun["task_id"]
-    for ref in ("books", first[:4], first[:13].upper().replace("-", "_"), first.upper(), begun["cluster_id"].upper()):
+    started = books("upgrade", "books", *TO, "--json")[1]
+    first = started["task_id"]
+    for ref in ("books", first[:4], first[:13].upper().replace("-", "_"), first.upper(), started["cluster_id"].upper()):
         assert books("task", "show", ref, "--json")[1]["task_id"] == first
     assert books("task", "show", first[:3])[0] == 4
     assert books("task", "pause", "books", "--json")[1]["paused"] is True
     shown = books("task", "show", first, "--json")[1]
-    assert [by_name(one["command"], shown) for one in shown["summary"]["actions"]] == ["shardlift task resume books"]
+    assert [shorten_task_reference(one["command"], shown) for one in shown["summary"]["actions"]] == [
+        "shardlift task resume books"
+    ]
     assert first in shown["summary"]["actions"][0]["command"], "JSON keeps the id"
 
     assert books("task", "abort", "books", "--watch")[0] == 0
@@ -26,7 +28,7 @@ def test_a_task_is_named_by_its_cluster_or_by_the_start_of_its_id(books) -> None
     assert [books("task", "show", one, "--json")[1]["ref"] for one in (first, second)] == [first, "books"]
 
 
-def test_a_retry_finds_the_failed_task_before_a_later_restart(books) -> None:
+def test_retry_selects_failed_task_over_later_restart(books) -> None:
     failed = books(
         "upgrade", "books", *TO, "--gate", "heap_percent=1.5%", "--gate", "on_breach=fail", "--watch", "--json"
     )[1]
@@ -37,7 +39,7 @@ def test_a_retry_finds_the_failed_task_before_a_later_restart(books) -> None:
     assert books("task", "show", "books", "--json")[1]["task_id"] == failed["task_id"], "it runs now"
 
 
-def test_a_word_with_two_meanings_is_refused_with_both(books) -> None:
+def test_ambiguous_reference_is_rejected_and_lists_matches(books) -> None:
     ours = books("upgrade", "books", *TO, "--json")[1]
     while not ours["task_id"][0].isalpha():  # a cluster name must start with a letter
         books("task", "abort", "books", "--watch")
@@ -57,8 +59,8 @@ def test_a_word_with_two_meanings_is_refused_with_both(books) -> None:
     assert (shown["ref"], shown["aborting"]) == (ours["task_id"], False)
 
 
-def test_a_near_name_is_only_suggested(books) -> None:
-    for words in (("cluster", "show", "Books"), ("task", "pause", "boks"), ("upgrade", "book", *TO)):
-        code, _, err = books(*words)
+def test_misspelled_name_is_suggested_but_not_resolved(books) -> None:
+    for args in (("cluster", "show", "Books"), ("task", "pause", "boks"), ("upgrade", "book", *TO)):
+        code, _, err = books(*args)
         assert (code, "remedy: did you mean books?" in err) == (4, True)
     assert "did you mean" not in books("cluster", "show", "mail")[2]

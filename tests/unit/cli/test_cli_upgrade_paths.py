@@ -18,7 +18,7 @@ def books(shardlift):
     return shardlift
 
 
-def test_an_upgrade_path_starts_only_when_a_person_approves_it(books) -> None:
+def test_upgrade_path_requires_confirmation(books) -> None:
     code, out, err = books("upgrade", "books", "--to", "opensearch:3.4.0")
     assert code == 3
     assert out.startswith("✓ books can be upgraded to OpenSearch 3.4.0 in 3 hops now.\n")
@@ -59,9 +59,9 @@ def test_an_upgrade_path_starts_only_when_a_person_approves_it(books) -> None:
     assert (code, ended["hops"][0]["status"]) == (1, "FAILED"), "it waits for the end of the aborted task"
 
 
-def test_an_upgrade_path_goes_through_the_requested_images(books, tmp_path: Path) -> None:
-    asked = ("check", "books", "--to", "opensearch:2.19.4", "--via", "elasticsearch:7.10.2", "--json")
-    code, document, _ = books(*asked, "--report", str(tmp_path / "report.html"))
+def test_upgrade_path_includes_versions_from_via_option(books, tmp_path: Path) -> None:
+    args = ("check", "books", "--to", "opensearch:2.19.4", "--via", "elasticsearch:7.10.2", "--json")
+    code, document, _ = books(*args, "--report", str(tmp_path / "report.html"))
     assert code == 3, "no single upgrade leads there"
     assert next(one["rule"] for one in document["findings"] if one["severity"] == "block") == "version_hop_allowed"
     assert [hop["to"] for hop in document["route"]["hops"]] == ["elasticsearch:7.10.2", "opensearch:2.19.4"]
@@ -71,21 +71,21 @@ def test_an_upgrade_path_goes_through_the_requested_images(books, tmp_path: Path
     assert "<li>elasticsearch:7.10.2 to opensearch:2.19.4\n<br>Reindex first: index-1" in page
 
 
-def test_a_person_at_the_terminal_is_asked(books, monkeypatch) -> None:
-    class Terminal(io.StringIO):
+def test_upgrade_path_prompts_for_confirmation_on_tty(books, monkeypatch) -> None:
+    class FakeTerminal(io.StringIO):
         def isatty(self) -> bool:
             return True
 
-    monkeypatch.setattr("shardlift.cli.commands.upgrade_paths.at_terminal", lambda: True)
+    monkeypatch.setattr("shardlift.cli.commands.upgrade_paths.is_interactive", lambda: True)
     for answer, started in (("n\n", 0), ("y\n", 1)):
-        monkeypatch.setattr("sys.stdin", Terminal(answer))
+        monkeypatch.setattr("sys.stdin", FakeTerminal(answer))
         code, _, err = books("upgrade", "books", "--to", "opensearch:3.4.0")
         assert "Run these 3 hops" in err
         assert code == (0 if started else 3)
         assert books("task", "list", "books", "--json")[1]["total"] == started
 
 
-def test_the_error_says_that_no_upgrade_path_leads_there(books) -> None:
+def test_missing_upgrade_path_is_reported(books) -> None:
     code, document, _ = books("upgrade", "books", "--to", "opensearch:3.4.0", "--via", "opensearch:3.6.0", "--json")
     assert (code, document["error"]) == (3, "refused")
     assert (
@@ -95,7 +95,7 @@ def test_the_error_says_that_no_upgrade_path_leads_there(books) -> None:
     assert books("route", "show", "books")[0] == 4
 
 
-def test_watching_a_waiting_upgrade_path_says_how_to_continue_it(books) -> None:
+def test_watching_blocked_path_shows_how_to_continue(books) -> None:
     code, out, err = books("upgrade", "books", "--to", "opensearch:3.4.0", "--yes", "--watch")
     assert code == 1
     assert "index_compatible" in out
@@ -108,7 +108,7 @@ def test_watching_a_waiting_upgrade_path_says_how_to_continue_it(books) -> None:
     assert err == "", "no task is left that anything must drive"
 
 
-def test_watching_a_blocked_upgrade_path_checks_it_again_first(books) -> None:
+def test_watching_blocked_path_reruns_checks(books) -> None:
     assert books("upgrade", "books", "--to", "opensearch:2.19.4", "--yes", "--watch")[0] == 1
     assert books("reindex", "books", "--for", "opensearch:2.19.4", "--yes")[0] == 0
     code, path, err = books("route", "watch", "books", "--json")

@@ -10,7 +10,7 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 
-from shardlift.cli.connection.client import Client, Server
+from shardlift.cli.connection.client import NativeApiClient, ServerConnection
 from shardlift.cli.main import run
 from shardlift.emulator.testing import emulator
 from shardlift.errors import NotFoundError, ShardliftError, UsageError
@@ -19,9 +19,9 @@ JSON = "application/json"
 
 
 @contextmanager
-def answering(*answers: tuple[int, dict[str, str], bytes]):
+def serve_responses(*responses: tuple[int, dict[str, str], bytes]):
     """Run a server that returns the given responses in order. Yield its URL and the list of received requests."""
-    waiting, received = list(answers), []
+    waiting, received = list(responses), []
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self):
@@ -46,8 +46,8 @@ def answering(*answers: tuple[int, dict[str, str], bytes]):
             thread.join()
 
 
-def client(url: str, pauses: list[float] | None = None) -> Client:
-    return Client(Server(url, {}, sleep=[].append if pauses is None else pauses.append))
+def make_client(url: str, pauses: list[float] | None = None) -> NativeApiClient:
+    return NativeApiClient(ServerConnection(url, {}, sleep=[].append if pauses is None else pauses.append))
 
 
 @pytest.fixture
@@ -58,30 +58,30 @@ def home(tmp_path, monkeypatch):
     return tmp_path
 
 
-def test_clusters_of_a_server_are_shown_as_those_of_the_home(home, monkeypatch, capsys):
+def test_remote_clusters_are_shown_like_local_ones(home, monkeypatch, capsys):
     with emulator(speed=2000) as css:
         monkeypatch.setenv("SHARDLIFT_TOKEN", css.token)
         assert run(["--url", css.url, "cluster", "list", "--json"]) == 0
         assert json.loads(capsys.readouterr().out) == css.call("GET", "/api/v1/clusters?states=true")
         monkeypatch.setenv("SHARDLIFT_URL", css.url)
         assert run(["cluster", "list"]) == 0
-        assert re.search(rf"{css.cluster_name} +OpenSearch 2.19.4 +3 +3.8.0 is available", _out(capsys))
+        assert re.search(rf"{css.cluster_name} +OpenSearch 2.19.4 +3 +3.8.0 is available", _read_stdout(capsys))
         assert run(["cluster", "show", css.cluster_name, "--json"]) == 0
-        shown = json.loads(_out(capsys))
-        asked = css.call("GET", f"/api/v1/clusters/{css.cluster_id}")
-        shown["summary"]["facts"][2] = asked["summary"]["facts"][2]  # the speed may only be known on a later read
-        assert shown == asked | {"route": None}
+        shown = json.loads(_read_stdout(capsys))
+        expected = css.call("GET", f"/api/v1/clusters/{css.cluster_id}")
+        shown["summary"]["facts"][2] = expected["summary"]["facts"][2]  # the speed may only be known on a later read
+        assert shown == expected | {"route": None}
         assert run(["cluster", "show", css.cluster_name]) == 0
-        assert shown["nodes"][2]["url"] in _out(capsys)
+        assert shown["nodes"][2]["url"] in _read_stdout(capsys)
         assert run(["cluster", "show", "missing"]) == 4
     assert list(home.iterdir()) == []
 
 
-def _out(capsys) -> str:
+def _read_stdout(capsys) -> str:
     return capsys.readouterr().out
 
 
-def test_commands_for_this_machine_refuse_a_url(home, monkeypatch, capsys):
+def test_local_only_commands_reject_url(home, monkeypatch, capsys):
     monkeypatch.setenv("SHARDLIFT_URL", "http://127.0.0.1:1")
     for word in ("credentials", "serve", "demo", "emulate"):
         assert run([word]) == 2
@@ -89,8 +89,8 @@ def test_commands_for_this_machine_refuse_a_url(home, monkeypatch, capsys):
     assert list(home.iterdir()) == []
 
 
-def test_the_token_of_the_profile_goes_only_to_the_server_of_the_profile(home, capsys):
-    with answering((200, {}, b'{"total": 0, "clusters": []}')) as (url, received):
+def test_profile_token_is_not_sent_to_other_servers(home, capsys):
+    with serve_responses((200, {}, b'{"total": 0, "clusters": []}')) as (url, received):
         profile = {"url": url, "project_id": "p", "project": "p", "ak": "a", "sk": "s", "token": "of-the-profile"}
         lines = [f'{name} = "{value}"' for name, value in profile.items()]
         (home / "credentials.toml").write_text("\n".join(["[default]", *lines]))
@@ -101,33 +101,39 @@ def test_the_token_of_the_profile_goes_only_to_the_server_of_the_profile(home, c
     assert "set SHARDLIFT_TOKEN" in capsys.readouterr().err
 
 
-def test_the_client_asks_a_busy_server_again():
+def test_client_retries_when_server_is_busy():
     pauses = []
-    with answering((503, {}, b""), (429, {}, b'{"error_msg": "slowly"}'), (200, {}, b'{"a": 1}')) as (url, received):
-        assert client(url, pauses).get("a b", "c/d", limit=3) == {"a": 1}
+    with serve_responses((503, {}, b""), (429, {}, b'{"error_msg": "slowly"}'), (200, {}, b'{"a": 1}')) as (
+        url,
+        received,
+    ):
+        assert make_client(url, pauses).get("a b", "c/d", limit=3) == {"a": 1}
     assert [request.path for request in received] == ["/api/v1/a%20b/c%2Fd?limit=3"] * 3
     assert len(pauses) == 2
 
 
-def test_the_error_names_a_server_that_does_not_answer():
+def test_unreachable_server_error_includes_url():
     pauses = []
     with pytest.raises(ShardliftError, match=r"at 127\.0\.0\.1:1 is not responding") as raised:
-        client("http://127.0.0.1:1", pauses).get("clusters")
+        make_client("http://127.0.0.1:1", pauses).get("clusters")
     assert raised.value.value == "http://127.0.0.1:1"
     assert "shardlift serve" in raised.value.remedy
     assert len(pauses) == 2
 
 
-def test_errors_of_the_server_keep_their_kind_value_and_remedy():
+def test_server_errors_preserve_type_value_and_remedy():
     body = json.dumps({"error": "not_found", "message": "cluster not found", "remedy": "look", "value": "x"}).encode()
-    with answering((404, {}, body)) as (url, _), pytest.raises(NotFoundError, match="cluster not found") as raised:
-        client(url).get("clusters", "x")
+    with (
+        serve_responses((404, {}, body)) as (url, _),
+        pytest.raises(NotFoundError, match="cluster not found") as raised,
+    ):
+        make_client(url).get("clusters", "x")
     assert (raised.value.remedy, raised.value.value) == ("look", "x")
 
 
-def test_a_server_without_the_request_may_be_an_older_one():
-    with answering((404, {}, b"{}")) as (url, _), pytest.raises(ShardliftError, match="returned 404") as raised:
-        client(url).get("audit", "verification")
+def test_unknown_endpoint_suggests_outdated_server():
+    with serve_responses((404, {}, b"{}")) as (url, _), pytest.raises(ShardliftError, match="returned 404") as raised:
+        make_client(url).get("audit", "verification")
     assert "restart it with this version" in raised.value.remedy
 
 
@@ -141,27 +147,27 @@ def test_a_server_without_the_request_may_be_an_older_one():
         ((302, {"Location": "http://127.0.0.1:1/elsewhere"}, b""), "returned 302"),
     ],
 )
-def test_other_answers_are_errors_with_a_remedy(answer, says):
-    with answering(answer) as (url, received), pytest.raises(ShardliftError, match=says) as raised:
-        client(url).get("clusters")
+def test_unexpected_response_raises_error_with_remedy(answer, says):
+    with serve_responses(answer) as (url, received), pytest.raises(ShardliftError, match=says) as raised:
+        make_client(url).get("clusters")
     assert raised.value.remedy
     assert len(received) == 1
 
 
 @pytest.mark.parametrize("answer", [(200, {}, b'{"name": "a"}'), (400, {}, b'{"error": {}, "message": {}}')])
-def test_answers_of_another_program_are_errors(answer):
-    with answering(answer) as (url, _), pytest.raises(ShardliftError):
-        client(url).all("clusters")
+def test_response_from_non_shardlift_server_raises_error(answer):
+    with serve_responses(answer) as (url, _), pytest.raises(ShardliftError):
+        make_client(url).fetch_all("clusters")
 
 
 @pytest.mark.parametrize("url", ["", "shardlift:8450", "file:///etc/passwd", "http://", "http://[", "http://a:b@host"])
-def test_the_client_refuses_a_wrong_url(url):
+def test_client_rejects_invalid_url(url):
     with pytest.raises(UsageError, match="not a valid server URL"):
-        client(url)
+        make_client(url)
 
 
 @pytest.mark.parametrize("token", ["the-secret\nand more", "the-secret-\u20ac"])
-def test_no_error_shows_an_unusable_token(home, monkeypatch, capsys, token):
+def test_invalid_token_is_not_printed(home, monkeypatch, capsys, token):
     monkeypatch.setenv("SHARDLIFT_TOKEN", token)
     assert run(["--url", "http://127.0.0.1:1", "cluster", "list"]) == 2
     out, err = capsys.readouterr()

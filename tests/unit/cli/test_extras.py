@@ -10,15 +10,15 @@ from pathlib import Path
 import pytest
 
 from shardlift.errors import DriverError, ShardliftError, UsageError
-from shardlift.hosts.agent.systemd import program
-from shardlift.images.catalogue import Catalogue
-from shardlift.images.extras import Extra, Extras, read_extra
-from shardlift.model import Installed, PluginSeen
-from shardlift.releases.built_in import is_built_in
+from shardlift.hosts.agent.systemd import build_agent_script
+from shardlift.images.catalog import ImageCatalog
+from shardlift.images.extras import Extra, Extras, identify_extra_file
+from shardlift.model import InstalledPackage, ObservedPlugin
+from shardlift.releases.built_in_plugins import is_built_in_plugin
 from tests.support.clusters.observations import CLUSTER, NEW
-from tests.support.fake_hosts.fake_agent import remote
+from tests.support.fake_hosts.fake_agent import make_remote_hosts
 
-PROGRAM = 0o100755 << 16
+EXECUTABLE_MODE = 0o100755 << 16
 PACKAGES = {"deb": b"!<arch>\ndebian-binary   1700000000  0 ", "rpm": b"\xed\xab\xee\xdb\x03\x00\x00\x00"}
 
 
@@ -28,22 +28,22 @@ def make_plugin(path: Path, descriptor: str) -> Path:
         archive.writestr("repository-s3.jar", "jar")
         archive.writestr("config/s3.yml", "a: 1")
         program = zipfile.ZipInfo("bin/s3")
-        program.external_attr = PROGRAM
+        program.external_attr = EXECUTABLE_MODE
         archive.writestr(program, "#!/bin/sh")
     return path
 
 
-def test_a_plugin_is_kept_as_its_engine_lays_it_out(tmp_path: Path) -> None:
+def test_plugin_is_stored_in_engine_directory_layout(tmp_path: Path) -> None:
     file = make_plugin(tmp_path / "s3.zip", "name=repository-s3\nversion=3.4.0\nopensearch.version=3.4.0\n")
-    extra = read_extra(file)
+    extra = identify_extra_file(file)
     assert extra == Extra("opensearch:3.4.0", "repository-s3")
     extras = Extras(tmp_path / "images")
     assert extras.find("opensearch:3.4.0", "repository-s3") is None
     for _ in range(2):  # the second call replaces the stored file
-        extras.keep(extra, file)
-    kept = extras.find("opensearch:3.4.0", "repository-s3")
-    assert kept is not None
-    with tarfile.open(kept) as archive:
+        extras.store_file(extra, file)
+    stored = extras.find("opensearch:3.4.0", "repository-s3")
+    assert stored is not None
+    with tarfile.open(stored) as archive:
         files = {entry.name: entry.mode for entry in archive if entry.isfile()}
     assert files == {
         "plugins/repository-s3/plugin-descriptor.properties": 0o644,
@@ -51,8 +51,8 @@ def test_a_plugin_is_kept_as_its_engine_lays_it_out(tmp_path: Path) -> None:
         "config/repository-s3/s3.yml": 0o644,
         "bin/repository-s3/s3": 0o755,
     }
-    assert extras.all("opensearch") == (("3.4.0", "repository-s3"),)
-    assert extras.all("elasticsearch") == ()
+    assert extras.list_files("opensearch") == (("3.4.0", "repository-s3"),)
+    assert extras.list_files("elasticsearch") == ()
 
 
 @pytest.mark.parametrize(
@@ -63,33 +63,33 @@ def test_a_plugin_is_kept_as_its_engine_lays_it_out(tmp_path: Path) -> None:
         ("elasticsearch-9.2.4-x86_64.rpm", "elasticsearch:9.2.4", "rpm"),
     ],
 )
-def test_the_name_of_a_package_says_its_release(tmp_path: Path, name: str, reference: str, kind: str) -> None:
+def test_release_is_parsed_from_package_file_name(tmp_path: Path, name: str, reference: str, kind: str) -> None:
     (tmp_path / name).write_bytes(PACKAGES[kind])
-    assert read_extra(tmp_path / name) == Extra(reference, kind)
+    assert identify_extra_file(tmp_path / name) == Extra(reference, kind)
 
 
 @pytest.mark.parametrize("kind", PACKAGES)
-def test_a_failed_download_is_no_package(tmp_path: Path, kind: str) -> None:
+def test_package_with_invalid_content_is_rejected(tmp_path: Path, kind: str) -> None:
     file = tmp_path / f"opensearch-3.4.0-linux-x64.{kind}"
     for content in (b"", b"<html>403 Forbidden</html>", PACKAGES["rpm" if kind == "deb" else "deb"]):
         file.write_bytes(content)
         with pytest.raises(UsageError, match=f"is not a {kind} package"):
-            read_extra(file)
+            identify_extra_file(file)
 
 
-def test_other_files_are_no_extras_and_strange_ones_are_refused(tmp_path: Path) -> None:
+def test_engine_archive_is_ignored_and_invalid_names_are_rejected(tmp_path: Path) -> None:
     with zipfile.ZipFile(tmp_path / "engine.zip", "w") as archive:
         archive.writestr("opensearch-3.4.0/modules/x/plugin-descriptor.properties", "name=x\nopensearch.version=3.4.0")
-    assert read_extra(tmp_path / "engine.zip") is None
+    assert identify_extra_file(tmp_path / "engine.zip") is None
     (tmp_path / "engine.deb").write_bytes(b"package")
     with pytest.raises(ShardliftError, match="does not contain a version"):
-        read_extra(tmp_path / "engine.deb")
+        identify_extra_file(tmp_path / "engine.deb")
     outside = make_plugin(tmp_path / "bad.zip", "name=../../x\nopensearch.version=3.4.0\n")
     with pytest.raises(ShardliftError, match="invalid name"):
-        read_extra(outside)
+        identify_extra_file(outside)
 
 
-def test_a_plugin_may_belong_to_a_release_that_only_hosts_have(tmp_path: Path, shardlift) -> None:
+def test_plugin_can_be_added_for_release_not_in_catalog(tmp_path: Path, shardlift) -> None:
     for version in ("3.4.0", "3.99.0"):
         plugin = make_plugin(tmp_path / "s3.zip", f"name=repository-s3\nopensearch.version={version}\n")
         code, out, err = shardlift("image", "add", str(plugin))
@@ -98,29 +98,39 @@ def test_a_plugin_may_belong_to_a_release_that_only_hosts_have(tmp_path: Path, s
         assert "repository-s3" in out
 
 
-async def test_packages_and_plugins_come_from_here_if_people_have_added_them(tmp_path: Path) -> None:
-    old = Installed("deb", "opensearch", "2.19.4", "installed")
-    answers = {"installed": [old], "plugins": [(PluginSeen("repository-s3", "2.19.4"),)], "staged": [frozenset()]}
-    agent, nodes = remote(tmp_path, **answers)
-    await nodes.prepare(NEW)
-    assert (agent.count("stage"), agent.count("receive")) == (len(CLUSTER.nodes), 0)
-    folder = tmp_path / "extras" / NEW.reference.replace(":", "-")
-    folder.mkdir(parents=True)
-    (folder / "deb").write_bytes(b"package")
-    (folder / "repository-s3").write_bytes(b"plugin")
-    agent, nodes = remote(tmp_path, **answers, stage=[DriverError("no package source has it", remedy="add one")])
-    await nodes.prepare(NEW)
-    assert agent.count("received") == 2 * len(CLUSTER.nodes)
-    agent, nodes = remote(tmp_path, **answers | {"staged": [frozenset({"deb", "repository-s3"})]})
-    await nodes.prepare(NEW)
-    assert (agent.count("stage"), agent.count("receive")) == (0, 0)
+async def test_added_packages_and_plugins_are_uploaded_to_hosts(tmp_path: Path) -> None:
+    old = InstalledPackage("deb", "opensearch", "2.19.4", "installed")
+    responses = {
+        "fetch_installed_package": [old],
+        "list_plugins": [(ObservedPlugin("repository-s3", "2.19.4"),)],
+        "list_staged_files": [frozenset()],
+    }
+    agent, nodes = make_remote_hosts(tmp_path, **responses)
+    await nodes.prepare_image(NEW)
+    assert (agent.count_calls("stage_package"), agent.count_calls("upload_part")) == (len(CLUSTER.nodes), 0)
+    directory = tmp_path / "extras" / NEW.reference.replace(":", "-")
+    directory.mkdir(parents=True)
+    (directory / "deb").write_bytes(b"package")
+    (directory / "repository-s3").write_bytes(b"plugin")
+    agent, nodes = make_remote_hosts(
+        tmp_path, **responses, stage_package=[DriverError("no package source has it", remedy="add one")]
+    )
+    await nodes.prepare_image(NEW)
+    assert agent.count_calls("finish_upload") == 2 * len(CLUSTER.nodes)
+    agent, nodes = make_remote_hosts(
+        tmp_path, **responses | {"list_staged_files": [frozenset({"deb", "repository-s3"})]}
+    )
+    await nodes.prepare_image(NEW)
+    assert (agent.count_calls("stage_package"), agent.count_calls("upload_part")) == (0, 0)
 
 
-def test_the_host_agent_knows_the_same_built_in_plugins() -> None:
+def test_host_agent_has_same_built_in_plugin_list() -> None:
     """The host agent is a standalone shell script, so it has its own copy of the list."""
-    listed = re.search(r"case \$1 in ([\w |-]+)\) : ;;", program().decode())
+    listed = re.search(r"case \$1 in ([\w |-]+)\) : ;;", build_agent_script().decode())
     assert listed is not None
     names = set(listed[1].split(" | "))
-    images = {image.reference: image for image in Catalogue(Path("/nowhere")).all()}
-    assert names == {name for name in (*names, "analysis-icu") if is_built_in(name, images["elasticsearch:8.19.0"])}
-    assert not any(is_built_in(name, images["elasticsearch:7.17.28"]) for name in names)
+    images = {image.reference: image for image in ImageCatalog(Path("/nowhere")).list_images()}
+    assert names == {
+        name for name in (*names, "analysis-icu") if is_built_in_plugin(name, images["elasticsearch:8.19.0"])
+    }
+    assert not any(is_built_in_plugin(name, images["elasticsearch:7.17.28"]) for name in names)

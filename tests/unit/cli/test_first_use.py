@@ -8,17 +8,17 @@ import pytest
 @pytest.mark.parametrize(
     ("word", "group"), [("rollback", "task"), ("approve", "task"), ("abort", "task"), ("adopt", "cluster")]
 )
-def test_a_subcommand_without_its_group_prints_the_full_command(shardlift, word, group):
+def test_subcommand_without_group_suggests_full_command(shardlift, word, group):
     code, _, err = shardlift(word, "shop")
     assert (code, f"`shardlift {group} {word} shop`" in err) == (2, True)
 
 
-def test_upgrade_with_a_url_explains_adoption_without_repeating_a_password(shardlift):
+def test_upgrade_with_url_suggests_adopt_and_hides_password(shardlift):
     code, _, err = shardlift("upgrade", "https://admin:secret@127.0.0.1:1", "--to", "3.4")
     assert (code, "shardlift cluster adopt" in err, "secret" in err) == (4, True, False)
 
 
-def test_a_report_has_a_default_file_name(books, tmp_path, monkeypatch):
+def test_report_has_default_file_name(books, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     task = books("restart", "books", "--json")[1]
     code, found, _ = books("task", "report", "books", "--json")
@@ -26,7 +26,7 @@ def test_a_report_has_a_default_file_name(books, tmp_path, monkeypatch):
     assert (tmp_path / found["file"]).read_text().startswith("<!doctype html>")
 
 
-def test_a_keyword_needs_no_separator(books):
+def test_strategy_name_is_accepted_without_separator(books):
     code, found, _ = books("check", "books", "--to", "3.4", "--strategy", "inplace", "--json")
     assert (code, found["plan"]["strategy"]) == (0, "in_place")
     assert books("check", "books", "--strategy", "inplac")[0] == 2

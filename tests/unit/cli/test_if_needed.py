@@ -7,10 +7,10 @@ from dataclasses import replace
 import pytest
 
 from shardlift.cli.display.outcome import TASK_FIELDS
-from tests.support.clusters.rest_cluster import Member, RestCluster, serving
+from tests.support.clusters.rest_cluster import RestCluster, RestNode, serve_cluster
 
 TO = ("--to", "3.4.0")
-AGAIN = ("upgrade", "books", *TO, "--if-needed", "--watch", "--json")
+UPGRADE_IF_NEEDED = ("upgrade", "books", *TO, "--if-needed", "--watch", "--json")
 TO_CANARY = ("upgrade", "books", *TO, "--canary", "--watch", "--until", "approval")
 
 
@@ -19,35 +19,35 @@ def long_lease(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # so that the lease does not expire on a busy machine
 
 
-def create(shardlift, name: str, image: str = "opensearch:2.19.4") -> None:
-    shape = ("--image", image, "--driver", "sim", "--data", "1MiB", "--indices", "1", "--speed", "5000")
-    assert shardlift("cluster", "create", name, *shape)[0] == 0
+def create_cluster(shardlift, name: str, image: str = "opensearch:2.19.4") -> None:
+    options = ("--image", image, "--driver", "sim", "--data", "1MiB", "--indices", "1", "--speed", "5000")
+    assert shardlift("cluster", "create", name, *options)[0] == 0
 
 
 def list_tasks(shardlift, name: str = "books") -> list[dict]:
     return shardlift("task", "list", name, "--json")[1]["tasks"]
 
 
-def test_the_second_run_changes_nothing(books) -> None:
-    code, first, _ = books(*AGAIN)
+def test_second_run_changes_nothing(books) -> None:
+    code, first, _ = books(*UPGRADE_IF_NEEDED)
     assert (code, first["changed"], first["status"]) == (0, True, "SUCCESS")
-    code, second, _ = books(*AGAIN)
+    code, second, _ = books(*UPGRADE_IF_NEEDED)
     assert (code, second) == (0, dict.fromkeys(TASK_FIELDS) | {"changed": False, "status": "SUCCESS"})
     assert len(list_tasks(books)) == 1
     assert books("upgrade", "books", *TO)[0] == 3, "the exit code without the option stays"
 
 
 @pytest.mark.parametrize("options", [(), ("--snapshot",)])
-def test_it_attaches_to_an_upgrade_with_the_same_target_only(books, options) -> None:
+def test_attaches_to_running_upgrade_only_if_target_matches(books, options) -> None:
     assert books("upgrade", "books", *TO, *options)[0] == 0
     assert books("upgrade", "books", "--to", "3.8.0", "--if-needed")[0] == 5
     code, running, _ = books("upgrade", "books", *TO, "--if-needed", "--json")
     assert (code, running["changed"], running["status"]) == (0, True, "RUNNING")
-    code, ended, _ = books(*AGAIN)
+    code, ended, _ = books(*UPGRADE_IF_NEEDED)
     assert (code, ended["status"], [one["task_id"] for one in list_tasks(books)]) == (0, "SUCCESS", [ended["task_id"]])
 
 
-def test_the_canary_can_be_rejected_after_repeated_runs(books) -> None:
+def test_canary_can_be_rejected_after_repeated_runs(books) -> None:
     for _ in range(3):
         assert books(*TO_CANARY, "--if-needed")[0] == 0
         assert list_tasks(books)[0]["waits"]["kind"] == "approval"
@@ -72,44 +72,44 @@ ENDINGS = {
 
 
 @pytest.mark.parametrize("ending", ENDINGS)
-def test_it_never_repeats_an_upgrade_that_ended_early(books, ending: str) -> None:
-    for words in ENDINGS[ending]:
-        assert books(*words)[0] in {0, 1}
+def test_unsuccessful_upgrade_is_not_repeated(books, ending: str) -> None:
+    for args in ENDINGS[ending]:
+        assert books(*args)[0] in {0, 1}
     before = [(one["task_id"], one["revision"]) for one in list_tasks(books)]
-    code, error, _ = books(*AGAIN)
+    code, error, _ = books(*UPGRADE_IF_NEEDED)
     assert (code, error["error"], "the last upgrade of books" in error["message"]) == (3, "refused", True)
     assert [(one["task_id"], one["revision"]) for one in list_tasks(books)] == before
 
 
-def test_a_later_restart_does_not_hide_the_rollback_and_a_new_upgrade_clears_it(books) -> None:
-    for words in (*ENDINGS["rolled back"], ("restart", "books", "--node", "1", "--watch")):
-        assert books(*words)[0] == 0
-    assert books(*AGAIN)[0] == 3
+def test_rollback_blocks_rerun_until_explicit_upgrade(books) -> None:
+    for args in (*ENDINGS["rolled back"], ("restart", "books", "--node", "1", "--watch")):
+        assert books(*args)[0] == 0
+    assert books(*UPGRADE_IF_NEEDED)[0] == 3
     assert books("upgrade", "books", *TO, "--watch")[0] == 0
-    assert books(*AGAIN)[1]["changed"] is False
+    assert books(*UPGRADE_IF_NEEDED)[1]["changed"] is False
 
 
-def test_it_neither_approves_nor_resumes(books) -> None:
+def test_rerun_does_not_approve_or_resume_task(books) -> None:
     code, task, _ = books(*TO_CANARY, "--json")
     assert (code, task["status"], task["waits"]["kind"]) == (0, "RUNNING", "approval")
-    code, task, _ = books(*AGAIN, "--no-canary", "--timeout", "1s")
+    code, task, _ = books(*UPGRADE_IF_NEEDED, "--no-canary", "--timeout", "1s")
     assert (code, task["error"], task["approved"], task["waits"]["kind"]) == (6, "timeout", False, "approval")
     assert (books("task", "pause", "books")[0], books("task", "approve", "books")[0]) == (0, 0)
-    code, task, _ = books(*AGAIN, "--timeout", "2s")
+    code, task, _ = books(*UPGRADE_IF_NEEDED, "--timeout", "2s")
     assert (code, task["paused"], task["status"]) == (6, True, "RUNNING")
 
 
-def test_a_missing_node_is_not_taken_for_an_upgraded_one(books) -> None:
-    assert books(*AGAIN)[0] == 0
+def test_missing_node_is_not_treated_as_upgraded(books) -> None:
+    assert books(*UPGRADE_IF_NEEDED)[0] == 0
     assert books("fault", "add", "books", "dies", "--node", "2")[0] == 0
-    code, error, _ = books(*AGAIN)
+    code, error, _ = books(*UPGRADE_IF_NEEDED)
     assert (code, "books-ess-esn-2-1 is not in the cluster" in error["message"]) == (3, True)
 
 
-def test_the_nodes_decide_and_not_the_recorded_versions(shardlift) -> None:
-    members = [Member(f"data-{at}", "3.4.0") for at in range(3)]
+def test_live_node_versions_override_stored_versions(shardlift) -> None:
+    members = [RestNode(f"data-{at}", "3.4.0") for at in range(3)]
     cluster = RestCluster(members, http_address="127.0.0.1:9")
-    with serving(cluster) as url:
+    with serve_cluster(cluster) as url:
         assert shardlift("cluster", "adopt", "books", url)[0] == 0
         state = shardlift("upgrade", "books", *TO, "--if-needed", "--by-hand", "--json")[1]
         assert state["changed"] is False
@@ -118,20 +118,20 @@ def test_the_nodes_decide_and_not_the_recorded_versions(shardlift) -> None:
         assert shardlift("upgrade", "books", *TO, "--if-needed", "--by-hand", "--json")[1].get("changed") is not False
 
 
-def test_it_warns_about_an_unmanaged_node_with_a_different_version(shardlift) -> None:
-    cluster = RestCluster([Member(f"data-{at}", "3.4.0") for at in range(3)], http_address="127.0.0.1:9")
-    with serving(cluster) as url:
+def test_warns_about_unmanaged_node_with_different_version(shardlift) -> None:
+    cluster = RestCluster([RestNode(f"data-{at}", "3.4.0") for at in range(3)], http_address="127.0.0.1:9")
+    with serve_cluster(cluster) as url:
         assert shardlift("cluster", "adopt", "books", url)[0] == 0
-        cluster.members = [*cluster.members, Member("data-3", "2.19.4")]
+        cluster.members = [*cluster.members, RestNode("data-3", "2.19.4")]
         cluster.__post_init__()
         code, result, warning = shardlift("upgrade", "books", *TO, "--if-needed", "--by-hand", "--json")
         assert (code, result["changed"], "data-3" in warning) == (0, False, True)
 
 
-def test_a_group_skips_what_is_done_and_waits_for_what_is_running(books) -> None:
+def test_group_skips_upgraded_clusters_and_waits_for_running_tasks(books) -> None:
     for name in ("maps", "news"):
-        create(books, name)
-    assert books(*AGAIN)[0] == 0
+        create_cluster(books, name)
+    assert books(*UPGRADE_IF_NEEDED)[0] == 0
     assert books("upgrade", "maps", *TO)[0] == 0
     group = ("upgrade", "books", "maps", "news", *TO, "--if-needed", "--json")
     assert (books(*group)[0], list_tasks(books, "news")) == (5, [])
@@ -142,15 +142,15 @@ def test_a_group_skips_what_is_done_and_waits_for_what_is_running(books) -> None
     assert books(*group)[1]["changed"] is False
 
 
-def test_a_group_starts_nothing_if_one_upgrade_was_aborted(books) -> None:
-    create(books, "maps")
-    for words in ENDINGS["aborted"]:
-        books(*words)
+def test_group_does_not_start_if_one_upgrade_was_aborted(books) -> None:
+    create_cluster(books, "maps")
+    for args in ENDINGS["aborted"]:
+        books(*args)
     assert (books("upgrade", "maps", "books", *TO, "--if-needed")[0], list_tasks(books, "maps")) == (3, [])
 
 
-def test_until_approval_stops_at_each_canary_of_a_path(shardlift) -> None:
-    create(shardlift, "books")
+def test_until_approval_stops_at_each_canary_in_path(shardlift) -> None:
+    create_cluster(shardlift, "books")
     until = ("--watch", "--until", "approval", "--json")
     code, path, _ = shardlift("upgrade", "books", "--via", "3.4.0", "--to", "3.8.0", "--canary", "--yes", *until)
     assert (code, path["hop"], path["blocked_by"] is not None) == (0, 1, True)
@@ -162,8 +162,8 @@ def test_until_approval_stops_at_each_canary_of_a_path(shardlift) -> None:
     assert shardlift("route", "show", "books", "--json")[1]["status"] == "SUCCESS", "it blocks no later upgrade"
 
 
-def test_until_approval_stops_at_the_first_canary_of_a_group(books) -> None:
-    create(books, "maps")
+def test_until_approval_stops_at_first_canary_in_group(books) -> None:
+    create_cluster(books, "maps")
     code, group, _ = books("upgrade", "books", "maps", *TO_CANARY[2:], "--json")
     assert (code, group["status"], group["task_id"]) == (0, "RUNNING", list_tasks(books)[0]["task_id"])
     assert list_tasks(books, "maps") == []
@@ -180,5 +180,5 @@ def test_until_approval_stops_at_the_first_canary_of_a_group(books) -> None:
         ("--if-needed", "--commands"),
     ],
 )
-def test_invalid_options_start_nothing(books, options) -> None:
+def test_invalid_options_do_not_start_task(books, options) -> None:
     assert (books("upgrade", "books", *TO, *options)[0], list_tasks(books)) == (2, [])

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from shardlift.cli.display.outcome import TASK_FIELDS
-from tests.support.clusters.rest_cluster import Member, RestCluster, serving
+from tests.support.clusters.rest_cluster import RestCluster, RestNode, serve_cluster
 
 TO = ("--to", "3.4.0")
 SIM = ("--image", "opensearch:2.19.4", "--driver", "sim", "--data", "1MiB", "--speed", "5000")
@@ -22,7 +22,7 @@ def restarted(books) -> str:
     return books("restart", "books", "--node", "2", "--watch", "--json")[1]["task_id"]
 
 
-def test_task_watch_waits_for_the_upgrade_instead_of_reporting_the_restart(books, restarted: str) -> None:
+def test_task_watch_prefers_pending_upgrade_to_finished_restart(books, restarted: str) -> None:
     code, path, _ = books("upgrade", "books", *TO, "--snapshot", "--json")
     assert (code, path["status"], [path[name] for name in TASK_FIELDS if name != "status"]) == (
         0,
@@ -41,7 +41,7 @@ def test_task_watch_waits_for_the_upgrade_instead_of_reporting_the_restart(books
     assert books("route", "show", "books", "--json")[1]["status"] == "SUCCESS"
 
 
-def test_task_watch_fails_with_the_pending_upgrade(books, restarted: str) -> None:
+def test_task_watch_fails_if_pending_upgrade_is_blocked_or_aborted(books, restarted: str) -> None:
     assert books("upgrade", "books", *TO, "--snapshot")[0] == 0
     assert books("fault", "add", "books", "disk-full", "--node", "1")[0] == 0
     code, blocked, _ = books("task", "watch", "books", "--json")
@@ -54,7 +54,7 @@ def test_task_watch_fails_with_the_pending_upgrade(books, restarted: str) -> Non
     assert books("task", "watch", "books", "--json")[1]["task_id"] == later != restarted
 
 
-def test_task_watch_ends_with_one_hop_and_starts_no_other(books) -> None:
+def test_task_watch_exits_after_one_hop(books) -> None:
     assert books("upgrade", "books", "--via", "3.4.0", "--to", "3.8.0", "--snapshot", "--yes")[0] == 0
     code, error, _ = books("task", "show", "books", "--json")
     assert (code, error["commands"]) == (4, ["shardlift task watch books"])
@@ -64,7 +64,7 @@ def test_task_watch_ends_with_one_hop_and_starts_no_other(books) -> None:
         assert (code, path["hop"], path["hops"][hops - 1]["task_id"]) == (0, hops, task["task_id"])
 
 
-def test_task_watch_runs_the_clusters_that_come_first(books) -> None:
+def test_task_watch_runs_earlier_clusters_in_group_first(books) -> None:
     assert books("cluster", "create", "maps", *SIM)[0] == 0
     assert books("upgrade", "books", "maps", *TO)[0] == 0
     code, task, _ = books("task", "watch", "maps", "--json")
@@ -72,18 +72,18 @@ def test_task_watch_runs_the_clusters_that_come_first(books) -> None:
 
 
 @pytest.mark.parametrize("options", [(), ("--snapshot",), ("--via", "3.3.2", "--yes"), ("maps",)])
-def test_upgrade_always_has_its_documented_fields(books, options) -> None:
+def test_upgrade_json_always_has_documented_fields(books, options) -> None:
     assert books("cluster", "create", "maps", *SIM)[0] == 0
     code, result, _ = books("upgrade", "books", *options, *TO, "--watch", "--json")
     task = books("task", "show", "maps" if "maps" in options else "books", "--json")[1]
     assert (code, {name: result[name] for name in TASK_FIELDS}) == (0, {name: task[name] for name in TASK_FIELDS})
 
 
-def test_a_path_starts_from_the_version_that_the_nodes_run_now(shardlift) -> None:
-    cluster = RestCluster([Member(f"data-{at}", "1.3.20") for at in range(3)], http_address="127.0.0.1:9")
-    with serving(cluster) as url:
+def test_upgrade_path_starts_from_live_node_version(shardlift) -> None:
+    cluster = RestCluster([RestNode(f"data-{at}", "1.3.20") for at in range(3)], http_address="127.0.0.1:9")
+    with serve_cluster(cluster) as url:
         assert shardlift("cluster", "adopt", "books", url)[0] == 0
-        cluster.members = [Member(f"data-{at}", "2.19.4") for at in range(3)]
+        cluster.members = [RestNode(f"data-{at}", "2.19.4") for at in range(3)]
         cluster.__post_init__()
         assert shardlift("check", "books", *TO, "--json")[1]["route"] is None
         hops = shardlift("check", "books", "--via", "3.3.2", *TO, "--json")[1]["route"]["hops"]

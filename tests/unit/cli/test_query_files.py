@@ -8,16 +8,16 @@ import pytest
 from hypothesis import given, seed, settings
 from hypothesis import strategies as st
 
-from shardlift.comparing.answers import path_of, request_of
-from shardlift.comparing.own import repeatable, shape_key
-from shardlift.comparing.reading.entries import HARMLESS, Skip
-from shardlift.comparing.reading.query_file import QueryFile
-from tests.support.call_counts import counted
+from shardlift.comparison.application_queries import compute_shape_key, make_repeatable
+from shardlift.comparison.parsers.entries import HARMLESS, Skip
+from shardlift.comparison.parsers.query_file import QueryFile
+from shardlift.comparison.query_results import build_query_path, build_query_request
+from tests.support.call_counts import count_calls
 from tests.support.comparisons import NOW
 
 BODY = {"query": {"match": {"title": 'a "b" #1 // c'}}}
 TEXT = json.dumps(BODY)
-FORMS = {
+FORMATS = {
     "console": f"# shop\nGET /shop/_search\n{json.dumps(BODY, indent=2)}\n",
     "console with comments": f"/* two\nlines */\npost shop/_search // why\n{TEXT[:-1]} # here\n}}",
     "console with long text": 'GET shop/_search\n{"query": {"match": {"title": """a "b" #1 // c"""}}}',
@@ -50,16 +50,16 @@ FORMS = {
 
 
 @pytest.mark.parametrize("saved", [str, lambda text: "\ufeff" + text.replace("\n", "\r\n")])
-@pytest.mark.parametrize("form", FORMS)
-def test_each_form_gives_the_same_search(form: str, saved) -> None:
-    file = QueryFile.of(saved(FORMS[form]))
+@pytest.mark.parametrize("form", FORMATS)
+def test_all_formats_parse_to_same_query(form: str, saved) -> None:
+    file = QueryFile.from_text(saved(FORMATS[form]))
     assert ([(one.indices, one.endpoint, one.body) for one in file.queries], file.skipped) == (
         [(("shop",), ("_search",), BODY)],
         [],
     )
 
 
-def test_only_searches_are_taken_and_each_other_line_is_named() -> None:
+def test_non_search_lines_are_reported_as_skipped() -> None:
     lines = [
         "DELETE shop",
         "POST shop/_delete_by_query",
@@ -72,8 +72,8 @@ def test_only_searches_are_taken_and_each_other_line_is_named() -> None:
         "POST _bulk",
         '{"delete": {"_id": "1"}}',
     ]
-    file = QueryFile.of("\n".join(lines))
-    assert [(one.line, request_of(one).path) for one in file.queries] == [
+    file = QueryFile.from_text("\n".join(lines))
+    assert [(one.line, build_query_request(one).path) for one in file.queries] == [
         (5, "/logs-%2A/_search?q=a&request_cache=false"),
         (8, "/%2A/_count"),
     ]
@@ -84,17 +84,17 @@ def test_only_searches_are_taken_and_each_other_line_is_named() -> None:
     }
 
 
-def test_a_broken_line_takes_no_other_one_with_it() -> None:
-    file = QueryFile.of("\n".join([TEXT[:-1], TEXT, "hello", '{"name": 1}', TEXT, '{"index": "shop"}']))
+def test_malformed_line_does_not_affect_other_lines() -> None:
+    file = QueryFile.from_text("\n".join([TEXT[:-1], TEXT, "hello", '{"name": 1}', TEXT, '{"index": "shop"}']))
     assert ([one.line for one in file.queries], sorted(dict(file.skipped))) == ([2, 5], [1, 3, 4, 6])
 
 
 @given(
-    st.lists(st.sampled_from([*FORMS.values(), "GET ", "/_search", "{", "}", "[", '"', '"""', "\n", "/*", "\0", ":"]))
+    st.lists(st.sampled_from([*FORMATS.values(), "GET ", "/_search", "{", "}", "[", '"', '"""', "\n", "/*", "\0", ":"]))
 )
-def test_any_text_gives_only_requests_that_read(parts: list[str]) -> None:
-    for one in QueryFile.of("".join(parts)).queries:
-        request = request_of(repeatable(one, NOW))
+def test_arbitrary_input_yields_only_read_requests(parts: list[str]) -> None:
+    for one in QueryFile.from_text("".join(parts)).queries:
+        request = build_query_request(make_repeatable(one, NOW))
         assert (request.method, request.path.isprintable(), " " in request.path) == ("GET", True, False)
 
 
@@ -107,7 +107,11 @@ FRAGMENTS = {
     "PUT a": [(1, Skip.NOT_A_SEARCH)],
     'PUT a/_settings\n{"index": {"refresh_interval": -1}}': [(1, Skip.NOT_A_SEARCH), (2, Skip.OTHER_BODY)],
     f"POST a/_delete_by_query\n{TEXT}": [(1, Skip.NOT_A_SEARCH), (2, Skip.OTHER_BODY)],
-    'POST _bulk\n{"index": {}}\n{"size": 3}': [(1, Skip.NOT_A_SEARCH), (2, Skip.OTHER_BODY), (3, Skip.OTHER_BODY)],
+    'POST _bulk\n{"index": {}}\n{"size": 3}': [
+        (1, Skip.NOT_A_SEARCH),
+        (2, Skip.OTHER_BODY),
+        (3, Skip.OTHER_BODY),
+    ],
     f"curl -XPOST localhost:9200/a/_delete_by_query \\\n -d '\n{TEXT}'": [(1, Skip.NOT_A_SEARCH)],
     "GET a/_count": [(1, "/a/_count")],
     "curl localhost:9200/*/_count": [(1, "/%2A/_count")],
@@ -122,7 +126,10 @@ FRAGMENTS = {
     '{"operation-type": "esql", "query": "FROM a"},': [(1, Skip.OTHER_LANGUAGE)],
     '{"operation-type": "put-pipeline", "body": {"processors": []}},': [(1, Skip.NOT_A_SEARCH)],
     '{"operation-type": "search", "param-source": "terms"},': [(1, Skip.EXTERNAL_BODY)],
-    '[\n {"operation-type": "bulk"},\n {"index": "d", "body": {}}\n]': [(2, Skip.NOT_A_SEARCH), (3, "/d/_search")],
+    '[\n {"operation-type": "bulk"},\n {"index": "d", "body": {}}\n]': [
+        (2, Skip.NOT_A_SEARCH),
+        (3, "/d/_search"),
+    ],
     '{"operation-type": "bulk", "bulk-size": {{ size }}},': [(1, Skip.NOT_A_SEARCH)],
     '{"operation-type": "search", "body": {"size": {{ size }} }},': [(1, Skip.VARIABLE)],
     "{% if large %}": [(1, Skip.DIRECTIVE)],
@@ -134,27 +141,27 @@ FRAGMENTS = {
     'cat >query.json <<EOF\n{"size": 1}\nEOF': [(1, Skip.SHELL)],
     "curl -XPOST es/a/_refresh &&\n sleep 1; curl es/e/_count": [(1, Skip.NOT_A_SEARCH), (2, "/e/_count")],
     'POST _ingest/pipeline/p/_simulate?verbose\n{"docs": []}': [(1, "/_ingest/pipeline/p/_simulate")],
-    FORMS["slow log"]: [(1, "/shop/_search")],
-    FORMS["slow log"][:-20]: [(1, Skip.TRUNCATED)],
+    FORMATS["slow log"]: [(1, "/shop/_search")],
+    FORMATS["slow log"][:-20]: [(1, Skip.TRUNCATED)],
 }
 
 
 @seed(68)
 @settings(max_examples=400)
 @given(st.lists(st.sampled_from([*FRAGMENTS]), max_size=12), st.sampled_from(["\n", "\r\n", "\r"]))
-def test_every_entry_is_used_or_counted_whatever_surrounds_it(fragments: list[str], newline: str) -> None:
+def test_entries_parse_the_same_regardless_of_neighbors(fragments: list[str], newline: str) -> None:
     expected, offset = [], 0
-    for one in fragments:
-        expected += [(offset + line, result) for line, result in FRAGMENTS[one]]
-        offset += one.count("\n") + 1
-    file = QueryFile.of("\n".join(fragments).replace("\n", newline))
-    assert sorted([*((one.line, path_of(one)) for one in file.queries), *file.skipped]) == expected
+    for item in fragments:
+        expected += [(offset + line, result) for line, result in FRAGMENTS[item]]
+        offset += item.count("\n") + 1
+    file = QueryFile.from_text("\n".join(fragments).replace("\n", newline))
+    assert sorted([*((item.line, build_query_path(item)) for item in file.queries), *file.skipped]) == expected
 
 
-def summarize(text: str) -> list[str]:
+def summarize_query_file(text: str) -> list[str]:
     """Return the path of each query, followed by the reasons that fail the CI gate."""
-    file = QueryFile.of(text)
-    return [*map(path_of, file.queries), *(reason for _, reason in file.skipped if reason not in HARMLESS)]
+    file = QueryFile.from_text(text)
+    return [*map(build_query_path, file.queries), *(reason for _, reason in file.skipped if reason not in HARMLESS)]
 
 
 @pytest.mark.parametrize(
@@ -177,8 +184,8 @@ def summarize(text: str) -> list[str]:
         ('GET a/_count\n\n> {%\n  client.log("done");\n%}\n>> count.json', ["/a/_count"]),
     ],
 )
-def test_each_search_is_read_as_its_client_would_send_it(text: str, paths: list[str]) -> None:
-    assert summarize(text) == paths
+def test_parsed_searches_match_what_client_would_send(text: str, paths: list[str]) -> None:
+    assert summarize_query_file(text) == paths
 
 
 @pytest.mark.parametrize(
@@ -220,8 +227,8 @@ def test_each_search_is_read_as_its_client_would_send_it(text: str, paths: list[
         ("GET a/_search;", Skip.OTHER_PATH),
     ],
 )
-def test_a_search_that_cannot_be_read_faithfully_fails_the_gate(text: str, reason: Skip) -> None:
-    assert summarize(text) == [reason]
+def test_unparsable_search_fails_ci_gate(text: str, reason: Skip) -> None:
+    assert summarize_query_file(text) == [reason]
 
 
 SCRIPT = """#!/usr/bin/env bash
@@ -258,24 +265,26 @@ until curl "${OPTIONS[@]}" "$ES/_cluster/health"; do sleep 1; done
         '{"operation": {"operation-type": "raw-request", "method": "POST", "path": "/a/_close", "n": {{ n }} }}',
     ],
 )
-def test_shell_commands_and_writes_do_not_fail_the_gate(text: str) -> None:
-    assert summarize(f"{text}\ncurl es/shop/_count") == ["/shop/_count"]
+def test_shell_commands_and_writes_do_not_fail_ci_gate(text: str) -> None:
+    assert summarize_query_file(f"{text}\ncurl es/shop/_count") == ["/shop/_count"]
 
 
 @pytest.mark.parametrize(
     "part", ["echo a\n", "curl a/_count;", "echo '\"'\"\n", "a=$(", "cat <<A ", "a=$a$a\n", "> {%\n", "{}", "read a b "]
 )
-def test_steps_are_proportional_to_the_length(part: str) -> None:
+def test_parsing_cost_is_linear_in_input_length(part: str) -> None:
     steps = []
     for count in (100, 400):
-        with counted() as calls:
-            QueryFile.of(part * count)
+        with count_calls() as calls:
+            QueryFile.from_text(part * count)
         steps += calls
     assert steps[1] < 4.4 * steps[0]
 
 
 @pytest.mark.parametrize(("depth", "skipped"), [(20, []), (45, []), (60, [Skip.TOO_DEEP]), (5000, [Skip.TOO_DEEP])])
 def test_nested_bool_queries(depth: int, skipped: list[Skip]) -> None:
-    file = QueryFile.of('{"query": ' + '{"bool": {"must": [' * depth + "]}}" * depth + "}")
+    file = QueryFile.from_text('{"query": ' + '{"bool": {"must": [' * depth + "]}}" * depth + "}")
     assert [reason for _, reason in file.skipped] == skipped
-    assert [shape_key(repeatable(one, NOW)).count("must") for one in file.queries] == [depth] * (not skipped)
+    assert [compute_shape_key(make_repeatable(one, NOW)).count("must") for one in file.queries] == [depth] * (
+        not skipped
+    )

@@ -9,20 +9,20 @@ from pathlib import Path
 
 import pytest
 
-from shardlift.model import StepStatus, SubStep, Wait, WaitKind, paused
+from shardlift.model import StepStatus, SubStep, Wait, WaitKind, make_pause_wait
 from shardlift.store.journal import Journal
-from shardlift.summary.interruptions import interruptions_of, overlaid
-from shardlift.summary.pace import Part
-from tests.support.api.api_world import NEW, World
-from tests.support.api.page_client import with_token
+from shardlift.summary.interruptions import list_task_interruptions, overlay_segments
+from shardlift.summary.node_timing import TimelineSegment
+from tests.support.api.api_project import NEW, ApiProject
+from tests.support.api.web_ui_client import sign_in_with_token
 
 
-def history(html: str) -> list[str]:
+def extract_history(html: str) -> list[str]:
     past = html.partition('class="list past"')[2].partition("</ol>")[0]
     return [re.sub("<[^>]*>", "", line).replace("&nbsp;", " ") for line in re.findall("</svg>(.*)</li>", past)]
 
 
-def test_the_report_of_a_command_has_each_failed_attempt_with_its_cause(shardlift, tmp_path: Path) -> None:
+def test_cli_report_lists_each_failed_attempt_with_cause(shardlift, tmp_path: Path) -> None:
     shape = ("--image", "opensearch:2.19.4", "--driver", "sim", "--data", "1MiB", "--speed", "5000")
     assert shardlift("cluster", "create", "books", *shape)[0] == 0
     assert shardlift("fault", "add", "books", "no-start", "--node", "1", "--times", "2")[0] == 0
@@ -33,7 +33,7 @@ def test_the_report_of_a_command_has_each_failed_attempt_with_its_cause(shardlif
     failures = [(one["kind"], one["node"], one["order"], one["at"] < one["until"]) for one in found["interruptions"]]
     assert (code, failures) == (0, [("failure", "books-ess-esn-1-1", SubStep.NODE_START, True)] * 2)
     html = (tmp_path / "report.html").read_text()
-    failed = [line for line in history(html) if line.startswith("books-ess-esn-1-1 failed during node start: ")]
+    failed = [line for line in extract_history(html) if line.startswith("books-ess-esn-1-1 failed during node start: ")]
     assert ["Unrecognized VM option" in line for line in failed] == [True, True]
     assert [html.count(f'<rect class="{phase}" x=') for phase in ("fail", "hold")] == [2, 2]
 
@@ -42,46 +42,51 @@ def test_the_report_of_a_command_has_each_failed_attempt_with_its_cause(shardlif
 
 
 @pytest.mark.asyncio(loop_scope="session")
-async def test_page_and_api_tell_of_each_wait_once_and_of_an_earlier_releases_failure(world: World) -> None:
-    task, service = await world.upgrade(), world.service
+async def test_report_lists_each_wait_once_and_includes_legacy_failures(world: ApiProject) -> None:
+    task, service = await world.start_upgrade(), world.service
     first, second, *_ = task.total
-    async with service.leases.held(world.cluster.id) as lease:
+    async with service.leases.hold(world.cluster.id) as lease:
         journal = Journal(service.store.database, lease)
-        await journal.begin_step(task.id, first, 0, service.clock.now() - timedelta(minutes=1))
+        await journal.start_step(task.id, first, 0, service.clock.now() - timedelta(minutes=1))
         for reason in ("its gates (heap 91 %)", "its gates (heap 93 %)"):
-            await journal.waiting(task.id, Wait(WaitKind.GATES, reason, {"task_id": task.id}))
-        await journal.rest(task.id, paused(task.id), pause=True)
+            await journal.record_wait(task.id, Wait(WaitKind.GATES, reason, {"task_id": task.id}))
+        await journal.mark_idle(task.id, make_pause_wait(task.id), pause=True)
         await journal.mark_active(task.id)
-        await journal.rest(task.id, Wait(WaitKind.WINDOW, "its maintenance window", {"task_id": task.id}), pause=False)
+        await journal.mark_idle(
+            task.id, Wait(WaitKind.WINDOW, "its maintenance window", {"task_id": task.id}), pause=False
+        )
 
     found = (await world.call("GET", f"/api/v1/tasks/{task.id}/report", token=True)).json()
     kinds = [(one["kind"], one["until"] is None) for one in found["interruptions"]]
     assert kinds == [("gates", False), ("pause", False), ("window", True)]
-    page = await (await with_token(world.api, world.mine.token)).get(f"/tasks/{task.id}/report")
-    assert history(page.text) == history(found["html"])
+    page = await (await sign_in_with_token(world.api, world.mine.token)).get(f"/tasks/{task.id}/report")
+    assert extract_history(page.text) == extract_history(found["html"])
     assert [
-        re.sub(r"[\d.]+ m?s ", "", line) for line in history(page.text) if "aited " in line or "aiting " in line
+        re.sub(r"[\d.]+ m?s ", "", line) for line in extract_history(page.text) if "aited " in line or "aiting " in line
     ] == [
         "Waited for its gates (heap 91 %)",
         "Paused, and waited for an operator to resume it",
         "Waiting for its maintenance window.",
     ]
 
-    row = replace(task.steps_of(second)[1], status=StepStatus.FAILED, desc="no room", end=service.clock.now())
-    *_, failure = await interruptions_of(service, replace(task, steps=(row,)))
+    row = replace(task.get_node_steps(second)[1], status=StepStatus.FAILED, desc="no room", end=service.clock.now())
+    *_, failure = await list_task_interruptions(service, replace(task, steps=(row,)))
     assert (failure.node, failure.reason, failure.until) == (second, "no room", None)
 
 
 @pytest.mark.asyncio(loop_scope="session")
-async def test_the_report_on_a_plan_has_what_a_change_request_asks_for(world: World) -> None:
-    browser = await with_token(world.api, world.mine.token)
-    chosen = {"image": NEW, "chosen": "yes", "canary": "yes", "window": "sat 01:00-05:00", "heap_percent": "85"}
-    html = (await browser.get(f"/clusters/{world.cluster.id}/upgrade/report", params=chosen)).text
+async def test_plan_report_includes_versions_canary_window_and_gates(world: ApiProject) -> None:
+    browser = await sign_in_with_token(world.api, world.mine.token)
+    params = {"image": NEW, "chosen": "yes", "canary": "yes", "window": "sat 01:00-05:00", "heap_percent": "85"}
+    html = (await browser.get(f"/clusters/{world.cluster.id}/upgrade/report", params=params)).text
     change = re.sub("<[^>]*>", " ", html.partition('id="h-change"')[2].partition("</dl>")[0].replace("&nbsp;", " "))
-    for words in ("OpenSearch 2.19.4", "OpenSearch 3.4.0", "-1 goes first", "sat 01:00-05:00", "85 %"):
-        assert words in " ".join(change.split())
+    for expected in ("OpenSearch 2.19.4", "OpenSearch 3.4.0", "-1 goes first", "sat 01:00-05:00", "85 %"):
+        assert expected in " ".join(change.split())
 
 
-def test_a_failed_attempt_and_its_wait_cut_the_bar_of_the_node() -> None:
-    bar, over = [Part("ready", 0, 2), Part("away", 2, 9)], [Part("fail", 0, 4), Part("hold", 4, 7)]
-    assert overlaid(bar, over) == (*over, Part("away", 7, 9))
+def test_failed_attempt_and_wait_are_overlaid_on_node_timeline() -> None:
+    bar, over = (
+        [TimelineSegment("ready", 0, 2), TimelineSegment("away", 2, 9)],
+        [TimelineSegment("fail", 0, 4), TimelineSegment("hold", 4, 7)],
+    )
+    assert overlay_segments(bar, over) == (*over, TimelineSegment("away", 7, 9))

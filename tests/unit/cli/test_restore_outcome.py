@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from shardlift.cli.display.restores import print_outcome
+from shardlift.cli.display.restores import print_restore_result
 from shardlift.model.restore import IndexRestore
-from shardlift.summary.of_restore import of_restore
+from shardlift.summary.restore_summary import summarize_restore
 
 _UNDO = "shardlift snapshot restore shop safety --replace"
 
@@ -20,11 +20,11 @@ _UNDO = "shardlift snapshot restore shop safety --replace"
         (["a"], ["a"], []),
     ],
 )
-def test_the_undo_command_selects_the_saved_indices(
+def test_undo_command_selects_saved_indices(
     replaced: list[str], unsaved: list[str], commands: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    begun = {"cluster": "shop", "snapshot": "nightly", "total_bytes": None, "left_out": [], "aliases": False}
-    begun |= {"indices": {name: name for name in replaced}, "replaced": replaced, "unsaved": unsaved}
+    restore = {"cluster": "shop", "snapshot": "nightly", "total_bytes": None, "left_out": [], "aliases": False}
+    restore |= {"indices": {name: name for name in replaced}, "replaced": replaced, "unsaved": unsaved}
     failed = [IndexRestore(name, "nightly", shards=1, left=1, failed=1) for name in replaced]
-    print_outcome(begun | {"safety_snapshot": "safety"}, of_restore("nightly", "shop", failed))
+    print_restore_result(restore | {"safety_snapshot": "safety"}, summarize_restore("nightly", "shop", failed))
     assert [line.strip() for line in capsys.readouterr().out.splitlines() if "--replace" in line] == commands

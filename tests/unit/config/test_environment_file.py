@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from shardlift.config.environment_file import variables
+from shardlift.config.environment_file import parse_environment_file
 
 
 @pytest.mark.parametrize(
@@ -28,11 +28,11 @@ from shardlift.config.environment_file import variables
         ("1A=1", None),
     ],
 )
-def test_a_line_means_what_systemd_reads(line: str, value: str | None) -> None:
+def test_environment_file_parsing_matches_systemd(line: str, value: str | None) -> None:
     for text in (line, f"# für Köln\n\n{line}\nB=2\n"):
         for encoding in ("utf-8", "utf-8-sig", "latin-1"):
-            assert variables(text.encode(encoding)).get("A") == value
+            assert parse_environment_file(text.encode(encoding)).get("A") == value
     windows = f"X=1\n{line}\nB=2\n".replace("\n", "\r\n").encode()
     if "\\\n" not in line:  # systemd treats this as a line continuation
-        assert variables(windows).get("A") == value
-        assert variables(windows)["B"] == "2"
+        assert parse_environment_file(windows).get("A") == value
+        assert parse_environment_file(windows)["B"] == "2"

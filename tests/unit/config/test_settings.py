@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from shardlift.cli.connection.session import Session
-from shardlift.config.settings import load_settings, warn_of_unknown
+from shardlift.config.settings import load_settings, warn_about_unknown_settings
 from shardlift.errors import UsageError
 
 ROOT = Path(__file__).parents[3]
@@ -22,7 +22,7 @@ ROOT = Path(__file__).parents[3]
         ("LEASE_TIMEOUT_S", "RETENTION_LEASE_TIMEOUT_S"),
     ],
 )
-def test_the_old_name_of_a_setting_works_and_one_line_names_the_new_one(
+def test_deprecated_setting_name_works_and_warns_once(
     old: str, new: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ):
     monkeypatch.setenv(f"SHARDLIFT_{old}", "77")
@@ -53,7 +53,7 @@ def test_the_old_name_of_a_setting_works_and_one_line_names_the_new_one(
         ("HOME", "~/lift", Path("/home/ops/lift")),
     ],
 )
-def test_settings_are_read_as_people_write_them(
+def test_settings_accept_human_readable_values(
     name: str, typed: str, value: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("HOME", "/home/ops")
@@ -70,7 +70,7 @@ def test_settings_are_read_as_people_write_them(
         ("OIDC_ISSUER", "https://id.example.com", "OIDC_CLIENT_SECRET_FILE: sign-in through"),
     ],
 )
-def test_the_error_names_the_setting_and_says_what_to_write(
+def test_invalid_value_error_shows_setting_and_expected_format(
     name: str, typed: str, problem: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv(f"SHARDLIFT_{name}", typed)
@@ -79,7 +79,7 @@ def test_the_error_names_the_setting_and_says_what_to_write(
     assert problem in refused.value.message
 
 
-def test_a_relative_home_works_with_a_warning(
+def test_relative_state_dir_is_accepted_with_warning(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -88,13 +88,13 @@ def test_a_relative_home_works_with_a_warning(
     assert f"using {tmp_path}/lift" in capsys.readouterr().err
 
 
-def test_one_warning_names_the_setting_that_a_misspelled_variable_means(
+def test_misspelled_variable_warns_once_with_suggestion(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
     file = tmp_path / "shardlift.env"
     file.write_text("JAVA_HOME=/opt/java\nSHARDLIFT_HOTS=0.0.0.0\nSHARDLIFT_LEASE_S=7\nSHARDLIFT_PROT=1\n")
     monkeypatch.setattr("shardlift.config.settings.SYSTEM_SETTINGS", file)
-    monkeypatch.setattr("shardlift.config.settings.SYSTEM_HOME", tmp_path)
+    monkeypatch.setattr("shardlift.config.settings.SYSTEM_STATE_DIR", tmp_path)
     monkeypatch.setenv("SHARDLIFT_HOME", str(tmp_path))
     monkeypatch.setenv("SHARDLIFT_PROT", "8451")
     monkeypatch.setenv("SHARDLIFT_CLUSTER_PASSWORD", "hidden-horse")
@@ -105,13 +105,13 @@ def test_one_warning_names_the_setting_that_a_misspelled_variable_means(
     ]
 
 
-def test_a_line_with_export_causes_a_warning_without_its_value(
+def test_export_line_warns_without_printing_value(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
     file = tmp_path / "shardlift.env"
     file.write_text("# export SHARDLIFT_HOST=::\nexport SHARDLIFT_PORT=8451\n")
     monkeypatch.setattr("shardlift.config.settings.SYSTEM_SETTINGS", file)
-    monkeypatch.setattr("shardlift.config.settings.SYSTEM_HOME", tmp_path)
+    monkeypatch.setattr("shardlift.config.settings.SYSTEM_STATE_DIR", tmp_path)
     monkeypatch.setenv("SHARDLIFT_HOME", str(tmp_path))
     assert load_settings().port == 8450
     assert capsys.readouterr().err == (
@@ -122,18 +122,20 @@ def test_a_line_with_export_causes_a_warning_without_its_value(
         load_settings()
 
 
-def test_a_command_warns_before_it_asks_a_server(
+def test_unknown_setting_warning_precedes_server_request(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("SHARDLIFT_HOM", "/srv/lift")
-    Session().client()
+    Session().get_client()
     assert "unknown setting SHARDLIFT_HOM; did you mean SHARDLIFT_HOME?" in capsys.readouterr().err
 
 
-def test_no_variable_of_our_own_programs_counts_as_misspelled(capsys: pytest.CaptureFixture[str]) -> None:
-    folders = ("src", "trials", "benchmarks", "tools", "deploy", "tests/flows", "tests/long", "tests/support")
-    files = [file for folder in folders for file in (ROOT / folder).rglob("*") if file.suffix in {".py", ".sh", ".env"}]
+def test_internal_variables_are_not_reported_as_misspelled(capsys: pytest.CaptureFixture[str]) -> None:
+    dirs = ("src", "trials", "benchmarks", "tools", "deploy", "tests/flows", "tests/long", "tests/support")
+    files = [
+        file for directory in dirs for file in (ROOT / directory).rglob("*") if file.suffix in {".py", ".sh", ".env"}
+    ]
     names = {name for file in files for name in re.findall(r"SHARDLIFT_[A-Z]\w*[A-Z]\b", file.read_text("utf-8"))}
     assert "SHARDLIFT_ACTION" in names
-    warn_of_unknown(names - {"SHARDLIFT_SECRET_LEAK"})  # made up by a test
+    warn_about_unknown_settings(names - {"SHARDLIFT_SECRET_LEAK"})  # made up by a test
     assert capsys.readouterr().err == ""

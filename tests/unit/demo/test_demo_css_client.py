@@ -11,40 +11,40 @@ import pytest
 
 from shardlift.demo.css_client import CssClient, CssError
 from shardlift.model.requests import Credentials
-from shardlift.server.auth.signing import WireRequest, parse_authorization, verify
+from shardlift.server.auth.signing import WireRequest, parse_authorization, verify_signature
 
 CREDENTIALS = Credentials("http://127.0.0.1:1", "p1", "demo", "AKDEMO", "sk-demo", "token")
 
 
-def detail(status: str = "RUNNING", *steps: str, node: str = "n-1") -> httpx.Response:
+def make_detail_response(status: str = "RUNNING", *steps: str, node: str = "n-1") -> httpx.Response:
     """Return an UpgradeDetail response whose sub-steps have the given statuses."""
     shown = [{"order": at, "name": f"s{at}", "status": state} for at, state in enumerate(steps)]
     nodes = {"currentNodeName": node, "totalNodes": "n-1", "completedNodes": "" if node else "n-1"}
     return httpx.Response(200, json={"detailList": [{"status": status, **nodes, "currentNodeDetail": shown}]})
 
 
-def client(answer) -> CssClient:
+def make_client(answer) -> CssClient:
     return CssClient(CREDENTIALS, transport=httpx.MockTransport(answer))
 
 
-async def test_an_upgrade_is_signed_and_has_the_type_that_offers_the_image():
+async def test_upgrade_request_is_signed_and_uses_matching_upgrade_type():
     seen = []
 
-    def answer(request: httpx.Request) -> httpx.Response:
+    def handle_request(request: httpx.Request) -> httpx.Response:
         seen.append(request)
         listed = [{"id": "wanted"}] if "/target/cross-engine/" in request.url.path else [{"id": "other"}]
         return httpx.Response(200, json={"imageInfoList": listed} if request.method == "GET" else None)
 
-    async with client(answer) as css:
-        assert await css.upgrade("c1", "wanted") == "cross-engine"
+    async with make_client(handle_request) as css:
+        assert await css.start_upgrade("c1", "wanted") == "cross-engine"
         request = seen[-1]
         with pytest.raises(CssError, match="no upgrade type offers image unknown for cluster c1"):
-            await css.upgrade("c1", "unknown")
+            await css.start_upgrade("c1", "unknown")
     assert request.url.path == "/v1.0/p1/clusters/c1/inst-type/all/image/upgrade"
     assert json.loads(request.content)["target_image_id"] == "wanted"
     headers = tuple((name.lower(), value) for name, value in request.headers.raw)
     wire = WireRequest(request.method, request.url.raw_path, b"", headers, request.content)
-    verify(wire, parse_authorization(request.headers["Authorization"]), CREDENTIALS.sk, datetime.now(UTC))
+    verify_signature(wire, parse_authorization(request.headers["Authorization"]), CREDENTIALS.sk, datetime.now(UTC))
     assert CREDENTIALS.sk not in str(request.headers)
 
 
@@ -56,27 +56,30 @@ async def test_an_upgrade_is_signed_and_has_the_type_that_offers_the_image():
         (httpx.ConnectError("refused"), "no response"),
     ],
 )
-async def test_an_error_of_the_api_is_raised(response, words):
-    def answer(_request: httpx.Request) -> httpx.Response:
+async def test_api_error_is_raised(response, words):
+    def handle_request(_request: httpx.Request) -> httpx.Response:
         if isinstance(response, Exception):
             raise response
         return response
 
-    async with client(answer) as css:
+    async with make_client(handle_request) as css:
         with pytest.raises(CssError, match=words):
-            await css.follow("c1", print, timeout_s=60)
+            await css.follow_upgrade("c1", print, timeout_s=60)
 
 
-async def test_following_reports_each_change_once_and_ends_with_the_task_or_in_time():
-    answers = iter(
-        [detail("RUNNING", "RUNNING", "WAITING")] * 2
-        + [detail("RUNNING", "SUCCESS", "RUNNING"), detail("SUCCESS", "SUCCESS", "SUCCESS", node="")]
+async def test_follow_reports_each_change_once_until_done_or_timeout():
+    responses = iter(
+        [make_detail_response("RUNNING", "RUNNING", "WAITING")] * 2
+        + [
+            make_detail_response("RUNNING", "SUCCESS", "RUNNING"),
+            make_detail_response("SUCCESS", "SUCCESS", "SUCCESS", node=""),
+        ]
     )
-    said: list[str] = []
-    async with client(lambda _: next(answers)) as css:
-        assert await css.follow("c1", said.append, timeout_s=60) == "SUCCESS"
-    assert re.fullmatch(r"n-1 finished after .* s: 1 of 1 nodes", said.pop())
-    assert said == ["n-1: s0 ...", "n-1: s1 ..."]
-    async with client(lambda _: detail()) as css:
+    messages: list[str] = []
+    async with make_client(lambda _: next(responses)) as css:
+        assert await css.follow_upgrade("c1", messages.append, timeout_s=60) == "SUCCESS"
+    assert re.fullmatch(r"n-1 finished after .* s: 1 of 1 nodes", messages.pop())
+    assert messages == ["n-1: s0 ...", "n-1: s1 ..."]
+    async with make_client(lambda _: make_detail_response()) as css:
         with pytest.raises(CssError, match="still RUNNING"):
-            await css.follow("c1", said.append, timeout_s=0.01)
+            await css.follow_upgrade("c1", messages.append, timeout_s=0.01)

@@ -12,25 +12,25 @@ import pytest
 from shardlift.engine.rest import RestEngine, open_engine
 from shardlift.engine.transport import Transport
 from shardlift.errors import EngineError
-from shardlift.model import BackupSeen, CopyState, Health, InstanceType, Node, ShardCopy, SnapshotState
-from tests.support.clusters.engine_servers import RESET, Asked, FakeNode, Reply, listening
-from tests.support.clusters.recorded_responses import DATA, LATER_MS, recorded
+from shardlift.model import CopyState, Health, InstanceType, Node, ObservedBackup, ShardCopy, SnapshotState
+from tests.support.clusters.engine_servers import RESET, FakeNode, FakeResponse, ReceivedRequest, serve_nodes
+from tests.support.clusters.recorded_responses import DATA, LATER_MS, replay_responses
 
-REFUSED = Reply(403, {"error": {"type": "security_exception", "reason": "no"}, "status": 403})
+REFUSED = FakeResponse(403, {"error": {"type": "security_exception", "reason": "no"}, "status": 403})
 
 
 @asynccontextmanager
-async def engine_on(
-    cluster: str = "opensearch-2.19.4", overrides: dict[str, Reply] | None = None
+async def open_recorded_engine(
+    cluster: str = "opensearch-2.19.4", overrides: dict[str, FakeResponse] | None = None
 ) -> AsyncIterator[tuple[RestEngine, FakeNode]]:
-    node = FakeNode(recorded(cluster, overrides))
-    async with listening(node) as endpoints, RestEngine(Transport(endpoints, request_timeout_s=5)) as engine:
+    node = FakeNode(replay_responses(cluster, overrides))
+    async with serve_nodes(node) as endpoints, RestEngine(Transport(endpoints, request_timeout_s=5)) as engine:
         yield engine, node
 
 
 @pytest.mark.parametrize("cluster", ["opensearch-2.19.4", "elasticsearch-6.8.23", "elasticsearch-7.10.2"])
-async def test_an_observation_is_complete(cluster: str) -> None:
-    async with engine_on(cluster) as (engine, _node):
+async def test_observe_returns_complete_cluster_state(cluster: str) -> None:
+    async with open_recorded_engine(cluster) as (engine, _node):
         seen = await engine.observe(backups=True)
     assert seen.health.status is Health.YELLOW
     assert [node.name for node in seen.nodes] == ["n1", "n2"]
@@ -39,12 +39,12 @@ async def test_an_observation_is_complete(cluster: str) -> None:
     assert {copy.index for copy in seen.shards} >= {"books", ".dotted-x", "lonely"}
     assert all(copy.size_bytes for copy in seen.shards if copy.index == "books")
     assert {index.name for index in seen.indices} >= {"books", "shut"}
-    assert seen.settings.effective("cluster.routing.allocation.exclude._name") == "zz,yy"
+    assert seen.settings.get_effective_value("cluster.routing.allocation.exclude._name") == "zz,yy"
     assert (seen.voting is None) == cluster.startswith("elasticsearch-6")
     assert (seen.running_snapshots, seen.snapshotted) == (0, {"books", ".dotted-x"})
-    assert seen.backups["books"] == BackupSeen("s1", datetime.fromtimestamp(LATER_MS / 1000, UTC), "r1")
-    assert seen.settings.effective("cluster.routing.allocation.disk.watermark.low") == "85%"
-    assert seen.settings.effective("cluster.routing.allocation.awareness.attributes") == ""
+    assert seen.backups["books"] == ObservedBackup("s1", datetime.fromtimestamp(LATER_MS / 1000, UTC), "r1")
+    assert seen.settings.get_effective_value("cluster.routing.allocation.disk.watermark.low") == "85%"
+    assert seen.settings.get_effective_value("cluster.routing.allocation.awareness.attributes") == ""
     assert "cluster.name" not in seen.settings.defaults
     assert seen.running_work == ("indices:data/write/reindex (task x:7)",)
     assert seen.dangling == (None if cluster == "elasticsearch-6.8.23" else ("ghost",))
@@ -53,27 +53,27 @@ async def test_an_observation_is_complete(cluster: str) -> None:
 @pytest.mark.parametrize(
     ("own", "expected"),
     [
-        (Reply(200, {"nodes": {"x": {"version": "1.3.20"}}}), {"n1": "1.3.20", "n2": "7.10.2"}),
+        (FakeResponse(200, {"nodes": {"x": {"version": "1.3.20"}}}), {"n1": "1.3.20", "n2": "7.10.2"}),
         (REFUSED, {"n2": "7.10.2"}),  # n1 is a member, but its version is unknown
     ],
 )
-async def test_an_opensearch_node_among_elasticsearch_nodes_is_asked_itself(
-    own: Reply, expected: dict[str, str]
+async def test_opensearch_node_in_elasticsearch_cluster_is_queried_directly(
+    own: FakeResponse, expected: dict[str, str]
 ) -> None:
     """Elasticsearch 7.10.2 reports an OpenSearch 1.3.20 node in its cluster as 7.10.2 (observed on real nodes)."""
-    true_self = FakeNode(recorded("elasticsearch-7.10.2", {"GET /_nodes/_local": own}))
-    mine = Reply(200, {"nodes": {"y": {"version": "7.10.2"}}})
-    other = FakeNode(recorded("elasticsearch-7.10.2", {"GET /_nodes/_local": mine}))
+    opensearch_node = FakeNode(replay_responses("elasticsearch-7.10.2", {"GET /_nodes/_local": own}))
+    es_reply = FakeResponse(200, {"nodes": {"y": {"version": "7.10.2"}}})
+    es_node = FakeNode(replay_responses("elasticsearch-7.10.2", {"GET /_nodes/_local": es_reply}))
     async with (
-        listening(true_self, other) as endpoints,
+        serve_nodes(opensearch_node, es_node) as endpoints,
         RestEngine(Transport(endpoints, request_timeout_s=10)) as engine,
     ):
-        assert {node.name: str(node.version) for node in await engine.nodes()} == expected
+        assert {node.name: str(node.version) for node in await engine.fetch_nodes()} == expected
 
 
-async def test_optional_parts_of_an_observation_stay_unknown() -> None:
+async def test_failed_optional_requests_leave_observation_fields_unset() -> None:
     missing = ("GET /_nodes/stats", "GET /_snapshot", "GET /_tasks", "GET /_dangling")
-    async with engine_on(overrides=dict.fromkeys(missing, REFUSED)) as (engine, _node):
+    async with open_recorded_engine(overrides=dict.fromkeys(missing, REFUSED)) as (engine, _node):
         seen = await engine.observe(backups=True)
     assert {(node.disk_total_bytes, node.write_queue) for node in seen.nodes} == {(None, None)}
     assert {copy.size_bytes for copy in seen.shards} == {None}
@@ -121,31 +121,33 @@ MIGRATED = {"status": "BAD_REQUEST", "message": "Can not migrate configuration b
 VALIDATE = "/_plugins/_security/api/validate"
 
 
-def with_templates(cluster: str) -> Reply:
+def make_metadata_with_templates(cluster: str) -> FakeResponse:
     body = json.loads((DATA / cluster / "metadata.json").read_text("utf-8"))
-    return Reply(200, {"metadata": body["metadata"] | TEMPLATES})
+    return FakeResponse(200, {"metadata": body["metadata"] | TEMPLATES})
 
 
 @pytest.mark.parametrize(
     ("answer", "old", "unread"),
     [
-        (Reply(400, MIGRATED), False, None),
-        (Reply(200, {"status": "OK", "message": "OK."}), True, None),
-        (Reply(403, FORBIDDEN), None, "No permission to access REST API"),
-        (Reply(400, {"message": "Error processing configuration"}), None, "unexpected response"),
+        (FakeResponse(400, MIGRATED), False, None),
+        (FakeResponse(200, {"status": "OK", "message": "OK."}), True, None),
+        (FakeResponse(403, FORBIDDEN), None, "No permission to access REST API"),
+        (FakeResponse(400, {"message": "Error processing configuration"}), None, "unexpected response"),
     ],
 )
-async def test_the_readiness_of_opensearch(answer: Reply, old: bool | None, unread: str | None) -> None:
+async def test_observe_upgrade_readiness_on_opensearch(
+    answer: FakeResponse, old: bool | None, unread: str | None
+) -> None:
     nodes = json.loads((DATA / "opensearch-2.19.4" / "nodes.json").read_text("utf-8"))
     for node in nodes["nodes"].values():
         node["plugins"] = [{"name": "opensearch-security", "version": "2.19.4.0"}]
     overrides = {
-        "GET /_cluster/state/metadata": with_templates("opensearch-2.19.4"),
-        "GET /_nodes/settings,jvm": Reply(200, {"nodes": {"x": HOST}}),
-        "GET /_nodes/jvm,os,plugins,settings": Reply(200, nodes),
+        "GET /_cluster/state/metadata": make_metadata_with_templates("opensearch-2.19.4"),
+        "GET /_nodes/settings,jvm": FakeResponse(200, {"nodes": {"x": HOST}}),
+        "GET /_nodes/jvm,os,plugins,settings": FakeResponse(200, nodes),
         f"GET {VALIDATE}": answer,
     }
-    async with engine_on(overrides=overrides) as (engine, node):
+    async with open_recorded_engine(overrides=overrides) as (engine, node):
         ready = (await engine.observe(readiness=True)).readiness
     assert ready is not None
     assert {one.path: dict(one.settings) for one in ready.templates} == {
@@ -165,23 +167,23 @@ async def test_the_readiness_of_opensearch(answer: Reply, old: bool | None, unre
     assert (ready.old_security, ready.deprecations) == (old, None)
     assert (unread or "") in ready.unread.get(VALIDATE, "")
     assert (unread is None) == (VALIDATE not in ready.unread)
-    assert not [asked for asked in node.asked if "_migration" in asked.path or "_ssl" in asked.path]
+    assert not [request for request in node.asked if "_migration" in request.path or "_ssl" in request.path]
 
 
-async def test_the_readiness_of_elasticsearch() -> None:
+async def test_observe_upgrade_readiness_on_elasticsearch() -> None:
     certificate = {"path": "certs/node-1.pem", "has_private_key": True, "expiry": "2027-03-18T16:31:28.000Z"}
-    authority = {"path": "certs/ca.pem", "has_private_key": False, "expiry": "2020-01-01T00:00:00.000Z"}
+    ca = {"path": "certs/ca.pem", "has_private_key": False, "expiry": "2020-01-01T00:00:00.000Z"}
     clients = [{"id": 1, "agent": "python-httpx/0.28.1"}, {"id": 2}]
     overrides = {
-        "GET /_cluster/state/metadata": with_templates("elasticsearch-7.10.2"),
+        "GET /_cluster/state/metadata": make_metadata_with_templates("elasticsearch-7.10.2"),
         "GET /_nodes/settings,jvm": REFUSED,
-        "GET /_migration/deprecations": Reply(
+        "GET /_migration/deprecations": FakeResponse(
             200, {"cluster_settings": [TRANSIENT], "index_settings": {"books": [OLD_INDEX]}, "templates": {}}
         ),
-        "GET /_ssl/certificates": Reply(200, [certificate, authority]),
-        "GET /_nodes/_local/stats/http": Reply(200, {"nodes": {"x": {"http": {"clients": clients}}}}),
+        "GET /_ssl/certificates": FakeResponse(200, [certificate, ca]),
+        "GET /_nodes/_local/stats/http": FakeResponse(200, {"nodes": {"x": {"http": {"clients": clients}}}}),
     }
-    async with engine_on("elasticsearch-7.10.2", overrides) as (engine, _node):
+    async with open_recorded_engine("elasticsearch-7.10.2", overrides) as (engine, _node):
         ready = (await engine.observe(readiness=True)).readiness
     assert ready is not None
     assert ready.deprecations is not None
@@ -193,27 +195,27 @@ async def test_the_readiness_of_elasticsearch() -> None:
     assert list(ready.unread) == ["/_nodes/settings,jvm"]
 
 
-async def test_a_master_has_a_minute_for_the_metadata_of_a_large_cluster() -> None:
-    async with engine_on() as (engine, node):
+async def test_metadata_request_has_longer_master_timeout() -> None:
+    async with open_recorded_engine() as (engine, node):
         await engine.observe()
     limits_ms = {one.path: int(one.params.get("master_timeout", "0").removesuffix("ms")) for one in node.asked}
     assert limits_ms["/_cluster/state/metadata"] > 5000 > limits_ms["/_cluster/settings"]
 
 
-async def test_a_safety_check_reads_neither_templates_nor_deprecations() -> None:
-    async with engine_on() as (engine, node):
+async def test_safety_check_does_not_fetch_templates_or_deprecations() -> None:
+    async with open_recorded_engine() as (engine, node):
         assert (await engine.observe()).readiness is None
-    assert not [asked for asked in node.asked if "template" in asked.params.get("filter_path", "")]
+    assert not [request for request in node.asked if "template" in request.params.get("filter_path", "")]
 
 
-async def test_polled_settings_come_without_defaults() -> None:
-    async with engine_on() as (engine, node):
-        assert (await engine.settings()).defaults == {}
+async def test_polled_settings_exclude_defaults() -> None:
+    async with open_recorded_engine() as (engine, node):
+        assert (await engine.fetch_settings()).defaults == {}
     assert "include_defaults" not in node.asked[-1].params
 
 
-async def test_without_repositories_nothing_is_backed_up() -> None:
-    async with engine_on(overrides={"GET /_snapshot/_all": Reply(200, {})}) as (engine, _node):
+async def test_no_index_is_backed_up_without_repositories() -> None:
+    async with open_recorded_engine(overrides={"GET /_snapshot/_all": FakeResponse(200, {})}) as (engine, _node):
         assert (await engine.observe(backups=True)).snapshotted == frozenset()
 
 
@@ -221,16 +223,16 @@ async def test_without_repositories_nothing_is_backed_up() -> None:
     "essential",
     ["GET /_cluster/health", "GET /_cluster/state", "GET /_cluster/settings", "GET /_nodes/jvm"],
 )
-async def test_an_observation_without_the_essential_is_an_error(essential: str) -> None:
-    async with engine_on(overrides={essential: REFUSED}) as (engine, _node):
+async def test_observe_raises_if_required_request_fails(essential: str) -> None:
+    async with open_recorded_engine(overrides={essential: REFUSED}) as (engine, _node):
         with pytest.raises(EngineError, match="403: security_exception: no"):
             await engine.observe()
 
 
-async def test_waiting_is_left_to_the_engine_and_its_time_out_is_an_answer() -> None:
-    late = Reply(408, json.loads((DATA / "opensearch-2.19.4" / "health.json").read_text("utf-8")))
-    async with engine_on(overrides={"GET /_cluster/health": late}) as (engine, node):
-        health = await engine.health(wait_stable=True, wait_status=Health.GREEN, wait_nodes=3)
+async def test_health_waits_server_side_and_timeout_is_not_an_error() -> None:
+    late = FakeResponse(408, json.loads((DATA / "opensearch-2.19.4" / "health.json").read_text("utf-8")))
+    async with open_recorded_engine(overrides={"GET /_cluster/health": late}) as (engine, node):
+        health = await engine.fetch_health(wait_stable=True, wait_status=Health.GREEN, wait_nodes=3)
     assert health.timed_out
     assert node.asked[-1].params.items() >= {
         ("wait_for_no_relocating_shards", "true"),
@@ -246,30 +248,33 @@ async def test_waiting_is_left_to_the_engine_and_its_time_out_is_an_answer() -> 
     ("cluster", "request_sent"),
     [("elasticsearch-6.8.23", "POST /_flush/synced"), ("elasticsearch-7.10.2", "POST /_flush")],
 )
-async def test_flush_is_synced_where_that_helps(cluster: str, request_sent: str) -> None:
-    async with engine_on(cluster, {"POST /_flush": Reply(409, {"_shards": {}})}) as (engine, node):
+async def test_flush_is_synced_only_on_older_versions(cluster: str, request_sent: str) -> None:
+    async with open_recorded_engine(cluster, {"POST /_flush": FakeResponse(409, {"_shards": {}})}) as (engine, node):
         await engine.flush()
     assert f"{node.asked[-1].method} {node.asked[-1].path}" == request_sent
 
 
-async def test_load_limits_and_configuration_need_calls_of_their_own() -> None:
+async def test_load_defaults_and_node_settings_use_separate_requests() -> None:
     nodes = {"a": {"name": "n1", "settings": {"indices.recovery.max_bytes_per_sec": "1mb"}}, "b": {"name": "n2"}}
-    async with engine_on(overrides={"GET /_nodes/settings": Reply(200, {"nodes": nodes})}) as (engine, node):
-        assert {one.name: one.processors for one in await engine.nodes_with_load()} == {"n1": 2, "n2": 2}
+    async with open_recorded_engine(overrides={"GET /_nodes/settings": FakeResponse(200, {"nodes": nodes})}) as (
+        engine,
+        node,
+    ):
+        assert {one.name: one.processors for one in await engine.fetch_nodes_with_load()} == {"n1": 2, "n2": 2}
         assert len(node.asked) == 3
-        assert (await engine.settings()).defaults == {}
+        assert (await engine.fetch_settings()).defaults == {}
         assert "include_defaults" not in node.asked[-1].params
         watermark = "cluster.routing.allocation.disk.watermark.low"
-        assert (await engine.settings(defaults=True)).effective(watermark) == "85%"
-        assert await engine.configured("indices.recovery.max_bytes_per_sec") == {"n1": "1mb", "n2": None}
+        assert (await engine.fetch_settings(defaults=True)).get_effective_value(watermark) == "85%"
+        assert await engine.fetch_node_setting("indices.recovery.max_bytes_per_sec") == {"n1": "1mb", "n2": None}
         assert node.asked[-1].params["flat_settings"] == "true"
 
 
-async def test_voting_is_left_alone_where_there_is_none() -> None:
-    async with engine_on("elasticsearch-6.8.23") as (engine, node):
+async def test_voting_exclusions_are_skipped_on_elasticsearch_6() -> None:
+    async with open_recorded_engine("elasticsearch-6.8.23") as (engine, node):
         assert await engine.exclude_from_voting("n1") is False
         await engine.clear_voting_exclusions()
-    assert {asked.method for asked in node.asked} == {"GET"}
+    assert {request.method for request in node.asked} == {"GET"}
 
 
 @pytest.mark.parametrize(
@@ -280,11 +285,9 @@ async def test_voting_is_left_alone_where_there_is_none() -> None:
         ("3.4.0", "/_cluster/voting_config_exclusions", "a/b"),
     ],
 )
-async def test_voting_exclusions_take_the_name_as_the_oldest_node_wants_it(
-    version: str, path: str, named: str | None
-) -> None:
-    versions = Reply(200, {"nodes": {"x": {"version": version}, "y": {"version": "8.19.0"}}})
-    async with engine_on(overrides={"GET /_nodes/_all": versions}) as (engine, node):
+async def test_voting_exclusion_uses_api_of_oldest_node(version: str, path: str, named: str | None) -> None:
+    versions = FakeResponse(200, {"nodes": {"x": {"version": version}, "y": {"version": "8.19.0"}}})
+    async with open_recorded_engine(overrides={"GET /_nodes/_all": versions}) as (engine, node):
         assert await engine.exclude_from_voting("a/b") is True
         await engine.clear_voting_exclusions()
     excluded, cleared = node.asked[1], node.asked[-1]
@@ -292,29 +295,33 @@ async def test_voting_exclusions_take_the_name_as_the_oldest_node_wants_it(
     assert (cleared.method, cleared.params) == ("DELETE", {"wait_for_removal": "false"})
 
 
-async def test_a_name_with_a_comma_excludes_no_other_node_from_voting() -> None:
+async def test_voting_exclusion_uses_node_id_if_name_contains_comma() -> None:
     members = json.loads((DATA / "opensearch-2.19.4" / "members.json").read_text("utf-8"))
     node_id, node = next(iter(members["nodes"].items()))
     node["name"] = "a, rack 1"
-    async with engine_on(overrides={"GET /_cluster/state/master_node,nodes": Reply(200, members)}) as (engine, fake):
+    async with open_recorded_engine(
+        overrides={"GET /_cluster/state/master_node,nodes": FakeResponse(200, members)}
+    ) as (engine, fake):
         assert await engine.exclude_from_voting("a, rack 1") is True
         with pytest.raises(EngineError, match="is not in the cluster"):
             await engine.exclude_from_voting("a, b")
-    (asked,) = [one for one in fake.asked if one.method == "POST"]
-    assert (asked.params.get("node_ids"), asked.params.get("node_names")) == (node_id, None)
+    (request,) = [one for one in fake.asked if one.method == "POST"]
+    assert (request.params.get("node_ids"), request.params.get("node_names")) == (node_id, None)
 
 
-async def test_nodes_with_the_same_name_are_an_error() -> None:
+async def test_duplicate_node_names_raise_error() -> None:
     members = json.loads((DATA / "opensearch-2.19.4" / "members.json").read_text("utf-8"))
     for node in members["nodes"].values():
         node["name"] = "search"
-    async with engine_on(overrides={"GET /_cluster/state/master_node,nodes": Reply(200, members)}) as (engine, _fake):
+    async with open_recorded_engine(
+        overrides={"GET /_cluster/state/master_node,nodes": FakeResponse(200, members)}
+    ) as (engine, _fake):
         with pytest.raises(EngineError, match="several nodes are named search"):
             await engine.observe()
 
 
-async def test_a_setting_goes_to_its_layer_and_null_deletes_it() -> None:
-    async with engine_on() as (engine, node):
+async def test_put_setting_sends_null_to_given_layer() -> None:
+    async with open_recorded_engine() as (engine, node):
         await engine.put_setting("transient", "a.b", None)
     assert (node.asked[-1].method, node.asked[-1].body) == ("PUT", {"transient": {"a.b": None}})
 
@@ -323,34 +330,36 @@ async def test_a_setting_goes_to_its_layer_and_null_deletes_it() -> None:
     ("state", "node_name", "expected"),
     [(CopyState.STARTED, "n1", {"current_node": "n1"}), (CopyState.UNASSIGNED, None, {})],
 )
-async def test_explain_names_the_node_of_an_assigned_copy(
+async def test_explain_sends_current_node_only_for_assigned_copy(
     state: CopyState, node_name: str | None, expected: dict[str, str]
 ) -> None:
-    async with engine_on() as (engine, node):
-        why = await engine.explain(ShardCopy("pinned", 0, True, state, node_name))
+    async with open_recorded_engine() as (engine, node):
+        explanation = await engine.explain_allocation(ShardCopy("pinned", 0, True, state, node_name))
     assert node.asked[-1].body == {"index": "pinned", "shard": 0, "primary": True, **expected}
-    assert (why.index, why.can_move) == ("pinned", "no")
+    assert (explanation.index, explanation.can_move) == ("pinned", "no")
 
 
 @pytest.mark.parametrize(("cluster", "wildcards"), [("elasticsearch-6.8.23", None), ("opensearch-2.19.4", "all")])
-async def test_recoveries_include_hidden_indices_where_allowed(cluster: str, wildcards: str | None) -> None:
-    async with engine_on(cluster) as (engine, node):
-        assert len(await engine.recoveries()) >= 2
-        await engine.recoveries()
+async def test_recoveries_include_hidden_indices_if_supported(cluster: str, wildcards: str | None) -> None:
+    async with open_recorded_engine(cluster) as (engine, node):
+        assert len(await engine.fetch_recoveries()) >= 2
+        await engine.fetch_recoveries()
     assert node.asked[-1].params.get("expand_wildcards") == wildcards
 
 
-async def test_a_nodes_own_requests_are_asked_of_itself() -> None:
-    async with engine_on() as (engine, node):
-        assert await engine.in_flight("n1") == 1  # the capture includes the listing task, which a real filter omits
+async def test_in_flight_count_is_fetched_from_node_itself() -> None:
+    async with open_recorded_engine() as (engine, node):
+        assert (
+            await engine.count_in_flight_requests("n1") == 1
+        )  # the capture includes the listing task, which a real filter omits
     assert node.asked[-1].params["nodes"] == "_local"
 
 
-async def test_an_engine_is_opened_for_the_nodes_of_a_cluster() -> None:
+async def test_open_engine_accepts_cluster_nodes() -> None:
     node = Node("i", "c", "n1", InstanceType.ESS, (), "a", "127.0.0.1", 1, 2, "image")
     engine = open_engine([node])
     try:
-        assert await engine.answers("n1") is False
+        assert await engine.is_reachable("n1") is False
     finally:
         await engine.close()
 
@@ -365,25 +374,29 @@ async def test_snapshots_are_taken_listed_and_deleted() -> None:
         "shards": {"total": 3, "failed": 1},
     }
     running = {"snapshot": "s2", "state": "IN_PROGRESS", "indices": [], "start_time_in_millis": 3000}
-    there = {
+    duplicate = {
         "error": {"type": "invalid_snapshot_name_exception", "reason": "snapshot with the same name already exists"}
     }
     overrides = {
-        "GET /_snapshot/mine/": Reply(200, {"snapshots": [entry, running]}),
-        "GET /_cluster/state/metadata/books": Reply(200, {"metadata": {"indices": {"books": {"state": "open"}}}}),
-        "GET /_cluster/state/metadata/data*": Reply(200, {}),
-        "GET /_snapshot/none/_all": Reply(404, {"error": {"type": "repository_missing_exception"}}),
-        "PUT /_snapshot/mine/s1": Reply(400, there),  # the response to a duplicate request
-        "PUT /_snapshot/mine/bad": Reply(400, {"error": {"type": "invalid_snapshot_name_exception", "reason": "no"}}),
-        "PUT /_snapshot/mine": Reply(500, {"error": {"type": "repository_exception", "reason": "path.repo"}}),
-        "DELETE /_snapshot/mine/s1": Reply(404, {"error": {"type": "snapshot_missing_exception"}}),
+        "GET /_snapshot/mine/": FakeResponse(200, {"snapshots": [entry, running]}),
+        "GET /_cluster/state/metadata/books": FakeResponse(
+            200, {"metadata": {"indices": {"books": {"state": "open"}}}}
+        ),
+        "GET /_cluster/state/metadata/data*": FakeResponse(200, {}),
+        "GET /_snapshot/none/_all": FakeResponse(404, {"error": {"type": "repository_missing_exception"}}),
+        "PUT /_snapshot/mine/s1": FakeResponse(400, duplicate),  # the response to a duplicate request
+        "PUT /_snapshot/mine/bad": FakeResponse(
+            400, {"error": {"type": "invalid_snapshot_name_exception", "reason": "no"}}
+        ),
+        "PUT /_snapshot/mine": FakeResponse(500, {"error": {"type": "repository_exception", "reason": "path.repo"}}),
+        "DELETE /_snapshot/mine/s1": FakeResponse(404, {"error": {"type": "snapshot_missing_exception"}}),
     }
-    async with engine_on(overrides=overrides) as (engine, node):
-        first, second = await engine.snapshots("mine")
+    async with open_recorded_engine(overrides=overrides) as (engine, node):
+        first, second = await engine.list_snapshots("mine")
         assert (first.state, first.shards, first.failed_shards) == (SnapshotState.PARTIAL, 3, 1)
         assert (first.started_at, first.ended_at) == (datetime.fromtimestamp(1, UTC), datetime.fromtimestamp(2, UTC))
         assert (second.state, second.ended_at) == (SnapshotState.RUNNING, None)
-        assert await engine.snapshots("none") == ()
+        assert await engine.list_snapshots("none") == ()
         await engine.take_snapshot("mine", "s1", "books")
         await engine.delete_snapshot("mine", "s1")
         with pytest.raises(EngineError, match=r"no index matches data\*"):
@@ -392,25 +405,27 @@ async def test_snapshots_are_taken_listed_and_deleted() -> None:
             await engine.take_snapshot("mine", "bad", "*")
         with pytest.raises(EngineError, match=r"path\.repo"):
             await engine.add_repository("mine", {"location": "/x"})
-        assert [asked.path for asked in node.asked].count("/_snapshot/mine") == 1, "no other node would say otherwise"
+        assert [request.path for request in node.asked].count("/_snapshot/mine") == 1, (
+            "no other node would say otherwise"
+        )
 
 
-async def test_a_rollover_with_a_lost_answer_makes_no_second_index() -> None:
-    made: list[str] = []
+async def test_retried_rollover_does_not_create_second_index() -> None:
+    rollovers: list[str] = []
 
-    def answer(asked: Asked) -> Reply:
+    def respond(asked: ReceivedRequest) -> FakeResponse:
         if asked.method == "POST":
-            made.append(asked.path)
+            rollovers.append(asked.path)
             return RESET
         info = {"metadata": {"indices": {"logs-1": {"rollover_info": {"logs": {"time": 7}}}}}}
-        return Reply(200, info if made else {})
+        return FakeResponse(200, info if rollovers else {})
 
     async with (
-        listening(FakeNode(answer), FakeNode(answer)) as endpoints,
+        serve_nodes(FakeNode(respond), FakeNode(respond)) as endpoints,
         RestEngine(Transport(endpoints, request_timeout_s=5)) as engine,
     ):
         with pytest.raises(EngineError) as lost:
             await engine.indices.rollover("logs", "logs-1")
         assert lost.value.may_pass
         await engine.indices.rollover("logs", "logs-1")
-    assert made == ["/logs/_rollover"]
+    assert rollovers == ["/logs/_rollover"]

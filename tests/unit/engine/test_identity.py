@@ -10,17 +10,17 @@ import pytest
 from shardlift.engine.calls import Call
 from shardlift.engine.transport import Transport
 from shardlift.errors import EngineError
-from tests.support.clusters.engine_servers import Asked, FakeNode, Reply, listening
+from tests.support.clusters.engine_servers import FakeNode, FakeResponse, ReceivedRequest, serve_nodes
 
 WHO = Call("GET", "/who")
 SET = Call("PUT", "/_cluster/settings", body={"persistent": {"a": "b"}})
 
 
 @asynccontextmanager
-async def cluster(*uuids: str, known: str | None = None) -> AsyncIterator[tuple[Transport, list[FakeNode]]]:
+async def open_fake_cluster(*uuids: str, known: str | None = None) -> AsyncIterator[tuple[Transport, list[FakeNode]]]:
     """Start one fake node per cluster UUID. Each node responds to `/who` with its index."""
-    nodes = [FakeNode(lambda _asked, at=at: Reply(200, {"node": at}), uuid) for at, uuid in enumerate(uuids)]
-    async with listening(*nodes) as endpoints:
+    nodes = [FakeNode(lambda _request, at=at: FakeResponse(200, {"node": at}), uuid) for at, uuid in enumerate(uuids)]
+    async with serve_nodes(*nodes) as endpoints:
         transport = Transport(endpoints, request_timeout_s=2, cluster_uuid=known)
         try:
             yield transport, nodes
@@ -29,53 +29,61 @@ async def cluster(*uuids: str, known: str | None = None) -> AsyncIterator[tuple[
 
 
 @pytest.mark.parametrize("stray", ["theirs", "_na_"])
-async def test_a_stray_node_is_not_asked(stray: str) -> None:
-    async with cluster(stray, "ours", "ours") as (transport, nodes):
-        assert (await transport.ask(WHO))["node"] != 0
-        await transport.ask(SET)
+async def test_node_from_other_cluster_gets_no_requests(stray: str) -> None:
+    async with open_fake_cluster(stray, "ours", "ours") as (transport, nodes):
+        assert (await transport.request(WHO))["node"] != 0
+        await transport.request(SET)
         assert nodes[0].asked == []
 
 
-async def test_the_known_cluster_counts_and_not_the_majority() -> None:
-    async with cluster("theirs", "theirs", "ours", known="ours") as (transport, _nodes):
-        assert await transport.ask(WHO) == {"node": 2}
-        assert [await transport.identity.is_stray(name) for name in transport.order()] == [False, True, True]
+async def test_known_cluster_uuid_overrides_majority() -> None:
+    async with open_fake_cluster("theirs", "theirs", "ours", known="ours") as (transport, _nodes):
+        assert await transport.request(WHO) == {"node": 2}
+        assert [await transport.identity.is_in_other_cluster(name) for name in transport.list_endpoints()] == [
+            False,
+            True,
+            True,
+        ]
 
 
-async def test_without_any_node_of_the_cluster_nobody_is_asked() -> None:
-    async with cluster("theirs", known="ours") as (transport, nodes):
+async def test_request_fails_if_all_nodes_belong_to_other_cluster() -> None:
+    async with open_fake_cluster("theirs", known="ours") as (transport, nodes):
         with pytest.raises(EngineError, match="is responding, but belongs to a different cluster"):
-            await transport.ask(SET)
+            await transport.request(SET)
         assert nodes[0].asked == []
 
 
-async def test_a_node_names_its_cluster_once() -> None:
-    async with cluster("ours") as (transport, nodes):
-        await transport.ask(WHO)
-        await transport.ask(WHO)
+async def test_cluster_uuid_is_fetched_once_per_node() -> None:
+    async with open_fake_cluster("ours") as (transport, nodes):
+        await transport.request(WHO)
+        await transport.request(WHO)
         assert nodes[0].named == 1
 
 
-async def test_a_node_that_was_silent_for_a_while_must_name_its_cluster_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    async with cluster("ours", "ours") as (transport, nodes):
-        first = (await transport.ask(WHO))["node"]
+async def test_cluster_uuid_is_rechecked_after_idle_period(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with open_fake_cluster("ours", "ours") as (transport, nodes):
+        first = (await transport.request(WHO))["node"]
         nodes[first].cluster_uuid = "theirs"
-        monkeypatch.setattr("shardlift.engine.identity._RESTART_S", 0)
-        assert await transport.ask(WHO) == {"node": 1 - first}
+        monkeypatch.setattr("shardlift.engine.identity._MIN_RESTART_S", 0)
+        assert await transport.request(WHO) == {"node": 1 - first}
 
 
-async def test_urls_of_two_clusters_are_an_error() -> None:
-    async with cluster("ours", "theirs") as (transport, _nodes):
+async def test_urls_from_different_clusters_raise_error() -> None:
+    async with open_fake_cluster("ours", "theirs") as (transport, _nodes):
         with pytest.raises(EngineError, match="belong to different clusters"):
-            await transport.ask(WHO)
+            await transport.request(WHO)
 
 
-async def test_a_cluster_that_does_not_say_its_id_is_reached() -> None:
+async def test_request_succeeds_if_cluster_uuid_is_unreadable() -> None:
     """The account may lack the privilege to read the cluster UUID."""
-    async with cluster("", known="ours") as (transport, nodes):
-        nodes[0].answer = _refuse
-        assert await transport.ask(WHO) == {"node": 0}
+    async with open_fake_cluster("", known="ours") as (transport, nodes):
+        nodes[0].answer = _forbid_cluster_state
+        assert await transport.request(WHO) == {"node": 0}
 
 
-def _refuse(asked: Asked) -> Reply:
-    return Reply(403, {"error": "no"}) if asked.path.startswith("/_cluster/state") else Reply(200, {"node": 0})
+def _forbid_cluster_state(asked: ReceivedRequest) -> FakeResponse:
+    return (
+        FakeResponse(403, {"error": "no"})
+        if asked.path.startswith("/_cluster/state")
+        else FakeResponse(200, {"node": 0})
+    )

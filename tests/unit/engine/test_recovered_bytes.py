@@ -7,46 +7,46 @@ import pytest
 from shardlift.errors import FencedError, UsageError
 from shardlift.model import Task
 from shardlift.store.journal import Journal
-from tests.support.clusters.worlds import Lab
+from tests.support.clusters.worlds import SimulationLab
 
 pytestmark = pytest.mark.databases
 
 VIRTUAL_TIME = True
 
 
-async def _journal(lab: Lab) -> Journal:
+async def _open_journal(lab: SimulationLab) -> Journal:
     lease = await lab.service.leases.claim(lab.cluster.id)
     assert lease is not None
     return Journal(lab.service.store.database, lease)
 
 
-async def _moved(lab: Lab, task: Task) -> int:
-    return (await lab.task(task)).bytes_moved
+async def _load_bytes_moved(lab: SimulationLab, task: Task) -> int:
+    return (await lab.reload_task(task)).bytes_moved
 
 
-async def test_each_recovery_counts_once(lab: Lab) -> None:
-    task = await lab.submit()
-    first = await _journal(lab)
+async def test_recovery_bytes_are_counted_once(lab: SimulationLab) -> None:
+    task = await lab.submit_upgrade()
+    first = await _open_journal(lab)
     await first.add_recoveries(task.id, [("a", 5)])
     await first.add_recoveries(task.id, [("a", 5), ("b", 3)])
-    assert await _moved(lab, task) == 8
+    assert await _load_bytes_moved(lab, task) == 8
     await first.add_recoveries(task.id, [("a", 9), ("b", 2)])
-    assert await _moved(lab, task) == 12, "the larger reading counts"
-    await lab.service.leases.reap("test:")
-    second = await _journal(lab)
+    assert await _load_bytes_moved(lab, task) == 12, "the larger reading counts"
+    await lab.service.leases.release_stale_leases("test:")
+    second = await _open_journal(lab)
     await second.add_recoveries(task.id, [("a", 9), ("b", 3), ("c", 1)])
-    assert await _moved(lab, task) == 13
+    assert await _load_bytes_moved(lab, task) == 13
     with pytest.raises(FencedError):
         await first.add_recoveries(task.id, [("d", 1000)])
-    assert await _moved(lab, task) == 13
+    assert await _load_bytes_moved(lab, task) == 13
 
 
-async def test_a_failed_write_counts_nothing(lab: Lab) -> None:
-    task = await lab.submit()
-    journal = await _journal(lab)
+async def test_failed_write_does_not_change_byte_count(lab: SimulationLab) -> None:
+    task = await lab.submit_upgrade()
+    journal = await _open_journal(lab)
     await journal.add_recoveries(task.id, [("a", 5)])
     with pytest.raises((OverflowError, UsageError)):
         await journal.add_recoveries(task.id, [("b", 3), ("c", 2**70)])
-    assert await _moved(lab, task) == 5
+    assert await _load_bytes_moved(lab, task) == 5
     await journal.add_recoveries(task.id, [("a", 5), ("b", 3)])
-    assert await _moved(lab, task) == 8
+    assert await _load_bytes_moved(lab, task) == 8

@@ -7,59 +7,68 @@ import pytest
 from shardlift.engine.indices import RestIndices
 from shardlift.engine.transport import Transport
 from shardlift.errors import EngineError
-from tests.support.clusters.engine_servers import Asked, FakeNode, Reply, listening
+from tests.support.clusters.engine_servers import FakeNode, FakeResponse, ReceivedRequest, serve_nodes
 
 
-def writing(*indices: str) -> Reply:
+def make_tasks_response(*indices: str) -> FakeResponse:
     """Return a `_tasks` response with one running bulk request for each of the given indices."""
     tasks = [
         {"node": "x", "id": at, "description": f"requests[1], index[{name}][0]"} for at, name in enumerate(indices)
     ]
-    return Reply(200, {"tasks": tasks} if tasks else {})
+    return FakeResponse(200, {"tasks": tasks} if tasks else {})
 
 
-async def blocked(version: str, block: dict[str, object], *writes: Reply) -> list[str]:
-    """Block writes to `books` and return the requests sent. `writes` are the `_tasks` responses, in order."""
-    left = list(writes)
+async def run_block_writes(version: str, block: dict[str, object], *writes: FakeResponse) -> list[str]:
+    """Block writes to `books` and return the requests sent.
 
-    def answer(asked: Asked) -> Reply:
+    `writes` are the `_tasks` responses, in order.
+    """
+    remaining = list(writes)
+
+    def respond(asked: ReceivedRequest) -> FakeResponse:
         if asked.method == "PUT":
-            return Reply(200, block)
-        return left.pop(0) if asked.path == "/_tasks" else Reply(200, {"nodes": {"x": {"version": version}}})
+            return FakeResponse(200, block)
+        return (
+            remaining.pop(0) if asked.path == "/_tasks" else FakeResponse(200, {"nodes": {"x": {"version": version}}})
+        )
 
-    node = FakeNode(answer)
-    async with listening(node) as endpoints:
+    node = FakeNode(respond)
+    async with serve_nodes(node) as endpoints:
         transport = Transport(endpoints, request_timeout_s=5)
         try:
             await RestIndices(transport).block_writes("books")
         finally:
             await transport.close()
-    assert not left, "it did not wait for each write"
-    return [f"{asked.method} {asked.path}" for asked in node.asked if asked.method == "PUT" or asked.path == "/_tasks"]
+    assert not remaining, "it did not wait for each write"
+    return [
+        f"{request.method} {request.path}"
+        for request in node.asked
+        if request.method == "PUT" or request.path == "/_tasks"
+    ]
 
 
 CONFIRMED: dict[str, object] = {"acknowledged": True, "indices": [{"name": "books", "blocked": True}]}
 
 
-async def test_the_engine_confirms_the_block() -> None:
-    assert await blocked("8.19.0", CONFIRMED) == ["PUT /books/_block/write"]
+async def test_confirmed_write_block_needs_no_polling() -> None:
+    assert await run_block_writes("8.19.0", CONFIRMED) == ["PUT /books/_block/write"]
 
 
 @pytest.mark.parametrize("version", ["8.19.0", "7.8.1"])
-async def test_an_unconfirmed_block_is_an_error(version: str) -> None:
+async def test_unconfirmed_write_block_raises_error(version: str) -> None:
     """The engine returns 200 even if a shard did not confirm that its writes have finished."""
     with pytest.raises(EngineError, match="did not confirm the write block on books"):
-        await blocked(version, {"acknowledged": False, "indices": [{"name": "books", "blocked": False}]})
+        await run_block_writes(version, {"acknowledged": False, "indices": [{"name": "books", "blocked": False}]})
 
 
 @pytest.mark.parametrize("version", ["8.19.0", "7.8.1"])
-async def test_earlier_writes_end_first(version: str) -> None:
+async def test_write_block_waits_for_in_flight_writes(version: str) -> None:
     """Shardlift must poll for writes, because neither an existing block nor the 7.8 block setting waits for them."""
-    answers = (writing("books", "films"), writing("books"), writing("films"))
-    asked = await blocked(version, {"acknowledged": True, "indices": []}, *answers)
-    assert asked[1:] == ["GET /_tasks"] * 3
+    responses = (make_tasks_response("books", "films"), make_tasks_response("books"), make_tasks_response("films"))
+    requests = await run_block_writes(version, {"acknowledged": True, "indices": []}, *responses)
+    assert requests[1:] == ["GET /_tasks"] * 3
 
 
-async def test_a_node_that_does_not_list_its_writes_is_an_error() -> None:
+async def test_write_block_fails_if_node_cannot_list_tasks() -> None:
     with pytest.raises(EngineError, match="did not list"):
-        await blocked("7.8.1", {"acknowledged": True}, Reply(200, {"node_failures": [{"type": "x"}]}))
+        await run_block_writes("7.8.1", {"acknowledged": True}, FakeResponse(200, {"node_failures": [{"type": "x"}]}))

@@ -4,8 +4,8 @@ import pytest
 
 from shardlift.errors import DriverError
 from shardlift.hosts.agent.compatibility import AGENT, PROTOCOL, OutdatedAgentError
-from shardlift.hosts.agent.systemd import HostAgent, program
-from shardlift.hosts.protocol import Completed
+from shardlift.hosts.agent.systemd import HostAgent, build_agent_script
+from shardlift.hosts.protocol import CompletedCommand
 
 KEY, UNIT = "task-1", "opensearch.service"
 # The output of the agent's `version` command in each release.
@@ -23,50 +23,50 @@ class RestrictedHost:
         self.calls = []
 
     async def run(self, _argv, **_options):
-        return Completed(0, b"absent\ttar\n", "")
+        return CompletedCommand(0, b"absent\ttar\n", "")
 
-    async def as_root(self, argv, **_options):
+    async def run_as_root(self, argv, **_options):
         if argv[0] != AGENT:
             raise DriverError("sudo on h1 refuses a command")
         if argv[1] == "version":
-            return Completed(0, self.version.encode(), "")
+            return CompletedCommand(0, self.version.encode(), "")
         self.calls.append(argv[1:])
-        return Completed(0, b"", "")
+        return CompletedCommand(0, b"", "")
 
 
 @pytest.mark.parametrize("release", RELEASES)
-async def test_an_earlier_agent_starts_nodes_but_empties_none_until_it_is_updated(release):
+async def test_outdated_agent_can_start_nodes_but_not_wipe_data(release):
     host = RestrictedHost(RELEASES[release])
     agent = HostAgent(host)
     await agent.start(UNIT)
-    await agent.discard(KEY, UNIT)
+    await agent.discard_old_data(KEY, UNIT)
     with pytest.raises(OutdatedAgentError) as refused:
-        await agent.empty(KEY, UNIT)
+        await agent.move_data_aside(KEY, UNIT)
     assert "shardlift host agent >shardlift-host && scp shardlift-host h1:" in refused.value.remedy
     assert host.calls == [["start", UNIT]]
-    assert (await agent.inspect(UNIT)).cannot_empty
-    assert (await agent.inspect(UNIT)).missing_programs.names == ("tar",)
+    assert (await agent.inspect_host(UNIT)).cannot_empty
+    assert (await agent.inspect_host(UNIT)).missing_programs.names == ("tar",)
     host.version = f"digest\tof another build\nprotocol\t{PROTOCOL}\n"
-    await agent.empty(KEY, UNIT)
+    await agent.move_data_aside(KEY, UNIT)
     assert host.calls[-1] == ["empty", KEY, UNIT]
 
 
-async def test_the_oldest_agent_rehearses_without_metadata():
+async def test_oldest_agent_rehearses_without_metadata():
     host = RestrictedHost(RELEASES["3e474f9c"])
-    await HostAgent(host).rehearse(UNIT, "opensearch", "3.4.0", {})
+    await HostAgent(host).rehearse_start(UNIT, "opensearch", "3.4.0", {})
     assert host.calls == [["rehearse", UNIT, "opensearch", "3.4.0"]]
 
 
-async def test_the_agent_of_protocol_3_lacks_only_the_backup_of_a_replaced_version():
+async def test_protocol_3_agent_lacks_only_backup_of_replaced_version():
     host = RestrictedHost("digest\tof 46806acb\nprotocol\t3\n")
     agent = HostAgent(host)
-    await agent.require_current("move a node safely")
-    await agent.empty(KEY, UNIT)
-    await agent.backup(KEY, UNIT)
+    await agent.require_safe_protocol("move a node safely")
+    await agent.move_data_aside(KEY, UNIT)
+    await agent.back_up_config(KEY, UNIT)
     with pytest.raises(OutdatedAgentError):
         await agent.require_restorable(UNIT, "2.19.4")
     assert host.calls == [["empty", KEY, UNIT], ["backup", KEY, UNIT]]
 
 
-def test_the_agent_reports_the_current_protocol():
-    assert f"\nPROTOCOL={PROTOCOL} ".encode() in program()
+def test_agent_reports_current_protocol_version():
+    assert f"\nPROTOCOL={PROTOCOL} ".encode() in build_agent_script()

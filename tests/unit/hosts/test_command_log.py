@@ -8,7 +8,7 @@ from pathlib import Path
 from shardlift.hosts.ssh.command_log import CommandLog
 
 
-def test_it_has_each_change_and_each_failure_but_no_repeated_questions(tmp_path: Path) -> None:
+def test_logs_changes_and_failures_but_not_status_polls(tmp_path: Path) -> None:
     log = CommandLog(tmp_path)
     agent = "/usr/local/sbin/shardlift-host"
     log("h1", (agent, "process", "opensearch.service"), 0, 0.1, "state\trunning\n")

@@ -13,9 +13,9 @@ from shardlift.hosts.compose.compose_file import ComposeFile
 from shardlift.hosts.compose.dashboards import is_ready_response
 from shardlift.hosts.compose.file_edit import EditConflictError, File, FileEdit
 from shardlift.hosts.compose.image_edits import plan_image_change
-from shardlift.hosts.compose.project import Project, Sources
+from shardlift.hosts.compose.project import ProjectFiles, Sources
 from shardlift.hosts.compose.settings_edits import change_environment, list_settings
-from shardlift.hosts.protocol import Completed
+from shardlift.hosts.protocol import CompletedCommand
 
 IMAGE = "opensearchproject/opensearch"
 TEXT = f"""\
@@ -49,39 +49,39 @@ STYLES = {
 }
 
 
-def pin(text: str, service: str) -> FileEdit:
+def pin_image(text: str, service: str) -> FileEdit:
     after = ComposeFile("compose.yaml", text).set_value(("services", service, "image"), f"{IMAGE}:3.5.0")
     return FileEdit(File("compose.yaml"), text, after)
 
 
-def plan(text: str, **resolved: object):
+def plan_upgrade(text: str, **resolved: object):
     sources = Sources({"services": {"search": resolved}}, (ComposeFile("compose.yaml", text),), {})
     return plan_image_change(sources, "search", "2.19.1", "3.5.0")
 
 
 @pytest.mark.parametrize("text", STYLES.values(), ids=STYLES.keys())
-def test_a_new_image_changes_one_line(text: str) -> None:
+def test_image_update_changes_one_line(text: str) -> None:
     ending = "\r\n" if "\r" in text else "\n"
-    assert pin(text, "quoted").after == text.replace("2.19.1'", "3.5.0'")
-    assert pin(text, "merged").after == text.replace("    <<:", f"    image: {IMAGE}:3.5.0{ending}    <<:")
+    assert pin_image(text, "quoted").after == text.replace("2.19.1'", "3.5.0'")
+    assert pin_image(text, "merged").after == text.replace("    <<:", f"    image: {IMAGE}:3.5.0{ending}    <<:")
 
 
 @pytest.mark.parametrize("text", STYLES.values(), ids=STYLES.keys())
 @pytest.mark.parametrize("service", SERVICES)
-def test_a_hold_changes_only_its_service_and_leaves_no_trace(text: str, service: str) -> None:
+def test_entrypoint_override_affects_one_service_and_is_reversible(text: str, service: str) -> None:
     file = ComposeFile("compose.yaml", text)
-    held = ComposeFile("compose.yaml", file.hold(service))
+    held = ComposeFile("compose.yaml", file.add_placeholder(service))
 
     assert file.list_changed_services(held.text) == {service}
     assert held.resolve("services", service, "entrypoint")[:2] == ["sh", "-c"]
-    assert held.hold(service) == held.text
-    assert held.release(service) == text
+    assert held.add_placeholder(service) == held.text
+    assert held.remove_placeholder(service) == text
 
 
 @settings(derandomize=True, max_examples=40, deadline=None)
 @given(st.sampled_from(list(STYLES.values())), st.permutations(SERVICES), st.permutations(SERVICES), st.data())
-def test_edits_are_undone_in_any_order_and_keep_the_lines_of_the_user(text: str, first, second, data) -> None:
-    edits, current = {service: pin(text, service) for service in SERVICES}, text
+def test_edits_can_be_undone_in_any_order_preserving_user_lines(text: str, first, second, data) -> None:
+    edits, current = {service: pin_image(text, service) for service in SERVICES}, text
     for service in first:
         current = edits[service].apply(current)
         assert edits[service].apply(current) == current
@@ -97,14 +97,14 @@ def test_edits_are_undone_in_any_order_and_keep_the_lines_of_the_user(text: str,
     assert current.replace(own, "") == text
 
 
-def test_a_line_that_the_user_has_edited_is_never_overwritten() -> None:
+def test_user_edited_line_is_never_overwritten() -> None:
     edited = TEXT.replace("2.19.1'", "2.19.2'")
     with pytest.raises(EditConflictError, match="line 11"):
-        pin(TEXT, "quoted").apply(edited)
-    assert pin(TEXT, "quoted").undo(edited) == edited
+        pin_image(TEXT, "quoted").apply(edited)
+    assert pin_image(TEXT, "quoted").undo(edited) == edited
 
 
-def test_a_renamed_setting_keeps_its_variable_and_the_diff_shows_no_neighbour() -> None:
+def test_renamed_setting_keeps_variable_and_diff_omits_context() -> None:
     model = {"services": {"merged": {"environment": {"node.master": "true", "PASSWORD": "hidden-horse"}}}}
     sources = Sources(model, (ComposeFile("compose.yaml", TEXT),), {})
 
@@ -114,11 +114,13 @@ def test_a_renamed_setting_keeps_its_variable_and_the_diff_shows_no_neighbour() 
     assert "hidden-horse" not in edit.diff + repr(edit) + repr(sources)
 
 
-def test_what_cannot_be_edited_line_by_line_is_refused() -> None:
+def test_edits_to_flow_mappings_and_shared_anchors_are_rejected() -> None:
     with pytest.raises(DriverError, match=r"cannot edit services\.quoted\.environment"):
         ComposeFile("compose.yaml", TEXT).remove(("services", "quoted", "environment", "a.b"))
     with pytest.raises(DriverError, match="is reused by other"):
-        plan(f"services:\n  search: &x\n    image: {IMAGE}:2.19.1\n  other:\n    <<: *x\n", image=f"{IMAGE}:2.19.1")
+        plan_upgrade(
+            f"services:\n  search: &x\n    image: {IMAGE}:2.19.1\n  other:\n    <<: *x\n", image=f"{IMAGE}:2.19.1"
+        )
 
 
 @pytest.mark.parametrize(
@@ -132,16 +134,16 @@ def test_what_cannot_be_edited_line_by_line_is_refused() -> None:
         "image: *word",
     ],
 )
-def test_each_valid_form_is_pinned_and_held(lines: str) -> None:
+def test_image_and_entrypoint_are_editable_in_all_yaml_forms(lines: str) -> None:
     text = f"x-word: &word text\n\t\nservices:\n  search:\n    {lines}\n    restart: always\n"
-    file, edit = ComposeFile("compose.yaml", text), pin(text, "search")
+    file, edit = ComposeFile("compose.yaml", text), pin_image(text, "search")
 
-    changed = ComposeFile("compose.yaml", edit.apply(file.hold("search")))
+    changed = ComposeFile("compose.yaml", edit.apply(file.add_placeholder("search")))
 
     assert changed.resolve("services", "search", "image") == f"{IMAGE}:3.5.0"
     assert len(changed.resolve("services", "search", "entrypoint")) == 3
     assert file.list_changed_services(changed.text) == {"search"}
-    assert edit.undo(changed.release("search")) == text
+    assert edit.undo(changed.remove_placeholder("search")) == text
 
 
 _SHARED = "x-node: &node\n  environment: &env\n    a.b: c\n    d.e: f\nservices:\n  search:\n    image: x\n"
@@ -162,13 +164,13 @@ _UNSET = {"a.b": "null", "d.e": "null"}
         ("environment:\n      - a.b=first\n      - X=y\n      - a.b=c", ["X=y", "d.e"]),
     ],
 )
-def test_a_removed_setting_is_never_left_empty(lines: str, expected: object, rest: str, ending: str) -> None:
+def test_removed_setting_is_unset_instead_of_empty(lines: str, expected: object, rest: str, ending: str) -> None:
     text = f"{_SHARED}    {lines}{rest}".replace("\n", ending)
     model = {"services": {"search": {"environment": {"a.b": "c", "d.e": "f"}}}}
     file = ComposeFile("compose.yaml", text)
     edits = change_environment(Sources(model, (file,), {}), "search", {}).edits
 
-    current = file.hold("search")
+    current = file.add_placeholder("search")
     for edit in edits * 2:  # a sub-step can run twice
         current = edit.apply(current)
 
@@ -176,10 +178,10 @@ def test_a_removed_setting_is_never_left_empty(lines: str, expected: object, res
     assert file.list_changed_services(current) == {"search"}
     for edit in reversed(edits * 2):
         current = edit.undo(current)
-    assert ComposeFile("compose.yaml", current).release("search") == text
+    assert ComposeFile("compose.yaml", current).remove_placeholder("search") == text
 
 
-def test_a_new_block_stays_if_the_user_has_added_to_it() -> None:
+def test_undo_keeps_added_block_if_user_extended_it() -> None:
     model = {"services": {"search": {"environment": {"a.b": "c"}}}}
     edits = change_environment(Sources(model, (ComposeFile("compose.yaml", _SHARED),), {}), "search", {}).edits
     text = edits[-1].after.replace("a.b: null\n", "a.b: null\n      MINE: x\n")
@@ -188,12 +190,12 @@ def test_a_new_block_stays_if_the_user_has_added_to_it() -> None:
     assert ComposeFile("compose.yaml", text).resolve("services", "search", "environment") == {"MINE": "x"}
 
 
-def test_settings_are_decoded_from_both_forms_of_variables() -> None:
+def test_settings_are_decoded_from_both_variable_formats() -> None:
     variables = {"ES_SETTING_CLUSTER_INITIAL__MASTER__NODES": "one", "node.name": "two", "ES_JAVA_OPTS": "-Xmx1g"}
     assert list_settings(variables) == {"cluster.initial_master_nodes": "one", "node.name": "two"}
 
 
-def test_an_invalid_file_is_not_quoted() -> None:
+def test_parse_error_does_not_leak_file_content() -> None:
     with pytest.raises(DriverError, match="at line 2") as raised:
         ComposeFile("compose.yaml", "a: b\n\tPASSWORD: hidden-horse\n")
     assert "hidden-horse" not in str(raised.value)
@@ -208,8 +210,8 @@ def test_an_invalid_file_is_not_quoted() -> None:
         (f"mirror:5000/{IMAGE}:2.19.1-arm64", f"mirror:5000/{IMAGE}:3.5.0-arm64"),
     ],
 )
-def test_the_new_tag_is_exact(old: str, new: str) -> None:
-    assert plan(f"services:\n  search:\n    image: {old}\n", image=old).new_image == new
+def test_new_image_tag_pins_exact_version(old: str, new: str) -> None:
+    assert plan_upgrade(f"services:\n  search:\n    image: {old}\n", image=old).new_image == new
 
 
 @pytest.mark.parametrize(
@@ -222,7 +224,7 @@ def test_the_new_tag_is_exact(old: str, new: str) -> None:
         (503, b"Kibana server is not ready yet", False),
     ],
 )
-def test_when_dashboards_are_ready(status: int, body: bytes, *, ready: bool) -> None:
+def test_dashboards_readiness_is_derived_from_status_response(status: int, body: bytes, *, ready: bool) -> None:
     assert is_ready_response(status, body) is ready
 
 
@@ -232,15 +234,15 @@ class FlakyDocker:
     host = SimpleNamespace(name="host-1")
 
     def __init__(self) -> None:
-        self.results = [Completed(1, b"services:\n", "cat: read error: Input/output error")]
+        self.results = [CompletedCommand(1, b"services:\n", "cat: read error: Input/output error")]
 
-    async def call(self, argv):
-        return self.results.pop() if self.results else Completed(0, b"services:\n  search: {}\n", "")
+    async def run_unchecked(self, argv):
+        return self.results.pop() if self.results else CompletedCommand(0, b"services:\n  search: {}\n", "")
 
     async def run(self, *argv, action):
-        return (await self.call(argv)).stdout
+        return (await self.run_unchecked(argv)).stdout
 
 
-async def test_the_output_of_a_failed_read_never_counts_as_the_file():
+async def test_partial_output_of_failed_read_is_rejected():
     with pytest.raises(DriverError, match="Input/output error"):
-        await Project(FlakyDocker(), "helper").read(File("/srv/shop/compose.yaml"))
+        await ProjectFiles(FlakyDocker(), "helper").read(File("/srv/shop/compose.yaml"))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from shardlift.hosts.compose.stopping import select_wrapped_engines
+from shardlift.hosts.compose.shutdown import select_wrapped_engines
 
 CASES = {
     "process 1, with Performance Analyzer": ("1 0 engine\n8 1 shell\n9 8 agent\n20 0 shell", []),
@@ -17,6 +17,6 @@ CASES = {
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_only_an_engine_below_a_shell_is_selected(case: str) -> None:
+def test_only_engine_processes_wrapped_by_shell_are_selected(case: str) -> None:
     listing, expected = CASES[case]
     assert select_wrapped_engines(listing) == expected

@@ -7,22 +7,22 @@ from itertools import pairwise
 
 import pytest
 
-from shardlift.hosts.configuration.translate import Release, role_words, translate_created
+from shardlift.hosts.configuration.translation import EngineRelease, translate_local_settings, translate_roles
 from shardlift.model import EngineKind, Version
-from shardlift.releases.removed_settings import removed_in
-from tests.support.removed_settings import ADDS, gone
+from shardlift.releases.removed_settings import find_removed_setting
+from tests.support.removed_settings import IMPLICIT_SETTINGS, get_removed_settings
 
 ES, OS = EngineKind.ELASTICSEARCH, EngineKind.OPENSEARCH
 
 
-def release(engine: EngineKind, version: str, *, secured: bool = False) -> Release:
-    return Release(engine, Version.parse(version), secured)
+def make_release(engine: EngineKind, version: str, *, secured: bool = False) -> EngineRelease:
+    return EngineRelease(engine, Version.parse(version), secured)
 
 
-def created(
-    text: str, target: Release, source: EngineKind | None = None, **fixed: object
+def translate_text(
+    text: str, target: EngineRelease, source: EngineKind | None = None, **fixed: object
 ) -> tuple[str, tuple[str, ...]]:
-    change = translate_created(text.encode(), source or target.engine, target, fixed, {})
+    change = translate_local_settings(text.encode(), source or target.engine, target, fixed, {})
     return change.content.decode(), change.notes
 
 
@@ -36,20 +36,20 @@ def created(
     ],
 )
 @pytest.mark.parametrize("version", ["1.3.20", "2.19.4", "3.4.0"])
-def test_lines_that_the_target_accepts_stay(text: str, version: str) -> None:
-    assert created(text, release(OS, version)) == (text, ())
+def test_settings_supported_by_target_are_unchanged(text: str, version: str) -> None:
+    assert translate_text(text, make_release(OS, version)) == (text, ())
 
 
-def test_the_way_from_six_to_eight_changes_only_what_is_refused() -> None:
+def test_upgrade_from_6_to_8_changes_only_unsupported_settings() -> None:
     text = (
         "# the ports\ntransport.tcp.port: 9300\n"
         'discovery.zen.ping.unicast.hosts: ["127.0.0.2:9300", "127.0.0.3:9300"]  # all\n'
         "discovery.zen.minimum_master_nodes: 2\nnode.name: n1\nhttp.enabled: true\n"
     )
-    seven, notes = created(text, release(ES, "7.17.29"))
+    seven, notes = translate_text(text, make_release(ES, "7.17.29"))
     assert seven == text.replace("http.enabled: true\n", "")
     assert len(notes) == 1
-    eight, notes = created(seven, release(ES, "8.19.21"))
+    eight, notes = translate_text(seven, make_release(ES, "8.19.21"))
     assert eight == (
         "# the ports\ntransport.port: 9300\n"
         'discovery.seed_hosts: ["127.0.0.2:9300", "127.0.0.3:9300"]  # all\nnode.name: n1\n'
@@ -60,7 +60,7 @@ def test_the_way_from_six_to_eight_changes_only_what_is_refused() -> None:
 def test_initial_masters_are_always_removed() -> None:
     """A node that starts with an empty data directory would otherwise bootstrap a new cluster."""
     text = "cluster.initial_master_nodes: [n1]\ncluster.initial_cluster_manager_nodes:\n  - n1\na.b: 1\n"
-    changed, notes = created(text, release(OS, "2.19.4"))
+    changed, notes = translate_text(text, make_release(OS, "2.19.4"))
     assert changed == "a.b: 1\n"
     assert len(notes) == 2
 
@@ -74,18 +74,21 @@ def test_initial_masters_are_always_removed() -> None:
         ("[master, data]  # ours\n", " [master, data]  # ours\n"),
     ],
 )
-def test_opensearch_gets_the_names_of_its_own_roles(written: str, expected: str) -> None:
-    text, _ = created(f"a: 1\nnode.roles: {written}b: 2\n", release(OS, "1.3.20"), ES)
+def test_node_roles_are_translated_for_opensearch(written: str, expected: str) -> None:
+    text, _ = translate_text(f"a: 1\nnode.roles: {written}b: 2\n", make_release(OS, "1.3.20"), ES)
     assert text == f"a: 1\nnode.roles:{expected}b: 2\n"
 
 
-def test_x_pack_is_removed_for_opensearch_and_switched_off_where_it_is_new() -> None:
-    assert created("xpack.security.enabled: true\nxpack.ml.enabled: false\n", release(OS, "1.3.20"), ES)[0] == ""
-    text, notes = created("a.b: 1", release(ES, "8.19.0", secured=True))
+def test_xpack_is_removed_for_opensearch_and_disabled_if_unset() -> None:
+    assert (
+        translate_text("xpack.security.enabled: true\nxpack.ml.enabled: false\n", make_release(OS, "1.3.20"), ES)[0]
+        == ""
+    )
+    text, notes = translate_text("a.b: 1", make_release(ES, "8.19.0", secured=True))
     assert text == "a.b: 1\nxpack.security.enabled: false\n"
     assert len(notes) == 1
     kept = "xpack:\n  security:\n    enabled: true\n"
-    assert created(kept, release(ES, "8.19.0", secured=True)) == (kept, ())
+    assert translate_text(kept, make_release(ES, "8.19.0", secured=True)) == (kept, ())
 
 
 @pytest.mark.parametrize(
@@ -102,38 +105,41 @@ def test_x_pack_is_removed_for_opensearch_and_switched_off_where_it_is_new() -> 
         ("", 'node.attr.zone: "c"\n'),
     ],
 )
-def test_a_new_zone_replaces_the_old_one_where_it_is(before: str, after: str) -> None:
-    assert created(before, release(OS, "3.4.0"), **{"node.attr.zone": "c"}) == (after, ())
+def test_zone_attribute_is_replaced_in_place(before: str, after: str) -> None:
+    assert translate_text(before, make_release(OS, "3.4.0"), **{"node.attr.zone": "c"}) == (after, ())
 
 
-def test_a_default_goes_only_into_files_without_the_setting() -> None:
+def test_default_is_added_only_if_setting_is_missing() -> None:
     for text, expected in (("a: 1\n", 'a: 1\npath.repo: ["/r"]\n'), ("path:\n  repo: /mine\n",) * 2):
-        change = translate_created(text.encode(), OS, release(OS, "3.4.0"), {}, {"path.repo": ["/r"]})
+        change = translate_local_settings(text.encode(), OS, make_release(OS, "3.4.0"), {}, {"path.repo": ["/r"]})
         assert change.content.decode() == expected
 
 
-def test_roles_of_elasticsearch_that_opensearch_does_not_have() -> None:
-    assert role_words(("master", "data_hot", "data_content", "ml"), release(OS, "1.3.20")) == ("master", "data")
-    assert role_words(("cluster_manager",), release(ES, "7.10.2")) == ("master",)
+def test_role_names_are_mapped_between_engines() -> None:
+    assert translate_roles(("master", "data_hot", "data_content", "ml"), make_release(OS, "1.3.20")) == (
+        "master",
+        "data",
+    )
+    assert translate_roles(("cluster_manager",), make_release(ES, "7.10.2")) == ("master",)
 
 
-@pytest.mark.parametrize(("before", "reference"), list(pairwise(ADDS)))
-def test_settings_that_an_engine_has_forgotten_are_renamed_or_removed_with_a_note(before: str, reference: str) -> None:
+@pytest.mark.parametrize(("before", "reference"), list(pairwise(IMPLICIT_SETTINGS)))
+def test_obsolete_settings_are_renamed_or_removed_with_note(before: str, reference: str) -> None:
     engine, version = reference.split(":")
-    target, forgotten = release(EngineKind(engine), version), gone(reference)
-    for name in forgotten - (gone(before) if before.startswith(engine) else set()):
-        if (removed := removed_in(name, target.engine, target.version)) is not None and removed.decide:
+    target, obsolete = make_release(EngineKind(engine), version), get_removed_settings(reference)
+    for name in obsolete - (get_removed_settings(before) if before.startswith(engine) else set()):
+        if (removed := find_removed_setting(name, target.engine, target.version)) is not None and removed.decide:
             continue  # covered by test_removed_settings.py
-        text, notes = created(f"{name}: true\nnode.name: n1\n", target)
+        text, notes = translate_text(f"{name}: true\nnode.name: n1\n", target)
         kept = [line for line in text.splitlines() if line != "node.name: n1"]
         assert len(kept) <= 1, name
-        assert not [line for line in kept if line.split(":")[0] in forgotten], name
+        assert not [line for line in kept if line.split(":")[0] in obsolete], name
         assert len(notes) == 1, name
         assert name in re.split("[ ,:]+", notes[0]), name
 
 
 @pytest.mark.parametrize("version", ["7.10.2", "7.17.29", "8.19.21"])
-def test_settings_of_transport_tcp_that_still_exist_stay(version: str) -> None:
+def test_supported_transport_tcp_settings_are_kept(version: str) -> None:
     names = ("keep_alive", "no_delay", "reuse_address", "send_buffer_size", "receive_buffer_size")
     text = "".join(f"transport.tcp.{name}: true\n" for name in names)
-    assert created(text, release(ES, version)) == (text, ())
+    assert translate_text(text, make_release(ES, version)) == (text, ())

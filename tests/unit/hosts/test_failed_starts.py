@@ -17,11 +17,11 @@ import pytest
 
 from shardlift.errors import DriverError
 from shardlift.hosts.agent.compatibility import AGENT, PROTOCOL
-from shardlift.hosts.agent.last_start import explain_copy, explain_unit_start
-from shardlift.hosts.agent.node import Answer
+from shardlift.hosts.agent.last_start import explain_sandbox_failure, explain_unit_failure
+from shardlift.hosts.agent.node import AgentResponse
 from shardlift.hosts.agent.systemd import HostAgent
-from shardlift.hosts.protocol import Completed
-from tests.support.fake_hosts.agent_shell import agent_shell
+from shardlift.hosts.protocol import CompletedCommand
+from tests.support.fake_hosts.agent_shell import open_agent_shell
 
 PASSWORD = "hunter2secret"  # appears in the invalid line of the opensearch-yaml case
 CAUSES = {
@@ -75,44 +75,44 @@ class RecordedHost:
     def __init__(self, case: str, protocol: int) -> None:
         self._outputs = {"version": f"digest\tother\nprotocol\t{protocol}\n", **load_recordings()[case]}
 
-    async def as_root(self, argv: Sequence[str], **_options: object) -> Completed:
+    async def run_as_root(self, argv: Sequence[str], **_options: object) -> CompletedCommand:
         if argv[0] != AGENT:
             raise DriverError("sudo on h1 refuses a command")
-        return Completed(0, self._outputs[argv[1]].encode(), "")
+        return CompletedCommand(0, self._outputs[argv[1]].encode(), "")
 
 
 @pytest.mark.parametrize(
     ("case", "protocol"), [*((case, PROTOCOL) for case in CAUSES | ONLY_CURRENT_AGENT), *((case, 3) for case in CAUSES)]
 )
-async def test_the_cause_is_that_of_the_last_start(case: str, protocol: int) -> None:
+async def test_reported_cause_comes_from_latest_start(case: str, protocol: int) -> None:
     cause = await HostAgent(RecordedHost(case, protocol)).explain_exit(f"{case.partition('-')[0]}.service")
     assert (CAUSES | ONLY_CURRENT_AGENT)[case] in cause
     assert PASSWORD not in cause
 
 
-async def test_the_log_of_a_failed_start_has_no_password() -> None:
+async def test_failed_start_log_does_not_contain_password() -> None:
     assert PASSWORD in load_recordings()["opensearch-yaml"]["log"]
-    log = await HostAgent(RecordedHost("opensearch-yaml", PROTOCOL)).log("opensearch.service", 40)
+    log = await HostAgent(RecordedHost("opensearch-yaml", PROTOCOL)).read_log_tail("opensearch.service", 40)
     assert PASSWORD not in "\n".join(log)
 
 
 @pytest.mark.parametrize(("time_s", "is_certain"), [(2**32, True), (1, False)])
-def test_the_kernel_confirms_an_oom_kill_only_since_the_start(time_s: int, is_certain: bool) -> None:
+def test_kernel_oom_message_is_ignored_if_older_than_start(time_s: int, is_certain: bool) -> None:
     kernel = f"kernel\t{time_s}.5 h1 kernel: oom-kill:task_memcg=/system.slice/opensearch.service,task=java,pid=7\n"
-    cause = explain_unit_start(Answer((load_recordings()["opensearch-oom"]["last-start"] + kernel).encode()))
+    cause = explain_unit_failure(AgentResponse((load_recordings()["opensearch-oom"]["last-start"] + kernel).encode()))
     assert ("ran out of memory" in cause) is is_certain
 
 
 @pytest.mark.parametrize("case", ["opensearch-heap", "opensearch-port", "opensearch-yaml", "opensearch-java-home"])
-def test_a_rehearsal_finds_the_same_cause(case: str) -> None:
+def test_rehearsal_reports_same_cause_as_failed_start(case: str) -> None:
     log = load_recordings()[case]["log"]
     output = (
         log.rpartition("\nStarting opensearch.service")[2].partition("\nopensearch.service: ")[0].partition("\n")[2]
     )
-    with agent_shell() as host:
+    with open_agent_shell() as host:
         host.write("rehearsal/out", f"{output}\nnode ended with 1\n")
         printed = host.run("REHEARSAL=$HOST/rehearsal seconds=9; collect_errors; explain_rehearsal")
-    answer = Answer(printed.encode())
-    assert answer.text("starts") == "no"
-    assert CAUSES[case] in explain_copy(answer)
-    assert PASSWORD not in explain_copy(answer)
+    response = AgentResponse(printed.encode())
+    assert response.get_value("starts") == "no"
+    assert CAUSES[case] in explain_sandbox_failure(response)
+    assert PASSWORD not in explain_sandbox_failure(response)

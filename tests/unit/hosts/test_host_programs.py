@@ -8,15 +8,15 @@ from pathlib import Path
 import pytest
 
 from shardlift.hosts.agent.programs import MissingProgramsError
-from shardlift.hosts.agent.systemd import HostAgent, program
-from shardlift.hosts.protocol import Completed
+from shardlift.hosts.agent.systemd import HostAgent, build_agent_script
+from shardlift.hosts.protocol import CompletedCommand
 from shardlift.hosts.ssh import scripts
 from shardlift.model import Severity, TaskKind
 from shardlift.model.host_programs import PROGRAMS, MissingPrograms
-from shardlift.planning.rules.lists import check_hosts
+from shardlift.planning.rules.registry import check_hosts
 from shardlift.text.remedy import get_commands
-from tests.support.clusters.observations import CLUSTER, HOST, NAMES, rule_input
-from tests.support.fake_hosts.fake_agent import remote
+from tests.support.clusters.observations import CLUSTER, HOST, NAMES, make_rule_input
+from tests.support.fake_hosts.fake_agent import make_remote_hosts
 from tests.support.fake_hosts.shell_commands import list_programs
 
 _COREUTILS = """basename cat chcon chgrp chmod chown comm cp cut date dd df dirname du env head id install ln ls md5sum
@@ -27,13 +27,13 @@ _OPTIONAL = "apt-config dnf hostname journalctl rpmkeys sysctl systemd-analyze"
 _INDIRECT = {"gzip": "--gzip", "setpriv": 'echo "setpriv '}
 
 
-def test_the_list_has_exactly_the_programs_that_the_scripts_run() -> None:
-    source = "\n".join((program().decode(), scripts._BEGIN, scripts._LOOK))
+def test_program_list_matches_programs_used_by_scripts() -> None:
+    source = "\n".join((build_agent_script().decode(), scripts._START, scripts._POLL))
     called = list_programs(source) | {name for name, use in _INDIRECT.items() if use in source}
     assert called - {"sh", *_COREUTILS.split()} == {*PROGRAMS, *_OPTIONAL.split()}
 
 
-def test_the_search_finds_programs_in_every_position() -> None:
+def test_script_scanner_finds_programs_in_all_command_positions() -> None:
     source = """own() { A=1 one -x | two "no; $(three no)"; } # no
     case $1 in no | never) own && as_engine four no ;; *) within "$x" xargs -r five ;; esac
     for no in never; do sh -c 'six; seven' no; echo 'no; never'; done"""
@@ -52,10 +52,10 @@ def test_the_search_finds_programs_in_every_position() -> None:
         ("rpm", {"kind": TaskKind.REBOOTING}, True, "flock", None),
     ],
 )
-def test_only_the_programs_of_the_task_block(kind, task, scripted, required, optional) -> None:
+def test_missing_program_blocks_only_tasks_that_need_it(kind, task, scripted, required, optional) -> None:
     missing = MissingPrograms.from_absent({"tar", "cpio", "gzip", "flock", "ss", "useradd"}, kind)
     hosts = dict.fromkeys(NAMES, replace(HOST, missing_programs=missing, scripted=scripted))
-    findings = check_hosts(rule_input(hosts=hosts, chosen=frozenset(NAMES), **task))
+    findings = check_hosts(make_rule_input(hosts=hosts, chosen=frozenset(NAMES), **task))
     found = {one.severity: one.evidence for one in findings if one.rule == "host_programs_installed"}
     assert (found.get(Severity.BLOCK), found.get(Severity.WARN)) == (required, optional)
 
@@ -68,7 +68,7 @@ def test_only_the_programs_of_the_task_block(kind, task, scripted, required, opt
         (("apt-get", "dnf", "yum"), []),
     ],
 )
-def test_the_remedy_uses_the_package_manager_of_the_host(absent: tuple[str, ...], commands: list[str]) -> None:
+def test_remedy_uses_host_package_manager(absent: tuple[str, ...], commands: list[str]) -> None:
     missing = MissingPrograms.from_absent({"cmp", "ip", "ss", *absent}, "archive")
     assert list(get_commands(missing.advise_installation(missing.names))) == commands
 
@@ -77,15 +77,17 @@ class HostWithoutSetpriv:
     name = "h1"
 
     async def run(self, _argv, **_options):
-        return Completed(0, b"absent\tsetpriv\n", "")
+        return CompletedCommand(0, b"absent\tsetpriv\n", "")
 
-    async def as_root(self, argv, **_options):
-        return Completed(int("startable" in argv), b"", "shardlift-host: the configuration directory does not exist")
+    async def run_as_root(self, argv, **_options):
+        return CompletedCommand(
+            int("startable" in argv), b"", "shardlift-host: the configuration directory does not exist"
+        )
 
 
-async def test_a_program_without_which_the_agent_fails_blocks_a_restart(tmp_path: Path) -> None:
+async def test_missing_agent_dependency_blocks_restart(tmp_path: Path) -> None:
     with pytest.raises(MissingProgramsError, match="setpriv") as raised:
-        await HostAgent(HostWithoutSetpriv()).startable("opensearch.service")
-    reports = await remote(tmp_path, startable=[raised.value])[1].inspect_start(CLUSTER.nodes)
-    findings = check_hosts(rule_input(hosts=reports, kind=TaskKind.REBOOTING, chosen=frozenset(NAMES)))
+        await HostAgent(HostWithoutSetpriv()).inspect_startup("opensearch.service")
+    reports = await make_remote_hosts(tmp_path, inspect_startup=[raised.value])[1].inspect_startup(CLUSTER.nodes)
+    findings = check_hosts(make_rule_input(hosts=reports, kind=TaskKind.REBOOTING, chosen=frozenset(NAMES)))
     assert [one.evidence for one in findings if one.severity is Severity.BLOCK] == ["setpriv"]

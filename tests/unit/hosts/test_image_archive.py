@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from shardlift.hosts.agent.node import Answer
-from shardlift.hosts.agent.systemd import archive_of
-from shardlift.hosts.compose.helper import build_program
-from shardlift.hosts.compose.image_archive import find_defect
+from shardlift.hosts.agent.node import AgentResponse
+from shardlift.hosts.agent.systemd import build_tar_archive
+from shardlift.hosts.compose.helper import build_agent_command
+from shardlift.hosts.compose.image_archive import find_archive_defect
 
 _BLOBS = {f"blobs/sha256/{hashlib.sha256(content).hexdigest()}": content for content in (b"{}", b"base", b"engine")}
 _CONFIG, _BASE, _ENGINE = _BLOBS
@@ -38,9 +38,9 @@ def build_manifest(config: str, *layers: str) -> dict[str, bytes]:
         pytest.param({"manifest.json": b"null"}, "no layers", id="empty manifest"),
     ],
 )
-def test_an_archive_needs_every_blob_of_its_manifest(files: Mapping[str, bytes], defect: str, tmp_path: Path) -> None:
+def test_archive_must_contain_all_blobs_in_manifest(files: Mapping[str, bytes], defect: str, tmp_path: Path) -> None:
     variables = {"DATA": str(tmp_path), "CONFIG": str(tmp_path)}
-    program = build_program("list-image", "none")
-    listing = subprocess.check_output(program, input=archive_of(files, 0o444), env=os.environ | variables)
-    found = find_defect(Answer(listing))
+    program = build_agent_command("list-image", "none")
+    listing = subprocess.check_output(program, input=build_tar_archive(files, 0o444), env=os.environ | variables)
+    found = find_archive_defect(AgentResponse(listing))
     assert defect in found if defect else not found

@@ -6,18 +6,18 @@ import pytest
 
 from shardlift.hosts.configuration.moved_settings import (
     HOSTS_FILE,
-    Arrival,
-    host_names,
-    moved_file,
-    with_forced,
-    without_bootstrap,
+    NodeDestination,
+    extract_host_names,
+    plan_bootstrap_removal,
+    rewrite_for_move,
+    update_forced_zones,
 )
 from shardlift.hosts.configuration.yaml_settings import SettingsFile
 from shardlift.model import ForcedZones
 
 FILE = "elasticsearch.yml"
 NAMES = {"10.0.0.1": "10.0.0.9", "es1": "es9", "es1.example.com": "es9.example.com"}
-OWN = b"""\
+NODE_CONFIG = b"""\
 # ours
 cluster.name: prod # not 10.0.0.1
 network.host: ["_local_", 10.0.0.1]
@@ -34,9 +34,9 @@ cluster.initial_master_nodes: [es1]
 FORCED = ForcedZones(emptied=("a",), filled=("c",), attribute="rack")
 
 
-def test_only_addresses_and_the_zone_of_the_node_change() -> None:
+def test_move_rewrites_only_addresses_and_zone() -> None:
     assert (
-        moved_file(OWN, FILE, NAMES, Arrival("es1", NAMES, "rack", "c")).decode()
+        rewrite_for_move(NODE_CONFIG, FILE, NAMES, NodeDestination("es1", NAMES, "rack", "c")).decode()
         == """\
 # ours
 cluster.name: prod # not 10.0.0.1
@@ -57,29 +57,31 @@ discovery.seed_hosts:
 @pytest.mark.parametrize(
     "own", ["", "#node.name: node-1", "node.name: ${HOSTNAME}\n", "node:\n  roles: [data]\n", "node: {name: other}\n"]
 )
-def test_a_node_keeps_its_name_however_it_got_it(own: str, name: str) -> None:
-    made = moved_file(own.encode(), FILE, NAMES, Arrival(name, NAMES))
-    assert SettingsFile(made, FILE).settings["node.name"].words == (name,)
-    assert (b'"' in made) == (name != "es1"), "YAML reads the others as something else than this text"
+def test_moved_node_keeps_its_name(own: str, name: str) -> None:
+    result = rewrite_for_move(own.encode(), FILE, NAMES, NodeDestination(name, NAMES))
+    assert SettingsFile(result, FILE).settings["node.name"].words == (name,)
+    assert (b'"' in result) == (name != "es1"), "YAML reads the others as something else than this text"
 
 
-def test_a_zone_from_the_environment_gives_way_to_the_new_one() -> None:
-    made = moved_file(b"node.name: es1\nnode.attr.rack: ${RACK}\n", FILE, {}, Arrival("es1", {}, "rack", "c"))
-    assert made == b"node.name: es1\nnode.attr.rack: c\n"
+def test_zone_from_environment_variable_is_replaced() -> None:
+    result = rewrite_for_move(
+        b"node.name: es1\nnode.attr.rack: ${RACK}\n", FILE, {}, NodeDestination("es1", {}, "rack", "c")
+    )
+    assert result == b"node.name: es1\nnode.attr.rack: c\n"
 
 
-def test_the_other_nodes_only_find_it_at_its_new_address() -> None:
-    lines = moved_file(OWN, FILE, NAMES).decode().splitlines()
-    assert [new for new, old in zip(lines, OWN.decode().splitlines(), strict=True) if new != old] == [
+def test_other_nodes_update_only_seed_hosts() -> None:
+    lines = rewrite_for_move(NODE_CONFIG, FILE, NAMES).decode().splitlines()
+    assert [new for new, old in zip(lines, NODE_CONFIG.decode().splitlines(), strict=True) if new != old] == [
         "  - 10.0.0.9:9300",
         "  - es9.example.com",
     ]
-    assert moved_file(b"es1:9300\nes10\n", HOSTS_FILE, NAMES) == b"es9:9300\nes10\n"
+    assert rewrite_for_move(b"es1:9300\nes10\n", HOSTS_FILE, NAMES) == b"es9:9300\nes10\n"
 
 
-def test_the_names_of_hosts_are_found() -> None:
-    assert host_names(OWN, FILE) == {"es1.example.com"}
-    assert host_names(b'discovery.seed_hosts: "a:9300, b"', FILE) == {"a", "b"}
+def test_host_names_are_extracted_from_settings() -> None:
+    assert extract_host_names(NODE_CONFIG, FILE) == {"es1.example.com"}
+    assert extract_host_names(b'discovery.seed_hosts: "a:9300, b"', FILE) == {"a", "b"}
 
 
 @pytest.mark.parametrize(
@@ -92,16 +94,16 @@ def test_the_names_of_hosts_are_found() -> None:
         ("${Z}", "${Z}"),
     ],
 )
-def test_the_forced_zones_of_a_file_follow_the_nodes(before: str, after: str) -> None:
+def test_forced_awareness_zones_are_updated_after_move(before: str, after: str) -> None:
     other = "cluster.routing.allocation.awareness.force.zone.values: a,b\n"
-    made = with_forced(f"{FORCED.setting}: {before}\n{other}".encode(), FILE, FORCED, {"b", "c"})
-    assert made.decode() == f"{FORCED.setting}: {after}\n{other}"
-    assert with_forced(made, FILE, FORCED, {"b", "c"}) == made
-    assert with_forced(OWN, FILE, FORCED, {"b", "c"}) == OWN
+    result = update_forced_zones(f"{FORCED.setting}: {before}\n{other}".encode(), FILE, FORCED, {"b", "c"})
+    assert result.decode() == f"{FORCED.setting}: {after}\n{other}"
+    assert update_forced_zones(result, FILE, FORCED, {"b", "c"}) == result
+    assert update_forced_zones(NODE_CONFIG, FILE, FORCED, {"b", "c"}) == NODE_CONFIG
 
 
-def test_an_empty_node_must_not_form_a_cluster_of_its_own() -> None:
-    change = without_bootstrap(OWN, FILE)
+def test_bootstrap_settings_are_removed_for_empty_node() -> None:
+    change = plan_bootstrap_removal(NODE_CONFIG, FILE)
     assert b"initial" not in change.content
     assert change.notes
-    assert not without_bootstrap(change.content, FILE).diff
+    assert not plan_bootstrap_removal(change.content, FILE).diff

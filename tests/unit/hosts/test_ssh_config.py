@@ -8,13 +8,13 @@ from pathlib import Path
 import asyncssh
 import pytest
 
-from shardlift.hosts.ssh.ssh_config import for_asyncssh
+from shardlift.hosts.ssh.ssh_config import convert_for_asyncssh
 
 PLAIN = "Host node-*\n  User ops\n  Port 2222\n  ServerAliveInterval 60\n  ConnectTimeout 90\n"
 
 
-async def _read(file: Path, folder: Path) -> dict[str, object]:
-    read = for_asyncssh(str(file), folder)
+async def _read_options(file: Path, directory: Path) -> dict[str, object]:
+    read = convert_for_asyncssh(str(file), directory)
     options = await asyncssh.SSHClientConnectionOptions.construct(
         host="node-1", config=[read], client_keys=None, known_hosts=None
     )
@@ -33,23 +33,23 @@ async def _read(file: Path, folder: Path) -> dict[str, object]:
         PLAIN.encode("utf-16"),
     ],
 )
-async def test_a_configuration_means_the_same_in_each_form(tmp_path: Path, saved: bytes) -> None:
-    for folder in ("copies", "parts"):
-        (tmp_path / folder).mkdir()
+async def test_config_parses_the_same_in_all_syntaxes_and_encodings(tmp_path: Path, saved: bytes) -> None:
+    for directory in ("copies", "parts"):
+        (tmp_path / directory).mkdir()
     file, part = tmp_path / "config", tmp_path / "parts" / "nodes.conf"
     expected = {"User": "ops", "Port": 2222, "ServerAliveInterval": 60, "ConnectTimeout": 90}
     file.write_bytes(saved)
-    assert await _read(file, tmp_path / "copies") == expected
+    assert await _read_options(file, tmp_path / "copies") == expected
     part.write_bytes(saved)
     file.write_text(f"Include {tmp_path}/parts/*.conf # all nodes\n")
-    assert await _read(file, tmp_path / "copies") == expected
+    assert await _read_options(file, tmp_path / "copies") == expected
     assert file.read_text().startswith("Include"), "the files of people stay as they are"
 
 
-async def test_a_clean_file_is_read_where_it_is(tmp_path: Path) -> None:
+async def test_compatible_config_file_is_not_copied(tmp_path: Path) -> None:
     file = tmp_path / "config"
     file.write_text(f"{PLAIN}  ProxyCommand nc -X 5 %h %p # not a comment\n")
-    assert for_asyncssh(str(file), tmp_path / "missing") == str(file)
+    assert convert_for_asyncssh(str(file), tmp_path / "missing") == str(file)
 
 
 @pytest.mark.needs("ssh")
@@ -66,16 +66,16 @@ async def test_a_clean_file_is_read_where_it_is(tmp_path: Path) -> None:
         "Include {folder}/*.conf",
     ],
 )
-async def test_openssh_agrees(tmp_path: Path, text: str) -> None:
+async def test_parsed_config_matches_openssh(tmp_path: Path, text: str) -> None:
     for name in "mbzakc":
         (tmp_path / f"{name}.conf").write_text(f"User {name}\n")
     file = tmp_path / "config"
     file.write_text(text.format(folder=tmp_path) + "\n")
     ssh = await asyncio.create_subprocess_exec("ssh", "-G", "-F", file, "node-1", stdout=asyncio.subprocess.PIPE)
-    said = dict(line.partition(" ")[::2] for line in (await ssh.communicate())[0].decode().splitlines())
-    ours = await asyncssh.SSHClientConnectionOptions.construct(
-        host="node-1", config=[for_asyncssh(str(file), tmp_path / "copies")], client_keys=None, known_hosts=None
+    expected = dict(line.partition(" ")[::2] for line in (await ssh.communicate())[0].decode().splitlines())
+    actual = await asyncssh.SSHClientConnectionOptions.construct(
+        host="node-1", config=[convert_for_asyncssh(str(file), tmp_path / "copies")], client_keys=None, known_hosts=None
     )
-    assert (ours.username, str(ours.port)) == (said["user"], said["port"])
-    assert ours.config.get("ProxyCommand") == said.get("proxycommand")
-    assert str(ours.config.get("ServerAliveInterval", 0)) == said["serveraliveinterval"]
+    assert (actual.username, str(actual.port)) == (expected["user"], expected["port"])
+    assert actual.config.get("ProxyCommand") == expected.get("proxycommand")
+    assert str(actual.config.get("ServerAliveInterval", 0)) == expected["serveraliveinterval"]

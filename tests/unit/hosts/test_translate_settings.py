@@ -9,41 +9,41 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from shardlift.errors import DriverError
-from shardlift.hosts.configuration.change import Change
-from shardlift.hosts.configuration.translate import Release, translate_settings
+from shardlift.hosts.configuration.change import ConfigChange
+from shardlift.hosts.configuration.translation import EngineRelease, translate_settings
 from shardlift.hosts.configuration.yaml_settings import SettingsFile
 from shardlift.model import EngineKind, Version
-from tests.support.removed_settings import gone
+from tests.support.removed_settings import get_removed_settings
 
 DEFAULTS = Path(__file__).parents[2] / "data" / "config"
 
 
-def release(name: str) -> Release:
+def parse_release(name: str) -> EngineRelease:
     engine, version = name.split()
-    return Release(EngineKind(engine), Version.parse(version), secured=engine == "elasticsearch")
+    return EngineRelease(EngineKind(engine), Version.parse(version), secured=engine == "elasticsearch")
 
 
-OS_2, OS_3 = release("opensearch 2.19.4"), release("opensearch 3.4.0")
-ES_7, ES_8, ES_9 = (release(f"elasticsearch {version}") for version in ("7.17.29", "8.19.21", "9.2.4"))
+OS_2, OS_3 = parse_release("opensearch 2.19.4"), parse_release("opensearch 3.4.0")
+ES_7, ES_8, ES_9 = (parse_release(f"elasticsearch {version}") for version in ("7.17.29", "8.19.21", "9.2.4"))
 
 
-def default(version: str, name: str) -> str:
+def read_default_config(version: str, name: str) -> str:
     return (DEFAULTS / f"opensearch-{version}" / name).read_text("utf-8")
 
 
-def for_os_3(text: str) -> Change:
+def translate_to_os_3(text: str) -> ConfigChange:
     return translate_settings(text.encode(), OS_2, OS_3)
 
 
-def for_es_8(text: str) -> str:
+def translate_to_es_8(text: str) -> str:
     change = translate_settings(f"{text}xpack.security.enabled: false\n".encode(), ES_7, ES_8)
     return change.content.decode().removesuffix("xpack.security.enabled: false\n")
 
 
-def test_a_file_that_fits_does_not_change() -> None:
-    text = default("2.19.4", "opensearch.yml")
-    assert for_os_3(text) == Change(text.encode(), "", ())
-    assert for_os_3("") == Change(b"", "", ())
+def test_compatible_file_is_unchanged() -> None:
+    text = read_default_config("2.19.4", "opensearch.yml")
+    assert translate_to_os_3(text) == ConfigChange(text.encode(), "", ())
+    assert translate_to_os_3("") == ConfigChange(b"", "", ())
 
 
 @pytest.mark.parametrize(
@@ -64,11 +64,11 @@ def test_a_file_that_fits_does_not_change() -> None:
         ("a: &n 3\ngateway.expected_nodes: *n\nb: *n\n", "a: &n 3\nb: *n\n"),
     ],
 )
-def test_refused_settings_disappear_and_nothing_else(text: str, expected: str) -> None:
-    change = for_os_3(text)
+def test_only_unsupported_settings_are_removed(text: str, expected: str) -> None:
+    change = translate_to_os_3(text)
     assert change.content.decode() == expected
     assert all(note.startswith("Shardlift removes ") for note in change.notes)
-    assert for_os_3(expected) == Change(expected.encode(), "", ())
+    assert translate_to_os_3(expected) == ConfigChange(expected.encode(), "", ())
 
 
 @pytest.mark.parametrize(
@@ -85,9 +85,9 @@ def test_refused_settings_disappear_and_nothing_else(text: str, expected: str) -
         ("processors: 4\nnode.processors: 8\n", "node.processors: 8\n"),
     ],
 )
-def test_a_setting_gets_its_new_name_and_keeps_its_value(text: str, expected: str) -> None:
+def test_renamed_setting_keeps_its_value(text: str, expected: str) -> None:
     text, expected = (f"{one.rstrip()}\n" for one in (text, expected))
-    assert for_es_8(text) == expected
+    assert translate_to_es_8(text) == expected
 
 
 @pytest.mark.parametrize(
@@ -111,50 +111,50 @@ def test_a_setting_gets_its_new_name_and_keeps_its_value(text: str, expected: st
         ),
     ],
 )
-def test_elasticsearch_8_gets_the_same_roles_as_a_list(text: str, expected: str) -> None:
-    assert for_es_8(text) == expected
+def test_legacy_role_flags_become_node_roles_for_elasticsearch_8(text: str, expected: str) -> None:
+    assert translate_to_es_8(text) == expected
 
 
-def test_a_file_whose_lines_are_all_indented_stays_valid() -> None:
+def test_fully_indented_file_stays_valid() -> None:
     change = translate_settings(b"  xpack.security.enabled: false\n  node.data: false\n", ES_7, ES_8)
     roles = "node.roles: [ingest, master, ml, remote_cluster_client]"
     assert change.content.decode() == f"  xpack.security.enabled: false\n  {roles}\n"
 
 
-def test_a_byte_order_mark_hides_nothing_and_stays_in_front() -> None:
-    assert for_os_3("\ufeffgateway.expected_nodes: 3\na: 1\n").content.decode() == "\ufeffa: 1\n"
+def test_byte_order_mark_is_preserved_and_first_line_is_translated() -> None:
+    assert translate_to_os_3("\ufeffgateway.expected_nodes: 3\na: 1\n").content.decode() == "\ufeffa: 1\n"
     changed = translate_settings("\ufeffnode.data: off\nxpack.security.enabled: no\n".encode(), ES_7, ES_8).content
     assert changed.decode().startswith("\ufeffnode.roles: [")
 
 
 @pytest.mark.parametrize("value", ["prod\t# ours", "prod\t", "prod \t \t# ours", "a\tb"])
-def test_tabs_after_a_value_stay(value: str) -> None:
+def test_tabs_after_value_are_preserved(value: str) -> None:
     text = f"cluster.name: {value}\na: 1\n"
-    assert for_os_3(f"{text}gateway.expected_nodes: 3\t# three\n").content.decode() == text
+    assert translate_to_os_3(f"{text}gateway.expected_nodes: 3\t# three\n").content.decode() == text
     assert SettingsFile(text.encode(), "x").settings.keys() == {"cluster.name", "a"}
 
 
-def test_a_file_in_another_encoding_is_an_error_with_its_line() -> None:
+def test_non_utf8_file_raises_error_with_line_number() -> None:
     """The engine also rejects a configuration file that is not UTF-8."""
     with pytest.raises(DriverError, match=r"line 2 of opensearch\.yml is not UTF-8"):
         translate_settings("a: 1\n# für uns\n".encode("latin-1"), OS_2, OS_3)
 
 
-def test_opensearch_still_accepts_old_names_of_roles_and_initial_masters() -> None:
+def test_legacy_role_and_master_settings_are_kept_for_opensearch() -> None:
     text = "node.master: true\nnode.data: false\ncluster.initial_master_nodes: [a]\n"
-    assert for_os_3(text).content.decode() == text
+    assert translate_to_os_3(text).content.decode() == text
 
 
-GONE = gone("opensearch:3.4.0") - gone("opensearch:2.19.6")
+REMOVED_IN_OS_3 = get_removed_settings("opensearch:3.4.0") - get_removed_settings("opensearch:2.19.6")
 
 
-@pytest.mark.parametrize("name", sorted(GONE))
-def test_no_setting_that_opensearch_3_has_forgotten_remains(name: str) -> None:
+@pytest.mark.parametrize("name", sorted(REMOVED_IN_OS_3))
+def test_settings_removed_in_opensearch_3_are_dropped(name: str) -> None:
     """Check every removed setting in both flat and nested YAML form (trap 4)."""
     section, _, key = name.rpartition(".")
     for text in (f"a: 1\n{name}: 7\n", f"a: 1\n{section}:\n  {key}: 7\n"):
-        change = for_os_3(text)
-        assert not SettingsFile(change.content, "new").settings.keys() & {*GONE, section}
+        change = translate_to_os_3(text)
+        assert not SettingsFile(change.content, "new").settings.keys() & {*REMOVED_IN_OS_3, section}
         assert len(change.notes) == 1
         assert name in change.notes[0]
 
@@ -180,9 +180,9 @@ def test_no_setting_that_opensearch_3_has_forgotten_remains(name: str) -> None:
         ("{gateway.expected_nodes: 3, a: 1}\n", "cannot change gateway.expected_nodes"),
     ],
 )
-def test_a_file_that_shardlift_would_damage_is_an_error_with_a_remedy(text: str, message: str) -> None:
+def test_file_that_cannot_be_edited_safely_raises_error_with_remedy(text: str, message: str) -> None:
     with pytest.raises(DriverError, match=message) as caught:
-        for_os_3(text)
+        translate_to_os_3(text)
     assert caught.value.remedy
 
 
@@ -194,17 +194,17 @@ def test_a_file_that_shardlift_would_damage_is_an_error_with_a_remedy(text: str,
         ("network.tcp.connect_timeout: 1s\ntransport.tcp.connect_timeout: 2s\n", "into transport.connect_timeout"),
     ],
 )
-def test_only_a_person_can_decide_between_two_values(text: str, message: str) -> None:
+def test_ambiguous_value_raises_error(text: str, message: str) -> None:
     with pytest.raises(DriverError, match=message):
-        for_es_8(text)
+        translate_to_es_8(text)
 
 
-def test_shardlift_does_not_make_an_opensearch_yml_from_an_elasticsearch_yml() -> None:
+def test_elasticsearch_config_is_not_converted_to_opensearch() -> None:
     with pytest.raises(DriverError, match="uses different settings for TLS"):
-        translate_settings(b"xpack.security.enabled: true\n", release("elasticsearch 7.10.2"), OS_2)
+        translate_settings(b"xpack.security.enabled: true\n", parse_release("elasticsearch 7.10.2"), OS_2)
 
 
-def test_elasticsearch_8_needs_a_choice_about_security() -> None:
+def test_upgrade_to_elasticsearch_8_requires_explicit_security_setting() -> None:
     """Elasticsearch 8 enables security by default, and then requires TLS (trap 14)."""
     with pytest.raises(DriverError, match=r"does not set xpack\.security\.enabled") as caught:
         translate_settings(b"cluster.name: books\n", ES_7, ES_8)
@@ -212,13 +212,13 @@ def test_elasticsearch_8_needs_a_choice_about_security() -> None:
     for text, source, target in (
         ("xpack:\n  security:\n    enabled: true\n", ES_7, ES_8),
         ("cluster.name: books\n", ES_8, ES_9),
-        ("cluster.name: books\n", release("elasticsearch 7.10.2"), ES_7),
+        ("cluster.name: books\n", parse_release("elasticsearch 7.10.2"), ES_7),
     ):
         assert translate_settings(text.encode(), source, target).content == text.encode()
 
 
-def test_the_diff_shows_changes_but_no_passwords() -> None:
-    change = for_os_3("keystore_password: abc\ngateway.expected_nodes: 3\nsecrets:\n  token: 'def'\n")
+def test_diff_masks_passwords() -> None:
+    change = translate_to_os_3("keystore_password: abc\ngateway.expected_nodes: 3\nsecrets:\n  token: 'def'\n")
     assert "\n-gateway.expected_nodes: 3\n" in change.diff
     assert "\n keystore_password: ***\n" in change.diff
     assert "abc" not in change.diff
@@ -251,7 +251,7 @@ NESTED = ("  search.size: 4\n", "  # inside\n", "  search:\n    max_queue_size: 
     st.sampled_from(("\n", "\r\n", "\r")),
     st.booleans(),
 )
-def test_everything_that_opensearch_accepts_stays_byte_for_byte(
+def test_supported_settings_are_preserved_byte_for_byte(
     parts: list[str], nested: list[str], line_end: str, open_end: bool
 ) -> None:
     section = "".join(["thread_pool:\n", *nested])
@@ -261,11 +261,11 @@ def test_everything_that_opensearch_accepts_stays_byte_for_byte(
     if open_end and parts[-1] in KEPT:
         before, after = before[:-1], after[:-1]
     before, after = before.replace("\n", line_end), after.replace("\n", line_end)
-    assert for_os_3(before).content.decode() == after
-    assert for_os_3(after).content.decode() == after, "it may run again"
+    assert translate_to_os_3(before).content.decode() == after
+    assert translate_to_os_3(after).content.decode() == after, "it may run again"
 
 
-PIECES = (
+YAML_FRAGMENTS = (
     "a",
     "b",
     ":",
@@ -285,10 +285,10 @@ PIECES = (
 )
 
 
-@given(st.lists(st.sampled_from((*PIECES, "gateway.expected_nodes: 1\n")), max_size=20).map("".join))
-def test_any_text_is_translated_or_refused(text: str) -> None:
+@given(st.lists(st.sampled_from((*YAML_FRAGMENTS, "gateway.expected_nodes: 1\n")), max_size=20).map("".join))
+def test_arbitrary_text_is_translated_or_rejected(text: str) -> None:
     try:
-        change = for_os_3(text)
+        change = translate_to_os_3(text)
     except DriverError:
         return
     lines = iter(text.splitlines(keepends=True))

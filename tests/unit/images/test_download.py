@@ -10,24 +10,24 @@ import pytest
 
 from shardlift.errors import DriverError
 from shardlift.images.store import ImageStore
-from tests.support.fake_hosts.certificates import Authority
+from tests.support.fake_hosts.certificates import CertificateAuthority
 from tests.support.fake_hosts.driver_fakes import make_archive, make_image
 from tests.support.file_server import FileServer
 
 
-def test_a_download_accepts_the_authority_of_a_company(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    archive, authority = make_archive(tmp_path / "opensearch-2.19.4.zip", "2.19.4"), Authority(tmp_path)
-    with closing(FileServer(tmp_path, authority.issue())) as server:
+def test_download_trusts_custom_ca(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    archive, ca = make_archive(tmp_path / "opensearch-2.19.4.zip", "2.19.4"), CertificateAuthority(tmp_path)
+    with closing(FileServer(tmp_path, ca.issue_certificate())) as server:
         image = replace(make_image(archive, "i", "2.19.4"), path=None, url=f"{server.url}/{archive.name}")
         with pytest.raises(DriverError, match=r"an untrusted CA.*SHARDLIFT_TLS_CA_FILE"):
             ImageStore(tmp_path / "images").pull(image)
-        monkeypatch.setenv("SHARDLIFT_TLS_CA_FILE", str(authority.file))
+        monkeypatch.setenv("SHARDLIFT_TLS_CA_FILE", str(ca.file))
         assert ImageStore(tmp_path / "images").pull(image).read_bytes() == archive.read_bytes()
 
 
-def test_a_download_waits_for_a_busy_server(tmp_path: Path) -> None:
+def test_download_retries_when_server_is_busy(tmp_path: Path) -> None:
     archive = make_archive(tmp_path / "opensearch-2.19.4.zip", "2.19.4")
     with closing(FileServer(tmp_path, busy=2)) as server:
         image = replace(make_image(archive, "i", "2.19.4"), path=None, url=f"{server.url}/{archive.name}")
         assert ImageStore(tmp_path / "images").pull(image).read_bytes() == archive.read_bytes()
-        assert len(server.asked) == 3
+        assert len(server.requested_paths) == 3

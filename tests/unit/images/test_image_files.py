@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 
 from shardlift.errors import DriverError, NotFoundError, UsageError
-from shardlift.images.catalogue import Catalogue
-from shardlift.images.extras import read_extra
+from shardlift.images.catalog import ImageCatalog
+from shardlift.images.extras import identify_extra_file
 from tests.support.fake_hosts.driver_fakes import make_archive
 
 SHA = "1f" * 32
-USUAL = f"""engine = "opensearch"
+DESCRIPTOR = f"""engine = "opensearch"
 version = "3.9.0"
 sha256 = "{SHA}"
 url = "https://example.test/a.zip"
@@ -24,24 +24,24 @@ description = "ours"
 @pytest.mark.parametrize(
     "saved",
     [
-        USUAL.encode(),
-        f"# für Köln\n{USUAL}".encode("latin-1"),
-        USUAL.replace("\n", "\r\n").encode("utf-8-sig"),
-        USUAL.encode("utf-16"),
-        f"[[image]]\n{USUAL}".encode(),
-        f"[image]\n{USUAL}".encode(),
-        USUAL.replace('"opensearch"', '"OpenSearch"').replace("description", "Description").encode(),
-        USUAL.replace(SHA, f"{SHA.upper()}  a.zip").encode(),
-        USUAL.replace(SHA, f"sha256:{SHA}").encode(),
-        USUAL.replace(SHA, f"SHA256 (a.zip) = {SHA}").encode(),
-        USUAL.replace('"3.9.0"', '"v3.9.0"').encode(),
-        f'{USUAL}size_bytes = "900 MiB"'.encode(),
+        DESCRIPTOR.encode(),
+        f"# für Köln\n{DESCRIPTOR}".encode("latin-1"),
+        DESCRIPTOR.replace("\n", "\r\n").encode("utf-8-sig"),
+        DESCRIPTOR.encode("utf-16"),
+        f"[[image]]\n{DESCRIPTOR}".encode(),
+        f"[image]\n{DESCRIPTOR}".encode(),
+        DESCRIPTOR.replace('"opensearch"', '"OpenSearch"').replace("description", "Description").encode(),
+        DESCRIPTOR.replace(SHA, f"{SHA.upper()}  a.zip").encode(),
+        DESCRIPTOR.replace(SHA, f"sha256:{SHA}").encode(),
+        DESCRIPTOR.replace(SHA, f"SHA256 (a.zip) = {SHA}").encode(),
+        DESCRIPTOR.replace('"3.9.0"', '"v3.9.0"').encode(),
+        f'{DESCRIPTOR}size_bytes = "900 MiB"'.encode(),
     ],
 )
-def test_a_description_means_the_same_in_each_form(tmp_path: Path, saved: bytes) -> None:
+def test_descriptor_is_parsed_in_all_spellings_and_encodings(tmp_path: Path, saved: bytes) -> None:
     file = tmp_path / "mine.TOML"
     file.write_bytes(saved)
-    added = Catalogue(tmp_path / "images").add(file)
+    added = ImageCatalog(tmp_path / "images").add(file)
     assert (added.reference, added.sha256, added.description) == ("opensearch:3.9.0", SHA, "ours")
 
 
@@ -55,41 +55,41 @@ def test_a_description_means_the_same_in_each_form(tmp_path: Path, saved: bytes)
         ("ours", "K\xf6ln", "line 5 is not UTF-8"),
     ],
 )
-def test_a_wrong_description_names_the_cause(tmp_path: Path, before: str, after: str, words: str) -> None:
+def test_invalid_descriptor_error_includes_cause(tmp_path: Path, before: str, after: str, words: str) -> None:
     file = tmp_path / "mine.toml"
-    file.write_bytes(USUAL.replace(before, after).encode("latin-1"))
+    file.write_bytes(DESCRIPTOR.replace(before, after).encode("latin-1"))
     with pytest.raises(UsageError, match=words):
-        Catalogue(tmp_path / "images").add(file)
+        ImageCatalog(tmp_path / "images").add(file)
 
 
-def test_an_entry_of_an_earlier_release_or_a_damaged_one_hides_no_image(tmp_path: Path) -> None:
-    folder = tmp_path / "images"
-    added = Catalogue(folder).add(make_archive(tmp_path / "opensearch-2.19.4.zip", "2.19.4"))
-    file = folder / "added.toml"
-    kept = file.read_text()
-    old = kept.replace(added.id, "acme:2.19.4-p1").replace(added.display_name, "acme")
-    file.write_text(f'{kept}\n{old}\n[[image]]\nid = "broken"\n')
-    catalogue = Catalogue(folder)
-    assert catalogue.find(added.id) == added
-    found = catalogue.find("acme:2.19.4-p1")
+def test_legacy_or_corrupt_entry_does_not_hide_other_images(tmp_path: Path) -> None:
+    directory = tmp_path / "images"
+    added = ImageCatalog(directory).add(make_archive(tmp_path / "opensearch-2.19.4.zip", "2.19.4"))
+    file = directory / "added.toml"
+    original = file.read_text()
+    old = original.replace(added.id, "acme:2.19.4-p1").replace(added.display_name, "acme")
+    file.write_text(f'{original}\n{old}\n[[image]]\nid = "broken"\n')
+    catalog = ImageCatalog(directory)
+    assert catalog.find(added.id) == added
+    found = catalog.find("acme:2.19.4-p1")
     assert found.display_name == "acme"
     assert ":" not in found.id, "it names a folder"
     with pytest.raises(NotFoundError) as missing:
-        catalogue.find("broken")
+        catalog.find("broken")
     assert "added.toml" in str(missing.value.remedy)
-    catalogue.add(make_archive(tmp_path / "new.zip", "2.19.4", extra={"notes": "new"}))
+    catalog.add(make_archive(tmp_path / "new.zip", "2.19.4", extra={"notes": "new"}))
     assert 'id = "broken"' in file.read_text(), "an entry that we cannot read stays"
-    assert Catalogue(folder).find("acme:2.19.4-p1") == found
+    assert ImageCatalog(directory).find("acme:2.19.4-p1") == found
 
 
-def test_a_damaged_list_stops_no_cluster_and_stays_as_it_is(tmp_path: Path) -> None:
-    folder = tmp_path / "images"
-    folder.mkdir()
-    (folder / "added.toml").write_text("[[image]\n")
-    assert Catalogue(folder).find("opensearch:3.4.0")
+def test_corrupt_catalog_file_is_skipped_and_not_overwritten(tmp_path: Path) -> None:
+    directory = tmp_path / "images"
+    directory.mkdir()
+    (directory / "added.toml").write_text("[[image]\n")
+    assert ImageCatalog(directory).find("opensearch:3.4.0")
     with pytest.raises(DriverError, match="is corrupt"):
-        Catalogue(folder).add(make_archive(tmp_path / "opensearch-2.19.4.zip", "2.19.4"))
-    assert (folder / "added.toml").read_text() == "[[image]\n"
+        ImageCatalog(directory).add(make_archive(tmp_path / "opensearch-2.19.4.zip", "2.19.4"))
+    assert (directory / "added.toml").read_text() == "[[image]\n"
 
 
 @pytest.mark.parametrize(
@@ -102,18 +102,18 @@ def test_a_damaged_list_stops_no_cluster_and_stays_as_it_is(tmp_path: Path) -> N
         "opensearch-3.4.0 (1).deb",
     ],
 )
-def test_a_package_is_known_by_its_name(tmp_path: Path, name: str) -> None:
+def test_package_is_identified_by_file_name(tmp_path: Path, name: str) -> None:
     (tmp_path / name).write_bytes(b"!<arch>\ndebian-binary   ")
-    found = read_extra(tmp_path / name)
+    found = identify_extra_file(tmp_path / name)
     assert found is not None
     assert (found.reference, found.name) == ("opensearch:3.4.0", "deb")
 
 
-def test_a_description_with_an_emoji_can_be_read_again(tmp_path: Path) -> None:
+def test_description_with_emoji_round_trips(tmp_path: Path) -> None:
     file, description = tmp_path / "mine.toml", "ours \N{ROCKET}"
-    file.write_text(USUAL.replace("ours", description), "utf-8")
-    added = Catalogue(tmp_path / "images").add(file)
-    assert Catalogue(tmp_path / "images").find(added.id).description == description
+    file.write_text(DESCRIPTOR.replace("ours", description), "utf-8")
+    added = ImageCatalog(tmp_path / "images").add(file)
+    assert ImageCatalog(tmp_path / "images").find(added.id).description == description
 
 
 @pytest.mark.parametrize(
@@ -125,20 +125,23 @@ def test_a_description_with_an_emoji_can_be_read_again(tmp_path: Path) -> None:
     ],
     ids=["emoji", "backslashes", "undecodable argument"],
 )
-def test_surrogates_that_an_earlier_release_wrote_hide_no_image(tmp_path: Path, written: str, read: str) -> None:
+def test_surrogate_escapes_from_older_release_are_readable(tmp_path: Path, written: str, read: str) -> None:
     directory, file = tmp_path / "images", tmp_path / "mine.toml"
-    file.write_text(USUAL)
-    first, added = Catalogue(directory).add(file), directory / "added.toml"
+    file.write_text(DESCRIPTOR)
+    first, added = ImageCatalog(directory).add(file), directory / "added.toml"
     added.write_text(added.read_text().replace('"ours"', json.dumps(written)))  # the format that 1f3a1b29 wrote
-    assert Catalogue(directory).find(first.id).description == read
-    second = Catalogue(directory).add(make_archive(tmp_path / "opensearch-2.19.4.zip", "2.19.4"))
-    assert (Catalogue(directory).find(first.id).description, Catalogue(directory).find(second.id)) == (read, second)
+    assert ImageCatalog(directory).find(first.id).description == read
+    second = ImageCatalog(directory).add(make_archive(tmp_path / "opensearch-2.19.4.zip", "2.19.4"))
+    assert (ImageCatalog(directory).find(first.id).description, ImageCatalog(directory).find(second.id)) == (
+        read,
+        second,
+    )
 
 
 @pytest.mark.parametrize("field", ["engine", "version"])
-def test_an_entry_without_its_release_is_skipped(tmp_path: Path, field: str) -> None:
-    folder = tmp_path / "images"
-    added = Catalogue(folder).add(make_archive(tmp_path / "opensearch-2.19.4.zip", "2.19.4"))
-    lines = (folder / "added.toml").read_text().splitlines()
-    (folder / "added.toml").write_text("\n".join(line for line in lines if not line.startswith(f"{field} =")))
-    assert added.id not in {image.id for image in Catalogue(folder).all()}
+def test_entry_without_engine_or_version_is_skipped(tmp_path: Path, field: str) -> None:
+    directory = tmp_path / "images"
+    added = ImageCatalog(directory).add(make_archive(tmp_path / "opensearch-2.19.4.zip", "2.19.4"))
+    lines = (directory / "added.toml").read_text().splitlines()
+    (directory / "added.toml").write_text("\n".join(line for line in lines if not line.startswith(f"{field} =")))
+    assert added.id not in {image.id for image in ImageCatalog(directory).list_images()}

@@ -16,8 +16,8 @@ import pytest
 from shardlift.errors import HookError, UsageError
 from shardlift.load_balancers.haproxy import Haproxy
 from shardlift.load_balancers.http import HttpHook
-from shardlift.model import HookKind, TrafficAction, TrafficHook, filled, values_of
-from shardlift.service.clusters.hooks import validated
+from shardlift.model import HookKind, TrafficAction, TrafficHook, fill_placeholders, get_placeholder_values
+from shardlift.service.clusters.hooks import validate_hook
 from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import HookStore
 from tests.support.clusters.samples import make_cluster, make_image
@@ -52,38 +52,40 @@ class FakeHaproxy:
             with suppress(asyncio.CancelledError):
                 await reader.read()
         else:
-            writer.write(self.answer(command).encode())
+            writer.write(self.handle_command(command).encode())
             await writer.drain()
         writer.close()
 
-    def answer(self, command: str) -> str:
-        words = command.split()
-        if words[:3] == ["show", "servers", "state"]:
-            mine = {name: one for name, one in self.servers.items() if name.startswith(f"{words[3]}/")}
-            if not mine:
+    def handle_command(self, command: str) -> str:
+        args = command.split()
+        if args[:3] == ["show", "servers", "state"]:
+            servers = {name: one for name, one in self.servers.items() if name.startswith(f"{args[3]}/")}
+            if not servers:
                 return "Can't find backend.\n\n"
             rows = [
                 f"3 {name.split('/')[0]} 1 {name.split('/')[1]} {address} {op} {admin} 1 1 9 6 3 4 6 0 0 0 - {port} -"
-                for name, (address, port, op, admin, _) in mine.items()
+                for name, (address, port, op, admin, _) in servers.items()
             ]
             return "1\n# " + "\n".join([HEAD, *rows]) + "\n\n"
-        if words[:2] == ["show", "stat"]:
+        if args[:2] == ["show", "stat"]:
             rows = [f"{name.replace('/', ',')},0,0,{sessions},9" for name, (*_, sessions) in self.servers.items()]
             return "# pxname,svname,qcur,qmax,scur,smax\n" + "\n".join(rows) + "\n\n"
         if self.denied:
             return "Permission denied\n\n"
-        server = self.servers[words[2]]
-        server[3] = server[3] & ~0x09 | {"drain": 8, "ready": 0}[words[4]]  # only the two operator-set flags change
+        server = self.servers[args[2]]
+        server[3] = server[3] & ~0x09 | {"drain": 8, "ready": 0}[args[4]]  # only the two operator-set flags change
         server[2] = 2 if self.checks else 0
         return "\n"
 
 
 @asynccontextmanager
-async def haproxy(folder: Path, timeout_s: float = 5, **more: bool) -> AsyncIterator[tuple[FakeHaproxy, Haproxy]]:
+async def open_fake_haproxy(
+    directory: Path, timeout_s: float = 5, **more: bool
+) -> AsyncIterator[tuple[FakeHaproxy, Haproxy]]:
     fake = FakeHaproxy(
         {f"nodes/s{at}": [node.address, node.http_port, 2, 0, 0] for at, node in enumerate(NODES, 1)}, **more
     )
-    path = folder / "haproxy.sock"
+    path = directory / "haproxy.sock"
     server = await asyncio.start_unix_server(fake.serve, path)
     try:
         yield fake, Haproxy(str(path), ("nodes",), timeout_s)
@@ -93,77 +95,77 @@ async def haproxy(folder: Path, timeout_s: float = 5, **more: bool) -> AsyncIter
             await asyncio.wait_for(server.wait_closed(), 1)
 
 
-async def test_haproxy_drains_and_readies_the_server_with_the_nodes_address(fast_home: Path) -> None:
-    async with haproxy(fast_home) as (fake, load_balancer):
-        assert await load_balancer.pools(NODE) == ("nodes",)
-        assert "nodes/s1" in await load_balancer.remove(NODE, ("nodes",))
+async def test_haproxy_drains_and_reenables_server_by_node_address(fast_home: Path) -> None:
+    async with open_fake_haproxy(fast_home) as (fake, load_balancer):
+        assert await load_balancer.list_pools(NODE) == ("nodes",)
+        assert "nodes/s1" in await load_balancer.remove_node(NODE, ("nodes",))
         assert [server[3] for server in fake.servers.values()] == [8, 0, 0]
-        assert await load_balancer.pools(NODE) == ()
-        await load_balancer.remove(NODE, ("nodes",))
+        assert await load_balancer.list_pools(NODE) == ()
+        await load_balancer.remove_node(NODE, ("nodes",))
         fake.servers["nodes/s1"][4], fake.servers["nodes/s2"][4] = 3, 4
-        assert await load_balancer.sessions(NODE) == 3
-        await load_balancer.put_back(NODE, ("nodes",))
+        assert await load_balancer.count_sessions(NODE) == 3
+        await load_balancer.restore_node(NODE, ("nodes",))
         assert [server[3] for server in fake.servers.values()] == [0, 0, 0]
 
 
 @pytest.mark.parametrize("flags", [0x04, 0x40, 0x44], ids=["disabled in the file", "named at runtime", "both"])
-async def test_haproxy_drains_a_server_whose_flags_stop_no_traffic(fast_home: Path, flags: int) -> None:
-    async with haproxy(fast_home) as (fake, load_balancer):
+async def test_haproxy_ignores_state_flags_that_do_not_stop_traffic(fast_home: Path, flags: int) -> None:
+    async with open_fake_haproxy(fast_home) as (fake, load_balancer):
         for server in fake.servers.values():
             server[3] = flags
-        assert await load_balancer.pools(NODE) == ("nodes",)
-        await load_balancer.remove(NODE, ("nodes",))
-        assert await load_balancer.pools(NODE) == ()
-        await load_balancer.put_back(NODE, ("nodes",))
+        assert await load_balancer.list_pools(NODE) == ("nodes",)
+        await load_balancer.remove_node(NODE, ("nodes",))
+        assert await load_balancer.list_pools(NODE) == ()
+        await load_balancer.restore_node(NODE, ("nodes",))
         assert fake.servers["nodes/s1"][3] == flags
 
 
-async def test_haproxy_finds_a_server_by_its_name_when_none_has_the_address(fast_home: Path) -> None:
-    async with haproxy(fast_home) as (fake, load_balancer):
+async def test_haproxy_falls_back_to_matching_server_by_name(fast_home: Path) -> None:
+    async with open_fake_haproxy(fast_home) as (fake, load_balancer):
         fake.servers = {f"nodes/{node.name}": [f"es{at}.example", 0, 2, 0, 0] for at, node in enumerate(NODES)}
-        await load_balancer.remove(NODE, ("nodes",))
+        await load_balancer.remove_node(NODE, ("nodes",))
         assert fake.servers[f"nodes/{NODE.name}"][3] == 8
 
 
-async def test_haproxy_without_the_node_or_the_backend_is_an_error(fast_home: Path) -> None:
-    async with haproxy(fast_home) as (fake, load_balancer):
+async def test_haproxy_missing_server_or_backend_raises_error(fast_home: Path) -> None:
+    async with open_fake_haproxy(fast_home) as (fake, load_balancer):
         stranger = replace(NODE, address="10.0.0.9", name="stranger")
         with pytest.raises(HookError, match=r"has no server at 10\.0\.0\.9:9200, and none named stranger"):
-            await load_balancer.remove(stranger, None)
+            await load_balancer.remove_node(stranger, None)
         fake.servers.clear()
         with pytest.raises(HookError, match="did not list the servers of nodes: Can't find backend"):
-            await load_balancer.pools(NODE)
+            await load_balancer.list_pools(NODE)
 
 
-async def test_haproxy_keeps_its_last_server(fast_home: Path) -> None:
-    async with haproxy(fast_home) as (fake, load_balancer):
+async def test_haproxy_does_not_drain_last_working_server(fast_home: Path) -> None:
+    async with open_fake_haproxy(fast_home) as (fake, load_balancer):
         fake.servers["nodes/s2"][2] = 0
         fake.servers["nodes/s3"][3] = 1
         with pytest.raises(HookError, match="is the last working server in the HAProxy backend nodes"):
-            await load_balancer.remove(NODE, ("nodes",))
+            await load_balancer.remove_node(NODE, ("nodes",))
         assert fake.servers["nodes/s1"][3] == 0
 
 
-async def test_the_error_says_if_haproxy_refuses_hangs_or_does_not_run(fast_home: Path) -> None:
-    async with haproxy(fast_home, denied=True) as (_, load_balancer):
+async def test_haproxy_permission_timeout_and_connection_errors_are_reported(fast_home: Path) -> None:
+    async with open_fake_haproxy(fast_home, denied=True) as (_, load_balancer):
         with pytest.raises(HookError, match="Permission denied") as error:
-            await load_balancer.remove(NODE, ("nodes",))
+            await load_balancer.remove_node(NODE, ("nodes",))
         assert "level admin" in str(error.value.remedy)
-    async with haproxy(fast_home, timeout_s=0.2, silent=True) as (_, load_balancer):
+    async with open_fake_haproxy(fast_home, timeout_s=0.2, silent=True) as (_, load_balancer):
         with pytest.raises(HookError, match=r"within 0\.2 s"):
-            await load_balancer.pools(NODE)
+            await load_balancer.list_pools(NODE)
     with pytest.raises(HookError, match="cannot connect to"):
-        await Haproxy(str(fast_home / "none.sock"), ("nodes",), 1).pools(NODE)
-    with socket.socket() as silent:  # bound but not listening, so it refuses connections
-        silent.bind(("127.0.0.1", 0))
+        await Haproxy(str(fast_home / "none.sock"), ("nodes",), 1).list_pools(NODE)
+    with socket.socket() as sock:  # bound but not listening, so it refuses connections
+        sock.bind(("127.0.0.1", 0))
         with pytest.raises(HookError, match="cannot connect to"):
-            await Haproxy(f"127.0.0.1:{silent.getsockname()[1]}", ("nodes",), 1).pools(NODE)
+            await Haproxy(f"127.0.0.1:{sock.getsockname()[1]}", ("nodes",), 1).list_pools(NODE)
 
 
-async def test_put_back_fails_if_the_health_check_fails(fast_home: Path) -> None:
-    async with haproxy(fast_home, timeout_s=0.3, checks=False) as (_, load_balancer):
+async def test_reenabling_server_fails_if_health_check_fails(fast_home: Path) -> None:
+    async with open_fake_haproxy(fast_home, timeout_s=0.3, checks=False) as (_, load_balancer):
         with pytest.raises(HookError, match=r"not sending traffic to .* its health check fails"):
-            await load_balancer.put_back(NODE, ("nodes",))
+            await load_balancer.restore_node(NODE, ("nodes",))
 
 
 # HTTP
@@ -171,28 +173,32 @@ async def test_put_back_fails_if_the_health_check_fails(fast_home: Path) -> None
 SECRETS = ("hush", "token-in-path", "s3cret")
 
 
-def http_hook(answer: Callable[[httpx.Request], httpx.Response] | Callable[[httpx.Request], Awaitable], **more: float):
+def make_http_hook(
+    handler: Callable[[httpx.Request], httpx.Response] | Callable[[httpx.Request], Awaitable], **more: float
+):
     hook = TrafficHook(
         HookKind.HTTP,
         url="https://user:hush@lb.example:8443/token-in-path/{node}?to={action}",
         headers=(("X-Auth", "s3cret"),),
         **more,
     )
-    return HttpHook(hook, ssl.create_default_context(), httpx.MockTransport(answer))
+    return HttpHook(hook, ssl.create_default_context(), httpx.MockTransport(handler))
 
 
-async def test_http_encodes_placeholders_in_the_url() -> None:
-    asked: list[httpx.Request] = []
+async def test_http_hook_encodes_url_placeholders() -> None:
+    requests: list[httpx.Request] = []
 
-    def answer(request: httpx.Request) -> httpx.Response:
-        asked.append(request)
+    def record_request(request: httpx.Request) -> httpx.Response:
+        requests.append(request)
         return httpx.Response(204)
 
     odd = replace(NODE, name="a/b?c#d é")
-    assert await http_hook(answer).remove(odd, None) == "POST https://lb.example:8443/... returned 204"
-    assert asked[0].url.raw_path == b"/token-in-path/a%2Fb%3Fc%23d%20%C3%A9?to=remove"
-    assert asked[0].headers["X-Auth"] == "s3cret"
-    assert b'"action":"remove"' in asked[0].content.replace(b": ", b":")
+    assert (
+        await make_http_hook(record_request).remove_node(odd, None) == "POST https://lb.example:8443/... returned 204"
+    )
+    assert requests[0].url.raw_path == b"/token-in-path/a%2Fb%3Fc%23d%20%C3%A9?to=remove"
+    assert requests[0].headers["X-Auth"] == "s3cret"
+    assert b'"action":"remove"' in requests[0].content.replace(b": ", b":")
 
 
 @pytest.mark.parametrize(
@@ -202,33 +208,33 @@ async def test_http_encodes_placeholders_in_the_url() -> None:
         (lambda _: httpx.Response(302, headers={"Location": "https://evil.example"}), "does not follow redirects"),
     ],
 )
-async def test_the_error_of_a_refused_http_call_has_no_secret(answer, message: str) -> None:
+async def test_http_status_error_does_not_leak_secrets(answer, message: str) -> None:
     with pytest.raises(HookError, match=message) as error:
-        await http_hook(answer).put_back(NODE, None)
+        await make_http_hook(answer).restore_node(NODE, None)
     assert not any(secret in f"{error.value.message} {error.value.remedy}" for secret in SECRETS)
 
 
-async def test_the_error_of_an_unreachable_or_endless_http_call_comes_in_time_and_has_no_secret() -> None:
-    def refused(_: httpx.Request) -> httpx.Response:
+async def test_http_connection_and_timeout_errors_do_not_leak_secrets() -> None:
+    def refuse_connection(_: httpx.Request) -> httpx.Response:
         raise httpx.ConnectError("token-in-path")
 
-    async def hangs(_: httpx.Request) -> httpx.Response:
+    async def hang_forever(_: httpx.Request) -> httpx.Response:
         await asyncio.Event().wait()
         raise AssertionError
 
-    for answer, message in ((refused, "cannot reach"), (hangs, r"within 0\.1 s")):
+    for handler, message in ((refuse_connection, "cannot reach"), (hang_forever, r"within 0\.1 s")):
         with pytest.raises(HookError, match=message) as error:
-            await http_hook(answer, timeout_s=0.1).remove(NODE, None)
+            await make_http_hook(handler, timeout_s=0.1).remove_node(NODE, None)
         assert not any(secret in f"{error.value.message} {error.value.remedy}" for secret in SECRETS)
 
 
-def test_no_output_has_the_secrets() -> None:
+def test_hook_representations_do_not_contain_secrets() -> None:
     hook = TrafficHook(
         HookKind.HTTP,
         url="https://user:hush@lb.example:8443/token-in-path?k=s3cret",
         headers=(("X-Auth", "s3cret"),),
     )
-    shown = f"{hook!r} {hook.document()} {hook.target}"
+    shown = f"{hook!r} {hook.to_redacted_dict()} {hook.target}"
     assert not any(secret in shown for secret in SECRETS)
     assert "lb.example:8443" in shown
     assert "X-Auth" in shown
@@ -266,41 +272,41 @@ SECRET_HOOK = TrafficHook(HookKind.HTTP, url="http://lb/hush", headers=(("A", "h
         (TrafficHook(HookKind.HAPROXY, socket="/s", backends=("n",), in_flight_timeout_s=1e9), "in-flight-timeout"),
     ],
 )
-def test_a_hook_that_cannot_work_is_refused_by_its_field(hook: TrafficHook, field: str) -> None:
+def test_invalid_hook_error_identifies_field(hook: TrafficHook, field: str) -> None:
     with pytest.raises(UsageError) as error:
-        validated(hook)
+        validate_hook(hook)
     assert error.value.field == field
     assert error.value.remedy
 
 
-def test_a_program_is_found_on_the_path_once_and_for_all() -> None:
-    found = validated(TrafficHook(HookKind.COMMAND, argv=("env", "{action}", "{address}")))
+def test_hook_command_is_resolved_to_absolute_path() -> None:
+    found = validate_hook(TrafficHook(HookKind.COMMAND, argv=("env", "{action}", "{address}")))
     assert Path(found.argv[0]).is_absolute()
     assert found.argv[1:] == ("{action}", "{address}")
 
 
-def test_placeholders_in_a_value_stay_as_they_are() -> None:
-    values = values_of(replace(NODE, name="{action}"), TrafficAction.REMOVE)
-    assert filled("{node} {action} {} {x}", values) == "{action} remove {} {x}"
+def test_placeholders_are_not_expanded_recursively() -> None:
+    values = get_placeholder_values(replace(NODE, name="{action}"), TrafficAction.REMOVE)
+    assert fill_placeholders("{node} {action} {} {x}", values) == "{action} remove {} {x}"
 
 
 @pytest.mark.databases
-async def test_hooks_survive_a_rotation_of_the_master_key(fast_home: Path) -> None:
+async def test_hooks_survive_master_key_rotation(fast_home: Path) -> None:
     async with open_lab(fast_home) as lab:
         assert (await lab.service.set_hook(lab.cluster.id, SECRET_HOOK)).tried
-        old, new, _ = await lab.service.keys.rotate_master()
+        old, new, _ = await lab.service.keys.rotate_master_key()
         assert old != new
         encryption = Encryption(lab.service.settings.master_key_path)
         assert await HookStore(lab.service.store.database, encryption).read(lab.cluster.id) == SECRET_HOOK
 
 
-async def test_no_file_has_the_secrets_of_a_hook(fast_home: Path) -> None:
+async def test_hook_secrets_are_not_stored_in_plain_text(fast_home: Path) -> None:
     async with open_lab(fast_home) as lab:
         await lab.service.set_hook(lab.cluster.id, SECRET_HOOK)
-    files = contents(fast_home)
+    files = read_all_files(fast_home)
     assert any(b"lb" in content for content in files)
     assert not any(b"hush" in content for content in files)
 
 
-def contents(folder: Path) -> list[bytes]:
-    return [path.read_bytes() for path in folder.iterdir() if path.is_file()]
+def read_all_files(directory: Path) -> list[bytes]:
+    return [path.read_bytes() for path in directory.iterdir() if path.is_file()]

@@ -6,9 +6,14 @@ import socket
 
 import pytest
 
-from shardlift.engine.access import unreachable
-from shardlift.model.values import WrongValueError
-from shardlift.model.values.addresses import address, cluster_urls, fingerprint, socket_address
+from shardlift.engine.access import diagnose_connection_error
+from shardlift.model.values import InvalidValueError
+from shardlift.model.values.addresses import (
+    format_host_port,
+    parse_cluster_urls,
+    parse_fingerprint,
+    parse_socket_address,
+)
 
 NODE = "https://node:9200"
 PAIRS = ["BE", "A1", "00", "7F"] * 8
@@ -33,8 +38,8 @@ DIGITS = "".join(PAIRS).lower()
         (["https://a ", "https://b"], ("https://a", "https://b")),
     ],
 )
-def test_the_urls_of_a_cluster(typed: object, urls: tuple[str, ...]) -> None:
-    assert cluster_urls(typed) == urls
+def test_cluster_urls_are_normalized(typed: object, urls: tuple[str, ...]) -> None:
+    assert parse_cluster_urls(typed) == urls
 
 
 @pytest.mark.parametrize(
@@ -48,9 +53,9 @@ def test_the_urls_of_a_cluster(typed: object, urls: tuple[str, ...]) -> None:
         ("ops:hidden-horse@node", "this URL does not start with https://"),
     ],
 )
-def test_what_is_no_url_of_a_cluster(typed: str, problem: str) -> None:
-    with pytest.raises(WrongValueError) as refused:
-        cluster_urls(typed)
+def test_invalid_cluster_url_is_rejected(typed: str, problem: str) -> None:
+    with pytest.raises(InvalidValueError) as refused:
+        parse_cluster_urls(typed)
     assert problem in str(refused.value)
     assert "hidden-horse" not in str(refused.value)
 
@@ -67,8 +72,8 @@ def test_what_is_no_url_of_a_cluster(typed: str, problem: str) -> None:
         "SHA-256: " + " ".join(PAIRS),
     ],
 )
-def test_a_fingerprint_as_openssl_browsers_and_engines_print_it(typed: str) -> None:
-    assert fingerprint(typed) == DIGITS
+def test_fingerprint_accepts_openssl_browser_and_engine_formats(typed: str) -> None:
+    assert parse_fingerprint(typed) == DIGITS
 
 
 @pytest.mark.parametrize(
@@ -80,9 +85,9 @@ def test_a_fingerprint_as_openssl_browsers_and_engines_print_it(typed: str) -> N
         ("", "is not a SHA-256 fingerprint"),
     ],
 )
-def test_what_is_no_fingerprint(typed: str, problem: str) -> None:
-    with pytest.raises(WrongValueError) as refused:
-        fingerprint(typed)
+def test_invalid_fingerprint_is_rejected(typed: str, problem: str) -> None:
+    with pytest.raises(InvalidValueError) as refused:
+        parse_fingerprint(typed)
     assert problem in str(refused.value)
 
 
@@ -91,15 +96,17 @@ def test_what_is_no_fingerprint(typed: str, problem: str) -> None:
     [("https://node/logs", "node:443"), ("http://ops:secret@node", "node:80"), ("http://[::1]:9200", "[::1]:9200")],
 )
 @pytest.mark.parametrize("cause", [ConnectionRefusedError, TimeoutError, socket.gaierror, ConnectionResetError])
-def test_an_error_shows_the_address_that_was_tried(url: str, place: str, cause: type[OSError]) -> None:
-    assert address(url) == place
-    message = unreachable(url, cause()).message
+def test_connection_error_includes_host_and_port(url: str, place: str, cause: type[OSError]) -> None:
+    assert format_host_port(url) == place
+    message = diagnose_connection_error(url, cause()).message
     assert place in message
     assert "secret" not in message
 
 
-def test_a_url_without_a_port_suggests_that_of_the_engines() -> None:
-    assert str(unreachable("https://node/logs", ConnectionRefusedError()).remedy).endswith("try https://node:9200/logs")
+def test_url_without_port_suggests_port_9200() -> None:
+    assert str(diagnose_connection_error("https://node/logs", ConnectionRefusedError()).remedy).endswith(
+        "try https://node:9200/logs"
+    )
 
 
 @pytest.mark.parametrize(
@@ -110,5 +117,5 @@ def test_a_url_without_a_port_suggests_that_of_the_engines() -> None:
         ("unix:9999", "unix:9999"),
     ],
 )
-def test_a_socket_as_haproxy_docker_and_socat_write_it(typed: str, read: str) -> None:
-    assert socket_address(typed) == read
+def test_socket_address_accepts_haproxy_docker_and_socat_formats(typed: str, read: str) -> None:
+    assert parse_socket_address(typed) == read

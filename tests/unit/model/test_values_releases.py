@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from shardlift.errors import UsageError
-from shardlift.images.catalogue import Catalogue
-from shardlift.model.values.releases import release, similar
-from shardlift.releases.dates import releases
-from shardlift.releases.plain import host_release
+from shardlift.images.catalog import ImageCatalog
+from shardlift.model.values.releases import find_similar_releases, normalize_release
+from shardlift.releases.dates import list_known_releases
+from shardlift.releases.references import resolve_release_reference
 
 
 @pytest.mark.parametrize(
@@ -46,8 +46,8 @@ from shardlift.releases.plain import host_release
         ("1f0d6a3e-3a0f-5d6b-9a55-6a0c4f0f7c11 ", "1f0d6a3e-3a0f-5d6b-9a55-6a0c4f0f7c11"),
     ],
 )
-def test_a_release_of_a_cluster_with_opensearch(typed: str, read: str) -> None:
-    assert release(typed, "opensearch") == read
+def test_release_name_is_normalized_for_opensearch_cluster(typed: str, read: str) -> None:
+    assert normalize_release(typed, "opensearch") == read
 
 
 @pytest.mark.parametrize(
@@ -58,33 +58,37 @@ def test_a_release_of_a_cluster_with_opensearch(typed: str, read: str) -> None:
         ("elasticsearch=1:8.19.14-1", "elasticsearch:8.19.14"),
     ],
 )
-def test_the_catalogue_finds_a_release_of_the_one_engine_that_has_it(tmp_path: Path, typed: str, found: str) -> None:
-    assert Catalogue(tmp_path).find(typed).reference == found
+def test_catalog_infers_engine_from_unambiguous_version(tmp_path: Path, typed: str, found: str) -> None:
+    assert ImageCatalog(tmp_path).find(typed).reference == found
 
 
-def test_latest_is_the_newest_release_of_an_engine(tmp_path: Path) -> None:
-    catalogue = Catalogue(tmp_path)
-    newest = {image.engine: image for image in sorted(catalogue.all(), key=lambda image: image.version)}
+def test_latest_resolves_to_newest_release_of_engine(tmp_path: Path) -> None:
+    catalog = ImageCatalog(tmp_path)
+    newest = {image.engine: image for image in sorted(catalog.list_images(), key=lambda image: image.version)}
     for engine, image in newest.items():
-        assert catalogue.find(catalogue.plain("latest", engine)) == catalogue.find(image.id.upper()) == image
-        on_hosts = host_release(f"{engine}:latest", ())
+        assert catalog.find(catalog.normalize_reference("latest", engine)) == catalog.find(image.id.upper()) == image
+        on_hosts = resolve_release_reference(f"{engine}:latest", ())
         assert on_hosts is not None
-        assert on_hosts.version == max(releases(engine))
+        assert on_hosts.version == max(list_known_releases(engine))
     with pytest.raises(UsageError, match=r"'latest' could mean elasticsearch:\S+ or opensearch:\S+"):
-        catalogue.find("latest")
+        catalog.find("latest")
 
 
-def test_the_name_of_an_own_image_comes_before_a_release(tmp_path: Path) -> None:
-    catalogue = Catalogue(tmp_path)
-    own = catalogue.put(replace(catalogue.find("opensearch:2.19.4"), id="own", display_name="latest"))
-    assert catalogue.find(catalogue.plain("latest", "opensearch")) == own
+def test_custom_image_name_takes_precedence_over_release(tmp_path: Path) -> None:
+    catalog = ImageCatalog(tmp_path)
+    custom = catalog.save_image(replace(catalog.find("opensearch:2.19.4"), id="own", display_name="latest"))
+    assert catalog.find(catalog.normalize_reference("latest", "opensearch")) == custom
 
 
-def test_a_version_alone_suggests_the_engines_that_have_it() -> None:
+def test_unknown_release_suggests_similar_releases() -> None:
     known = ["elasticsearch:8.4.0", "opensearch:2.19.4", "opensearch:3.4.0"]
-    assert release("3.4.0") == "3.4.0"
-    assert similar("3.4.0", known) == similar("elasticsearch:3.4.0", known) == ["opensearch:3.4.0"]
-    assert similar("opensaerch:2.19", known) == ["opensearch:2.19.4"]
-    assert similar("opensearch:2.20", known) == ["opensearch:2.19.4"]
-    assert similar("opensearch:4", known) == similar("opensearch", known) == known[1:]
-    assert similar("kibana", known) == []
+    assert normalize_release("3.4.0") == "3.4.0"
+    assert (
+        find_similar_releases("3.4.0", known)
+        == find_similar_releases("elasticsearch:3.4.0", known)
+        == ["opensearch:3.4.0"]
+    )
+    assert find_similar_releases("opensaerch:2.19", known) == ["opensearch:2.19.4"]
+    assert find_similar_releases("opensearch:2.20", known) == ["opensearch:2.19.4"]
+    assert find_similar_releases("opensearch:4", known) == find_similar_releases("opensearch", known) == known[1:]
+    assert find_similar_releases("kibana", known) == []

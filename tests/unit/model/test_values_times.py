@@ -7,10 +7,10 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from shardlift.model.policy import Window, here_words
-from shardlift.model.values import WrongValueError
+from shardlift.model.policy import Window, describe_window_in_local_time
+from shardlift.model.values import InvalidValueError
 from shardlift.model.values.days import DAYS
-from shardlift.service.tasks.policies import policy_of
+from shardlift.service.tasks.policies import parse_policy
 
 DAILY = "daily 22:00-04:00 UTC"
 
@@ -95,7 +95,7 @@ DAILY = "daily 22:00-04:00 UTC"
         ("* * * * SUN Europe/Berlin", "sun 00:00-24:00 Europe/Berlin"),
     ],
 )
-def test_a_window_that_can_mean_only_one_thing_is_read(typed: str, read: str) -> None:
+def test_unambiguous_maintenance_window_is_parsed(typed: str, read: str) -> None:
     assert str(Window.parse(typed)) == read
     assert str(Window.parse(read)) == read
 
@@ -138,8 +138,8 @@ def test_a_window_that_can_mean_only_one_thing_is_read(typed: str, read: str) ->
         ("22-4 ../etc/passwd", "is not a time zone"),
     ],
 )
-def test_a_window_that_can_mean_several_things_is_refused(typed: str, problem: str) -> None:
-    with pytest.raises(WrongValueError) as refused:
+def test_invalid_or_ambiguous_maintenance_window_is_rejected(typed: str, problem: str) -> None:
+    with pytest.raises(InvalidValueError) as refused:
         Window.parse(typed)
     assert problem in str(refused.value)
 
@@ -154,15 +154,18 @@ def test_a_window_that_can_mean_several_things_is_refused(typed: str, problem: s
         ("fri;sat 22-4", ["fri,sat 22:00-04:00"]),
     ],
 )
-def test_one_text_may_need_several_windows(typed: str, read: list[str]) -> None:
-    assert [str(window).removesuffix(" UTC") for window in policy_of(False, {}, [typed]).windows] == read
+def test_one_expression_can_expand_to_several_windows(typed: str, read: list[str]) -> None:
+    assert [str(window).removesuffix(" UTC") for window in parse_policy(False, {}, [typed]).windows] == read
 
 
-def test_a_window_without_a_zone_names_its_hours_here() -> None:
+def test_window_without_time_zone_is_shown_in_local_time() -> None:
     monday, berlin = datetime(2026, 1, 5, tzinfo=UTC), ZoneInfo("Europe/Berlin")
-    assert here_words("22-4", monday, berlin) == "daily 22:00-04:00 UTC is Sun 23:00 to Mon 05:00 local time"
-    assert here_words("fri 22-4", monday, timezone(timedelta(hours=12))) == (
+    assert (
+        describe_window_in_local_time("22-4", monday, berlin)
+        == "daily 22:00-04:00 UTC is Sun 23:00 to Mon 05:00 local time"
+    )
+    assert describe_window_in_local_time("fri 22-4", monday, timezone(timedelta(hours=12))) == (
         "fri 22:00-04:00 UTC is Sat 10:00 to Sat 16:00 local time"
     )
-    assert here_words("22-4", monday, UTC) is None
-    assert here_words("22-4 UTC", monday, berlin) is None, "somebody has chosen UTC"
+    assert describe_window_in_local_time("22-4", monday, UTC) is None
+    assert describe_window_in_local_time("22-4 UTC", monday, berlin) is None, "somebody has chosen UTC"

@@ -7,13 +7,29 @@ from dataclasses import replace
 
 import pytest
 
-from shardlift.model import ClusterSettings, EngineKind, IndexSeen, NodeSeen, ShardCopy, Version, size_bytes
-from shardlift.planning.allocation.deciders import objections
-from shardlift.planning.allocation.filters import filters_of
-from shardlift.planning.allocation.limits import most_used_bytes, whole
-from shardlift.planning.allocation.state import State, build_state
-from shardlift.planning.plan.explicit_moves import departures
-from tests.support.clusters.observations import CLUSTER, NAMES, copy, index, member, rule_input, seen
+from shardlift.model import (
+    ClusterSettings,
+    EngineKind,
+    ObservedIndex,
+    ObservedNode,
+    ShardCopy,
+    Version,
+    parse_size_setting,
+)
+from shardlift.planning.allocation.deciders import list_objections
+from shardlift.planning.allocation.filters import parse_allocation_filters
+from shardlift.planning.allocation.limits import compute_max_used_bytes, parse_limit_setting
+from shardlift.planning.allocation.state import AllocationState, build_allocation_state
+from shardlift.planning.plan.explicit_moves import plan_evacuation
+from tests.support.clusters.observations import (
+    CLUSTER,
+    NAMES,
+    make_observation,
+    make_observed_index,
+    make_observed_node,
+    make_rule_input,
+    make_shard_copy,
+)
 
 A, B, C = NAMES
 TARGET = (True, Version(3, 4, 0))
@@ -21,17 +37,17 @@ ROUTING = "index.routing.allocation."
 CLUSTER_ROUTING = "cluster.routing.allocation."
 
 
-def nodes(**changes: Mapping[str, object]) -> tuple[NodeSeen, ...]:
+def make_nodes(**changes: Mapping[str, object]) -> tuple[ObservedNode, ...]:
     """Return three nodes. The keyword arguments `a`, `b` and `c` override the attributes of each node."""
-    return tuple(member(name, **changes.get(letter, {})) for letter, name in zip("abc", NAMES, strict=True))
+    return tuple(make_observed_node(name, **changes.get(letter, {})) for letter, name in zip("abc", NAMES, strict=True))
 
 
-def against(
+def find_objections(
     target: str,
     *,
-    indices: tuple[IndexSeen, ...] = (index(),),
+    indices: tuple[ObservedIndex, ...] = (make_observed_index(),),
     shards: tuple[ShardCopy, ...] | None = None,
-    members: tuple[NodeSeen, ...] | None = None,
+    members: tuple[ObservedNode, ...] | None = None,
     persistent: Mapping[str, str] | None = None,
     replica: bool = False,
 ) -> dict[str, str]:
@@ -39,65 +55,63 @@ def against(
 
     By default, the primary is on node A and its replica on node B.
     """
-    shards = shards or (copy(A, primary=True), copy(B, primary=False))
-    observed = seen(
+    shards = shards or (make_shard_copy(A, primary=True), make_shard_copy(B, primary=False))
+    observed = make_observation(
         indices=indices,
         shards=shards,
-        nodes=members or nodes(),
+        nodes=members or make_nodes(),
         settings=ClusterSettings(persistent=dict(persistent or {})),
     )
-    state = build_state(observed, CLUSTER.nodes, TARGET)
-    moved = next(one for one in state.groups[shards[0].group].copies if one.primary is not replica)
-    return {one.decider: one.explanation for one in objections(state, moved, state.places[target])}
+    state = build_allocation_state(observed, CLUSTER.nodes, TARGET)
+    moved = next(one for one in state.groups[shards[0].group].copies if one.is_primary is not replica)
+    return {one.decider: one.explanation for one in list_objections(state, moved, state.places[target])}
 
 
-def own(**settings: str) -> tuple[IndexSeen, ...]:
-    return (index(settings={key.replace("__", "."): value for key, value in settings.items()}),)
+def make_indices(**settings: str) -> tuple[ObservedIndex, ...]:
+    return (make_observed_index(settings={key.replace("__", "."): value for key, value in settings.items()}),)
 
 
-def test_a_free_node_can_take_a_copy():
-    assert against(C) == {}
+def test_empty_node_accepts_shard_copy():
+    assert find_objections(C) == {}
 
 
-def test_a_node_never_has_two_copies_of_a_shard():
-    assert against(B).keys() == {"same_shard"}
+def test_node_cannot_hold_two_copies_of_same_shard():
+    assert find_objections(B).keys() == {"same_shard"}
 
 
-def test_no_copy_moves_to_an_older_node_than_its_primary():
+def test_copy_cannot_move_to_node_older_than_primary():
     newer = {"version": "3.4.0"}
-    assert against(C, members=nodes(a=newer)).keys() == {"node_version"}
-    assert against(C, members=nodes(a=newer), replica=True).keys() == {"node_version"}
-    assert against(C, members=nodes(b=newer), replica=True) == {}, (
+    assert find_objections(C, members=make_nodes(a=newer)).keys() == {"node_version"}
+    assert find_objections(C, members=make_nodes(a=newer), replica=True).keys() == {"node_version"}
+    assert find_objections(C, members=make_nodes(b=newer), replica=True) == {}, (
         "the replica may move to an older node that is as new as its primary's"
     )
-    assert against(C, members=nodes(c=newer)) == {}
+    assert find_objections(C, members=make_nodes(c=newer)) == {}
 
 
-def test_opensearch_is_newer_than_elasticsearch():
-    elder = {"engine": EngineKind.ELASTICSEARCH, "version": "7.10.2"}
-    younger = {"version": "1.3.20"}
-    assert against(C, members=nodes(a=elder, b=elder, c=younger)) == {}
-    assert against(C, members=nodes(a=younger, b=elder, c=elder)).keys() == {"node_version"}
+def test_opensearch_is_treated_as_newer_than_elasticsearch():
+    older = {"engine": EngineKind.ELASTICSEARCH, "version": "7.10.2"}
+    newer = {"version": "1.3.20"}
+    assert find_objections(C, members=make_nodes(a=older, b=older, c=newer)) == {}
+    assert find_objections(C, members=make_nodes(a=newer, b=older, c=older)).keys() == {"node_version"}
 
 
-def test_the_engine_moves_a_segment_replicated_primary_to_a_newer_node():
+def test_segment_replicated_primary_can_move_to_newer_node():
     """The engine's version decider does not detect segment replication.
 
     The decider reads the replication type from the node settings, where the engine does not allow that setting.
     """
-    segments = (index(settings={"index.replication.type": "SEGMENT"}),)
-    assert against(C, indices=segments, members=nodes(c={"version": "3.4.0"})) == {}
+    segments = (make_observed_index(settings={"index.replication.type": "SEGMENT"}),)
+    assert find_objections(C, indices=segments, members=make_nodes(c={"version": "3.4.0"})) == {}
 
 
 @pytest.mark.parametrize(("others", "target"), [((), C), (("old-4-1",), "old-4-1")])
-def test_a_segment_replicated_primary_goes_to_a_newer_node_only_if_no_other_takes_it(
-    others: tuple[str, ...], target: str
-):
-    asked = rule_input(
-        nodes=(*nodes(c={"version": "3.4.0"}), *map(member, others)),
-        indices=(index(settings={"index.replication.type": "SEGMENT"}),),
+def test_segment_replicated_primary_uses_newer_node_as_last_resort(others: tuple[str, ...], target: str):
+    inputs = make_rule_input(
+        nodes=(*make_nodes(c={"version": "3.4.0"}), *map(make_observed_node, others)),
+        indices=(make_observed_index(settings={"index.replication.type": "SEGMENT"}),),
     )
-    assert [move.target for move in departures(asked, A, {("books", 0)}, preferred={C}).moves] == [target]
+    assert [move.target for move in plan_evacuation(inputs, A, {("books", 0)}, preferred={C}).moves] == [target]
 
 
 @pytest.mark.parametrize(
@@ -121,18 +135,20 @@ def test_a_segment_replicated_primary_goes_to_a_newer_node_only_if_no_other_take
         ("exclude._name", "", True),
     ],
 )
-def test_filters_of_index_and_cluster(key: str, value: str, allowed: bool):
-    assert against(C, indices=(index(settings={ROUTING + key: value}),)).keys() == (set() if allowed else {"filter"})
-    assert against(C, persistent={CLUSTER_ROUTING + key: value}).keys() == (set() if allowed else {"filter"})
+def test_index_and_cluster_allocation_filters_are_applied(key: str, value: str, allowed: bool):
+    assert find_objections(C, indices=(make_observed_index(settings={ROUTING + key: value}),)).keys() == (
+        set() if allowed else {"filter"}
+    )
+    assert find_objections(C, persistent={CLUSTER_ROUTING + key: value}).keys() == (set() if allowed else {"filter"})
 
 
-def test_exclude_and_include_need_one_match_and_require_needs_all():
-    node = member(C)
+def test_include_and_exclude_match_any_but_require_matches_all():
+    node = make_observed_node(C)
     both = {f"{ROUTING}%s._name": C, f"{ROUTING}%s.zone": "zone-b"}
     verdicts = {}
     for kind in ("exclude", "require", "include"):
-        (made,) = filters_of({key % kind: value for key, value in both.items()}, "index")
-        verdicts[kind] = made.objection(node)
+        (node_filter,) = parse_allocation_filters({key % kind: value for key, value in both.items()}, "index")
+        verdicts[kind] = node_filter.find_objection(node)
     assert verdicts["include"] is None
     assert "matches" in verdicts["exclude"]
     assert "does not match" in verdicts["require"]
@@ -141,36 +157,42 @@ def test_exclude_and_include_need_one_match_and_require_needs_all():
 def test_awareness_counts_existing_and_forced_zones():
     zones = {"a": {"attributes": {"zone": "1"}}, "b": {"attributes": {"zone": "2"}}, "c": {"attributes": {"zone": "2"}}}
     aware = {f"{CLUSTER_ROUTING}awareness.attributes": "zone"}
-    assert against(C, members=nodes(**zones), persistent=aware).keys() == {"awareness"}
-    assert against(C, members=nodes(**zones), persistent=aware, replica=True) == {}, (
+    assert find_objections(C, members=make_nodes(**zones), persistent=aware).keys() == {"awareness"}
+    assert find_objections(C, members=make_nodes(**zones), persistent=aware, replica=True) == {}, (
         "the replica is already in this zone"
     )
     single = {letter: {"attributes": {"zone": "1"}} for letter in "abc"}
-    assert against(C, members=nodes(**single), persistent=aware) == {}
+    assert find_objections(C, members=make_nodes(**single), persistent=aware) == {}
     forced = {**aware, f"{CLUSTER_ROUTING}awareness.force.zone.values": "1,9"}
-    assert against(C, members=nodes(**single), persistent=forced).keys() == {"awareness"}
+    assert find_objections(C, members=make_nodes(**single), persistent=forced).keys() == {"awareness"}
     bare = {**zones, "c": {"attributes": {}}}
-    assert "does not contain" in against(C, members=nodes(**bare), persistent=aware)["awareness"]
-    everywhere = own(index__auto_expand_replicas="0-all")
+    assert "does not contain" in find_objections(C, members=make_nodes(**bare), persistent=aware)["awareness"]
+    everywhere = make_indices(index__auto_expand_replicas="0-all")
     for version, objecting in ((Version(3, 6, 0), {"awareness"}), (Version(3, 8, 0), set[str]())):
-        members = tuple(replace(one, version=version) for one in nodes(**zones))
-        assert against(C, members=members, persistent=aware, indices=everywhere).keys() == objecting
+        members = tuple(replace(one, version=version) for one in make_nodes(**zones))
+        assert find_objections(C, members=members, persistent=aware, indices=everywhere).keys() == objecting
 
 
-def test_total_shards_per_node():
-    shards = (copy(A, primary=True), copy(B, primary=False), copy(C, primary=True, shard=1))
-    assert against(C, shards=shards, indices=own(**{f"{ROUTING}total_shards_per_node": "1"})).keys() == {"shards_limit"}
-    assert against(C, shards=shards, indices=own(**{f"{ROUTING}total_shards_per_node": "2"})) == {}
-    assert against(C, shards=shards, persistent={f"{CLUSTER_ROUTING}total_shards_per_node": "1"}).keys() == {
+def test_total_shards_per_node_limit_is_enforced():
+    shards = (
+        make_shard_copy(A, primary=True),
+        make_shard_copy(B, primary=False),
+        make_shard_copy(C, primary=True, shard=1),
+    )
+    assert find_objections(
+        C, shards=shards, indices=make_indices(**{f"{ROUTING}total_shards_per_node": "1"})
+    ).keys() == {"shards_limit"}
+    assert find_objections(C, shards=shards, indices=make_indices(**{f"{ROUTING}total_shards_per_node": "2"})) == {}
+    assert find_objections(C, shards=shards, persistent={f"{CLUSTER_ROUTING}total_shards_per_node": "1"}).keys() == {
         "shards_limit"
     }
-    assert against(C, shards=shards, persistent={f"{CLUSTER_ROUTING}total_shards_per_node": "-1"}) == {}
+    assert find_objections(C, shards=shards, persistent={f"{CLUSTER_ROUTING}total_shards_per_node": "-1"}) == {}
 
 
-def test_a_disk_above_its_low_watermark_takes_no_copy():
-    assert against(C, members=nodes(c={"disk_available_bytes": 160})) == {}
-    assert against(C, members=nodes(c={"disk_available_bytes": 159})).keys() == {"disk_threshold"}
-    assert against(C, members=nodes(c={"disk_available_bytes": None})) == {}, (
+def test_node_above_low_watermark_rejects_copy():
+    assert find_objections(C, members=make_nodes(c={"disk_available_bytes": 160})) == {}
+    assert find_objections(C, members=make_nodes(c={"disk_available_bytes": 159})).keys() == {"disk_threshold"}
+    assert find_objections(C, members=make_nodes(c={"disk_available_bytes": None})) == {}, (
         "like the engine; the rule disk_room blocks"
     )
 
@@ -187,20 +209,20 @@ def test_a_disk_above_its_low_watermark_takes_no_copy():
         ({"threshold_enabled": "false"}, None),
     ],
 )
-def test_low_watermarks(settings: dict[str, str], most: int | None):
+def test_low_watermark_is_converted_to_bytes(settings: dict[str, str], most: int | None):
     keys = {f"{CLUSTER_ROUTING}disk.{key}": value for key, value in settings.items()}
-    assert most_used_bytes(ClusterSettings(persistent=keys), 1000) == most
+    assert compute_max_used_bytes(ClusterSettings(persistent=keys), 1000) == most
 
 
-def test_a_default_headroom_counts_only_with_the_default_watermark():
+def test_default_headroom_applies_only_to_default_watermark():
     low = f"{CLUSTER_ROUTING}disk.watermark.low"
     defaults = {low: "85%", f"{low}.max_headroom": "100b"}
-    assert most_used_bytes(ClusterSettings(defaults=defaults), 1000) == 900
-    assert most_used_bytes(ClusterSettings(persistent={low: "85%"}, defaults=defaults), 1000) == 850
+    assert compute_max_used_bytes(ClusterSettings(defaults=defaults), 1000) == 900
+    assert compute_max_used_bytes(ClusterSettings(persistent={low: "85%"}, defaults=defaults), 1000) == 850
 
 
-def test_sizes_and_limits():
-    assert [size_bytes(text) for text in ("1kb", "1.5m", "2gb", "7", "-1", "much")] == [
+def test_byte_sizes_and_integer_limits_are_parsed():
+    assert [parse_size_setting(text) for text in ("1kb", "1.5m", "2gb", "7", "-1", "much")] == [
         1024,
         1536 * 1024,
         2 * 2**30,
@@ -208,60 +230,86 @@ def test_sizes_and_limits():
         None,
         None,
     ]
-    assert [whole(text) for text in ("3", "-1", None, "many")] == [3, 0, 0, 0]
+    assert [parse_limit_setting(text) for text in ("3", "-1", None, "many")] == [3, 0, 0, 0]
 
 
 @pytest.mark.parametrize(("value", "primary", "replica"), [("all", 1, 1), ("primaries", 1, 0), ("none", 0, 0)])
-def test_allocation_enable_limits_moves(value: str, primary: int, replica: int):
+def test_allocation_enable_setting_restricts_moves(value: str, primary: int, replica: int):
     key = "routing.allocation.enable"
-    for given in ({"persistent": {f"cluster.{key}": value}}, {"indices": (index(settings={f"index.{key}": value}),)}):
-        assert against(C, **given).keys() == (set() if primary else {"enable"})
-        assert against(C, replica=True, **given).keys() == (set() if replica else {"enable"})
-    outdone = {"persistent": {f"cluster.{key}": "none"}, "indices": (index(settings={f"index.{key}": "all"}),)}
-    assert against(C, **outdone) == {}
+    for given in (
+        {"persistent": {f"cluster.{key}": value}},
+        {"indices": (make_observed_index(settings={f"index.{key}": value}),)},
+    ):
+        assert find_objections(C, **given).keys() == (set() if primary else {"enable"})
+        assert find_objections(C, replica=True, **given).keys() == (set() if replica else {"enable"})
+    overridden = {
+        "persistent": {f"cluster.{key}": "none"},
+        "indices": (make_observed_index(settings={f"index.{key}": "all"}),),
+    }
+    assert find_objections(C, **overridden) == {}
 
 
-def test_a_closed_index_moves_only_if_the_engine_verified_it():
-    assert against(C, indices=(index(closed=True),)).keys() == {"closed_index"}
-    assert against(C, indices=(index(closed=True, settings={"index.verified_before_close": "true"}),)) == {}
+def test_closed_index_moves_only_if_verified_before_close():
+    assert find_objections(C, indices=(make_observed_index(closed=True),)).keys() == {"closed_index"}
+    assert (
+        find_objections(
+            C, indices=(make_observed_index(closed=True, settings={"index.verified_before_close": "true"}),)
+        )
+        == {}
+    )
 
 
-def elastic(*roles: str) -> dict[str, object]:
+def make_elasticsearch_overrides(*roles: str) -> dict[str, object]:
     return {"engine": EngineKind.ELASTICSEARCH, "version": "8.19.0", "roles": frozenset(roles)}
 
 
-def test_tiers_of_elasticsearch():
-    hot_warm = nodes(a=elastic("data_warm"), b=elastic("data_hot"), c=elastic("data_hot"))
-    prefers = own(**{f"{ROUTING}include._tier_preference": "data_warm,data_hot"})
-    assert against(C, members=hot_warm, indices=prefers).keys() == {"data_tier"}, (
+def test_data_tier_decider_applies_only_to_elasticsearch():
+    hot_warm = make_nodes(
+        a=make_elasticsearch_overrides("data_warm"),
+        b=make_elasticsearch_overrides("data_hot"),
+        c=make_elasticsearch_overrides("data_hot"),
+    )
+    prefers = make_indices(**{f"{ROUTING}include._tier_preference": "data_warm,data_hot"})
+    assert find_objections(C, members=hot_warm, indices=prefers).keys() == {"data_tier"}, (
         "there is a warm node, the one to evacuate"
     )
     assert (
-        against(C, members=hot_warm, indices=own(**{f"{ROUTING}include._tier_preference": "data_cold,data_hot"})) == {}
+        find_objections(
+            C, members=hot_warm, indices=make_indices(**{f"{ROUTING}include._tier_preference": "data_cold,data_hot"})
+        )
+        == {}
     )
-    assert against(C, members=hot_warm, indices=own(**{f"{ROUTING}require._tier": "data_warm"})).keys() == {"data_tier"}
-    whole_data = nodes(a=elastic("data_warm"), b=elastic("data_hot"), c=elastic("data"))
-    assert against(C, members=whole_data, indices=prefers) == {}
-    assert against(C, indices=prefers) == {}, "OpenSearch has no tiers"
+    assert find_objections(
+        C, members=hot_warm, indices=make_indices(**{f"{ROUTING}require._tier": "data_warm"})
+    ).keys() == {"data_tier"}
+    generic_data = make_nodes(
+        a=make_elasticsearch_overrides("data_warm"),
+        b=make_elasticsearch_overrides("data_hot"),
+        c=make_elasticsearch_overrides("data"),
+    )
+    assert find_objections(C, members=generic_data, indices=prefers) == {}
+    assert find_objections(C, indices=prefers) == {}, "OpenSearch has no tiers"
 
 
-def test_only_nodes_with_the_right_role_can_take_a_copy():
-    assert against(C, members=nodes(c={"roles": frozenset({"ingest"})})).keys() == {"data_role"}
-    remote = own(index__store__type="remote_snapshot")
-    assert against(C, indices=remote).keys() == {"data_role"}
-    assert against(C, indices=remote, members=nodes(c={"roles": frozenset({"search"})})) == {}
-    partial = own(index__store__type="snapshot", index__store__snapshot__partial="true")
-    assert against(C, indices=partial).keys() == {"data_role"}
-    assert against(C, indices=partial, members=nodes(c=elastic("data_frozen"))).keys() == {"node_version"}
+def test_target_node_must_have_matching_data_role():
+    assert find_objections(C, members=make_nodes(c={"roles": frozenset({"ingest"})})).keys() == {"data_role"}
+    remote = make_indices(index__store__type="remote_snapshot")
+    assert find_objections(C, indices=remote).keys() == {"data_role"}
+    assert find_objections(C, indices=remote, members=make_nodes(c={"roles": frozenset({"search"})})) == {}
+    partial = make_indices(index__store__type="snapshot", index__store__snapshot__partial="true")
+    assert find_objections(C, indices=partial).keys() == {"data_role"}
+    assert find_objections(
+        C, indices=partial, members=make_nodes(c=make_elasticsearch_overrides("data_frozen"))
+    ).keys() == {"node_version"}
 
 
-def test_a_replica_needs_its_primary():
-    lost = (copy(None, primary=True), copy(B, primary=False))
-    assert against(C, shards=lost, replica=True).keys() == {"replica_after_primary_active"}
+def test_replica_cannot_move_without_active_primary():
+    lost = (make_shard_copy(None, primary=True), make_shard_copy(B, primary=False))
+    assert find_objections(C, shards=lost, replica=True).keys() == {"replica_after_primary_active"}
 
 
-def test_a_moving_copy_counts_at_its_target():
-    moving = copy(A, primary=True, relocating_to=C, state="RELOCATING")
-    state: State = build_state(seen(shards=(moving,)), CLUSTER.nodes, TARGET)
+def test_relocating_copy_is_counted_on_target_node():
+    moving = make_shard_copy(A, primary=True, relocating_to=C, state="RELOCATING")
+    state: AllocationState = build_allocation_state(make_observation(shards=(moving,)), CLUSTER.nodes, TARGET)
     assert [place.name for place in state.places.values() if place.copies] == [C]
     assert state.places[C].used_bytes == 110

@@ -10,19 +10,19 @@ from typing import Any
 import pytest
 
 from shardlift.config.settings import Settings
-from shardlift.engine.readiness import is_old_security
+from shardlift.engine.readiness import is_legacy_security_format
 from shardlift.errors import DriverError
-from shardlift.model import Access, HostReport, HostSeen, Readiness, Severity, SshLogin, TaskKind
+from shardlift.model import Access, HostReport, ObservedHost, Readiness, Severity, SshAccess, TaskKind
 from shardlift.model.cluster import COMPOSE, HERE
 from shardlift.model.readiness import DataMount
-from shardlift.planning.rules.lists import check_plan
 from shardlift.planning.rules.readiness import clients_supported
+from shardlift.planning.rules.registry import check_plan
 from shardlift.server.backends import open_home_service
 from shardlift.store.encryption import Encryption
-from shardlift.store.hooks import seal_access
+from shardlift.store.hooks import encrypt_access
 from tests.support.clusters.adopted_nodes import NAMES as ADOPTED_NAMES
-from tests.support.clusters.adopted_nodes import FakeCluster, start
-from tests.support.clusters.observations import NAMES, member, rule_input
+from tests.support.clusters.adopted_nodes import AdoptableCluster, start
+from tests.support.clusters.observations import NAMES, make_observed_node, make_rule_input
 
 Command = Callable[..., tuple[int, Any, str]]
 
@@ -42,61 +42,63 @@ ON_ROOT, ON_VOLUME = DataMount(DATA, "/", "overlay"), DataMount(DATA, DATA, "ext
         (ON_VOLUME, "tar", TaskKind.UPGRADING, None),
     ],
 )
-def test_data_must_outlive_its_container(
+def test_data_on_ephemeral_container_storage_is_reported(
     mount: DataMount, installed_as: str, kind: TaskKind, severity: Severity | None
 ) -> None:
     ready = Readiness(containers=frozenset(NAMES[:1]), data_mounts=dict.fromkeys(NAMES, (mount,)))
-    nodes = tuple(member(name, installed_as=installed_as) for name in NAMES)
-    findings = check_plan(rule_input(operated=True, readiness=ready, nodes=nodes, kind=kind))
+    nodes = tuple(make_observed_node(name, installed_as=installed_as) for name in NAMES)
+    findings = check_plan(make_rule_input(operated=True, readiness=ready, nodes=nodes, kind=kind))
     found = [(one.subject, one.severity) for one in findings if one.rule == "data_outlives_container"]
     assert found == ([(NAMES[0], severity)] if severity else []), "an overlay root alone is no container"
 
 
-def test_an_image_brings_its_own_java_and_options() -> None:
-    hosts = (HostSeen(NAMES[0], {}, java=8, own_java=True),)
-    on_host = rule_input(operated=True, readiness=Readiness(hosts=hosts))
+def test_java_checks_are_skipped_for_containers() -> None:
+    hosts = (ObservedHost(NAMES[0], {}, java=8, own_java=True),)
+    on_host = make_rule_input(operated=True, readiness=Readiness(hosts=hosts))
     assert {one.rule for one in check_plan(on_host)} == {"jvm_options_fit", "own_java_fits"}
-    assert check_plan(rule_input(operated=True, readiness=Readiness(hosts=hosts, containers=frozenset(NAMES)))) == ()
+    assert (
+        check_plan(make_rule_input(operated=True, readiness=Readiness(hosts=hosts, containers=frozenset(NAMES)))) == ()
+    )
 
 
-def test_a_node_that_its_container_names_cannot_be_a_canary() -> None:
-    nodes = (member(NAMES[0], reported_name="1996b71e410a"), *map(member, NAMES[1:]))
-    assert [one.rule for one in check_plan(rule_input(nodes=nodes, canary=True))] == ["canary_name_clear"]
-    assert check_plan(rule_input(nodes=nodes)) == ()
+def test_node_named_after_container_id_cannot_be_canary() -> None:
+    nodes = (make_observed_node(NAMES[0], reported_name="1996b71e410a"), *map(make_observed_node, NAMES[1:]))
+    assert [one.rule for one in check_plan(make_rule_input(nodes=nodes, canary=True))] == ["canary_name_clear"]
+    assert check_plan(make_rule_input(nodes=nodes)) == ()
 
 
-def test_a_disabled_security_plugin_has_no_old_documents() -> None:
+def test_disabled_security_plugin_is_not_reported_as_outdated() -> None:
     response = {"error": "no handler found for uri [/_plugins/_security/api/validate] and method [GET]"}  # 2.19.1
-    assert is_old_security(response) is False
+    assert is_legacy_security_format(response) is False
 
 
-async def test_a_node_is_followed_by_its_id(start: Callable[..., FakeCluster], fast_home: Path) -> None:
+async def test_renamed_node_is_matched_by_id(start: Callable[..., AdoptableCluster], fast_home: Path) -> None:
     cluster = start()
     async with open_home_service(Settings(home=fast_home)) as service:
         adopted = (
             await service.adopt((await service.create_project("p")).project_id, "prod", Access((cluster.url,)))
         ).cluster
-        cluster.rename(ADOPTED_NAMES[1], "1996b71e410a")
-        async with service.backend.engine(adopted) as engine:
-            members = {one.name: one.reported_name for one in await engine.nodes()}
+        cluster.rename_node(ADOPTED_NAMES[1], "1996b71e410a")
+        async with service.backend.open_engine(adopted) as engine:
+            members = {one.name: one.reported_name for one in await engine.fetch_nodes()}
     assert members == dict.fromkeys(ADOPTED_NAMES, "") | {ADOPTED_NAMES[1]: "1996b71e410a"}
 
 
-async def test_a_cluster_of_another_machine_is_never_touched(
-    start: Callable[..., FakeCluster], fast_home: Path
+async def test_cluster_adopted_on_different_machine_is_not_accessed(
+    start: Callable[..., AdoptableCluster], fast_home: Path
 ) -> None:
     cluster, settings = start(), Settings(home=fast_home)
     async with open_home_service(settings) as service:
         adopted = (
             await service.adopt((await service.create_project("p")).project_id, "prod", Access((cluster.url,)))
         ).cluster
-        access = Access((cluster.url,), ssh=SshLogin(machine="another"))
+        access = Access((cluster.url,), ssh=SshAccess(machine="another"))
         copied = replace(
-            adopted, driver=HERE, access=seal_access(Encryption(settings.master_key_path), adopted, access)
+            adopted, driver=HERE, access=encrypt_access(Encryption(settings.master_key_path), adopted, access)
         )
-        for reach in (service.backend.hosts, service.backend.engine):
+        for connect in (service.backend.get_cluster_driver, service.backend.open_engine):
             with pytest.raises(DriverError, match="on a different machine"):
-                reach(copied)
+                connect(copied)
 
 
 @pytest.mark.parametrize(
@@ -115,15 +117,15 @@ async def test_a_cluster_of_another_machine_is_never_touched(
         (("--compose", "/srv/shop", "--compose-env", "PATH"), "controls the Docker client"),
     ],
 )
-def test_wrong_options_get_one_error(shardlift: Command, words: tuple[str, ...], error: str) -> None:
+def test_adopt_rejects_invalid_options(shardlift: Command, words: tuple[str, ...], error: str) -> None:
     code, _, printed = shardlift("cluster", "adopt", "shop", *words)
     assert (code, error in printed, "remedy:" in printed) == (2, True, True), printed
     assert "hidden-horse" not in printed
 
 
-def test_a_remedy_names_the_file_that_sets_a_variable() -> None:
+def test_remedy_mentions_env_file_that_defines_setting() -> None:
     key = "compatibility.override_main_response_version"
-    ready = Readiness(hosts=(HostSeen(NAMES[0], {key: "true"}, 21, own_java=False),))
-    given = rule_input(readiness=ready, hosts={NAMES[0]: HostReport(setting_files={key: "/srv/shop/search.env"})})
+    ready = Readiness(hosts=(ObservedHost(NAMES[0], {key: "true"}, 21, own_java=False),))
+    given = make_rule_input(readiness=ready, hosts={NAMES[0]: HostReport(setting_files={key: "/srv/shop/search.env"})})
     (finding,) = clients_supported(replace(given, cluster=replace(given.cluster, driver=COMPOSE)))
     assert "remove it from /srv/shop/search.env, recreate" in finding.remedy

@@ -15,41 +15,45 @@ from shardlift.model import (
     ALLOCATION_ENABLE,
     ClusterSettings,
     Health,
-    HealthSeen,
-    HostSeen,
-    Kept,
+    ObservedHealth,
+    ObservedHost,
     Policy,
     Readiness,
+    RollbackData,
     Severity,
     Strategy,
     SubStep,
     TaskKind,
 )
 from shardlift.model.requests import ReplaceRequest, RestartRequest, UpgradeRequest
-from shardlift.planning.advice.by_hand import downtime_instruction, restart_instruction, upgrade_commands
-from shardlift.planning.advice.runbook import runbook
-from shardlift.planning.estimates.eta import eta
+from shardlift.planning.advice.manual_upgrade import (
+    build_upgrade_command,
+    describe_full_restart_upgrade,
+    describe_manual_restart,
+)
+from shardlift.planning.advice.runbook import build_runbook
+from shardlift.planning.estimates.eta import compute_eta
 from shardlift.planning.plan.dry_run import plan_and_forecast
-from shardlift.planning.rules.lists import check_node, check_plan
+from shardlift.planning.rules.registry import check_node, check_plan
 from shardlift.planning.rules.rule_input import RuleInput
-from shardlift.summary.way_back import way_back
-from shardlift.work.checking.reports import CheckReport
+from shardlift.summary.recovery_options import describe_recovery_options
+from shardlift.work.checks.reports import CheckReport
 from tests.support.clusters.observations import (
     CLUSTER,
     HOST,
     NAMES,
     NEW,
     OLD,
-    copy,
-    index,
-    member,
-    rule_input,
-    rules_of,
-    with_downtime,
-    with_roles,
+    get_rule_ids,
+    make_full_restart_input,
+    make_input_with_roles,
+    make_observed_index,
+    make_observed_node,
+    make_rule_input,
+    make_shard_copy,
 )
-from tests.support.clusters.rest_cluster import Member, RestCluster, serving
-from tests.support.clusters.worlds import Lab
+from tests.support.clusters.rest_cluster import RestCluster, RestNode, serve_cluster
+from tests.support.clusters.worlds import SimulationLab
 
 VIRTUAL_TIME = True
 Command = Callable[..., tuple[int, Any, str]]
@@ -62,39 +66,39 @@ MIXED = replace(CLUSTER, nodes=(CLUSTER.nodes[0], replace(CLUSTER.nodes[1], imag
 PACKAGED: dict[str, Any] = {"installed_as": "deb", "home": "/usr/share/opensearch"}
 
 
-def health(status: Health) -> HealthSeen:
-    return HealthSeen(status, 1, 1, 0, 0, 1, 0, timed_out=False)
+def make_health(status: Health) -> ObservedHealth:
+    return ObservedHealth(status, 1, 1, 0, 0, 1, 0, timed_out=False)
 
 
-def found(asked: RuleInput) -> list[tuple[str, Severity]]:
+def list_findings(asked: RuleInput) -> list[tuple[str, Severity]]:
     return [(one.rule, one.severity) for one in check_plan(asked)]
 
 
-def before_the_stop(asked: RuleInput) -> set[str]:
-    first, *others = asked.cluster.nodes
-    return rules_of(check_node(replace(asked, node=first, mates=frozenset(node.name for node in others))))
+def check_before_stop(inputs: RuleInput) -> set[str]:
+    first, *others = inputs.cluster.nodes
+    return get_rule_ids(check_node(replace(inputs, node=first, mates=frozenset(node.name for node in others))))
 
 
-def test_one_node_may_be_yellow_but_not_red_nor_in_a_snapshot() -> None:
-    yellow = with_downtime(1, health=health(Health.YELLOW))
-    assert (found(yellow), before_the_stop(yellow)) == ([], set())
+def test_downtime_allows_yellow_but_not_red_or_running_snapshot() -> None:
+    yellow = make_full_restart_input(1, health=make_health(Health.YELLOW))
+    assert (list_findings(yellow), check_before_stop(yellow)) == ([], set())
     for rule, change in (
-        ("cluster_healthy", {"health": health(Health.RED)}),
+        ("cluster_healthy", {"health": make_health(Health.RED)}),
         ("no_running_snapshot", {"running_snapshots": 1}),
     ):
-        asked = with_downtime(1, **change)
-        assert (found(asked), before_the_stop(asked)) == ([(rule, BLOCK)], {rule})
+        inputs = make_full_restart_input(1, **change)
+        assert (list_findings(inputs), check_before_stop(inputs)) == ([(rule, BLOCK)], {rule})
 
 
 @pytest.mark.parametrize("names", [NAMES[:1], (*NAMES[:2], "stranger-9-1")])
-def test_no_node_may_stay_behind(names: tuple[str, ...]) -> None:
-    asked = with_downtime(nodes=tuple(map(member, names)))
-    assert rules_of(check_plan(asked), BLOCK) == before_the_stop(asked) == {"all_nodes_stop"}
+def test_full_cluster_restart_must_include_all_nodes(names: tuple[str, ...]) -> None:
+    inputs = make_full_restart_input(nodes=tuple(map(make_observed_node, names)))
+    assert get_rule_ids(check_plan(inputs), BLOCK) == check_before_stop(inputs) == {"all_nodes_stop"}
 
 
-def test_the_plan_has_one_batch_with_the_masters_last() -> None:
-    asked = with_roles("master", "data", "data", downtime=True, keep_problems={}, node_s=40.0)
-    plan, forecast, findings = plan_and_forecast(replace(asked, strategy=Strategy.IN_PLACE))
+def test_plan_has_single_batch_with_masters_last() -> None:
+    inputs = make_input_with_roles("master", "data", "data", downtime=True, keep_problems={}, node_s=40.0)
+    plan, forecast, findings = plan_and_forecast(replace(inputs, strategy=Strategy.IN_PLACE))
     assert plan is not None
     assert forecast is not None
     assert [[node.name for node in batch] for batch in plan.batches] == [[*NAMES[1:], NAMES[0]]]
@@ -110,17 +114,19 @@ def test_the_plan_has_one_batch_with_the_masters_last() -> None:
         ({"cluster": MIXED}, "different images"),
     ],
 )
-def test_an_upgrade_that_keeps_nothing_says_so_and_needs_a_snapshot(change: dict[str, object], cause: str) -> None:
-    plan, _, (warning, refusal) = plan_and_forecast(with_downtime(**change))
+def test_upgrade_without_rollback_data_warns_and_requires_snapshot(change: dict[str, object], cause: str) -> None:
+    plan, _, (warning, refusal) = plan_and_forecast(make_full_restart_input(**change))
     assert (plan, cause in warning.evidence, refusal.severity) == (None, True, BLOCK)
-    for way in ({"snapshotted": SAVED}, {"snapshot_first": True}):
-        plan, _, findings = plan_and_forecast(with_downtime(**change, **way))
+    for options in ({"snapshotted": SAVED}, {"snapshot_first": True}):
+        plan, _, findings = plan_and_forecast(make_full_restart_input(**change, **options))
         assert plan is not None
         assert (plan.keeps, len(plan.nodes), findings) == (None, 2, (warning,))
 
 
-def test_a_restart_needs_neither_files_nor_a_snapshot() -> None:
-    plan, _, findings = plan_and_forecast(with_downtime(keep_problems=None, chosen=frozenset(NAMES[:2]), **RESTART))
+def test_restart_requires_no_rollback_data_or_snapshot() -> None:
+    plan, _, findings = plan_and_forecast(
+        make_full_restart_input(keep_problems=None, chosen=frozenset(NAMES[:2]), **RESTART)
+    )
     assert (plan and plan.keeps, plan and plan.downtime, findings) == (None, True, ())
 
 
@@ -133,23 +139,25 @@ def test_a_restart_needs_neither_files_nor_a_snapshot() -> None:
         (90, 400, BLOCK, "high"),
     ],
 )
-def test_kept_files_count_against_the_watermarks(free: int, data: int, severity: Severity | None, words: str) -> None:
+def test_rollback_data_counts_toward_disk_watermarks(
+    free: int, data: int, severity: Severity | None, words: str
+) -> None:
     disk = {
-        "nodes": (member(NAMES[0], disk_available_bytes=free),),
-        "shards": (copy(NAMES[0], primary=True, size_bytes=data),),
+        "nodes": (make_observed_node(NAMES[0], disk_available_bytes=free),),
+        "shards": (make_shard_copy(NAMES[0], primary=True, size_bytes=data),),
     }
     existing = [("disk_watermarks", WARN)] if severity is BLOCK else []  # the disk is above the high watermark
-    findings = check_plan(with_downtime(1, **disk))
+    findings = check_plan(make_full_restart_input(1, **disk))
     assert [(one.rule, one.severity) for one in findings[: len(existing)]] == existing
     findings = findings[len(existing) :]
     assert [(one.severity, words in one.reason) for one in findings] == ([(severity, True)] if severity else [])
-    assert found(with_downtime(1, chosen=frozenset(NAMES[:1]), **disk, **RESTART)) == existing
+    assert list_findings(make_full_restart_input(1, chosen=frozenset(NAMES[:1]), **disk, **RESTART)) == existing
 
 
-def test_a_transient_setting_must_not_hide_a_restriction() -> None:
+def test_transient_override_of_allocation_restriction_blocks() -> None:
     hidden = ClusterSettings({ALLOCATION_ENABLE: "none"}, {ALLOCATION_ENABLE: "all"})
-    assert found(with_downtime(settings=hidden)) == [("no_transient_settings", BLOCK)]
-    assert not found(with_downtime(settings=ClusterSettings({"a.b": "1"}, {"a.b": "1"})))
+    assert list_findings(make_full_restart_input(settings=hidden)) == [("no_transient_settings", BLOCK)]
+    assert not list_findings(make_full_restart_input(settings=ClusterSettings({"a.b": "1"}, {"a.b": "1"})))
 
 
 @pytest.mark.parametrize(
@@ -162,17 +170,15 @@ def test_a_transient_setting_must_not_hide_a_restriction() -> None:
         ({"gateway.recover_after_master_nodes": "3"}, [BLOCK]),
     ],
 )
-def test_the_gateway_must_not_wait_for_nodes_that_do_not_exist(
-    settings: dict[str, str], severities: list[Severity]
-) -> None:
-    asked = with_downtime(readiness=Readiness(hosts=(HostSeen(NAMES[0], settings, 21, own_java=False),)))
-    assert found(asked) == [("cluster_can_form", one) for one in severities]
+def test_gateway_settings_are_checked_against_node_count(settings: dict[str, str], severities: list[Severity]) -> None:
+    inputs = make_full_restart_input(readiness=Readiness(hosts=(ObservedHost(NAMES[0], settings, 21, own_java=False),)))
+    assert list_findings(inputs) == [("cluster_can_form", one) for one in severities]
 
 
 @pytest.mark.parametrize("kind", [TaskKind.UPGRADING, TaskKind.REPLACING, TaskKind.AZ_MIGRATION, TaskKind.REBOOTING])
-def test_only_a_restart_may_come_before_finalize(kind: TaskKind) -> None:
-    kept = replace(CLUSTER, kept=Kept("task", OLD.id, OLD.reference, NOW))
-    remedies = [one.remedy for one in check_plan(rule_input(cluster=kept, kind=kind))]
+def test_only_restart_is_allowed_before_finalize(kind: TaskKind) -> None:
+    kept = replace(CLUSTER, kept=RollbackData("task", OLD.id, OLD.reference, NOW))
+    remedies = [one.remedy for one in check_plan(make_rule_input(cluster=kept, kind=kind))]
     named = [f"task finalize {kept.name}" in one and f"task rollback {kept.name}" in one for one in remedies]
     assert named == ([] if kind is TaskKind.REBOOTING else [True])
 
@@ -180,78 +186,94 @@ def test_only_a_restart_may_come_before_finalize(kind: TaskKind) -> None:
 @pytest.mark.parametrize(
     "asked",
     [
-        with_downtime(1, downtime=False),
-        with_downtime(2, downtime=False),
-        with_downtime(1, downtime=False, chosen=frozenset(NAMES[:1]), **RESTART),
-        with_roles("data+master", "data", "data"),
-        with_roles("data+master", "master", "master", shards=(copy(NAMES[0], primary=True),)),
-        with_roles(
+        make_full_restart_input(1, downtime=False),
+        make_full_restart_input(2, downtime=False),
+        make_full_restart_input(1, downtime=False, chosen=frozenset(NAMES[:1]), **RESTART),
+        make_input_with_roles("data+master", "data", "data"),
+        make_input_with_roles("data+master", "master", "master", shards=(make_shard_copy(NAMES[0], primary=True),)),
+        make_input_with_roles(
             "data+master",
             "master",
             "master",
-            shards=(copy(NAMES[0], primary=True),),
+            shards=(make_shard_copy(NAMES[0], primary=True),),
             strategy=Strategy.IN_PLACE,
             chosen=frozenset(NAMES),
             **RESTART,
         ),
     ],
 )
-def test_a_small_cluster_is_refused_and_learns_of_the_option_once(asked: RuleInput) -> None:
+def test_small_cluster_is_rejected_with_single_downtime_hint(asked: RuleInput) -> None:
     plan, _, findings = plan_and_forecast(asked)
     (offer,) = (one for one in findings if "--downtime" in one.remedy)
     assert (plan, offer.severity, offer.remedy.endswith("1 to 4 minutes (estimated)")) == (None, BLOCK, True)
 
 
-def stages(asked: RuleInput) -> list[str]:
-    plan, forecast, findings = plan_and_forecast(asked)
-    facts = way_back(asked.cluster, [CheckReport.of(asked, findings, plan, forecast)], NOW, snapshot=False)
+def list_recovery_options(inputs: RuleInput) -> list[str]:
+    plan, forecast, findings = plan_and_forecast(inputs)
+    facts = describe_recovery_options(
+        inputs.cluster, [CheckReport.from_findings(inputs, findings, plan, forecast)], NOW, snapshot=False
+    )
     return [fact.answer for fact in facts]
 
 
-def test_a_check_promises_no_rejection_that_would_be_refused() -> None:
-    closed = rule_input(Strategy.IN_PLACE, canary=True, indices=(index(), index("shut", closed=True)))
+def test_check_omits_canary_rejection_when_unavailable() -> None:
+    closed = make_rule_input(
+        Strategy.IN_PLACE, canary=True, indices=(make_observed_index(), make_observed_index("shut", closed=True))
+    )
     plan, _, _ = plan_and_forecast(closed)
-    assert (stages(closed), ["shut" in warning for warning in plan.warnings]) == (["No snapshot"], [True])
+    assert (list_recovery_options(closed), ["shut" in warning for warning in plan.warnings]) == (
+        ["No snapshot"],
+        [True],
+    )
 
-    nodes = [member(name, "2.19.4" if name == plan.canary.name else "2.19.5") for name in NAMES]
-    assert stages(rule_input(canary=True, nodes=tuple(nodes))) == ["No snapshot"], "no other node is as old"
+    nodes = [make_observed_node(name, "2.19.4" if name == plan.canary.name else "2.19.5") for name in NAMES]
+    assert list_recovery_options(make_rule_input(canary=True, nodes=tuple(nodes))) == ["No snapshot"], (
+        "no other node is as old"
+    )
 
 
-def test_a_check_promises_only_the_ways_back_that_exist() -> None:
-    canary = rule_input(canary=True)
+def test_check_lists_only_available_recovery_options() -> None:
+    canary = make_rule_input(canary=True)
     no_package = dict.fromkeys(NAMES[1:2], replace(HOST, offered=(str(NEW.version),)))
     halfway = replace(CLUSTER, nodes=(*MIXED.nodes, CLUSTER.nodes[2]))
-    assert stages(rule_input()) == stages(replace(canary, cluster=halfway)) == ["No snapshot"]
-    assert stages(canary) == ["Reject the canary before approving it", "No snapshot"]
-    assert stages(replace(canary, strategy=Strategy.SURGE)) == ["No snapshot"]
-    assert stages(replace(canary, hosts=no_package)) == ["Not available for the canary", "No snapshot"]
-    assert stages(with_downtime(snapshotted=None)) == ["Available until you finalize", "Unknown"]
-    assert stages(with_downtime(keep_problems=None, snapshotted=SAVED)) == [
+    assert (
+        list_recovery_options(make_rule_input())
+        == list_recovery_options(replace(canary, cluster=halfway))
+        == ["No snapshot"]
+    )
+    assert list_recovery_options(canary) == ["Reject the canary before approving it", "No snapshot"]
+    assert list_recovery_options(replace(canary, strategy=Strategy.SURGE)) == ["No snapshot"]
+    assert list_recovery_options(replace(canary, hosts=no_package)) == ["Not available for the canary", "No snapshot"]
+    assert list_recovery_options(make_full_restart_input(snapshotted=None)) == [
+        "Available until you finalize",
+        "Unknown",
+    ]
+    assert list_recovery_options(make_full_restart_input(keep_problems=None, snapshotted=SAVED)) == [
         "Not available",
         "Every index is in a snapshot",
     ]
 
 
-def test_by_hand_all_nodes_stop_before_any_starts() -> None:
-    node = member(NAMES[0], **PACKAGED)
-    words = downtime_instruction(node, NEW)
+def test_manual_instructions_stop_all_nodes_before_starting_any() -> None:
+    node = make_observed_node(NAMES[0], **PACKAGED)
+    text = describe_full_restart_upgrade(node, NEW)
     order = [
-        words.index(one)
-        for one in ("--download-only", "systemctl stop", "before you start any", str(upgrade_commands(node, NEW)))
+        text.index(one)
+        for one in ("--download-only", "systemctl stop", "before you start any", str(build_upgrade_command(node, NEW)))
     ]
     assert order == sorted(order)
-    for other in (downtime_instruction(None, NEW), restart_instruction(node, DOWNTIME)):
+    for other in (describe_full_restart_upgrade(None, NEW), describe_manual_restart(node, DOWNTIME)):
         assert "before you start any" in other
 
 
-def test_a_runbook_downloads_everywhere_then_stops_all_and_starts_the_master_first() -> None:
-    nodes = tuple(member(name, **PACKAGED) for name in NAMES[:2])
-    asked = with_downtime(nodes=nodes, keep_problems=None, snapshotted=SAVED)
-    plan = plan_and_forecast(asked)[0]
+def test_runbook_downloads_then_stops_all_then_starts_master_first() -> None:
+    nodes = tuple(make_observed_node(name, **PACKAGED) for name in NAMES[:2])
+    inputs = make_full_restart_input(nodes=nodes, keep_problems=None, snapshotted=SAVED)
+    plan = plan_and_forecast(inputs)[0]
     assert plan is not None
     on_hosts = [
         (one.where, "systemctl stop" in one.command, "systemctl restart" in one.command)
-        for one in runbook(asked, plan)
+        for one in build_runbook(inputs, plan)
         if one.where in NAMES
     ]
     master, other = NAMES[:2]
@@ -263,61 +285,61 @@ def test_a_runbook_downloads_everywhere_then_stops_all_and_starts_the_master_fir
 
 
 @pytest.mark.lab(nodes=2)
-async def test_the_eta_counts_from_the_first_stop_and_gives_up_when_it_has_passed(lab: Lab) -> None:
-    task = await lab.submit(Strategy.IN_PLACE, policy=DOWNTIME)
+async def test_eta_counts_from_first_stop_and_is_none_when_overdue(lab: SimulationLab) -> None:
+    task = await lab.submit_upgrade(Strategy.IN_PLACE, policy=DOWNTIME)
     stopped = replace(
         task, steps=tuple(replace(row, begin=NOW) if row.order == SubStep.NODE_SHUTDOWN else row for row in task.steps)
     )
-    before, during = eta(task, NOW), eta(stopped, NOW + timedelta(seconds=100))
+    before, during = compute_eta(task, NOW), compute_eta(stopped, NOW + timedelta(seconds=100))
     assert before is not None
     assert during is not None
     assert (before.low_s, before.left_s, before.high_s, during.left_s) == (60, 150, 240, 50)
-    assert eta(stopped, NOW + timedelta(seconds=241)) is None
+    assert compute_eta(stopped, NOW + timedelta(seconds=241)) is None
 
 
 @pytest.mark.lab(nodes=2)
-async def test_the_hosts_decide_whether_a_task_keeps_files(lab: Lab) -> None:
+async def test_rollback_data_requires_support_on_all_hosts(lab: SimulationLab) -> None:
     request = UpgradeRequest(lab.cluster.id, NEW.id, policy=DOWNTIME)
     lab.world.nodes[lab.cluster.nodes[0].name].keep_problem = "no hard links"
     with pytest.raises(RefusedError) as refusal:
         await lab.service.upgrade(request)
-    assert rules_of(refusal.value.findings) == {"way_back_exists"}
+    assert get_rule_ids(refusal.value.findings) == {"way_back_exists"}
     lab.world.nodes[lab.cluster.nodes[0].name].keep_problem = ""
     task = await lab.service.upgrade(request)
     assert (task.plan.keeps, task.strategy, task.policy.downtime) == (OLD.id, Strategy.IN_PLACE, True)
 
 
-async def test_only_an_upgrade_and_a_restart_of_all_nodes_have_a_downtime(lab: Lab) -> None:
+async def test_downtime_is_rejected_for_replacement_and_partial_restart(lab: SimulationLab) -> None:
     name = lab.cluster.nodes[0].name
     for move in (
         ReplaceRequest(lab.cluster.id, name, policy=DOWNTIME),
         RestartRequest(lab.cluster.id, "node", name, DOWNTIME),
     ):
         with pytest.raises(UsageError, match="downtime"):
-            await lab.service.move(move)
+            await lab.service.start_move(move)
 
 
-def test_options_that_need_other_nodes_are_wrong_usage(books: Command) -> None:
+def test_rolling_upgrade_options_conflict_with_downtime(books: Command) -> None:
     for option in (["--canary"], ["--strategy", "drain"], ["--batch-size", "2"]):
         for start in (["upgrade", "books"], ["check", "http://127.0.0.1:9"]):
             code, _, err = books(*start, "--to", "3.4", "--downtime", *option)
             assert (code, f"omit {option[0]} or --downtime" in err) == (2, True), err
 
 
-def test_the_check_prints_the_command_that_begins_its_downtime(books: Command) -> None:
+def test_check_prints_command_for_full_cluster_restart(books: Command) -> None:
     out = books("check", "books", "--downtime")[1]
     assert ("downtime_needed" in out, "full-cluster restart of 3 nodes" in out, "Nodes up" in out) == (
         True,
         True,
         False,
     )
-    _, *words, _ = shlex.split(out.splitlines()[-1])
-    task = books(*words, "--json")[1]
+    _, *args, _ = shlex.split(out.splitlines()[-1])
+    task = books(*args, "--json")[1]
     assert (task["policy"]["downtime"], len(task["batches"])) == (True, 1)
 
 
-def test_a_check_by_url_plans_a_downtime_without_a_rollback(shardlift: Command) -> None:
-    with serving(RestCluster([Member("data-0")])) as url:
+def test_check_by_url_with_downtime_reports_no_rollback(shardlift: Command) -> None:
+    with serve_cluster(RestCluster([RestNode("data-0")])) as url:
         code, report, _ = shardlift("check", url, "--to", "3.4", "--downtime", "--json")
     blocking = {one["rule"] for one in report["findings"] if one["severity"] == BLOCK}
     facts = {one["label"]: one["answer"] for one in report["summary"]["facts"]}

@@ -18,8 +18,8 @@ from shardlift.model import (
     CopyState,
     EngineKind,
     Forecast,
-    IndexSeen,
     Move,
+    ObservedIndex,
     Plan,
     Severity,
     ShardCopy,
@@ -27,11 +27,19 @@ from shardlift.model import (
     TaskKind,
     Version,
 )
-from shardlift.planning.plan.dry_run import forecast, plan_and_forecast
-from shardlift.planning.plan.planner import draft_plan
+from shardlift.planning.plan.dry_run import plan_and_forecast, simulate_plan
+from shardlift.planning.plan.planner import build_draft_plan
 from shardlift.planning.rules.rule_input import RuleInput
-from tests.support.clusters.dry_run_clusters import AWARE, ROUTING, Naive, many
-from tests.support.clusters.observations import CLUSTER, NAMES, NEW, copy, index, member, rule_input
+from tests.support.clusters.dry_run_clusters import AWARE, ROUTING, MoveValidator, make_zoned_nodes
+from tests.support.clusters.observations import (
+    CLUSTER,
+    NAMES,
+    NEW,
+    make_observed_index,
+    make_observed_node,
+    make_rule_input,
+    make_shard_copy,
+)
 
 A, B, C = NAMES
 SETTINGS: tuple[dict[str, str], ...] = (
@@ -47,27 +55,27 @@ SETTINGS: tuple[dict[str, str], ...] = (
 
 
 @st.composite
-def clusters(draw: st.DrawFn) -> RuleInput:
+def draw_cluster(draw: st.DrawFn) -> RuleInput:
     count = draw(st.integers(3, 7))
     names = [f"node-{at}" for at in range(count)]
-    nodes, members = many(names, draw(st.integers(1, 3)))
+    nodes, members = make_zoned_nodes(names, draw(st.integers(1, 3)))
     members = tuple(replace(one, disk_available_bytes=draw(st.sampled_from([900, 300, 200, 900]))) for one in members)
     shards: list[ShardCopy] = []
-    indices: list[IndexSeen] = []
+    indices: list[ObservedIndex] = []
     for at in range(draw(st.integers(1, 5))):
-        own = draw(st.sampled_from(SETTINGS))
+        index_settings = draw(st.sampled_from(SETTINGS))
         primaries, replicas = draw(st.integers(1, 3)), draw(st.integers(0, min(2, count - 1)))
-        indices.append(index(f"i{at}", primaries=primaries, replicas=replicas, settings=own))
+        indices.append(make_observed_index(f"i{at}", primaries=primaries, replicas=replicas, settings=index_settings))
         for shard in range(primaries):
-            homes = draw(st.permutations(names))[: replicas + 1]
+            holders = draw(st.permutations(names))[: replicas + 1]
             size = draw(st.integers(0, 40))
             shards += [
-                copy(home, primary=number == 0, index=f"i{at}", shard=shard, size_bytes=size)
-                for number, home in enumerate(homes)
+                make_shard_copy(holder, primary=number == 0, index=f"i{at}", shard=shard, size_bytes=size)
+                for number, holder in enumerate(holders)
             ]
     aware = ClusterSettings(persistent=AWARE if draw(st.booleans()) else {})
     observed = replace(
-        rule_input().seen,
+        make_rule_input().seen,
         nodes=members,
         elected=names[-1],
         shards=tuple(shards),
@@ -78,48 +86,56 @@ def clusters(draw: st.DrawFn) -> RuleInput:
 
 
 @settings(max_examples=100)
-@given(clusters())
-def test_every_move_is_legal_no_copy_is_forgotten_and_stuck_ones_have_no_target(asked: RuleInput):
-    plan = draft_plan(asked)
-    naive = Naive(asked, plan)
-    result = forecast(asked, plan, naive.move)
-    assert not naive.wrong
-    assert result == forecast(asked, plan), "the same input gives the same forecast"
+@given(draw_cluster())
+def test_dry_run_makes_valid_moves_and_accounts_for_all_copies(asked: RuleInput):
+    plan = build_draft_plan(asked)
+    naive = MoveValidator(asked, plan)
+    result = simulate_plan(asked, plan, naive.record_move)
+    assert not naive.violations
+    assert result == simulate_plan(asked, plan), "the same input gives the same forecast"
     assert sum(node.copies for node in result.nodes) == naive.moves
     first = result.nodes[0]
-    assert first.copies + first.kept + first.held + first.dropped == len(asked.seen.copies_on(first.name))
+    assert first.copies + first.kept + first.held + first.dropped == len(asked.seen.get_node_copies(first.name))
     if result.ends and not result.stuck and not any(node.dropped for node in result.nodes):
         assert not naive.ended, "a node was left with copies on it"
         assert result.waiting == 0
-    stuck_copies_have_no_legal_target(asked, replace(plan, batches=plan.batches[:1]))
+    assert_stuck_copies_have_no_target(asked, replace(plan, batches=plan.batches[:1]))
 
 
-def stuck_copies_have_no_legal_target(asked: RuleInput, plan: Plan) -> None:
-    naive = Naive(asked, plan)
-    for stuck in forecast(asked, plan, naive.move).stuck:
+def assert_stuck_copies_have_no_target(inputs: RuleInput, plan: Plan) -> None:
+    naive = MoveValidator(inputs, plan)
+    for stuck in simulate_plan(inputs, plan, naive.record_move).stuck:
         for shard in stuck.shards:
-            if stuck.node not in naive.where[stuck.index, shard]:
+            if stuck.node not in naive.placements[stuck.index, shard]:
                 continue
             for target in naive.members:
                 if target != stuck.node:
-                    assert naive.objection(Move(stuck.index, shard, stuck.node, target)), (stuck, shard, target)
+                    assert naive.describe_violations(Move(stuck.index, shard, stuck.node, target)), (
+                        stuck,
+                        shard,
+                        target,
+                    )
 
 
-def dry_run_of(**given: object) -> tuple[Forecast, list[str], str]:
+def perform_dry_run(**given: object) -> tuple[Forecast, list[str], str]:
     """Return the forecast, the severities of its findings, and the text of the first finding."""
-    plan, result, findings = plan_and_forecast(rule_input(**given))
+    plan, result, findings = plan_and_forecast(make_rule_input(**given))
     assert result is not None
-    mine = [finding for finding in findings if finding.rule == "drain_can_end"]
+    drain_findings = [finding for finding in findings if finding.rule == "drain_can_end"]
     if any(finding.severity is Severity.BLOCK for finding in findings):
         assert plan is None
-    return result, [str(finding.severity) for finding in mine], str(mine[0]) if mine else ""
+    return (
+        result,
+        [str(finding.severity) for finding in drain_findings],
+        str(drain_findings[0]) if drain_findings else "",
+    )
 
 
-ALONE = (copy(A, primary=True),)
+PRIMARY_ONLY = (make_shard_copy(A, primary=True),)
 
 
-def test_a_healthy_cluster_can_be_drained():
-    result, severities, _ = dry_run_of()
+def test_healthy_cluster_can_be_drained():
+    result, severities, _ = perform_dry_run()
     assert result.ends
     assert severities == []
     assert [node.copies for node in result.nodes] == [1, 1, 1]
@@ -128,18 +144,18 @@ def test_a_healthy_cluster_can_be_drained():
     assert {peak.node: peak.used_bytes for peak in result.peaks} == {A: 100, B: 100, C: 110}
 
 
-def test_a_node_that_took_over_its_spare_nodes_data_is_as_full_as_before():
+def test_shard_limit_applies_after_spare_node_takeover():
     """The last node holds two shards of an index limited to one per node, so its spare node can take only one."""
     names = ("node-0", "node-1", "node-2")
-    nodes, members = many(names, 3)
-    limited = index(primaries=2, settings={f"{ROUTING}total_shards_per_node": "1"})
+    nodes, members = make_zoned_nodes(names, 3)
+    limited = make_observed_index(primaries=2, settings={f"{ROUTING}total_shards_per_node": "1"})
     shards = (
-        copy("node-0", primary=True, shard=0),
-        copy("node-0", primary=True, shard=1),
-        copy("node-1", primary=False, shard=0),
-        copy("node-2", primary=False, shard=1),
+        make_shard_copy("node-0", primary=True, shard=0),
+        make_shard_copy("node-0", primary=True, shard=1),
+        make_shard_copy("node-1", primary=False, shard=0),
+        make_shard_copy("node-2", primary=False, shard=1),
     )
-    asked = rule_input(
+    inputs = make_rule_input(
         Strategy.SURGE,
         cluster=replace(CLUSTER, nodes=nodes),
         nodes=members,
@@ -148,28 +164,34 @@ def test_a_node_that_took_over_its_spare_nodes_data_is_as_full_as_before():
         shards=shards,
         settings=ClusterSettings(persistent=AWARE),
     )
-    plan = draft_plan(asked)
+    plan = build_draft_plan(inputs)
     assert [(node.name, node.takes_over) for node in plan.nodes] == [
         ("node-1", True),
         ("node-2", True),
         ("node-0", True),
     ]
-    result = forecast(asked, plan)
+    result = simulate_plan(inputs, plan)
     assert [node.kept for node in result.nodes] == [0, 0, 1]
 
 
-def test_an_index_bound_to_a_node_blocks_and_the_remedy_has_the_request():
+def test_index_pinned_to_node_blocks_until_filter_is_removed():
     held = {f"{ROUTING}require._name": A}
-    result, severities, text = dry_run_of(indices=(index(replicas=0, settings=held),), shards=ALONE)
+    result, severities, text = perform_dry_run(
+        indices=(make_observed_index(replicas=0, settings=held),), shards=PRIMARY_ONLY
+    )
     assert not result.ends
     assert severities == ["block"]
     assert f'PUT books/_settings {{"{ROUTING}require._name": null}}' in text
-    assert dry_run_of(indices=(index(replicas=0),), shards=ALONE)[0].ends, "without the filter, the copy can leave"
+    assert perform_dry_run(indices=(make_observed_index(replicas=0),), shards=PRIMARY_ONLY)[0].ends, (
+        "without the filter, the copy can leave"
+    )
 
 
-def test_a_stuck_copy_only_warns_if_another_copy_is_started():
-    three = (*ALONE, copy(B, primary=False), copy(C, primary=False))
-    result, severities, text = dry_run_of(indices=(index(replicas=2),), shards=three, kind=TaskKind.REPLACING)
+def test_stuck_copy_only_warns_if_another_copy_is_started():
+    three = (*PRIMARY_ONLY, make_shard_copy(B, primary=False), make_shard_copy(C, primary=False))
+    result, severities, text = perform_dry_run(
+        indices=(make_observed_index(replicas=2),), shards=three, kind=TaskKind.REPLACING
+    )
     assert result.ends
     assert severities == ["warn"] * 3
     assert "same_shard" in text
@@ -177,32 +199,39 @@ def test_a_stuck_copy_only_warns_if_another_copy_is_started():
     assert result.waiting == 0
 
 
-def test_a_stuck_copy_blocks_if_the_other_copies_still_recover():
-    coming = CopyState.INITIALIZING
-    twins = (copy(A, primary=False, state=coming), copy(C, primary=False, state=coming))
-    result, severities, _ = dry_run_of(indices=(index(replicas=2),), shards=(copy(B, primary=True), *twins))
+def test_stuck_copy_blocks_while_other_copies_are_initializing():
+    initializing = CopyState.INITIALIZING
+    replicas = (
+        make_shard_copy(A, primary=False, state=initializing),
+        make_shard_copy(C, primary=False, state=initializing),
+    )
+    result, severities, _ = perform_dry_run(
+        indices=(make_observed_index(replicas=2),), shards=(make_shard_copy(B, primary=True), *replicas)
+    )
     assert not result.ends, "Shardlift upgrades B first"
     assert severities[0] == "block"
 
 
 @pytest.mark.parametrize("value", ["1", "2"])
-def test_the_remedy_names_a_sufficient_limit_of_shards_per_node(value: str):
-    shards = tuple(copy(node, primary=True, shard=at) for at, node in enumerate([A, B, C] * int(value)))
+def test_remedy_suggests_sufficient_shards_per_node_limit(value: str):
+    shards = tuple(make_shard_copy(node, primary=True, shard=at) for at, node in enumerate([A, B, C] * int(value)))
     key = f"{ROUTING}total_shards_per_node"
-    limited = index(primaries=len(shards), replicas=0, settings={key: value})
-    result, severities, text = dry_run_of(indices=(limited,), shards=shards)
+    limited = make_observed_index(primaries=len(shards), replicas=0, settings={key: value})
+    result, severities, text = perform_dry_run(indices=(limited,), shards=shards)
     assert not result.ends
     assert severities == ["block"] * 3
     found = re.search(r"PUT books/_settings (\{[^}]*\})", text)
     assert found is not None
     followed = replace(limited, settings={key: str(json.loads(found[1])[key])})
-    assert dry_run_of(indices=(followed,), shards=shards)[0].ends
+    assert perform_dry_run(indices=(followed,), shards=shards)[0].ends
 
 
-def test_forced_awareness_with_one_zone_missing_and_one_node_in_the_zone():
-    nodes = tuple(member(name, attributes={"zone": zone}) for name, zone in zip(NAMES, "112", strict=True))
-    result, severities, text = dry_run_of(
-        nodes=nodes, shards=(*ALONE, copy(C, primary=False)), settings=ClusterSettings(persistent=AWARE)
+def test_awareness_warns_when_draining_only_node_in_zone():
+    nodes = tuple(make_observed_node(name, attributes={"zone": zone}) for name, zone in zip(NAMES, "112", strict=True))
+    result, severities, text = perform_dry_run(
+        nodes=nodes,
+        shards=(*PRIMARY_ONLY, make_shard_copy(C, primary=False)),
+        settings=ClusterSettings(persistent=AWARE),
     )
     assert result.ends, "the copy in the other zone stays"
     assert "warn" in severities
@@ -210,87 +239,103 @@ def test_forced_awareness_with_one_zone_missing_and_one_node_in_the_zone():
     assert "add a data node with the same zone" in text
 
 
-def test_a_closed_index_blocks_and_the_remedy_opens_it():
-    result, severities, text = dry_run_of(indices=(index(replicas=0, closed=True),), shards=ALONE)
+def test_closed_index_blocks_drain_and_remedy_opens_it():
+    result, severities, text = perform_dry_run(
+        indices=(make_observed_index(replicas=0, closed=True),), shards=PRIMARY_ONLY
+    )
     assert not result.ends
     assert severities == ["block"]
     assert "POST books/_open" in text
 
 
-def test_disabled_allocation_blocks_and_the_remedy_enables_it():
+def test_disabled_allocation_blocks_drain_and_remedy_enables_it():
     off = ClusterSettings(transient={"cluster.routing.allocation.enable": "none"})
-    _, severities, text = dry_run_of(indices=(index(replicas=0),), shards=ALONE, settings=off)
+    _, severities, text = perform_dry_run(indices=(make_observed_index(replicas=0),), shards=PRIMARY_ONLY, settings=off)
     assert severities == ["block"]
     assert 'PUT _cluster/settings {"transient": {"cluster.routing.allocation.enable": null}}' in text
 
 
-def test_the_last_node_of_a_tier_cannot_be_drained():
-    elder = {"version": "8.18.0", "engine": EngineKind.ELASTICSEARCH}
+def test_last_node_in_tier_cannot_be_drained():
+    elasticsearch = {"version": "8.18.0", "engine": EngineKind.ELASTICSEARCH}
     nodes = tuple(
-        member(name, roles=frozenset({tier, "master"}), **elder)
+        make_observed_node(name, roles=frozenset({tier, "master"}), **elasticsearch)
         for name, tier in zip(NAMES, ("data_warm", "data_hot", "data_hot"), strict=True)
     )
-    warm = index(replicas=0, settings={f"{ROUTING}include._tier_preference": "data_warm,data_hot"})
-    _, severities, text = dry_run_of(nodes=nodes, indices=(warm,), shards=ALONE)
+    warm = make_observed_index(replicas=0, settings={f"{ROUTING}include._tier_preference": "data_warm,data_hot"})
+    _, severities, text = perform_dry_run(nodes=nodes, indices=(warm,), shards=PRIMARY_ONLY)
     assert severities == ["block"]
     assert "data_tier" in text
 
 
-def test_an_index_on_all_nodes_shrinks_and_grows_again():
-    everywhere = index(replicas=2, settings={"index.auto_expand_replicas": "0-all"})
-    shards = (*ALONE, copy(B, primary=False), copy(C, primary=False))
-    result, severities, _ = dry_run_of(indices=(everywhere,), shards=shards)
+def test_auto_expanded_replicas_are_dropped_and_rebuilt():
+    everywhere = make_observed_index(replicas=2, settings={"index.auto_expand_replicas": "0-all"})
+    shards = (*PRIMARY_ONLY, make_shard_copy(B, primary=False), make_shard_copy(C, primary=False))
+    result, severities, _ = perform_dry_run(indices=(everywhere,), shards=shards)
     assert severities == []
     assert [(node.dropped, node.rebuilt) for node in result.nodes] == [(1, 1)] * 3
     assert result.waiting == 0
 
 
-def evacuation_of(node: str, **given: object) -> tuple[Forecast, dict[str, str]]:
+def simulate_evacuation(node: str, **given: object) -> tuple[Forecast, dict[str, str]]:
     """Return the forecast for evacuating a single node, and the target node of each index."""
     moves: list[Move] = []
-    asked = rule_input(**given)
-    batches = tuple(batch for batch in draft_plan(asked).batches if batch[0].name == node)
-    result = forecast(asked, replace(draft_plan(asked), batches=batches), moves.append)
+    inputs = make_rule_input(**given)
+    batches = tuple(batch for batch in build_draft_plan(inputs).batches if batch[0].name == node)
+    result = simulate_plan(inputs, replace(build_draft_plan(inputs), batches=batches), moves.append)
     return result, {move.index: move.target for move in moves}
 
 
-def test_the_dry_run_moves_a_small_copy_to_make_room_for_a_large_one():
+def test_dry_run_reassigns_small_copy_to_fit_large_copy():
     """Only node B has space for the large copy, so the small copy first assigned to B must go to C instead."""
-    nodes = (member(A), member(B, disk_available_bytes=190), member(C, disk_available_bytes=170))
-    indices = (
-        index("small", replicas=0, settings={f"{ROUTING}exclude._name": "nobody"}),
-        index("large", replicas=0),
+    nodes = (
+        make_observed_node(A),
+        make_observed_node(B, disk_available_bytes=190),
+        make_observed_node(C, disk_available_bytes=170),
     )
-    shards = (copy(A, primary=True, index="small", size_bytes=15), copy(A, primary=True, index="large", size_bytes=35))
-    result, targets = evacuation_of(A, nodes=nodes, indices=indices, shards=shards)
+    indices = (
+        make_observed_index("small", replicas=0, settings={f"{ROUTING}exclude._name": "nobody"}),
+        make_observed_index("large", replicas=0),
+    )
+    shards = (
+        make_shard_copy(A, primary=True, index="small", size_bytes=15),
+        make_shard_copy(A, primary=True, index="large", size_bytes=35),
+    )
+    result, targets = simulate_evacuation(A, nodes=nodes, indices=indices, shards=shards)
     assert not result.stuck
     assert targets == {"small": C, "large": B}
 
 
-def test_a_node_with_too_little_room_for_most_copies_still_takes_a_small_one():
-    nodes = (member(A), member(B, disk_available_bytes=165), member(C, disk_available_bytes=180))
-    indices = tuple(index(name, replicas=0) for name in ("large", "middle", "small"))
-    shards = (
-        copy(C, primary=True, index="large", size_bytes=200),
-        copy(A, primary=True, index="middle", size_bytes=30),
-        copy(A, primary=True, index="small", size_bytes=10),
+def test_nearly_full_node_still_accepts_small_copy():
+    nodes = (
+        make_observed_node(A),
+        make_observed_node(B, disk_available_bytes=165),
+        make_observed_node(C, disk_available_bytes=180),
     )
-    result, targets = evacuation_of(A, nodes=nodes, indices=indices, shards=shards)
+    indices = tuple(make_observed_index(name, replicas=0) for name in ("large", "middle", "small"))
+    shards = (
+        make_shard_copy(C, primary=True, index="large", size_bytes=200),
+        make_shard_copy(A, primary=True, index="middle", size_bytes=30),
+        make_shard_copy(A, primary=True, index="small", size_bytes=10),
+    )
+    result, targets = simulate_evacuation(A, nodes=nodes, indices=indices, shards=shards)
     assert not result.stuck
     assert targets == {"middle": C, "small": B}
 
 
-def test_an_upgraded_node_has_another_id():
+def test_id_filter_no_longer_matches_upgraded_node():
     """An upgraded node gets a new ID, so it no longer matches an allocation filter on `_id`.
 
     The index is restricted to two nodes. Its copy can leave the first one but can never return.
     """
     names = ["node-a", "node-b", "node-c", "node-d"]
-    nodes, members = many(names, 1)
-    bound = index("bound", replicas=0, settings={f"{ROUTING}include._id": "id-node-c,id-node-d"})
-    other = index("other", replicas=0)
-    shards = (copy("node-b", primary=True, index="bound"), copy("node-c", primary=True, index="other", size_bytes=50))
-    result, severities, text = dry_run_of(
+    nodes, members = make_zoned_nodes(names, 1)
+    bound = make_observed_index("bound", replicas=0, settings={f"{ROUTING}include._id": "id-node-c,id-node-d"})
+    other = make_observed_index("other", replicas=0)
+    shards = (
+        make_shard_copy("node-b", primary=True, index="bound"),
+        make_shard_copy("node-c", primary=True, index="other", size_bytes=50),
+    )
+    result, severities, text = perform_dry_run(
         cluster=replace(CLUSTER, nodes=nodes), nodes=members, elected="node-a", indices=(bound, other), shards=shards
     )
     assert [(node.name, node.copies, node.held) for node in result.nodes] == [
@@ -303,52 +348,56 @@ def test_an_upgraded_node_has_another_id():
     assert "include._id" in text
 
 
-def test_a_missing_node_comes_first_and_gets_the_unassigned_copy():
-    shards = (copy(A, primary=True), copy(None, primary=False, unassigned_reason="NODE_LEFT"))
-    result, _, _ = dry_run_of(nodes=(member(A), member(B)), shards=shards)
+def test_missing_node_is_upgraded_first_and_gets_unassigned_copy():
+    shards = (make_shard_copy(A, primary=True), make_shard_copy(None, primary=False, unassigned_reason="NODE_LEFT"))
+    result, _, _ = perform_dry_run(nodes=(make_observed_node(A), make_observed_node(B)), shards=shards)
     assert result.nodes[0].name == C
     assert [node.rebuilt for node in result.nodes] == [1, 0, 0]
     assert result.waiting == 0
 
 
-def test_a_red_shard_stays_red():
-    result, _, _ = dry_run_of(shards=(copy(None, primary=True), copy(B, primary=False)))
+def test_unassigned_primary_is_not_rebuilt():
+    result, _, _ = perform_dry_run(shards=(make_shard_copy(None, primary=True), make_shard_copy(B, primary=False)))
     assert result.waiting == 1
     assert not any(node.rebuilt for node in result.nodes)
 
 
-def test_in_place_counts_copies_that_wait_and_last_copies():
-    result, severities, _ = dry_run_of(strategy=Strategy.IN_PLACE, shards=(*ALONE, copy(B, primary=False, shard=1)))
+def test_in_place_forecast_counts_offline_and_last_copies():
+    result, severities, _ = perform_dry_run(
+        strategy=Strategy.IN_PLACE, shards=(*PRIMARY_ONLY, make_shard_copy(B, primary=False, shard=1))
+    )
     by_name = {node.name: node for node in result.nodes}
     assert (by_name[A].waiting, by_name[A].alone) == (1, 1)
     assert result.size_bytes == 0
     assert severities == [], "the rule last_started_copy reports it"
 
 
-def test_an_upgraded_cluster_has_no_dry_run():
+def test_dry_run_is_skipped_for_upgraded_cluster():
     nodes = tuple(replace(node, image_id=NEW.id) for node in CLUSTER.nodes)
-    plan, result, findings = plan_and_forecast(rule_input(cluster=replace(CLUSTER, nodes=nodes)))
+    plan, result, findings = plan_and_forecast(make_rule_input(cluster=replace(CLUSTER, nodes=nodes)))
     assert plan is None
     assert result is None
     assert findings
 
 
-def test_many_obstacles_make_few_findings():
-    indices = tuple(index(f"i{at}", replicas=0, settings={f"{ROUTING}require._name": A}) for at in range(300))
-    shards = tuple(copy(A, primary=True, index=one.name, size_bytes=0) for one in indices)
-    result, severities, _ = dry_run_of(indices=indices, shards=shards)
+def test_number_of_stuck_copy_findings_is_capped():
+    indices = tuple(
+        make_observed_index(f"i{at}", replicas=0, settings={f"{ROUTING}require._name": A}) for at in range(300)
+    )
+    shards = tuple(make_shard_copy(A, primary=True, index=one.name, size_bytes=0) for one in indices)
+    result, severities, _ = perform_dry_run(indices=indices, shards=shards)
     assert len(severities) == 21
     assert (len(result.stuck), result.unlisted_held) == (100, 200)
     assert not result.ends
 
 
-def test_a_replica_cannot_go_to_an_older_node_than_its_primary():
+def test_replica_cannot_move_to_node_older_than_primary():
     """With the primary on the only upgraded node, its replica cannot leave an old node, but does not need to."""
-    nodes = (member(A, "3.4.0"), member(B), member(C))
+    nodes = (make_observed_node(A, "3.4.0"), make_observed_node(B), make_observed_node(C))
     cluster = replace(
         CLUSTER, nodes=tuple(replace(node, image_id=NEW.id) if node.name == A else node for node in CLUSTER.nodes)
     )
-    result, severities, text = dry_run_of(nodes=nodes, cluster=cluster)
+    result, severities, text = perform_dry_run(nodes=nodes, cluster=cluster)
     assert nodes[0].version > Version(3, 0, 0)
     assert severities == ["warn"]
     assert "node_version" in text

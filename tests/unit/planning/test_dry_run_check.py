@@ -8,39 +8,39 @@ from pathlib import Path
 import pytest
 
 from shardlift.cli.display.forecast import add_plan
-from shardlift.cli.display.layout import Sheet
-from shardlift.cli.display.output import stdout
+from shardlift.cli.display.layout import OutputBuffer
+from shardlift.cli.display.output import make_stdout_console
 from shardlift.errors import EngineError, RefusedError
 from shardlift.model import Severity, Strategy
 from shardlift.model.requests import UpgradeRequest
-from shardlift.planning.allocation.deciders import objections
-from shardlift.planning.allocation.state import build_state
-from shardlift.planning.plan.dry_run import forecast
-from shardlift.planning.plan.planner import draft_plan
+from shardlift.planning.allocation.deciders import list_objections
+from shardlift.planning.allocation.state import build_allocation_state
+from shardlift.planning.plan.dry_run import simulate_plan
+from shardlift.planning.plan.planner import build_draft_plan
 from shardlift.server.native.schemas.checks import CheckAnswer, ForecastDocument, PlanDocument
 from shardlift.simulator.backend import SimBackend
-from shardlift.simulator.build import build_world
-from shardlift.simulator.deciders import verdicts
-from shardlift.simulator.parts import IndexSpec
-from shardlift.work.checking.reports import CheckReport
+from shardlift.simulator.builder import build_world
+from shardlift.simulator.deciders import find_allocation_blockers
+from shardlift.simulator.entities import IndexSpec
+from shardlift.work.checks.reports import CheckReport
 from tests.support.clusters.fast_clock import FastClock
-from tests.support.clusters.observations import rule_input
-from tests.support.clusters.worlds import NEW, OLD, Lab, make_cluster, open_lab
+from tests.support.clusters.observations import make_rule_input
+from tests.support.clusters.worlds import NEW, OLD, SimulationLab, make_cluster, open_lab
 
 AWARE = "cluster.routing.allocation.awareness.attributes"
 
 
-async def check(lab: Lab, strategy: Strategy = Strategy.DRAIN) -> CheckReport:
+async def run_check(lab: SimulationLab, strategy: Strategy = Strategy.DRAIN) -> CheckReport:
     return await lab.service.check(UpgradeRequest(cluster_id=lab.cluster.id, image=NEW.id, strategy=strategy))
 
 
-def evacuation_findings(report: CheckReport) -> list[tuple[Severity, str]]:
+def get_evacuation_findings(report: CheckReport) -> list[tuple[Severity, str]]:
     return [(one.severity, one.reason) for one in report.findings if one.rule == "drain_can_end"]
 
 
-async def test_check_predicts_every_node_and_changes_nothing(lab: Lab):
-    report = await check(lab)
-    assert evacuation_findings(report) == []
+async def test_check_forecasts_all_nodes_without_side_effects(lab: SimulationLab):
+    report = await run_check(lab)
+    assert get_evacuation_findings(report) == []
     assert report.plan is not None
     assert report.forecast is not None
     assert [node.name for node in report.forecast.nodes] == [node.name for node in report.plan.nodes]
@@ -50,78 +50,78 @@ async def test_check_predicts_every_node_and_changes_nothing(lab: Lab):
     assert not lab.world.transient
 
 
-async def test_an_index_bound_to_a_node_blocks_and_the_remedy_helps(fast_home: Path):
+async def test_pinned_index_blocks_upgrade_until_remedy_is_applied(fast_home: Path):
     key = "index.routing.allocation.require._name"
     async with open_lab(fast_home) as lab:
         for copy in list(lab.world.copies):
             if copy.index == "index-0" and not copy.primary:
                 lab.world.copies.remove(copy)
-        lab.world.index_groups()
+        lab.world.rebuild_routing_table()
         index = lab.world.indices["index-0"]
         index.replicas, index.settings[key] = 0, lab.cluster.nodes[0].name
-        report = await check(lab)
+        report = await run_check(lab)
         assert report.plan is None
         assert report.forecast is not None
-        assert {severity for severity, _ in evacuation_findings(report)} == {Severity.BLOCK}
+        assert {severity for severity, _ in get_evacuation_findings(report)} == {Severity.BLOCK}
         finding = next(one for one in report.findings if one.rule == "drain_can_end")
         assert f'PUT index-0/_settings {{"{key}": null}}' in finding.remedy
         with pytest.raises(RefusedError, match="cannot be upgraded to"):
-            await lab.submit()
+            await lab.submit_upgrade()
         del index.settings[key]
-        assert (await check(lab)).plan is not None
+        assert (await run_check(lab)).plan is not None
 
 
-async def test_check_reports_moves_that_only_the_engine_refuses(lab: Lab):
-    report = await check(lab)
+async def test_check_reports_moves_rejected_only_by_engine(lab: SimulationLab):
+    report = await run_check(lab)
     assert report.forecast is not None
     full = report.forecast.first_moves[0].target
     # The disk fills up after the cluster was observed, so only the engine's response reveals it.
-    world, engine = lab.world, lab.service.backend.engine
+    world, engine = lab.world, lab.service.backend.open_engine
     seen = await engine(lab.cluster).observe()
     world.nodes[full].filler_bytes = world.nodes[full].disk_bytes
     stale = engine(lab.cluster)
-    stale.observe = lambda **_more: _answer(seen)  # type: ignore[method-assign]
-    lab.service.backend.engine = lambda _cluster: stale  # type: ignore[method-assign]
-    report = await check(lab)
-    found = evacuation_findings(report)
+    stale.observe = lambda **_more: _return_observation(seen)  # type: ignore[method-assign]
+    lab.service.backend.open_engine = lambda _cluster: stale  # type: ignore[method-assign]
+    report = await run_check(lab)
+    found = get_evacuation_findings(report)
     assert found
     assert all("the engine would reject" in reason for _, reason in found)
     assert {severity for severity, _ in found} == {Severity.WARN}, "another copy of each shard is started"
     assert report.plan is not None
 
 
-async def _answer(seen: object) -> object:
+async def _return_observation(seen: object) -> object:
     return seen
 
 
-async def test_check_only_warns_if_the_engine_does_not_answer(lab: Lab):
-    engine = lab.service.backend.engine(lab.cluster)
+async def test_check_only_warns_if_engine_is_unreachable(lab: SimulationLab):
+    engine = lab.service.backend.open_engine(lab.cluster)
 
-    async def fails(_moves: object) -> object:
+    async def raise_engine_error(_moves: object) -> object:
         raise EngineError("no node answers")
 
-    engine.try_moves = fails  # type: ignore[method-assign]
-    lab.service.backend.engine = lambda _cluster: engine  # type: ignore[method-assign]
-    report = await check(lab)
-    assert [severity for severity, _ in evacuation_findings(report)] == [Severity.WARN]
+    engine.validate_moves = raise_engine_error  # type: ignore[method-assign]
+    lab.service.backend.open_engine = lambda _cluster: engine  # type: ignore[method-assign]
+    report = await run_check(lab)
+    assert [severity for severity, _ in get_evacuation_findings(report)] == [Severity.WARN]
     assert report.plan is not None
 
 
-async def test_the_native_api_can_show_the_report(fast_home: Path):
+async def test_check_report_converts_to_api_response(fast_home: Path):
     async with open_lab(fast_home) as lab:
-        report = await check(lab)
-    answer = CheckAnswer.model_validate(report)
-    assert answer.forecast is not None
-    assert answer.forecast.ends
-    assert len(answer.forecast.nodes) == 3
+        report = await run_check(lab)
+    response = CheckAnswer.model_validate(report)
+    assert response.forecast is not None
+    assert response.forecast.ends
+    assert len(response.forecast.nodes) == 3
 
 
-def test_the_command_line_prints_each_node_and_the_totals(capsys: pytest.CaptureFixture[str]):
-    asked = rule_input()
-    plan = draft_plan(asked)
-    shown = [ForecastDocument.model_validate(forecast(asked, plan)), PlanDocument.model_validate(plan)]
+def test_cli_prints_forecast_per_node_and_totals(capsys: pytest.CaptureFixture[str]):
+    inputs = make_rule_input()
+    plan = build_draft_plan(inputs)
+    shown = [ForecastDocument.model_validate(simulate_plan(inputs, plan)), PlanDocument.model_validate(plan)]
     check = dict(zip(("forecast", "plan"), (one.model_dump(mode="json") for one in shown), strict=True))
-    add_plan(Sheet(stdout()), check | {"strategy": "drain"}).print()
+    add_plan(OutputBuffer(make_stdout_console()), check | {"strategy": "drain"}).print()
     heading, *nodes, disk = capsys.readouterr().out.splitlines()
     assert heading == "Plan: 3 nodes, one at a time, strategy drain"
     assert [line.split()[1] for line in nodes] == [node.name for node in plan.nodes]
@@ -129,7 +129,7 @@ def test_the_command_line_prints_each_node_and_the_totals(capsys: pytest.Capture
     assert "11% of 1000 B" in disk
 
 
-MIXES = [
+INDEX_SETTINGS = [
     {},
     {"index.replication.type": "SEGMENT"},
     {"index.routing.allocation.total_shards_per_node": "2"},
@@ -140,9 +140,9 @@ MIXES = [
 ]
 
 
-@pytest.mark.parametrize("own", MIXES, ids=lambda own: next(iter(own), "none").rpartition(".")[2])
+@pytest.mark.parametrize("own", INDEX_SETTINGS, ids=lambda own: next(iter(own), "none").rpartition(".")[2])
 @pytest.mark.parametrize("aware", [False, True])
-async def test_planning_and_simulator_allow_the_same_moves(own: dict[str, str], aware: bool):
+async def test_planner_and_simulator_allow_same_moves(own: dict[str, str], aware: bool):
     """The planner and the simulator implement the engine's deciders independently, so any difference is a bug."""
     cluster = make_cluster("p" * 32, 5, ("zone-a", "zone-b"))
     world = build_world(cluster, FastClock(100), indices=[IndexSpec("books", 3, 1, 2**30)])
@@ -152,13 +152,15 @@ async def test_planning_and_simulator_allow_the_same_moves(own: dict[str, str], 
     for name in [node.name for node in cluster.nodes][1::2]:
         world.nodes[name].version = NEW.version
     world.nodes[cluster.nodes[2].name].filler_bytes = 90_000 * 2**20
-    seen = await SimBackend(world, (OLD, NEW)).engine(cluster).observe()
-    state = build_state(seen, cluster.nodes, (True, NEW.version))
+    seen = await SimBackend(world, (OLD, NEW)).open_engine(cluster).observe()
+    state = build_allocation_state(seen, cluster.nodes, (True, NEW.version))
     for copy, place in itertools.product(world.copies, state.places.values()):
         if place.name == copy.node:
             continue
         group = state.groups[copy.group]
-        modelled = next(one for one in group.copies if one.place is not None and one.place.name == copy.node)
-        planned = {one.decider for one in objections(state, modelled, place)}
-        simulated = {one.decider for one in verdicts(world, copy, world.nodes[place.name]) if one.verdict == "NO"}
+        modeled = next(one for one in group.copies if one.place is not None and one.place.name == copy.node)
+        planned = {one.decider for one in list_objections(state, modeled, place)}
+        simulated = {
+            one.decider for one in find_allocation_blockers(world, copy, world.nodes[place.name]) if one.verdict == "NO"
+        }
         assert planned == simulated, (copy.group, copy.primary, copy.node, place.name)

@@ -9,50 +9,58 @@ from dataclasses import replace
 
 import pytest
 
-from shardlift.model import FinalBalancing, Leaving, Task
-from tests.support.clusters.eta_tasks import ORDERS, eta_s, evacuated, with_row
+from shardlift.model import FinalBalancing, OutgoingCopies, Task
+from tests.support.clusters.eta_tasks import ORDERS, compute_eta_s, make_task_with_evacuations, replace_step
 
 
-def leaving(moved: dict[str, int], plan: Leaving | None = None, *, left: dict[str, int] | None = None) -> Task:
+def make_draining_task(
+    moved: dict[str, int], plan: OutgoingCopies | None = None, *, left: dict[str, int] | None = None
+) -> Task:
     """Return a task whose first node is finished.
 
     `moved`: the amounts moved off the first node.
     `plan`: the amounts planned to move off each node.
     `left`: the amounts remaining on the second node, whose evacuation has started.
     """
-    task = with_row(evacuated(ORDERS, moved, balancing=FinalBalancing(0, 0)), ORDERS, progress=left or {})
+    task = replace_step(
+        make_task_with_evacuations(ORDERS, moved, balancing=FinalBalancing(0, 0)), ORDERS, progress=left or {}
+    )
     if plan is None:
         return task
     batches = tuple(tuple(replace(one, leaving=plan) for one in batch) for batch in task.plan.batches)
     return replace(task, plan=replace(task.plan, batches=batches))
 
 
-def evacuations_s(task: Task) -> float:
+def estimate_evacuations_s(task: Task) -> float:
     """Return the seconds of the ETA that are spent on the three remaining evacuations."""
-    return eta_s(task) - 3 * (ORDERS - 1) * 60.0
+    return compute_eta_s(task) - 3 * (ORDERS - 1) * 60.0
 
 
-def test_later_evacuations_take_as_long_as_their_bytes_need() -> None:
+def test_later_evacuations_are_estimated_from_planned_bytes() -> None:
     moved = {"bytes_moved": 6000, "copies_moved": 0}
-    assert evacuations_s(leaving(moved, Leaving(0, 9000))) == 3 * 90
-    assert evacuations_s(leaving(moved, Leaving(0, 0))) == 0
-    assert evacuations_s(leaving(moved)) == 3 * 60, "a plan of an older release does not say"
-    assert evacuations_s(leaving({}, Leaving(0, 9000))) == 4 * 60, "nobody measured the speed; the balancing counts too"
+    assert estimate_evacuations_s(make_draining_task(moved, OutgoingCopies(0, 9000))) == 3 * 90
+    assert estimate_evacuations_s(make_draining_task(moved, OutgoingCopies(0, 0))) == 0
+    assert estimate_evacuations_s(make_draining_task(moved)) == 3 * 60, "a plan of an older release does not say"
+    assert estimate_evacuations_s(make_draining_task({}, OutgoingCopies(0, 9000))) == 4 * 60, (
+        "nobody measured the speed; the balancing counts too"
+    )
 
 
-def test_small_copies_take_time_although_they_have_few_bytes() -> None:
+def test_copy_count_dominates_eta_for_small_shards() -> None:
     moved = {"bytes_moved": 1000, "copies_moved": 60}
-    assert evacuations_s(leaving(moved, Leaving(90, 1500))) == pytest.approx(3 * 90)
-    running = leaving(moved, Leaving(60, 1000), left={"bytes_left": 10, "shards_left": 30})
-    assert evacuations_s(running) == pytest.approx(30 + 2 * 60, rel=1e-3)
+    assert estimate_evacuations_s(make_draining_task(moved, OutgoingCopies(90, 1500))) == pytest.approx(3 * 90)
+    running = make_draining_task(moved, OutgoingCopies(60, 1000), left={"bytes_left": 10, "shards_left": 30})
+    assert estimate_evacuations_s(running) == pytest.approx(30 + 2 * 60, rel=1e-3)
 
 
-def test_the_bytes_of_large_copies_decide() -> None:
+def test_byte_count_dominates_eta_for_large_shards() -> None:
     moved = {"bytes_moved": 60 * 2**30, "copies_moved": 60}
-    assert evacuations_s(leaving(moved, Leaving(30, 60 * 2**30))) == pytest.approx(3 * 60, rel=2e-3)
+    assert estimate_evacuations_s(make_draining_task(moved, OutgoingCopies(30, 60 * 2**30))) == pytest.approx(
+        3 * 60, rel=2e-3
+    )
 
 
-def test_each_round_of_the_final_balancing_takes_time() -> None:
-    task = leaving({"bytes_moved": 6000, "copies_moved": 0}, Leaving(0, 0))
+def test_eta_includes_overhead_per_rebalancing_round() -> None:
+    task = make_draining_task({"bytes_moved": 6000, "copies_moved": 0}, OutgoingCopies(0, 0))
     balancing = replace(task, plan=replace(task.plan, balancing=FinalBalancing(6000, 100)))
-    assert eta_s(balancing) - eta_s(task) == pytest.approx(60 + 100 * 0.57)
+    assert compute_eta_s(balancing) - compute_eta_s(task) == pytest.approx(60 + 100 * 0.57)

@@ -6,10 +6,10 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from shardlift.model import BackupSeen
-from shardlift.planning.snapshots import last_snapshots
-from shardlift.summary.way_back import from_snapshot
-from tests.support.clusters.observations import index, rule_input
+from shardlift.model import ObservedBackup
+from shardlift.planning.snapshots import summarize_snapshot_coverage
+from shardlift.summary.recovery_options import describe_restore_option
+from tests.support.clusters.observations import make_observed_index, make_rule_input
 
 NOW = datetime(2026, 1, 5, 12, tzinfo=UTC)
 
@@ -26,12 +26,15 @@ NOW = datetime(2026, 1, 5, 12, tzinfo=UTC)
         ),
     ],
 )
-def test_it_names_what_is_missing_or_old(held: set[str] | None, words: str) -> None:
+def test_check_reports_missing_indices_and_snapshot_age(held: set[str] | None, words: str) -> None:
     backups = {
-        name: BackupSeen(f"daily-{name}", NOW - timedelta(days=days)) for name, days in (("a", 1), ("b", 3), ("c", 9))
+        name: ObservedBackup(f"daily-{name}", NOW - timedelta(days=days))
+        for name, days in (("a", 1), ("b", 3), ("c", 9))
     }
-    seen = rule_input(
-        indices=(index("a"), index("b")), snapshotted=None if held is None else frozenset(held), backups=backups
+    seen = make_rule_input(
+        indices=(make_observed_index("a"), make_observed_index("b")),
+        snapshotted=None if held is None else frozenset(held),
+        backups=backups,
     ).seen
-    fact = from_snapshot(last_snapshots(seen), NOW)
+    fact = describe_restore_option(summarize_snapshot_coverage(seen), NOW)
     assert f"{fact.answer}: {fact.why}" == words

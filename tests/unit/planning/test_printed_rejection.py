@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from shardlift.planning.advice.by_hand import upgrade_commands
-from shardlift.planning.advice.by_hand_back import rejection_instruction
+from shardlift.planning.advice.manual_rejection import describe_manual_rejection
+from shardlift.planning.advice.manual_upgrade import build_upgrade_command
 from shardlift.releases.data_entries import DATA_ENTRIES
 from tests.support import needs
 from tests.support.planning.canary_node import CANARY, NEW, OLD
@@ -23,19 +23,19 @@ STUBS = {
     "apt-get": 'case "$*" in *confold*) test -z "$APT_FAILS" ;; esac',
 }
 CONFIGURATION = ("jvm.options", "log4j2.properties", "opensearch.keystore")
-FOREIGN = ("backups/index-0", "nodes-backup/index-0", "java_pid1.hprof", ".hidden")
-UPGRADE = str(upgrade_commands(replace(CANARY, version=OLD.version), NEW, canary=True))
+UNRELATED_FILES = ("backups/index-0", "nodes-backup/index-0", "java_pid1.hprof", ".hidden")
+UPGRADE = str(build_upgrade_command(replace(CANARY, version=OLD.version), NEW, canary=True))
 
 
 @dataclass
-class Host:
+class SandboxHost:
     root: Path
 
     def write(self, name: str, text: str = "old") -> None:
         (self.root / name).parent.mkdir(parents=True, exist_ok=True)
         (self.root / name).write_text(text)
 
-    def files(self, directory: str | Path) -> set[str]:
+    def list_files(self, directory: str | Path) -> set[str]:
         top = self.root / directory
         return {str(path.relative_to(top)) for path in top.rglob("*") if path.is_file()}
 
@@ -43,25 +43,25 @@ class Host:
         for directory in ("/etc/opensearch", "/var/cache"):
             line = line.replace(directory, f"{self.root}{directory}")
         environment = {"PATH": f"{self.root}/bin:{os.environ['PATH']}"}
-        argv = (*needs.mount_namespace(), "bash", "-ec", line)
+        argv = (*needs.require_mount_namespace(), "bash", "-ec", line)
         return subprocess.run(
             argv, cwd=self.root, env=environment, capture_output=True, text=True, timeout=60, check=False
         )
 
-    def reject(self, *paths: str, prefix: str = "") -> subprocess.CompletedProcess[str]:
+    def reject_canary(self, *paths: str, prefix: str = "") -> subprocess.CompletedProcess[str]:
         data = ",".join(str(self.root / path) for path in paths)
-        return self.run(f"{prefix} {rejection_instruction(CANARY, OLD, data).split('`')[1]}")
+        return self.run(f"{prefix} {describe_manual_rejection(CANARY, OLD, data).split('`')[1]}")
 
 
 @pytest.fixture
-def host(tmp_path: Path) -> Host:
-    host = Host(tmp_path)
+def host(tmp_path: Path) -> SandboxHost:
+    host = SandboxHost(tmp_path)
     for name, body in STUBS.items():
         host.write(f"bin/{name}", f"#!/bin/sh\n{body}\n")
         (tmp_path / "bin" / name).chmod(0o755)
     for name in (*CONFIGURATION, "opensearch.yml"):
         host.write(f"etc/opensearch/{name}")
-    for name in (*FOREIGN, *(f"{entry}/0/file" for entry in DATA_ENTRIES)):
+    for name in (*UNRELATED_FILES, *(f"{entry}/0/file" for entry in DATA_ENTRIES)):
         host.write(f"data/{name}")
         host.write(f"data disk/{name}")
     host.write("repository/index-1")
@@ -70,34 +70,34 @@ def host(tmp_path: Path) -> Host:
 
 
 @pytest.mark.parametrize("paths", [("data",), ("data disk",), ("data", "link")])
-def test_only_the_engine_entries_move(host: Host, paths: tuple[str, ...]) -> None:
+def test_rejection_moves_only_engine_data_entries(host: SandboxHost, paths: tuple[str, ...]) -> None:
     host.run(UPGRADE).check_returncode()
-    before = host.files("data")
-    host.reject(*paths, prefix="mount --bind repository data/nodes-backup;").check_returncode()
+    before = host.list_files("data")
+    host.reject_canary(*paths, prefix="mount --bind repository data/nodes-backup;").check_returncode()
     for path in paths:
-        (aside,) = (host.root / path).glob(".rejected-*")
-        assert host.files(aside) == before - {*FOREIGN}
-        assert {name for name in host.files(path) if not name.startswith(aside.name)} == {*FOREIGN}
-    assert "data" in paths or host.files("data") == before
-    assert host.files("repository") == {"index-1"}
+        (backup_dir,) = (host.root / path).glob(".rejected-*")
+        assert host.list_files(backup_dir) == before - {*UNRELATED_FILES}
+        assert {name for name in host.list_files(path) if not name.startswith(backup_dir.name)} == {*UNRELATED_FILES}
+    assert "data" in paths or host.list_files("data") == before
+    assert host.list_files("repository") == {"index-1"}
 
 
 @pytest.mark.parametrize(("path", "mount"), [("data", "nodes/0"), ("data disk", "indices"), ("link", "nodes/0")])
-def test_a_mount_inside_an_entry_ends_the_line_before_the_stop(host: Host, path: str, mount: str) -> None:
+def test_nested_mount_aborts_rejection_before_node_stops(host: SandboxHost, path: str, mount: str) -> None:
     host.run(UPGRADE).check_returncode()
-    before = host.files(".")
-    ended = host.reject(path, prefix=f'mount --bind repository "{path}/{mount}";')
-    assert (ended.returncode, "systemctl" in ended.stdout, host.files(".")) == (1, False, before)
-    assert f"/{mount}/\nunmount this" in ended.stdout
+    before = host.list_files(".")
+    result = host.reject_canary(path, prefix=f'mount --bind repository "{path}/{mount}";')
+    assert (result.returncode, "systemctl" in result.stdout, host.list_files(".")) == (1, False, before)
+    assert f"/{mount}/\nunmount this" in result.stdout
 
 
-def test_a_missing_data_path_ends_the_line_before_the_stop(host: Host) -> None:
+def test_missing_data_path_aborts_rejection_before_node_stops(host: SandboxHost) -> None:
     host.run(UPGRADE).check_returncode()
-    ended = host.reject("data", "missing")
-    assert (ended.returncode, "systemctl" in ended.stdout) == (1, False)
+    result = host.reject_canary("data", "missing")
+    assert (result.returncode, "systemctl" in result.stdout) == (1, False)
 
 
-def test_replaced_configuration_is_kept_even_if_each_line_runs_twice(host: Host) -> None:
+def test_config_backup_survives_repeated_commands(host: SandboxHost) -> None:
     directory = host.root / "etc/opensearch"
     (directory / "opensearch.keystore").rename(directory / "secrets")
     (directory / "opensearch.keystore").symlink_to("secrets")
@@ -106,8 +106,8 @@ def test_replaced_configuration_is_kept_even_if_each_line_runs_twice(host: Host)
         (directory / name).unlink()
         (directory / name).write_text("new")
     host.run(UPGRADE).check_returncode()
-    assert host.reject("data", prefix="APT_FAILS=yes").returncode == 1
-    host.reject("data").check_returncode()
+    assert host.reject_canary("data", prefix="APT_FAILS=yes").returncode == 1
+    host.reject_canary("data").check_returncode()
     for name in CONFIGURATION:
         assert [(directory / one).read_text() for one in (name, f"{name}.~1~")] == ["old", "new"]
-    assert "systemctl" not in host.reject("data").stdout, "a finished rejection cannot empty the node again"
+    assert "systemctl" not in host.reject_canary("data").stdout, "a finished rejection cannot empty the node again"

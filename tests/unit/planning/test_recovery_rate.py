@@ -9,118 +9,121 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from shardlift.model import Gates, NodeSeen
+from shardlift.model import Gates, ObservedNode
 from shardlift.planning.estimates.recovery_rate import (
-    Load,
-    base_limit_bytes,
-    judge_load,
-    limit_bytes,
-    limit_text,
-    next_limit_bytes,
+    LoadLevel,
+    assess_load,
+    compute_next_recovery_limit,
+    find_base_recovery_limit,
+    format_recovery_limit,
+    parse_recovery_limit,
 )
-from tests.support.clusters.observations import NAMES, member
+from tests.support.clusters.observations import NAMES, make_observed_node
 
 MIB = 2**20
 BASE = 40 * MIB
-LOADS = st.sampled_from(list(Load))
+LOADS = st.sampled_from(list(LoadLevel))
 IDLE = {"heap_used_percent": 40, "rejected_total": 0, "search_total": 0, "search_time_ms": 0}
 
 
-def nodes(**odd: object) -> tuple[NodeSeen, ...]:
+def make_nodes(**odd: object) -> tuple[ObservedNode, ...]:
     """Return three idle nodes. Keyword arguments override the attributes of the last node."""
-    idle = tuple(member(name, **IDLE) for name in NAMES)
+    idle = tuple(make_observed_node(name, **IDLE) for name in NAMES)
     return (*idle[:-1], replace(idle[-1], **odd))  # type: ignore[arg-type]
 
 
-def judged(before: tuple[NodeSeen, ...], now: tuple[NodeSeen, ...], **gates: float) -> Load:
-    return judge_load(before, now, Gates(**gates)).load  # type: ignore[arg-type]
+def compute_load_level(before: tuple[ObservedNode, ...], now: tuple[ObservedNode, ...], **gates: float) -> LoadLevel:
+    return assess_load(before, now, Gates(**gates)).load  # type: ignore[arg-type]
 
 
 @given(st.integers(1, 2**50), st.integers(1, 100), st.lists(LOADS, max_size=40))
-def test_the_limit_stays_within_its_bounds(base: int, factor: int, loads: list[Load]) -> None:
-    present = base
+def test_recovery_limit_stays_within_bounds(base: int, factor: int, loads: list[LoadLevel]) -> None:
+    current = base
     for load in loads:
-        before, present = present, next_limit_bytes(base, present, load, factor)
-        assert base <= present <= base * factor
-        assert present <= 2 * before
-        if load is not Load.CALM:
-            assert present <= before
-        if load is Load.FAIR:
-            assert present == before
-        if load is Load.ALARM:
-            assert present == base
+        before, current = current, compute_next_recovery_limit(base, current, load, factor)
+        assert base <= current <= base * factor
+        assert current <= 2 * before
+        if load is not LoadLevel.CALM:
+            assert current <= before
+        if load is LoadLevel.FAIR:
+            assert current == before
+        if load is LoadLevel.ALARM:
+            assert current == base
 
 
 @given(st.integers(1, 2**50), st.integers(1, 100), st.integers(0, 2**60))
-def test_the_limit_returns_to_its_bounds(base: int, factor: int, present: int) -> None:
+def test_out_of_range_recovery_limit_is_clamped(base: int, factor: int, present: int) -> None:
     """The current limit can be out of range because the operator lowered the factor."""
-    assert all(base <= next_limit_bytes(base, present, load, factor) <= base * factor for load in Load)
+    assert all(base <= compute_next_recovery_limit(base, present, load, factor) <= base * factor for load in LoadLevel)
 
 
 @given(st.integers(1, 2**50), st.integers(1, 100))
-def test_idle_nodes_raise_the_limit_to_its_maximum_and_load_lowers_it(base: int, factor: int) -> None:
-    present = base
+def test_recovery_limit_rises_when_idle_and_falls_under_load(base: int, factor: int) -> None:
+    current = base
     for _ in range(7):
-        present = next_limit_bytes(base, present, Load.CALM, factor)
-    assert present == base * factor
+        current = compute_next_recovery_limit(base, current, LoadLevel.CALM, factor)
+    assert current == base * factor
     for _ in range(7):
-        present = next_limit_bytes(base, present, Load.BUSY, factor)
-    assert present == base
+        current = compute_next_recovery_limit(base, current, LoadLevel.BUSY, factor)
+    assert current == base
 
 
 @pytest.mark.parametrize(
     ("odd", "load"),
     [
-        ({}, Load.CALM),
-        ({"load_1m": 0.7}, Load.CALM),
-        ({"load_1m": 0.8}, Load.FAIR),  # each node has two processors
-        ({"load_1m": 1.6}, Load.BUSY),
-        ({"load_1m": None}, Load.ALARM),
-        ({"processors": None}, Load.ALARM),
-        ({"cpu_percent": 45}, Load.FAIR),
-        ({"cpu_percent": 90}, Load.BUSY),
-        ({"heap_used_percent": 74}, Load.CALM),
-        ({"heap_used_percent": 75}, Load.FAIR),
-        ({"heap_used_percent": 85}, Load.BUSY),
-        ({"heap_used_percent": None}, Load.ALARM),
-        ({"search_queue": 1000}, Load.BUSY),
-        ({"write_queue": 100}, Load.FAIR),
-        ({"rejected_total": 1}, Load.BUSY),
-        ({"rejected_total": None}, Load.ALARM),
-        ({"name": "a-1-new"}, Load.FAIR),
-        ({"load_1m": 9.0, "cpu_percent": None}, Load.ALARM),
+        ({}, LoadLevel.CALM),
+        ({"load_1m": 0.7}, LoadLevel.CALM),
+        ({"load_1m": 0.8}, LoadLevel.FAIR),  # each node has two processors
+        ({"load_1m": 1.6}, LoadLevel.BUSY),
+        ({"load_1m": None}, LoadLevel.ALARM),
+        ({"processors": None}, LoadLevel.ALARM),
+        ({"cpu_percent": 45}, LoadLevel.FAIR),
+        ({"cpu_percent": 90}, LoadLevel.BUSY),
+        ({"heap_used_percent": 74}, LoadLevel.CALM),
+        ({"heap_used_percent": 75}, LoadLevel.FAIR),
+        ({"heap_used_percent": 85}, LoadLevel.BUSY),
+        ({"heap_used_percent": None}, LoadLevel.ALARM),
+        ({"search_queue": 1000}, LoadLevel.BUSY),
+        ({"write_queue": 100}, LoadLevel.FAIR),
+        ({"rejected_total": 1}, LoadLevel.BUSY),
+        ({"rejected_total": None}, LoadLevel.ALARM),
+        ({"name": "a-1-new"}, LoadLevel.FAIR),
+        ({"load_1m": 9.0, "cpu_percent": None}, LoadLevel.ALARM),
     ],
 )
-def test_the_busiest_node_decides(odd: dict[str, object], load: Load) -> None:
-    assert judged(nodes(), nodes(**odd)) is load
+def test_busiest_node_determines_load_level(odd: dict[str, object], load: LoadLevel) -> None:
+    assert compute_load_level(make_nodes(), make_nodes(**odd)) is load
 
 
-def test_one_reading_can_lower_the_limit_but_not_raise_it() -> None:
-    assert judged((), nodes()) is Load.FAIR
-    assert judged(nodes(), ()) is Load.ALARM
-    assert judged((), nodes(cpu_percent=99)) is Load.BUSY
+def test_single_sample_can_lower_limit_but_not_raise_it() -> None:
+    assert compute_load_level((), make_nodes()) is LoadLevel.FAIR
+    assert compute_load_level(make_nodes(), ()) is LoadLevel.ALARM
+    assert compute_load_level((), make_nodes(cpu_percent=99)) is LoadLevel.BUSY
 
 
-def test_the_counters_of_a_restarted_node_do_not_count() -> None:
-    assert judged(nodes(rejected_total=7), nodes(rejected_total=0)) is Load.CALM
+def test_counter_reset_after_node_restart_is_ignored() -> None:
+    assert compute_load_level(make_nodes(rejected_total=7), make_nodes(rejected_total=0)) is LoadLevel.CALM
 
 
 @pytest.mark.parametrize(
-    ("latency_ms", "load"), [(30, Load.CALM), (45, Load.FAIR), (50, Load.FAIR), (51, Load.ALARM), (None, Load.ALARM)]
+    ("latency_ms", "load"),
+    [(30, LoadLevel.CALM), (45, LoadLevel.FAIR), (50, LoadLevel.FAIR), (51, LoadLevel.ALARM), (None, LoadLevel.ALARM)],
 )
-def test_the_gates_of_the_task_decide_about_latencies(latency_ms: int | None, load: Load) -> None:
-    now = nodes(search_total=10, search_time_ms=None if latency_ms is None else 10 * latency_ms)
-    assert judged(nodes(), now, search_latency_ms=50) is load
-    assert judged(nodes(), now) is Load.CALM, "without a gate, latencies do not count"
+def test_latency_affects_load_level_only_if_gate_is_set(latency_ms: int | None, load: LoadLevel) -> None:
+    now = make_nodes(search_total=10, search_time_ms=None if latency_ms is None else 10 * latency_ms)
+    assert compute_load_level(make_nodes(), now, search_latency_ms=50) is load
+    assert compute_load_level(make_nodes(), now) is LoadLevel.CALM, "without a gate, latencies do not count"
 
 
-def test_other_gates_of_the_task_count_too() -> None:
-    assert judged(nodes(), nodes(heap_used_percent=60), heap_percent=55) is Load.ALARM
-    assert judged(nodes(), nodes(rejected_total=3), rejections=2) is Load.ALARM
-    assert judged(nodes(), nodes(), disk_percent=5) is Load.CALM, "a lower limit does not help a full disk"
+def test_heap_and_rejection_gates_affect_load_level() -> None:
+    assert compute_load_level(make_nodes(), make_nodes(heap_used_percent=60), heap_percent=55) is LoadLevel.ALARM
+    assert compute_load_level(make_nodes(), make_nodes(rejected_total=3), rejections=2) is LoadLevel.ALARM
+    assert compute_load_level(make_nodes(), make_nodes(), disk_percent=5) is LoadLevel.CALM, (
+        "a lower limit does not help a full disk"
+    )
 
 
-FIGURES = {
+METRICS = {
     "load_1m": st.none() | st.floats(0, 9),
     "processors": st.none() | st.integers(1, 8),
     "cpu_percent": st.none() | st.integers(0, 100),
@@ -131,13 +134,13 @@ FIGURES = {
 }
 
 
-@given(st.fixed_dictionaries(FIGURES), st.sampled_from(sorted(FIGURES)))
-def test_unknown_is_never_healthy(figures: dict[str, object], lost: str) -> None:
-    now = nodes(**figures)
-    load = judged(nodes(), now)
-    assert (load is Load.ALARM) == (None in figures.values())
-    assert judged(nodes(), nodes(**{**figures, lost: None})) is Load.ALARM
-    assert bool(judge_load(nodes(), now, Gates()).why) == (load is not Load.CALM)
+@given(st.fixed_dictionaries(METRICS), st.sampled_from(sorted(METRICS)))
+def test_missing_metric_is_treated_as_overload(figures: dict[str, object], lost: str) -> None:
+    now = make_nodes(**figures)
+    load = compute_load_level(make_nodes(), now)
+    assert (load is LoadLevel.ALARM) == (None in figures.values())
+    assert compute_load_level(make_nodes(), make_nodes(**{**figures, lost: None})) is LoadLevel.ALARM
+    assert bool(assess_load(make_nodes(), now, Gates()).why) == (load is not LoadLevel.CALM)
 
 
 @pytest.mark.parametrize(
@@ -158,44 +161,44 @@ def test_unknown_is_never_healthy(figures: dict[str, object], lost: str) -> None
         ("9zz", None),
     ],
 )
-def test_shardlift_reads_sizes_of_the_engines(text: str, size: int | None) -> None:
-    assert limit_bytes(text) == size
+def test_engine_byte_sizes_are_parsed(text: str, size: int | None) -> None:
+    assert parse_recovery_limit(text) == size
 
 
 @given(st.integers(1, 2**49))
-def test_shardlift_recognizes_its_own_limits(size: int) -> None:
-    assert limit_bytes(limit_text(size)) == size
-    assert limit_text(size) not in {f"{size // MIB}mb", f"{size // 1024}kb"}
+def test_formatted_limit_round_trips_and_avoids_common_units(size: int) -> None:
+    assert parse_recovery_limit(format_recovery_limit(size)) == size
+    assert format_recovery_limit(size) not in {f"{size // MIB}mb", f"{size // 1024}kb"}
 
 
-def alike(text: str | None) -> dict[str, str | None]:
+def make_uniform_limits(text: str | None) -> dict[str, str | None]:
     return dict.fromkeys(NAMES, text)
 
 
 @pytest.mark.parametrize(
     ("chosen", "configured", "default", "base"),
     [
-        ("20mb", alike("10mb"), "40mb", 20 * MIB),
-        (None, alike(None), "40mb", BASE),
-        (None, alike("10mb"), "10mb", 10 * MIB),
-        (None, {**alike(None), NAMES[0]: "10mb"}, "40mb", None),  # one node has its own limit
-        (None, {**alike("10mb"), NAMES[0]: "90mb"}, "10mb", None),
+        ("20mb", make_uniform_limits("10mb"), "40mb", 20 * MIB),
+        (None, make_uniform_limits(None), "40mb", BASE),
+        (None, make_uniform_limits("10mb"), "10mb", 10 * MIB),
+        (None, {**make_uniform_limits(None), NAMES[0]: "10mb"}, "40mb", None),  # one node has its own limit
+        (None, {**make_uniform_limits("10mb"), NAMES[0]: "90mb"}, "10mb", None),
         (None, {NAMES[0]: None}, "40mb", None),  # the limits of some nodes are unknown
-        (None, alike(None), None, None),
+        (None, make_uniform_limits(None), None, None),
         ("-1", {}, "40mb", None),
         ("0", {}, "40mb", None),
-        (None, alike("-1"), "-1", None),
+        (None, make_uniform_limits("-1"), "-1", None),
     ],
 )
-def test_the_base_is_the_common_limit_of_all_nodes(
+def test_base_limit_requires_same_limit_on_all_nodes(
     chosen: str | None, configured: Mapping[str, str | None], default: str | None, base: int | None
 ) -> None:
-    assert base_limit_bytes(chosen, configured, default, nodes()) == base
+    assert find_base_recovery_limit(chosen, configured, default, make_nodes()) == base
 
 
 def test_cold_and_frozen_nodes_keep_their_own_limit() -> None:
-    cold = nodes(roles=frozenset({"data_cold", "data_frozen"}))
-    assert base_limit_bytes(None, alike(None), "40mb", cold) is None
-    assert base_limit_bytes("40mb", alike(None), None, cold) == BASE
-    both = nodes(roles=frozenset({"data_cold", "data_hot"}))
-    assert base_limit_bytes(None, alike(None), "40mb", both) == BASE
+    cold = make_nodes(roles=frozenset({"data_cold", "data_frozen"}))
+    assert find_base_recovery_limit(None, make_uniform_limits(None), "40mb", cold) is None
+    assert find_base_recovery_limit("40mb", make_uniform_limits(None), None, cold) == BASE
+    both = make_nodes(roles=frozenset({"data_cold", "data_hot"}))
+    assert find_base_recovery_limit(None, make_uniform_limits(None), "40mb", both) == BASE

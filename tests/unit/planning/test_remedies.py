@@ -11,27 +11,27 @@ import pytest
 import typer
 
 from shardlift.cli.commands import moves
-from shardlift.cli.display.findings import parts_to_copy
+from shardlift.cli.display.findings import split_copyable_parts
 from shardlift.model import ClusterSettings, EngineKind, Finding, Severity, Strategy, TaskKind, Version
-from shardlift.planning.advice.changes import each_change
-from shardlift.planning.advice.remedies import remedy
+from shardlift.planning.advice.remedies import suggest_allocation_remedy
+from shardlift.planning.advice.remedy_requests import iter_index_updates
 from shardlift.planning.plan.dry_run import plan_and_forecast
-from shardlift.planning.rules.lists import check_node
+from shardlift.planning.rules.registry import check_node
 from shardlift.planning.rules.rule_input import RuleInput
 from tests.support.clusters.observations import (
     AWARENESS,
     CLUSTER,
     NAMES,
     OLD,
-    copy,
-    index,
-    member,
-    rule_input,
-    to_elasticsearch_9,
-    with_roles,
+    make_elasticsearch_9_input,
+    make_input_with_roles,
+    make_observed_index,
+    make_observed_node,
+    make_rule_input,
+    make_shard_copy,
 )
 from tests.support.planning.rule_cases import BLOCKS, BLOCKS_ORDER, WARNS
-from tests.support.remedies.reading import Ask, Way, commands, ways
+from tests.support.remedies.remedy_parser import RemedyOption, RestRequest, extract_shell_commands, parse_remedy_options
 
 TASKS: dict[str, tuple[str, dict[str, object]]] = {
     "restart": ("restart", {"kind": TaskKind.REBOOTING, "strategy": Strategy.IN_PLACE}),
@@ -43,165 +43,210 @@ DECIDERS = (
     "enable", "closed_index", "filter", "shards_limit", "data_tier", "awareness",
     "disk_threshold", "node_version", "same_shard", "no_node",
 )  # fmt: skip
-ONE_NODE = rule_input(cluster=replace(CLUSTER, nodes=CLUSTER.nodes[:1]), nodes=(member(NAMES[0]),), shards=())
-TROUBLES = (*BLOCKS.values(), *WARNS.values(), *(one for one, _ in BLOCKS_ORDER.values()), ONE_NODE)
+ONE_NODE = make_rule_input(
+    cluster=replace(CLUSTER, nodes=CLUSTER.nodes[:1]), nodes=(make_observed_node(NAMES[0]),), shards=()
+)
+PROBLEM_INPUTS = (*BLOCKS.values(), *WARNS.values(), *(one for one, _ in BLOCKS_ORDER.values()), ONE_NODE)
 MOUNTED = {"index.store.type": "snapshot", "index.store.snapshot.partial": "true"}
 
 
-def as_task(asked: RuleInput, task: str) -> RuleInput:
+def adapt_input_to_task(inputs: RuleInput, task: str) -> RuleInput:
     """Return the rule input for a task of the given type that covers all nodes and keeps their version."""
-    first = asked.seen.nodes[0]
+    first = inputs.seen.nodes[0]
     image = replace(OLD, engine=first.engine, version=first.version)
-    chosen = frozenset(node.name for node in asked.cluster.nodes)
-    more = {
+    chosen = frozenset(node.name for node in inputs.cluster.nodes)
+    overrides = {
         "image": image,
         "chosen": chosen,
         "budget": 1,
-        "canary": asked.canary and task == "restart",
-        "downtime": asked.downtime and task == "restart",
+        "canary": inputs.canary and task == "restart",
+        "downtime": inputs.downtime and task == "restart",
         "unsaved": False,
     }
-    return replace(asked, **(more | TASKS[task][1]))  # type: ignore[arg-type]
+    return replace(inputs, **(overrides | TASKS[task][1]))  # type: ignore[arg-type]
 
 
-def options_of(command: str) -> set[str]:
+def get_command_options(command: str) -> set[str]:
     app = typer.Typer()
     app.command()(getattr(moves, command))
     return {name for one in typer.main.get_command(app).params for name in one.opts}
 
 
-def words(finding: Finding) -> str:
+def format_finding(finding: Finding) -> str:
     return f"{finding.reason}; {finding.remedy}"
 
 
 @pytest.mark.parametrize("task", TASKS)
-def test_no_finding_of_a_restart_or_a_move_speaks_of_an_upgrade_or_its_options(task: str) -> None:
-    texts = {words(one) for trouble in TROUBLES for one in plan_and_forecast(as_task(trouble, task))[2]}
-    texts |= {remedy(as_task(rule_input(), task), "books", decider) for decider in DECIDERS}
+def test_restart_and_move_findings_do_not_mention_upgrades(task: str) -> None:
+    texts = {
+        format_finding(one)
+        for problem in PROBLEM_INPUTS
+        for one in plan_and_forecast(adapt_input_to_task(problem, task))[2]
+    }
+    texts |= {
+        suggest_allocation_remedy(adapt_input_to_task(make_rule_input(), task), "books", decider)
+        for decider in DECIDERS
+    }
     # Ignore commands in backticks, which have their own options.
     texts = {re.sub("`[^`]*`", "", text) for text in texts}
     assert {text for text in texts if re.search("upgrad|strateg|batch", text)} == set()
-    assert {name for text in texts for name in re.findall(r"--[a-z-]+", text)} <= options_of(TASKS[task][0])
+    assert {name for text in texts for name in re.findall(r"--[a-z-]+", text)} <= get_command_options(TASKS[task][0])
 
 
-def test_a_finding_lists_every_command_and_request_in_its_remedy() -> None:
-    findings = [one for trouble in TROUBLES for one in plan_and_forecast(trouble)[2]]
-    findings += [one for task in TASKS for trouble in TROUBLES for one in plan_and_forecast(as_task(trouble, task))[2]]
-    in_text = {one: {part for part, to_copy in parts_to_copy(one.remedy) if to_copy} for one in findings}
+def test_finding_lists_all_commands_from_its_remedy() -> None:
+    findings = [one for problem in PROBLEM_INPUTS for one in plan_and_forecast(problem)[2]]
+    findings += [
+        one
+        for task in TASKS
+        for problem in PROBLEM_INPUTS
+        for one in plan_and_forecast(adapt_input_to_task(problem, task))[2]
+    ]
+    in_text = {one: {part for part, to_copy in split_copyable_parts(one.remedy) if to_copy} for one in findings}
     assert sum(map(bool, in_text.values())) >= 20
     assert [one for one, expected in in_text.items() if set(one.as_dict()["commands"]) != expected] == []
 
 
-def test_a_task_that_has_begun_offers_no_strategy() -> None:
-    begun = [replace(trouble, node=node) for trouble in TROUBLES for node in trouble.cluster.nodes]
-    texts = {words(one) for asked in begun for one in check_node(asked)}
-    texts |= {remedy(begun[0], "books", decider) for decider in DECIDERS}
+def test_remedies_for_running_task_do_not_suggest_strategy() -> None:
+    running = [replace(problem, node=node) for problem in PROBLEM_INPUTS for node in problem.cluster.nodes]
+    texts = {format_finding(one) for inputs in running for one in check_node(inputs)}
+    texts |= {suggest_allocation_remedy(running[0], "books", decider) for decider in DECIDERS}
     assert {text for text in texts if "strateg" in text} == set()
 
 
-def test_an_upgrade_is_offered_another_strategy_and_not_told_that_the_obstacle_is_harmless() -> None:
-    shards = tuple(copy(name, primary=name == NAMES[0]) for name in NAMES)
-    (finding,) = plan_and_forecast(rule_input(indices=(index(replicas=2),), shards=shards))[2]
+def test_upgrade_suggests_in_place_if_copies_do_not_fit() -> None:
+    shards = tuple(make_shard_copy(name, primary=name == NAMES[0]) for name in NAMES)
+    (finding,) = plan_and_forecast(make_rule_input(indices=(make_observed_index(replicas=2),), shards=shards))[2]
     assert (finding.rule, "or use the in_place strategy" in finding.remedy) == ("copies_fit", True)
 
 
 @pytest.mark.parametrize("task", ["replace", "migrate"])
-def test_a_security_index_on_every_node_blocks_no_move(task: str) -> None:
-    asked = rule_input(
-        nodes=tuple(member(name, attributes={"zone": zone}) for name, zone in zip(NAMES, "aab", strict=True)),
+def test_auto_expanded_index_does_not_block_node_move(task: str) -> None:
+    inputs = make_rule_input(
+        nodes=tuple(
+            make_observed_node(name, attributes={"zone": zone}) for name, zone in zip(NAMES, "aab", strict=True)
+        ),
         settings=ClusterSettings(defaults={AWARENESS + "attributes": "zone"}),
-        indices=(index(replicas=2, settings={"index.auto_expand_replicas": "0-all"}),),
-        shards=tuple(copy(name, primary=name == NAMES[0]) for name in NAMES),
+        indices=(make_observed_index(replicas=2, settings={"index.auto_expand_replicas": "0-all"}),),
+        shards=tuple(make_shard_copy(name, primary=name == NAMES[0]) for name in NAMES),
     )
-    assert plan_and_forecast(as_task(asked, task))[2] == ()
+    assert plan_and_forecast(adapt_input_to_task(inputs, task))[2] == ()
 
 
 @pytest.mark.parametrize(
     ("role", "settings"), [("data_frozen", MOUNTED), ("search", {"index.store.type": "remote_snapshot"})]
 )
-def test_a_mounted_index_moves_within_its_tier_or_blocks_a_restart(role: str, settings: dict[str, str]) -> None:
-    def restart(*roles: str) -> RuleInput:
-        mounted = {"indices": (index(replicas=0, settings=settings),), "shards": (copy(NAMES[1], primary=True),)}
-        return replace(as_task(with_roles(*roles, **mounted), "restart"), chosen=frozenset({NAMES[1]}))
+def test_mounted_index_moves_within_tier_or_blocks_restart(role: str, settings: dict[str, str]) -> None:
+    def make_restart_input(*roles: str) -> RuleInput:
+        mounted = {
+            "indices": (make_observed_index(replicas=0, settings=settings),),
+            "shards": (make_shard_copy(NAMES[1], primary=True),),
+        }
+        return replace(
+            adapt_input_to_task(make_input_with_roles(*roles, **mounted), "restart"), chosen=frozenset({NAMES[1]})
+        )
 
-    plan, forecast, _ = plan_and_forecast(restart("data+master", role, role))
+    plan, forecast, _ = plan_and_forecast(make_restart_input("data+master", role, role))
     assert plan is not None
     assert forecast is not None
     assert [target.node for target in forecast.nodes[0].targets] == [NAMES[2]]
-    findings = plan_and_forecast(restart("data+master", role, "data"))[2]
+    findings = plan_and_forecast(make_restart_input("data+master", role, "data"))[2]
     (finding,) = (one for one in findings if one.severity is Severity.BLOCK)
     assert "no data is lost" in finding.remedy
 
 
-def destroys(way: Way, asked: RuleInput) -> bool:
+def is_destructive(option: RemedyOption, inputs: RuleInput) -> bool:
     """Return whether a remedy option deletes an index or reduces a shard below its number of started copies."""
-    for method, path, body in way.requests:
+    for method, path, body in option.requests:
         names = unquote(path.split("/")[1]).split(",")
         if method == "DELETE" and (not path.startswith("/_") or path.startswith("/_dangling")):
             return True
-        started = [sum(one.serving for one in group) for key, group in asked.seen.groups.items() if key[0] in names]
+        started = [sum(one.is_serving for one in group) for key, group in inputs.seen.groups.items() if key[0] in names]
         if (body or {}).get("index.number_of_replicas", math.inf) + 1 < max(started, default=0):
             return True
     return False
 
 
-def test_a_way_out_that_destroys_something_says_so_and_comes_last() -> None:
-    everywhere = tuple(copy(name, primary=name == NAMES[0]) for name in NAMES)
-    troubles = (*TROUBLES, rule_input(indices=(index(replicas=2),), shards=everywhere))
-    offered = [(one.remedy, asked) for asked in troubles for one in plan_and_forecast(asked)[2]]
-    offered += [(remedy(asked, "books", decider), asked) for asked in troubles for decider in DECIDERS]
-    assert any(destroys(way, asked) for text, asked in offered for way in ways(text))
-    for text, asked in offered:
-        *first, last = ways(text)
-        assert not any(way.admits_loss or destroys(way, asked) for way in first), text
-        assert last.admits_loss or not destroys(last, asked), text
+def test_destructive_remedy_option_has_warning_and_comes_last() -> None:
+    everywhere = tuple(make_shard_copy(name, primary=name == NAMES[0]) for name in NAMES)
+    problems = (*PROBLEM_INPUTS, make_rule_input(indices=(make_observed_index(replicas=2),), shards=everywhere))
+    offered = [(one.remedy, inputs) for inputs in problems for one in plan_and_forecast(inputs)[2]]
+    offered += [
+        (suggest_allocation_remedy(inputs, "books", decider), inputs) for inputs in problems for decider in DECIDERS
+    ]
+    assert any(is_destructive(option, inputs) for text, inputs in offered for option in parse_remedy_options(text))
+    for text, inputs in offered:
+        *first, last = parse_remedy_options(text)
+        assert not any(option.has_deletion_warning or is_destructive(option, inputs) for option in first), text
+        assert last.has_deletion_warning or not is_destructive(last, inputs), text
 
 
-def changes_of(rule: str, asked: RuleInput) -> list[Ask]:
-    found = next(one for one in plan_and_forecast(asked)[2] if one.rule == rule)
-    return [ask for way in ways(found.remedy) for ask in way.requests if ask[0] != "GET"]
+def get_remedy_write_requests(rule: str, inputs: RuleInput) -> list[RestRequest]:
+    found = next(one for one in plan_and_forecast(inputs)[2] if one.rule == rule)
+    return [
+        request for option in parse_remedy_options(found.remedy) for request in option.requests if request[0] != "GET"
+    ]
 
 
 @pytest.mark.parametrize(
     ("reason", "offered"),
     [("REPLICA_ADDED", [("PUT", "/books/_settings", {"index.number_of_replicas": 2})]), ("NODE_LEFT", [])],
 )
-def test_only_a_replica_that_waits_for_no_node_is_given_up(reason: str, offered: list[Ask]) -> None:
-    waiting = replace(copy(None, primary=False), unassigned_reason=reason)
-    shards = (*(copy(name, primary=name == NAMES[0]) for name in NAMES), waiting)
-    assert changes_of("cluster_healthy", rule_input(indices=(index(replicas=3),), shards=shards)) == offered
+def test_remedy_drops_replica_only_if_its_node_did_not_leave(reason: str, offered: list[RestRequest]) -> None:
+    waiting = replace(make_shard_copy(None, primary=False), unassigned_reason=reason)
+    shards = (*(make_shard_copy(name, primary=name == NAMES[0]) for name in NAMES), waiting)
+    assert (
+        get_remedy_write_requests(
+            "cluster_healthy", make_rule_input(indices=(make_observed_index(replicas=3),), shards=shards)
+        )
+        == offered
+    )
 
 
-def test_an_index_that_wants_two_replicas_is_not_offered_one() -> None:
-    shards = (copy(NAMES[0], primary=True), copy(None, primary=False), copy(None, primary=False))
-    asked = rule_input(Strategy.IN_PLACE, indices=(index(replicas=2),), shards=shards)
-    assert changes_of("last_started_copy", asked) == []
+def test_last_copy_remedy_does_not_lower_replica_count() -> None:
+    shards = (
+        make_shard_copy(NAMES[0], primary=True),
+        make_shard_copy(None, primary=False),
+        make_shard_copy(None, primary=False),
+    )
+    inputs = make_rule_input(Strategy.IN_PLACE, indices=(make_observed_index(replicas=2),), shards=shards)
+    assert get_remedy_write_requests("last_started_copy", inputs) == []
 
 
 @pytest.mark.parametrize(("name", "marked"), [(".security-7", True), (".security-6", False), (".kibana_7_001", True)])
-def test_the_engine_itself_rebuilds_its_system_indices(name: str, marked: bool) -> None:
-    old = replace(index(name, created_on=Version(7, 17, 0)), created_by=EngineKind.ELASTICSEARCH, system=marked)
-    asked = to_elasticsearch_9()
-    asked = replace(asked, seen=replace(asked.seen, indices=(old,), shards=()))
-    assert changes_of("index_compatible", asked) == [("POST", "/_migration/system_features", None)]
+def test_remedy_for_old_system_index_uses_migration_api(name: str, marked: bool) -> None:
+    old = replace(
+        make_observed_index(name, created_on=Version(7, 17, 0)), created_by=EngineKind.ELASTICSEARCH, system=marked
+    )
+    inputs = make_elasticsearch_9_input()
+    inputs = replace(inputs, seen=replace(inputs.seen, indices=(old,), shards=()))
+    assert get_remedy_write_requests("index_compatible", inputs) == [("POST", "/_migration/system_features", None)]
 
 
-def test_the_users_of_opensearch_are_saved_before_their_index_is_deleted() -> None:
-    asked = rule_input(indices=(index(".opendistro_security", created_on=Version(1, 3, 20)),), shards=())
-    (finding,) = plan_and_forecast(asked)[2]
-    assert [line.split()[1] for line in commands(finding.remedy)] == ["-backup", "-dci", "-cd"]
-    assert changes_of("index_compatible", asked) == []
+def test_remedy_backs_up_security_index_before_deleting_it() -> None:
+    inputs = make_rule_input(
+        indices=(make_observed_index(".opendistro_security", created_on=Version(1, 3, 20)),), shards=()
+    )
+    (finding,) = plan_and_forecast(inputs)[2]
+    assert [line.split()[1] for line in extract_shell_commands(finding.remedy)] == ["-backup", "-dci", "-cd"]
+    assert get_remedy_write_requests("index_compatible", inputs) == []
 
 
-def test_the_exclusion_of_the_running_task_outlasts_a_remedy() -> None:
+def test_remedy_preserves_allocation_exclusion_of_running_task() -> None:
     key, ours, theirs = "cluster.routing.allocation.exclude._id", f"id-{NAMES[0]}", f"id-{NAMES[1]}"
     for value, left in ((ours, []), (f"{ours},{theirs}", [{"persistent": {key: ours}}])):
-        asked = rule_input(settings=ClusterSettings({key: value}), own_tokens=frozenset({ours}))
-        assert [body for way in ways(remedy(asked, "books", "filter")) for _, _, body in way.requests] == left
+        inputs = make_rule_input(settings=ClusterSettings({key: value}), own_tokens=frozenset({ours}))
+        assert [
+            body
+            for option in parse_remedy_options(suggest_allocation_remedy(inputs, "books", "filter"))
+            for _, _, body in option.requests
+        ] == left
 
 
-def test_requests_for_many_indices_fit_into_a_line_of_http() -> None:
+def test_requests_for_many_indices_stay_below_url_length_limit() -> None:
     names = [f"logs-%{at:05}" for at in range(1000)]
-    paths = [ways(line)[0].requests[0][1] for line in each_change(names, {"index.number_of_replicas": 1})]
+    paths = [
+        parse_remedy_options(line)[0].requests[0][1]
+        for line in iter_index_updates(names, {"index.number_of_replicas": 1})
+    ]
     assert max(map(len, paths)) < 4000
     assert [unquote(name) for path in paths for name in path.split("/")[1].split(",")] == names

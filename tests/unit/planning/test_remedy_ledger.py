@@ -14,25 +14,25 @@ import pytest
 
 from tests.support.remedies import sources
 from tests.support.remedies.cases import CASES
-from tests.support.remedies.ledger import LEDGER, Tried
-from tests.support.remedies.reading import ways
+from tests.support.remedies.ledger import LEDGER, VerifiedRemedy
+from tests.support.remedies.remedy_parser import parse_remedy_options
 from tests.support.tool_loader import load_tool
 
 TESTS = Path(__file__).parents[2]
 
 
-def test_the_ledger_has_each_request_and_command_that_the_source_prints() -> None:
-    assert {name: entry.count for name, entry in LEDGER.items()} == sources.changes(), (
+def test_ledger_lists_every_printed_request_and_command() -> None:
+    assert {name: entry.count for name, entry in LEDGER.items()} == sources.count_printed_changes(), (
         "carry out the new remedy in a test, such as a case of tests/support/remedies/cases.py, "
         "and list it in ledger.py"
     )
 
 
-def test_each_remedy_has_a_test_that_exists_or_a_reason() -> None:
+def test_every_remedy_has_test_or_documented_exemption() -> None:
     of_cases = {case.source for case in CASES.values()}
     assert of_cases <= LEDGER.keys()
     for name, entry in LEDGER.items():
-        if not isinstance(entry, Tried):
+        if not isinstance(entry, VerifiedRemedy):
             assert entry.why, name
         elif entry.test:
             file, _, function = entry.test.partition("::")
@@ -44,55 +44,57 @@ def test_each_remedy_has_a_test_that_exists_or_a_reason() -> None:
 @pytest.fixture(scope="module")
 def leaves() -> dict[str, Any]:
     with pytest.MonkeyPatch.context() as patch:
-        return load_tool("reference", patch).leaves()
+        return load_tool("reference", patch).list_leaf_commands()
 
 
-def mistake(line: str, leaves: dict[str, Any]) -> str | None:
+def find_usage_error(line: str, leaves: dict[str, Any]) -> str | None:
     """Return the reason why the CLI would reject a command line, or None if it is valid.
 
     A command without arguments is only a mention of that command, so its required parameters are not checked.
     """
-    words = shlex.split(re.split(r" [>|&]", line)[0].replace("\0", "VALUE"))
-    name = next((one for one in (" ".join(words[:2]), words[0]) if one in leaves), None)
+    tokens = shlex.split(re.split(r" [>|&]", line)[0].replace("\0", "VALUE"))
+    name = next((one for one in (" ".join(tokens[:2]), tokens[0]) if one in leaves), None)
     if name is None:
-        chosen = "VALUE" in words[:2] and (words[0] == "VALUE" or any(one.startswith(f"{words[0]} ") for one in leaves))
-        return None if chosen or words[0].startswith("--") else "no such command"
+        chosen = "VALUE" in tokens[:2] and (
+            tokens[0] == "VALUE" or any(one.startswith(f"{tokens[0]} ") for one in leaves)
+        )
+        return None if chosen or tokens[0].startswith("--") else "no such command"
     params = leaves[name].params
-    options = {word: one for one in params for word in (*one.opts, *one.secondary_opts) if word.startswith("-")}
-    places = [one for one in params if not one.opts[0].startswith("-")]
-    rest, given, arguments = iter(words[len(name.split()) :]), [], []
-    for word in rest:
-        if not word.startswith("-"):
-            arguments.append(word)
-        elif word != "--help":
-            if word not in options:
-                return f"no option {word}"
-            given.append(options[word])
-            if not options[word].is_flag:
+    options = {token: one for one in params for token in (*one.opts, *one.secondary_opts) if token.startswith("-")}
+    positionals = [one for one in params if not one.opts[0].startswith("-")]
+    rest, given, arguments = iter(tokens[len(name.split()) :]), [], []
+    for token in rest:
+        if not token.startswith("-"):
+            arguments.append(token)
+        elif token != "--help":
+            if token not in options:
+                return f"no option {token}"
+            given.append(options[token])
+            if not options[token].is_flag:
                 next(rest, None)
-    if len(arguments) > len(places) and not any(one.nargs == -1 for one in places):
+    if len(arguments) > len(positionals) and not any(one.nargs == -1 for one in positionals):
         return "too many arguments"
     needed = [one for one in params if one.required or (name, one.name) == ("upgrade", "to")]  # checked at run time
-    lacks = [one.name for one in needed if one not in (*given, *places[: len(arguments)])]
-    return f"{lacks[0]} is missing" if arguments and lacks else None
+    missing = [one.name for one in needed if one not in (*given, *positionals[: len(arguments)])]
+    return f"{missing[0]} is missing" if arguments and missing else None
 
 
-def test_each_printed_command_of_ours_would_be_accepted(leaves: dict[str, Any]) -> None:
-    printed = list(sources.own_commands())
+def test_all_printed_shardlift_commands_are_valid(leaves: dict[str, Any]) -> None:
+    printed = list(sources.iter_shardlift_commands())
     assert len(printed) > 150
-    assert [(one.owner, one.text, why) for one in printed if (why := mistake(one.text, leaves))] == []
+    assert [(one.owner, one.text, error) for one in printed if (error := find_usage_error(one.text, leaves))] == []
 
 
 @pytest.mark.parametrize(
     "line", ["tasks show \0", "task show \0 --wacth", "task show \0 \0", "upgrade \0", "snapshot delete \0"]
 )
-def test_the_search_finds_a_wrong_command(line: str, leaves: dict[str, Any]) -> None:
-    assert mistake(line, leaves)
+def test_validator_detects_invalid_command(line: str, leaves: dict[str, Any]) -> None:
+    assert find_usage_error(line, leaves)
 
 
-def test_a_remedy_is_read_as_its_ways_out() -> None:
+def test_remedy_is_parsed_into_alternatives() -> None:
     remedy = 'see GET _tasks; or PUT a,b/_settings {"x": "a, or b"} and POST a/_open, or DELETE a, which deletes it'
-    assert [(way.requests, way.admits_loss) for way in ways(remedy)] == [
+    assert [(option.requests, option.has_deletion_warning) for option in parse_remedy_options(remedy)] == [
         ([("GET", "/_tasks", None)], False),
         ([("PUT", "/a,b/_settings", {"x": "a, or b"}), ("POST", "/a/_open", None)], False),
         ([("DELETE", "/a", None)], True),

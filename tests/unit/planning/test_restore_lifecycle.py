@@ -19,18 +19,18 @@ from shardlift.engine.cluster_objects import RestObjects
 from shardlift.errors import EngineError
 from shardlift.model import EngineKind
 from shardlift.model.cluster_objects import ClusterObjects, IndexLinks, ObjectKind
-from shardlift.model.restore import Contents, RestoreReport
-from shardlift.planning.restore import RestorePlan
-from shardlift.planning.restoring.lifecycle import find_assignments
-from shardlift.work.restore_completion import Completion
-from tests.support.clusters.observations import CLUSTER, member
+from shardlift.model.restore import RestoreReport, SnapshotContents
+from shardlift.planning.restore.lifecycle import find_policy_assignments
+from shardlift.planning.restore.plan import RestorePlan
+from shardlift.work.restore_completion import RestoreFinisher
+from tests.support.clusters.observations import CLUSTER, make_observed_node
 
 DAY_MS = 86_400_000
 NOW_MS = 1000 * DAY_MS
 AGES = {"logs-old": 40, "logs-young": 3}
 
 
-def ism_policy(*conditions: dict[str, object]) -> dict[str, Any]:
+def make_ism_policy(*conditions: dict[str, object]) -> dict[str, Any]:
     """Return an ISM policy with one transition per condition and a final delete state."""
     states = [
         {"name": f"s{at}", "actions": [], "transitions": [{"state_name": f"s{at + 1}", "conditions": condition}]}
@@ -48,7 +48,7 @@ class FakeIsm:
     settings: dict[str, Any] = field(default_factory=dict)
     status: int = 200
 
-    async def ask(self, call: Call, read: Callable[[Any], Any]) -> Any:
+    async def send_call(self, call: Call, read: Callable[[Any], Any]) -> Any:
         if call is cluster_objects.STATE:
             created = {name: {"index.creation_date": str(NOW_MS - days * DAY_MS)} for name, days in AGES.items()}
             return read({"metadata": {"indices": {name: {"settings": one} for name, one in created.items()}}})
@@ -84,42 +84,44 @@ class FakeIsm:
         async def has_hidden_indices() -> bool:
             return True
 
-        return RestObjects(self.ask, has_hidden_indices)
+        return RestObjects(self.send_call, has_hidden_indices)
 
 
-async def restore_into(target: FakeIsm) -> RestoreReport:
-    source = FakeIsm({"keep": ism_policy({"min_index_age": "30d"})}, dict.fromkeys(AGES, "keep"))
+async def complete_restore(target: FakeIsm) -> RestoreReport:
+    source = FakeIsm({"keep": make_ism_policy({"min_index_age": "30d"})}, dict.fromkeys(AGES, "keep"))
     saved = await source.objects.read(EngineKind.OPENSEARCH)
     engine, lease = SimpleNamespace(objects=target.objects, indices=target), SimpleNamespace(check=lambda: None)
     plan = RestorePlan(tuple(AGES), {name: name for name in AGES}, aliases=True, bytes=None, left_out=())
-    completion = Completion(engine, lease, CLUSTER, "saved", saved, member("data-1-1"))
-    return await completion.run(plan, Contents(()), datetime.fromtimestamp(NOW_MS / 1000, UTC), everything=False)
+    completion = RestoreFinisher(engine, lease, CLUSTER, "saved", saved, make_observed_node("data-1-1"))
+    return await completion.run(
+        plan, SnapshotContents(()), datetime.fromtimestamp(NOW_MS / 1000, UTC), everything=False
+    )
 
 
-async def test_a_recreated_ism_policy_manages_only_the_indices_that_it_would_keep() -> None:
+async def test_recreated_ism_policy_is_not_attached_to_expired_indices() -> None:
     target = FakeIsm()
-    report = await restore_into(target)
+    report = await complete_restore(target)
     assert target.policies["keep"]["ism_template"] == [{"index_patterns": ["logs-*"], "priority": 0}]
     assert target.managed == {"logs-young": "keep"}
     assert [one.resume for one in report.suspended] == ['POST _plugins/_ism/add/logs-old {"policy_id": "keep"}']
 
 
 @pytest.mark.parametrize("managed", [{}, {"logs-old": "keep"}], ids=["before-the-sweep", "after-the-sweep"])
-async def test_an_existing_ism_template_does_not_get_an_expired_index(managed: dict[str, str]) -> None:
-    target = FakeIsm({"keep": ism_policy({"min_index_age": "30d"})}, managed)
-    report = await restore_into(target)
+async def test_existing_ism_template_is_not_applied_to_expired_index(managed: dict[str, str]) -> None:
+    target = FakeIsm({"keep": make_ism_policy({"min_index_age": "30d"})}, managed)
+    report = await complete_restore(target)
     assert (report.missing, target.managed, [*target.settings]) == ((), {}, ["logs-old"])
     assert [key.split(".")[1] for key in target.settings["logs-old"]] == ["plugins", "opendistro"]
 
 
 @pytest.mark.parametrize("status", [403, 503])
-async def test_the_restore_says_if_it_could_not_check_ism(status: int) -> None:
-    report = await restore_into(FakeIsm(status=status))
+async def test_restore_warns_if_ism_cannot_be_queried(status: int) -> None:
+    report = await complete_restore(FakeIsm(status=status))
     assert any("cannot check whether ISM will delete" in one for one in report.warnings)
     assert [(one.name, "shardlift_restore" in one.remedy) for one in report.missing] == [("keep", True)]
 
 
-def deletes(
+def is_deleted_by_policy(
     kind: ObjectKind, policy: dict[str, Any], *, rolled_days_ago: int | None = None, writes: bool = False
 ) -> bool:
     """Return whether the policy would delete an index that is 40 days old."""
@@ -128,21 +130,27 @@ def deletes(
     index = IndexLinks(settings, None if rolled_days_ago is None else NOW_MS - rolled_days_ago * DAY_MS)
     aliases = {"logs-1": {"logs": {"is_write_index": writes}}}
     target = ClusterObjects({kind: {"p": {"policy": policy}}}, aliases, indices={"logs-1": index})
-    (found,) = find_assignments({"logs-1": "logs-1"}, ClusterObjects(), target, NOW_MS)
+    (found,) = find_policy_assignments({"logs-1": "logs-1"}, ClusterObjects(), target, NOW_MS)
     return found.deletes
 
 
-def test_ilm_counts_from_the_rollover() -> None:
+def test_ilm_age_is_measured_from_rollover() -> None:
     plain = {"phases": {"delete": {"min_age": "30d", "actions": {"delete": {}}}}}
     rolling = {"phases": {"hot": {"actions": {"rollover": {"max_size": "50gb"}}}, **plain["phases"]}}
     ilm = ObjectKind.ILM_POLICY
-    assert (deletes(ilm, plain), deletes(ilm, {"phases": {"warm": {"min_age": "1d", "actions": {}}}})) == (True, False)
-    assert (deletes(ilm, rolling, rolled_days_ago=29), deletes(ilm, rolling, rolled_days_ago=5)) == (True, False)
-    assert not deletes(ilm, rolling, writes=True)
+    assert (
+        is_deleted_by_policy(ilm, plain),
+        is_deleted_by_policy(ilm, {"phases": {"warm": {"min_age": "1d", "actions": {}}}}),
+    ) == (True, False)
+    assert (
+        is_deleted_by_policy(ilm, rolling, rolled_days_ago=29),
+        is_deleted_by_policy(ilm, rolling, rolled_days_ago=5),
+    ) == (True, False)
+    assert not is_deleted_by_policy(ilm, rolling, writes=True)
 
 
-def test_ism_must_pass_every_transition() -> None:
+def test_ism_deletion_requires_every_transition_condition() -> None:
     ism = ObjectKind.ISM_POLICY
-    assert not deletes(ism, ism_policy({"min_index_age": "90d"}, {"min_index_age": "7d"}))
-    assert deletes(ism, ism_policy({"min_doc_count": 5}, {"min_index_age": "960h"}))
-    assert not deletes(ism, ism_policy({"min_rollover_age": "30d"}), rolled_days_ago=5)
+    assert not is_deleted_by_policy(ism, make_ism_policy({"min_index_age": "90d"}, {"min_index_age": "7d"}))
+    assert is_deleted_by_policy(ism, make_ism_policy({"min_doc_count": 5}, {"min_index_age": "960h"}))
+    assert not is_deleted_by_policy(ism, make_ism_policy({"min_rollover_age": "30d"}), rolled_days_ago=5)

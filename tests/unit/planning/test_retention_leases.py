@@ -9,18 +9,18 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from shardlift.engine import calls, parse
-from shardlift.model import ClusterSettings, Recovery, RetainedCopy
-from shardlift.planning.estimates.lease_wait import best_wait_s, copy_rate, renewed_within_s
+from shardlift.engine import calls, parsers
+from shardlift.model import ClusterSettings, Recovery, RetentionLease
+from shardlift.planning.estimates.lease_wait import choose_lease_wait_s, estimate_copy_rate, estimate_next_renewal_s
 from shardlift.planning.estimates.recovery_rate import RECOVERY_LIMIT
-from shardlift.simulator.parts import MIB
+from shardlift.simulator.entities import MIB
 
 
 @given(st.integers(0, 10**9), st.integers(0, 10**9))
-def test_a_copy_keeps_its_lease_with_a_margin(docs: int, behind: int) -> None:
+def test_lease_retention_prediction_has_safety_margin(docs: int, behind: int) -> None:
     """Shardlift allows only half the lag at which the engine discards a retention lease."""
-    copy = RetainedCopy("index", 0, docs, behind, 1)
-    if not copy.rebuilt:
+    copy = RetentionLease("index", 0, docs, behind, 1)
+    if not copy.needs_file_recovery:
         assert behind + docs // 20 <= docs / 10 + 1
 
 
@@ -36,34 +36,36 @@ def test_a_copy_keeps_its_lease_with_a_margin(docs: int, behind: int) -> None:
         (0, 10**6, 208, 40 * MIB, True),  # same, but not refreshed yet
     ],
 )
-def test_a_wait_pays_if_the_copy_would_take_long(docs, behind, size_bytes, bytes_per_s, pays) -> None:
-    assert best_wait_s([RetainedCopy("index", 0, docs, behind, size_bytes)], bytes_per_s) == (30 if pays else None)
+def test_waits_for_lease_only_if_file_recovery_is_slow(docs, behind, size_bytes, bytes_per_s, pays) -> None:
+    assert choose_lease_wait_s([RetentionLease("index", 0, docs, behind, size_bytes)], bytes_per_s) == (
+        30 if pays else None
+    )
 
 
-def loaded(mib: int, age_s: float | None) -> RetainedCopy:
-    return RetainedCopy("index", 0, 1000, 1000, mib * MIB, age_s)
+def make_lagging_copy(mib: int, age_s: float | None) -> RetentionLease:
+    return RetentionLease("index", 0, 1000, 1000, mib * MIB, age_s)
 
 
 @pytest.mark.parametrize(
     ("age_s", "within_s"), [(None, 30), (-5, 30), (0.2, 30), (11, 20), (30.5, 0.5), (32, 29), (3600 + 26, 5)]
 )
-def test_the_last_renewal_tells_when_the_next_one_comes(age_s, within_s) -> None:
-    assert renewed_within_s(loaded(1, age_s)) == within_s
+def test_next_lease_renewal_is_predicted_from_last_renewal(age_s, within_s) -> None:
+    assert estimate_next_renewal_s(make_lagging_copy(1, age_s)) == within_s
 
 
 @pytest.mark.parametrize(
     ("copies", "wait_s"),
     [
-        ([loaded(100, 28)], 3),
-        ([loaded(100, 21)], None),
-        ([loaded(150, 21), loaded(150, 21)], 10),
-        ([loaded(100, 28), loaded(100, 2)], 3),  # the second index does not justify another 26 s
-        ([loaded(1, 28), loaded(1000, 2)], 29),
+        ([make_lagging_copy(100, 28)], 3),
+        ([make_lagging_copy(100, 21)], None),
+        ([make_lagging_copy(150, 21), make_lagging_copy(150, 21)], 10),
+        ([make_lagging_copy(100, 28), make_lagging_copy(100, 2)], 3),  # the second index does not justify another 26 s
+        ([make_lagging_copy(1, 28), make_lagging_copy(1000, 2)], 29),
         ([], None),
     ],
 )
-def test_a_short_wait_pays_for_smaller_copies(copies, wait_s) -> None:
-    assert best_wait_s(copies, 40 * MIB) == wait_s
+def test_small_copies_justify_only_short_lease_wait(copies, wait_s) -> None:
+    assert choose_lease_wait_s(copies, 40 * MIB) == wait_s
 
 
 @pytest.mark.parametrize(
@@ -76,13 +78,13 @@ def test_a_short_wait_pays_for_smaller_copies(copies, wait_s) -> None:
         (None, [(1000, 500), (100 * MIB, 0)], 40),
     ],
 )
-def test_the_rate_is_the_measured_one_up_to_the_limit(limit, copied, mib_per_s) -> None:
+def test_measured_copy_rate_is_capped_by_recovery_limit(limit, copied, mib_per_s) -> None:
     settings = ClusterSettings(defaults={RECOVERY_LIMIT: limit} if limit else {})
     seen = [Recovery("index", 0, "a", "b", 1, size, done=True, took_ms=took_ms) for size, took_ms in copied]
-    assert copy_rate(settings, seen) == mib_per_s * MIB
+    assert estimate_copy_rate(settings, seen) == mib_per_s * MIB
 
 
-def _copy(leases: dict[str, int], checkpoint: int = 4994) -> dict[str, object]:
+def _make_shard_stats(leases: dict[str, int], checkpoint: int = 4994) -> dict[str, object]:
     listed = [{"id": name, "retaining_seq_no": at, "timestamp": 50_000} for name, at in leases.items()]
     return {
         "docs": {"count": 4995},
@@ -92,21 +94,21 @@ def _copy(leases: dict[str, int], checkpoint: int = 4994) -> dict[str, object]:
     }
 
 
-def test_shardlift_reads_only_the_leases_of_the_node_itself() -> None:
+def test_only_leases_of_requested_node_are_parsed() -> None:
     own, other = "peer_recovery/X1", "peer_recovery/Y2"
     shards = {
-        "late": [{"0": _copy({own: 0, other: 4995})}, {"1": _copy({own: 4995, other: 0})}],
-        "alone": [{"0": _copy({own: 0})}],
-        "followed": [{"0": _copy({own: 0, "cluster-following-index": 0})}],
-        "gone": [{"0": _copy({other: 4995})}],
+        "late": [{"0": _make_shard_stats({own: 0, other: 4995})}, {"1": _make_shard_stats({own: 4995, other: 0})}],
+        "alone": [{"0": _make_shard_stats({own: 0})}],
+        "followed": [{"0": _make_shard_stats({own: 0, "cluster-following-index": 0})}],
+        "gone": [{"0": _make_shard_stats({other: 4995})}],
         "elder": [{"0": {"docs": {"count": 1}, "store": {"size_in_bytes": 1}, "seq_no": {"global_checkpoint": 0}}}],
     }
-    found = parse.retained({"nodes": {"X1": {"timestamp": 62_500, "indices": {"shards": shards}}}})
-    assert found == tuple(RetainedCopy("late", *one, 4_146_395, 12.5) for one in [(0, 4995, 4995), (1, 4995, 0)])
-    assert [one.rebuilt for one in found] == [True, False]
-    assert parse.retained({}) == (), "the node is not in the cluster"
-    assert parse.retained({"nodes": {"X1": {"timestamp": 62_500}}}) == (), "it has no copy"
+    found = parsers.parse_retention_leases({"nodes": {"X1": {"timestamp": 62_500, "indices": {"shards": shards}}}})
+    assert found == tuple(RetentionLease("late", *one, 4_146_395, 12.5) for one in [(0, 4995, 4995), (1, 4995, 0)])
+    assert [one.needs_file_recovery for one in found] == [True, False]
+    assert parsers.parse_retention_leases({}) == (), "the node is not in the cluster"
+    assert parsers.parse_retention_leases({"nodes": {"X1": {"timestamp": 62_500}}}) == (), "it has no copy"
 
 
-def test_the_request_quotes_the_name_of_the_node() -> None:
-    assert calls.retained("a/b c").path == "/_nodes/a%2Fb%20c/stats/indices/docs,store"
+def test_node_name_is_url_encoded_in_stats_request() -> None:
+    assert calls.build_retention_leases_call("a/b c").path == "/_nodes/a%2Fb%20c/stats/indices/docs,store"

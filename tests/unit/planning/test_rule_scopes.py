@@ -6,7 +6,7 @@ import pkgutil
 from importlib import import_module
 
 from shardlift.planning import rules
-from shardlift.planning.rules.lists import RULES
+from shardlift.planning.rules.registry import RULES
 from shardlift.planning.rules.scope import Rule
 
 

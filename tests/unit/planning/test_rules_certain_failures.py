@@ -13,20 +13,20 @@ from shardlift.model import (
     ALLOCATION_ENABLE,
     ClusterSettings,
     EngineKind,
-    HostSeen,
+    ObservedHost,
+    ObservedPlugin,
+    ObservedTemplate,
     PlannedHop,
-    PluginSeen,
     Readiness,
     Rehearsal,
     Severity,
     Strategy,
-    TemplateSeen,
     Version,
 )
-from shardlift.planning.advice.runbook import runbook
-from shardlift.planning.paths.later_hops import foreseen
+from shardlift.planning.advice.runbook import build_runbook
+from shardlift.planning.paths.later_hops import predict_rule_input
 from shardlift.planning.plan.dry_run import plan_and_forecast
-from shardlift.planning.rules.lists import check_plan
+from shardlift.planning.rules.registry import check_plan
 from shardlift.planning.rules.rule_input import RuleInput
 from tests.support.clusters import bundled_plugins
 from tests.support.clusters.observations import (
@@ -35,12 +35,12 @@ from tests.support.clusters.observations import (
     NAMES,
     NEW,
     OLD,
-    copy,
-    index,
-    member,
-    rule_input,
-    rules_of,
-    with_downtime,
+    get_rule_ids,
+    make_full_restart_input,
+    make_observed_index,
+    make_observed_node,
+    make_rule_input,
+    make_shard_copy,
 )
 
 BLOCK, WARN = Severity.BLOCK, Severity.WARN
@@ -49,26 +49,29 @@ WATERMARK = "cluster.routing.allocation.disk.watermark."
 RAISED = {WATERMARK + "low": "97%", WATERMARK + "high": "98%", WATERMARK + "flood_stage": "99%"}
 
 
-def found(asked: RuleInput) -> list[tuple[str, Severity]]:
+def list_findings(asked: RuleInput) -> list[tuple[str, Severity]]:
     return [(one.rule, one.severity) for one in check_plan(asked)]
 
 
-def default_installation(size: int, **more: object) -> RuleInput:
+def make_default_installation(size: int, **more: object) -> RuleInput:
     """Return rule input for OpenSearch 2.19 with all bundled plugins and the objects they create automatically."""
-    plugins = tuple(PluginSeen(name, "2.19.4.0") for name in bundled_plugins.PLUGINS)
+    plugins = tuple(ObservedPlugin(name, "2.19.4.0") for name in bundled_plugins.PLUGINS)
     names = NAMES[:size]
-    indices = [index(name, settings=own, replicas=min(1, size - 1)) for name, own in bundled_plugins.INDICES.items()]
-    copies = [copy(node, primary=node == names[0], index=one.name) for one in indices for node in names[:2]]
+    indices = [
+        make_observed_index(name, settings=own, replicas=min(1, size - 1))
+        for name, own in bundled_plugins.INDICES.items()
+    ]
+    copies = [make_shard_copy(node, primary=node == names[0], index=one.name) for one in indices for node in names[:2]]
     readiness = Readiness(
-        templates=tuple(TemplateSeen(f"_index_template/{name}", {}) for name in bundled_plugins.TEMPLATES),
-        hosts=tuple(HostSeen(name, bundled_plugins.NODE_SETTINGS, java=21, own_java=False) for name in names),
+        templates=tuple(ObservedTemplate(f"_index_template/{name}", {}) for name in bundled_plugins.TEMPLATES),
+        hosts=tuple(ObservedHost(name, bundled_plugins.NODE_SETTINGS, java=21, own_java=False) for name in names),
         unread={"/_plugins/_security/api/validate": "403"},
     )
     host = replace(HOST, plugins=plugins, rehearsal=Rehearsal(starts=True))
-    return rule_input(
+    return make_rule_input(
         Strategy.IN_PLACE,
         cluster=replace(CLUSTER, nodes=CLUSTER.nodes[:size]),
-        nodes=tuple(member(name, plugins=plugins) for name in names),
+        nodes=tuple(make_observed_node(name, plugins=plugins) for name in names),
         indices=tuple(indices),
         shards=tuple(copies),
         settings=ClusterSettings(bundled_plugins.CLUSTER_SETTINGS),
@@ -80,101 +83,115 @@ def default_installation(size: int, **more: object) -> RuleInput:
 
 
 @pytest.mark.parametrize("version", ["3.0.0", "3.5.0", "3.8.0"])
-def test_a_default_installation_has_no_finding(version: str) -> None:
+def test_default_installation_has_no_findings(version: str) -> None:
     target = replace(NEW, version=Version.parse(version))
-    for asked in (default_installation(3), default_installation(1, downtime=True, keep_problems={})):
-        hosts = {name: replace(host, offered=("2.19.4", version)) for name, host in asked.hosts.items()}
-        assert [one for one in found(replace(asked, image=target, hosts=hosts)) if one[0] != "known_faults"] == []
+    for inputs in (make_default_installation(3), make_default_installation(1, downtime=True, keep_problems={})):
+        hosts = {name: replace(host, offered=("2.19.4", version)) for name, host in inputs.hosts.items()}
+        assert [
+            one for one in list_findings(replace(inputs, image=target, hosts=hosts)) if one[0] != "known_faults"
+        ] == []
 
 
-def test_a_check_by_url_explains_the_archived_settings_but_does_not_blame_a_file_for_knn() -> None:
-    by_url = default_installation(3)
+def test_check_by_url_reports_archived_settings_but_not_knn_defaults() -> None:
+    by_url = make_default_installation(3)
     by_url = replace(by_url, hosts={}, cluster=replace(by_url.cluster, id=""))
     findings = {one.rule: one for one in check_plan(by_url)}
     assert "no_removed_settings" not in findings
     assert '"archived.*": null' in findings["no_archived_settings"].remedy
-    without_knn = replace(by_url, seen=replace(by_url.seen, nodes=tuple(map(member, NAMES))))
-    assert "no_removed_settings" in rules_of(check_plan(without_knn))
+    without_knn = replace(by_url, seen=replace(by_url.seen, nodes=tuple(map(make_observed_node, NAMES))))
+    assert "no_removed_settings" in get_rule_ids(check_plan(without_knn))
 
 
-def test_a_runbook_removes_archived_settings_before_each_settings_update() -> None:
-    asked = default_installation(3)
-    plan, _, _ = plan_and_forecast(asked)
-    updates = [one.command for one in runbook(asked, plan) if one.command.startswith("PUT _cluster/settings")]
+def test_runbook_clears_archived_settings_before_each_update() -> None:
+    inputs = make_default_installation(3)
+    plan, _, _ = plan_and_forecast(inputs)
+    updates = [one.command for one in build_runbook(inputs, plan) if one.command.startswith("PUT _cluster/settings")]
     assert all('"archived.*": null' in command for command in (*updates[::2], updates[-1]))
     assert len(updates) > len(NAMES)
 
 
-def test_a_later_hop_knows_that_an_earlier_one_removed_a_setting() -> None:
-    today = rule_input(settings=ClusterSettings({"knn.plugin.enabled": "true"}))
-    assert found(today) == [("no_archived_settings", WARN)]
+def test_later_hop_ignores_setting_removed_by_earlier_hop() -> None:
+    current = make_rule_input(settings=ClusterSettings({"knn.plugin.enabled": "true"}))
+    assert list_findings(current) == [("no_archived_settings", WARN)]
     later = replace(NEW, version=Version(3, 8, 0), id="later")
     hop = PlannedHop(NEW.engine, NEW.version, later)
-    assert "no_archived_settings" not in rules_of(check_plan(foreseen(today, (hop,), NEW)))
+    assert "no_archived_settings" not in get_rule_ids(check_plan(predict_rule_input(current, (hop,), NEW)))
 
 
-def test_with_downtime_a_replica_must_be_able_to_return() -> None:
-    full = (member(NAMES[0]), member(NAMES[1], disk_available_bytes=140))
-    assert ("disk_watermarks", BLOCK) in found(with_downtime(nodes=full))
-    assert "disk_watermarks" not in dict(found(with_downtime(nodes=full, settings=ClusterSettings(RAISED))))
-    assert ("disk_watermarks", BLOCK) in found(with_downtime(nodes=full, settings=ClusterSettings({}, RAISED)))
-    pinned = index(settings={"index.routing.allocation.require._name": NAMES[0]})
-    assert found(with_downtime(indices=(pinned,))) == [("copies_can_return", BLOCK)]
+def test_full_cluster_restart_requires_replicas_to_be_allocatable() -> None:
+    full = (make_observed_node(NAMES[0]), make_observed_node(NAMES[1], disk_available_bytes=140))
+    assert ("disk_watermarks", BLOCK) in list_findings(make_full_restart_input(nodes=full))
+    assert "disk_watermarks" not in dict(
+        list_findings(make_full_restart_input(nodes=full, settings=ClusterSettings(RAISED)))
+    )
+    assert ("disk_watermarks", BLOCK) in list_findings(
+        make_full_restart_input(nodes=full, settings=ClusterSettings({}, RAISED))
+    )
+    pinned = make_observed_index(settings={"index.routing.allocation.require._name": NAMES[0]})
+    assert list_findings(make_full_restart_input(indices=(pinned,))) == [("copies_can_return", BLOCK)]
 
 
-def test_a_transient_watermark_does_not_hide_the_flood_stage_of_a_single_node() -> None:
-    full = (member(NAMES[0], disk_available_bytes=40),)
-    blocked = check_plan(with_downtime(1, nodes=full, settings=ClusterSettings({}, RAISED)))
+def test_transient_watermark_does_not_hide_single_node_flood_stage() -> None:
+    full = (make_observed_node(NAMES[0], disk_available_bytes=40),)
+    blocked = check_plan(make_full_restart_input(1, nodes=full, settings=ClusterSettings({}, RAISED)))
     assert any(one.rule == "disk_watermarks" and "flood stage" in one.reason for one in blocked)
 
 
-def test_a_single_node_blocks_if_the_target_starts_to_enforce_the_high_watermark() -> None:
-    def rules(version: str) -> set[str]:
-        node = member(NAMES[0], version, disk_available_bytes=80)
-        return rules_of(check_plan(with_downtime(1, nodes=(node,), image=OLD)), BLOCK)
+def test_single_node_blocks_if_target_newly_enforces_high_watermark() -> None:
+    def get_blocking_rules(version: str) -> set[str]:
+        node = make_observed_node(NAMES[0], version, disk_available_bytes=80)
+        return get_rule_ids(check_plan(make_full_restart_input(1, nodes=(node,), image=OLD)), BLOCK)
 
-    assert ("disk_watermarks" in rules("1.3.20"), "disk_watermarks" in rules("2.18.0")) == (True, False)
+    assert ("disk_watermarks" in get_blocking_rules("1.3.20"), "disk_watermarks" in get_blocking_rules("2.18.0")) == (
+        True,
+        False,
+    )
 
 
-def test_with_downtime_the_shard_limit_counts_all_nodes() -> None:
-    def limited(limit: str) -> RuleInput:
+def test_shard_limit_counts_all_nodes_in_full_cluster_restart() -> None:
+    def make_input_with_limit(limit: str) -> RuleInput:
         settings = ClusterSettings({"cluster.max_shards_per_node": limit})
-        return with_downtime(indices=(index(primaries=3),), settings=settings)
+        return make_full_restart_input(indices=(make_observed_index(primaries=3),), settings=settings)
 
-    assert (found(limited("2")), found(limited("4"))) == ([("shard_limit_room", BLOCK)], [])
-
-
-def test_a_single_node_without_downtime_lists_what_would_block_with_it() -> None:
-    alone = with_downtime(1, settings=ClusterSettings({ALLOCATION_ENABLE: "none", "cluster.blocks.read_only": "true"}))
-    _, _, findings = plan_and_forecast(replace(alone, downtime=False, keep_problems=None))
-    assert {"data_nodes_minimum", "allocation_enabled", "cluster_writable"} <= rules_of(findings, BLOCK)
-    assert not rules_of(findings) & {"master_quorum", "last_started_copy", "copies_fit"}
+    assert (list_findings(make_input_with_limit("2")), list_findings(make_input_with_limit("4"))) == (
+        [("shard_limit_room", BLOCK)],
+        [],
+    )
 
 
-def test_a_gateway_setting_that_the_target_drops_only_matters_for_a_rollback() -> None:
-    host = HostSeen(NAMES[0], {"gateway.recover_after_nodes": "3"}, 21, own_java=False)
-    asked = with_downtime(readiness=Readiness(hosts=(host,)), snapshotted=frozenset({"books"}))
-    assert "cluster_can_form" in rules_of(check_plan(asked), BLOCK)
-    assert "cluster_can_form" not in rules_of(check_plan(replace(asked, keep_problems=None)))
+def test_single_node_check_also_lists_full_restart_blockers() -> None:
+    single_node = make_full_restart_input(
+        1, settings=ClusterSettings({ALLOCATION_ENABLE: "none", "cluster.blocks.read_only": "true"})
+    )
+    _, _, findings = plan_and_forecast(replace(single_node, downtime=False, keep_problems=None))
+    assert {"data_nodes_minimum", "allocation_enabled", "cluster_writable"} <= get_rule_ids(findings, BLOCK)
+    assert not get_rule_ids(findings) & {"master_quorum", "last_started_copy", "copies_fit"}
 
 
-def test_a_version_that_no_known_release_has_is_a_warning() -> None:
+def test_removed_gateway_setting_blocks_only_if_rollback_is_planned() -> None:
+    host = ObservedHost(NAMES[0], {"gateway.recover_after_nodes": "3"}, 21, own_java=False)
+    inputs = make_full_restart_input(readiness=Readiness(hosts=(host,)), snapshotted=frozenset({"books"}))
+    assert "cluster_can_form" in get_rule_ids(check_plan(inputs), BLOCK)
+    assert "cluster_can_form" not in get_rule_ids(check_plan(replace(inputs, keep_problems=None)))
+
+
+def test_unknown_target_version_warns() -> None:
     typo = replace(NEW, version=Version(3, 4, 7), sha256="")
-    (finding,) = check_plan(rule_input(image=typo))
+    (finding,) = check_plan(make_rule_input(image=typo))
     assert (finding.rule, finding.severity) == ("version_hop_allowed", WARN)
     assert "closest known release is 3.4.0" in finding.evidence
-    assert not found(rule_input(image=typo, hosts={NAMES[0]: replace(HOST, offered=("2.19.4", "3.4.7"))}))
+    assert not list_findings(make_rule_input(image=typo, hosts={NAMES[0]: replace(HOST, offered=("2.19.4", "3.4.7"))}))
 
 
-def test_a_missing_plugin_is_one_finding() -> None:
+def test_missing_plugin_is_reported_once() -> None:
     failed = Rehearsal(starts=False, cause="unknown setting [plugins.x]")
-    host = replace(HOST, extra_plugins=(PluginSeen("analysis-icu", "2.19.4"),), rehearsal=failed)
-    assert found(rule_input(hosts={NAMES[0]: host})) == [("hosts_ready", BLOCK)]
+    host = replace(HOST, extra_plugins=(ObservedPlugin("analysis-icu", "2.19.4"),), rehearsal=failed)
+    assert list_findings(make_rule_input(hosts={NAMES[0]: host})) == [("hosts_ready", BLOCK)]
 
 
-def test_two_old_knn_settings_of_an_index_are_one_finding() -> None:
+def test_removed_knn_settings_are_grouped_by_index() -> None:
     old = {"index.knn.algo_param.m": "16", "index.knn.algo_param.ef_construction": "100"}
-    (finding,) = check_plan(rule_input(indices=(index(settings=old),), readiness=Readiness()))
+    (finding,) = check_plan(make_rule_input(indices=(make_observed_index(settings=old),), readiness=Readiness()))
     assert set(finding.evidence.split(", ")) == old.keys()
 
 
@@ -187,14 +204,14 @@ def test_two_old_knn_settings_of_an_index_are_one_finding() -> None:
         ("opensearch:2.19.4", "opensearch:3.4.0", None),
     ],
 )
-def test_hops_that_break_log_shippers(source: str, target: str, words: str | None) -> None:
+def test_upgrades_that_break_log_shippers_are_reported(source: str, target: str, words: str | None) -> None:
     (engine, version), (new_engine, new_version) = source.split(":"), target.split(":")
-    asked = rule_input(
-        nodes=tuple(member(name, version, engine=EngineKind(engine)) for name in NAMES),
+    inputs = make_rule_input(
+        nodes=tuple(make_observed_node(name, version, engine=EngineKind(engine)) for name in NAMES),
         image=replace(NEW, engine=EngineKind(new_engine), version=Version.parse(new_version)),
         operated=True,
     )
-    reasons = [one.reason for one in check_plan(asked) if one.rule == "write_clients_supported"]
+    reasons = [one.reason for one in check_plan(inputs) if one.rule == "write_clients_supported"]
     assert [words in reason for reason in reasons] == ([True] if words else [])
 
 
@@ -207,15 +224,15 @@ def test_hops_that_break_log_shippers(source: str, target: str, words: str | Non
         ("strictYearMonth||strict_date_optional_time", False),
     ],
 )
-def test_joda_patterns_in_templates(pattern: str, *, warns: bool) -> None:
-    nodes = tuple(member(name, "6.8.23", engine=ES) for name in NAMES)
+def test_joda_date_patterns_in_templates_warn(pattern: str, *, warns: bool) -> None:
+    nodes = tuple(make_observed_node(name, "6.8.23", engine=ES) for name in NAMES)
     readiness = Readiness(date_formats={"events": (pattern,), ".watches": ("YYYY",)})
-    asked = rule_input(nodes=nodes, readiness=readiness, image=replace(NEW, version=Version(1, 3, 20)))
-    assert ("date_formats_compatible" in rules_of(check_plan(asked))) is warns
+    inputs = make_rule_input(nodes=nodes, readiness=readiness, image=replace(NEW, version=Version(1, 3, 20)))
+    assert ("date_formats_compatible" in get_rule_ids(check_plan(inputs))) is warns
 
 
-def test_the_nested_sort_bug_concerns_only_clusters_with_nested_documents() -> None:
-    nodes = tuple(member(name, "1.3.20") for name in NAMES)
+def test_nested_sort_bug_is_reported_only_with_nested_documents() -> None:
+    nodes = tuple(make_observed_node(name, "1.3.20") for name in NAMES)
     for nested in (True, False):
-        asked = rule_input(nodes=nodes, image=OLD, readiness=Readiness(nested_documents=nested))
-        assert any("nested" in one.reason for one in check_plan(asked)) is nested
+        inputs = make_rule_input(nodes=nodes, image=OLD, readiness=Readiness(nested_documents=nested))
+        assert any("nested" in one.reason for one in check_plan(inputs)) is nested

@@ -11,28 +11,30 @@ from pathlib import Path
 
 import pytest
 
-from shardlift.execution.preparation import host_reports
-from shardlift.hosts.moving.transport_certificates import transport_certificates
+from shardlift.execution.preparation import fetch_host_reports
 from shardlift.hosts.protocol import HostUnreachableError
+from shardlift.hosts.relocation.transport_certificates import list_transport_certificates
 from shardlift.model import Finding, Policy, Readiness, Severity, Strategy, TaskKind
 from shardlift.model.host_report import PasswordSource
 from shardlift.model.requests import Intent
-from shardlift.planning.rules.lists import check_plan
-from tests.support.clusters.observations import CLUSTER, HOST, NAMES, NEW, rule_input
-from tests.support.fake_hosts.fake_agent import remote
+from shardlift.planning.rules.registry import check_plan
+from tests.support.clusters.observations import CLUSTER, HOST, NAMES, NEW, make_rule_input
+from tests.support.fake_hosts.fake_agent import make_remote_hosts
 
 BLOCK, WARN = Severity.BLOCK, Severity.WARN
-IN_UNIT = PasswordSource("unit", "/etc/secret", certain=True)
-GONE, OF_MANAGER = replace(IN_UNIT, missing=True), replace(IN_UNIT, named_by="manager")
+UNIT_PASSWORD = PasswordSource("unit", "/etc/secret", certain=True)
+MISSING_PASSWORD, MANAGER_PASSWORD = replace(UNIT_PASSWORD, missing=True), replace(UNIT_PASSWORD, named_by="manager")
 EXPIRED = {"certificates": (("/etc/opensearch/node.pem", 1e9),)}
-OF_TRANSPORT = {**EXPIRED, "transport_certificates": ("/etc/opensearch/node.pem",)}
+EXPIRED_TRANSPORT = {**EXPIRED, "transport_certificates": ("/etc/opensearch/node.pem",)}
 RESTART = Intent(TaskKind.REBOOTING, Strategy.IN_PLACE, frozenset(NAMES))
 
 
-def findings(change: dict[str, object], kind: TaskKind = TaskKind.REBOOTING, **more: object) -> list[Finding]:
-    hosts = {NAMES[0]: replace(HOST, **{"keystore": "password", "password": IN_UNIT, **change})}  # type: ignore[arg-type]
-    asked = rule_input(hosts=hosts, kind=kind, **{"chosen": frozenset(NAMES), **more})  # type: ignore[arg-type]
-    return [finding for finding in check_plan(asked) if finding.rule in {"node_can_start", "hosts_ready"}]
+def get_startup_findings(
+    change: dict[str, object], kind: TaskKind = TaskKind.REBOOTING, **more: object
+) -> list[Finding]:
+    hosts = {NAMES[0]: replace(HOST, **{"keystore": "password", "password": UNIT_PASSWORD, **change})}  # type: ignore[arg-type]
+    inputs = make_rule_input(hosts=hosts, kind=kind, **{"chosen": frozenset(NAMES), **more})  # type: ignore[arg-type]
+    return [finding for finding in check_plan(inputs) if finding.rule in {"node_can_start", "hosts_ready"}]
 
 
 @pytest.mark.parametrize("kind", [TaskKind.REBOOTING, TaskKind.REPLACING])
@@ -41,16 +43,16 @@ def findings(change: dict[str, object], kind: TaskKind = TaskKind.REBOOTING, **m
     [
         ({}, None, ""),
         ({"source_problem": "NO_PUBKEY 1234", "offered": ()}, None, ""),
-        ({"password": GONE}, BLOCK, "/etc/secret"),
-        ({"password": GONE, "keystore": "plain"}, BLOCK, "/etc/secret"),
-        ({"password": replace(GONE, certain=False)}, WARN, "/etc/secret"),
-        ({"password": GONE, "scripted": True}, WARN, "/etc/secret"),
+        ({"password": MISSING_PASSWORD}, BLOCK, "/etc/secret"),
+        ({"password": MISSING_PASSWORD, "keystore": "plain"}, BLOCK, "/etc/secret"),
+        ({"password": replace(MISSING_PASSWORD, certain=False)}, WARN, "/etc/secret"),
+        ({"password": MISSING_PASSWORD, "scripted": True}, WARN, "/etc/secret"),
         ({"password": PasswordSource(certain=True)}, BLOCK, "OPENSEARCH_KEYSTORE_PASSPHRASE_FILE is not set"),
         ({"password": PasswordSource(certain=True), "keystore": "plain"}, None, ""),
-        ({"password": OF_MANAGER}, None, ""),
-        ({"password": replace(IN_UNIT, volatile=True)}, None, ""),
-        (OF_TRANSPORT, BLOCK, "node.pem"),
-        ({**OF_TRANSPORT, "scripted": True}, WARN, "node.pem"),
+        ({"password": MANAGER_PASSWORD}, None, ""),
+        ({"password": replace(UNIT_PASSWORD, volatile=True)}, None, ""),
+        (EXPIRED_TRANSPORT, BLOCK, "node.pem"),
+        ({**EXPIRED_TRANSPORT, "scripted": True}, WARN, "node.pem"),
         (EXPIRED, WARN, "node.pem"),
         ({"masked": True}, BLOCK, "masked"),
         ({"untried": ("/etc/opensearch/jvm.options",)}, WARN, "jvm.options"),
@@ -58,10 +60,10 @@ def findings(change: dict[str, object], kind: TaskKind = TaskKind.REBOOTING, **m
         ({"unasked": "no route to host"}, WARN, "no route to host"),
     ],
 )
-def test_a_node_that_starts_again_on_its_host(
+def test_startup_problem_blocks_only_if_failure_is_certain(
     kind: TaskKind, change: dict[str, object], severity: Severity | None, evidence: str
 ) -> None:
-    found = findings(change, kind)
+    found = get_startup_findings(change, kind)
     assert [finding.severity for finding in found] == ([severity] if severity else [])
     assert all(evidence in finding.evidence for finding in found)
 
@@ -70,27 +72,29 @@ def test_a_node_that_starts_again_on_its_host(
     ("change", "severities"),
     [
         ({}, []),
-        ({"password": OF_MANAGER}, [BLOCK]),
-        ({"password": replace(OF_MANAGER, missing=True), "keystore": "plain"}, []),
-        ({"password": replace(IN_UNIT, volatile=True)}, [WARN]),
+        ({"password": MANAGER_PASSWORD}, [BLOCK]),
+        ({"password": replace(MANAGER_PASSWORD, missing=True), "keystore": "plain"}, []),
+        ({"password": replace(UNIT_PASSWORD, volatile=True)}, [WARN]),
     ],
 )
-def test_a_reboot_must_keep_the_password(change: dict[str, object], severities: list[Severity]) -> None:
-    assert [finding.severity for finding in findings(change, reboots=True)] == severities
+def test_keystore_password_must_survive_reboot(change: dict[str, object], severities: list[Severity]) -> None:
+    assert [finding.severity for finding in get_startup_findings(change, reboots=True)] == severities
 
 
-def test_an_upgrade_needs_the_password_too() -> None:
-    (finding,) = findings({"password": GONE, "untried": ("rehearsed.yml",)}, TaskKind.UPGRADING, chosen=None)
+def test_missing_keystore_password_blocks_upgrade() -> None:
+    (finding,) = get_startup_findings(
+        {"password": MISSING_PASSWORD, "untried": ("rehearsed.yml",)}, TaskKind.UPGRADING, chosen=None
+    )
     assert (finding.rule, finding.severity) == ("node_can_start", BLOCK)
 
 
-def test_a_node_that_does_not_stop_does_not_count() -> None:
-    assert findings({"password": GONE}, chosen=frozenset(NAMES[1:])) == []
+def test_unselected_nodes_are_not_checked() -> None:
+    assert get_startup_findings({"password": MISSING_PASSWORD}, chosen=frozenset(NAMES[1:])) == []
 
 
-def test_a_certificate_that_the_engine_lists_only_warns_before_a_restart() -> None:
-    ready = Readiness(expiry={"http.p12": rule_input().seen.at - timedelta(days=1)})
-    found = check_plan(rule_input(kind=TaskKind.REBOOTING, chosen=frozenset(NAMES), readiness=ready))
+def test_expired_certificate_listed_by_engine_only_warns_on_restart() -> None:
+    ready = Readiness(expiry={"http.p12": make_rule_input().seen.at - timedelta(days=1)})
+    found = check_plan(make_rule_input(kind=TaskKind.REBOOTING, chosen=frozenset(NAMES), readiness=ready))
     assert [finding.severity for finding in found if finding.rule == "certificates_valid"] == [WARN]
 
 
@@ -109,24 +113,24 @@ PLUGIN = "plugins.security.ssl.transport.pemcert_filepath: '/certs/node.pem'\n"
         (f"{PLUGIN}[", ()),
     ],
 )
-def test_the_certificates_that_other_nodes_verify(text: str, files: tuple[str, ...]) -> None:
-    assert transport_certificates(text.encode(), "/etc/search") == files
+def test_verified_transport_certificates_are_read_from_config(text: str, files: tuple[str, ...]) -> None:
+    assert list_transport_certificates(text.encode(), "/etc/search") == files
 
 
-async def test_a_restart_asks_each_host_and_no_package_source(tmp_path: Path) -> None:
-    agent, hosts = remote(tmp_path, startable=[HOST], read=[PLUGIN.encode()])
+async def test_restart_check_queries_hosts_but_not_package_repositories(tmp_path: Path) -> None:
+    agent, hosts = make_remote_hosts(tmp_path, inspect_startup=[HOST], read_config_file=[PLUGIN.encode()])
     cluster = replace(CLUSTER, nodes=tuple(replace(node, image_id="opensearch:2.19.4") for node in CLUSTER.nodes))
-    reports = await host_reports(hosts, cluster, NEW, replace(RESTART, policy=Policy(script="/patch.sh")))
+    reports = await fetch_host_reports(hosts, cluster, NEW, replace(RESTART, policy=Policy(script="/patch.sh")))
     assert {name: (one.scripted, one.transport_certificates) for name, one in reports.items()} == dict.fromkeys(
         NAMES, (True, ("/certs/node.pem",))
     )
-    assert {verb for verb, *_ in agent.asked} == {"startable", "read"}
+    assert {verb for verb, *_ in agent.calls} == {"inspect_startup", "read_config_file"}
 
 
-async def test_a_dead_host_breaks_no_check(tmp_path: Path) -> None:
-    agent, hosts = remote(tmp_path, startable=[HostUnreachableError("no route to host")])
+async def test_unreachable_host_does_not_fail_check(tmp_path: Path) -> None:
+    agent, hosts = make_remote_hosts(tmp_path, inspect_startup=[HostUnreachableError("no route to host")])
     replacement = Intent(TaskKind.REPLACING, Strategy.IN_PLACE, frozenset(NAMES[:1]), unsaved=True)
-    assert await host_reports(hosts, CLUSTER, NEW, replace(replacement, hosts={NAMES[0]: "spare"})) == {}
-    assert await host_reports(hosts, CLUSTER, NEW, replace(RESTART, policy=Policy(by_hand=True))) == {}
-    assert agent.asked == []
-    assert (await host_reports(hosts, CLUSTER, NEW, replacement))[NAMES[0]].unasked == "no route to host"
+    assert await fetch_host_reports(hosts, CLUSTER, NEW, replace(replacement, hosts={NAMES[0]: "spare"})) == {}
+    assert await fetch_host_reports(hosts, CLUSTER, NEW, replace(RESTART, policy=Policy(by_hand=True))) == {}
+    assert agent.calls == []
+    assert (await fetch_host_reports(hosts, CLUSTER, NEW, replacement))[NAMES[0]].unasked == "no route to host"

@@ -6,21 +6,23 @@ from dataclasses import replace
 
 import pytest
 
-from shardlift.model import EngineKind, Readiness, Severity, TaskKind, TemplateSeen, Version
-from shardlift.planning.rules.lists import check_plan
-from tests.support.clusters.observations import NAMES, NEW, index, member, rule_input
+from shardlift.model import EngineKind, ObservedTemplate, Readiness, Severity, TaskKind, Version
+from shardlift.planning.rules.registry import check_plan
+from tests.support.clusters.observations import NAMES, NEW, make_observed_index, make_observed_node, make_rule_input
 
 WAZUH = "/usr/share/wazuh-indexer"
 DATA_NODE = "/usr/share/graylog-datanode/dist/opensearch-2.19.4-linux-x64"
 
 
-def said(running: str, target: str, *indices: str, home: str = "", **more: object) -> list[str]:
+def get_product_warnings(running: str, target: str, *indices: str, home: str = "", **more: object) -> list[str]:
     """Return the product compatibility warnings. Major versions of 6 and above are treated as Elasticsearch."""
     old, new = (EngineKind.ELASTICSEARCH if int(one[0]) >= 6 else EngineKind.OPENSEARCH for one in (running, target))
-    nodes = tuple(member(name, running, engine=old, home=home) for name in NAMES)
+    nodes = tuple(make_observed_node(name, running, engine=old, home=home) for name in NAMES)
     image = replace(NEW, engine=new, version=Version.parse(target))
-    asked = rule_input(nodes=nodes, image=image, indices=(index(), *map(index, indices)), **more)
-    found = [one for one in check_plan(asked) if one.rule in {"wazuh_supported", "graylog_supported"}]
+    inputs = make_rule_input(
+        nodes=nodes, image=image, indices=(make_observed_index(), *map(make_observed_index, indices)), **more
+    )
+    found = [one for one in check_plan(inputs) if one.rule in {"wazuh_supported", "graylog_supported"}]
     assert all(one.severity is Severity.WARN for one in found)
     return [f"{one.reason}; {one.remedy}" for one in found]
 
@@ -38,18 +40,24 @@ def said(running: str, target: str, *indices: str, home: str = "", **more: objec
         ("7.10.2", "7.17.29", "", "graylog_12", "no Elasticsearch after 7.10.2"),
     ],
 )
-def test_the_check_says_what_the_makers_allow(running: str, target: str, home: str, name: str, words: str) -> None:
-    (text,) = said(running, target, name, home=home)
+def test_warning_cites_vendor_compatibility_requirements(
+    running: str, target: str, home: str, name: str, words: str
+) -> None:
+    (text,) = get_product_warnings(running, target, name, home=home)
     assert words in text
     assert "https://" in text
 
 
-def test_graylog_is_also_known_by_its_template() -> None:
-    ready = Readiness((TemplateSeen("_template/graylog-internal", {"index.analysis.analyzer.x.filter": "lowercase"}),))
-    assert "compatibility_matrix" in said("2.19.4", "3.4.0", readiness=ready)[0]
+def test_graylog_is_detected_by_index_template() -> None:
+    ready = Readiness(
+        (ObservedTemplate("_template/graylog-internal", {"index.analysis.analyzer.x.filter": "lowercase"}),)
+    )
+    assert "compatibility_matrix" in get_product_warnings("2.19.4", "3.4.0", readiness=ready)[0]
 
 
-def test_nothing_is_said_of_other_clusters_patches_and_restarts() -> None:
-    assert not said("2.19.4", "3.4.0", "graylog_export", "my-wazuh-alerts-1", home="/usr/share/opensearch")
-    assert not said("2.19.4", "2.19.5", "graylog_0", "wazuh-alerts-4.x-2026.01.01")
-    assert not said("2.19.4", "2.19.4", home=WAZUH, kind=TaskKind.REBOOTING, chosen=frozenset(NAMES))
+def test_no_product_warning_for_other_clusters_patches_or_restarts() -> None:
+    assert not get_product_warnings(
+        "2.19.4", "3.4.0", "graylog_export", "my-wazuh-alerts-1", home="/usr/share/opensearch"
+    )
+    assert not get_product_warnings("2.19.4", "2.19.5", "graylog_0", "wazuh-alerts-4.x-2026.01.01")
+    assert not get_product_warnings("2.19.4", "2.19.4", home=WAZUH, kind=TaskKind.REBOOTING, chosen=frozenset(NAMES))

@@ -13,7 +13,7 @@ from shardlift.model import (
     Severity,
     Strategy,
 )
-from shardlift.planning.rules.lists import check_batches, check_node, check_plan
+from shardlift.planning.rules.registry import check_batches, check_node, check_plan
 from shardlift.planning.rules.rule_input import RuleInput
 from tests.support.planning.generated_inputs import (
     CLUSTER,
@@ -23,43 +23,45 @@ from tests.support.planning.generated_inputs import (
 
 @settings(max_examples=60)
 @given(rule_inputs, st.permutations(CLUSTER.nodes))
-def test_the_rules_keep_their_promises_for_every_cluster(asked: RuleInput, order: list) -> None:
+def test_rule_invariants_hold_for_any_cluster(asked: RuleInput, order: list) -> None:
     """Check all invariants in one test, because generating a cluster is slower than running the rules."""
-    every_finding_is_complete(asked, order)
-    no_node_with_a_last_started_copy_may_stop(asked)
-    missing_information_blocks_the_plan(asked)
-    a_data_node_with_an_unknown_disk_blocks_the_plan(asked)
+    assert_findings_are_complete(asked, order)
+    assert_last_copy_blocks_stop(asked)
+    assert_missing_data_blocks_plan(asked)
+    assert_unknown_disk_blocks_plan(asked)
 
 
-def every_finding_is_complete(asked: RuleInput, order: list) -> None:
-    found = [*check_plan(asked), *check_batches(asked, [order[:2], order[2:]])]
+def assert_findings_are_complete(inputs: RuleInput, order: list) -> None:
+    found = [*check_plan(inputs), *check_batches(inputs, [order[:2], order[2:]])]
     for node in CLUSTER.nodes:
-        found += check_node(replace(asked, node=node))
+        found += check_node(replace(inputs, node=node))
     for finding in found:
         assert all((finding.rule, finding.subject, finding.reason, finding.evidence, finding.remedy))
 
 
-def no_node_with_a_last_started_copy_may_stop(asked: RuleInput) -> None:
+def assert_last_copy_blocks_stop(inputs: RuleInput) -> None:
     """Compare the last-copy rule with a naive implementation that does not use the safety kernel."""
     for node in CLUSTER.nodes:
-        held = {one.group for one in asked.seen.shards if one.node == node.name}
+        held = {one.group for one in inputs.seen.shards if one.node == node.name}
         kept = {
             one.group
-            for one in asked.seen.shards
+            for one in inputs.seen.shards
             if one.node not in {None, node.name} and one.state in {CopyState.STARTED, CopyState.RELOCATING}
         }
-        found = {finding.rule for finding in check_node(replace(asked, node=node))}
+        found = {finding.rule for finding in check_node(replace(inputs, node=node))}
         assert ("last_started_copy" in found) == bool(held - kept)
 
 
-def missing_information_blocks_the_plan(asked: RuleInput) -> None:
+def assert_missing_data_blocks_plan(inputs: RuleInput) -> None:
     for unknown in ("elected", "running_snapshots", "running_work", "snapshotted"):
-        blind = replace(asked, backup_check=True, seen=replace(asked.seen, **{unknown: None}))
-        assert any(finding.severity is Severity.BLOCK for finding in check_plan(blind)), unknown
+        incomplete = replace(inputs, backup_check=True, seen=replace(inputs.seen, **{unknown: None}))
+        assert any(finding.severity is Severity.BLOCK for finding in check_plan(incomplete)), unknown
 
 
-def a_data_node_with_an_unknown_disk_blocks_the_plan(asked: RuleInput) -> None:
-    nodes = tuple(replace(node, disk_total_bytes=None) for node in asked.seen.nodes)
-    blind = replace(asked, strategy=Strategy.DRAIN, seen=replace(asked.seen, nodes=nodes, settings=ClusterSettings()))
-    found = {finding.rule for finding in check_plan(blind) if finding.severity is Severity.BLOCK}
-    assert ({"disk_room", "disk_watermarks"} <= found) == any(node.holds_data for node in nodes)
+def assert_unknown_disk_blocks_plan(inputs: RuleInput) -> None:
+    nodes = tuple(replace(node, disk_total_bytes=None) for node in inputs.seen.nodes)
+    incomplete = replace(
+        inputs, strategy=Strategy.DRAIN, seen=replace(inputs.seen, nodes=nodes, settings=ClusterSettings())
+    )
+    found = {finding.rule for finding in check_plan(incomplete) if finding.severity is Severity.BLOCK}
+    assert ({"disk_room", "disk_watermarks"} <= found) == any(node.is_data_node for node in nodes)

@@ -5,9 +5,13 @@ from __future__ import annotations
 import pytest
 
 from shardlift.model import EngineKind, Version
-from shardlift.planning.paths.versions import cannot_open, hop_allowed, oldest_index
-from shardlift.simulator.build import sim_image
-from tests.support.clusters.observations import index
+from shardlift.planning.paths.versions import (
+    find_index_incompatibility,
+    find_index_version_problem,
+    find_upgrade_problem,
+)
+from shardlift.simulator.builder import make_sim_image
+from tests.support.clusters.observations import make_observed_index
 
 ES, OS = EngineKind.ELASTICSEARCH, EngineKind.OPENSEARCH
 
@@ -52,8 +56,10 @@ ES, OS = EngineKind.ELASTICSEARCH, EngineKind.OPENSEARCH
         ((OS, "3.4.0"), (OS, "9.0.0"), False),
     ],
 )
-def test_hops(source: tuple[EngineKind, str], target: tuple[EngineKind, str], allowed: bool) -> None:
-    reason = hop_allowed(source[0], Version.parse(source[1]), target[0], Version.parse(target[1]))
+def test_only_supported_version_hops_are_allowed(
+    source: tuple[EngineKind, str], target: tuple[EngineKind, str], allowed: bool
+) -> None:
+    reason = find_upgrade_problem(source[0], Version.parse(source[1]), target[0], Version.parse(target[1]))
     assert (reason is None) is allowed
     assert allowed or reason
 
@@ -70,8 +76,10 @@ def test_hops(source: tuple[EngineKind, str], target: tuple[EngineKind, str], al
         ((ES, "5.6.0"), (ES, "7.10.2"), False),
     ],
 )
-def test_index_ages(created: tuple[EngineKind, str], target: tuple[EngineKind, str], opens: bool) -> None:
-    reason = oldest_index(target[0], created[0], Version.parse(created[1]), Version.parse(target[1]))
+def test_index_compatibility_depends_on_creation_version(
+    created: tuple[EngineKind, str], target: tuple[EngineKind, str], opens: bool
+) -> None:
+    reason = find_index_version_problem(target[0], created[0], Version.parse(created[1]), Version.parse(target[1]))
     assert (reason is None) is opens
 
 
@@ -89,21 +97,21 @@ def test_index_ages(created: tuple[EngineKind, str], target: tuple[EngineKind, s
         ("6.8.23", "9.2.4", {"index.blocks.write": "true", "index.verified_read_only": "true"}, False),
     ],
 )
-def test_elasticsearch_9_opens_indices_of_7_if_nobody_can_write_to_them(
+def test_elasticsearch_9_opens_7x_indices_only_if_read_only(
     created: str, target: str, settings: dict[str, str], opens: bool
 ) -> None:
-    old = index(created_by=ES, created_on=Version.parse(created), settings=settings)
-    assert (cannot_open(sim_image(target, ES), old) is None) is opens
+    old = make_observed_index(created_by=ES, created_on=Version.parse(created), settings=settings)
+    assert (find_index_incompatibility(make_sim_image(target, ES), old) is None) is opens
 
 
 @pytest.mark.parametrize("key", ["index.frozen", "index.xpack.ccr.following_index"])
-def test_elasticsearch_9_opens_no_frozen_index_and_no_follower_of_7(key: str) -> None:
+def test_elasticsearch_9_rejects_frozen_and_follower_7x_indices(key: str) -> None:
     settings = {"index.blocks.write": "true", "index.verified_read_only": "true", key: "true"}
-    old = index(created_by=ES, created_on=Version(7, 17, 28), settings=settings)
-    assert cannot_open(sim_image("9.2.4", ES), old)
+    old = make_observed_index(created_by=ES, created_on=Version(7, 17, 28), settings=settings)
+    assert find_index_incompatibility(make_sim_image("9.2.4", ES), old)
 
 
-def test_elasticsearch_9_opens_closed_indices_of_7() -> None:
+def test_elasticsearch_9_accepts_closed_7x_indices() -> None:
     settings = {"index.verified_before_close": "true"}
-    old = index(created_by=ES, created_on=Version(7, 17, 28), settings=settings, closed=True)
-    assert cannot_open(sim_image("9.2.4", ES), old) is None
+    old = make_observed_index(created_by=ES, created_on=Version(7, 17, 28), settings=settings, closed=True)
+    assert find_index_incompatibility(make_sim_image("9.2.4", ES), old) is None

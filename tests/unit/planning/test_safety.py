@@ -10,29 +10,35 @@ from itertools import chain, combinations, combinations_with_replacement, produc
 
 import pytest
 
-from shardlift.model import ClusterSettings, CopyState, EngineKind, NodeSeen, ShardCopy, VotingSeen
-from shardlift.planning.allocation.state import build_state
-from shardlift.planning.plan.votes import masters_at_once
-from shardlift.planning.roles import expected_masters
-from shardlift.planning.safety import Electorate, Shard, electorate, last_copies
-from tests.support.clusters.observations import NEW, index, member, rule_input, seen
+from shardlift.model import ClusterSettings, CopyState, EngineKind, ObservedNode, ShardCopy, VotingConfig
+from shardlift.planning.allocation.state import build_allocation_state
+from shardlift.planning.plan.votes import count_stoppable_masters
+from shardlift.planning.roles import get_expected_masters
+from shardlift.planning.safety import Electorate, Shard, build_electorate, find_last_copies
+from tests.support.clusters.observations import (
+    NEW,
+    make_observation,
+    make_observed_index,
+    make_observed_node,
+    make_rule_input,
+)
 
 NAMES = ("node-a-1", "node-b-1", "node-c-1", "node-d-1", "node-e-1")
-DATA, MASTER, ONLY_VOTES = frozenset({"data"}), frozenset({"master", "data"}), frozenset({"master", "voting_only"})
+DATA, MASTER, VOTING_ONLY = frozenset({"data"}), frozenset({"master", "data"}), frozenset({"master", "voting_only"})
 
 
-def subsets(names: tuple[str, ...]) -> Iterator[frozenset[str]]:
+def iter_subsets(names: tuple[str, ...]) -> Iterator[frozenset[str]]:
     return map(frozenset, chain.from_iterable(combinations(names, size) for size in range(len(names) + 1)))
 
 
 # Shards that lose their last started copy
 
-ON_A_NODE = (None, CopyState.STARTED, CopyState.RELOCATING, CopyState.INITIALIZING)
+COPY_STATES = (None, CopyState.STARTED, CopyState.RELOCATING, CopyState.INITIALIZING)
 # For each shard, the state of its copy on each of four nodes, and whether one more copy is unassigned.
-PLACEMENTS = tuple(product(product(ON_A_NODE, repeat=4), (False, True)))
+PLACEMENTS = tuple(product(product(COPY_STATES, repeat=4), (False, True)))
 
 
-def every_shard() -> tuple[ShardCopy, ...]:
+def make_all_placements() -> tuple[ShardCopy, ...]:
     """Return the shard copies of one index that has a shard for every possible placement."""
     copies = []
     for shard, (states, unassigned) in enumerate(PLACEMENTS):
@@ -44,7 +50,7 @@ def every_shard() -> tuple[ShardCopy, ...]:
     return tuple(copies)
 
 
-def lost_by_definition(stopping: frozenset[str]) -> set[Shard]:
+def find_lost_shards_naively(stopping: frozenset[str]) -> set[Shard]:
     """Return the shards that are left without a started copy if the given nodes stop."""
     lost = set()
     for shard, (states, _) in enumerate(PLACEMENTS):
@@ -55,38 +61,40 @@ def lost_by_definition(stopping: frozenset[str]) -> set[Shard]:
     return lost
 
 
-@pytest.mark.parametrize("stopping", [*subsets(NAMES[:4])], ids=lambda names: "+".join(sorted(names)))
-def test_every_placement_of_copies_on_four_nodes(stopping: frozenset[str]) -> None:
-    copies = every_shard()
-    lost = last_copies(copies, stopping)
-    assert lost == lost_by_definition(stopping)
-    for part in subsets(tuple(stopping)):
-        assert last_copies(copies, part) <= lost, "each part of a safe batch is safe"
+@pytest.mark.parametrize("stopping", [*iter_subsets(NAMES[:4])], ids=lambda names: "+".join(sorted(names)))
+def test_last_copy_detection_matches_naive_implementation(stopping: frozenset[str]) -> None:
+    copies = make_all_placements()
+    lost = find_last_copies(copies, stopping)
+    assert lost == find_lost_shards_naively(stopping)
+    for part in iter_subsets(tuple(stopping)):
+        assert find_last_copies(copies, part) <= lost, "each part of a safe batch is safe"
 
 
 @pytest.mark.parametrize(
-    "stopping", [names for names in subsets(NAMES[:4]) if names], ids=lambda names: "+".join(sorted(names))
+    "stopping", [names for names in iter_subsets(NAMES[:4]) if names], ids=lambda names: "+".join(sorted(names))
 )
-def test_the_dry_run_gives_the_same_answer(stopping: frozenset[str]) -> None:
-    copies = every_shard()
-    observation = seen(nodes=tuple(map(member, NAMES[:4])), shards=copies, indices=(index(replicas=4),))
-    state = build_state(observation, (), (True, NEW.version))
+def test_dry_run_finds_same_last_copies_as_safety_check(stopping: frozenset[str]) -> None:
+    copies = make_all_placements()
+    observation = make_observation(
+        nodes=tuple(map(make_observed_node, NAMES[:4])), shards=copies, indices=(make_observed_index(replicas=4),)
+    )
+    state = build_allocation_state(observation, (), (True, NEW.version))
     for name in stopping:
         state.places[name].open = False
     last = {
         (copy.group.index.name, copy.group.shard)
         for name in stopping
         for copy in state.places[name].copies
-        if copy.last
+        if copy.is_last_copy
     }
-    assert last == last_copies(copies, stopping)
+    assert last == find_last_copies(copies, stopping)
 
 
 # Master election by the remaining nodes
 
 
-def elects_by_definition(
-    nodes: tuple[NodeSeen, ...], config: frozenset[str], excluded: frozenset[str], stopping: frozenset[str]
+def can_elect_master(
+    nodes: tuple[ObservedNode, ...], config: frozenset[str], excluded: frozenset[str], stopping: frozenset[str]
 ) -> bool:
     """Return whether any running node can win a master election, by counting the votes for each candidate."""
     running = [node for node in nodes if node.name not in stopping]
@@ -98,63 +106,65 @@ def elects_by_definition(
     return False
 
 
-def clusters(size: int) -> Iterator[tuple[tuple[NodeSeen, ...], frozenset[str]]]:
+def iter_clusters(size: int) -> Iterator[tuple[tuple[ObservedNode, ...], frozenset[str]]]:
     """Yield every combination of node roles and voting configuration. One voter may have left the cluster."""
     names = NAMES[:size]
-    for roles in combinations_with_replacement((DATA, MASTER, ONLY_VOTES), size):
-        nodes = tuple(member(name, roles=own) for name, own in zip(names, roles, strict=True))
-        for config in subsets((*(node.id for node in nodes), "left")):
+    for roles in combinations_with_replacement((DATA, MASTER, VOTING_ONLY), size):
+        nodes = tuple(make_observed_node(name, roles=node_roles) for name, node_roles in zip(names, roles, strict=True))
+        for config in iter_subsets((*(node.id for node in nodes), "left")):
             yield nodes, config
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 4, 5])
-def test_every_voting_configuration_of_up_to_five_nodes(size: int) -> None:
-    stops = tuple(subsets(NAMES[:size]))
-    for nodes, config in clusters(size):
+def test_quorum_check_matches_naive_vote_count(size: int) -> None:
+    stops = tuple(iter_subsets(NAMES[:size]))
+    for nodes, config in iter_clusters(size):
         for excluded in stops if size < 4 else (frozenset(),):
-            asked = electorate(nodes, VotingSeen(config, excluded))
-            allowed = {stopping for stopping in stops if asked.problem(stopping) is None}
-            assert allowed == {one for one in stops if elects_by_definition(nodes, config, excluded, one)}
+            quorum = build_electorate(nodes, VotingConfig(config, excluded))
+            allowed = {stopping for stopping in stops if quorum.find_quorum_problem(stopping) is None}
+            assert allowed == {one for one in stops if can_elect_master(nodes, config, excluded, one)}
             assert all(stopping - {name} in allowed for stopping in allowed for name in stopping)
 
 
-def test_an_unknown_voting_configuration_cannot_elect() -> None:
-    nodes = tuple(map(member, NAMES))
-    for voting in (None, VotingSeen(frozenset(), frozenset())):
-        assert electorate(nodes, voting).problem(frozenset()) is not None
+def test_unknown_voting_configuration_fails_quorum_check() -> None:
+    nodes = tuple(map(make_observed_node, NAMES))
+    for voting in (None, VotingConfig(frozenset(), frozenset())):
+        assert build_electorate(nodes, voting).find_quorum_problem(frozenset()) is not None
 
 
 @pytest.mark.parametrize("minimum", [None, "-1", "1", "2", "3", "4"])
-def test_elasticsearch_6_needs_its_minimum_of_masters(minimum: str | None) -> None:
+def test_elasticsearch_6_requires_minimum_master_nodes(minimum: str | None) -> None:
     """If `minimum_master_nodes` is not set, a majority is required."""
     for size in range(1, 6):
         names = NAMES[:size]
-        nodes = [member(name, "6.8.23", engine=EngineKind.ELASTICSEARCH) for name in names]
+        nodes = [make_observed_node(name, "6.8.23", engine=EngineKind.ELASTICSEARCH) for name in names]
         needed = int(minimum) if minimum in {"1", "2", "3", "4"} else size // 2 + 1
-        for stopping in subsets(names):
+        for stopping in iter_subsets(names):
             staying = size - len(stopping)
-            asked = electorate(nodes, None, minimum)
-            assert (asked.problem(stopping) is None) == (staying >= needed)
+            quorum = build_electorate(nodes, None, minimum)
+            assert (quorum.find_quorum_problem(stopping) is None) == (staying >= needed)
 
 
 @pytest.mark.parametrize("size", range(5, 9))
-def test_the_allowed_number_of_masters_leaves_a_majority(size: int) -> None:
+def test_stopping_allowed_number_of_masters_keeps_quorum(size: int) -> None:
     """Try every voting configuration, because the engine may choose any master-eligible nodes as voters."""
     names = tuple(f"node-{at}-1" for at in range(size))
-    asked = rule_input(nodes=tuple(map(member, names)), cluster=rule_input().cluster, settings=ClusterSettings())
-    most = masters_at_once(asked, expected_masters(asked) & frozenset(names))
+    inputs = make_rule_input(
+        nodes=tuple(map(make_observed_node, names)), cluster=make_rule_input().cluster, settings=ClusterSettings()
+    )
+    limit = count_stoppable_masters(inputs, get_expected_masters(inputs) & frozenset(names))
     for voters in combinations(names, size - (size % 2 == 0)):
-        elects = Electorate(frozenset(voters), frozenset(names), len(voters) // 2 + 1, "")
-        assert all(elects.problem(going) is None for going in combinations(names, most))
+        quorum = Electorate(frozenset(voters), frozenset(names), len(voters) // 2 + 1, "")
+        assert all(quorum.find_quorum_problem(stopping) is None for stopping in combinations(names, limit))
 
 
-def test_messages_name_the_votes_that_are_missing() -> None:
-    nodes = tuple(member(name, roles=MASTER) for name in NAMES[:3])
-    voting = VotingSeen(frozenset(node.id for node in nodes), frozenset())
-    assert electorate(nodes, voting).problem(NAMES[:2]) == (
+def test_quorum_error_reports_required_and_remaining_votes() -> None:
+    nodes = tuple(make_observed_node(name, roles=MASTER) for name in NAMES[:3])
+    voting = VotingConfig(frozenset(node.id for node in nodes), frozenset())
+    assert build_electorate(nodes, voting).find_quorum_problem(NAMES[:2]) == (
         "the voting configuration has 3 nodes: 2 votes are required, but only 1 would remain"
     )
-    elder = [member(name, "6.8.23", engine=EngineKind.ELASTICSEARCH) for name in NAMES[:3]]
-    assert electorate(elder, None, "3").problem(NAMES[:1]) == (
+    legacy_nodes = [make_observed_node(name, "6.8.23", engine=EngineKind.ELASTICSEARCH) for name in NAMES[:3]]
+    assert build_electorate(legacy_nodes, None, "3").find_quorum_problem(NAMES[:1]) == (
         "discovery.zen.minimum_master_nodes is 3: 3 votes are required, but only 2 would remain"
     )

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import pytest
 
-from shardlift.planning.restoring.safety_snapshot import is_shard_unreadable
+from shardlift.planning.restore.safety_snapshot import is_shard_unreadable
 
 _BLOB = 'checksum failed (hardware problem?) : expected=8974ebaf actual=5e0ef256 (resource=readBlob(blob="index-XL"))'
 _SEGMENT = 'verification failed : calculated=1w5yuus stored=fqs3lo (resource=VerifyingIndexInput(path="index/_1.cfs"))'
@@ -21,7 +21,7 @@ _SEGMENT = 'verification failed : calculated=1w5yuus stored=fqs3lo (resource=Ver
         f"IndexShardSnapshotFailedException[Failed to get store file]; nested: CorruptIndexException[{_SEGMENT}]",
     ],
 )
-def test_an_unassigned_or_corrupt_shard_is_unreadable(reason: str) -> None:
+def test_unassigned_or_corrupt_shard_is_unreadable(reason: str) -> None:
     assert is_shard_unreadable(reason)
 
 
@@ -33,5 +33,5 @@ def test_an_unassigned_or_corrupt_shard_is_unreadable(reason: str) -> None:
         "IndexShardSnapshotFailedException[Failed to write shard level snapshot]; nested: AccessDeniedException",
     ],
 )
-def test_a_failure_of_the_repository_says_nothing_about_the_shard(reason: str) -> None:
+def test_repository_failure_does_not_mark_shard_unreadable(reason: str) -> None:
     assert not is_shard_unreadable(reason)

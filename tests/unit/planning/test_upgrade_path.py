@@ -10,25 +10,25 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from shardlift.images.catalogue import Catalogue
-from shardlift.model import EngineKind, Image, IndexSeen, Version
+from shardlift.images.catalog import ImageCatalog
+from shardlift.model import EngineKind, Image, ObservedIndex, Version
 from shardlift.planning.paths.upgrade_path import find_upgrade_path, plan_hops
-from shardlift.planning.paths.versions import hop_allowed, oldest_index
-from shardlift.simulator.build import sim_image
-from tests.support.clusters.observations import index
+from shardlift.planning.paths.versions import find_index_version_problem, find_upgrade_problem
+from shardlift.simulator.builder import make_sim_image
+from tests.support.clusters.observations import make_observed_index
 
 ES, OS = EngineKind.ELASTICSEARCH, EngineKind.OPENSEARCH
 Release = tuple[EngineKind, Version]
 
-SHIPPED = Catalogue(Path("/nowhere")).all()
+SHIPPED = ImageCatalog(Path("/nowhere")).list_images()
 
 
-def release(text: str) -> Release:
+def parse_release(text: str) -> Release:
     engine, version = text.split(":")
     return EngineKind(engine), Version.parse(version)
 
 
-def shipped(reference: str) -> Image:
+def get_shipped_image(reference: str) -> Image:
     return next(image for image in SHIPPED if image.reference == reference)
 
 
@@ -63,30 +63,34 @@ def shipped(reference: str) -> Image:
         ("opensearch:2.19.4", "opensearch:2.19.4", [], ["opensearch:2.19.4"]),
     ],
 )
-def test_upgrade_paths_over_the_shipped_catalogue(start: str, target: str, via: list[str], way: list[str]) -> None:
-    found = find_upgrade_path(release(start), shipped(target), SHIPPED, [shipped(one) for one in via])
+def test_upgrade_paths_are_found_in_shipped_catalog(start: str, target: str, via: list[str], way: list[str]) -> None:
+    found = find_upgrade_path(
+        parse_release(start), get_shipped_image(target), SHIPPED, [get_shipped_image(one) for one in via]
+    )
     assert [image.reference for image in found] == way
 
 
-def test_the_path_uses_the_recommended_image_of_a_version() -> None:
-    other = replace(shipped("opensearch:2.19.6"), id="other", priority=1000)
-    way = find_upgrade_path(release("opensearch:1.3.20"), shipped("opensearch:3.4.0"), (*SHIPPED, other))
-    assert [image.id for image in way] == ["other", shipped("opensearch:3.4.0").id]
+def test_path_prefers_image_with_highest_priority() -> None:
+    other = replace(get_shipped_image("opensearch:2.19.6"), id="other", priority=1000)
+    path = find_upgrade_path(
+        parse_release("opensearch:1.3.20"), get_shipped_image("opensearch:3.4.0"), (*SHIPPED, other)
+    )
+    assert [image.id for image in path] == ["other", get_shipped_image("opensearch:3.4.0").id]
 
 
-def aged(name: str, made: str | None) -> IndexSeen:
-    by, on = release(made) if made else (None, None)
-    return index(name, created_by=by, created_on=on)
+def make_index_with_version(name: str, created: str | None) -> ObservedIndex:
+    by, on = parse_release(created) if created else (None, None)
+    return make_observed_index(name, created_by=by, created_on=on)
 
 
-def test_each_hop_names_the_indices_to_rebuild_before_it() -> None:
+def test_each_hop_lists_indices_to_rebuild() -> None:
     stops = ["elasticsearch:7.10.2", "opensearch:1.3.20", "opensearch:2.19.4", "opensearch:3.4.0"]
-    way = [shipped(one) for one in stops]
+    path = [get_shipped_image(one) for one in stops]
     old = [
-        aged("from-6.8", "elasticsearch:6.8.23"),
-        aged("from-7.10", "elasticsearch:7.10.2"),
+        make_index_with_version("from-6.8", "elasticsearch:6.8.23"),
+        make_index_with_version("from-7.10", "elasticsearch:7.10.2"),
     ]
-    planned = plan_hops(release("elasticsearch:6.8.23"), way, old)
+    planned = plan_hops(parse_release("elasticsearch:6.8.23"), path, old)
     assert [(hop.source, hop.image.reference, hop.rebuild) for hop in planned] == [
         ("elasticsearch:6.8.23", stops[0], ()),
         ("elasticsearch:7.10.2", stops[1], ()),
@@ -96,8 +100,12 @@ def test_each_hop_names_the_indices_to_rebuild_before_it() -> None:
     ]
 
 
-def test_the_first_hop_names_an_index_of_unknown_version() -> None:
-    planned = plan_hops(release("opensearch:1.3.20"), [shipped("opensearch:2.19.4")], [aged("who-knows", None)])
+def test_index_of_unknown_version_is_rebuilt_before_first_hop() -> None:
+    planned = plan_hops(
+        parse_release("opensearch:1.3.20"),
+        [get_shipped_image("opensearch:2.19.4")],
+        [make_index_with_version("who-knows", None)],
+    )
     assert planned[0].rebuild == ("who-knows",)
 
 
@@ -109,59 +117,61 @@ _LINES = [
 releases = st.tuples(st.sampled_from(_LINES), st.integers(0, 2)).map(
     lambda drawn: (drawn[0][0], Version(drawn[0][1], drawn[0][2], drawn[1]))
 )
-catalogues = st.lists(releases, max_size=12, unique=True).map(
-    lambda drawn: tuple(sim_image(str(version), engine) for engine, version in drawn)
+catalogs = st.lists(releases, max_size=12, unique=True).map(
+    lambda drawn: tuple(make_sim_image(str(version), engine) for engine, version in drawn)
 )
 
 
-def hops(start: Release, goal: Image, images: tuple[Image, ...]) -> int | None:
+def count_minimum_hops(start: Release, goal: Image, images: tuple[Image, ...]) -> int | None:
     """Return the minimum number of hops, or None if the target is unreachable.
 
     Unlike the planner, this repeatedly expands the set of reachable versions.
     """
     reached = {start}
     for count in range(1, len(images) + 2):
-        if any(_can(one, goal) for one in reached):
+        if any(_can_upgrade(one, goal) for one in reached):
             return count
-        reached |= {(to.engine, to.version) for to in images for one in reached if _can(one, to)}
+        reached |= {(to.engine, to.version) for to in images for one in reached if _can_upgrade(one, to)}
     return None
 
 
-def _can(one: Release, to: Image) -> bool:
-    return hop_allowed(*one, to.engine, to.version) is None
+def _can_upgrade(one: Release, to: Image) -> bool:
+    return find_upgrade_problem(*one, to.engine, to.version) is None
 
 
 @settings(max_examples=100)
-@given(start=releases, goal=releases, images=catalogues)
-def test_each_hop_is_allowed_and_no_path_is_shorter(start: Release, goal: Release, images: tuple[Image, ...]) -> None:
-    target = sim_image(str(goal[1]), goal[0])
-    way = find_upgrade_path(start, target, images)
+@given(start=releases, goal=releases, images=catalogs)
+def test_upgrade_path_is_valid_and_shortest(start: Release, goal: Release, images: tuple[Image, ...]) -> None:
+    target = make_sim_image(str(goal[1]), goal[0])
+    path = find_upgrade_path(start, target, images)
     # The newest patch of a minor version replaces all older ones.
-    assert (len(way) or None) == hops(start, target, images)
-    if way:
-        assert way[-1] is target
-        at = [start, *((image.engine, image.version) for image in way)]
-        assert all(hop_allowed(*one, *two) is None for one, two in pairwise(at))
-        assert set(way[:-1]) <= set(images)
-        lines = [(image.engine, image.version.major, image.version.minor) for image in way[:-1]]
-        for line, image in zip(lines, way[:-1], strict=True):
+    assert (len(path) or None) == count_minimum_hops(start, target, images)
+    if path:
+        assert path[-1] is target
+        at = [start, *((image.engine, image.version) for image in path)]
+        assert all(find_upgrade_problem(*one, *two) is None for one, two in pairwise(at))
+        assert set(path[:-1]) <= set(images)
+        lines = [(image.engine, image.version.major, image.version.minor) for image in path[:-1]]
+        for line, image in zip(lines, path[:-1], strict=True):
             same = [one for one in images if (one.engine, one.version.major, one.version.minor) == line]
             assert image.version == max(one.version for one in same)
 
 
 @settings(max_examples=100)
-@given(start=releases, goal=releases, images=catalogues, origins=st.lists(releases, max_size=4))
-def test_after_the_rebuilds_every_hop_can_open_every_index(
+@given(start=releases, goal=releases, images=catalogs, origins=st.lists(releases, max_size=4))
+def test_rebuilds_make_all_indices_compatible_with_each_hop(
     start: Release, goal: Release, images: tuple[Image, ...], origins: list[Release]
 ) -> None:
-    way = find_upgrade_path(start, sim_image(str(goal[1]), goal[0]), images)
-    made = {f"index-{at}": origin for at, origin in enumerate(origins)}
-    seen = [index(name, created_by=engine, created_on=version) for name, (engine, version) in made.items()]
-    for hop in plan_hops(start, way, seen):
-        for name, (engine, version) in made.items():
+    path = find_upgrade_path(start, make_sim_image(str(goal[1]), goal[0]), images)
+    created = {f"index-{at}": origin for at, origin in enumerate(origins)}
+    seen = [
+        make_observed_index(name, created_by=engine, created_on=version) for name, (engine, version) in created.items()
+    ]
+    for hop in plan_hops(start, path, seen):
+        for name, (engine, version) in created.items():
             # The hop lists exactly the indices that are too old.
-            opens = oldest_index(hop.image.engine, engine, version, hop.image.version) is None
+            opens = find_index_version_problem(hop.image.engine, engine, version, hop.image.version) is None
             assert opens is (name not in hop.rebuild)
-        made |= dict.fromkeys(hop.rebuild, (hop.engine, hop.version))
-        for engine, version in made.values():
-            assert oldest_index(hop.image.engine, engine, version, hop.image.version) is None
+        created |= dict.fromkeys(hop.rebuild, (hop.engine, hop.version))
+        for engine, version in created.values():
+            assert find_index_version_problem(hop.image.engine, engine, version, hop.image.version) is None

@@ -6,24 +6,24 @@ from dataclasses import replace
 
 import pytest
 
-from shardlift.model import AWARE_OF, AWARENESS, ClusterSettings
-from shardlift.planning.allocation.limits import zone_attribute
-from tests.support.clusters.observations import CLUSTER, member
+from shardlift.model import AWARENESS, AWARENESS_ATTRIBUTES, ClusterSettings
+from shardlift.planning.allocation.limits import detect_zone_attribute
+from tests.support.clusters.observations import CLUSTER, make_observed_node
 
-OF_ENGINES = {"shard_indexing_pressure_enabled": "true", "xpack.installed": "true", "ml.machine_memory": "1"}
-FORCED_AZ = {AWARE_OF: "rack,az", AWARENESS + "force.az.values": "a"}
+BUILT_IN_ATTRIBUTES = {"shard_indexing_pressure_enabled": "true", "xpack.installed": "true", "ml.machine_memory": "1"}
+FORCED_AZ = {AWARENESS_ATTRIBUTES: "rack,az", AWARENESS + "force.az.values": "a"}
 
 
 @pytest.mark.parametrize(
     ("settings", "attributes", "stored", "expected"),
     [
-        ({AWARE_OF: "rack"}, {"rack": "r", "zone": "z"}, "", "rack"),
-        ({AWARE_OF: "rack,zone"}, {"rack": "r", "zone": "z"}, "", "zone"),
-        ({AWARE_OF: "rack,az"}, {"rack": "r", "az": "a"}, "", "rack"),
+        ({AWARENESS_ATTRIBUTES: "rack"}, {"rack": "r", "zone": "z"}, "", "rack"),
+        ({AWARENESS_ATTRIBUTES: "rack,zone"}, {"rack": "r", "zone": "z"}, "", "zone"),
+        ({AWARENESS_ATTRIBUTES: "rack,az"}, {"rack": "r", "az": "a"}, "", "rack"),
         (FORCED_AZ, {"rack": "r", "az": "a"}, "", "az"),
         (FORCED_AZ, {"rack": "r", "az": "a"}, "r", "rack"),  # adopted by an older release
-        ({AWARE_OF: "rack"}, {"rack": "r", "zone": "z"}, "z", "zone"),  # awareness enabled after adoption
-        ({AWARE_OF: "rack"}, {"rack": "a", "disk": "a"}, "a", "rack"),
+        ({AWARENESS_ATTRIBUTES: "rack"}, {"rack": "r", "zone": "z"}, "z", "zone"),  # awareness enabled after adoption
+        ({AWARENESS_ATTRIBUTES: "rack"}, {"rack": "a", "disk": "a"}, "a", "rack"),
         ({}, {"rack": "r"}, "", "rack"),
         ({}, {"rack": "r", "temp": "hot"}, "", "rack"),
         ({}, {"temp": "hot"}, "", "zone"),
@@ -31,7 +31,9 @@ FORCED_AZ = {AWARE_OF: "rack,az", AWARENESS + "force.az.values": "a"}
         ({}, {}, "", "zone"),
     ],
 )
-def test_the_attribute(settings: dict[str, str], attributes: dict[str, str], stored: str, expected: str) -> None:
+def test_zone_attribute_is_detected_from_settings_and_nodes(
+    settings: dict[str, str], attributes: dict[str, str], stored: str, expected: str
+) -> None:
     known = [replace(node, zone=stored) for node in CLUSTER.nodes]
-    members = [member(node.name, attributes=attributes | OF_ENGINES) for node in known]
-    assert zone_attribute(ClusterSettings(defaults=settings), members, known) == expected
+    members = [make_observed_node(node.name, attributes=attributes | BUILT_IN_ATTRIBUTES) for node in known]
+    assert detect_zone_attribute(ClusterSettings(defaults=settings), members, known) == expected

@@ -11,22 +11,22 @@ from typing import Any
 import pytest
 
 from shardlift.cli.main import COMMANDS
-from shardlift.config.manual import anchor, find, headings, pages
-from shardlift.model import Gates, Strategy, SubStep, WaitAction, commands_for
+from shardlift.config.manual import get_manual_text, load_manual_pages, make_heading_anchor, parse_headings
+from shardlift.model import Gates, Strategy, SubStep, WaitAction, build_wait_commands
 from shardlift.model.finding import NAMES_KNOWN
 from shardlift.planning.advice import blocked_copies
 from shardlift.planning.estimates import new_indices
-from shardlift.planning.gates import gates_unknown
+from shardlift.planning.gates import report_unknown_gates
 from shardlift.service.tasks.moves import ZONE_KNOWN
-from shardlift.work.checking.check import CLUSTER_FREE
-from tests.support.manual_tables import ROOT, rows
+from shardlift.work.checks.check import CLUSTER_FREE
+from tests.support.manual_tables import ROOT, read_table_rows
 from tests.support.tool_loader import load_tool
 
 DOCUMENTS = sorted((*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")))
 
 
-def sections(text: str) -> set[str]:
-    return {anchor(title) for _, _, title in headings(text)}
+def extract_anchors(text: str) -> set[str]:
+    return {make_heading_anchor(title) for _, _, title in parse_headings(text)}
 
 
 @pytest.fixture(scope="module")
@@ -40,11 +40,11 @@ def commands(reference: Any) -> dict[str, set[str]]:
     """Return a mapping from each CLI command to its option names."""
     return {
         words: {"--help"} | {name for one in command.params for name in (*one.opts, *one.secondary_opts)}
-        for words, command in reference.leaves().items()
+        for words, command in reference.list_leaf_commands().items()
     }
 
 
-def code_of(text: str) -> Iterator[str]:
+def iter_code_snippets(text: str) -> Iterator[str]:
     """Yield each line of the shell code blocks and each inline code span."""
     for block in re.findall(r"^```sh\n(.*?)^```", text, re.DOTALL | re.MULTILINE):
         yield from (line.partition("#")[0] for line in block.splitlines())
@@ -52,25 +52,25 @@ def code_of(text: str) -> Iterator[str]:
     yield from (" ".join(piece.split()) for piece in re.findall(r"`([^`]+)`", prose))
 
 
-def test_the_generated_lists_are_current(reference: Any):
+def test_generated_doc_sections_are_up_to_date(reference: Any):
     texts = {path.name: path.read_text("utf-8") for path in DOCUMENTS if path.parent.name == "docs"}
     assert set(re.findall(r"<!-- generated: (\S+) -->", "".join(texts.values()))) == reference.LISTS.keys()
-    assert [name for name, text in texts.items() if reference.current(text) != text] == [], "run `make docs`"
+    assert [name for name, text in texts.items() if reference.regenerate_lists(text) != text] == [], "run `make docs`"
 
 
-def test_rules_outside_the_lists_are_documented():
+def test_standalone_rules_and_gates_are_documented():
     outside = {blocked_copies.RULE, new_indices.RULE, CLUSTER_FREE, NAMES_KNOWN, ZONE_KNOWN}
-    assert outside <= sections((ROOT / "docs/rules.md").read_text("utf-8"))
+    assert outside <= extract_anchors((ROOT / "docs/rules.md").read_text("utf-8"))
     gates = Gates(search_latency_ms=1, write_latency_ms=1, rejections=1, heap_percent=1, disk_percent=1)
-    documented = {row[1].strip("`") for row in rows("docs/control.md", "`[a-z_]+`")}
-    assert documented == {finding.rule for finding in gates_unknown(gates, "?")}
+    documented = {row[1].strip("`") for row in read_table_rows("docs/control.md", "`[a-z_]+`")}
+    assert documented == {finding.rule for finding in report_unknown_gates(gates, "?")}
 
 
 @pytest.mark.parametrize("path", DOCUMENTS, ids=lambda path: str(path.relative_to(ROOT)))
-def test_a_page_names_only_commands_options_and_targets_that_exist(path: Path, commands: dict[str, set[str]]):
+def test_documented_commands_options_and_make_targets_exist(path: Path, commands: dict[str, set[str]]):
     targets = set(re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text("utf-8"), re.MULTILINE))
     groups = "|".join(COMMANDS)
-    for code in code_of(path.read_text("utf-8")):
+    for code in iter_code_snippets(path.read_text("utf-8")):
         assert set(re.findall(r"^make ([a-z-]+)\b(?!NAME)", code)) <= targets, code
         if chosen := re.match(r"make (bench|test)(?: NAME|-long SUITE)=([a-z-]+)", code):
             assert "-".join(chosen.groups()) in targets, code
@@ -82,60 +82,65 @@ def test_a_page_names_only_commands_options_and_targets_that_exist(path: Path, c
             assert {word for word in words if word.startswith("--")} <= commands[name], code
 
 
-def test_every_command_has_json_and_a_line_of_help(reference: Any, commands: dict[str, set[str]]):
+def test_every_command_has_json_option_and_short_help(reference: Any, commands: dict[str, set[str]]):
     assert [name for name, options in commands.items() if "--json" not in options] == []
-    assert [name for name, command in reference.leaves().items() if not command.get_short_help_str()] == []
+    assert [name for name, command in reference.list_leaf_commands().items() if not command.get_short_help_str()] == []
 
 
 def test_every_strategy_and_sub_step_is_documented():
-    steps = [(int(row[0]), row[1]) for row in rows("docs/how-it-works.md", r"\d+")]
+    steps = [(int(row[0]), row[1]) for row in read_table_rows("docs/how-it-works.md", r"\d+")]
     assert steps == [(step, step.title) for step in SubStep]
-    assert {row[0].strip("`") for row in rows("docs/strategies.md", "`.*`") if row[2:]} == {"--strategy", *Strategy}
+    assert {row[0].strip("`") for row in read_table_rows("docs/strategies.md", "`.*`") if row[2:]} == {
+        "--strategy",
+        *Strategy,
+    }
 
 
-def test_links_lead_somewhere():
+def test_linked_files_exist():
     links = [(path, to) for path in DOCUMENTS for to in re.findall(r"\]\(([^)#]+)\)", path.read_text("utf-8"))]
     assert len(links) > 100
     assert [(str(path.relative_to(ROOT)), to) for path, to in links if not (path.parent / to).exists()] == []
 
 
-def test_links_lead_to_sections_that_exist():
+def test_linked_sections_exist():
     links = [
         (path, to, section)
         for path in DOCUMENTS
         for to, section in re.findall(r"\]\(([^)#:]*)#([^)]+)\)", path.read_text("utf-8"))
     ]
     assert len(links) > 20
-    wrong = [
+    broken = [
         (path.name, to, section)
         for path, to, section in links
-        if section not in sections((path.parent / to if to else path).read_text("utf-8"))
+        if section not in extract_anchors((path.parent / to if to else path).read_text("utf-8"))
     ]
-    assert wrong == []
+    assert broken == []
 
 
-def test_the_changelog_is_a_page():
+def test_changelog_is_available_as_docs_page():
     assert (
-        find(pages(), "changelog") == find(pages(), "../CHANGELOG.md") == (ROOT / "CHANGELOG.md").read_text().rstrip()
+        get_manual_text(load_manual_pages(), "changelog")
+        == get_manual_text(load_manual_pages(), "../CHANGELOG.md")
+        == (ROOT / "CHANGELOG.md").read_text().rstrip()
     )
 
 
-def test_the_source_names_pages_that_exist():
+def test_docs_pages_referenced_in_source_exist():
     """Messages refer to pages as `shardlift docs PAGE`, because most users have no source checkout."""
-    known, found = pages(), set()
+    known, found = load_manual_pages(), set()
     for path in (*(ROOT / "src").rglob("*.*"), *(ROOT / "trials").rglob("*.*")):
         if path.suffix in {".py", ".html", ".sh", ".toml"}:
             found |= {words.split("`")[0] for words in path.read_text("utf-8").split("`shardlift docs ")[1:]}
     assert len(found) > 5
     for page in found - {"PAGE"} | set(tomllib.loads((ROOT / "docs" / "aliases.toml").read_text("utf-8"))):
-        find(known, page)
+        get_manual_text(known, page)
     for path in (*(ROOT / "src").rglob("*.py"), *(ROOT / "trials").rglob("*.py")):
         for name in re.findall(r"\bdocs/([a-z_/-]+\.md)", path.read_text("utf-8")):
             assert (ROOT / "docs" / name).exists(), (path, name)
 
 
-def test_commands_for_a_wait_exist(commands: dict[str, set[str]]):
-    for command in commands_for(WaitAction, {"task_id": "T", "cluster": "C", "image": "I"}):
+def test_commands_suggested_for_waiting_tasks_exist(commands: dict[str, set[str]]):
+    for command in build_wait_commands(WaitAction, {"task_id": "T", "cluster": "C", "image": "I"}):
         words = command.removeprefix("shardlift ").split()
         name = next(" ".join(words[:count]) for count in (1, 2) if " ".join(words[:count]) in commands)
         assert {word for word in words if word.startswith("--")} <= commands[name], command

@@ -10,7 +10,7 @@ from pathlib import Path
 SOURCE = Path(__file__).parents[3] / "src" / "shardlift"
 # These errors occur in the CLI or while a process starts, so only a terminal shows them.
 LOCAL = re.compile(
-    r"(background|cli|config|demo|system)/|server/worker|service/(home/(backups|profile)|opening)"
+    r"(background|cli|config|demo|system)/|server/worker|service/(home/(backups|profile)|startup)"
     r"|store/(encryption|migrations|postgresql)"
 )
 COMMAND = re.compile(r"`(\{command\(|shardlift (?!docs ))")  # `shardlift docs` is a reference to the manual
@@ -31,7 +31,7 @@ def find_remedies(file: Path) -> Iterator[ast.expr]:
                 yield from find_plain_strings(node.value)
 
 
-def test_a_remedy_with_a_command_is_built_with_advise() -> None:
+def test_remedies_with_commands_use_advise_helper() -> None:
     remedies = {
         f"{name}:{remedy.lineno}": ast.unparse(remedy)
         for file in SOURCE.rglob("*.py")

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from shardlift.engine.readiness import HOSTS, read_readiness
+from shardlift.engine.readiness import HOSTS, fetch_readiness
 from shardlift.errors import EngineError
 from shardlift.hosts.ssh.rehearsal import UnitRehearser
-from tests.support.clusters.observations import NAMES, rule_input
+from tests.support.clusters.observations import NAMES, make_rule_input
 from tests.support.fake_hosts.fake_agent import FakeAgent
 
 CACHE = "xpack.searchable.snapshot.shared_cache.size"
@@ -26,18 +26,20 @@ CACHE = "xpack.searchable.snapshot.shared_cache.size"
         ("node.roles: [", None),
     ],
 )
-async def test_the_cache_of_a_copy_is_limited(settings: str, overrides: dict[str, str] | None) -> None:
-    agent = FakeAgent(read=[settings.encode()])
-    await UnitRehearser(agent, "elasticsearch.yml", ("data_frozen",)).rehearse("unit", "elasticsearch", "9.2.4", {})
+async def test_rehearsal_limits_searchable_snapshot_cache(settings: str, overrides: dict[str, str] | None) -> None:
+    agent = FakeAgent(read_config_file=[settings.encode()])
+    await UnitRehearser(agent, "elasticsearch.yml", ("data_frozen",)).rehearse_start(
+        "unit", "elasticsearch", "9.2.4", {}
+    )
     assert agent.options[-1]["overrides"] == overrides
 
 
 async def test_hidden_and_unreported_settings_are_unknown() -> None:
     nodes = {"a": {"name": NAMES[0], "settings": {"path.home": "/"}}, "b": {"name": NAMES[1], "settings": {}}}
 
-    async def ask(call, read):
+    async def send_call(call, read):
         if call is not HOSTS:
             raise EngineError("forbidden")
         return read({"nodes": nodes})
 
-    assert (await read_readiness(ask, rule_input().seen.nodes, ())).unknown_settings == set(NAMES[1:])
+    assert (await fetch_readiness(send_call, make_rule_input().seen.nodes, ())).unknown_settings == set(NAMES[1:])

@@ -10,67 +10,69 @@ from datetime import timedelta
 
 import pytest
 
-from shardlift.background.loops import Loops, running
+from shardlift.background.loops import Loops, run_loops
 from shardlift.model import WaitKind
-from shardlift.planning.snapshots import LastSnapshots
-from shardlift.summary.way_back import describe_point_of_no_return, describe_snapshot_gap
-from tests.support.api.api_world import NEW, World
-from tests.support.api.page_client import with_token
+from shardlift.planning.snapshots import SnapshotCoverage
+from shardlift.summary.recovery_options import describe_point_of_no_return, describe_snapshot_gap
+from tests.support.api.api_project import NEW, ApiProject
+from tests.support.api.web_ui_client import sign_in_with_token
 from tests.support.clusters.samples import START
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 
 
-async def reach_canary(world: World) -> tuple[str, list[str]]:
+async def run_until_canary(world: ApiProject) -> tuple[str, list[str]]:
     """Run an upgrade until the canary awaits approval, and return the task ID and the snapshot warnings."""
     body = {"image": NEW, "policy": {"canary": True}}
     started = (await world.call("POST", f"/api/v1/clusters/{world.cluster.id}/upgrade", body=body)).json()
-    service, task = world.service, await world.service.task(started["task_id"])
-    async with running(service, service.runner(mine=lambda one: one == world.cluster.id), Loops.RUNNER):
+    service, task = world.service, await world.service.load_task(started["task_id"])
+    async with run_loops(service, service.create_runner(mine=lambda one: one == world.cluster.id), Loops.RUNNER):
         while task.waits is None or task.waits.kind is not WaitKind.APPROVAL:
-            task = await service.wait_task(task.id, task.revision, 5)
+            task = await service.wait_for_task_change(task.id, task.revision, 5)
     return task.id, started["snapshot_warnings"]
 
 
-async def test_without_a_snapshot_the_web_ui_asks_again(world: World) -> None:
-    task_id, warnings = await reach_canary(world)
-    browser, url = await with_token(world.api, world.mine.token), f"/tasks/{task_id}"
+async def test_approval_without_snapshot_requires_confirmation(world: ApiProject) -> None:
+    task_id, warnings = await run_until_canary(world)
+    browser, url = await sign_in_with_token(world.api, world.mine.token), f"/tasks/{task_id}"
     assert (len(warnings), f'href="{url}/approve"' in (await browser.get(url)).text) == (1, True)
     assert 'name="sure"' in (await browser.get(f"{url}/approve")).text
-    assert (await browser.press(f"{url}/do/approve")).status_code == 400
-    assert (await world.service.task(task_id)).approved is False
-    assert (await browser.press(f"{url}/do/approve", sure="yes")).status_code == 303
-    assert (await world.service.task(task_id)).approved is True
+    assert (await browser.submit_form(f"{url}/do/approve")).status_code == 400
+    assert (await world.service.load_task(task_id)).approved is False
+    assert (await browser.submit_form(f"{url}/do/approve", sure="yes")).status_code == 303
+    assert (await world.service.load_task(task_id)).approved is True
 
 
-async def test_with_a_snapshot_one_click_approves(world: World) -> None:
+async def test_approval_with_snapshot_needs_no_confirmation(world: ApiProject) -> None:
     await world.service.snapshots.create(world.cluster, "before")
     while (await world.service.snapshots.find(world.cluster, "before")).seen.ended_at is None:
         await world.service.clock.sleep(0.02)
-    task_id, warnings = await reach_canary(world)
-    browser, url = await with_token(world.api, world.mine.token), f"/tasks/{task_id}"
+    task_id, warnings = await run_until_canary(world)
+    browser, url = await sign_in_with_token(world.api, world.mine.token), f"/tasks/{task_id}"
     page = (await browser.get(url)).text
     assert (warnings, f'action="{url}/do/approve"' in page, "The last usable snapshot is" in page) == ([], True, True)
-    assert (await browser.press(f"{url}/do/approve")).status_code == 303
-    assert (await world.service.task(task_id)).approved is True
+    assert (await browser.submit_form(f"{url}/do/approve")).status_code == 303
+    assert (await world.service.load_task(task_id)).approved is True
 
 
-async def test_a_response_describes_one_revision_of_the_task(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    task_id, _ = await reach_canary(world)
-    read_tasks = world.service.newest_tasks
+async def test_task_response_is_consistent_during_concurrent_update(
+    world: ApiProject, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    task_id, _ = await run_until_canary(world)
+    read_tasks = world.service.load_latest_tasks
 
     async def approve_and_read(*arguments, **options):
         await world.service.approve(task_id)
         return await read_tasks(*arguments, **options)
 
-    monkeypatch.setattr(world.service, "newest_tasks", approve_and_read)
+    monkeypatch.setattr(world.service, "load_latest_tasks", approve_and_read)
     task = (await world.call("GET", f"/api/v1/tasks/{task_id}", {"summary": True})).json()
     offers_approval = any(action["kind"] == "approve" for action in task["summary"]["actions"])
     assert (task["waits"], offers_approval) == (None, False)
 
 
-async def test_only_a_complete_snapshot_counts() -> None:
-    complete = LastSnapshots(2, (), "books", START - timedelta(days=3))
-    unusable = (None, LastSnapshots(2, None), replace(complete, missing=("logs",)), LastSnapshots(1, ("books",)))
+async def test_missing_or_incomplete_snapshot_causes_warning() -> None:
+    complete = SnapshotCoverage(2, (), "books", START - timedelta(days=3))
+    unusable = (None, SnapshotCoverage(2, None), replace(complete, missing=("logs",)), SnapshotCoverage(1, ("books",)))
     assert [bool(describe_snapshot_gap(one)) for one in (complete, *unusable)] == [False, True, True, True, True]
     assert "3 days old" in describe_point_of_no_return(complete, START)

@@ -10,11 +10,11 @@ from hypothesis import strategies as st
 from shardlift.system.cache import Cache
 
 _KEYS = st.integers(0, 5)
-_ACTS = st.lists(st.one_of(st.tuples(_KEYS), st.tuples(_KEYS, st.integers(1, 12))), max_size=60)
+_OPERATIONS = st.lists(st.one_of(st.tuples(_KEYS), st.tuples(_KEYS, st.integers(1, 12))), max_size=60)
 
 
-@given(_ACTS)
-def test_the_cache_keeps_the_latest_values(acts: list[tuple[int, ...]]) -> None:
+@given(_OPERATIONS)
+def test_cache_evicts_least_recently_used_values(acts: list[tuple[int, ...]]) -> None:
     cache: Cache[int, int] = Cache(10)
     model: OrderedDict[int, tuple[int, int]] = OrderedDict()
     for number, (key, *weight) in enumerate(acts):
@@ -32,7 +32,7 @@ def test_the_cache_keeps_the_latest_values(acts: list[tuple[int, ...]]) -> None:
     assert [cache.get(key) for key in range(6)] == [model.get(key, (None, 0))[0] for key in range(6)]
 
 
-def test_the_cache_does_not_keep_a_too_large_value() -> None:
+def test_oversized_value_is_not_cached() -> None:
     cache: Cache[str, str] = Cache(3)
     cache.put("a", "light", 1)
     cache.put("a", "heavy", 4)

@@ -14,7 +14,7 @@ from shardlift.model import Task, TaskKind, TaskStatus
 from shardlift.model.requests import UpgradeRequest
 from shardlift.server.css.schemas import UpgradeCoreBody
 from tests.support.api.api_client import BASE, assert_error
-from tests.support.api.api_world import NEW, World, add_cluster, make_world
+from tests.support.api.api_project import NEW, ApiProject, add_cluster, make_api_project
 from tests.support.clusters.samples import START
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
@@ -22,7 +22,7 @@ pytestmark = pytest.mark.asyncio(loop_scope="session")
 UPGRADE = "/inst-type/all/image/upgrade"
 
 
-def asked(world: World, **changes: Any) -> dict[str, Any]:
+def make_upgrade_body(world: ApiProject, **changes: Any) -> dict[str, Any]:
     """Return the body of an upgrade request. Pass `...` as a value to omit that field."""
     body = {
         "target_image_id": world.target.id,
@@ -33,121 +33,133 @@ def asked(world: World, **changes: Any) -> dict[str, Any]:
     return {key: value for key, value in (body | changes).items() if value is not ...}
 
 
-async def ended(world: World, status: TaskStatus = TaskStatus.FAILED, **more: Any) -> Task:
-    return await world.keep(status=status, ended_at=START + timedelta(hours=1), **more)
+async def store_finished_task(world: ApiProject, status: TaskStatus = TaskStatus.FAILED, **more: Any) -> Task:
+    return await world.store_task(status=status, ended_at=START + timedelta(hours=1), **more)
 
 
-async def details(world: World, **query: object) -> list[dict[str, Any]]:
-    return (await world.call("GET", world.path("/upgrade/detail"), query)).json()["detailList"]
+async def fetch_upgrade_details(world: ApiProject, **query: object) -> list[dict[str, Any]]:
+    return (await world.call("GET", world.get_cluster_path("/upgrade/detail"), query)).json()["detailList"]
 
 
 # Clusters
 
 
-async def test_an_idle_cluster_is_the_same_alone_and_in_the_list(world: World) -> None:
-    body = (await world.call("GET", world.path())).json()
+async def test_idle_cluster_detail_matches_list_entry(world: ApiProject) -> None:
+    body = (await world.call("GET", world.get_cluster_path())).json()
     assert (body["status"], body["actions"], body["actionProgress"]) == ("200", [], {})
     assert [node["status"] for node in body["instances"]] == ["200"] * 3
-    assert body["datastore"]["subVersion"] == world.service.backend.image(world.cluster.image_id).display_name
+    assert body["datastore"]["subVersion"] == world.service.backend.get_image(world.cluster.image_id).display_name
     assert body["instances"][0]["volume"]["size"] > 0
     clusters = f"/v1.0/{world.mine.project_id}/clusters"
     assert (await world.call("GET", clusters)).json() == {"totalSize": 1, "clusters": [body]}
     assert (await world.call("GET", clusters, {"start": 2})).json() == {"totalSize": 1, "clusters": []}
 
 
-async def test_a_name_in_place_of_an_id_is_not_found(world: World) -> None:
+async def test_cluster_name_instead_of_id_returns_404(world: ApiProject) -> None:
     """After a 404, clients fall back to searching the cluster list for the name."""
     path = f"/v1.0/{world.mine.project_id}/clusters/{world.cluster.name}"
     assert_error(await world.call("GET", path, token=True), 404, "CSS.0016")
 
 
-async def test_a_key_cannot_use_clusters_of_other_projects(world: World) -> None:
-    theirs = (await make_world(world.api)).cluster.id
+async def test_key_cannot_access_clusters_of_other_projects(world: ApiProject) -> None:
+    theirs = (await make_api_project(world.api)).cluster.id
     for method, rest in (("GET", ""), ("GET", "/target/same/images"), ("POST", UPGRADE), ("PUT", "/upgrade/x/retry")):
         path = f"/v1.0/{world.mine.project_id}/clusters/{theirs}{rest}"
-        assert_error(await world.call(method, path, body=asked(world)), 403, "CSS.0015")
+        assert_error(await world.call(method, path, body=make_upgrade_body(world)), 403, "CSS.0015")
 
 
 # Upgrade details
 
 
-async def test_details_are_paged_by_item_newest_first(world: World) -> None:
-    ids = [(await ended(world)).id for _ in range(12)][::-1]
+async def test_upgrade_details_are_paginated_newest_first(world: ApiProject) -> None:
+    ids = [(await store_finished_task(world)).id for _ in range(12)][::-1]
 
-    async def page(**query: object) -> list[str]:
-        return [one["id"] for one in await details(world, **query)]
+    async def fetch_page_ids(**query: object) -> list[str]:
+        return [one["id"] for one in await fetch_upgrade_details(world, **query)]
 
-    assert await page() == ids[:10]
-    assert await page(start=11) == await page(offset=11) == ids[10:]
-    assert await page(start=3, limit=2) == await page(offset=3, limit=2) == ids[2:4]
-    assert await page(start=13) == await page(offset=1001) == []
-    assert await page(limit=1000, unknown="ignored") == ids
+    assert await fetch_page_ids() == ids[:10]
+    assert await fetch_page_ids(start=11) == await fetch_page_ids(offset=11) == ids[10:]
+    assert await fetch_page_ids(start=3, limit=2) == await fetch_page_ids(offset=3, limit=2) == ids[2:4]
+    assert await fetch_page_ids(start=13) == await fetch_page_ids(offset=1001) == []
+    assert await fetch_page_ids(limit=1000, unknown="ignored") == ids
 
 
 @pytest.mark.parametrize("name", ["start", "offset", "limit"])
-async def test_the_error_of_a_bad_page_names_the_parameter(world: World, name: str) -> None:
+async def test_pagination_error_identifies_invalid_parameter(world: ApiProject, name: str) -> None:
     for value in ("0", "-1", "1001" if name == "limit" else "99999999999", "x", "1.0", "", " 1", "1_0", "9" * 30):
-        body = assert_error(await world.call("GET", world.path("/upgrade/detail"), {name: value}), 400, "CSS.0001")
+        body = assert_error(
+            await world.call("GET", world.get_cluster_path("/upgrade/detail"), {name: value}), 400, "CSS.0001"
+        )
         assert name in body["error_msg"]
         assert ("whole number" in body["error_msg"]) != value.lstrip("-").isdecimal()
 
 
-async def test_action_mode_selects_the_kind(world: World) -> None:
-    upgrade, move = await ended(world), await ended(world, kind=TaskKind.AZ_MIGRATION)
-    assert [one["id"] for one in await details(world)] == [upgrade.id]
-    assert await details(world) == await details(world, action_mode="UPGRADING")
-    moved = await details(world, action_mode="AZ_MIGRATION")
+async def test_action_mode_filters_by_task_type(world: ApiProject) -> None:
+    upgrade, move = await store_finished_task(world), await store_finished_task(world, kind=TaskKind.AZ_MIGRATION)
+    assert [one["id"] for one in await fetch_upgrade_details(world)] == [upgrade.id]
+    assert await fetch_upgrade_details(world) == await fetch_upgrade_details(world, action_mode="UPGRADING")
+    moved = await fetch_upgrade_details(world, action_mode="AZ_MIGRATION")
     assert [one["id"] for one in moved] == [move.id]
     assert "imageInfo" not in moved[0]
-    assert_error(await world.call("GET", world.path("/upgrade/detail"), {"action_mode": "OTHER"}), 400, "CSS.0001")
+    assert_error(
+        await world.call("GET", world.get_cluster_path("/upgrade/detail"), {"action_mode": "OTHER"}), 400, "CSS.0001"
+    )
 
 
 # Images
 
 
-async def test_css_lists_images_by_upgrade_type(world: World) -> None:
-    path = world.path("/target/cross/images")
-    every = (await world.call("GET", path)).json()
-    shown = [one["id"] for one in every["imageInfoList"]]
-    assert shown == [image.id for image in await world.service.targets(world.cluster.id, "cross")]
-    assert (every["needUploadUpgradePlugin"], every["totalSize"], len(shown) > 2) == (False, len(shown), True)
+async def test_css_lists_images_by_upgrade_type(world: ApiProject) -> None:
+    path = world.get_cluster_path("/target/cross/images")
+    listing = (await world.call("GET", path)).json()
+    shown = [one["id"] for one in listing["imageInfoList"]]
+    assert shown == [image.id for image in await world.service.list_targets(world.cluster.id, "cross")]
+    assert (listing["needUploadUpgradePlugin"], listing["totalSize"], len(shown) > 2) == (False, len(shown), True)
     page = (await world.call("GET", path, {"offset": 1, "limit": 1})).json()
-    assert (page["imageInfoList"], page["totalSize"]) == (every["imageInfoList"][1:2], len(shown))
-    assert (await world.call("GET", path, {"offset": 0})).json() == every
+    assert (page["imageInfoList"], page["totalSize"]) == (listing["imageInfoList"][1:2], len(shown))
+    assert (await world.call("GET", path, {"offset": 0})).json() == listing
     assert_error(await world.call("GET", path, {"offset": -1}), 400, "CSS.0001")
-    assert (await world.call("GET", world.path("/target/crossEngine/images"))).json()["totalSize"] == 0
-    assert_error(await world.call("GET", world.path("/target/sideways/images")), 400, "CSS.0001")
+    assert (await world.call("GET", world.get_cluster_path("/target/crossEngine/images"))).json()["totalSize"] == 0
+    assert_error(await world.call("GET", world.get_cluster_path("/target/sideways/images")), 400, "CSS.0001")
 
 
 # Upgrade
 
 
-async def test_the_task_runs_before_the_upgrade_call_answers(world: World) -> None:
-    answer = await world.call("POST", world.path(UPGRADE), body=asked(world, agency="a" * 64, unknown=[1]))
-    assert (answer.status_code, answer.content) == (200, b"")
-    (shown,) = await details(world)
+async def test_task_is_running_when_upgrade_request_returns(world: ApiProject) -> None:
+    response = await world.call(
+        "POST", world.get_cluster_path(UPGRADE), body=make_upgrade_body(world, agency="a" * 64, unknown=[1])
+    )
+    assert (response.status_code, response.content) == (200, b"")
+    (shown,) = await fetch_upgrade_details(world)
     assert (shown["status"], shown["agencyName"], shown["executeTimes"]) == ("RUNNING", "a" * 64, "1")
     assert None not in shown.values()
     assert not {"migrateParam", "finalAzInfoMap", "failMessage"} & set(shown)
-    body = (await world.call("GET", world.path())).json()
+    body = (await world.call("GET", world.get_cluster_path())).json()
     assert (body["actions"], body["actionProgress"]) == (["UPGRADING"], {"UPGRADING": "0%"})
-    assert_error(await world.call("POST", world.path(UPGRADE), body=asked(world)), 409, "CSS.0011")
+    assert_error(
+        await world.call("POST", world.get_cluster_path(UPGRADE), body=make_upgrade_body(world)), 409, "CSS.0011"
+    )
 
 
-async def test_only_an_explicit_no_skips_the_backup_check(world: World) -> None:
-    for wish in ("true", True, None, ...):
-        answer = await world.call("POST", world.path(UPGRADE), body=asked(world, indices_backup_check=wish))
-        assert "indices_backed_up: index-1: " in assert_error(answer, 400, "CSS.0083")["error_msg"], wish
-    answer = await world.call("POST", world.path(UPGRADE), body=asked(world, indices_backup_check="false"))
-    assert answer.status_code == 200
+async def test_backup_check_is_skipped_only_if_explicitly_disabled(world: ApiProject) -> None:
+    for value in ("true", True, None, ...):
+        response = await world.call(
+            "POST", world.get_cluster_path(UPGRADE), body=make_upgrade_body(world, indices_backup_check=value)
+        )
+        assert "indices_backed_up: index-1: " in assert_error(response, 400, "CSS.0083")["error_msg"], value
+    response = await world.call(
+        "POST", world.get_cluster_path(UPGRADE), body=make_upgrade_body(world, indices_backup_check="false")
+    )
+    assert response.status_code == 200
 
 
-async def test_the_load_check_has_two_names(world: World) -> None:
+async def test_check_load_is_alias_for_cluster_load_check(world: ApiProject) -> None:
     for changes, expected in (({"check_load": True}, True), ({"cluster_load_check": "true"}, True), ({}, False)):
-        assert UpgradeCoreBody.model_validate(asked(world, **changes)).cluster_load_check is expected
+        assert UpgradeCoreBody.model_validate(make_upgrade_body(world, **changes)).cluster_load_check is expected
 
 
-async def test_the_error_names_a_bad_field_even_if_the_cluster_is_busy(world: World) -> None:
+async def test_invalid_field_is_reported_even_if_cluster_is_busy(world: ApiProject) -> None:
     bad = {
         "target_image_id": (..., str(uuid4()), "\ud800", 7),
         "upgrade_type": (..., "sideways"),
@@ -160,35 +172,41 @@ async def test_the_error_names_a_bad_field_even_if_the_cluster_is_busy(world: Wo
     for tasks in (0, 1):
         for field, values in bad.items():
             for value in values if tasks else values[:1]:
-                answer = await world.call("POST", world.path(UPGRADE), body=asked(world, **{field: value}))
-                body = assert_error(answer, 400, "CSS.5130" if field == "agency" else "CSS.0001")
+                response = await world.call(
+                    "POST", world.get_cluster_path(UPGRADE), body=make_upgrade_body(world, **{field: value})
+                )
+                body = assert_error(response, 400, "CSS.5130" if field == "agency" else "CSS.0001")
                 assert field in body["error_msg"], value
-        assert (await world.service.tasks(world.cluster.id)).total == tasks
+        assert (await world.service.list_tasks(world.cluster.id)).total == tasks
         if not tasks:
-            await world.upgrade()
+            await world.start_upgrade()
 
 
-async def test_a_missing_body_and_a_broken_one_have_different_errors(world: World) -> None:
+async def test_missing_and_malformed_bodies_return_different_codes(world: ApiProject) -> None:
     for raw in (b"", b"null", b" \n"):
-        assert_error(await world.call("POST", world.path(UPGRADE), raw=raw), 400, "CSS.0006")
+        assert_error(await world.call("POST", world.get_cluster_path(UPGRADE), raw=raw), 400, "CSS.0006")
     for raw in (b"{}", b"[]", b"{", b"\xff\xfe", b"[" * 100_000, b"1" * 5000):
-        assert_error(await world.call("POST", world.path(UPGRADE), raw=raw), 400, "CSS.0001")
+        assert_error(await world.call("POST", world.get_cluster_path(UPGRADE), raw=raw), 400, "CSS.0001")
 
 
-async def test_an_image_of_another_upgrade_type_is_refused(world: World) -> None:
-    assert_error(await world.call("POST", world.path(UPGRADE), body=asked(world, upgrade_type="same")), 400, "CSS.0001")
+async def test_image_must_match_upgrade_type(world: ApiProject) -> None:
+    assert_error(
+        await world.call("POST", world.get_cluster_path(UPGRADE), body=make_upgrade_body(world, upgrade_type="same")),
+        400,
+        "CSS.0001",
+    )
 
 
-async def test_only_all_nodes_can_be_upgraded(world: World) -> None:
-    path = world.path("/inst-type/ess-master/image/upgrade")
-    assert_error(await world.call("POST", path, body=asked(world)), 400, "CSS.0076")
+async def test_upgrade_of_single_node_type_is_rejected(world: ApiProject) -> None:
+    path = world.get_cluster_path("/inst-type/ess-master/image/upgrade")
+    assert_error(await world.call("POST", path, body=make_upgrade_body(world)), 400, "CSS.0076")
 
 
-async def test_each_task_has_the_fields_that_the_document_requires(world: World) -> None:
-    await world.upgrade()
+async def test_upgrade_detail_has_all_required_openapi_fields(world: ApiProject) -> None:
+    await world.start_upgrade()
     document = (await world.api.send("GET", f"{BASE}/openapi.json", {})).json()
     required = set(document["components"]["schemas"]["UpgradeDetailInfo"]["required"])
-    (shown,) = await details(world)
+    (shown,) = await fetch_upgrade_details(world)
     assert required <= shown.keys()
     assert shown.keys() - required == {"imageInfo"}, "a change of zones has none"
 
@@ -196,96 +214,102 @@ async def test_each_task_has_the_fields_that_the_document_requires(world: World)
 # Retry and abort
 
 
-async def retry(world: World, task_id: str, query: dict[str, str] | None = None, **more: Any) -> Any:
-    return await world.call("PUT", world.path(f"/upgrade/{task_id}/retry"), query, **more)
+async def send_retry(world: ApiProject, task_id: str, query: dict[str, str] | None = None, **more: Any) -> Any:
+    return await world.call("PUT", world.get_cluster_path(f"/upgrade/{task_id}/retry"), query, **more)
 
 
 @pytest.mark.parametrize("raw", [b"", b"{}", b"null", b'{"retry_mode": null}'])
-async def test_a_retry_sent_twice_runs_once(world: World, raw: bytes) -> None:
-    task = await ended(world)
-    answers = [*await asyncio.gather(*(retry(world, task.id, raw=raw) for _ in range(2))), await retry(world, task.id)]
-    assert [(answer.status_code, answer.content) for answer in answers] == [(200, b"")] * 3
-    (shown,) = await details(world)
+async def test_duplicate_retry_requests_run_task_once(world: ApiProject, raw: bytes) -> None:
+    task = await store_finished_task(world)
+    responses = [
+        *await asyncio.gather(*(send_retry(world, task.id, raw=raw) for _ in range(2))),
+        await send_retry(world, task.id),
+    ]
+    assert [(response.status_code, response.content) for response in responses] == [(200, b"")] * 3
+    (shown,) = await fetch_upgrade_details(world)
     assert (shown["status"], shown["executeTimes"]) == ("RUNNING", "2")
 
 
-async def test_a_task_that_did_not_fail_can_be_neither_retried_nor_aborted(world: World) -> None:
-    task = await ended(world, TaskStatus.SUCCESS)
-    assert_error(await retry(world, task.id), 400, "CSS.5090")
-    assert_error(await retry(world, task.id, {"retry_mode": "abort"}), 400, "CSS.5090")
-    assert_error(await retry(world, (await world.upgrade()).id), 400, "CSS.5090")
+async def test_retry_and_abort_are_rejected_in_invalid_task_state(world: ApiProject) -> None:
+    task = await store_finished_task(world, TaskStatus.SUCCESS)
+    assert_error(await send_retry(world, task.id), 400, "CSS.5090")
+    assert_error(await send_retry(world, task.id, {"retry_mode": "abort"}), 400, "CSS.5090")
+    assert_error(await send_retry(world, (await world.start_upgrade()).id), 400, "CSS.5090")
 
 
 @pytest.mark.parametrize("how", [{"query": {"retry_mode": "abort"}}, {"body": {"retry_mode": "abort"}}])
 @pytest.mark.parametrize("status", [TaskStatus.RUNNING, TaskStatus.FAILED])
-async def test_an_abort_may_be_sent_twice(world: World, how: dict[str, Any], status: TaskStatus) -> None:
-    task = await world.keep(status=status)
+async def test_abort_is_idempotent(world: ApiProject, how: dict[str, Any], status: TaskStatus) -> None:
+    task = await world.store_task(status=status)
     for _ in range(2):
-        answer = await retry(world, task.id, **how)
-        assert (answer.status_code, answer.content) == (200, b"")
-    assert (await world.service.task(task.id)).aborting
-    assert_error(await retry(world, task.id), 400, "CSS.5090")
+        response = await send_retry(world, task.id, **how)
+        assert (response.status_code, response.content) == (200, b"")
+    assert (await world.service.load_task(task.id)).aborting
+    assert_error(await send_retry(world, task.id), 400, "CSS.5090")
 
 
-async def test_another_retry_mode_is_refused(world: World) -> None:
-    task = await ended(world)
-    assert_error(await retry(world, task.id, {"retry_mode": "stop"}), 400, "CSS.0001")
+async def test_unknown_retry_mode_is_rejected(world: ApiProject) -> None:
+    task = await store_finished_task(world)
+    assert_error(await send_retry(world, task.id, {"retry_mode": "stop"}), 400, "CSS.0001")
     for raw in (b'{"retry_mode": "stop"}', b"[]"):
-        assert_error(await retry(world, task.id, raw=raw), 400, "CSS.0001")
-    assert await world.service.task(task.id) == task
+        assert_error(await send_retry(world, task.id, raw=raw), 400, "CSS.0001")
+    assert await world.service.load_task(task.id) == task
 
 
-async def test_a_retry_needs_a_task_of_this_cluster(world: World) -> None:
-    theirs = await (await make_world(world.api)).upgrade()
+async def test_retry_requires_task_of_same_cluster(world: ApiProject) -> None:
+    theirs = await (await make_api_project(world.api)).start_upgrade()
     for task_id in (str(uuid4()), theirs.id, "no%00name", "%ff"):
-        assert_error(await retry(world, task_id, {"retry_mode": "abort"}), 400, "CSS.0082")
+        assert_error(await send_retry(world, task_id, {"retry_mode": "abort"}), 400, "CSS.0082")
 
 
 # All responses
 
 
-async def test_every_answer_has_its_own_request_id(world: World) -> None:
-    ids = {(await world.call("GET", path)).headers["x-request-id"] for path in (world.path(), "/nowhere", "/docs")}
+async def test_every_response_has_unique_request_id(world: ApiProject) -> None:
+    ids = {
+        (await world.call("GET", path)).headers["x-request-id"]
+        for path in (world.get_cluster_path(), "/nowhere", "/docs")
+    }
     assert len(ids) == 3
 
 
-async def test_a_call_that_shardlift_lacks_does_not_look_like_a_missing_cluster(world: World) -> None:
-    for path in (world.path("/ymls/template"), "/v2.0/p/clusters/c/rest", "/v3/auth/tokens"):
+async def test_unsupported_endpoint_is_distinct_from_missing_cluster(world: ApiProject) -> None:
+    for path in (world.get_cluster_path("/ymls/template"), "/v2.0/p/clusters/c/rest", "/v3/auth/tokens"):
         assert path in assert_error(await world.call("GET", path), 400, "APIGW.0101")["error_msg"]
-    answer = await world.call("DELETE", world.path())
-    assert "does not support this call" in assert_error(answer, 405, "APIGW.0101")["error_msg"]
-    assert answer.headers["allow"] == "GET"
+    response = await world.call("DELETE", world.get_cluster_path())
+    assert "does not support this call" in assert_error(response, 405, "APIGW.0101")["error_msg"]
+    assert response.headers["allow"] == "GET"
     for path in ("/nowhere", "/%00", "/docs/assets/no"):
         assert_error(await world.api.send("GET", BASE + path, {}), 404, "CSS.0016")
 
 
-async def test_a_retry_of_a_running_task_advises_to_wait(world: World) -> None:
-    answer = await world.call("PUT", world.path(f"/upgrade/{(await world.upgrade()).id}/retry"))
-    assert assert_error(answer, 400, "CSS.5090")["error_msg"].endswith("Wait for it to finish.")
+async def test_retry_of_running_task_suggests_waiting(world: ApiProject) -> None:
+    response = await world.call("PUT", world.get_cluster_path(f"/upgrade/{(await world.start_upgrade()).id}/retry"))
+    assert assert_error(response, 400, "CSS.5090")["error_msg"].endswith("Wait for it to finish.")
 
 
-async def test_only_the_log_has_the_traceback_of_a_bug(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_traceback_is_logged_but_not_sent_to_client(world: ApiProject, monkeypatch: pytest.MonkeyPatch) -> None:
     def crash(*_: object) -> None:
         raise ZeroDivisionError("the inside of things")
 
     monkeypatch.setattr(world.service, "upgrade", crash)  # no known request crashes the real method
     with structlog.testing.capture_logs() as lines:
-        answer = await world.call("POST", world.path(UPGRADE), body=asked(world))
-    assert_error(answer, 500, "CSS.0005")
-    assert "inside" not in answer.text
-    assert answer.headers["x-request-id"] in answer.json()["error_msg"]
+        response = await world.call("POST", world.get_cluster_path(UPGRADE), body=make_upgrade_body(world))
+    assert_error(response, 500, "CSS.0005")
+    assert "inside" not in response.text
+    assert response.headers["x-request-id"] in response.json()["error_msg"]
     crashed = next(line for line in lines if line["event"] == "request_crashed")
     assert crashed["log_level"] == "error"
     assert crashed["exc_info"]
 
 
-async def test_a_task_says_that_it_waits_for_its_turn_until_it_does_not(world: World) -> None:
+async def test_task_shows_queued_message_only_while_queued(world: ApiProject) -> None:
     others = [
         await add_cluster(world.api, world.mine, f"other-{at}", "az-a")
         for at in range(world.service.settings.project_clusters_max)
     ]
     ahead = [await world.service.upgrade(UpgradeRequest(one.id, NEW)) for one in others]
-    await world.upgrade()
-    assert "Waiting for its turn" in (await details(world))[0]["currentNodeDetail"][0]["desc"]
+    await world.start_upgrade()
+    assert "Waiting for its turn" in (await fetch_upgrade_details(world))[0]["currentNodeDetail"][0]["desc"]
     await world.service.pause(ahead[0].id)
-    assert "Waiting for its turn" not in (await details(world))[0]["currentNodeDetail"][0]["desc"]
+    assert "Waiting for its turn" not in (await fetch_upgrade_details(world))[0]["currentNodeDetail"][0]["desc"]

@@ -19,39 +19,39 @@ from shardlift.model import (
     Wait,
     WaitKind,
     ZoneChange,
-    partial_account,
+    describe_partial_progress,
 )
+from shardlift.monitoring.membership import ClusterMembership
 from shardlift.server.css import documents
-from shardlift.server.css.clusters import cluster_detail
-from shardlift.watching.presence import Presence
+from shardlift.server.css.clusters import build_cluster_detail
 from tests.support.clusters.samples import START, make_cluster, make_image, make_task
 
 IMAGE = make_image("3.4.0")
 CLUSTER = make_cluster("project", make_image("2.19.4"))
 NODES = [node.name for node in CLUSTER.nodes]
 DONE = 13 * 3
-NO_LOOK = Presence()
+NOT_POLLED = ClusterMembership()
 
 
-def detail(task: Task) -> dict:
-    return shown_as(documents.UpgradeDetailInfo.of(task, IMAGE))
+def render_task_detail(task: Task) -> dict:
+    return dump_document(documents.UpgradeDetailInfo.from_task(task, IMAGE))
 
 
-def shown_as(document: documents.CssDocument) -> dict:
+def dump_document(document: documents.CssDocument) -> dict:
     return document.model_dump(mode="json", by_alias=True, exclude_none=True)
 
 
-def ended(task: Task, status: TaskStatus, **changes: object) -> Task:
+def finish_task(task: Task, status: TaskStatus, **changes: object) -> Task:
     return replace(task, status=status, ended_at=START + timedelta(hours=1), **changes)
 
 
-def with_step(task: Task, node: str, order: int, **changes: object) -> Task:
+def update_step(task: Task, node: str, order: int, **changes: object) -> Task:
     steps = tuple(replace(row, **changes) if (row.node, row.order) == (node, order) else row for row in task.steps)
     return replace(task, steps=steps)
 
 
-def test_a_running_task_has_every_field_of_the_seed_page() -> None:
-    shown = detail(make_task(CLUSTER, IMAGE, done=13 + 4))
+def test_running_task_has_all_documented_fields() -> None:
+    shown = render_task_detail(make_task(CLUSTER, IMAGE, done=13 + 4))
     assert shown | {"id": "", "currentNodeDetail": [], "imageInfo": {}} == {
         "id": "",
         "startTime": "2023-01-05T02:23:39",
@@ -77,8 +77,8 @@ def test_a_running_task_has_every_field_of_the_seed_page() -> None:
     }
 
 
-def test_sub_steps_are_13_in_order_and_unset_times_are_empty() -> None:
-    steps = detail(make_task(CLUSTER, IMAGE, done=4))["currentNodeDetail"]
+def test_detail_lists_13_ordered_sub_steps_with_empty_unset_times() -> None:
+    steps = render_task_detail(make_task(CLUSTER, IMAGE, done=4))["currentNodeDetail"]
     assert [step["order"] for step in steps] == list(range(13))
     assert [step["status"] for step in steps] == ["SUCCESS"] * 4 + ["RUNNING"] + ["WAITING"] * 8
     assert steps[0] == {
@@ -100,23 +100,25 @@ def test_sub_steps_are_13_in_order_and_unset_times_are_empty() -> None:
     }
 
 
-def test_the_node_shown() -> None:
+def test_displayed_node_follows_task_progress() -> None:
     fresh = make_task(CLUSTER, IMAGE, done=-1)
-    assert fresh.shown_node == NODES[0]  # not started yet: the first planned node
-    assert make_task(CLUSTER, IMAGE, done=13).shown_node == NODES[1]
-    between = with_step(make_task(CLUSTER, IMAGE, done=13), NODES[1], 0, status=StepStatus.WAITING, begin=None)
-    assert between.shown_node == NODES[1]
-    assert ended(make_task(CLUSTER, IMAGE, done=DONE), TaskStatus.SUCCESS).shown_node == NODES[2]
-    assert make_task(CLUSTER, IMAGE, done=DONE).shown_node == NODES[2]
-    aborted = ended(between, TaskStatus.PARTIAL_FAILED)
-    assert aborted.shown_node == NODES[0]  # stopped between nodes: the last completed node
-    assert detail(replace(aborted, fail_message="someone aborted it"))["failMessage"] == "someone aborted it"
+    assert fresh.displayed_node == NODES[0]  # not started yet: the first planned node
+    assert make_task(CLUSTER, IMAGE, done=13).displayed_node == NODES[1]
+    between = update_step(make_task(CLUSTER, IMAGE, done=13), NODES[1], 0, status=StepStatus.WAITING, begin=None)
+    assert between.displayed_node == NODES[1]
+    assert finish_task(make_task(CLUSTER, IMAGE, done=DONE), TaskStatus.SUCCESS).displayed_node == NODES[2]
+    assert make_task(CLUSTER, IMAGE, done=DONE).displayed_node == NODES[2]
+    aborted = finish_task(between, TaskStatus.PARTIAL_FAILED)
+    assert aborted.displayed_node == NODES[0]  # stopped between nodes: the last completed node
+    assert (
+        render_task_detail(replace(aborted, fail_message="someone aborted it"))["failMessage"] == "someone aborted it"
+    )
 
 
-def waiting(task: Task) -> Task:
+def make_waiting_task(task: Task) -> Task:
     """Return the task as it was before its current sub-step started, waiting for a maintenance window."""
     row = next((row for row in task.steps if row.status is StepStatus.RUNNING), task.steps[0])
-    task = with_step(task, row.node, row.order, status=StepStatus.WAITING, begin=None, attempts=0)
+    task = update_step(task, row.node, row.order, status=StepStatus.WAITING, begin=None, attempts=0)
     return replace(task, between_nodes=Wait(WaitKind.OTHER, "Sunday"), at_rest=True)
 
 
@@ -130,21 +132,21 @@ def waiting(task: Task) -> Task:
         (18, 1, NODES[:1], NODES[1:2], 5, "WAITING"),  # a retry
     ],
 )
-def test_a_waiting_task_names_node_and_reason(*, done, batch_size, completed, current, order, status) -> None:
-    shown = detail(waiting(make_task(CLUSTER, IMAGE, done=done, batch_size=batch_size)))
+def test_waiting_task_shows_node_and_reason(*, done, batch_size, completed, current, order, status) -> None:
+    shown = render_task_detail(make_waiting_task(make_task(CLUSTER, IMAGE, done=done, batch_size=batch_size)))
     assert (shown["completedNodes"], shown["currentNodeName"]) == (",".join(completed), ",".join(current))
     (step,) = [step for step in shown["currentNodeDetail"] if "Waiting for Sunday." in step["desc"]]
     assert (step["order"], step["status"], step["endTime"]) == (order, status, "")
 
 
-def test_a_task_without_journal_rows_still_shows_13_waiting_steps() -> None:
-    steps = detail(make_task(CLUSTER, IMAGE, steps=()))["currentNodeDetail"]
+def test_task_without_journal_rows_shows_13_waiting_steps() -> None:
+    steps = render_task_detail(make_task(CLUSTER, IMAGE, steps=()))["currentNodeDetail"]
     assert [(step["order"], step["status"]) for step in steps] == [(order, "WAITING") for order in range(13)]
     assert [step["name"] for step in steps] == [step.title for step in SubStep]
 
 
-def test_a_success_names_all_nodes_and_no_current_one() -> None:
-    shown = detail(ended(make_task(CLUSTER, IMAGE, done=DONE), TaskStatus.SUCCESS))
+def test_successful_task_lists_all_nodes_as_completed() -> None:
+    shown = render_task_detail(finish_task(make_task(CLUSTER, IMAGE, done=DONE), TaskStatus.SUCCESS))
     assert shown["completedNodes"] == shown["totalNodes"]
     assert (shown["currentNodeName"], shown["currentBatchNodes"]) == ("", "")
     assert shown["endTime"] == "2023-01-05T03:23:39"
@@ -152,8 +154,8 @@ def test_a_success_names_all_nodes_and_no_current_one() -> None:
     assert len(shown["currentNodeDetail"]) == 13
 
 
-def test_the_failed_step_has_the_evidence() -> None:
-    failed = with_step(
+def test_failed_step_description_includes_evidence() -> None:
+    failed = update_step(
         make_task(CLUSTER, IMAGE, done=10),
         NODES[0],
         10,
@@ -161,7 +163,7 @@ def test_the_failed_step_has_the_evidence() -> None:
         desc="The engine did not start.",
         evidence={"exit_code": 1, "log_tail": ["line 1", "Unrecognized VM option 'Nonsense'"], "empty": None},
     )
-    shown = detail(ended(failed, TaskStatus.FAILED, fail_message="esn-1: Node start failed"))
+    shown = render_task_detail(finish_task(failed, TaskStatus.FAILED, fail_message="esn-1: Node start failed"))
     assert shown["failMessage"] == "esn-1: Node start failed"
     step = shown["currentNodeDetail"][10]
     assert step["status"] == "FAILED"
@@ -171,52 +173,54 @@ def test_the_failed_step_has_the_evidence() -> None:
     assert shown["currentNodeName"] == NODES[0]
 
 
-def test_a_failed_step_without_evidence_has_the_message_of_the_task() -> None:
-    failed = with_step(make_task(CLUSTER, IMAGE), NODES[0], 0, status=StepStatus.FAILED)
-    shown = detail(ended(failed, TaskStatus.FAILED, fail_message="drain stalled on index-a"))
+def test_failed_step_without_evidence_shows_task_message() -> None:
+    failed = update_step(make_task(CLUSTER, IMAGE), NODES[0], 0, status=StepStatus.FAILED)
+    shown = render_task_detail(finish_task(failed, TaskStatus.FAILED, fail_message="drain stalled on index-a"))
     assert shown["currentNodeDetail"][0]["desc"].endswith("drain stalled on index-a")
 
 
-def test_a_failed_step_has_its_reason_once() -> None:
+def test_failure_reason_is_not_duplicated() -> None:
     failure = {
         "status": StepStatus.FAILED,
         "desc": "no room there; remedy: buy",
         "evidence": {"error": "no room there"},
     }
-    failed = with_step(make_task(CLUSTER, IMAGE), NODES[0], 0, **failure)
-    shown = detail(ended(failed, TaskStatus.FAILED, fail_message="esn-1, sub-step 0: no room there"))
+    failed = update_step(make_task(CLUSTER, IMAGE), NODES[0], 0, **failure)
+    shown = render_task_detail(finish_task(failed, TaskStatus.FAILED, fail_message="esn-1, sub-step 0: no room there"))
     assert shown["currentNodeDetail"][0]["desc"].count("no room there") == 1
 
 
-def test_the_message_of_an_abort_names_only_the_first_nodes() -> None:
-    assert "n4 and 95 more" in partial_account(make_task(CLUSTER, IMAGE), [f"n{at}" for at in range(100)], IMAGE)
+def test_abort_message_truncates_node_list() -> None:
+    assert "n4 and 95 more" in describe_partial_progress(
+        make_task(CLUSTER, IMAGE), [f"n{at}" for at in range(100)], IMAGE
+    )
 
 
-def test_the_final_zones_have_the_order_of_all_nodes() -> None:
+def test_final_zone_map_uses_same_order_as_total_nodes() -> None:
     task = make_task(CLUSTER, IMAGE, kind=TaskKind.AZ_MIGRATION)
     zones = ZoneChange("ess", "az_migrate", "a", "c", (("c", tuple(NODES)),))
-    shown = detail(replace(task, plan=replace(task.plan, batches=task.plan.batches[::-1], zones=zones)))
+    shown = render_task_detail(replace(task, plan=replace(task.plan, batches=task.plan.batches[::-1], zones=zones)))
     assert shown["finalAzInfoMap"] == f'{{"c":"{shown["totalNodes"]}"}}'
 
 
-def test_evidence_is_bounded_and_not_said_twice() -> None:
-    text = documents.evidence_text(
+def test_evidence_is_truncated_and_deduplicated() -> None:
+    text = documents.format_evidence_line(
         {"error": "the disk is full", "pid": 7, "exit": 1, "log": ["x" * 9000]}, "the disk is full; pid: 7"
     )
     assert len(text) < 1600
     assert text.startswith("exit: 1; log: xxx")
-    nested = documents.evidence_text({"findings": [{"rule": "disk_room", "reason": "full"}], "text": "a\nb\n"})
+    nested = documents.format_evidence_line({"findings": [{"rule": "disk_room", "reason": "full"}], "text": "a\nb\n"})
     assert nested == "findings: rule: disk_room, reason: full; text: a | b"
 
 
-def test_batches() -> None:
-    shown = detail(make_task(CLUSTER, IMAGE, done=1, batch_size=2))
+def test_detail_shows_batch_size_and_current_batch() -> None:
+    shown = render_task_detail(make_task(CLUSTER, IMAGE, done=1, batch_size=2))
     assert shown["batchSize"] == 2
     assert shown["currentBatchNodes"] == ",".join(NODES[:2])
 
 
-def test_an_image_that_is_gone_leaves_its_id() -> None:
-    info = shown_as(documents.UpgradeDetailInfo.of(make_task(CLUSTER, IMAGE), None))["imageInfo"]
+def test_deleted_image_is_shown_with_id_only() -> None:
+    info = dump_document(documents.UpgradeDetailInfo.from_task(make_task(CLUSTER, IMAGE), None))["imageInfo"]
     assert info == {
         "id": IMAGE.id,
         "displayName": "",
@@ -227,17 +231,19 @@ def test_an_image_that_is_gone_leaves_its_id() -> None:
     }
 
 
-def test_a_zone_task_carries_no_image() -> None:
-    assert "imageInfo" not in detail(make_task(CLUSTER, IMAGE, kind=TaskKind.AZ_MIGRATION))
+def test_zone_migration_has_no_image_info() -> None:
+    assert "imageInfo" not in render_task_detail(make_task(CLUSTER, IMAGE, kind=TaskKind.AZ_MIGRATION))
 
 
-def cluster_shown(cluster: Cluster, image: Image | None, task: Task | None, seen: Presence = NO_LOOK) -> dict:
-    return cluster_detail(cluster, image, task, seen).model_dump(mode="json", by_alias=True)
+def render_cluster_detail(
+    cluster: Cluster, image: Image | None, task: Task | None, seen: ClusterMembership = NOT_POLLED
+) -> dict:
+    return build_cluster_detail(cluster, image, task, seen).model_dump(mode="json", by_alias=True)
 
 
-def test_an_idle_cluster() -> None:
-    shown = cluster_shown(
-        CLUSTER, make_image("2.19.4"), None, Presence(frozenset(NODES), disk_bytes={NODES[0]: 40 << 30})
+def test_idle_cluster_is_rendered_as_available() -> None:
+    shown = render_cluster_detail(
+        CLUSTER, make_image("2.19.4"), None, ClusterMembership(frozenset(NODES), disk_bytes={NODES[0]: 40 << 30})
     )
     assert (shown["status"], shown["actions"], shown["actionProgress"]) == ("200", [], {})
     assert shown["datastore"] == {"type": "opensearch", "version": "2.19.4", "subVersion": "2.19.4_1.0.0_1105"}
@@ -256,38 +262,38 @@ def test_an_idle_cluster() -> None:
 
 
 @pytest.mark.parametrize(("done", "percent"), [(0, "0%"), (13, "33%"), (DONE - 1, "97%"), (DONE, "100%")])
-def test_a_busy_cluster_has_its_progress(done: int, percent: str) -> None:
+def test_busy_cluster_shows_progress(done: int, percent: str) -> None:
     busy = replace(CLUSTER, busy_with="UPGRADING")
-    shown = cluster_shown(busy, None, make_task(busy, IMAGE, done=done))
+    shown = render_cluster_detail(busy, None, make_task(busy, IMAGE, done=done))
     assert (shown["actions"], shown["actionProgress"]) == (["UPGRADING"], {"UPGRADING": percent})
 
 
-def statuses(cluster: object, task: Task | None) -> list[str]:
-    return [node["status"] for node in cluster_shown(cluster, None, task)["instances"]]
+def get_node_statuses(cluster: object, task: Task | None) -> list[str]:
+    return [node["status"] for node in render_cluster_detail(cluster, None, task)["instances"]]
 
 
-def test_without_a_look_a_node_is_away_from_its_shutdown_to_its_rejoin() -> None:
+def test_unpolled_node_is_unavailable_from_shutdown_to_rejoin() -> None:
     busy = replace(CLUSTER, busy_with="UPGRADING")
-    assert statuses(busy, make_task(busy, IMAGE, done=5)) == ["200", "200", "200"]
-    assert statuses(busy, make_task(busy, IMAGE, done=6)) == ["303", "200", "200"]
-    assert statuses(busy, make_task(busy, IMAGE, done=11)) == ["303", "200", "200"]
-    assert statuses(busy, make_task(busy, IMAGE, done=12)) == ["200", "200", "200"]
+    assert get_node_statuses(busy, make_task(busy, IMAGE, done=5)) == ["200", "200", "200"]
+    assert get_node_statuses(busy, make_task(busy, IMAGE, done=6)) == ["303", "200", "200"]
+    assert get_node_statuses(busy, make_task(busy, IMAGE, done=11)) == ["303", "200", "200"]
+    assert get_node_statuses(busy, make_task(busy, IMAGE, done=12)) == ["200", "200", "200"]
 
 
 @pytest.mark.parametrize(
     ("aborting", "there", "said"),
     [(False, 3, "is FAILED: no room"), (True, 3, None), (True, 2, f"out of the cluster: {NODES[2]}; task ")],
 )
-def test_a_failure_counts_until_its_abort_or_while_a_node_is_missing(aborting: bool, there: int, said: str) -> None:
-    task = ended(make_task(CLUSTER, IMAGE), TaskStatus.FAILED, fail_message="no room", aborting=aborting)
-    shown = cluster_shown(CLUSTER, None, task, Presence(frozenset(NODES[:there])))
+def test_failure_is_shown_until_abort_or_while_node_is_missing(aborting: bool, there: int, said: str) -> None:
+    task = finish_task(make_task(CLUSTER, IMAGE), TaskStatus.FAILED, fail_message="no room", aborting=aborting)
+    shown = render_cluster_detail(CLUSTER, None, task, ClusterMembership(frozenset(NODES[:there])))
     assert [node["status"] for node in shown["instances"]].count("200") == there
     assert said in shown["failedReason"]["errorMsg"] if said else shown["failedReason"] is None
 
 
-def test_a_cluster_that_is_not_available() -> None:
+def test_nodes_inherit_status_of_unavailable_cluster() -> None:
     failed = replace(CLUSTER, status=ClusterStatus.UNAVAILABLE, failed_reason="node 1 did not start")
-    assert statuses(failed, None) == ["303"] * 3
-    assert statuses(replace(CLUSTER, status=ClusterStatus.CREATING), None) == ["100"] * 3
-    shown = cluster_shown(failed, None, None)
+    assert get_node_statuses(failed, None) == ["303"] * 3
+    assert get_node_statuses(replace(CLUSTER, status=ClusterStatus.CREATING), None) == ["100"] * 3
+    shown = render_cluster_detail(failed, None, None)
     assert shown["failedReason"] == {"errorCode": "CSS.0005", "errorMsg": "node 1 did not start"}

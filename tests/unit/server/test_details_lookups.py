@@ -15,7 +15,7 @@ from tests.support.clusters.samples import START, make_task
 from tests.support.clusters.worlds import NEW, make_cluster
 
 
-async def test_no_query_of_a_poll_reads_a_whole_table(tmp_path: Path) -> None:
+async def test_polling_queries_avoid_full_table_scans(tmp_path: Path) -> None:
     path = tmp_path / "one.db"
     values = {"project": "p", "cluster": "c", "kind": "UPGRADING", "start": 1, "limit": 10}
     sent: list[tuple[str, Any]] = [(_PAGE, values), (_TOTAL, values)]
@@ -30,10 +30,10 @@ async def test_no_query_of_a_poll_reads_a_whole_table(tmp_path: Path) -> None:
             "before_cursor_execute",
             lambda _connection, _cursor, statement, values, _context, _many: sent.append((statement, values)),
         )
-        assert await store.revisions("project", "cluster", TaskKind.UPGRADING, 1, 10) is None
-        assert len(await store.known_tasks([task.id, "b"])) == 1
-        await store.request(task.id, paused=True)  # forces the next read to query changed sub-steps
-        assert list(await store.newest_tasks([cluster.id, "b"])) == [cluster.id]
+        assert await store.load_task_revisions("project", "cluster", TaskKind.UPGRADING, 1, 10) is None
+        assert len(await store.load_tasks_by_id([task.id, "b"])) == 1
+        await store.set_task_flags(task.id, paused=True)  # forces the next read to query changed sub-steps
+        assert list(await store.load_latest_tasks([cluster.id, "b"])) == [cluster.id]
     assert len(sent) == 7
     with sqlite3.connect(path) as connection:
         for statement, values in sent:

@@ -10,9 +10,9 @@ import pytest
 from fastapi import FastAPI, Request
 
 from shardlift.server.http_server import HEAD_MAX_BYTES
-from tests.support.api.served import served
+from tests.support.api.uvicorn_server import serve_in_thread
 
-_PATIENCE_S = 30
+_TIMEOUT_S = 30
 CHUNK = b"400\r\n" + b"x" * 1024 + b"\r\n"
 POST = b"POST / HTTP/1.1\r\nhost: x\r\n"
 
@@ -25,14 +25,14 @@ def url() -> Iterator[str]:
     async def size(request: Request) -> int:
         return len(await request.body())
 
-    with served(app) as url:
+    with serve_in_thread(app) as url:
         yield url
 
 
-def answer(url: str, sent: bytes) -> bytes:
+def send_raw_request(url: str, sent: bytes) -> bytes:
     """Send raw bytes to the server and return everything it sends until the connection closes."""
     parts = urlsplit(url)
-    with socket.create_connection((parts.hostname, parts.port), timeout=_PATIENCE_S) as connection:
+    with socket.create_connection((parts.hostname, parts.port), timeout=_TIMEOUT_S) as connection:
         try:
             connection.sendall(sent)
             return b"".join(iter(lambda: connection.recv(65536), b""))
@@ -51,8 +51,8 @@ def answer(url: str, sent: bytes) -> bytes:
     ],
     ids=["path", "header", "headers", "trailers", "chunk extension"],
 )
-def test_endless_headers_are_refused(url: str, endless: bytes) -> None:
-    assert answer(url, endless).startswith(b"HTTP/1.1 400 ")
+def test_oversized_headers_are_rejected(url: str, endless: bytes) -> None:
+    assert send_raw_request(url, endless).startswith(b"HTTP/1.1 400 ")
 
 
 @pytest.mark.parametrize(
@@ -64,14 +64,16 @@ def test_endless_headers_are_refused(url: str, endless: bytes) -> None:
     ],
     ids=["path", "headers", "head"],
 )
-def test_a_refusal_names_its_limit(url: str, path: bytes, headers: bytes, limit: bytes) -> None:
-    refused = answer(url, b"GET /" + path + b" HTTP/1.1\r\nhost: x\r\nconnection: close\r\n" + headers + b"\r\n")
+def test_error_response_states_exceeded_limit(url: str, path: bytes, headers: bytes, limit: bytes) -> None:
+    refused = send_raw_request(
+        url, b"GET /" + path + b" HTTP/1.1\r\nhost: x\r\nconnection: close\r\n" + headers + b"\r\n"
+    )
     assert (refused[:13], limit in refused) == (b"HTTP/1.1 400 ", True), refused
 
 
-def test_bodies_and_many_requests_on_a_connection_are_not_headers(url: str) -> None:
+def test_header_limit_ignores_bodies_and_resets_per_request(url: str) -> None:
     body = b"content-length: 300000\r\n\r\n" + b"x" * 300_000
     chunked = b"transfer-encoding: chunked\r\n\r\n" + CHUNK * 200 + b"0\r\n\r\n"
-    many = answer(url, POST + body + POST + chunked + POST + b"connection: close\r\n" + chunked)
+    many = send_raw_request(url, POST + body + POST + chunked + POST + b"connection: close\r\n" + chunked)
     assert many.count(b"HTTP/1.1 200 OK") == 3
     assert (many.count(b"\r\n\r\n300000"), many.count(b"\r\n\r\n204800")) == (1, 2)

@@ -6,16 +6,18 @@ import re
 
 import pytest
 
-from shardlift.config.manual import pages
-from tests.support.api.api_world import World
-from tests.support.api.page_client import with_token
+from shardlift.config.manual import load_manual_pages
+from tests.support.api.api_project import ApiProject
+from tests.support.api.web_ui_client import sign_in_with_token
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 
 
-async def test_each_link_of_the_manual_leads_to_a_page_and_a_heading(world: World) -> None:
-    browser = await with_token(world.api, world.mine.token)
-    shown = {f"/help/{name}": (await browser.get(f"/help/{name}")).raise_for_status().text for name in pages()}
+async def test_manual_has_no_broken_links_or_anchors(world: ApiProject) -> None:
+    browser = await sign_in_with_token(world.api, world.mine.token)
+    shown = {
+        f"/help/{name}": (await browser.get(f"/help/{name}")).raise_for_status().text for name in load_manual_pages()
+    }
     assert 'href="/help/scripting"' in (await browser.get("/help")).text
     for url, html in shown.items():
         article = html.partition("<article")[2].partition("</article>")[0]
@@ -26,5 +28,5 @@ async def test_each_link_of_the_manual_leads_to_a_page_and_a_heading(world: Worl
 
 
 @pytest.mark.parametrize("name", ["none", "..%2FCONTRIBUTING", "%2Fetc%2Fpasswd", "aliases.toml"])
-async def test_only_pages_of_the_manual_are_served(world: World, name: str) -> None:
-    assert (await (await with_token(world.api, world.mine.token)).get(f"/help/{name}")).status_code == 404
+async def test_help_route_serves_only_manual_pages(world: ApiProject, name: str) -> None:
+    assert (await (await sign_in_with_token(world.api, world.mine.token)).get(f"/help/{name}")).status_code == 404

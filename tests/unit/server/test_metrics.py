@@ -10,13 +10,13 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from shardlift.model import Fault, FaultKind, TaskStatus, Wait, WaitKind
-from shardlift.server.metrics import task_state
+from shardlift.server.metrics import get_state_label
 from shardlift.simulator import faults
-from shardlift.summary import standings, summaries
-from shardlift.summary.brief import brief
-from shardlift.summary.data import State
+from shardlift.summary import state_loader, summaries
+from shardlift.summary.data import SummaryState
+from shardlift.summary.status_line import format_status_line
 from tests.support.api.api_client import open_api
-from tests.support.api.api_world import World, make_world
+from tests.support.api.api_project import ApiProject, make_api_project
 from tests.support.clusters.observations import CLUSTER, NEW
 from tests.support.clusters.samples import make_task
 
@@ -24,23 +24,27 @@ ROOT = Path(__file__).parents[3]
 RULES = ROOT / "deploy/prometheus/alerts.yml"
 
 
-async def text_of(world: World, token: str) -> str:
-    answer = await world.api.send("GET", "http://localhost/metrics", {"Authorization": f"Bearer {token}"})
-    assert answer.status_code == 200, answer.text
-    return answer.text
+async def fetch_metrics_text(world: ApiProject, token: str) -> str:
+    response = await world.api.send("GET", "http://localhost/metrics", {"Authorization": f"Bearer {token}"})
+    assert response.status_code == 200, response.text
+    return response.text
 
 
-async def scrape(world: World, token: str) -> dict[tuple[str, ...], float]:
-    samples = [one for family in text_string_to_metric_families(await text_of(world, token)) for one in family.samples]
+async def scrape_metrics(world: ApiProject, token: str) -> dict[tuple[str, ...], float]:
+    samples = [
+        one
+        for family in text_string_to_metric_families(await fetch_metrics_text(world, token))
+        for one in family.samples
+    ]
     return {(one.name, *(one.labels[name] for name in sorted(one.labels))): one.value for one in samples}
 
 
 @pytest.mark.asyncio(loop_scope="session")
-async def test_a_scrape_has_the_newest_task_of_each_cluster(world: World) -> None:
+async def test_metrics_include_latest_task_of_each_cluster(world: ApiProject) -> None:
     name = world.cluster.name, world.mine.project
-    assert ("shardlift_task_nodes", *name, "waiting") not in await scrape(world, world.mine.token)
-    await world.service.pause((await world.keep(at_rest=True)).id)
-    found = await scrape(world, world.mine.token)
+    assert ("shardlift_task_nodes", *name, "waiting") not in await scrape_metrics(world, world.mine.token)
+    await world.service.pause((await world.store_task(at_rest=True)).id)
+    found = await scrape_metrics(world, world.mine.token)
     assert [key for key in found if key[0] == "shardlift_task_info"] == [
         ("shardlift_task_info", name[0], "upgrading", name[1], "paused")
     ]
@@ -49,53 +53,58 @@ async def test_a_scrape_has_the_newest_task_of_each_cluster(world: World) -> Non
 
 
 @pytest.mark.asyncio(loop_scope="session")
-async def test_a_disk_above_the_flood_stage_is_trouble_everywhere(world: World) -> None:
+async def test_disk_above_flood_stage_is_reported_in_all_summaries(world: ApiProject) -> None:
     node = world.cluster.nodes[0].name
     fault = Fault("full", FaultKind.DISK_FULL, world.service.clock.now(), node=node)
-    faults.add(world.service.backend.simulated.get(world.cluster.id), fault)
-    one = await standings.of_cluster(world.service, world.cluster)
-    found = await summaries.of_cluster(world.service, one, may_act=True, may_rebuild=True)
-    assert (found.state, found.sentence) == (State.TROUBLE, f"books: {node} is above the flood-stage watermark")
-    assert [fact.answer for fact in found.facts[:2]] == ["Yes", "Possibly"]
-    assert brief(one, may_act=True)[0] == "Disk full:"
+    faults.add_fault(world.service.backend.simulated.get(world.cluster.id), fault)
+    state = await state_loader.load_cluster_state(world.service, world.cluster)
+    summary = await summaries.summarize_cluster(world.service, state, may_act=True, may_rebuild=True)
+    assert (summary.state, summary.sentence) == (
+        SummaryState.TROUBLE,
+        f"books: {node} is above the flood-stage watermark",
+    )
+    assert [fact.answer for fact in summary.facts[:2]] == ["Yes", "Possibly"]
+    assert format_status_line(state, may_act=True)[0] == "Disk full:"
 
 
-async def test_an_administrator_scrapes_all_projects_and_a_viewer_its_own(fast_home: Path) -> None:
+async def test_administrator_scrapes_all_projects_and_viewer_only_its_own(fast_home: Path) -> None:
     async with open_api(fast_home) as api:
-        worlds = [await make_world(api) for _ in range(2)]
+        worlds = [await make_api_project(api) for _ in range(2)]
         for one in worlds:
-            await one.keep(at_rest=True)
-        for rights, seen in (({"viewer": True}, [True, False]), ({"administrator": True}, [True, True])):
-            key = await api.service.keys.create(worlds[0].mine.project_id, **rights)
-            text = await text_of(worlds[0], key.token)
-            assert [one.mine.project in text for one in worlds] == seen
+            await one.store_task(at_rest=True)
+        for permissions, visible in (({"viewer": True}, [True, False]), ({"administrator": True}, [True, True])):
+            key = await api.service.keys.create(worlds[0].mine.project_id, **permissions)
+            text = await fetch_metrics_text(worlds[0], key.token)
+            assert [one.mine.project in text for one in worlds] == visible
 
 
 @pytest.mark.asyncio(loop_scope="session")
-async def test_clusters_of_one_name_in_two_projects_have_their_own_series(world: World) -> None:
-    other = await make_world(world.api)
+async def test_same_cluster_name_in_two_projects_yields_separate_series(world: ApiProject) -> None:
+    other = await make_api_project(world.api)
     for one in (world, other):
-        await one.keep(at_rest=True)
-    found = await scrape(world, str(world.api.app.state.owner_token))
+        await one.store_task(at_rest=True)
+    found = await scrape_metrics(world, str(world.api.app.state.owner_token))
     for one in (world, other):
         assert ("shardlift_task_nodes", "books", one.mine.project, "waiting") in found
 
 
 @pytest.mark.asyncio(loop_scope="session")
-async def test_a_scrape_needs_a_token(world: World) -> None:
+async def test_metrics_endpoint_requires_token(world: ApiProject) -> None:
     for headers in ({}, {"Authorization": "Bearer no"}):
         assert (await world.api.send("GET", "http://localhost/metrics", headers)).status_code == 401
 
 
 @pytest.mark.asyncio(loop_scope="session")
-async def test_each_alert_asks_for_metrics_that_a_scrape_has(world: World) -> None:
-    known = {family.name for family in text_string_to_metric_families(await text_of(world, world.mine.token))}
-    asked = set(re.findall(r"shardlift_\w+", RULES.read_text("utf-8")))
-    assert len(asked) == 7
-    assert asked <= known
+async def test_alert_rules_use_only_exported_metrics(world: ApiProject) -> None:
+    known = {
+        family.name for family in text_string_to_metric_families(await fetch_metrics_text(world, world.mine.token))
+    }
+    referenced = set(re.findall(r"shardlift_\w+", RULES.read_text("utf-8")))
+    assert len(referenced) == 7
+    assert referenced <= known
 
 
-def test_each_state_of_a_task_that_an_alert_names_exists() -> None:
+def test_alert_rules_use_only_existing_task_states() -> None:
     task = make_task(CLUSTER, NEW)
     cases = {
         "running": task,
@@ -105,13 +114,13 @@ def test_each_state_of_a_task_that_an_alert_names_exists() -> None:
         "waits_for_approval": replace(task, between_nodes=Wait(WaitKind.APPROVAL, "approval")),
         "waits_for_person": replace(task, between_nodes=Wait(WaitKind.HOST, "the host")),
     }
-    assert {state: task_state(one) for state, one in cases.items()} == {state: state for state in cases}
-    assert task_state(replace(cases["failed"], aborting=True)) == "aborted", "nobody has to repair it"
+    assert {state: get_state_label(one) for state, one in cases.items()} == {state: state for state in cases}
+    assert get_state_label(replace(cases["failed"], aborting=True)) == "aborted", "nobody has to repair it"
     named = re.findall(r'shardlift_task_info\{state=~?"([^"]+)"', RULES.read_text("utf-8"))
     assert {state for states in named for state in states.split("|")} == set(cases)
 
 
-def test_the_guide_explains_each_alert() -> None:
+def test_monitoring_guide_documents_every_alert() -> None:
     guide = (ROOT / "docs/monitoring.md").read_text("utf-8")
     alerts = [line.split()[-1] for line in RULES.read_text("utf-8").splitlines() if "- alert:" in line]
     assert len(alerts) == 9

@@ -23,13 +23,13 @@ async def document(api: ApiClient) -> dict[str, Any]:
     return (await api.send("GET", f"{BASE}/openapi.json", {})).json()
 
 
-def operations(document: dict[str, Any]) -> Iterator[tuple[str, dict[str, Any]]]:
+def iter_operations(document: dict[str, Any]) -> Iterator[tuple[str, dict[str, Any]]]:
     for path, methods in document["paths"].items():
         for method, operation in methods.items():
             yield f"{method} {path}", operation
 
 
-async def test_the_page_loads_nothing_from_elsewhere(api: ApiClient) -> None:
+async def test_docs_page_loads_no_external_resources(api: ApiClient) -> None:
     page = await api.send("GET", f"{BASE}/docs", {})
     assert page.status_code == 200
     assert not re.search(r"https?://", page.text)
@@ -39,26 +39,26 @@ async def test_the_page_loads_nothing_from_elsewhere(api: ApiClient) -> None:
         assert (await api.send("GET", BASE + path, {})).status_code == 200, path
 
 
-async def test_the_page_forbids_foreign_and_inline_content(api: ApiClient) -> None:
+async def test_content_security_policy_forbids_external_and_inline_content(api: ApiClient) -> None:
     page = await api.send("GET", f"{BASE}/docs", {})
     assert page.headers["content-type"].startswith("text/html")
-    policy = {name: words for name, *words in map(str.split, page.headers["content-security-policy"].split(";"))}
+    policy = {name: sources for name, *sources in map(str.split, page.headers["content-security-policy"].split(";"))}
     assert policy["default-src"] == policy["frame-ancestors"] == policy["base-uri"] == ["'none'"]
-    assert {word for words in policy.values() for word in words} <= {"'none'", "'self'", "data:"}
+    assert {source for sources in policy.values() for source in sources} <= {"'none'", "'self'", "data:"}
     assert policy["script-src"] == ["'self'"]
 
 
-def open_files() -> int:
+def count_open_files() -> int:
     return len(list(Path("/proc/self/fd").iterdir()))
 
 
-async def test_clients_that_read_slowly_open_no_files(api: ApiClient) -> None:
+async def test_slow_clients_do_not_hold_file_descriptors(api: ApiClient) -> None:
     """Anonymous clients of the docs page must not exhaust the file descriptors that the database and upgrades need."""
-    before = open_files()
+    before = count_open_files()
     counts = []
 
     async def send(message: Message) -> None:
-        counts.append(open_files())
+        counts.append(count_open_files())
 
     async def receive() -> Message:
         await asyncio.Event().wait()
@@ -70,20 +70,20 @@ async def test_clients_that_read_slowly_open_no_files(api: ApiClient) -> None:
     assert max(counts) <= before  # unrelated files may be closed in the meantime
 
 
-async def test_the_page_works_without_inline_content(api: ApiClient) -> None:
+async def test_docs_page_has_no_inline_scripts_or_styles(api: ApiClient) -> None:
     page = (await api.send("GET", f"{BASE}/docs", {})).text
     assert not re.search(r"<style|style=|<script(?![^>]*src=)| on\w+=", page)
 
 
 @pytest.mark.parametrize("path", ["/docs", "/openapi.json", "/nowhere", "/api/v1/clusters"])
-async def test_every_answer_has_the_headers_that_protect_browsers(api: ApiClient, path: str) -> None:
-    answer = await api.send("GET", BASE + path, {})
-    assert answer.headers["x-content-type-options"] == "nosniff"
-    assert answer.headers["referrer-policy"] == "no-referrer"
+async def test_every_response_has_security_headers(api: ApiClient, path: str) -> None:
+    response = await api.send("GET", BASE + path, {})
+    assert response.headers["x-content-type-options"] == "nosniff"
+    assert response.headers["referrer-policy"] == "no-referrer"
 
 
-async def test_every_call_parameter_and_field_is_described(document: dict[str, Any]) -> None:
-    for name, operation in operations(document):
+async def test_every_endpoint_parameter_and_field_has_description(document: dict[str, Any]) -> None:
+    for name, operation in iter_operations(document):
         assert operation.get("summary"), name
         assert operation.get("description"), name
         for parameter in operation.get("parameters", []):
@@ -93,35 +93,35 @@ async def test_every_call_parameter_and_field_is_described(document: dict[str, A
             assert described.get("description"), f"{name}.{field}"
 
 
-async def test_every_call_says_how_to_sign_in_and_what_can_go_wrong(document: dict[str, Any]) -> None:
-    for name, operation in operations(document):
-        assert {"AK/SK signature", "token"} == {key for way in operation["security"] for key in way}, name
+async def test_every_endpoint_documents_authentication_and_errors(document: dict[str, Any]) -> None:
+    for name, operation in iter_operations(document):
+        assert {"AK/SK signature", "token"} == {key for scheme in operation["security"] for key in scheme}, name
         assert "401" in operation["responses"], name
         assert "422" not in operation["responses"], name
 
 
-async def test_the_page_can_read_the_document(document: dict[str, Any]) -> None:
+async def test_openapi_document_is_compatible_with_swagger_ui(document: dict[str, Any]) -> None:
     assert document["openapi"].startswith("3.0.")
-    ids = [operation["operationId"] for _, operation in operations(document)]
+    ids = [operation["operationId"] for _, operation in iter_operations(document)]
     assert len(set(ids)) == len(ids)
     known = document["components"]["schemas"]
 
-    def check(node: Any) -> None:
+    def validate_node(node: Any) -> None:
         if isinstance(node, list):
             for item in node:
-                check(item)
+                validate_node(item)
         if isinstance(node, dict):
             assert node.get("type") != "null"
             assert not {"const", "examples", "$defs"} & set(node)
             if "$ref" in node:
                 assert node["$ref"].removeprefix("#/components/schemas/") in known
             for item in node.values():
-                check(item)
+                validate_node(item)
 
-    check(document)
+    validate_node(document)
 
 
-async def test_the_calls_that_the_guide_names_exist(document: dict[str, Any]) -> None:
+async def test_endpoints_mentioned_in_manual_exist(document: dict[str, Any]) -> None:
     pages = (Path(__file__).parents[3] / "docs").glob("*.md")
     text = "".join(page.read_text("utf-8") for page in pages if page.name != "emulator.md")  # has extra endpoints
     text = re.sub(r'\bapi "?(?=clusters/|tasks/)', "/api/v1/", text).replace("/emulated/", "/{cluster}/")
@@ -132,7 +132,7 @@ async def test_the_calls_that_the_guide_names_exist(document: dict[str, Any]) ->
         assert re.sub(r"\$\w+|\{\w+\}", "*", path) in known, path
 
 
-async def test_openapi_3_1_becomes_3_0() -> None:
+async def test_openapi_3_1_schema_is_converted_to_3_0() -> None:
     null = {"type": "null"}
     assert as_openapi_30({"anyOf": [{"type": "string"}, null]}) == {"type": "string", "nullable": True}
     assert as_openapi_30({"anyOf": [{"$ref": "#/x"}, null]}) == {"allOf": [{"$ref": "#/x"}], "nullable": True}

@@ -8,39 +8,41 @@ import pytest
 
 from shardlift.model import Policy, TaskStatus, UpgradePathStatus, WaitKind
 from shardlift.model.requests import UpgradeRequest
-from tests.support.api.api_world import NEW, World, add_cluster
-from tests.support.api.page_client import with_token
+from tests.support.api.api_project import NEW, ApiProject, add_cluster
+from tests.support.api.web_ui_client import sign_in_with_token
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 
 
-async def test_a_click_rejects_the_canary_and_ends_the_group(world: World) -> None:
+async def test_rejecting_canary_in_web_ui_aborts_upgrade_group(world: ApiProject) -> None:
     service, later = world.service, await add_cluster(world.api, world.mine, "later", "a")
-    clusters, browser = (world.cluster, later), await with_token(world.api, world.mine.token)
-    await service.upgrades.queue([UpgradeRequest(one.id, NEW, policy=Policy(canary=True)) for one in clusters])
-    runner = service.runner(mine={one.id for one in clusters}.__contains__)
-    await runner.finish()
-    (task,) = (await service.tasks(world.cluster.id)).items
+    clusters, browser = (world.cluster, later), await sign_in_with_token(world.api, world.mine.token)
+    await service.upgrades.enqueue([UpgradeRequest(one.id, NEW, policy=Policy(canary=True)) for one in clusters])
+    runner = service.create_runner(mine={one.id for one in clusters}.__contains__)
+    await runner.finish_pending_work()
+    (task,) = (await service.list_tasks(world.cluster.id)).items
     early = await world.call("POST", f"/api/v1/tasks/{task.id}/reject")
     assert (early.status_code, "is not waiting for approval yet" in early.text) == (412, True)
-    working = asyncio.create_task(runner.finish())
+    working = asyncio.create_task(runner.finish_pending_work())
     while task.waits is None or task.waits.kind is not WaitKind.APPROVAL:
         assert task.status is TaskStatus.RUNNING, task.fail_message
-        task = await service.wait_task(task.id, task.revision, 60)
+        task = await service.wait_for_task_change(task.id, task.revision, 60)
     page = (await browser.get(f"/tasks/{task.id}")).text
     assert (f'href="/tasks/{task.id}/approve"' in page, f'action="/tasks/{task.id}/do/reject"' in page) == (True, True)
-    answer = await browser.press(f"/tasks/{task.id}/do/reject")
+    response = await browser.submit_form(f"/tasks/{task.id}/do/reject")
     await working
-    await runner.finish()
-    assert answer.headers["location"] in {f"/tasks/{task.rejection_id}", f"/tasks/{task.id}"}
-    assert (await service.task(task.rejection_id)).status is TaskStatus.SUCCESS
+    await runner.finish_pending_work()
+    assert response.headers["location"] in {f"/tasks/{task.rejection_id}", f"/tasks/{task.id}"}
+    assert (await service.load_task(task.rejection_id)).status is TaskStatus.SUCCESS
     assert (await browser.get(f"/tasks/{task.id}/history")).text.count(" started<") == 2, "the task and one node"
     shown = (await world.call("GET", f"/api/v1/tasks/{task.id}", {"summary": True})).json()
     assert (shown["status"], shown["rejected"], shown["undone_by"]) == ("FAILED", True, task.rejection_id)
     assert "reject" in [row.action for row in (await service.audit.list(task_id=task.id)).items]
-    (css,) = (await world.call("GET", world.path("/upgrade/detail"))).json()["detailList"]
+    (css,) = (await world.call("GET", world.get_cluster_path("/upgrade/detail"))).json()["detailList"]
     assert (css["id"], css["status"]) == (task.id, "FAILED")
-    retried = await world.call("PUT", world.path(f"/upgrade/{task.id}/retry"))
+    retried = await world.call("PUT", world.get_cluster_path(f"/upgrade/{task.id}/retry"))
     assert (retried.is_client_error, "rejected its canary" in retried.text) == (True, True)
-    assert [(await service.upgrade_paths.newest(one)).status for one in clusters] == [UpgradePathStatus.ABORTED] * 2
-    assert (await service.tasks(later.id)).total == 0
+    assert [(await service.upgrade_paths.load_latest(one)).status for one in clusters] == [
+        UpgradePathStatus.ABORTED
+    ] * 2
+    assert (await service.list_tasks(later.id)).total == 0

@@ -20,12 +20,12 @@ from shardlift.model import Cluster, Policy, Strategy
 from shardlift.model.job import JobKind
 from shardlift.model.requests import RULE_FLAGS, Intent, UpgradeRequest
 from shardlift.planning.rules.rule_input import RuleInput
-from shardlift.service.clusters import existing
+from shardlift.service.clusters import url_check
 from shardlift.store.jobs import JobStore
-from shardlift.work.checking import check
-from tests.support.api.api_world import NEW, World, add_cluster
-from tests.support.api.page_client import Browser, entered, page_link
-from tests.support.clusters.rest_cluster import Member, RestCluster, serving
+from shardlift.work.checks import check
+from tests.support.api.api_project import NEW, ApiProject, add_cluster
+from tests.support.api.web_ui_client import Browser, create_sign_in_link, sign_in_with_link
+from tests.support.clusters.rest_cluster import RestCluster, RestNode, serve_cluster
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 
@@ -93,21 +93,21 @@ OPTIONS = {name: make_flag(name) for name in RULE_FLAGS} | {
 }  # fmt: skip
 
 
-async def test_each_field_of_the_request_is_an_option_here() -> None:
+async def test_option_table_covers_every_request_field() -> None:
     declared = {one.name for kind in (UpgradeRequest, Policy) for one in fields(kind)}
-    internal, of_restarts = {"cluster_id", "image", "policy", "needs_batches"}, {"script", "reboot"}
-    assert declared - internal - of_restarts == OPTIONS.keys()
+    internal, restart_only = {"cluster_id", "image", "policy", "needs_batches"}, {"script", "reboot"}
+    assert declared - internal - restart_only == OPTIONS.keys()
 
 
 @dataclass
-class Caller:
+class OptionSender:
     """A client that sends a single upgrade option through each interface.
 
     Each method returns whether the option was rejected or reported as ignored, or None if the interface does not
     support it.
     """
 
-    world: World
+    world: ApiProject
     url: str
     capsys: pytest.CaptureFixture[str]
     cluster: Cluster = field(init=False)
@@ -135,7 +135,9 @@ class Caller:
     async def send_form(self, option: Option, path: str) -> bool | None:
         if option.form is None:
             return None
-        browser = await entered(self.world.api, await page_link(self.world.api, self.world.api.app.state.owner_token))
+        browser = await sign_in_with_link(
+            self.world.api, await create_sign_in_link(self.world.api, self.world.api.app.state.owner_token)
+        )
         page = f"/clusters/{self.cluster.id}/upgrade"
         if path == "plan":
             html = (await browser.get(f"{page}/report", params={"image": NEW, **option.form})).text
@@ -143,7 +145,7 @@ class Caller:
             form = (await browser.get(page, params={"image": NEW})).text
             assert f'name="{next(iter(option.form))}"' in form, "add it to check.html"
             return False
-        return (await browser.press(page, image=NEW, chosen="yes", **option.form)).status_code == 400
+        return (await browser.submit_form(page, image=NEW, chosen="yes", **option.form)).status_code == 400
 
     async def send_css(self, option: Option, path: str) -> bool | None:
         if option.css is None:
@@ -153,7 +155,7 @@ class Caller:
         return (await self.world.call("POST", path, body=body | dict(option.css))).status_code == 400
 
 
-async def send_as_owner(world: World, method: str, path: str, body: bytes | None) -> tuple[int, bytes]:
+async def send_as_owner(world: ApiProject, method: str, path: str, body: bytes | None) -> tuple[int, bytes]:
     headers = {"X-Auth-Token": world.api.app.state.owner_token, "X-Shardlift-User": "root"}
     response = await Browser(world.api).request(method, path, content=body, headers=headers | {"accept": "*/*"})
     return response.status_code, response.content
@@ -163,32 +165,35 @@ async def send_as_owner(world: World, method: str, path: str, body: bytes | None
 class _Application:
     """An adapter that lets a CLI command in another thread call the API."""
 
-    world: World
+    world: ApiProject
     loop: asyncio.AbstractEventLoop
     name: str = "the test's server"
 
     def send(self, method: str, path: str, body: bytes | None) -> tuple[int, bytes]:
         return asyncio.run_coroutine_threadsafe(send_as_owner(self.world, method, path, body), self.loop).result()
 
-    def send_slow(self, path: str, body: bytes, _meanwhile: Callable[[], None]) -> tuple[int, bytes]:
+    def send_with_progress(self, path: str, body: bytes, _meanwhile: Callable[[], None]) -> tuple[int, bytes]:
         return self.send("POST", path, body)
 
 
 # Each entry has the sender method, its arguments, and whether it starts an upgrade.
 ENTRY_POINTS: dict[str, tuple[Any, ...]] = {
-    "check": (Caller.send_cli, ("check", "C"), False),
-    "check URL": (Caller.send_cli, ("check", "URL"), False),
-    "upgrade --commands": (Caller.send_cli, ("upgrade", "C", "--commands"), False),
-    "upgrade": (Caller.send_cli, ("upgrade", "C", "--yes"), True),
-    "upgrade --if-needed": (Caller.send_cli, ("upgrade", "C", "--yes", "--if-needed"), True),
-    "upgrade --via": (Caller.send_cli, ("upgrade", "C", "--yes", "--via", "opensearch:2.19.6"), True),
-    "upgrade --snapshot": (Caller.send_cli, ("upgrade", "C", "--yes", "--snapshot"), True),
-    **{path: (Caller.send_native, (path,), False) for path in ("C/checks", "C/plan", "C/runbook", "C/route/checks")},
-    **{path: (Caller.send_native, (path,), False) for path in ("groups/checks", "checks")},
-    **{path: (Caller.send_native, (path,), True) for path in ("C/upgrade", "C/route", "groups")},
-    "web plan": (Caller.send_form, ("plan",), False),
-    "web start": (Caller.send_form, ("start",), True),
-    "CSS": (Caller.send_css, ("inst-type/all/image/upgrade",), True),
+    "check": (OptionSender.send_cli, ("check", "C"), False),
+    "check URL": (OptionSender.send_cli, ("check", "URL"), False),
+    "upgrade --commands": (OptionSender.send_cli, ("upgrade", "C", "--commands"), False),
+    "upgrade": (OptionSender.send_cli, ("upgrade", "C", "--yes"), True),
+    "upgrade --if-needed": (OptionSender.send_cli, ("upgrade", "C", "--yes", "--if-needed"), True),
+    "upgrade --via": (OptionSender.send_cli, ("upgrade", "C", "--yes", "--via", "opensearch:2.19.6"), True),
+    "upgrade --snapshot": (OptionSender.send_cli, ("upgrade", "C", "--yes", "--snapshot"), True),
+    **{
+        path: (OptionSender.send_native, (path,), False)
+        for path in ("C/checks", "C/plan", "C/runbook", "C/route/checks")
+    },
+    **{path: (OptionSender.send_native, (path,), False) for path in ("groups/checks", "checks")},
+    **{path: (OptionSender.send_native, (path,), True) for path in ("C/upgrade", "C/route", "groups")},
+    "web plan": (OptionSender.send_form, ("plan",), False),
+    "web start": (OptionSender.send_form, ("start",), True),
+    "CSS": (OptionSender.send_css, ("inst-type/all/image/upgrade",), True),
 }
 
 
@@ -197,24 +202,26 @@ def checked(monkeypatch: pytest.MonkeyPatch) -> list[tuple[Intent, RuleInput]]:
     """Record the inputs that the rules receive, because no response exposes all of them."""
     records, build = [], check.build_rule_input
 
-    async def record(*arguments: Any) -> RuleInput:
+    async def record_rule_input(*arguments: Any) -> RuleInput:
         records.append((arguments[-1], await build(*arguments)))
         return records[-1][1]
 
-    for module in (check, existing):
-        monkeypatch.setattr(module, "build_rule_input", record)
+    for module in (check, url_check):
+        monkeypatch.setattr(module, "build_rule_input", record_rule_input)
     return records
 
 
 @pytest.fixture
 def url() -> Iterator[str]:
-    with serving(RestCluster([Member(f"data-{at}") for at in range(3)])) as address:
+    with serve_cluster(RestCluster([RestNode(f"data-{at}") for at in range(3)])) as address:
         yield address
 
 
 @pytest.mark.parametrize("entry_point", ENTRY_POINTS)
-async def test_no_option_is_silently_ignored(entry_point: str, world: World, url: str, checked: list, capsys) -> None:
-    (send, arguments, starts), caller = ENTRY_POINTS[entry_point], Caller(world, url, capsys)
+async def test_no_option_is_silently_ignored(
+    entry_point: str, world: ApiProject, url: str, checked: list, capsys
+) -> None:
+    (send, arguments, starts), caller = ENTRY_POINTS[entry_point], OptionSender(world, url, capsys)
     ignored, applied = [], []
     for name, option in OPTIONS.items():
         if option.only_starts and not starts:
@@ -222,17 +229,17 @@ async def test_no_option_is_silently_ignored(entry_point: str, world: World, url
         if starts or not hasattr(caller, "cluster"):
             caller.cluster = await add_cluster(world.api, world.mine, f"options-{next(_NUMBERS)}", "az-a")
         checked.clear()
-        is_told = await send(caller, option, *arguments)
-        jobs = await JobStore(world.service.store.database).of_cluster(caller.cluster.id, JobKind.UPGRADE)
-        if has_arrived(name, option, checked, jobs, world):
+        is_reported = await send(caller, option, *arguments)
+        jobs = await JobStore(world.service.store.database).list_for_cluster(caller.cluster.id, JobKind.UPGRADE)
+        if is_option_applied(name, option, checked, jobs, world):
             applied.append(name)
-        elif is_told is False:
+        elif is_reported is False:
             ignored.append(name)
     assert ignored == []
     assert {"backup_check", "load_check", "batch_size"} <= set(applied), "an entry point must not refuse everything"
 
 
-def has_arrived(name: str, option: Option, checked: list, jobs: tuple, world: World) -> bool:
+def is_option_applied(name: str, option: Option, checked: list, jobs: tuple, world: ApiProject) -> bool:
     """Return whether the option reached the rules or, if a job was created, the stored job.
 
     A job runs long after its check, so it must store the option.
@@ -241,7 +248,7 @@ def has_arrived(name: str, option: Option, checked: list, jobs: tuple, world: Wo
         return any(option.in_check(*one) for one in checked)
     (job,) = jobs
     if name == "via":
-        return world.service.backend.image(_VIA).id in job.images
+        return world.service.backend.get_image(_VIA).id in job.images
     default = UpgradeRequest(job.cluster_id, job.request.image)
-    stored, usual = (one if hasattr(one, name) else one.policy for one in (job.request, default))
-    return getattr(stored, name) != getattr(usual, name)
+    stored, baseline = (one if hasattr(one, name) else one.policy for one in (job.request, default))
+    return getattr(stored, name) != getattr(baseline, name)

@@ -16,33 +16,33 @@ from shardlift.model import REBALANCE, Access, NewHost, Policy, SnapshotSettings
 from shardlift.model.requests import MigrateRequest, ReplaceRequest, UpgradeKind, UpgradeRequest
 from shardlift.server.backends import open_home_service
 from shardlift.store.encryption import Encryption
-from shardlift.store.hooks import access_of, seal_access
+from shardlift.store.hooks import decrypt_access, encrypt_access
 from shardlift.store.journal import Journal
-from tests.support.clusters.adopted_nodes import NAMES, FakeCluster, start
-from tests.support.clusters.engine_servers import unused_url
-from tests.support.clusters.rest_cluster import Member, RestCluster, serving
+from tests.support.clusters.adopted_nodes import NAMES, AdoptableCluster, start
+from tests.support.clusters.engine_servers import find_unused_url
+from tests.support.clusters.rest_cluster import RestCluster, RestNode, serve_cluster
 from tests.support.clusters.samples import make_image, make_task
-from tests.support.remedies.reading import commands
+from tests.support.remedies.remedy_parser import extract_shell_commands
 
 Command = Callable[..., tuple[int, Any, str]]
 
 __all__ = ["start"]
 
 
-def test_cluster_show_does_not_read_the_node_list_per_node(
-    shardlift: Command, start: Callable[..., FakeCluster]
+def test_cluster_show_does_not_fetch_node_list_per_node(
+    shardlift: Command, start: Callable[..., AdoptableCluster]
 ) -> None:
     cluster = start()
     assert shardlift("cluster", "adopt", "prod", cluster.url)[0] == 0
-    cluster.asked.clear()
+    cluster.requested_paths.clear()
     cluster.members.pop()
     nodes = shardlift("cluster", "show", "prod", "--json")[1]["nodes"]
     # One request for the cluster status, and one for the processes of all three nodes.
-    assert sum(path.startswith("/_cluster/state/master_node,nodes") for path in cluster.asked) == 2
+    assert sum(path.startswith("/_cluster/state/master_node,nodes") for path in cluster.requested_paths) == 2
     assert [(node["answers"], node["pid"]) for node in nodes] == [(True, 0), (False, 0), (True, 0)]
 
 
-def test_cluster_show_fails_if_no_node_answers(shardlift: Command, start: Callable[..., FakeCluster]) -> None:
+def test_cluster_show_fails_if_no_node_responds(shardlift: Command, start: Callable[..., AdoptableCluster]) -> None:
     """Scripts rely on exit code 1 to detect an unreachable cluster."""
     cluster = start()
     assert shardlift("cluster", "adopt", "prod", cluster.url)[0] == 0
@@ -52,8 +52,8 @@ def test_cluster_show_fails_if_no_node_answers(shardlift: Command, start: Callab
     assert shardlift("cluster", "show", "prod")[0] == 1
 
 
-def test_an_adopted_cluster_is_known_until_it_is_forgotten(
-    shardlift: Command, start: Callable[..., FakeCluster], monkeypatch: pytest.MonkeyPatch, fast_home: Path
+def test_adopt_registers_cluster_and_forget_removes_it(
+    shardlift: Command, start: Callable[..., AdoptableCluster], monkeypatch: pytest.MonkeyPatch, fast_home: Path
 ) -> None:
     monkeypatch.setenv("SHARDLIFT_CLUSTER_PASSWORD", "hidden-horse")
     cluster = start()
@@ -68,7 +68,7 @@ def test_an_adopted_cluster_is_known_until_it_is_forgotten(
     assert [(node["name"], node["url"], node["zone"], node["version"]) for node in known["nodes"]] == [
         (name, f"http://{cluster.addresses[name]}", "zone-a", "8.19.0") for name in sorted(NAMES)
     ]
-    assert cluster.logins == {"Basic bGlmdDpoaWRkZW4taG9yc2U="}
+    assert cluster.auth_headers == {"Basic bGlmdDpoaWRkZW4taG9yc2U="}
     stored = b"".join(file.read_bytes() for file in fast_home.glob("shardlift.db*"))
     assert b"bGlmdDpoaWRkZW4taG9yc2U" not in stored
     assert shardlift("masterkey", "rotate")[0] == 0
@@ -78,7 +78,7 @@ def test_an_adopted_cluster_is_known_until_it_is_forgotten(
     assert shardlift("cluster", "show", "prod")[0] == 4
 
 
-def test_a_second_adoption_reads_the_cluster_again(shardlift: Command, start: Callable[..., FakeCluster]) -> None:
+def test_adopting_again_refreshes_nodes(shardlift: Command, start: Callable[..., AdoptableCluster]) -> None:
     first, second = start(), start(silent=frozenset(NAMES[1:]))
     _, before, _ = shardlift("cluster", "adopt", "prod", first.url, "--json")
     code, _, err = shardlift("cluster", "adopt", "prod", second.url)
@@ -88,7 +88,9 @@ def test_a_second_adoption_reads_the_cluster_again(shardlift: Command, start: Ca
     assert {node["url"] for node in after["nodes"]} == {f"http://{address}" for address in second.addresses.values()}
 
 
-def test_a_known_name_is_refused_for_another_cluster(shardlift: Command, start: Callable[..., FakeCluster]) -> None:
+def test_adopting_different_cluster_under_existing_name_is_rejected(
+    shardlift: Command, start: Callable[..., AdoptableCluster]
+) -> None:
     """The two clusters must be told apart even though their nodes have the same names."""
     test, prod = start(), start(uuid="another")
     known = shardlift("cluster", "adopt", "search", test.url, "--json")[1]["cluster"]["cluster_id"]
@@ -106,64 +108,66 @@ def test_a_known_name_is_refused_for_another_cluster(shardlift: Command, start: 
     assert prod.url in {node["url"] for node in shardlift("cluster", "show", "search", "--json")[1]["nodes"]}
 
 
-async def test_a_cluster_that_takes_a_name_inherits_nothing(start: Callable[..., FakeCluster], fast_home: Path) -> None:
+async def test_replacement_cluster_inherits_no_state(start: Callable[..., AdoptableCluster], fast_home: Path) -> None:
     async with open_home_service(Settings(home=fast_home)) as service:
         project, prod = (await service.create_project("p")).project_id, Access((start(uuid="another").url,))
         old = (await service.adopt(project, "search", Access((start().url,)))).cluster
         await service.spare_hosts.add(old, "h8", "zone-b")
         await service.snapshots.configure(old, SnapshotSettings(enabled=True, automatic=True))
         await service.store.add_task(make_task(old, make_image("9.1.0"), id="t1", status=TaskStatus.FAILED))
-        await service.upgrades.queue([UpgradeRequest(old.id, "elasticsearch:8.19.21", policy=Policy(by_hand=True))])
+        await service.upgrades.enqueue([UpgradeRequest(old.id, "elasticsearch:8.19.21", policy=Policy(by_hand=True))])
         with pytest.raises(BusyError, match="an upgrade path is running"):
             await service.adopt(project, "search", prod, replaces=True)
         await service.upgrade_paths.abort(old)
         new = (await service.adopt(project, "search", prod, replaces=True)).cluster
-        assert (new.snapshots, service.spare_hosts.of(new)) == (SnapshotSettings(), {})
-        assert ((await service.tasks(new.id)).total, await service.upgrade_paths.of_cluster(new)) == (0, ())
+        assert (new.snapshots, service.spare_hosts.get_host_zones(new)) == (SnapshotSettings(), {})
+        assert ((await service.list_tasks(new.id)).total, await service.upgrade_paths.list_for_cluster(new)) == (0, ())
         with pytest.raises(NotFoundError):
             await service.retry("t1")
 
 
-def test_a_cluster_with_settings_of_ours_gives_up_its_name_after_the_printed_command(
-    shardlift: Command, start: Callable[..., FakeCluster], fast_home: Path
+def test_replace_with_unreverted_settings_works_after_suggested_command(
+    shardlift: Command, start: Callable[..., AdoptableCluster], fast_home: Path
 ) -> None:
-    async def leave_a_setting() -> None:
+    async def add_unreverted_setting() -> None:
         async with open_home_service(Settings(home=fast_home)) as service:
-            old = await service.cluster("search")
+            old = await service.load_cluster("search")
             await service.store.add_task(make_task(old, make_image("9.1.0"), id="t1", status=TaskStatus.FAILED))
             journal = Journal(service.store.database, await service.leases.claim(old.id))
             await journal.add_change("t1", "value", layer="persistent", key=REBALANCE, before=None, ours="none")
             await service.leases.release(journal.lease)
 
     shardlift("cluster", "adopt", "search", start().url)
-    asyncio.run(leave_a_setting())
+    asyncio.run(add_unreverted_setting())
     adopt = ("cluster", "adopt", "search", start(uuid="another").url, "--replace")
     code, _, err = shardlift(*adopt)
     assert (code != 0, REBALANCE in err) == (True, True), err
-    assert shardlift(*commands(" ".join(err.split()))[0].split()[1:])[0] == 0
+    assert shardlift(*extract_shell_commands(" ".join(err.split()))[0].split()[1:])[0] == 0
     assert shardlift(*adopt)[0] == 0
 
 
-async def test_without_the_stored_id_the_nodes_tell_clusters_apart(
-    start: Callable[..., FakeCluster], fast_home: Path
+async def test_cluster_without_stored_uuid_is_identified_by_its_nodes(
+    start: Callable[..., AdoptableCluster], fast_home: Path
 ) -> None:
     """Early releases did not store the cluster UUID."""
     async with open_home_service(Settings(home=fast_home)) as service:
         project, access = (await service.create_project("p")).project_id, Access((start().url,))
         known = (await service.adopt(project, "search", access)).cluster
         keys = Encryption(service.settings.master_key_path)
-        early = replace(access_of(keys, known), cluster_uuid=None)
-        await service.store.replace_cluster(replace(known, access=seal_access(keys, known, early)))
+        early = replace(decrypt_access(keys, known), cluster_uuid=None)
+        await service.store.replace_cluster(replace(known, access=encrypt_access(keys, known, early)))
         with pytest.raises(UsageError, match="no node matches the name and address of a registered node"):
             await service.adopt(project, "search", Access((start(uuid="another").url,)))
         assert (await service.adopt(project, "search", access)).cluster.id == known.id
 
 
-def test_several_given_addresses_are_enough(shardlift: Command, start: Callable[..., FakeCluster]) -> None:
+def test_multiple_reachable_urls_suppress_single_address_warning(
+    shardlift: Command, start: Callable[..., AdoptableCluster]
+) -> None:
     """Nodes in containers publish addresses that are unreachable from outside."""
     cluster = start()
     given = [f"http://{address}" for address in cluster.addresses.values()]
-    cluster.addresses = dict.fromkeys(NAMES, asyncio.run(unused_url()).removeprefix("http://"))
+    cluster.addresses = dict.fromkeys(NAMES, asyncio.run(find_unused_url()).removeprefix("http://"))
     for urls, warned in (
         (given, False),
         (given[:1], True),
@@ -173,18 +177,18 @@ def test_several_given_addresses_are_enough(shardlift: Command, start: Callable[
         assert (code, "only one address responds" in err) == (0, warned), err
 
 
-def test_the_zone_comes_from_the_attribute_over_which_the_engine_spreads_copies(
-    shardlift: Command, start: Callable[..., FakeCluster]
+def test_zone_is_read_from_allocation_awareness_attribute(
+    shardlift: Command, start: Callable[..., AdoptableCluster]
 ) -> None:
     _, found, _ = shardlift("cluster", "adopt", "search.prod", start(rack="rack_id").url, "--json")
     assert [node["zone"] for node in found["cluster"]["nodes"]] == ["zone-a"] * 3
 
 
-def test_shardlift_refuses_what_it_cannot_do_on_an_adopted_cluster(
-    shardlift: Command, start: Callable[..., FakeCluster]
+def test_unsupported_operations_on_adopted_cluster_are_rejected(
+    shardlift: Command, start: Callable[..., AdoptableCluster]
 ) -> None:
     shardlift("cluster", "adopt", "prod", start().url)
-    for words, says in (
+    for args, message in (
         (("cluster", "delete", "prod", "--yes"), "cluster forget prod"),
         (("restart", "prod"), "add --by-hand"),
         (("migrate", "prod", "--from", "a", "--to", "b", "--by-hand"), "no node is in zone a"),
@@ -195,12 +199,12 @@ def test_shardlift_refuses_what_it_cannot_do_on_an_adopted_cluster(
         (("check", "node-1:9200", "--to", "elasticsearch:8.19.21"), "write it as https://node-1:9200"),
         (("check", "https://node", "--fingerprint", "ab", "--to", "elasticsearch:8.19.21"), "is not a SHA-256"),
     ):
-        code, _, err = shardlift(*words)
-        assert (code, says in err) == (2, True), err
+        code, _, err = shardlift(*args)
+        assert (code, message in err) == (2, True), err
 
 
-async def test_a_node_that_a_failed_upgrade_has_left_down_stays_known(
-    start: Callable[..., FakeCluster], fast_home: Path
+async def test_node_left_down_by_failed_upgrade_stays_registered(
+    start: Callable[..., AdoptableCluster], fast_home: Path
 ) -> None:
     """Adopting the cluster again must keep the stopped node, because a retry of the task needs it."""
     async with open_home_service(Settings(home=fast_home)) as service:
@@ -216,9 +220,7 @@ async def test_a_node_that_a_failed_upgrade_has_left_down_stays_known(
         assert {node.name for node in later.nodes} == set(NAMES) - set(NAMES[1:2])
 
 
-async def test_an_upgrade_over_several_hops_needs_somebody_on_the_hosts(
-    start: Callable[..., FakeCluster], fast_home: Path
-) -> None:
+async def test_multi_hop_upgrade_requires_host_access(start: Callable[..., AdoptableCluster], fast_home: Path) -> None:
     async with open_home_service(Settings(home=fast_home)) as service:
         project_id = (await service.create_project("p")).project_id
         known = (await service.adopt(project_id, "prod", Access((start().url,)))).cluster
@@ -226,8 +228,8 @@ async def test_an_upgrade_over_several_hops_needs_somebody_on_the_hosts(
             await service.upgrades.start(UpgradeRequest(known.id, "elasticsearch:9.2.4"), kind=UpgradeKind.PATH)
 
 
-async def test_nodes_of_an_adopted_cluster_move_to_its_spare_hosts(
-    start: Callable[..., FakeCluster], fast_home: Path
+async def test_adopted_cluster_nodes_can_move_to_spare_hosts(
+    start: Callable[..., AdoptableCluster], fast_home: Path
 ) -> None:
     async with open_home_service(Settings(home=fast_home)) as service:
         project = (await service.create_project("p")).project_id
@@ -247,19 +249,24 @@ async def test_nodes_of_an_adopted_cluster_move_to_its_spare_hosts(
             await service.spare_hosts.remove(cluster, "h8")
         with pytest.raises(UsageError, match=f"is the host of {node.name}"):
             await service.spare_hosts.add(cluster, node.address, "zone-b")
-        known = await service.cluster(cluster.id)
+        known = await service.load_cluster(cluster.id)
         keys = Encryption(service.settings.master_key_path)
-        by_name = replace(access_of(keys, known), urls=(node.url, "https://old.example:9200/search", "https://other"))
-        known = replace(known, access=seal_access(keys, known, by_name))
+        by_name = replace(
+            decrypt_access(keys, known), urls=(node.url, "https://old.example:9200/search", "https://other")
+        )
+        known = replace(known, access=encrypt_access(keys, known, by_name))
         host = NewHost("h9", node.address, "10.9.9.9", names=(("old.example", "new.example"),))
-        moved = service.backend.relocated(known, node.name, host.address, host)
-        assert access_of(keys, moved).urls[1:] == ("https://new.example:9200/search", "https://other")
-        assert access_of(keys, service.backend.relocated(moved, node.name, host.source, host)).urls == by_name.urls
-        assert moved.node(node.name).url == f"http://10.9.9.9:{node.http_port}"
-        assert not service.spare_hosts.of(moved), "h9 has a node now"
+        moved = service.backend.replace_node_address(known, node.name, host.address, host)
+        assert decrypt_access(keys, moved).urls[1:] == ("https://new.example:9200/search", "https://other")
+        assert (
+            decrypt_access(keys, service.backend.replace_node_address(moved, node.name, host.source, host)).urls
+            == by_name.urls
+        )
+        assert moved.get_node(node.name).url == f"http://10.9.9.9:{node.http_port}"
+        assert not service.spare_hosts.get_host_zones(moved), "h9 has a node now"
 
 
-def test_a_node_without_http_is_named(shardlift: Command) -> None:
-    with serving(RestCluster((Member("data-0"),))) as url:
+def test_node_without_http_address_is_reported(shardlift: Command) -> None:
+    with serve_cluster(RestCluster((RestNode("data-0"),))) as url:
         code, _, err = shardlift("cluster", "adopt", "prod", url)
     assert (code, "no HTTP address for data-0" in " ".join(err.split())) == (2, True), err

@@ -12,48 +12,48 @@ def books(books):
     return lambda *arguments: books(*arguments, "--json")
 
 
-def test_a_task_has_the_requested_policy_until_someone_changes_it(books) -> None:
+def test_task_policy_can_be_set_and_changed(books) -> None:
     code, task, _ = books(
         "upgrade", "books", "--to", "3.4.0", "--canary", "--gate", "search_latency_ms=50",
         "--gate", "on_breach=pause", "--window", NIGHTS, "--window", "sat,sun 00:00-24:00",
     )  # fmt: skip
     assert code == 0
-    ours = {"by_hand": False, "host_command": [], "script": "", "reboot": False, "downtime": False}
-    assert task["policy"] == ours | {
+    defaults = {"by_hand": False, "host_command": [], "script": "", "reboot": False, "downtime": False}
+    assert task["policy"] == defaults | {
         "canary": True,
         "gates": {"search_latency_ms": 50, "on_breach": "pause", "wait_timeout_s": 600},
         "windows": ["mon,tue,wed,thu,fri 01:00-05:00 Europe/Berlin", "sat,sun 00:00-24:00 UTC"],
     }
 
-    def change(*words: str) -> tuple[int, dict]:
-        return books("task", "policy", task["task_id"], *words)[:2]
+    def change_policy(*args: str) -> tuple[int, dict]:
+        return books("task", "policy", task["task_id"], *args)[:2]
 
-    code, changed = change("--gate", "heap_percent=80%", "--gate", "on_breach=Pause", "--window", NIGHTS)
+    code, changed = change_policy("--gate", "heap_percent=80%", "--gate", "on_breach=Pause", "--window", NIGHTS)
     assert (code, changed["policy"]) == (
         0,
-        ours
+        defaults
         | {
             "canary": True,
             "gates": {"heap_percent": 80, "on_breach": "pause", "wait_timeout_s": 600},
             "windows": ["mon,tue,wed,thu,fri 01:00-05:00 Europe/Berlin"],
         },
     )
-    for words in (
+    for args in (
         (),
         ("--gate", "heap_percent=80", "--no-gates"),
         ("--window", NIGHTS, "--no-windows"),
         ("--gate", "x"),
         ("--gate", "rejections=1", "--gate", "rejections=2"),
     ):
-        code, out = change(*words)
+        code, out = change_policy(*args)
         assert (code, out["error"]) == (2, "usage")
         assert out["remedy"]
     assert books("task", "show", task["task_id"])[1]["policy"] == changed["policy"]
-    code, changed = change("--no-gates", "--no-windows", "--no-canary")
-    assert (code, changed["policy"]) == (0, ours | {"canary": False, "gates": None, "windows": []})
+    code, changed = change_policy("--no-gates", "--no-windows", "--no-canary")
+    assert (code, changed["policy"]) == (0, defaults | {"canary": False, "gates": None, "windows": []})
 
 
-def test_unusable_gates_and_windows_are_refused_by_name(books) -> None:
+def test_invalid_gates_and_windows_are_rejected(books) -> None:
     for option, value in (("--gate", "load=1"), ("--gate", "heap_percent=200"), ("--window", "never")):
         code, out, err = books("upgrade", "books", "--to", "opensearch:3.4.0", option, value)
         assert (code, out["error"]) == (2, "usage")

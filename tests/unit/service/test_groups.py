@@ -11,72 +11,74 @@ from shardlift.errors import UsageError
 from shardlift.model import PlannedHop, Severity
 from shardlift.model.requests import UpgradeRequest
 from shardlift.server.native.groups import GroupBody
-from shardlift.server.web.views.overview import overview
-from shardlift.service.tasks.groups import Checked
-from shardlift.summary import standings
-from shardlift.summary.of_group import checked_line
-from shardlift.work.checking.reports import HopReport
-from tests.support.api.api_world import NEW, World, add_cluster, make_world
-from tests.support.api.page_client import with_token
+from shardlift.server.web.views.overview import build_overview
+from shardlift.service.tasks.groups import GroupMemberCheck
+from shardlift.summary import state_loader
+from shardlift.summary.group_summary import describe_member_check
+from shardlift.work.checks.reports import HopReport
+from tests.support.api.api_project import NEW, ApiProject, add_cluster, make_api_project
+from tests.support.api.web_ui_client import sign_in_with_token
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 
 
-def words(html: str) -> str:
+def extract_main_text(html: str) -> str:
     return " ".join(re.sub("<[^>]*>", " ", html.partition("<main")[2]).split())
 
 
-async def test_the_page_takes_an_order_hides_no_missing_snapshot_and_then_shows_the_progress(world: World) -> None:
+async def test_web_ui_checks_orders_and_starts_group_upgrade(world: ApiProject) -> None:
     books, staging = world.cluster, await add_cluster(world.api, world.mine, "staging", "a")
     mail = await add_cluster(world.api, world.mine, "mail", "a", image="opensearch:3.8.0")
-    browser, ticks = (
-        await with_token(world.api, world.mine.token),
+    browser, selected = (
+        await sign_in_with_token(world.api, world.mine.token),
         {f"cluster:{one.id}": "yes" for one in (books, staging)},
     )
-    job = await browser.press("/groups/checks", image=NEW, **ticks, **{f"cluster:{mail.id}": "yes"})
+    job = await browser.submit_form("/groups/checks", image=NEW, **selected, **{f"cluster:{mail.id}": "yes"})
     group_id = job.headers["location"].rpartition("/")[2]
-    await world.service.operations.show_own(group_id, 60)
-    here = f"/groups/{group_id}"
-    checked = words((await browser.get(here)).text)
+    await world.service.operations.show_own_operation(group_id, 60)
+    url = f"/groups/{group_id}"
+    checked = extract_main_text((await browser.get(url)).text)
     assert "2 of 3 clusters can be upgraded to OpenSearch 3.4.0 now" in checked
     assert (checked.count("No index is in a snapshot."), "mail Fix first:" in checked) == (2, True)
 
-    for typed, said in (("1", "Both books and staging have position 1"), ("last", "is not a valid position")):
-        answer = await browser.press(here, **ticks, **{f"place:{books.id}": typed, f"place:{staging.id}": "1"})
-        assert (answer.status_code, said in answer.text) == (400, True)
+    for typed, message in (("1", "Both books and staging have position 1"), ("last", "is not a valid position")):
+        response = await browser.submit_form(
+            url, **selected, **{f"place:{books.id}": typed, f"place:{staging.id}": "1"}
+        )
+        assert (response.status_code, message in response.text) == (400, True)
     order = {f"place:{books.id}": "10", f"place:{staging.id}": "9"}
-    assert (await browser.press(here, **ticks, **order)).headers["location"] == here
-    begun = words((await browser.get(here)).text)
-    assert "staging is about to be upgraded to OpenSearch 3.4.0" in begun
-    assert ("books Starts after staging" in begun, "Start in this order" in begun) == (True, False)
-    assert (await browser.press(here, **ticks, **order)).status_code == 400
+    assert (await browser.submit_form(url, **selected, **order)).headers["location"] == url
+    started = extract_main_text((await browser.get(url)).text)
+    assert "staging is about to be upgraded to OpenSearch 3.4.0" in started
+    assert ("books Starts after staging" in started, "Start in this order" in started) == (True, False)
+    assert (await browser.submit_form(url, **selected, **order)).status_code == 400
 
     await world.service.upgrade_paths.abort(books)
-    found = (await world.call("GET", f"/api/v1{here}", token=True)).json()
+    found = (await world.call("GET", f"/api/v1{url}", token=True)).json()
     assert (found["status"], found["clusters"][1]["text"]) == ("RUNNING", "Unchanged")
     assert [one["route"]["group_id"] for one in found["clusters"]] == [group_id] * 2
     await world.service.upgrade_paths.abort(staging)
-    assert (await world.call("GET", f"/api/v1{here}", token=True)).json()["status"] == "ABORTED"
+    assert (await world.call("GET", f"/api/v1{url}", token=True)).json()["status"] == "ABORTED"
 
 
-async def test_the_line_of_a_cluster_names_the_index_that_blocks_it(world: World) -> None:
+async def test_cluster_status_line_identifies_blocking_index(world: ApiProject) -> None:
     await add_cluster(world.api, world.mine, "mail", "a", image="elasticsearch:7.17.28")
     body = {"clusters": ["mail"], "image": "elasticsearch:9.2.8"}
     (path,) = (await world.call("POST", "/api/v1/groups/checks", body=body, token=True)).json()["clusters"]
     assert (path["ok"], "1 index must be rebuilt" in path["text"]) == (True, True)
     report = await world.service.check(UpgradeRequest(path["cluster_id"], body["image"]))
     (old,) = (one for one in report.findings if one.rule == "index_compatible")
-    cluster = await world.service.cluster(path["cluster_id"])
+    cluster = await world.service.load_cluster(path["cluster_id"])
     hop = HopReport(PlannedHop(cluster.engine, cluster.version, world.target), replace(report, findings=(old,)), 0)
-    assert checked_line(Checked(cluster, (hop,))).text.startswith("Fix first: index-1: ")
+    assert describe_member_check(GroupMemberCheck(cluster, (hop,))).text.startswith("Fix first: index-1: ")
     down = replace(old, rule="nodes_present", severity=Severity.WARN, subject="n1")
     hop = replace(hop, check=replace(report, findings=(down,)))
-    assert checked_line(Checked(cluster, (hop,))).text.startswith("Host issue: n1: "), (
+    assert describe_member_check(GroupMemberCheck(cluster, (hop,))).text.startswith("Host issue: n1: "), (
         "a node that is down is never nothing"
     )
 
 
-async def test_a_group_checks_its_names_first_and_parses_its_policy_once(world: World) -> None:
+async def test_group_validates_names_first_and_parses_policy_once(world: ApiProject) -> None:
     policy = {"windows": ["mon-fri 01:00-05:00 Europe/Berlin"]}
     body = GroupBody.model_validate({"clusters": ["books"], "image": NEW, "policy": policy})
     assert body.policy.limits.windows is body.policy.limits.windows
@@ -85,13 +87,15 @@ async def test_a_group_checks_its_names_first_and_parses_its_policy_once(world: 
     assert (response.status_code, response.json()["field"]) == (400, "clusters")
 
 
-async def test_a_group_stays_within_one_project(world: World) -> None:
-    other = await make_world(world.api)
+async def test_group_cannot_span_projects(world: ApiProject) -> None:
+    other = await make_api_project(world.api)
     clusters = [world.cluster, other.cluster]
-    found = overview(await standings.of_clusters(world.service, clusters), {"group": "version"}, may_act=True)
+    found = build_overview(
+        await state_loader.load_cluster_states(world.service, clusters), {"group": "version"}, may_act=True
+    )
     assert [len(group.members) for group in found.groups] == [1, 1]
     with pytest.raises(UsageError, match="different projects"):
-        await world.service.upgrades.queue([UpgradeRequest(one.id, NEW) for one in clusters])
+        await world.service.upgrades.enqueue([UpgradeRequest(one.id, NEW) for one in clusters])
 
     body = {"clusters": ["books", other.cluster.id], "image": NEW}
     assert (await world.call("POST", "/api/v1/groups", body=body, token=True)).status_code == 404
@@ -100,16 +104,18 @@ async def test_a_group_stays_within_one_project(world: World) -> None:
     await world.service.upgrade_paths.abort(other.cluster)
 
 
-async def test_a_snapshot_that_cannot_begin_blocks_at_once(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_upgrade_is_blocked_immediately_if_snapshot_cannot_start(
+    world: ApiProject, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("shardlift.work.snapshots._SNAPSHOTS_MAX", 0)
-    here, body = "/api/v1/clusters/books", {"image": NEW, "snapshot": True, "clusters": ["books"]}
-    for path, status in ((f"{here}/checks", 200), (f"{here}/route", 412), ("/api/v1/groups", 412)):
-        answer = await world.call("POST", path, body=body, token=True)
-        blocks = [one["rule"] for one in answer.json()["findings"] if one["severity"] == "block"]
-        assert (answer.status_code, blocks) == (status, ["snapshot_possible"]), path
-    assert (await world.call("POST", f"{here}/route/checks", body=body, token=True)).json()["ok"] is False
-    assert (await world.call("POST", f"{here}/upgrade", body=body, token=True)).status_code == 400
+    url, body = "/api/v1/clusters/books", {"image": NEW, "snapshot": True, "clusters": ["books"]}
+    for path, status in ((f"{url}/checks", 200), (f"{url}/route", 412), ("/api/v1/groups", 412)):
+        response = await world.call("POST", path, body=body, token=True)
+        blocks = [one["rule"] for one in response.json()["findings"] if one["severity"] == "block"]
+        assert (response.status_code, blocks) == (status, ["snapshot_possible"]), path
+    assert (await world.call("POST", f"{url}/route/checks", body=body, token=True)).json()["ok"] is False
+    assert (await world.call("POST", f"{url}/upgrade", body=body, token=True)).status_code == 400
     assert (
-        await world.service.upgrade_paths.of_cluster(world.cluster),
-        await world.service.newest_tasks([world.cluster.id]),
+        await world.service.upgrade_paths.list_for_cluster(world.cluster),
+        await world.service.load_latest_tasks([world.cluster.id]),
     ) == ((), {})

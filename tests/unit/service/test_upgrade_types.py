@@ -8,60 +8,67 @@ from pathlib import Path
 import pytest
 
 from shardlift.errors import UsageError
-from shardlift.images.catalogue import Catalogue
+from shardlift.images.catalog import ImageCatalog
 from shardlift.model import Cluster, EngineKind, Image, Severity
-from shardlift.planning.rules.lists import check_plan
-from shardlift.service.tasks.upgrade_types import require_type, targets
-from tests.support.clusters.observations import CLUSTER, NAMES, index, member, rule_input, rules_of
+from shardlift.planning.rules.registry import check_plan
+from shardlift.service.tasks.upgrade_types import filter_upgrade_targets, require_upgrade_type
+from tests.support.clusters.observations import (
+    CLUSTER,
+    NAMES,
+    get_rule_ids,
+    make_observed_index,
+    make_observed_node,
+    make_rule_input,
+)
 
 TYPES = ("same", "cross", "cross-engine")
 
 
-def newer(image: Image) -> Image:
+def make_newer_build(image: Image) -> Image:
     """Return a newer image of the same engine version."""
     release = f"{image.version}_1.1.0_1217"
     return replace(image, id=f"{image.id}-1", display_name=release, priority=image.priority + 1)
 
 
-SHIPPED = Catalogue(Path("/nowhere")).all()
-CATALOGUE = tuple(sorted((*SHIPPED, *map(newer, SHIPPED)), key=lambda image: -image.priority))
+SHIPPED = ImageCatalog(Path("/nowhere")).list_images()
+CATALOG = tuple(sorted((*SHIPPED, *map(make_newer_build, SHIPPED)), key=lambda image: -image.priority))
 
 
-def cluster_on(runs: Image) -> Cluster:
-    nodes = tuple(replace(node, image_id=runs.id) for node in CLUSTER.nodes)
-    return replace(CLUSTER, engine=runs.engine, version=runs.version, image_id=runs.id, nodes=nodes)
+def make_cluster_with_image(image: Image) -> Cluster:
+    nodes = tuple(replace(node, image_id=image.id) for node in CLUSTER.nodes)
+    return replace(CLUSTER, engine=image.engine, version=image.version, image_id=image.id, nodes=nodes)
 
 
-def accepts(cluster: Cluster, runs: Image, image: Image, upgrade_type: str) -> bool:
+def is_upgrade_accepted(cluster: Cluster, current: Image, image: Image, upgrade_type: str) -> bool:
     """Return whether the upgrade would start on a healthy cluster whose indices were created by its current version."""
     try:
-        require_type(cluster, image, upgrade_type, CATALOGUE)
+        require_upgrade_type(cluster, image, upgrade_type, CATALOG)
     except UsageError:
         return False
-    leader = "cluster_manager" if runs.engine is EngineKind.OPENSEARCH else "master"
+    leader = "cluster_manager" if current.engine is EngineKind.OPENSEARCH else "master"
     roles = frozenset({"data", leader})
-    nodes = tuple(member(name, str(runs.version), engine=runs.engine, roles=roles) for name in NAMES)
-    indices = (index(created_by=runs.engine, created_on=runs.version),)
-    asked = rule_input(nodes=nodes, indices=indices, cluster=cluster, image=image)
-    return not rules_of(check_plan(asked), Severity.BLOCK)
+    nodes = tuple(make_observed_node(name, str(current.version), engine=current.engine, roles=roles) for name in NAMES)
+    indices = (make_observed_index(created_by=current.engine, created_on=current.version),)
+    inputs = make_rule_input(nodes=nodes, indices=indices, cluster=cluster, image=image)
+    return not get_rule_ids(check_plan(inputs), Severity.BLOCK)
 
 
 @pytest.mark.parametrize("runs", SHIPPED, ids=lambda image: image.reference)
-def test_the_list_and_the_upgrade_agree_on_every_pair_of_the_catalogue(runs: Image) -> None:
+def test_listed_targets_match_accepted_upgrades(runs: Image) -> None:
     offered: dict[str, str] = {}
-    cluster = cluster_on(runs)
+    cluster = make_cluster_with_image(runs)
     for upgrade_type in TYPES:
-        accepted = [image.id for image in CATALOGUE if accepts(cluster, runs, image, upgrade_type)]
-        assert [image.id for image in targets(cluster, upgrade_type, CATALOGUE)] == accepted
+        accepted = [image.id for image in CATALOG if is_upgrade_accepted(cluster, runs, image, upgrade_type)]
+        assert [image.id for image in filter_upgrade_targets(cluster, upgrade_type, CATALOG)] == accepted
         assert not offered.keys() & {*accepted}, "an image has one type"
         offered |= dict.fromkeys(accepted, upgrade_type)
-    for image in CATALOGUE:
+    for image in CATALOG:
         if image.id in offered:
-            assert offered[image.id] == expected_type(runs, image)
+            assert offered[image.id] == get_expected_upgrade_type(runs, image)
 
 
-def expected_type(runs: Image, image: Image) -> str:
-    if runs.engine is not image.engine:
-        assert (runs.engine, image.engine) == (EngineKind.ELASTICSEARCH, EngineKind.OPENSEARCH)
+def get_expected_upgrade_type(current: Image, image: Image) -> str:
+    if current.engine is not image.engine:
+        assert (current.engine, image.engine) == (EngineKind.ELASTICSEARCH, EngineKind.OPENSEARCH)
         return "cross-engine"
-    return "same" if runs.version == image.version else "cross"
+    return "same" if current.version == image.version else "cross"

@@ -17,31 +17,31 @@ from typing import Any
 import pytest
 
 from shardlift.config.settings import Settings
-from shardlift.service.home.backups import back_up, restore
+from shardlift.service.home.backups import create_backup, restore_backup
 from shardlift.store import schema
 from shardlift.store.sqlite import open_database
-from shardlift.store.sqlite_schema import update
-from tests.support.databases.old_schema import age
+from shardlift.store.sqlite_schema import migrate_with_backup
+from tests.support.databases.old_schema import downgrade_database
 
 Shardlift = Callable[..., tuple[int, Any, str]]
-_KEPT = ("project", "access_key")
+_PRESERVED_TABLES = ("project", "access_key")
 
 
 @pytest.fixture
 def old_home(fast_home: Path, shardlift: Shardlift) -> Path:
     """Return a state directory that has one project and the oldest release's schema."""
     assert shardlift("project", "create", "mine")[0] == 0
-    age(fast_home / "shardlift.db", "0007", _KEPT)
+    downgrade_database(fast_home / "shardlift.db", "0007", _PRESERVED_TABLES)
     return fast_home
 
 
-def _schema(path: Path) -> str:
+def _read_schema_version(path: Path) -> str:
     with closing(sqlite3.connect(path)) as database:
         return str(database.execute("SELECT version_num FROM alembic_version").fetchone()[0])
 
 
 @contextmanager
-def _older_process(home: Path) -> Iterator[None]:
+def _simulate_older_process(home: Path) -> Iterator[None]:
     """Hold the database open, as a server or a standalone command does."""
     with closing(sqlite3.connect(home / "shardlift.db")) as database:
         database.execute("PRAGMA journal_mode=WAL")
@@ -49,46 +49,46 @@ def _older_process(home: Path) -> Iterator[None]:
         yield
 
 
-def test_an_update_leaves_a_copy_and_names_the_way_back(shardlift: Shardlift, old_home: Path) -> None:
+def test_migration_saves_backup_and_prints_restore_command(shardlift: Shardlift, old_home: Path) -> None:
     code, _, err = shardlift("project", "list")
     assert code == 0
-    database, kept = old_home / "shardlift.db", old_home / f"shardlift.db.before-{schema.newest()}"
-    assert (_schema(database), _schema(kept)) == (schema.newest(), "0007")
-    assert stat.S_IMODE(kept.stat().st_mode) == 0o600
+    database, backup = old_home / "shardlift.db", old_home / f"shardlift.db.before-{schema.get_latest_revision()}"
+    assert (_read_schema_version(database), _read_schema_version(backup)) == (schema.get_latest_revision(), "0007")
+    assert stat.S_IMODE(backup.stat().st_mode) == 0o600
     remove, _, move = err.partition("rm -f ")[2].partition(" && ")
     assert shlex.split(remove) == [f"{database}-wal", f"{database}-shm"]
-    words = shlex.split(move.strip().rstrip("'"))[:3]
-    assert words == ["mv", str(kept), str(database)]
-    assert str(kept) not in shardlift("project", "list")[2], "the second command says nothing"
-    subprocess.run(["/bin/sh", "-ec", f"rm -f {remove} && {shlex.join(words)}"], check=True)
-    assert _schema(database) == "0007"
+    args = shlex.split(move.strip().rstrip("'"))[:3]
+    assert args == ["mv", str(backup), str(database)]
+    assert str(backup) not in shardlift("project", "list")[2], "the second command says nothing"
+    subprocess.run(["/bin/sh", "-ec", f"rm -f {remove} && {shlex.join(args)}"], check=True)
+    assert _read_schema_version(database) == "0007"
 
 
-def test_nothing_changes_while_an_older_process_uses_the_home(shardlift: Shardlift, old_home: Path) -> None:
-    with _older_process(old_home):
+def test_migration_is_refused_while_older_process_uses_database(shardlift: Shardlift, old_home: Path) -> None:
+    with _simulate_older_process(old_home):
         code, _, err = shardlift("project", "list")
         assert (code, "restart the older server" in err) == (5, True)
-        assert _schema(old_home / "shardlift.db") == "0007"
+        assert _read_schema_version(old_home / "shardlift.db") == "0007"
     assert shardlift("project", "list")[0] == 0
 
 
-def test_a_new_server_starts_beside_an_older_command(old_home: Path) -> None:
+def test_server_migrates_even_if_older_command_is_running(old_home: Path) -> None:
     """A forgotten `task watch` must not keep a new server from starting, which would block all upgrades."""
-    with _older_process(old_home):
-        update(old_home / "shardlift.db", served=True)
-    assert _schema(old_home / "shardlift.db") == schema.newest()
+    with _simulate_older_process(old_home):
+        migrate_with_backup(old_home / "shardlift.db", served=True)
+    assert _read_schema_version(old_home / "shardlift.db") == schema.get_latest_revision()
 
 
-async def test_many_at_once_update_one_home(old_home: Path) -> None:
-    async def opened() -> None:
+async def test_concurrent_opens_migrate_database_once(old_home: Path) -> None:
+    async def open_and_close() -> None:
         async with open_database(old_home / "shardlift.db"):
             pass
 
-    await asyncio.gather(*(opened() for _ in range(5)))
-    assert _schema(old_home / f"shardlift.db.before-{schema.newest()}") == "0007"
+    await asyncio.gather(*(open_and_close() for _ in range(5)))
+    assert _read_schema_version(old_home / f"shardlift.db.before-{schema.get_latest_revision()}") == "0007"
 
 
-def test_a_failed_update_changes_nothing(shardlift: Shardlift, old_home: Path) -> None:
+def test_failed_migration_leaves_schema_unchanged(shardlift: Shardlift, old_home: Path) -> None:
     """A failed migration leaves the same state as a process that is killed while migrating."""
     with closing(sqlite3.connect(old_home / "shardlift.db")) as database:
         database.execute("CREATE TABLE audit_export (name text)")  # conflicts with migration 0014
@@ -98,21 +98,21 @@ def test_a_failed_update_changes_nothing(shardlift: Shardlift, old_home: Path) -
         assert database.execute("SELECT sql FROM sqlite_master").fetchall() == before
 
 
-def test_a_backup_keeps_the_older_schema(old_home: Path, tmp_path: Path) -> None:
-    with _older_process(old_home):
-        made, rows = back_up(Settings(home=old_home))
-    with made:
-        content = made.read()
-    assert _schema(old_home / "shardlift.db") == "0007"
+def test_backup_does_not_migrate_older_schema(old_home: Path, tmp_path: Path) -> None:
+    with _simulate_older_process(old_home):
+        stream, rows = create_backup(Settings(home=old_home))
+    with stream:
+        content = stream.read()
+    assert _read_schema_version(old_home / "shardlift.db") == "0007"
     with tarfile.open(fileobj=io.BytesIO(content)) as archive:
         database = archive.extractfile("shardlift.db")
         assert database is not None
         (tmp_path / "shardlift.db").write_bytes(database.read())
-    assert _schema(tmp_path / "shardlift.db") == "0007"
-    assert restore(Settings(home=tmp_path / "new"), io.BytesIO(content)).rows == rows
+    assert _read_schema_version(tmp_path / "shardlift.db") == "0007"
+    assert restore_backup(Settings(home=tmp_path / "new"), io.BytesIO(content)).rows == rows
 
 
-def test_a_new_master_key_removes_the_copy(shardlift: Shardlift, old_home: Path) -> None:
+def test_master_key_rotation_deletes_pre_migration_backup(shardlift: Shardlift, old_home: Path) -> None:
     """The old master key could still decrypt the secrets in the pre-migration backup."""
     assert shardlift("project", "list")[0] == 0
     assert list(old_home.glob("shardlift.db.before-*"))

@@ -13,38 +13,38 @@ from sqlalchemy import insert, update
 from shardlift.config.settings import Settings
 from shardlift.model import TaskStatus, WaitKind
 from shardlift.server.backends import open_home_service
-from shardlift.server.metrics import metrics_text
+from shardlift.server.metrics import render_metrics
 from shardlift.store.journal import Journal
 from shardlift.store.leases import Leases
 from shardlift.store.tables import cluster, setting_change, task
-from tests.support.api.api_world import make_world
-from tests.support.clusters.many_clusters import many
+from tests.support.api.api_project import make_api_project
+from tests.support.clusters.many_clusters import open_service_with_clusters
 from tests.support.clusters.worlds import open_lab
-from tests.support.databases.old_schema import age
+from tests.support.databases.old_schema import downgrade_database
 
 
 @pytest.mark.databases
-async def test_the_oldest_task_runs_first_and_a_pause_gives_its_place_away(fast_home: Path) -> None:
-    async with many(fast_home, 3, project_clusters_max=1) as (service, worlds):
-        first, second, third = [await world.upgrade() for world in worlds]
-        claimable, ids = service.leases.claimable, [world.cluster.id for world in worlds]
+async def test_oldest_task_runs_first_and_pausing_frees_its_slot(fast_home: Path) -> None:
+    async with open_service_with_clusters(fast_home, 3, project_clusters_max=1) as (service, worlds):
+        first, second, third = [await world.start_upgrade() for world in worlds]
+        claimable, ids = service.leases.list_claimable, [world.cluster.id for world in worlds]
         assert await claimable() == (ids[0],)
-        assert [(await service.task(one.id)).queue_position for one in (first, second, third)] == [None, 1, 2]
-        reason = (await service.task(third.id)).blocked_by or ""
+        assert [(await service.load_task(one.id)).queue_position for one in (first, second, third)] == [None, 1, 2]
+        reason = (await service.load_task(third.id)).blocked_by or ""
         assert "2 tasks ahead in the queue" in reason
-        assert (await service.task(third.id)).waits.kind is WaitKind.QUEUE
+        assert (await service.load_task(third.id)).waits.kind is WaitKind.QUEUE
         assert "SHARDLIFT_PROJECT_CLUSTERS_MAX" in reason
-        assert (await service.tasks(ids[1])).items[0].queue_position == 1
-        assert (await metrics_text(service, None)).count(b'state="waits_for_turn"} 1.0') == 2
+        assert (await service.list_tasks(ids[1])).items[0].queue_position == 1
+        assert (await render_metrics(service, None)).count(b'state="waits_for_turn"} 1.0') == 2
 
         await service.pause(first.id)
         assert await claimable() == (ids[1],)
-        assert (await service.task(first.id)).queue_position is None
+        assert (await service.load_task(first.id)).queue_position is None
         lease = await service.leases.claim(ids[1])
         assert lease is not None
         await service.resume(first.id)
         assert await claimable() == (), "the running task keeps its place, although it is younger"
-        assert [(await service.task(one.id)).queue_position for one in (first, second, third)] == [1, None, 2]
+        assert [(await service.load_task(one.id)).queue_position for one in (first, second, third)] == [1, None, 2]
         journal = Journal(service.store.database, lease)
         await journal.end_task(second.id, TaskStatus.SUCCESS, None, service.clock.now())
         await service.leases.release(lease)
@@ -54,22 +54,22 @@ async def test_the_oldest_task_runs_first_and_a_pause_gives_its_place_away(fast_
 
 
 @pytest.mark.databases
-async def test_settings_of_an_ended_task_come_before_new_tasks(fast_home: Path) -> None:
-    async with many(fast_home, 3) as (service, worlds):
-        *_, last = [await world.upgrade() for world in worlds]
-        forgotten = {"kind": "value", "layer": "persistent", "key": "a.b", "ours": "1", "restored": False, "note": ""}
+async def test_reverting_leftover_settings_has_priority_over_new_tasks(fast_home: Path) -> None:
+    async with open_service_with_clusters(fast_home, 3) as (service, worlds):
+        *_, last = [await world.start_upgrade() for world in worlds]
+        leftover = {"kind": "value", "layer": "persistent", "key": "a.b", "ours": "1", "restored": False, "note": ""}
         async with service.store.database.write() as connection:
             await connection.execute(update(task).where(task.c.id == last.id).values(status="SUCCESS"))
-            row = {"cluster_id": last.cluster_id, "task_id": last.id, **forgotten}
+            row = {"cluster_id": last.cluster_id, "task_id": last.id, **leftover}
             await connection.execute(insert(setting_change).values(row))
-        assert await service.leases.claimable() == (last.cluster_id, *(one.cluster.id for one in worlds[:2]))
+        assert await service.leases.list_claimable() == (last.cluster_id, *(one.cluster.id for one in worlds[:2]))
 
 
 @pytest.mark.databases
-async def test_a_process_works_only_on_clusters_of_its_site(fast_home: Path) -> None:
-    async with many(fast_home, 2) as (service, worlds):
+async def test_process_claims_only_clusters_in_its_site(fast_home: Path) -> None:
+    async with open_service_with_clusters(fast_home, 2) as (service, worlds):
         for world in worlds:
-            await world.upgrade()
+            await world.start_upgrade()
         database = service.store.database
         places = {"rome": worlds[0].cluster.id, "berlin": worlds[1].cluster.id}
         async with database.write() as connection:
@@ -77,22 +77,22 @@ async def test_a_process_works_only_on_clusters_of_its_site(fast_home: Path) -> 
                 await connection.execute(update(cluster).where(cluster.c.id == cluster_id).values(site=site))
         for sites, found in ((("rome",), ("rome",)), (("berlin",), ("berlin",)), (("oslo",), ()), (None, places)):
             leases = Leases(database, service.clock, "worker", 8, sites=sites)
-            assert {*await leases.claimable()} == {places[site] for site in found}
+            assert {*await leases.list_claimable()} == {places[site] for site in found}
 
 
 @pytest.mark.databases
 async def test_each_project_has_its_own_queue(fast_home: Path) -> None:
-    async with many(fast_home, 1, project_clusters_max=1) as (service, (one,)):
-        tasks = [await one.upgrade(), await (await make_world(one.api)).upgrade()]
-        assert len(await service.leases.claimable()) == 2
-        assert [(await service.task(one.id)).queue_position for one in tasks] == [None, None]
+    async with open_service_with_clusters(fast_home, 1, project_clusters_max=1) as (service, (one,)):
+        tasks = [await one.start_upgrade(), await (await make_api_project(one.api)).start_upgrade()]
+        assert len(await service.leases.list_claimable()) == 2
+        assert [(await service.load_task(one.id)).queue_position for one in tasks] == [None, None]
 
 
-async def test_a_database_of_the_first_version_keeps_its_tasks(fast_home: Path) -> None:
+async def test_tasks_survive_migration_from_oldest_schema(fast_home: Path) -> None:
     async with open_lab(fast_home) as lab:
-        task = await lab.submit()
+        task = await lab.submit_upgrade()
         cluster_id, path = lab.cluster.id, lab.service.settings.database_path
-    age(path, "0007", ("project", "cluster", "node", "task", "step"))
+    downgrade_database(path, "0007", ("project", "cluster", "node", "task", "step"))
     with closing(sqlite3.connect(path)) as connection, connection:
         assert "snapshots_until" not in {row[1] for row in connection.execute("PRAGMA table_info(cluster)")}
         plan = json.loads(connection.execute("SELECT plan FROM task").fetchone()[0])
@@ -101,7 +101,7 @@ async def test_a_database_of_the_first_version_keeps_its_tasks(fast_home: Path) 
         plan |= {"settling": plan.pop("balancing"), "settling_max_s": plan.pop("balancing_max_s")}
         connection.execute("UPDATE task SET plan = ?", [json.dumps(plan)])
     async with open_home_service(Settings(home=fast_home)) as service:
-        kept = await service.task(task.id)
-        assert kept == task
-        assert await service.leases.claimable() == (cluster_id,)
+        migrated = await service.load_task(task.id)
+        assert migrated == task
+        assert await service.leases.list_claimable() == (cluster_id,)
         assert (await service.pause(task.id)).paused

@@ -17,26 +17,26 @@ from shardlift.config.settings import Settings
 from shardlift.errors import BusyError, NotFoundError, UsageError
 from shardlift.model import HookKind, SnapshotSettings, StepStatus, Strategy, TaskStatus, TrafficHook, Wait, WaitKind
 from shardlift.store import postgresql
-from shardlift.store.changes import Wanted, read_revisions
-from shardlift.store.codec import wait_to_text
+from shardlift.store.changes import Subscription, read_revisions
+from shardlift.store.codec import encode_wait
 from shardlift.store.database import StoreError
 from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import HookStore
 from shardlift.store.journal import Journal
-from shardlift.store.keys import token_digest
-from shardlift.store.sessions import SessionRow, SessionStore, Whose
-from shardlift.store.snapshots import Note, SnapshotStore
+from shardlift.store.keys import hash_token
+from shardlift.store.sessions import SessionOwner, SessionRow, SessionStore
+from shardlift.store.snapshots import SnapshotNote, SnapshotStore
 from shardlift.store.sqlite import open_database
-from shardlift.store.store import Store, begin_removal, require_idle, set_created
+from shardlift.store.store import Store, mark_cluster_available, require_idle, start_cluster_removal
 from shardlift.store.tables import metadata, project
 from tests.support.clusters.samples import START, make_task
-from tests.support.clusters.worlds import NEW, Lab, make_cluster, open_lab
-from tests.support.databases.postgresql import url_of
+from tests.support.clusters.worlds import NEW, SimulationLab, make_cluster, open_lab
+from tests.support.databases.postgresql import get_test_database_url
 
 
 @pytest.mark.databases
-async def test_migrations_make_the_schema_of_the_code(fast_home: Path) -> None:
-    url = url_of(fast_home).replace("postgresql:", "postgresql+psycopg:")
+async def test_migrations_match_table_definitions(fast_home: Path) -> None:
+    url = get_test_database_url(fast_home).replace("postgresql:", "postgresql+psycopg:")
     if not url:
         async with open_database(fast_home / "shardlift.db"):
             url = f"sqlite:///{fast_home}/shardlift.db"
@@ -45,88 +45,88 @@ async def test_migrations_make_the_schema_of_the_code(fast_home: Path) -> None:
         assert compare_metadata(MigrationContext.configure(connection), metadata) == []
 
 
-async def test_only_the_owner_reads_the_database(fast_home: Path, lab: Lab) -> None:
+async def test_database_files_are_readable_only_by_owner(fast_home: Path, lab: SimulationLab) -> None:
     await lab.service.create_project("secret keeper")
     for file in await asyncio.to_thread(lambda: list(fast_home.glob("shardlift.db*"))):
         assert stat.S_IMODE(file.stat().st_mode) & 0o077 == 0, file
 
 
-async def test_the_database_has_digests_instead_of_tokens(fast_home: Path) -> None:
+async def test_tokens_are_stored_as_digests(fast_home: Path) -> None:
     async with open_lab(fast_home) as lab:
-        made = await lab.service.create_project("one")
-        key = await lab.service.keys.find_token(made.token)
+        created = await lab.service.create_project("one")
+        key = await lab.service.keys.find_by_token(created.token)
         assert key is not None
-        assert (key.ak, key.project_id, key.sk) == (made.ak, made.project_id, "")
-        assert await lab.service.keys.find_token(made.token + "x") is None
+        assert (key.ak, key.project_id, key.sk) == (created.ak, created.project_id, "")
+        assert await lab.service.keys.find_by_token(created.token + "x") is None
     for file in await asyncio.to_thread(lambda: list(fast_home.glob("shardlift.db*"))):
-        assert made.token.encode() not in file.read_bytes()
-        assert made.sk.encode() not in file.read_bytes()
+        assert created.token.encode() not in file.read_bytes()
+        assert created.sk.encode() not in file.read_bytes()
 
 
 @pytest.mark.databases
-async def test_two_clusters_of_a_project_have_different_names(lab: Lab) -> None:
+async def test_cluster_names_are_unique_within_project(lab: SimulationLab) -> None:
     with pytest.raises(UsageError, match="already has a cluster"):
         await lab.service.store.add_cluster(replace(lab.cluster, id="other"))
 
 
-async def test_waiting_readers_are_woken_by_a_change(lab: Lab) -> None:
+async def test_database_change_wakes_waiting_readers(lab: SimulationLab) -> None:
     """Changes from any process must wake a reader. A second connection pool simulates another process."""
-    task = await lab.submit(Strategy.DRAIN)
+    task = await lab.submit_upgrade(Strategy.DRAIN)
     # Use the real clock, because a timeout in virtual time would expire immediately.
-    waiting = asyncio.create_task(lab.service.store.database.wait_change(None, 0))
+    waiting = asyncio.create_task(lab.service.store.database.wait_for_change(None, 0))
     mark = await waiting
-    waiting = asyncio.create_task(lab.service.store.database.wait_change(mark, 30))
+    waiting = asyncio.create_task(lab.service.store.database.wait_for_change(mark, 30))
     async with open_database(lab.service.settings.database_path) as other, other.write() as connection:
         await connection.exec_driver_sql("UPDATE task SET revision = revision + 1")
     assert await asyncio.wait_for(waiting, 10) != mark
-    assert (await lab.task(task)).revision == task.revision + 1
+    assert (await lab.reload_task(task)).revision == task.revision + 1
 
 
 @pytest.mark.parametrize("disturbance", ["empty write", "shorter wait"])
-async def test_a_wait_times_out_although_it_is_woken_without_a_change(disturbance: str, tmp_path: Path) -> None:
+async def test_wait_times_out_despite_spurious_wakeups(disturbance: str, tmp_path: Path) -> None:
     """The runner relies on the timeout to start work that is scheduled for a specific time.
 
     Since Python 3.13, a waiter that times out wakes another waiter.
     """
     async with open_database(tmp_path / "shardlift.db") as database:
-        mark = database.mark()
-        waiting = asyncio.create_task(database.wait_change(mark, 0.3))
+        mark = database.get_change_counter()
+        waiting = asyncio.create_task(database.wait_for_change(mark, 0.3))
         async with asyncio.timeout(20):
             while not waiting.done():
                 if disturbance == "shorter wait":
-                    await database.wait_change(mark, 0.001)
+                    await database.wait_for_change(mark, 0.001)
                 else:
                     async with database.write():
                         pass
         assert await waiting == mark
 
 
-async def test_a_task_of_an_earlier_version_shows_why_it_waits(lab: Lab) -> None:
+async def test_legacy_plain_text_wait_reason_is_shown(lab: SimulationLab) -> None:
     """Earlier versions stored the wait reason as plain text instead of structured data.
 
-    test_earlier_calls.py covers the texts that map to a known wait kind.
+    test_legacy_requests.py covers the texts that map to a known wait kind.
     """
     old = "it waits for something that no later release knows"
-    task = await lab.submit()
+    task = await lab.submit_upgrade()
     async with lab.service.store.database.write() as connection:
         await connection.exec_driver_sql("UPDATE task SET paused = 1, at_rest = 1, waiting_for = ?", (old,))
-    now = await lab.task(task)
+    now = await lab.reload_task(task)
     assert (now.blocked_by, now.waits.kind, now.waits.actions) == (old, WaitKind.OTHER, ())
 
 
-async def test_a_process_shows_why_a_newer_one_waits(lab: Lab) -> None:
+async def test_unknown_wait_kind_from_newer_release_is_tolerated(lab: SimulationLab) -> None:
     """Two releases run side by side during an update, and the newer one can store unknown wait kinds."""
-    task = await lab.submit()
-    newer = wait_to_text(Wait(WaitKind.GATES, "the moon")).replace('"gates"', '"moon"')
+    task = await lab.submit_upgrade()
+    newer = encode_wait(Wait(WaitKind.GATES, "the moon")).replace('"gates"', '"moon"')
     async with lab.service.store.database.write() as connection:
         await connection.exec_driver_sql("UPDATE task SET waiting_for = ?", (newer,))
-    now = await lab.task(task)
+    now = await lab.reload_task(task)
     assert (now.waits.reason, now.waits.kind) == ("the moon", WaitKind.OTHER)
 
 
-async def test_without_news_from_postgresql_everything_may_have_changed() -> None:
+async def test_disconnected_postgresql_is_always_treated_as_changed() -> None:
     database = postgresql.connect("postgresql://nobody@127.0.0.1:1/nothing")
-    assert database.mark() != database.mark()
+    assert database.get_change_counter() != database.get_change_counter()
     with pytest.raises(StoreError, match="refused") as caught:
         async with database.read() as connection:
             await connection.execute(select(project))
@@ -134,73 +134,76 @@ async def test_without_news_from_postgresql_everything_may_have_changed() -> Non
     await database.close()
 
 
-class _Pooled:
+class _FakePooledConnection:
     """A fake pooled connection that runs each statement in the next of the given server sessions."""
 
     def __init__(self, *sessions: int) -> None:
         self._sessions = iter(sessions)
 
-    def execute(self, _statement: str) -> _Pooled:
+    def execute(self, _statement: str) -> _FakePooledConnection:
         return self
 
     def fetchone(self) -> tuple[int]:
         return (next(self._sessions),)
 
 
-def test_a_pooler_that_shares_sessions_is_refused() -> None:
-    postgresql.require_sessions(_Pooled(1, 1), _Pooled(2))  # type: ignore[arg-type]
-    for one, other in ((_Pooled(1, 1), _Pooled(1)), (_Pooled(1, 3), _Pooled(2))):
+def test_transaction_pooling_is_rejected() -> None:
+    postgresql.require_session_pooling(_FakePooledConnection(1, 1), _FakePooledConnection(2))  # type: ignore[arg-type]
+    for one, other in (
+        (_FakePooledConnection(1, 1), _FakePooledConnection(1)),
+        (_FakePooledConnection(1, 3), _FakePooledConnection(2)),
+    ):
         with pytest.raises(UsageError, match="uses transaction pooling, but Shardlift requires session"):
-            postgresql.require_sessions(one, other)  # type: ignore[arg-type]
+            postgresql.require_session_pooling(one, other)  # type: ignore[arg-type]
 
 
-def test_the_url_of_the_database_never_shows_its_password() -> None:
+def test_database_url_password_is_never_shown() -> None:
     with pytest.raises(UsageError) as caught:
-        postgresql.parameters("postgresql//me:hush@db/shardlift")
+        postgresql.build_conninfo("postgresql//me:hush@db/shardlift")
     assert "hush" not in f"{caught.value} {caught.value.remedy}"
     assert "hush" not in repr(Settings(database_url="postgresql://me:hush@db/shardlift"))
 
 
 @pytest.mark.databases
-async def test_waiting_clients_read_only_what_has_changed(lab: Lab) -> None:
-    database, made = lab.service.store.database, await lab.service.create_project("one")
-    task, token = await lab.submit(), token_digest(made.token)
-    seen = await read_revisions(database, [Wanted(task=task.id), Wanted(cluster=lab.cluster.id), Wanted(token=token)])
+async def test_waiting_clients_reload_only_changed_rows(lab: SimulationLab) -> None:
+    database, created = lab.service.store.database, await lab.service.create_project("one")
+    task, token = await lab.submit_upgrade(), hash_token(created.token)
+    seen = await read_revisions(
+        database, [Subscription(task=task.id), Subscription(cluster=lab.cluster.id), Subscription(token=token)]
+    )
     assert seen.revisions == {task.id: task.revision}
     assert seen.newest == {lab.cluster.id: [(task.id, task.revision)]}
-    assert [seen.counts(one, lab.clock.now()) for one in (token, "0" * 64)] == [True, False]
+    assert [seen.is_token_valid(one, lab.clock.now()) for one in (token, "0" * 64)] == [True, False]
     lease = await lab.service.leases.claim(lab.cluster.id)
     assert lease is not None
-    await Journal(database, lease).begin_step(task.id, task.total[1], 0, lab.clock.now())
-    changed = await lab.service.store.task(task.id)
-    assert (changed,) == await lab.service.store.running_tasks(lab.cluster.id)
+    await Journal(database, lease).start_step(task.id, task.total[1], 0, lab.clock.now())
+    changed = await lab.service.store.load_task(task.id)
+    assert (changed,) == await lab.service.store.list_running_tasks(lab.cluster.id)
     assert [(new.node, new.order) for old, new in zip(task.steps, changed.steps, strict=True) if old is not new] == [
         (task.total[1], 0)
     ]
 
 
 @pytest.mark.databases
-async def test_readers_see_that_a_retry_begins_the_other_nodes_of_the_batch_again(lab: Lab) -> None:
-    store, task, now = lab.service.store, await lab.submit(), lab.clock.now()
+async def test_readers_see_whole_batch_reset_after_retry(lab: SimulationLab) -> None:
+    store, task, now = lab.service.store, await lab.submit_upgrade(), lab.clock.now()
     lease = await lab.service.leases.claim(lab.cluster.id)
     assert lease is not None
     journal = Journal(store.database, lease)
     for name, status in zip(task.total, (StepStatus.SUCCESS, StepStatus.FAILED), strict=False):
         await journal.end_step(task.id, name, 0, status=status, desc="", evidence={}, at=now)
     await journal.end_task(task.id, TaskStatus.FAILED, "", now)
-    await store.task(task.id)
+    await store.load_task(task.id)
     await store.request_retry(task.id)
-    assert {row.status for row in (await store.task(task.id)).steps} == {StepStatus.WAITING}
+    assert {row.status for row in (await store.load_task(task.id)).steps} == {StepStatus.WAITING}
 
 
 @pytest.mark.databases
-async def test_of_too_many_sessions_those_that_end_first_go(lab: Lab) -> None:
+async def test_session_limit_evicts_earliest_expiring_sessions(lab: SimulationLab) -> None:
     store, now = SessionStore(lab.service.store.database), lab.clock.now()
     key = await lab.service.create_project("one")
     rows = [
-        SessionRow(
-            name * 64, "session", None, 1, name, token_digest(key.token), now + timedelta(hours=at + 1), ak=key.ak
-        )
+        SessionRow(name * 64, "session", None, 1, name, hash_token(key.token), now + timedelta(hours=at + 1), ak=key.ak)
         for at, name in enumerate("abc")
     ]
     for row in rows:
@@ -210,74 +213,77 @@ async def test_of_too_many_sessions_those_that_end_first_go(lab: Lab) -> None:
     assert await store.find(rows[2].token_sha256, now + timedelta(hours=4)) is None
     wall = SessionRow("wall", "screen", None, 1, "guest of ann", "", now + timedelta(hours=1))
     await store.add(wall, now, most_of_one=10, most_of_link=10)
-    await store.prolong("wall", now + timedelta(days=2))
-    await store.remove_all(["screen"], Whose("", "", "guest of bob"))
+    await store.extend_expiry("wall", now + timedelta(days=2))
+    await store.remove_all(["screen"], SessionOwner("", "", "guest of bob"))
     assert await store.find("wall", now + timedelta(days=1)) is not None
-    await store.remove_all(["screen"], Whose("", "owner", "guest of ann"))
+    await store.remove_all(["screen"], SessionOwner("", "owner", "guest of ann"))
     assert await store.find("wall", now) is None
     for at, (name, link) in enumerate((("w", "other"), ("x", "link"), ("y", "link"), ("z", "link")), 1):
         guest = replace(rows[0], token_sha256=name, kind="guest", link_sha256=link, until=now + timedelta(hours=at))
         await store.add(guest, now, most_of_one=9, most_of_link=2)
-    whose = Whose(token_digest((await lab.service.keys.rotate(key.ak)).token), "", "")
-    assert {row.token_sha256 for row in await store.of_kinds(["guest"], whose, now)} == {"w", "y", "z"}
+    whose = SessionOwner(hash_token((await lab.service.keys.rotate(key.ak)).token), "", "")
+    assert {row.token_sha256 for row in await store.list_by_kind(["guest"], whose, now)} == {"w", "y", "z"}
     await store.remove_all(["guest"], whose, "link")
-    assert [row.token_sha256 for row in await store.of_kinds(["guest"], whose, now)] == ["w"]
+    assert [row.token_sha256 for row in await store.list_by_kind(["guest"], whose, now)] == ["w"]
 
 
 @pytest.mark.databases
-async def test_settings_and_notes_of_snapshots(lab: Lab) -> None:
+async def test_snapshot_settings_and_notes_are_persisted(lab: SimulationLab) -> None:
     store, cluster_id, now = SnapshotStore(lab.service.store.database), lab.cluster.id, lab.clock.now()
     await store.write_settings(cluster_id, SnapshotSettings(automatic=True), now)
     await store.enable(cluster_id)
-    await store.taken(cluster_id, now + timedelta(days=1))
-    (found,) = await store.automatic()
+    await store.advance_schedule(cluster_id, now + timedelta(days=1))
+    (found,) = await store.list_schedules()
     assert (found.cluster_id, found.until) == (cluster_id, now + timedelta(days=1))
     assert (found.settings.enabled, found.settings.automatic) == (True, True)
-    await store.write_note(cluster_id, "old", Note("before the upgrade"), ())
-    await store.write_note(cluster_id, "new", Note(automatic=True), ("old",))
-    assert await store.notes(cluster_id) == {"old": Note("before the upgrade"), "new": Note(automatic=True)}
-    await store.write_note(cluster_id, "newer", Note(), ("new",))
-    assert {*await store.notes(cluster_id)} == {"new", "newer"}
+    await store.write_note(cluster_id, "old", SnapshotNote("before the upgrade"), ())
+    await store.write_note(cluster_id, "new", SnapshotNote(automatic=True), ("old",))
+    assert await store.load_notes(cluster_id) == {
+        "old": SnapshotNote("before the upgrade"),
+        "new": SnapshotNote(automatic=True),
+    }
+    await store.write_note(cluster_id, "newer", SnapshotNote(), ("new",))
+    assert {*await store.load_notes(cluster_id)} == {"new", "newer"}
 
 
 @pytest.mark.databases
-async def test_a_traffic_hook_survives_a_new_master_key(lab: Lab) -> None:
+async def test_traffic_hook_survives_master_key_rotation(lab: SimulationLab) -> None:
     hook = TrafficHook(HookKind.HAPROXY, socket="/run/haproxy.sock", backends=("nodes",))
     await lab.service.set_hook(lab.cluster.id, hook)
-    await lab.service.keys.rotate_master()
+    await lab.service.keys.rotate_master_key()
     store = HookStore(lab.service.store.database, Encryption(lab.service.settings.master_key_path))
     assert await store.read(lab.cluster.id) == hook
-    await lab.submit()
+    await lab.submit_upgrade()
     with pytest.raises(BusyError):
         await store.write(lab.cluster.id, None)
 
 
 @pytest.mark.databases
-async def test_only_an_idle_cluster_can_go(lab: Lab) -> None:
+async def test_only_idle_cluster_can_be_deleted(lab: SimulationLab) -> None:
     database, now = lab.service.store.database, lab.clock.now()
     await require_idle(database, lab.cluster)
-    await begin_removal(database, lab.cluster, now)
+    await start_cluster_removal(database, lab.cluster, now)
     with pytest.raises(BusyError, match="is being deleted"):
-        await lab.submit()
-    await set_created(database, lab.cluster.id, now)
-    await lab.submit()
+        await lab.submit_upgrade()
+    await mark_cluster_available(database, lab.cluster.id, now)
+    await lab.submit_upgrade()
     with pytest.raises(BusyError):
-        await begin_removal(database, lab.cluster, now)
-    assert await lab.service.store.spares(lab.cluster.id) == ()
+        await start_cluster_removal(database, lab.cluster, now)
+    assert await lab.service.store.list_spare_nodes(lab.cluster.id) == ()
 
 
 @pytest.mark.databases
-async def test_the_first_project_is_made_only_once(lab: Lab) -> None:
-    made: list[object] = []
-    await lab.service.keys.create_first_project("second", made.append)
-    assert (made, [name for _, name in await lab.service.store.projects()]) == ([], ["lab"])
-    (project_id, _), *_ = await lab.service.store.projects()
+async def test_first_project_is_created_only_once(lab: SimulationLab) -> None:
+    created: list[object] = []
+    await lab.service.keys.create_first_project("second", created.append)
+    assert (created, [name for _, name in await lab.service.store.list_projects()]) == ([], ["lab"])
+    (project_id, _), *_ = await lab.service.store.list_projects()
     with pytest.raises(NotFoundError, match="agency 'css' not found"):
         await lab.service.agencies.delete(project_id, "css")
     assert (await lab.service.audit.verify()).problem == ""
 
 
-async def test_the_file_shrinks_after_a_cluster_with_a_long_history_has_gone(fast_home: Path) -> None:
+async def test_database_file_shrinks_after_deleting_cluster(fast_home: Path) -> None:
     file, cluster = fast_home / "shardlift.db", make_cluster("p" * 32, 20, ("a",))
     async with open_database(file) as database:
         store = Store(database)
@@ -291,7 +297,7 @@ async def test_the_file_shrinks_after_a_cluster_with_a_long_history_has_gone(fas
     assert file.stat().st_size < full / 4
 
 
-async def test_the_writers_of_one_process_take_turns(fast_home: Path) -> None:
+async def test_writers_in_one_process_run_in_fifo_order(fast_home: Path) -> None:
     order: list[int] = []
     async with open_database(fast_home / "shardlift.db") as database:
 

@@ -5,24 +5,32 @@ from __future__ import annotations
 from dataclasses import replace
 from itertools import chain
 
-from shardlift.cli.display.layout import Sheet
-from shardlift.cli.display.output import stdout
+from shardlift.cli.display.layout import OutputBuffer
+from shardlift.cli.display.output import make_stdout_console
 from shardlift.cli.display.summary import add_summary
 from shardlift.model import Policy, StepStatus, SubStep, TaskStatus, Wait, WaitKind
-from shardlift.server.metrics import task_state
+from shardlift.server.metrics import get_state_label
 from shardlift.server.native.schemas.summaries import SummaryDocument
-from shardlift.server.web.views.buttons import button_of
-from shardlift.server.web.views.markup import drawn
-from shardlift.summary.brief import brief
-from shardlift.summary.data import Action, ActionKind, State
-from shardlift.summary.wording import named, text, when
+from shardlift.server.web.views.buttons import build_button
+from shardlift.server.web.views.markup import sanitize_template_value
+from shardlift.summary.data import ActionKind, SummaryAction, SummaryState
+from shardlift.summary.status_line import format_status_line
+from shardlift.summary.wording import as_node_name, format_time, text
 from tests.support.clusters.samples import START
-from tests.support.clusters.summaries import ONE, STEPS, TWO, plain, standing, summary, with_row
+from tests.support.clusters.summaries import (
+    ONE,
+    STEPS,
+    TWO,
+    make_cluster_state,
+    render_plain_text,
+    replace_task_step,
+    summarize_sample_task,
+)
 
 
-def test_the_terminal_calls_a_red_cluster_red_and_lists_it_first(books) -> None:
-    made = books("cluster", "create", "zebra", "--image", "opensearch:2.19.4", "--driver", "sim", "--replicas", "0")
-    assert (made[0], books("fault", "add", "zebra", "dies", "--node", "2")[0]) == (0, 0)
+def test_red_cluster_is_reported_and_listed_first(books) -> None:
+    created = books("cluster", "create", "zebra", "--image", "opensearch:2.19.4", "--driver", "sim", "--replicas", "0")
+    assert (created[0], books("fault", "add", "zebra", "dies", "--node", "2")[0]) == (0, 0)
     shown = books("cluster", "show", "zebra")[1]
     assert shown.startswith("✗ zebra is red: ")
     assert " is available" not in shown, "no upgrade is offered"
@@ -35,7 +43,7 @@ def test_the_terminal_calls_a_red_cluster_red_and_lists_it_first(books) -> None:
     assert shown.startswith(f"✗ {found['summary']['sentence']}")
 
 
-def test_a_failed_task_begins_with_its_cause_and_its_next_step(books) -> None:
+def test_failed_task_shows_cause_and_next_step(books) -> None:
     assert books("fault", "add", "books", "no-start", "--node", "1")[0] == 0
     task = books("upgrade", "books", "--to", "opensearch:3.4.0", "--watch", "--json")[1]
     assert (task["phase"], task["away_nodes"]) == ("failed", {ONE: "stopped"})
@@ -53,74 +61,94 @@ def test_a_failed_task_begins_with_its_cause_and_its_next_step(books) -> None:
     assert f"{ONE} is down (Unrecognized VM option" in books("status")[1]
 
 
-def test_a_text_is_plain_and_only_the_page_has_markup() -> None:
-    said = text("{} since {}: {}", named(ONE), when(START, START), "<b>{}\x1b")
-    assert said == f"{ONE} since 02:23 UTC: <b>{{}}\\x1b"
-    assert plain(said) == f"{ONE} since 02:23: <b>{{}}\\x1b"
-    assert ("<time " in str(drawn(said)), "<b>" in str(drawn(said))) == (True, False)
-
-
-def test_each_action_has_a_button() -> None:
-    assert len({button_of(Action(kind, "Do it", cluster_id="c", task_id="t")).url for kind in ActionKind}) == len(
-        ActionKind
+def test_summary_text_has_markup_only_in_web_ui() -> None:
+    message = text("{} since {}: {}", as_node_name(ONE), format_time(START, START), "<b>{}\x1b")
+    assert message == f"{ONE} since 02:23 UTC: <b>{{}}\\x1b"
+    assert render_plain_text(message) == f"{ONE} since 02:23: <b>{{}}\\x1b"
+    assert ("<time " in str(sanitize_template_value(message)), "<b>" in str(sanitize_template_value(message))) == (
+        True,
+        False,
     )
 
 
-def test_a_task_that_prepares_its_hosts_needs_nobody(capsys) -> None:
+def test_each_action_has_a_button() -> None:
+    assert len(
+        {build_button(SummaryAction(kind, "Do it", cluster_id="c", task_id="t")).url for kind in ActionKind}
+    ) == len(ActionKind)
+
+
+def test_preparing_hosts_requires_no_operator_action(capsys) -> None:
     waits = Wait(WaitKind.PREPARE, "its hosts", {"hosts": {ONE: "downloading opensearch:3.4.0", TWO: "rehearses"}})
-    one = standing(0, between_nodes=waits, at_rest=True)
-    one = with_row(one, 0, status=StepStatus.WAITING, begin=None, progress={})
-    found = summary(one)
-    assert (found.state, found.facts[0].answer) == (State.RUNNING, "No")
-    assert plain(found.detail) == f"{ONE}: downloading opensearch:3.4.0; {TWO}: rehearses."
-    assert (brief(one, may_act=True), task_state(one.task)) == (("", "Preparing the hosts"), "prepares")
-    add_summary(Sheet(stdout()), SummaryDocument.model_validate(found).model_dump()).print()
+    state = make_cluster_state(0, between_nodes=waits, at_rest=True)
+    state = replace_task_step(state, 0, status=StepStatus.WAITING, begin=None, progress={})
+    found = summarize_sample_task(state)
+    assert (found.state, found.facts[0].answer) == (SummaryState.RUNNING, "No")
+    assert render_plain_text(found.detail) == f"{ONE}: downloading opensearch:3.4.0; {TWO}: rehearses."
+    assert (format_status_line(state, may_act=True), get_state_label(state.task)) == (
+        ("", "Preparing the hosts"),
+        "prepares",
+    )
+    add_summary(OutputBuffer(make_stdout_console()), SummaryDocument.model_validate(found).model_dump()).print()
     assert capsys.readouterr().out.startswith(f"▶ books: preparing the hosts for the upgrade.\n  {ONE}: downloading")
 
 
-def test_a_problem_on_the_hosts_is_read_from_its_key_and_an_older_row_still_says_it() -> None:
-    def said(**keys: str) -> tuple[str, str]:
-        asked = Wait(WaitKind.HOST, "you: start h2 again", {"task_id": "t", "node": ONE, "todo": "", **keys})
-        found = summary(with_row(standing(10, policy=Policy(by_hand=True)), 10, progress=asked.as_progress()))
+def test_host_problem_is_read_from_evidence_with_legacy_fallback() -> None:
+    def summarize_wait(**keys: str) -> tuple[str, str]:
+        wait = Wait(WaitKind.HOST, "you: start h2 again", {"task_id": "t", "node": ONE, "todo": "", **keys})
+        found = summarize_sample_task(
+            replace_task_step(make_cluster_state(10, policy=Policy(by_hand=True)), 10, progress=wait.as_progress())
+        )
         return found.sentence, found.detail
 
-    assert said(problem="other words") == ("books is waiting for you: other words", "Other words.")
-    assert said() == ("books is waiting for you", "Waiting for you: start h2 again.")
+    assert summarize_wait(problem="other words") == ("books is waiting for you: other words", "Other words.")
+    assert summarize_wait() == ("books is waiting for you", "Waiting for you: start h2 again.")
 
 
-def test_a_cause_is_read_from_its_key_and_an_older_row_shows_its_error() -> None:
-    def said(**keys: str) -> str:
-        one = standing(10, status=TaskStatus.FAILED, ended_at=START)
+def test_failure_cause_is_read_from_evidence_with_legacy_fallback() -> None:
+    def summarize_failure(**keys: str) -> str:
+        state = make_cluster_state(10, status=TaskStatus.FAILED, ended_at=START)
         evidence = {"error": "it ended: no heap", **keys}
-        return plain(summary(with_row(one, 10, status=StepStatus.FAILED, evidence=evidence)).sentence)
+        return render_plain_text(
+            summarize_sample_task(replace_task_step(state, 10, status=StepStatus.FAILED, evidence=evidence)).sentence
+        )
 
-    assert said(cause="no heap") == f"books: {ONE} failed to start. No heap"
-    assert said() == f"books: {ONE} failed to start. It ended: no heap"
+    assert summarize_failure(cause="no heap") == f"books: {ONE} failed to start. No heap"
+    assert summarize_failure() == f"books: {ONE} failed to start. It ended: no heap"
 
 
-def test_the_title_of_a_step_does_not_repeat_its_remedy() -> None:
+def test_step_title_does_not_repeat_remedy() -> None:
     at, evidence = STEPS + SubStep.NODE_START, {"error": "it exited", "remedy": "fix the cause shown in the log"}
-    one = with_row(standing(at), at, status=StepStatus.FAILED, evidence=evidence)
-    step = summary(replace(one, task=replace(one.task, status=TaskStatus.FAILED))).steps[0]
+    state = replace_task_step(make_cluster_state(at), at, status=StepStatus.FAILED, evidence=evidence)
+    step = summarize_sample_task(replace(state, task=replace(state.task, status=TaskStatus.FAILED))).steps[0]
     assert str(step).lower().count("fix the cause") == 1
 
 
-def test_only_a_canary_that_is_known_to_be_empty_is_called_harmless() -> None:
-    one = standing(SubStep.CLUSTER_REJOIN)
-    nodes = tuple((replace(node, canary=node.name == ONE),) for node in one.task.plan.nodes)
-    one = replace(one, task=replace(one.task, plan=replace(one.task.plan, batches=nodes)))
+def test_canary_is_reported_as_safe_only_if_known_to_be_empty() -> None:
+    state = make_cluster_state(SubStep.CLUSTER_REJOIN)
+    nodes = tuple((replace(node, canary=node.name == ONE),) for node in state.task.plan.nodes)
+    state = replace(state, task=replace(state.task, plan=replace(state.task.plan, batches=nodes)))
 
-    def harmless(**keys: int) -> bool:
-        asked = Wait(WaitKind.APPROVAL, "approval", {"task_id": "t", **keys})
+    def is_reported_safe(**keys: int) -> bool:
+        wait = Wait(WaitKind.APPROVAL, "approval", {"task_id": "t", **keys})
         return (
-            "no data is at risk" in summary(with_row(one, SubStep.CLUSTER_REJOIN, progress=asked.as_progress())).detail
+            "no data is at risk"
+            in summarize_sample_task(
+                replace_task_step(state, SubStep.CLUSTER_REJOIN, progress=wait.as_progress())
+            ).detail
         )
 
-    assert (harmless(copies_held=0), harmless(copies_held=2), harmless()) == (True, False, False)
+    assert (is_reported_safe(copies_held=0), is_reported_safe(copies_held=2), is_reported_safe()) == (
+        True,
+        False,
+        False,
+    )
 
 
-def test_an_aborted_task_still_needs_the_person_who_has_its_node() -> None:
+def test_aborting_task_can_still_wait_for_operator() -> None:
     waits = Wait(WaitKind.HOST, "the node to come back", {"task_id": "t"})
-    one = standing(SubStep.NODE_REPLACEMENT, aborting=True)
-    assert task_state(one.task) == "running"
-    assert task_state(with_row(one, SubStep.NODE_REPLACEMENT, progress=waits.as_progress()).task) == "waits_for_person"
+    state = make_cluster_state(SubStep.NODE_REPLACEMENT, aborting=True)
+    assert get_state_label(state.task) == "running"
+    assert (
+        get_state_label(replace_task_step(state, SubStep.NODE_REPLACEMENT, progress=waits.as_progress()).task)
+        == "waits_for_person"
+    )

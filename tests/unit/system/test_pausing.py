@@ -9,128 +9,128 @@ from contextlib import suppress
 import pytest
 
 from shardlift.system.deadlines import active_timeout
-from shardlift.system.pausing import Gate, can_pause, enable_pausing, ungated, ungated_context
+from shardlift.system.pausing import PauseGate, can_pause, create_ungated_context, defer_pause, enable_pausing
 
 VIRTUAL_TIME = True
 
 
-class Work:
+class GatedWork:
     """Test harness that runs `body` behind a gate that closes after half a second."""
 
-    def __init__(self, body: Callable[[Work], Awaitable[object]]) -> None:
+    def __init__(self, body: Callable[[GatedWork], Awaitable[object]]) -> None:
         enable_pausing()
         self.is_open = True
-        self.acts: list[str] = []
+        self.actions: list[str] = []
         self.task = asyncio.create_task(self._run(body))
         asyncio.get_running_loop().call_later(0.5, setattr, self, "is_open", False)
 
-    async def _run(self, body: Callable[[Work], Awaitable[object]]) -> None:
+    async def _run(self, body: Callable[[GatedWork], Awaitable[object]]) -> None:
         assert can_pause()
-        self.gate = Gate(lambda: self.is_open, lambda: False, self.give_up)
-        with self.gate.applied():
+        self.gate = PauseGate(lambda: self.is_open, lambda: False, self.cancel_and_revoke)
+        with self.gate.activate():
             await body(self)
 
-    async def act(self, name: str) -> None:
+    async def record_action(self, name: str) -> None:
         await asyncio.sleep(1)
-        self.acts.append(name)
+        self.actions.append(name)
 
     async def resume(self) -> None:
         self.is_open = True
-        self.gate.wake()
+        self.gate.wake_waiters()
         await self.task
 
-    def give_up(self) -> None:
+    def cancel_and_revoke(self) -> None:
         self.task.cancel()
         self.gate.revoke()
 
 
-async def act_in_three_tasks(work: Work) -> None:
-    background = asyncio.create_task(work.act("background"))
-    shielded = asyncio.shield(work.act("shielded"))
-    await work.act("owner")
+async def run_three_tasks(work: GatedWork) -> None:
+    background = asyncio.create_task(work.record_action("background"))
+    shielded = asyncio.shield(work.record_action("shielded"))
+    await work.record_action("owner")
     await shielded
     await background
 
 
 async def test_all_tasks_pause_and_continue() -> None:
-    work = Work(act_in_three_tasks)
+    work = GatedWork(run_three_tasks)
     await asyncio.sleep(60)
-    assert work.acts == []
+    assert work.actions == []
     await work.resume()
-    assert sorted(work.acts) == ["background", "owner", "shielded"]
+    assert sorted(work.actions) == ["background", "owner", "shielded"]
 
 
 @pytest.mark.parametrize("after_s", [0.7, 60], ids=["asleep", "paused"])
-async def test_no_task_continues_after_a_revocation(after_s: float) -> None:
-    work = Work(act_in_three_tasks)
+async def test_no_task_continues_after_gate_is_revoked(after_s: float) -> None:
+    work = GatedWork(run_three_tasks)
     await asyncio.sleep(after_s)
-    work.give_up()
+    work.cancel_and_revoke()
     work.is_open = True
     await asyncio.sleep(60)
-    assert (work.task.cancelled(), work.acts) == (True, [])
+    assert (work.task.cancelled(), work.actions) == (True, [])
 
 
-async def test_a_shutdown_does_not_wait_for_the_gate_and_can_clean_up() -> None:
-    async def body(work: Work) -> None:
+async def test_cancellation_bypasses_closed_gate_and_runs_cleanup() -> None:
+    async def run_with_cleanup(work: GatedWork) -> None:
         try:
-            await act_in_three_tasks(work)
+            await run_three_tasks(work)
         finally:
-            await asyncio.create_task(work.act("cleanup"))
+            await asyncio.create_task(work.record_action("cleanup"))
 
-    work = Work(body)
+    work = GatedWork(run_with_cleanup)
     await asyncio.sleep(60)
     work.task.cancel()
     await asyncio.sleep(60)
-    assert (work.task.cancelled(), work.gate.revoked, work.acts) == (True, True, ["cleanup"])
+    assert (work.task.cancelled(), work.gate.revoked, work.actions) == (True, True, ["cleanup"])
 
 
 @pytest.mark.parametrize("in_child", [False, True])
-async def test_the_handler_of_a_plain_timeout_does_not_run_during_a_pause(in_child: bool) -> None:
-    async def retry(work: Work) -> None:
+async def test_asyncio_timeout_handler_does_not_run_while_paused(in_child: bool) -> None:
+    async def retry(work: GatedWork) -> None:
         with suppress(TimeoutError):
             async with asyncio.timeout(5):
                 await asyncio.sleep(10)
-        work.acts.append("retry")
+        work.actions.append("retry")
 
-    work = Work(lambda work: asyncio.create_task(retry(work)) if in_child else retry(work))
+    work = GatedWork(lambda work: asyncio.create_task(retry(work)) if in_child else retry(work))
     await asyncio.sleep(60)
-    assert (work.task.cancelled(), work.acts) == (True, [])
+    assert (work.task.cancelled(), work.actions) == (True, [])
 
 
-async def test_a_pause_does_not_count_toward_an_active_timeout() -> None:
-    async def request(work: Work) -> None:
+async def test_pause_does_not_count_toward_active_timeout() -> None:
+    async def request_with_timeout(work: GatedWork) -> None:
         async with active_timeout(5):
-            await work.act("response")
+            await work.record_action("response")
 
-    work = Work(request)
+    work = GatedWork(request_with_timeout)
     await asyncio.sleep(60)
     await work.resume()
-    assert work.acts == ["response"]
+    assert work.actions == ["response"]
 
 
-async def test_an_error_is_delivered_after_the_pause() -> None:
-    async def request(_work: Work) -> None:
+async def test_error_is_raised_only_after_resume() -> None:
+    async def await_failing_response(_work: GatedWork) -> None:
         response = asyncio.get_running_loop().create_future()
         asyncio.get_running_loop().call_later(1, response.set_exception, ConnectionResetError())
         await response
 
-    work = Work(request)
+    work = GatedWork(await_failing_response)
     await asyncio.sleep(60)
     assert not work.task.done()
     with pytest.raises(ConnectionResetError):
         await work.resume()
 
 
-async def test_ungated_code_finishes_and_the_code_after_it_pauses() -> None:
-    async def body(work: Work) -> None:
-        shared = asyncio.create_task(work.act("shared"), context=ungated_context())
-        async with ungated():
-            await work.act("transaction")
-        work.acts.append("effect")
+async def test_ungated_block_finishes_before_task_pauses() -> None:
+    async def run_ungated_block(work: GatedWork) -> None:
+        shared = asyncio.create_task(work.record_action("shared"), context=create_ungated_context())
+        async with defer_pause():
+            await work.record_action("transaction")
+        work.actions.append("effect")
         await shared
 
-    work = Work(body)
+    work = GatedWork(run_ungated_block)
     await asyncio.sleep(60)
-    assert sorted(work.acts) == ["shared", "transaction"]
+    assert sorted(work.actions) == ["shared", "transaction"]
     await work.resume()
-    assert work.acts[-1] == "effect"
+    assert work.actions[-1] == "effect"

@@ -9,10 +9,10 @@ import json
 
 import pytest
 
-from shardlift.text.log_cause import Exit, explain_exit, find_cause
+from shardlift.text.log_cause import ProcessExit, explain_exit, find_cause
 from shardlift.text.log_secrets import mask_passwords
 
-JVM_GAVE_UP = (
+JVM_FATAL_ERROR = (
     "Error: Could not create the Java Virtual Machine.\nError: A fatal exception has occurred. Program will exit."
 )
 HEAP = "Initial heap size set to a larger value than the maximum heap size"
@@ -27,9 +27,9 @@ HARMLESS_TRACE = (
     ("output", "cause"),
     [
         # Errors as printed by Java 21.
-        (f"Unrecognized option: --foo\n{JVM_GAVE_UP}", "Unrecognized option: --foo"),
+        (f"Unrecognized option: --foo\n{JVM_FATAL_ERROR}", "Unrecognized option: --foo"),
         (
-            f"\nThe Java thread stack size specified is too small. Specify at least 136k\n{JVM_GAVE_UP}",
+            f"\nThe Java thread stack size specified is too small. Specify at least 136k\n{JVM_FATAL_ERROR}",
             "The Java thread stack size specified is too small. Specify at least 136k",
         ),
         (
@@ -71,7 +71,7 @@ HARMLESS_TRACE = (
         ("", ""),
     ],
 )
-def test_the_last_error_is_the_cause(output: str, cause: str) -> None:
+def test_last_error_is_reported_as_cause(output: str, cause: str) -> None:
     assert find_cause(output.splitlines()) == cause
 
 
@@ -84,21 +84,25 @@ def test_the_last_error_is_the_cause(output: str, cause: str) -> None:
         "\x1b[31mError: bad hosts\x1b[39m\n    at Object.openSync (fs.js:443:3)",
     ],
 )
-def test_dashboards_and_kibana_have_their_own_layouts(fatal: str) -> None:
+def test_dashboards_and_kibana_log_formats_are_parsed(fatal: str) -> None:
     info = json.dumps({"type": "log", "tags": ["info", "plugins-system"], "message": "Stopping, with 0 errors"})
     assert find_cause([info, *fatal.splitlines(), info]) == "Error: bad hosts"
 
 
 @pytest.mark.parametrize(
     ("ended", "words"),
-    [(Exit(137, out_of_memory=True), "ran out of memory"), (Exit(137), "SIGKILL"), (Exit.by_signal(15), "SIGTERM")],
+    [
+        (ProcessExit(137, out_of_memory=True), "ran out of memory"),
+        (ProcessExit(137), "SIGKILL"),
+        (ProcessExit.from_signal(15), "SIGTERM"),
+    ],
 )
-def test_a_kill_outranks_an_error_that_the_engine_survived(ended: Exit, words: str) -> None:
+def test_kill_signal_takes_precedence_over_nonfatal_error(ended: ProcessExit, words: str) -> None:
     assert words in explain_exit(ended, [HARMLESS_ERROR, INFO])
 
 
-def test_a_silent_exit_is_reported_with_its_code() -> None:
-    assert "code 78" in explain_exit(Exit(78), [INFO])
+def test_exit_without_error_output_reports_exit_code() -> None:
+    assert "code 78" in explain_exit(ProcessExit(78), [INFO])
 
 
 @pytest.mark.parametrize(
@@ -114,7 +118,7 @@ def test_passwords_are_hidden(line: str) -> None:
     assert "hunter2" not in mask_passwords(line) + find_cause([line])
 
 
-def test_a_cause_is_one_short_printable_line() -> None:
+def test_cause_is_one_short_printable_line() -> None:
     cause = find_cause(["a.B: \x1b]0;title\x07\u202e" + "x" * 100_000, "{" * 100_000, '{"message": {"a": 1'])
     assert cause.isprintable()
     assert len(cause) <= 400

@@ -9,27 +9,27 @@ import shardlift
 from shardlift.errors import DriverError
 from shardlift.model import EngineKind, Wait, WaitKind
 from shardlift.model.restore import RestoreReport
-from shardlift.planning.restoring.remedies import detached, no_stream_template
+from shardlift.planning.restore.remedies import report_detached_index, report_missing_stream_template
 from shardlift.server.native.schemas.tasks import WaitDocument
-from shardlift.text.printed import request
+from shardlift.text.quoting import request
 from shardlift.text.remedy import advise, get_commands, join_remedies, list_findings, read_remedy, split_at_commands
 
 RETRY = "shardlift task retry shop"
 
 
-def test_only_the_template_marks_commands():
+def test_backticks_in_values_are_not_treated_as_commands():
     remedy = advise("fix {}, see `task approve`, then run `{}`", "`rm -rf /srv`", RETRY)
     assert remedy == f"fix `rm -rf /srv`, see `task approve`, then run `{RETRY}`"
     assert remedy.commands == (RETRY,)
 
 
-def test_values_in_a_shardlift_command_are_quoted():
+def test_values_in_shardlift_command_are_quoted():
     remedy = advise("on {}, run `shardlift snapshot delete {} {}`", "node 1", "shop", "a; reboot")
     assert remedy.startswith("on node 1, run")
     assert remedy.commands == ("shardlift snapshot delete shop 'a; reboot'",)
 
 
-def test_no_f_string_drops_a_command_of_an_error_or_a_wait():
+def test_error_and_wait_commands_are_not_built_with_f_strings():
     packages = ("service", "work", "execution", "planning", "simulator")
     files = [file for package in packages for file in (Path(shardlift.__file__).parent / package).rglob("*.py")]
     dropping = [
@@ -43,45 +43,48 @@ def test_no_f_string_drops_a_command_of_an_error_or_a_wait():
     assert dropping == [], "use `advise`"
 
 
-def test_a_wait_lists_the_commands_of_its_evidence_and_its_actions():
+def test_wait_lists_commands_from_evidence_and_actions():
     finalize = "shardlift task finalize shop"
     wait = Wait(WaitKind.HOP_BLOCKED, "an operator", {"cluster": "shop", "image": "3.4.0", "commands": [finalize]})
     assert WaitDocument.model_validate(wait).commands == [finalize, "shardlift check shop --to 3.4.0"]
 
 
-def test_a_restore_report_lists_the_requests_that_complete_it():
-    missing = (no_stream_template("logs"), detached(".ds-logs-1", "logs", EngineKind.OPENSEARCH))
+def test_restore_report_lists_follow_up_requests():
+    missing = (
+        report_missing_stream_template("logs"),
+        report_detached_index(".ds-logs-1", "logs", EngineKind.OPENSEARCH),
+    )
     report = RestoreReport(missing=missing, warnings=(advise("run `{}`", RETRY),))
     assert [one.split(" {")[0] for one in report.commands] == ["PUT _index_template/logs", "POST _reindex", RETRY]
 
 
-def test_an_explanation_omits_a_missing_remedy():
+def test_explanation_omits_missing_remedy():
     assert DriverError("no space left").explanation == "no space left"
     assert get_commands(DriverError("it failed", remedy=advise("run `{}`", RETRY)).explanation) == (RETRY,)
 
 
-def test_joined_remedies_keep_their_commands_and_requests_once():
+def test_joining_remedies_deduplicates_commands():
     opening = request("POST {}/_open", "logs")
     joined = "first " + join_remedies("; ", (advise("send {}", opening), advise("run `{}`", RETRY), opening))
     assert get_commands(joined) == ("POST logs/_open", RETRY)
 
 
-def test_backticks_are_read_only_in_records_of_earlier_releases():
+def test_commands_are_parsed_from_backticks_only_in_legacy_records():
     assert read_remedy({"remedy": f"run `{RETRY}`"}).commands == (RETRY,)
     assert read_remedy({"remedy": f"run `{RETRY}`", "commands": []}).commands == ()
 
 
-def test_text_is_split_at_the_longest_command():
+def test_text_is_split_at_longest_matching_command():
     parts = split_at_commands(f"run `{RETRY} --watch`, or `{RETRY}`.", (RETRY, f"{RETRY} --watch"))
     assert list(parts) == [("run", False), (f"{RETRY} --watch", True), ("or", False), (RETRY, True)]
 
 
-def test_pooled_commands_return_to_their_findings():
+def test_error_commands_are_assigned_to_their_findings():
     error = {"findings": [{"remedy": f"run `{RETRY}`"}, {"remedy": "add a node"}], "commands": [RETRY]}
     assert [one["commands"] for one in list_findings(error)] == [[RETRY], []]
 
 
-def test_a_check_and_a_refusal_list_the_same_command(books):
+def test_check_and_refused_upgrade_list_same_commands(books):
     arguments = ("books", "--to", "3.4", "--backup-check", "--json")
     (finding,) = (one for one in books("check", *arguments)[1]["findings"] if one["rule"] == "indices_backed_up")
     assert finding["commands"] == ["shardlift snapshot create books"]

@@ -15,13 +15,13 @@ from shardlift.errors import RefusedError, ShardliftError
 from shardlift.model import IndexBody, Rebuild
 from shardlift.model.read_filters import FilterKind, ReadFilter, ReadFilters
 from shardlift.planning.paths.copy_evidence import find_filter_obstacle
-from shardlift.simulator.reindexing import count
-from shardlift.work.rebuild_index import Reindexing
-from tests.support.clusters.worlds import Crash, Lab
+from shardlift.simulator.reindexing import count_documents
+from shardlift.work.index_rebuilder import Reindexer
+from tests.support.clusters.worlds import Crash, SimulationLab
 
 VIRTUAL_TIME = True
 
-WANTED = Rebuild("index-0", "rebuilt-2-index-0")
+REBUILD = Rebuild("index-0", "rebuilt-2-index-0")
 MASKED = ReadFilters((ReadFilter(FilterKind.MASKING, ("index-*",), "auditors"),))
 
 
@@ -39,26 +39,30 @@ class RestrictedIndices:
     def __getattr__(self, name: str) -> Any:
         return getattr(self.real, name)
 
-    async def read_filters(self) -> ReadFilters:
+    async def fetch_read_filters(self) -> ReadFilters:
         return self.filters
 
-    async def count_stored(self, name: str, primaries: int) -> int:
-        return await self.real.count_stored(name, primaries) + self.hidden * (name == WANTED.index)
+    async def count_stored_documents(self, name: str, primaries: int) -> int:
+        return await self.real.count_stored_documents(name, primaries) + self.hidden * (name == REBUILD.index)
 
 
-def open_account(lab: Lab, filters: ReadFilters, hidden: int = 0) -> tuple[Reindexing, RestrictedIndices]:
+def make_restricted_rebuilder(
+    lab: SimulationLab, filters: ReadFilters, hidden: int = 0
+) -> tuple[Reindexer, RestrictedIndices]:
     lab.world.write()
-    engine = lab.service.backend.engine(lab.cluster)
+    engine = lab.service.backend.open_engine(lab.cluster)
     indices = RestrictedIndices(engine.indices, filters, hidden)
-    restricted: Any = SimpleNamespace(indices=indices, shards=engine.shards, nodes_with_load=engine.nodes_with_load)
-    return Reindexing(restricted, lab.clock, lambda: None, lambda _copied, _total: None), indices
+    restricted: Any = SimpleNamespace(
+        indices=indices, fetch_shards=engine.fetch_shards, fetch_nodes_with_load=engine.fetch_nodes_with_load
+    )
+    return Reindexer(restricted, lab.clock, lambda: None, lambda _copied, _total: None), indices
 
 
-def assert_untouched(lab: Lab) -> None:
-    assert {name: index.writable for name, index in lab.world.indices.items()} == {"index-0": True, "index-1": True}
+def assert_indices_unchanged(lab: SimulationLab) -> None:
+    assert {name: index.is_writable for name, index in lab.world.indices.items()} == {"index-0": True, "index-1": True}
 
 
-def crash_after(lab: Lab, call: str) -> None:
+def inject_crash_after(lab: SimulationLab, call: str) -> None:
     def crash(when: str, what: str, _where: str) -> None:
         if (when, what) == ("after", call):
             lab.fault = lambda *_: None
@@ -68,25 +72,25 @@ def crash_after(lab: Lab, call: str) -> None:
 
 
 @pytest.mark.parametrize("filters", [MASKED, ReadFilters(unknown="the security API is disabled")])
-async def test_a_filtered_or_unknown_account_changes_nothing(lab: Lab, filters: ReadFilters) -> None:
-    work, _ = open_account(lab, filters)
+async def test_rebuild_is_refused_if_account_may_have_read_filters(lab: SimulationLab, filters: ReadFilters) -> None:
+    rebuilder, _ = make_restricted_rebuilder(lab, filters)
     effects: list[str] = []
     lab.fault = lambda _when, what, _where: effects.append(what)
     with pytest.raises(RefusedError):
-        await work.rebuild(WANTED)
+        await rebuilder.rebuild_index(REBUILD)
     assert not {"create_index", "block_writes"} & set(effects)
-    assert_untouched(lab)
+    assert_indices_unchanged(lab)
 
 
-async def test_documents_that_no_role_explains_keep_the_old_index(lab: Lab) -> None:
-    work, _ = open_account(lab, ReadFilters(), hidden=900)
+async def test_old_index_is_kept_if_it_has_hidden_documents(lab: SimulationLab) -> None:
+    rebuilder, _ = make_restricted_rebuilder(lab, ReadFilters(), hidden=900)
     with pytest.raises(ShardliftError, match="was not deleted"):
-        await work.rebuild(WANTED)
-    assert_untouched(lab)
+        await rebuilder.rebuild_index(REBUILD)
+    assert_indices_unchanged(lab)
 
 
-async def test_a_filter_that_is_added_during_the_copy_keeps_the_old_index(lab: Lab) -> None:
-    work, indices = open_account(lab, ReadFilters())
+async def test_old_index_is_kept_if_filter_is_added_during_reindex(lab: SimulationLab) -> None:
+    rebuilder, indices = make_restricted_rebuilder(lab, ReadFilters())
 
     def add_filter(_when: str, what: str, _where: str) -> None:
         if what == "begin_reindex":
@@ -94,40 +98,40 @@ async def test_a_filter_that_is_added_during_the_copy_keeps_the_old_index(lab: L
 
     lab.fault = add_filter
     with pytest.raises(RefusedError):
-        await work.rebuild(WANTED)
-    assert_untouched(lab)
+        await rebuilder.rebuild_index(REBUILD)
+    assert_indices_unchanged(lab)
 
 
-async def test_a_filtered_account_removes_the_write_block_of_an_interrupted_rebuild(lab: Lab) -> None:
-    work, indices = open_account(lab, ReadFilters())
-    crash_after(lab, "block_writes")
+async def test_refused_rebuild_removes_write_block_of_interrupted_run(lab: SimulationLab) -> None:
+    rebuilder, indices = make_restricted_rebuilder(lab, ReadFilters())
+    inject_crash_after(lab, "block_writes")
     with pytest.raises(Crash):
-        await work.rebuild(WANTED)
+        await rebuilder.rebuild_index(REBUILD)
     indices.filters = MASKED
     with pytest.raises(RefusedError):
-        await work.rebuild(WANTED)
-    assert_untouched(lab)
+        await rebuilder.rebuild_index(REBUILD)
+    assert_indices_unchanged(lab)
 
 
-async def test_a_copy_that_an_earlier_release_began_is_made_again(lab: Lab) -> None:
-    work, _ = open_account(lab, ReadFilters())
-    before = count(lab.world, WANTED.index)
-    crash_after(lab, "begin_reindex")
+async def test_reindex_started_by_older_release_is_redone(lab: SimulationLab) -> None:
+    rebuilder, _ = make_restricted_rebuilder(lab, ReadFilters())
+    before = count_documents(lab.world, REBUILD.index)
+    inject_crash_after(lab, "begin_reindex")
     with pytest.raises(Crash):
-        await work.rebuild(WANTED)
+        await rebuilder.rebuild_index(REBUILD)
     unchecked = lab.world.indices["rebuilt-2-index-0"]
     del unchecked.mappings["_meta"]["shardlift"]["unfiltered"]
-    await work.rebuild(WANTED)
+    await rebuilder.rebuild_index(REBUILD)
     new = lab.world.indices["rebuilt-2-index-0"]
     assert new is not unchecked
-    assert (count(lab.world, new.name), new.writable) == (before, True)
+    assert (count_documents(lab.world, new.name), new.is_writable) == (before, True)
 
 
 @pytest.mark.parametrize(
     ("pattern", "applies"),
     [("books", True), ("b?o*", True), ("lib*", True), ("/b.+/", True), ("${user.name}-*", True), ("orders-*", False)],
 )
-def test_a_filter_is_harmless_only_if_it_cannot_match_the_index_or_an_alias(pattern: str, applies: bool) -> None:
+def test_filter_blocks_rebuild_if_it_can_match_index_or_alias(pattern: str, applies: bool) -> None:
     filters = ReadFilters((ReadFilter(FilterKind.FIELDS, (pattern,)),))
     assert (find_filter_obstacle(IndexBody("books", aliases={"library": {}}), filters) is not None) is applies
     assert find_filter_obstacle(IndexBody(".ds-logs-000001", data_stream="logs"), filters) is not None

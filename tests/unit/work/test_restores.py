@@ -14,23 +14,23 @@ from pathlib import Path
 import pytest
 from sqlalchemy import select
 
-from shardlift.access.rights import Level, calling
+from shardlift.access.permissions import AccessLevel, use_access_level
 from shardlift.errors import BusyError, EngineError, NotPermittedError, RefusedError, UsageError
 from shardlift.model import SnapshotState
 from shardlift.model.restore import RestoreOptions
-from shardlift.model.values.renaming import Renaming
-from shardlift.store.encryption import key_id_of
+from shardlift.model.values.renaming import RenamePattern
+from shardlift.store.encryption import parse_key_id
 from shardlift.store.tables import snapshot_objects
-from shardlift.summary.of_restore import of_restore
-from shardlift.work.admission import Patience
-from shardlift.work.restores import Begun, Standing
-from tests.support.clusters.worlds import Lab, open_lab
+from shardlift.summary.restore_summary import summarize_restore
+from shardlift.work.admission import RequestDeadline
+from shardlift.work.restores import SnapshotRestoreState, StartedRestore
+from tests.support.clusters.worlds import SimulationLab, open_lab
 
 VIRTUAL_TIME = True
 
 
 @pytest.fixture
-async def lab(tmp_path: Path) -> AsyncIterator[Lab]:
+async def lab(tmp_path: Path) -> AsyncIterator[SimulationLab]:
     """Yield a simulated cluster in which each shard has one more document than in the snapshot "saved"."""
     async with open_lab(tmp_path, indices=1) as lab:
         (index,) = lab.world.indices.values()
@@ -42,101 +42,109 @@ async def lab(tmp_path: Path) -> AsyncIterator[Lab]:
         yield lab
 
 
-async def restore(lab: Lab, rename: str = "", snapshot: str = "saved") -> Begun:
-    cluster = await lab.service.cluster(lab.cluster.id)
-    return await lab.service.restores.begin(cluster, snapshot, renaming=Renaming.of_template(rename))
+async def start_restore(lab: SimulationLab, rename: str = "", snapshot: str = "saved") -> StartedRestore:
+    cluster = await lab.service.load_cluster(lab.cluster.id)
+    return await lab.service.restores.start_restore(cluster, snapshot, renaming=RenamePattern.from_template(rename))
 
 
-async def standing(lab: Lab, after_s: float = 600) -> Standing:
+async def fetch_restore_state(lab: SimulationLab, after_s: float = 600) -> SnapshotRestoreState:
     await lab.clock.sleep(after_s)
-    (found,) = (await lab.service.restores.standings(lab.cluster)).restores
+    (found,) = (await lab.service.restores.list_restores(lab.cluster)).restores
     return found
 
 
-async def test_a_copy_has_the_documents_of_the_snapshot_and_no_alias(lab: Lab) -> None:
+async def test_renamed_restore_has_snapshot_documents_and_no_aliases(lab: SimulationLab) -> None:
     (name,) = lab.world.indices
-    begun = await restore(lab, "copy")
-    assert (begun.plan.indices, (await standing(lab, 0)).status) == ({name: "copy"}, "RUNNING")
-    ended = await standing(lab)
-    assert (ended.status, ended.indices[0].done_bytes) == ("SUCCESS", begun.plan.bytes)
+    started = await start_restore(lab, "copy")
+    assert (started.plan.indices, (await fetch_restore_state(lab, 0)).status) == ({name: "copy"}, "RUNNING")
+    ended = await fetch_restore_state(lab)
+    assert (ended.status, ended.indices[0].done_bytes) == ("SUCCESS", started.plan.bytes)
     assert lab.world.shards["copy", 0].acknowledged == lab.world.shards[name, 0].acknowledged - 1 > 0
-    assert (lab.world.indices["copy"].aliases, lab.world.lost(), lab.world.routing.unassigned()) == ({}, {}, [])
+    assert (lab.world.indices["copy"].aliases, lab.world.count_lost_writes(), lab.world.routing.list_unassigned()) == (
+        {},
+        {},
+        [],
+    )
 
 
 @pytest.mark.parametrize("alias_is_an_index", [False, True])
-async def test_a_deleted_index_returns_with_its_aliases_if_it_can(lab: Lab, alias_is_an_index: bool) -> None:
+async def test_deleted_index_is_restored_with_aliases_unless_they_conflict(
+    lab: SimulationLab, alias_is_an_index: bool
+) -> None:
     (name,) = lab.world.indices
     lab.world.indices[name].closed = True
     with pytest.raises(RefusedError, match="is a closed index"):
-        await restore(lab)
+        await start_restore(lab)
     lab.world.delete_index(name)
     if alias_is_an_index:
-        await restore(lab, "shelf")
-    assert (await restore(lab)).plan.aliases is not alias_is_an_index
+        await start_restore(lab, "shelf")
+    assert (await start_restore(lab)).plan.aliases is not alias_is_an_index
     assert [*lab.world.indices[name].aliases] == ([] if alias_is_an_index else ["shelf"])
 
 
 @pytest.mark.parametrize("when", ["before", "after"])
-async def test_a_lost_answer_is_a_success_and_a_lost_request_is_none(lab: Lab, when: str) -> None:
-    def lose(now: str, what: str, _where: str) -> None:
+async def test_restore_tolerates_lost_response_but_fails_on_lost_request(lab: SimulationLab, when: str) -> None:
+    def drop_connection(now: str, what: str, _where: str) -> None:
         if (now, what) == (when, "begin_restore"):
             raise EngineError("no node could answer")
 
-    lab.fault = lose
+    lab.fault = drop_connection
     if when == "after":
-        await restore(lab, "copy")
+        await start_restore(lab, "copy")
     else:
         with pytest.raises(EngineError, match="no node could answer"):
-            await restore(lab, "copy")
+            await start_restore(lab, "copy")
     assert ("copy" in lab.world.indices) is (when == "after")
 
 
-async def test_full_disks_refuse_a_restore_or_let_it_fail(lab: Lab) -> None:
-    await restore(lab, "copy")
+async def test_restore_is_refused_or_fails_if_disks_are_full(lab: SimulationLab) -> None:
+    await start_restore(lab, "copy")
     for node in lab.world.nodes:
         lab.world.fill_disk(node)
     with pytest.raises(RefusedError, match="has only 0 B of usable disk space"):
-        await restore(lab, "second")
-    failed = await standing(lab)
-    words = of_restore(failed.snapshot, "books", failed.indices)
-    assert (failed.status, words.sentence) == ("FAILED", "books could not restore copy from the snapshot saved.")
-    assert "No node can hold their shards" in words.advice
+        await start_restore(lab, "second")
+    failed = await fetch_restore_state(lab)
+    summary = summarize_restore(failed.snapshot, "books", failed.indices)
+    assert (failed.status, summary.sentence) == ("FAILED", "books could not restore copy from the snapshot saved.")
+    assert "No node can hold their shards" in summary.advice
 
 
-async def test_a_restore_waits_for_its_snapshot_and_for_a_task(lab: Lab) -> None:
+async def test_restore_is_refused_while_snapshot_or_task_is_running(lab: SimulationLab) -> None:
     await lab.service.snapshots.create(lab.cluster, "newer")
     with pytest.raises(BusyError, match="is still running"):
-        await restore(lab, "copy", "newer")
+        await start_restore(lab, "copy", "newer")
     await lab.clock.sleep(600)
-    await lab.submit()
+    await lab.submit_upgrade()
     with pytest.raises(BusyError, match="is busy"):
-        await restore(lab, "copy")
+        await start_restore(lab, "copy")
     assert "copy" not in lab.world.indices
 
 
-async def replace_index(lab: Lab, confirm: str = "lab-1", patience: Patience | None = None) -> Begun:
+async def replace_index(
+    lab: SimulationLab, confirm: str = "lab-1", patience: RequestDeadline | None = None
+) -> StartedRestore:
     options = RestoreOptions(replace=True, confirm=confirm)
-    return await lab.service.restores.begin(
-        lab.cluster, "saved", renaming=Renaming(), options=options, patience=patience
+    return await lab.service.restores.start_restore(
+        lab.cluster, "saved", renaming=RenamePattern(), options=options, patience=patience
     )
 
 
-async def test_replacing_needs_an_administrator_and_a_confirmation(lab: Lab) -> None:
+async def test_replace_requires_administrator_and_confirmation(lab: SimulationLab) -> None:
     (name,) = lab.world.indices
-    with calling(Level.PROJECT), pytest.raises(NotPermittedError):
+    with use_access_level(AccessLevel.PROJECT), pytest.raises(NotPermittedError):
         await replace_index(lab)
     with pytest.raises(UsageError, match=f"in lab-1, the restore will replace the documents in {name}"):
         await replace_index(lab, confirm="")
     assert [*lab.world.snapshots] == ["saved"]
 
     newest = lab.world.shards[name, 0].acknowledged
-    begun = await replace_index(lab)
-    assert ((await standing(lab)).status, begun.unsaved) == ("SUCCESS", ())
-    assert lab.world.saved_indices[begun.safety_snapshot][name].documents[0] == newest
+    started = await replace_index(lab)
+    assert ((await fetch_restore_state(lab)).status, started.unsaved) == ("SUCCESS", ())
+    assert lab.world.saved_indices[started.safety_snapshot][name].documents[0] == newest
     assert (lab.world.shards[name, 0].acknowledged, lab.world.indices[name].aliases) == (newest - 1, {"shelf": {}})
 
 
-async def test_an_index_that_the_safety_snapshot_cannot_save_is_named_before_and_after(tmp_path: Path) -> None:
+async def test_index_missing_from_safety_snapshot_is_reported(tmp_path: Path) -> None:
     async with open_lab(tmp_path, indices=1, shards=3, replicas=0) as lab:
         (name,) = lab.world.indices
         await lab.service.snapshots.create(lab.cluster, "saved")
@@ -145,30 +153,30 @@ async def test_an_index_that_the_safety_snapshot_cannot_save_is_named_before_and
         await lab.clock.sleep(120)
         with pytest.raises(UsageError, match=f"unassigned primaries: {name}"):
             await replace_index(lab, confirm="")
-        begun = await replace_index(lab)
-        assert (begun.unsaved, [name in one for one in begun.report.warnings]) == ((name,), [True])
+        started = await replace_index(lab)
+        assert (started.unsaved, [name in one for one in started.report.warnings]) == ((name,), [True])
 
 
-async def test_a_slow_safety_snapshot_replaces_nothing(lab: Lab) -> None:
+async def test_nothing_is_replaced_if_safety_snapshot_times_out(lab: SimulationLab) -> None:
     with pytest.raises(BusyError, match="nothing was replaced"):
-        await replace_index(lab, patience=Patience(0))
+        await replace_index(lab, patience=RequestDeadline(0))
     assert (lab.world.restores, any(one.closed for one in lab.world.indices.values())) == ({}, False)
 
 
 @pytest.mark.parametrize("when", ["before", "after"])
 @pytest.mark.parametrize("call", ["take_snapshot", "close_index", "begin_restore"])
-async def test_no_failure_leaves_the_index_closed(lab: Lab, when: str, call: str) -> None:
-    def fail(now: str, what: str, _where: str) -> None:
+async def test_index_is_not_left_closed_after_failure(lab: SimulationLab, when: str, call: str) -> None:
+    def fail_call(now: str, what: str, _where: str) -> None:
         if (now, what) == (when, call):
             raise EngineError("no node could answer")
 
-    lab.fault = fail
+    lab.fault = fail_call
     with nullcontext() if (when, call) == ("after", "begin_restore") else pytest.raises(EngineError):
         await replace_index(lab)
     assert [one.closed for one in lab.world.indices.values()] == [False]
 
 
-async def test_ctrl_c_after_the_close_lets_the_restore_start(lab: Lab) -> None:
+async def test_restore_still_starts_if_interrupted_after_closing_index(lab: SimulationLab) -> None:
     def interrupt(now: str, what: str, _where: str) -> None:
         if (now, what) == ("after", "close_index"):
             running.cancel()
@@ -177,36 +185,36 @@ async def test_ctrl_c_after_the_close_lets_the_restore_start(lab: Lab) -> None:
     with pytest.raises(asyncio.CancelledError):
         await replace_index(lab)
     running.uncancel()
-    assert (await standing(lab)).status == "SUCCESS"
+    assert (await fetch_restore_state(lab)).status == "SUCCESS"
 
 
-async def test_an_unrelated_alias_does_not_stop_the_others(lab: Lab) -> None:
+async def test_unrelated_alias_does_not_prevent_restoring_aliases(lab: SimulationLab) -> None:
     (name,) = lab.world.indices
-    await restore(lab, "copy")
+    await start_restore(lab, "copy")
     lab.world.indices["copy"].aliases["logs"] = {}
     lab.world.delete_index(name)
-    assert (await restore(lab)).has_aliases
+    assert (await start_restore(lab)).has_aliases
     assert [*lab.world.indices[name].aliases] == ["shelf"]
 
 
-async def test_saved_objects_are_encrypted_survive_a_key_rotation_and_go_with_their_snapshot(lab: Lab) -> None:
-    async def stored() -> list[str]:
+async def test_saved_objects_survive_key_rotation_and_are_deleted_with_snapshot(lab: SimulationLab) -> None:
+    async def load_encrypted_objects() -> list[str]:
         async with lab.service.store.database.read() as connection:
             return list(await connection.scalars(select(snapshot_objects.c.encrypted)))
 
-    (before,) = await stored()
+    (before,) = await load_encrypted_objects()
     keys = lab.service.keys._store
     keys.encryption.begin_rotation()
     await keys.reencrypt()
     keys.encryption.end_rotation()
-    (after,) = await stored()
-    assert key_id_of(before) not in {None, key_id_of(after)}
-    assert (await restore(lab, "copy")).report.warnings == ()
+    (after,) = await load_encrypted_objects()
+    assert parse_key_id(before) not in {None, parse_key_id(after)}
+    assert (await start_restore(lab, "copy")).report.warnings == ()
     await lab.service.snapshots.delete(lab.cluster, "saved")
-    assert await stored() == []
+    assert await load_encrypted_objects() == []
 
 
-async def test_a_partial_snapshot_points_to_the_newest_complete_one(lab: Lab) -> None:
+async def test_partial_snapshot_error_suggests_latest_complete_snapshot(lab: SimulationLab) -> None:
     (name,) = lab.world.indices
     await lab.service.snapshots.create(lab.cluster, "later")
     await lab.clock.sleep(600)
@@ -214,5 +222,5 @@ async def test_a_partial_snapshot_points_to_the_newest_complete_one(lab: Lab) ->
     lab.world.snapshots["later"] = replace(lab.world.snapshots["later"], state=SnapshotState.PARTIAL)
     lab.world.saved_indices["later"][name].complete = False
     with pytest.raises(RefusedError, match="missing shards") as refused:
-        await restore(lab, "copy", "later")
+        await start_restore(lab, "copy", "later")
     assert "the latest successful snapshot that contains them is saved, from" in refused.value.remedy

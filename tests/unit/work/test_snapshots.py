@@ -17,8 +17,8 @@ from shardlift.model.requests import UpgradeRequest
 from shardlift.simulator.engine import SimEngine
 from shardlift.store.snapshots import SnapshotStore
 from shardlift.system.clock import Clock
-from shardlift.work.snapshots import Snapshots
-from tests.support.clusters.worlds import NEW, Lab, open_lab
+from shardlift.work.snapshots import SnapshotService
+from tests.support.clusters.worlds import NEW, SimulationLab, open_lab
 
 VIRTUAL_TIME = True
 NIGHTLY = SnapshotSettings(enabled=True, automatic=True, prefix="nightly", period="02:00 GMT+08:00", keep_days=3)
@@ -34,13 +34,13 @@ NIGHTLY = SnapshotSettings(enabled=True, automatic=True, prefix="nightly", perio
         ("SUN", "2026-01-07T18:00:00", "2026-01-03T18:00:00"),
     ],
 )
-def test_when_a_snapshot_is_due(frequency: str, now: str, due: str) -> None:
+def test_snapshot_due_time_follows_schedule(frequency: str, now: str, due: str) -> None:
     at = datetime.fromisoformat(now).replace(tzinfo=UTC)
-    found = replace(NIGHTLY, frequency=frequency).last_due(at)
+    found = replace(NIGHTLY, frequency=frequency).get_last_due_time(at)
     assert found == datetime.fromisoformat(due).replace(tzinfo=UTC)
 
 
-class Calendar(Clock):
+class OffsetClock(Clock):
     """A clock whose wall time a test can move forward."""
 
     def __init__(self, inner: Clock) -> None:
@@ -57,93 +57,93 @@ class Calendar(Clock):
         await self._inner.sleep(seconds)
 
 
-class Nights:
+class SnapshotHarness:
     """A snapshot service with its own adjustable clock."""
 
-    def __init__(self, lab: Lab) -> None:
+    def __init__(self, lab: SimulationLab) -> None:
         self.lab = lab
-        self.calendar = Calendar(lab.clock)
+        self.calendar = OffsetClock(lab.clock)
         lab.world.clock = self.calendar
         service = lab.service
-        self.snapshots = Snapshots(
+        self.snapshots = SnapshotService(
             SnapshotStore(service.store.database),
             service.snapshots._objects,
             service.store,
             service.backend,
             self.calendar,
-            held=service.leases.held,
+            held=service.leases.hold,
         )
 
-    async def cluster(self) -> Cluster:
-        return await self.lab.service.cluster(self.lab.cluster.id)
+    async def load_cluster(self) -> Cluster:
+        return await self.lab.service.load_cluster(self.lab.cluster.id)
 
-    async def pass_days(self, days: float) -> None:
+    async def advance_days(self, days: float) -> None:
         """Advance the clock, start any snapshots that are due, and wait for them to finish."""
         self.calendar.ahead += timedelta(days=days)
-        await self.snapshots.take_due()
+        await self.snapshots.take_due_snapshots()
         await self.lab.clock.sleep(600)
 
-    async def names(self) -> list[str]:
-        return [one.seen.name for one in await self.snapshots.list(await self.cluster())]
+    async def list_names(self) -> list[str]:
+        return [one.seen.name for one in await self.snapshots.list(await self.load_cluster())]
 
 
 async def test_automatic_snapshots_are_taken_once_and_expire(fast_home: Path) -> None:
     async with open_lab(fast_home) as lab:
-        nights = Nights(lab)
-        await nights.snapshots.create(await nights.cluster(), "by-hand")
+        harness = SnapshotHarness(lab)
+        await harness.snapshots.create(await harness.load_cluster(), "by-hand")
         await lab.clock.sleep(600)
-        await nights.snapshots.configure(await nights.cluster(), NIGHTLY)
-        await nights.pass_days(0)
-        assert await nights.names() == ["by-hand"], "the schedule counts from now on"
+        await harness.snapshots.configure(await harness.load_cluster(), NIGHTLY)
+        await harness.advance_days(0)
+        assert await harness.list_names() == ["by-hand"], "the schedule counts from now on"
         for _ in range(3):
-            await nights.pass_days(1)
-            await nights.pass_days(0)
-        taken = await nights.names()
+            await harness.advance_days(1)
+            await harness.advance_days(0)
+        taken = await harness.list_names()
         assert len(taken) == 4
         assert all(name.startswith("nightly-") for name in taken[:3])
-        await nights.pass_days(1)
-        left = await nights.names()
+        await harness.advance_days(1)
+        left = await harness.list_names()
         assert len(left) == 4, "there is a new snapshot, and the first one has expired"
         assert set(taken) - set(left) == {taken[2]}
         assert "by-hand" in left
         off = replace(NIGHTLY, automatic=False)
-        await nights.snapshots.configure(await nights.cluster(), off, delete_automatic=True)
-        await nights.pass_days(5)
-        assert await nights.names() == ["by-hand"]
+        await harness.snapshots.configure(await harness.load_cluster(), off, delete_automatic=True)
+        await harness.advance_days(5)
+        assert await harness.list_names() == ["by-hand"]
 
 
-async def test_the_newest_good_snapshot_never_expires(fast_home: Path) -> None:
+async def test_newest_successful_snapshot_never_expires(fast_home: Path) -> None:
     async with open_lab(fast_home) as lab:
-        nights = Nights(lab)
-        await nights.snapshots.configure(await nights.cluster(), NIGHTLY)
-        await nights.pass_days(1)
-        (good,) = await nights.names()
-        await nights.pass_days(30)
-        assert good in await nights.names()
+        harness = SnapshotHarness(lab)
+        await harness.snapshots.configure(await harness.load_cluster(), NIGHTLY)
+        await harness.advance_days(1)
+        (good,) = await harness.list_names()
+        await harness.advance_days(30)
+        assert good in await harness.list_names()
 
 
 @pytest.mark.parametrize(
     "setting", ["index.store.snapshot.snapshot_name", "index.searchable_snapshot.snapshot_id.name"]
 )
-async def test_a_snapshot_stays_while_an_index_is_mounted_from_it(fast_home: Path, setting: str) -> None:
+async def test_mounted_snapshot_is_never_deleted(fast_home: Path, setting: str) -> None:
     async with open_lab(fast_home) as lab:
-        nights = Nights(lab)
-        await nights.snapshots.configure(await nights.cluster(), NIGHTLY)
-        await nights.pass_days(1)
-        await nights.pass_days(1)
-        newer, needed = await nights.names()
+        harness = SnapshotHarness(lab)
+        await harness.snapshots.configure(await harness.load_cluster(), NIGHTLY)
+        await harness.advance_days(1)
+        await harness.advance_days(1)
+        newer, needed = await harness.list_names()
         lab.world.indices["index-0"].settings[setting] = needed
         with pytest.raises(RefusedError, match="mounted from it: index-0"):
-            await nights.snapshots.delete(await nights.cluster(), needed)
+            await harness.snapshots.delete(await harness.load_cluster(), needed)
         with pytest.raises(RefusedError, match="mounted from it: index-0"):
-            await nights.snapshots.configure(await nights.cluster(), SnapshotSettings(), delete_automatic=True)
-        assert await nights.names() == [newer, needed], "nothing is half done"
-        await nights.pass_days(30)
-        await nights.pass_days(1)
-        assert {needed, newer}.intersection(await nights.names()) == {needed}
+            await harness.snapshots.configure(await harness.load_cluster(), SnapshotSettings(), delete_automatic=True)
+        assert await harness.list_names() == [newer, needed], "nothing is half done"
+        await harness.advance_days(30)
+        await harness.advance_days(1)
+        assert {needed, newer}.intersection(await harness.list_names()) == {needed}
 
 
-async def test_an_index_that_was_created_anew_is_in_no_earlier_snapshot(fast_home: Path) -> None:
+async def test_recreated_index_is_not_covered_by_earlier_snapshot(fast_home: Path) -> None:
     async with open_lab(fast_home) as lab:
         engine = SimEngine(lab.world)
         await lab.service.snapshots.create(lab.cluster, "by-hand")
@@ -155,50 +155,50 @@ async def test_an_index_that_was_created_anew_is_in_no_earlier_snapshot(fast_hom
         assert (found.subject, "by-hand was taken before index-0 was created" in found.evidence) == ("index-0", True)
 
 
-async def test_an_automatic_snapshot_waits_for_a_task(fast_home: Path) -> None:
+async def test_automatic_snapshot_waits_for_running_task(fast_home: Path) -> None:
     async with open_lab(fast_home) as lab:
-        nights = Nights(lab)
-        await nights.snapshots.configure(await nights.cluster(), NIGHTLY)
+        harness = SnapshotHarness(lab)
+        await harness.snapshots.configure(await harness.load_cluster(), NIGHTLY)
         task = await lab.service.upgrade(UpgradeRequest(lab.cluster.id, NEW.id))
         with capture_logs() as logs:
-            await nights.pass_days(1)
-            await nights.pass_days(0)
-        assert await nights.names() == []
+            await harness.advance_days(1)
+            await harness.advance_days(0)
+        assert await harness.list_names() == []
         (late,) = [line for line in logs if line["event"] == "automatic snapshot is late"]
         assert "is busy" in late["error"], "a task can wait for days"
         await lab.service.abort(task.id)
-        await lab.drive()
-        await nights.pass_days(0)
-        assert len(await nights.names()) == 1
+        await lab.run_tasks()
+        await harness.advance_days(0)
+        assert len(await harness.list_names()) == 1
 
 
-async def test_nodes_without_a_folder_for_snapshots(fast_home: Path) -> None:
+async def test_missing_path_repo_error_has_remedy(fast_home: Path) -> None:
     """Clusters created by an older release have no snapshot directory. The error explains what to add and where."""
 
-    def refuse(when: str, what: str, where: str) -> None:
+    def reject_repository(when: str, what: str, where: str) -> None:
         if (when, what, where) == ("before", "add_repository", REPOSITORY):
             raise EngineError("location [/x] doesn't match any of the locations specified by path.repo")
 
     async with open_lab(fast_home) as lab:
-        lab.fault = refuse
+        lab.fault = reject_repository
         with pytest.raises(RefusedError, match=r"path.repo does not include /simulated") as caught:
             await lab.service.snapshots.create(lab.cluster, "by-hand")
         assert f"`shardlift restart {lab.cluster.name}`" in (caught.value.remedy or "")
         assert await lab.service.snapshots.list(lab.cluster) == ()
 
 
-async def test_a_closed_index_is_backed_up_too(fast_home: Path) -> None:
+async def test_snapshot_includes_closed_indices(fast_home: Path) -> None:
     """If snapshots skipped closed indices, a cluster with one could never pass the backup check."""
     async with open_lab(fast_home) as lab:
         next(iter(lab.world.indices.values())).closed = True
         await lab.service.snapshots.create(lab.cluster, "by-hand")
         await lab.clock.sleep(600)
-        asked = UpgradeRequest(lab.cluster.id, NEW.id, backup_check=True)
-        report = await lab.service.check(asked)
+        request = UpgradeRequest(lab.cluster.id, NEW.id, backup_check=True)
+        report = await lab.service.check(request)
         assert "indices_backed_up" not in {finding.rule for finding in report.findings}
 
 
-async def test_a_snapshot_without_a_primary_is_partial_and_backs_up_nothing(fast_home: Path) -> None:
+async def test_partial_snapshot_does_not_count_as_backup(fast_home: Path) -> None:
     async with open_lab(fast_home, replicas=0) as lab:
         await lab.service.snapshots.create(lab.cluster, "by-hand")
         lab.world.kill_node(lab.cluster.nodes[0].name)
@@ -214,29 +214,29 @@ async def test_a_snapshot_without_a_primary_is_partial_and_backs_up_nothing(fast
         assert (await engine.observe()).uncounted == {}
 
 
-async def test_a_snapshot_whose_answer_was_lost_is_still_automatic(fast_home: Path) -> None:
+async def test_snapshot_is_marked_automatic_even_if_response_is_lost(fast_home: Path) -> None:
     """A snapshot that is not marked as automatic would never expire."""
     lost: list[str] = []
 
-    def lose_once(when: str, what: str, where: str) -> None:
+    def drop_first_response(when: str, what: str, where: str) -> None:
         if (when, what) == ("after", "take_snapshot") and not lost:
             lost.append(where)
             raise EngineError("the cluster did not answer in time")
 
     async with open_lab(fast_home) as lab:
-        nights = Nights(lab)
-        await nights.snapshots.configure(await nights.cluster(), NIGHTLY)
-        lab.fault = lose_once
-        await nights.pass_days(1)
-        await nights.pass_days(0)
-        (taken,) = await nights.snapshots.list(await nights.cluster())
+        harness = SnapshotHarness(lab)
+        await harness.snapshots.configure(await harness.load_cluster(), NIGHTLY)
+        lab.fault = drop_first_response
+        await harness.advance_days(1)
+        await harness.advance_days(0)
+        (taken,) = await harness.snapshots.list(await harness.load_cluster())
         assert lost
         assert taken.automatic
 
 
-async def test_no_snapshot_begins_if_a_task_began_while_it_waited_for_the_lease(fast_home: Path) -> None:
+async def test_snapshot_is_refused_if_task_starts_while_waiting_for_lease(fast_home: Path) -> None:
     async with open_lab(fast_home) as lab:
-        async with lab.service.leases.held(lab.cluster.id):
+        async with lab.service.leases.hold(lab.cluster.id):
             creating = asyncio.create_task(lab.service.snapshots.create(lab.cluster, "by-hand"))
             await asyncio.sleep(1)
             await lab.service.upgrade(UpgradeRequest(lab.cluster.id, NEW.id))

@@ -7,12 +7,12 @@ from typing import Annotated
 
 import typer
 
-from shardlift.cli.connection.session import client_of
-from shardlift.cli.display.layout import Sheet
-from shardlift.cli.display.output import AsJson, print_fields, print_json, say, stdout
-from shardlift.cli.display.summary import release_of
-from shardlift.cli.options.completion import cluster_names
-from shardlift.cli.options.login import (
+from shardlift.cli.connection.session import get_api_client
+from shardlift.cli.display.layout import OutputBuffer
+from shardlift.cli.display.output import AsJson, make_stdout_console, print_fields, print_json, print_notice
+from shardlift.cli.display.summary import format_cluster_release
+from shardlift.cli.options.completion import complete_cluster_name
+from shardlift.cli.options.credentials import (
     ApiKeyFile,
     Ca,
     ClientCert,
@@ -23,13 +23,13 @@ from shardlift.cli.options.login import (
     SudoPasswordFile,
     TokenFile,
     User,
-    access_of,
-    host_access,
+    build_cluster_access,
+    build_host_access,
     read_compose_variables,
 )
 from shardlift.errors import UsageError
-from shardlift.text.printed import command
-from shardlift.text.readable import counted
+from shardlift.text.formatting import pluralize
+from shardlift.text.quoting import command
 
 
 def adopt(
@@ -67,37 +67,41 @@ def adopt(
     """Register an existing cluster with Shardlift, without changing it. Repeat this after adding or removing nodes."""
     if not url and compose is None:
         raise UsageError("the URL is missing", field="URL", remedy="specify the cluster's URL, or --compose DIRECTORY")
-    hosts = host_access(ssh, sudo_password_file, here=here, compose=compose)
+    hosts = build_host_access(ssh, sudo_password_file, here=here, compose=compose)
     if variables := read_compose_variables(compose_env or (), compose):
         hosts["compose"]["variables"] = variables
-    access = access_of(
+    access = build_cluster_access(
         url or "", user=user, password_file=password_file, api_key_file=api_key_file, token_file=token_file,
         client_cert=client_cert, ca=ca, fingerprint=fingerprint, insecure=insecure,
     )  # fmt: skip
     body = access | {"name": name} | hosts
     # Older servers reject unknown fields.
-    found = client_of(context).post("adoptions", body=body | ({"replace": True} if replace else {}), project=project)
+    result = get_api_client(context).post(
+        "adoptions", body=body | ({"replace": True} if replace else {}), project=project
+    )
     if as_json:
-        print_json(found)
+        print_json(result)
         return
-    cluster = found["cluster"]
-    nodes = counted(len(cluster["nodes"]), "node")
-    sheet = Sheet(stdout())
-    sheet.headline("ok", f"Adopted {name}: {nodes} running {release_of(cluster)}. The cluster was not changed.")
+    cluster = result["cluster"]
+    nodes = pluralize(len(cluster["nodes"]), "node")
+    sheet = OutputBuffer(make_stdout_console())
+    sheet.add_headline(
+        "ok", f"Adopted {name}: {nodes} running {format_cluster_release(cluster)}. The cluster was not changed."
+    )
     if hosts["ssh"] is None:
         sheet.text(
             "Without --ssh, --here or --compose, Shardlift has no host access. Upgrade with --by-hand.", indent=2
         )
     check = command("shardlift check {}", name if project is None else cluster["cluster_id"])
     sheet.text("Check whether it can be upgraded:").command(check).print()
-    reached = found.get("reached", len(cluster["nodes"]) - len(found["silent"]))  # older servers omit this field
+    reached = result.get("reached", len(cluster["nodes"]) - len(result["silent"]))  # older servers omit this field
     if reached <= 1 < len(cluster["nodes"]):
-        say(
+        print_notice(
             "only one address responds, so Shardlift cannot monitor the cluster while that node is down: repeat this "
-            f"command with several node URLs (no response from {', '.join(found['silent'])} at their own addresses)"
+            f"command with several node URLs (no response from {', '.join(result['silent'])} at their own addresses)"
         )
     if with_comma := [node["name"] for node in cluster["nodes"] if "," in node["name"]]:
-        say(f"the node name {with_comma[0]!r} contains a comma: CSS API clients will treat it as two nodes")
+        print_notice(f"the node name {with_comma[0]!r} contains a comma: CSS API clients will treat it as two nodes")
 
 
 def inspect(
@@ -106,14 +110,14 @@ def inspect(
         str,
         typer.Argument(
             help="Name or ID of a cluster that was adopted with --ssh, --here or --compose.",
-            autocompletion=cluster_names,
+            autocompletion=complete_cluster_name,
         ),
     ],
     *,
     as_json: AsJson = False,
 ) -> None:
     """Report how the engine is installed on each host. Only refreshes the hosts' package indexes."""
-    hosts = client_of(context).get("clusters", cluster, "hosts")
+    hosts = get_api_client(context).get("clusters", cluster, "hosts")
     if as_json:
         print_json(hosts)
         return
@@ -124,30 +128,38 @@ def inspect(
         free = ", ".join(f"{size / 2**30:.1f} GiB on {path}" for path, size in host["free"].items())
         held = ", held" if host["held"] else ""
         offered = "; ".join(filter(None, (", ".join(host["offered"]), host["source_problem"])))
-        print_fields({
-            "node": name,
-            "engine": f"{host['package']} {host['version']} in {host['home']} ({host['kind']}, {host['state']}{held})",
-            "offered": "Shardlift uploads the archive" if host["kind"] == "archive" else offered,
-            "java": f"{host['java_version']} in {host['java']}",
-            "free": free,
-            "certificates": ", ".join(f"{file} until {_day(end_s)}" for file, end_s in host["certificates"].items()),
-            "edited": ", ".join(host["edited"]) or "nothing",
-            "drop-ins": ", ".join(host["drop_ins"]) or "none",
-            "extra plugins": ", ".join(host["extra_plugins"]) or "none",
-            "missing programs": ", ".join(host.get("missing_programs", ["unknown"])) or "none",  # older servers omit it
-            "interferes": ", ".join(host["interferes"]) or "nothing",
-            "clock": f"{host['ahead_s']:+} s offset from this machine" if host["ahead_s"] else "right",
-        })  # fmt: skip
-    say(f"next: run `{command('shardlift check {} --to IMAGE', cluster)}` to see if this prevents an upgrade")
+        print_fields(
+            {
+                "node": name,
+                "engine": f"{host['package']} {host['version']} in {host['home']} "
+                f"({host['kind']}, {host['state']}{held})",
+                "offered": "Shardlift uploads the archive" if host["kind"] == "archive" else offered,
+                "java": f"{host['java_version']} in {host['java']}",
+                "free": free,
+                "certificates": ", ".join(
+                    f"{file} until {_format_date(end_s)}" for file, end_s in host["certificates"].items()
+                ),
+                "edited": ", ".join(host["edited"]) or "nothing",
+                "drop-ins": ", ".join(host["drop_ins"]) or "none",
+                "extra plugins": ", ".join(host["extra_plugins"]) or "none",
+                "missing programs": ", ".join(host.get("missing_programs", ["unknown"]))
+                or "none",  # older servers omit it
+                "interferes": ", ".join(host["interferes"]) or "nothing",
+                "clock": f"{host['ahead_s']:+} s offset from this machine" if host["ahead_s"] else "right",
+            }
+        )
+    print_notice(f"next: run `{command('shardlift check {} --to IMAGE', cluster)}` to see if this prevents an upgrade")
 
 
-def _day(end_s: float | None) -> str:
+def _format_date(end_s: float | None) -> str:
     return "an unknown date" if end_s is None else f"{datetime.fromtimestamp(end_s, UTC):%Y-%m-%d}"
 
 
 def forget(
     context: typer.Context,
-    cluster: Annotated[str, typer.Argument(help="Name or ID of the adopted cluster.", autocompletion=cluster_names)],
+    cluster: Annotated[
+        str, typer.Argument(help="Name or ID of the adopted cluster.", autocompletion=complete_cluster_name)
+    ],
     *,
     force: Annotated[
         bool, typer.Option("--force", help="Proceed even if settings have not been restored yet.")
@@ -155,10 +167,10 @@ def forget(
     as_json: AsJson = False,
 ) -> None:
     """Remove an adopted cluster from Shardlift, with its credentials and tasks. The cluster itself keeps running."""
-    client = client_of(context)
+    client = get_api_client(context)
     found = client.get("clusters", cluster, states=False)
     client.delete("adoptions", found["cluster_id"], force=force)
     if as_json:
         print_json({"cluster_id": found["cluster_id"], "name": found["name"], "forgotten": True})
     else:
-        say(f"forgot {found['name']}; the cluster itself was not changed")
+        print_notice(f"forgot {found['name']}; the cluster itself was not changed")

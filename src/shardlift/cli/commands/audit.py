@@ -11,15 +11,15 @@ from typing import Annotated
 import typer
 
 from shardlift.cli.commands.clusters import Project
-from shardlift.cli.connection.session import client_of
-from shardlift.cli.display.output import AsJson, answer, print_json, print_table, say
-from shardlift.config.reading import TEXT_MAX_BYTES
+from shardlift.cli.connection.session import get_api_client
+from shardlift.cli.display.output import AsJson, print_json, print_notice, print_result, print_table
+from shardlift.config.text_files import TEXT_MAX_BYTES
 from shardlift.errors import ShardliftError, UsageError
-from shardlift.text.readable import moment
+from shardlift.text.formatting import format_timestamp
 
 app = typer.Typer(no_args_is_help=True)
 
-_ID_SHOWN = 8  # commands accept an ID prefix
+_SHORT_ID_LENGTH = 8  # commands accept an ID prefix
 
 
 @app.command("list")
@@ -30,23 +30,23 @@ def list_(
     as_json: AsJson = False,
 ) -> None:
     """List requested changes, accepted or rejected, and failed sign-ins, newest first. Defaults to all projects."""
-    client = client_of(context)
-    found = client.get("audit", project=project, limit=limit)
+    client = get_api_client(context)
+    result = client.get("audit", project=project, limit=limit)
     if as_json:
-        print_json(found)
+        print_json(result)
         return
-    names = {cluster["cluster_id"]: cluster["name"] for cluster in client.all("clusters", project=project)}
+    names = {cluster["cluster_id"]: cluster["name"] for cluster in client.fetch_all("clusters", project=project)}
     rows = [
         (
-            moment(row["at"]),
+            format_timestamp(row["at"]),
             row["actor"],
             row["address"],
             row["action"],
             names.get(row["cluster_id"]) or row["subject"] or row["cluster_id"],
-            (row["task_id"] or "")[:_ID_SHOWN],
+            (row["task_id"] or "")[:_SHORT_ID_LENGTH],
             f"{row['outcome']} {row['code']}".strip(),
         )
-        for row in found["records"]
+        for row in result["records"]
     ]
     columns = ["AT", "WHO", "ADDRESS", "ACTION", "OF", "TASK", "OUTCOME"]
     print_table(columns, rows, empty="no records yet", drop=["ADDRESS", "TASK"])
@@ -64,36 +64,36 @@ def verify(
     if files:
         from shardlift.store.audit_chain import verify_lines  # noqa: PLC0415 - slow to import
 
-        found = asdict(verify_lines(_lines(files)))
-        if not found["records"] and not found["problem"]:
+        result = asdict(verify_lines(_read_lines(files)))
+        if not result["records"] and not result["problem"]:
             raise UsageError(
                 f"no records in {', '.join(map(str, files))}",
                 remedy="specify files written through SHARDLIFT_AUDIT_FILE or by a syslog server",
             )
     else:
-        found = client_of(context).get("audit", "verification")
-    if found["problem"]:
-        fit = f"the {found['records']} records before it are valid" if found["records"] else "it is the first record"
+        result = get_api_client(context).get("audit", "verification")
+    if result["problem"]:
+        fit = f"the {result['records']} records before it are valid" if result["records"] else "it is the first record"
         raise ShardliftError(
-            f"{found['problem']}; {fit}",
+            f"{result['problem']}; {fit}",
             field="record",
-            value=found["problem_id"],
+            value=result["problem_id"],
             remedy="compare the log with another copy: the database, an exported file, or your syslog server",
         )
-    if found.get("undigested"):  # older servers omit this field
-        say(
-            f"{found['undigested']} records have no digest, so they cannot be verified. Either an older version of "
+    if result.get("undigested"):  # older servers omit this field
+        print_notice(
+            f"{result['undigested']} records have no digest, so they cannot be verified. Either an older version of "
             "Shardlift wrote them alongside a newer one, or they were inserted"
         )
     if as_json:
-        print_json(found)
-    elif found["records"]:
-        answer(f"all {found['records']} records match their digests; the latest is record {found['newest_id']}")
+        print_json(result)
+    elif result["records"]:
+        print_result(f"all {result['records']} records match their digests; the latest is record {result['newest_id']}")
     else:
-        say("no records yet")
+        print_notice("no records yet")
 
 
-def _lines(files: Sequence[Path]) -> Iterator[str]:
+def _read_lines(files: Sequence[Path]) -> Iterator[str]:
     for file in files:
         opened = gzip.open if file.suffix == ".gz" else open
         try:

@@ -10,16 +10,16 @@ from typing import IO, Annotated
 
 import typer
 
-from shardlift.cli.connection.session import refuse_url
-from shardlift.cli.display.output import AsJson, print_json, say
-from shardlift.config.home import PRIVATE_FILE, as_owner
+from shardlift.cli.connection.session import reject_url_option
+from shardlift.cli.display.output import AsJson, print_json, print_notice
+from shardlift.config.state_dir import PRIVATE_FILE_MODE, impersonate_owner
 from shardlift.errors import UsageError
-from shardlift.text.printed import command
+from shardlift.text.quoting import command
 
 home = typer.Typer(no_args_is_help=True)
 
 
-class Kind(StrEnum):
+class DatabaseKind(StrEnum):
     """A supported database backend."""
 
     POSTGRESQL = "postgresql"
@@ -30,7 +30,7 @@ class Kind(StrEnum):
 def copy(
     context: typer.Context,
     to: Annotated[
-        Kind, typer.Option(help="Target database type. SHARDLIFT_DATABASE_URL specifies the PostgreSQL side.")
+        DatabaseKind, typer.Option(help="Target database type. SHARDLIFT_DATABASE_URL specifies the PostgreSQL side.")
     ],
     as_json: AsJson = False,
 ) -> None:
@@ -38,9 +38,9 @@ def copy(
     from shardlift.config.settings import load_settings  # noqa: PLC0415 - slow to import
     from shardlift.service.home.backups import copy_to_postgresql, copy_to_sqlite  # noqa: PLC0415 - slow to import
 
-    refuse_url(context)
+    reject_url_option(context)
     settings = load_settings()
-    if to is Kind.POSTGRESQL:
+    if to is DatabaseKind.POSTGRESQL:
         rows = copy_to_postgresql(settings)
         following = "keep SHARDLIFT_DATABASE_URL set for all servers and commands"
         old = f"the old file is still in {settings.home}, as shardlift.db.copied-*"
@@ -50,7 +50,7 @@ def copy(
         old = "the old database remains in PostgreSQL, but Shardlift will not use it"
     if as_json:
         print_json({"home": str(settings.home), "database": str(to), "rows": rows})
-    say(f"Copied and verified {rows} rows. Next: {following}.\n{old}; you can delete it at any time")
+    print_notice(f"Copied and verified {rows} rows. Next: {following}.\n{old}; you can delete it at any time")
 
 
 def backup(
@@ -60,23 +60,23 @@ def backup(
 ) -> None:
     """Back up the database, the master key and the profile to one file. A server may be running."""
     from shardlift.config.settings import load_settings  # noqa: PLC0415 - slow to import
-    from shardlift.service.home.backups import back_up  # noqa: PLC0415 - slow to import
+    from shardlift.service.home.backups import create_backup  # noqa: PLC0415 - slow to import
 
-    refuse_url(context)
+    reject_url_option(context)
     settings = load_settings()
     if not settings.home.is_dir():
         raise UsageError(
             f"the state directory {settings.home} does not exist",
             remedy="set SHARDLIFT_HOME to the correct state directory",
         )
-    with as_owner(settings.home):
-        made, rows = back_up(settings)
-    with made:
-        _write(made, file)
-        size = made.tell()
+    with impersonate_owner(settings.home):
+        archive, rows = create_backup(settings)
+    with archive:
+        _write_backup(archive, file)
+        size = archive.tell()
     if as_json:
         print_json({"file": str(file), "bytes": size, "rows": rows})
-    say(f"{file} includes the master key. Keep it secret: it unlocks all stored keys and credentials")
+    print_notice(f"{file} includes the master key. Keep it secret: it unlocks all stored keys and credentials")
 
 
 def restore(
@@ -86,43 +86,45 @@ def restore(
 ) -> None:
     """Restore a backup into an empty state directory. Running tasks are paused until you resume or abort them."""
     from shardlift.config.settings import load_settings  # noqa: PLC0415 - slow to import
-    from shardlift.service.home.backups import restore  # noqa: PLC0415 - slow to import
+    from shardlift.service.home.backups import restore_backup  # noqa: PLC0415 - slow to import
 
-    refuse_url(context)
+    reject_url_option(context)
     settings = load_settings()
     try:
         source = file.open("rb")  # open it before the process switches to the state directory's owner
     except OSError as error:
-        raise _unusable(file, error, "specify a readable file created by `shardlift backup`") from None
+        raise _make_file_error(file, error, "specify a readable file created by `shardlift backup`") from None
     with source:
-        restored = restore(settings, source)
+        restored = restore_backup(settings, source)
     if as_json:
         print_json({"home": str(settings.home), "rows": restored.rows, "paused": list(restored.paused)})
-    say(f"Restored {restored.rows} rows into {settings.home}. Now start the server")
+    print_notice(f"Restored {restored.rows} rows into {settings.home}. Now start the server")
     if restored.paused:
-        say(
+        print_notice(
             "these tasks were running when the backup was taken, and are now paused. Check each one against its "
             "cluster, then resume or abort it:\n"
             + "\n".join(command("shardlift task show {}", task_id) for task_id in restored.paused)
         )
 
 
-def _write(made: IO[bytes], file: Path) -> None:
+def _write_backup(archive: IO[bytes], file: Path) -> None:
     """Copy the backup to a new file, which only its owner can read."""
     try:
-        with os.fdopen(os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, PRIVATE_FILE), "wb") as sink:
+        with os.fdopen(os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, PRIVATE_FILE_MODE), "wb") as sink:
             try:
-                shutil.copyfileobj(made, sink)
+                shutil.copyfileobj(archive, sink)
                 sink.flush()
                 os.fsync(sink.fileno())
             except OSError:
                 os.ftruncate(sink.fileno(), 0)  # a partial file must not be mistaken for a backup
                 raise
     except OSError as error:
-        raise _unusable(file, error, "specify a new file in a writable directory with enough free space") from None
+        raise _make_file_error(
+            file, error, "specify a new file in a writable directory with enough free space"
+        ) from None
 
 
-def _unusable(file: Path, error: OSError, remedy: str) -> UsageError:
+def _make_file_error(file: Path, error: OSError, remedy: str) -> UsageError:
     return UsageError(
         f"Shardlift cannot use {file}: {error.strerror or error}", field="file", value=str(file), remedy=remedy
     )

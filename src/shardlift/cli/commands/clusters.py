@@ -10,28 +10,28 @@ from typing import Annotated
 import typer
 
 from shardlift.cli.commands.adoption import adopt, forget, inspect
-from shardlift.cli.commands.hooks import hook, hook_fields
-from shardlift.cli.commands.upgrade_paths import upgrade_path_words
-from shardlift.cli.connection.client import Client, Document
-from shardlift.cli.connection.session import client_of
-from shardlift.cli.display.layout import Sheet
-from shardlift.cli.display.operations import finished
-from shardlift.cli.display.output import AsJson, print_json, print_table, say, stdout
-from shardlift.cli.display.questions import at_terminal, require_name, require_terminal
-from shardlift.cli.display.summary import add_next_steps, add_summary, release_of
-from shardlift.cli.options.common import ROLES, ClusterRef, types_of
-from shardlift.cli.options.simulation import Data, Indices, Replicas, Speed, simulation_of
+from shardlift.cli.commands.hooks import format_hook_fields, hook
+from shardlift.cli.commands.upgrade_paths import describe_upgrade_path
+from shardlift.cli.connection.client import Document, NativeApiClient
+from shardlift.cli.connection.session import get_api_client
+from shardlift.cli.display.layout import OutputBuffer
+from shardlift.cli.display.operations import wait_for_operation
+from shardlift.cli.display.output import AsJson, make_stdout_console, print_json, print_notice, print_table
+from shardlift.cli.display.prompts import confirm_by_typing_name, is_interactive, require_terminal
+from shardlift.cli.display.summary import add_next_steps, add_summary, format_cluster_release
+from shardlift.cli.options.common import ROLES, ClusterRef, normalize_node_types
+from shardlift.cli.options.simulation import Data, Indices, Replicas, Speed, parse_simulation_options
 from shardlift.errors import BusyError, NotFoundError, ShardliftError, UsageError
-from shardlift.hosts.kinds import kind_of
+from shardlift.hosts.kinds import get_cluster_type
 from shardlift.model import EngineKind, InstanceType, Strategy
-from shardlift.model.values import listed
-from shardlift.text.printed import command, request
-from shardlift.text.readable import counted, main_roles, moment
+from shardlift.model.values import parse_comma_list
+from shardlift.text.formatting import format_main_roles, format_timestamp, pluralize
+from shardlift.text.quoting import command, request
 
 app = typer.Typer(no_args_is_help=True)
 
-_LIST_PAGE = 1000
-_HOSTS = {
+_PAGE_SIZE = 1000
+_DRIVER_LABELS = {
     "local": "this machine",
     "sim": "simulated",
     "ssh": "managed over SSH",
@@ -75,29 +75,30 @@ def create(
     as_json: AsJson = False,
 ) -> None:
     """Create a cluster, and wait until all nodes have joined and it is green."""
-    counts = {InstanceType.ESS: nodes} if roles is None else counts_of(roles)
+    counts = {InstanceType.ESS: nodes} if roles is None else parse_role_counts(roles)
     body = {
         "name": name,
         "image": image,
         "nodes": counts,
-        "zones": listed(zones),
+        "zones": parse_comma_list(zones),
         "driver": driver,
         "strategy": strategy,
         "heap_mib": heap_mib,
-        "simulation": simulation_of(data, indices, replicas, speed),
+        "simulation": parse_simulation_options(data, indices, replicas, speed),
     }
-    client = client_of(context)
-    made = finished(client, client.post("clusters", body=body, project=project))
-    cluster = client.get("clusters", made["cluster_id"], states=as_json)
+    client = get_api_client(context)
+    operation = wait_for_operation(client, client.post("clusters", body=body, project=project))
+    cluster = client.get("clusters", operation["cluster_id"], states=as_json)
     if as_json:
-        _show(client, cluster, as_json=True)
+        _print_cluster(client, cluster, as_json=True)
         return
-    kind = "node" if kind_of(cluster["driver"]).real else "simulated node"
-    sheet = Sheet(stdout())
-    sheet.headline(
-        "ok", f"{cluster['name']} is running {release_of(cluster)} on {counted(len(cluster['nodes']), kind)}."
+    kind = "node" if get_cluster_type(cluster["driver"]).real else "simulated node"
+    sheet = OutputBuffer(make_stdout_console())
+    sheet.add_headline(
+        "ok",
+        f"{cluster['name']} is running {format_cluster_release(cluster)} on {pluralize(len(cluster['nodes']), kind)}.",
     )
-    show_it = command("shardlift cluster show {}", name if project is None else made["cluster_id"])
+    show_it = command("shardlift cluster show {}", name if project is None else operation["cluster_id"])
     sheet.text("Show its nodes and their addresses:").command(show_it).print()
 
 
@@ -115,16 +116,16 @@ def role(
     as_json: AsJson = False,
 ) -> None:
     """Print the minimal role that `shardlift check URL` needs on a secured cluster, ready to paste."""
-    from shardlift.engine.roles import comparison_role, restore_role, role_of, way_back_role  # noqa: PLC0415 - slow
+    from shardlift.engine.roles import build_role, get_comparison_role, get_recovery_role, get_restore_role  # noqa: PLC0415 - slow
 
-    found = role_of(engine, upgrades=upgrade)
+    found = build_role(engine, upgrades=upgrade)
     if as_json:
-        print_json(role_of(engine, upgrades=upgrade, samples=compare))
+        print_json(build_role(engine, upgrades=upgrade, samples=compare))
         return
-    further = way_back_role(engine) if upgrade else None
+    further = get_recovery_role(engine) if upgrade else None
     roles = {"shardlift": found} | ({} if further is None else {"shardlift_way_back": further})
-    roles |= {"shardlift_restore": restore_role(engine)} if upgrade else {}
-    roles |= {"shardlift_compare": comparison_role(engine)} if compare else {}
+    roles |= {"shardlift_restore": get_restore_role(engine)} if upgrade else {}
+    roles |= {"shardlift_compare": get_comparison_role(engine)} if compare else {}
     if engine is EngineKind.OPENSEARCH:
         put_role = "PUT _plugins/_security/api/roles/{}"
         put_user, key = "PUT _plugins/_security/api/internalusers/shardlift", "opendistro_security_roles"
@@ -134,40 +135,48 @@ def role(
         sys.stdout.write(f"{request(put_role, name)}\n{json.dumps(body, indent=2)}\n\n")
     sys.stdout.write(f"{put_user}\n{json.dumps({'password': 'CHOOSE-ONE', key: [*roles]})}\n")
     if further is not None:
-        say("the role shardlift_way_back is only needed for restores and rollbacks, and can also write documents")
+        print_notice(
+            "the role shardlift_way_back is only needed for restores and rollbacks, and can also write documents"
+        )
     if upgrade:
-        say("the role shardlift_restore is only for snapshots and restores, and can modify and delete indices")
+        print_notice("the role shardlift_restore is only for snapshots and restores, and can modify and delete indices")
     if upgrade and not compare:
-        say("without a snapshot, `shardlift compare` also needs to read documents: --compare adds that role")
+        print_notice("without a snapshot, `shardlift compare` also needs to read documents: --compare adds that role")
 
 
 @app.command("list")
 def list_(context: typer.Context, project: Project = None, as_json: AsJson = False) -> None:
     """List all clusters, most urgent first. Use --project to list only one project's clusters."""
     # For each page, the server waits briefly for unreachable clusters.
-    clusters = client_of(context).all("clusters", page_size=_LIST_PAGE, project=project, states=True)
+    clusters = get_api_client(context).fetch_all("clusters", page_size=_PAGE_SIZE, project=project, states=True)
     if as_json:
         print_json({"total": len(clusters), "clusters": clusters})
         return
-    clusters.sort(key=lambda one: (_now(one)["urgency"], one["name"]))
+    clusters.sort(key=lambda one: (_get_current_status(one)["urgency"], one["name"]))
     twins = len({one["name"] for one in clusters}) < len(clusters)  # names can repeat across projects
     rows = [
-        (one["name"], one["cluster_id"] if twins else "", release_of(one), len(one["nodes"]), _now(one)["text"])
+        (
+            one["name"],
+            one["cluster_id"] if twins else "",
+            format_cluster_release(one),
+            len(one["nodes"]),
+            _get_current_status(one)["text"],
+        )
         for one in clusters
     ]
     empty = "no clusters yet; add one with `shardlift cluster adopt`"
     print_table(["NAME", "ID", "VERSION", "NODES", "NOW"], rows, empty=empty, drop=("NODES", "VERSION"))
 
 
-def _now(cluster: Document) -> Document:
+def _get_current_status(cluster: Document) -> Document:
     return cluster.get("now") or {"urgency": 0, "text": None}  # older servers omit this field
 
 
 @app.command("show")
 def show(context: typer.Context, cluster: ClusterRef, project: Project = None, as_json: AsJson = False) -> None:
     """Show a cluster, with each node's process and reported version."""
-    client = client_of(context)
-    _show(client, client.get("clusters", cluster, project=project), as_json=as_json)
+    client = get_api_client(context)
+    _print_cluster(client, client.get("clusters", cluster, project=project), as_json=as_json)
 
 
 @app.command("delete")
@@ -179,18 +188,20 @@ def delete(
     as_json: AsJson = False,
 ) -> None:
     """Stop a cluster's nodes and delete all their data. Not allowed while a task is running."""
-    client = client_of(context)
+    client = get_api_client(context)
     found = client.get("clusters", cluster, project=project, states=False)
-    if not yes and (at_terminal() or kind_of(found["driver"]).real):  # a simulated cluster has no data to lose
-        _may_delete(found)
-    finished(client, client.delete("clusters", found["cluster_id"]))
+    if not yes and (
+        is_interactive() or get_cluster_type(found["driver"]).real
+    ):  # a simulated cluster has no data to lose
+        _confirm_deletion(found)
+    wait_for_operation(client, client.delete("clusters", found["cluster_id"]))
     if as_json:
         print_json({"cluster_id": found["cluster_id"], "name": found["name"], "deleted": True})
     else:
-        say(f"deleted cluster {found['name']} and its data")
+        print_notice(f"deleted cluster {found['name']} and its data")
 
 
-def _may_delete(cluster: Document) -> None:
+def _confirm_deletion(cluster: Document) -> None:
     """Prompt the user to confirm the deletion. Raises BusyError instead if a task is running."""
     name = cluster["name"]
     if cluster["busy_with"] is not None:
@@ -202,15 +213,15 @@ def _may_delete(cluster: Document) -> None:
         )
     consequence = f"this deletes cluster {name}, its {len(cluster['nodes'])} nodes, and all their data and snapshots"
     require_terminal(consequence, f"run `{command('shardlift cluster delete {} --yes', name)}`")
-    require_name(name, f"{consequence}. Type {name} to delete it", "nothing was deleted")
+    confirm_by_typing_name(name, f"{consequence}. Type {name} to delete it", "nothing was deleted")
 
 
-def counts_of(text: str) -> dict[InstanceType, int]:
+def parse_role_counts(text: str) -> dict[InstanceType, int]:
     """Parse a string such as `data=3,master=3` into node counts by role. Raises UsageError if it is invalid."""
     counts: dict[InstanceType, int] = {}
-    for part in listed(text) or ("",):
+    for part in parse_comma_list(text) or ("",):
         role, _, number = (word.strip().lower() for word in part.partition("="))
-        kind = types_of(role)
+        kind = normalize_node_types(role)
         if kind not in ROLES.values() or not number.isdecimal() or kind in counts:
             raise UsageError(
                 f"{part!r} is not in the form ROLE=NUMBER, or repeats a role",
@@ -222,7 +233,7 @@ def counts_of(text: str) -> dict[InstanceType, int]:
     return counts
 
 
-def _show(client: Client, cluster: Document, *, as_json: bool) -> None:
+def _print_cluster(client: NativeApiClient, cluster: Document, *, as_json: bool) -> None:
     """Print a cluster and its latest upgrade path."""
     route = None
     with suppress(NotFoundError):
@@ -233,37 +244,37 @@ def _show(client: Client, cluster: Document, *, as_json: bool) -> None:
     projects: dict[str, str] = {}
     with suppress(ShardliftError):  # only administrators can list projects
         projects = {project["project_id"]: project["name"] for project in client.get("projects")["projects"]}
-    hook = "; ".join(f"{key} {value}" for key, value in hook_fields(cluster["traffic_hook"]).items() if value)
-    summary, spares, sheet = cluster.get("summary"), cluster["spares"] or [], Sheet(stdout())
+    hook = "; ".join(f"{key} {value}" for key, value in format_hook_fields(cluster["traffic_hook"]).items() if value)
+    summary, spares, sheet = cluster.get("summary"), cluster["spares"] or [], OutputBuffer(make_stdout_console())
     fields = {
         "name": None if summary else cluster["name"],
-        "version": release_of(cluster),
-        "hosts": _HOSTS.get(cluster["driver"], cluster["driver"]),
+        "version": format_cluster_release(cluster),
+        "hosts": _DRIVER_LABELS.get(cluster["driver"], cluster["driver"]),
         "strategy": cluster["strategy"],
-        "upgrade path": upgrade_path_words(route) if route else None,
+        "upgrade path": describe_upgrade_path(route) if route else None,
         "spares": [node["name"] for node in spares],
         "traffic hook": hook,
         "project": projects.get(cluster["project_id"]) if len(projects) > 1 else None,
-        "known since": moment(cluster["created_at"]),
+        "known since": format_timestamp(cluster["created_at"]),
         "id": cluster["cluster_id"],
     }
     here = cluster["driver"] == "local"  # PIDs are only useful for local nodes
     rows = [
-        (node["name"], node["url"], node["zone"], main_roles(node["roles"]) if node["roles"] else "",
+        (node["name"], node["url"], node["zone"], format_main_roles(node["roles"]) if node["roles"] else "",
          node["pid"] if here and node["pid"] else None, node["version"] or "no response")
         for node in (*cluster["nodes"], *spares)
     ]  # fmt: skip
     if summary:
-        add_summary(sheet, summary).blank()
-    sheet.fields(fields, indent=2).blank()
-    sheet.table(["NODE", "URL", "ZONE", "ROLES", "PID", "VERSION"], rows, drop=("ROLES", "ZONE", "PID"), indent=2)
+        add_summary(sheet, summary).add_blank_line()
+    sheet.add_fields(fields, indent=2).add_blank_line()
+    sheet.add_table(["NODE", "URL", "ZONE", "ROLES", "PID", "VERSION"], rows, drop=("ROLES", "ZONE", "PID"), indent=2)
     this = command("shardlift cluster show {}", cluster["name"])
-    add_next_steps(sheet.blank(), summary, _task_of(client, cluster), but=this).print()
+    add_next_steps(sheet.add_blank_line(), summary, _fetch_task_reference(client, cluster), but=this).print()
 
 
-def _task_of(client: Client, cluster: Document) -> Document:
+def _fetch_task_reference(client: NativeApiClient, cluster: Document) -> Document:
     """Fetch the status that identifies the summarized task in suggested commands. Empty if there is no task."""
-    if _now(cluster).get("phase", "none") not in {"none", "done"} or cluster.get("kept"):
+    if _get_current_status(cluster).get("phase", "none") not in {"none", "done"} or cluster.get("kept"):
         with suppress(ShardliftError):  # not supported by older servers
             return client.get("clusters", cluster["cluster_id"], "status")
     return {}

@@ -8,20 +8,20 @@ from typing import Annotated
 import typer
 from rich.text import Text
 
-from shardlift.cli.commands.reports import save
+from shardlift.cli.commands.reports import save_report
 from shardlift.cli.connection.client import Document
-from shardlift.cli.connection.session import client_of, session_of
-from shardlift.cli.display.check import facts_of
-from shardlift.cli.display.layout import Sheet
+from shardlift.cli.connection.session import get_api_client, get_cli_session
+from shardlift.cli.display.check import format_summary_facts
+from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.operations import follow_or_abort
-from shardlift.cli.display.output import AsJson, print_json, say, stdout
+from shardlift.cli.display.output import AsJson, make_stdout_console, print_json, print_notice
 from shardlift.cli.display.summary import add_summary
 from shardlift.cli.options.common import ClusterRef
 from shardlift.errors import RefusedError, UsageError, parse_value
 from shardlift.model.job import JobKind
-from shardlift.model.values import listed
-from shardlift.model.values.numbers import duration
-from shardlift.text.readable import some
+from shardlift.model.values import parse_comma_list
+from shardlift.model.values.numbers import parse_duration
+from shardlift.text.formatting import format_names
 
 _INDENT = 4
 
@@ -69,10 +69,10 @@ def compare(
         "image": to,
         "indices": indices,
         "on": on,
-        "listen_s": None if listen is None else parse_value(duration, listen, "--listen"),
+        "listen_s": None if listen is None else parse_value(parse_duration, listen, "--listen"),
         "values": show_values,
     }
-    body |= {"fail_on": _selectors(fail_on)} if fail_on else {}  # an older server rejects unknown fields
+    body |= {"fail_on": _parse_fail_on(fail_on)} if fail_on else {}  # an older server rejects unknown fields
     if report is not None and not report.absolute().parent.is_dir():
         raise UsageError(
             f"{report.parent} is not a directory",
@@ -81,61 +81,63 @@ def compare(
             remedy="specify a file in an existing directory",
         )
     body |= {} if queries is None else read_query_file(queries)
-    client = client_of(context)
+    client = get_api_client(context)
     cluster_id = client.get("clusters", cluster, states=False)["cluster_id"]
-    with session_of(context).working(cluster_id, [JobKind.COMPARE]):
-        begun = client.post("clusters", cluster, "comparisons", body=body)
-        for one in begun["queries_left_out"]:
-            say(f"{queries}, line {some(one['names'], one['count'])}: {one['reason']}", lead="skipped: ")
-        follow_or_abort(client, begun["operation"], "stopping the comparison and deleting its sandbox ...")
-    address = ("clusters", cluster, "comparisons", begun["comparison_id"])
-    found = client.get(*address, values=show_values)
+    with get_cli_session(context).run_cluster_tasks(cluster_id, [JobKind.COMPARE]):
+        started = client.post("clusters", cluster, "comparisons", body=body)
+        for one in started["queries_left_out"]:
+            print_notice(
+                f"{queries}, line {format_names(one['names'], one['count'])}: {one['reason']}", lead="skipped: "
+            )
+        follow_or_abort(client, started["operation"], "stopping the comparison and deleting its sandbox ...")
+    address = ("clusters", cluster, "comparisons", started["comparison_id"])
+    result = client.get(*address, values=show_values)
     if as_json:
-        print_json(found)
+        print_json(result)
     else:
-        comparison_sheet(found).print()
-    if show_values and not all(one["example"] for one in found["differences"]):
-        say("values are unavailable because another process ran the comparison; run it again to see them")
+        render_comparison(result).print()
+    if show_values and not all(one["example"] for one in result["differences"]):
+        print_notice("values are unavailable because another process ran the comparison; run it again to see them")
     if report is not None:
-        save(client.get(*address, "report", values=show_values)["html"], report, "--report")
-    if not _has_passed(found):
+        save_report(client.get(*address, "report", values=show_values)["html"], report, "--report")
+    if not _has_passed(result):
         raise typer.Exit(RefusedError.exit_code)
 
 
-def _selectors(words: list[str]) -> tuple[str, ...]:
-    from shardlift.comparing.gate import parse_selectors  # noqa: PLC0415 - slow to import
+def _parse_fail_on(values: list[str]) -> tuple[str, ...]:
+    from shardlift.comparison.gate import parse_selectors  # noqa: PLC0415 - slow to import
 
-    return parse_selectors(listed(words) or ("",), "--fail-on")
-
-
-def _has_passed(found: Document) -> bool:
-    return bool(found["gate"]["passed"] if found.get("gate") else found["ok"])
+    return parse_selectors(parse_comma_list(values) or ("",), "--fail-on")
 
 
-def comparison_sheet(found: Document) -> Sheet:
+def _has_passed(result: Document) -> bool:
+    return bool(result["gate"]["passed"] if result.get("gate") else result["ok"])
+
+
+def render_comparison(result: Document) -> OutputBuffer:
     """Render a comparison: its verdict, the application's findings, other engine changes and details."""
-    summary, passed = found["summary"], _has_passed(found)
+    summary, passed = result["summary"], _has_passed(result)
     state = "warn" if passed != (summary["state"] == "ok") else "ok" if passed else "block"
-    sheet = add_summary(Sheet(stdout()), summary | {"state": state})
-    old, new = (found[end].partition(":")[2] for end in ("from", "to"))
-    generated = [one for one in found["differences"] if not one.get("application", True)]
-    for one in (one for one in found["differences"] if one not in generated):
+    sheet = add_summary(OutputBuffer(make_stdout_console()), summary | {"state": state})
+    old, new = (result[end].partition(":")[2] for end in ("from", "to"))
+    generated = [one for one in result["differences"] if not one.get("application", True)]
+    for one in (one for one in result["differences"] if one not in generated):
         severe, shown = one.get("alters_results", one["breaks"]), one["example"] or one
-        lead = Text.assemble(sheet.mark("block" if severe else "warn"), " ")
-        sheet.blank().text(one["title"], lead=lead, style="bold" if severe else "")
-        answers = {old: shown["old"], new if new != old else "Then": shown["new"]}
-        sheet.fields({**one["places"], "Example": shown.get("request", one["shape"]), **answers}, indent=_INDENT)
+        lead = Text.assemble(sheet.get_status_symbol("block" if severe else "warn"), " ")
+        sheet.add_blank_line().text(one["title"], lead=lead, style="bold" if severe else "")
+        responses = {old: shown["old"], new if new != old else "Then": shown["new"]}
+        sheet.add_fields({**one["places"], "Example": shown.get("request", one["shape"]), **responses}, indent=_INDENT)
         sheet.text(one["remedy"], indent=_INDENT)
     if generated:
-        sheet.blank().text("Engine changes found only by generated queries", style="bold")
+        sheet.add_blank_line().text("Engine changes found only by generated queries", style="bold")
     for one in generated:
         shown = one["example"] or one
         sheet.text(one["title"], lead=Text("- "), indent=2)
         if one["example"]:
-            sheet.fields({"Example": shown["request"], old: shown["old"], new: shown["new"]}, indent=_INDENT)
+            sheet.add_fields({"Example": shown["request"], old: shown["old"], new: shown["new"]}, indent=_INDENT)
     if generated:
         sheet.text("Use --report or --json for an example and a remedy for each.", indent=2)
-    sheet.blank().fields(facts_of(summary))
-    if not passed and state == "warn" and not found.get("gate"):
-        sheet.blank().text("Generated queries cause exit code 3. To ignore them, add --fail-on application.")
+    sheet.add_blank_line().add_fields(format_summary_facts(summary))
+    if not passed and state == "warn" and not result.get("gate"):
+        sheet.add_blank_line().text("Generated queries cause exit code 3. To ignore them, add --fail-on application.")
     return sheet

@@ -6,10 +6,10 @@ from typing import Annotated
 
 import typer
 
-from shardlift.cli.connection.session import refuse_url
-from shardlift.cli.display.output import AsJson, say
+from shardlift.cli.connection.session import reject_url_option
+from shardlift.cli.display.output import AsJson, print_notice
 from shardlift.model import Strategy
-from shardlift.model.values.releases import release
+from shardlift.model.values.releases import normalize_release
 
 
 def demo(
@@ -28,11 +28,11 @@ def demo(
     as_json: AsJson = False,
 ) -> None:
     """Start a real cluster, upgrade it under load, verify that no data was lost, and clean up."""
-    from shardlift.demo.run import DemoOptions, run_demo  # noqa: PLC0415 - slow to import
+    from shardlift.demo.runner import DemoOptions, run_demo  # noqa: PLC0415 - slow to import
     from shardlift.text.logs import configure_logs  # noqa: PLC0415 - as above
 
-    refuse_url(context)
+    reject_url_option(context)
     configure_logs()
-    source, target = release(source), release(target)
+    source, target = normalize_release(source), normalize_release(target)
     options = DemoOptions(source=source, target=target, nodes=nodes, documents=docs, strategy=strategy, keep=keep)
-    raise typer.Exit(run_demo(options, say, as_json=as_json))
+    raise typer.Exit(run_demo(options, print_notice, as_json=as_json))

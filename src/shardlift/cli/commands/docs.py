@@ -6,9 +6,9 @@ from typing import Annotated
 
 import typer
 
-from shardlift.cli.display.manual import print_page
-from shardlift.cli.display.output import AsJson, print_json, print_table, say, stdout
-from shardlift.config.manual import find, headings, pages, remove_comments
+from shardlift.cli.display.manual import print_manual_page
+from shardlift.cli.display.output import AsJson, make_stdout_console, print_json, print_notice, print_table
+from shardlift.config.manual import get_manual_text, load_manual_pages, parse_headings, remove_comments
 
 
 def docs(
@@ -19,19 +19,19 @@ def docs(
     as_json: AsJson = False,
 ) -> None:
     """Show a page of the manual, or list all pages."""
-    known = pages()
+    known = load_manual_pages()
     if page is None:
-        titles = {name: headings(text)[0][2] for name, text in known.items()}
+        titles = {name: parse_headings(text)[0][2] for name, text in known.items()}
         if as_json:
             print_json({"pages": [{"page": name, "title": title} for name, title in titles.items()]})
         else:
             print_table(("PAGE", "TITLE"), titles.items(), empty="this installation does not include the manual")
-            say("Show a page with `shardlift docs PAGE`")
+            print_notice("Show a page with `shardlift docs PAGE`")
         return
-    text = find(known, page)
+    text = get_manual_text(known, page)
     if as_json:
         print_json({"page": page, "text": text})
-    elif (console := stdout()).is_terminal:
-        print_page(remove_comments(text), console)
+    elif (console := make_stdout_console()).is_terminal:
+        print_manual_page(remove_comments(text), console)
     else:
         typer.echo(remove_comments(text))

@@ -11,18 +11,18 @@ from typing import TYPE_CHECKING, Annotated, NoReturn
 
 import typer
 
-from shardlift.cli.commands.clusters import counts_of
-from shardlift.cli.connection.session import refuse_url
-from shardlift.cli.display.output import AsJson, print_json, say
-from shardlift.cli.options.simulation import Data, Indices, Replicas, Speed, simulation_of
+from shardlift.cli.commands.clusters import parse_role_counts
+from shardlift.cli.connection.session import reject_url_option
+from shardlift.cli.display.output import AsJson, print_json, print_notice
+from shardlift.cli.options.simulation import Data, Indices, Replicas, Speed, parse_simulation_options
 from shardlift.model import InstanceType, Simulation, Strategy
-from shardlift.model.values import listed
-from shardlift.model.values.releases import release
+from shardlift.model.values import parse_comma_list
+from shardlift.model.values.releases import normalize_release
 
 if TYPE_CHECKING:  # imported lazily at run time
     from shardlift.service.service import Service
 
-_TERMINATED = 143  # the exit code that shells report after SIGTERM
+_SIGTERM_EXIT_CODE = 143  # the exit code that shells report after SIGTERM
 
 
 def emulate(
@@ -51,25 +51,25 @@ def emulate(
     as_json: AsJson = False,
 ) -> None:
     """Serve the CSS API with a simulated cluster until Ctrl-C, and print the client settings."""
-    from shardlift.background.loops import working  # noqa: PLC0415 - slow to import
+    from shardlift.background.loops import run_all_loops  # noqa: PLC0415 - slow to import
     from shardlift.config.settings import load_settings  # noqa: PLC0415 - slow to import
     from shardlift.emulator import server  # noqa: PLC0415 - slow to import
-    from shardlift.emulator.homes import temporary_home  # noqa: PLC0415 - slow to import
+    from shardlift.emulator.state_dirs import create_temp_state_dir  # noqa: PLC0415 - slow to import
     from shardlift.model.requests import NodeGroup  # noqa: PLC0415 - slow to import
     from shardlift.server.serve import run  # noqa: PLC0415 - slow to import
     from shardlift.text.logs import configure_logs  # noqa: PLC0415 - slow to import
 
-    refuse_url(context)
+    reject_url_option(context)
     configure_logs()
     source = context.get_parameter_source("nodes")
     if strict and source is not None and source.name == "DEFAULT":
-        nodes = server.strict_nodes(listed(zones))
-    counts = {InstanceType.ESS: nodes} if roles is None else counts_of(roles)
-    options = simulation_of(data, indices, replicas, speed) or {}
-    shape = server.Shape(
-        image=release(image),
+        nodes = server.get_min_data_nodes(parse_comma_list(zones))
+    counts = {InstanceType.ESS: nodes} if roles is None else parse_role_counts(roles)
+    options = parse_simulation_options(data, indices, replicas, speed) or {}
+    shape = server.EmulatorOptions(
+        image=normalize_release(image),
         groups=tuple(NodeGroup(kind, count) for kind, count in counts.items()),
-        zones=listed(zones),
+        zones=parse_comma_list(zones),
         strategy=strategy,
         simulation=Simulation(**options),  # type: ignore[arg-type]  # the options match the fields
         strict=strict,
@@ -78,25 +78,27 @@ def emulate(
         user=user,
         password=password,
     )
-    emulation = server.Emulation(shape, working)
+    emulation = server.Emulation(shape, run_all_loops)
 
-    async def readied(service: Service, url: str) -> None:
+    async def announce_ready(service: Service, url: str) -> None:
         del url  # already in the profile
-        ready = await emulation.make_ready(await server.credentials_of(service), service.settings.home)
+        ready = await emulation.prepare_cluster(await server.load_service_credentials(service), service.settings.home)
         if as_json:
-            print_json({**asdict(ready), "environment": dict(ready.environment())})
+            print_json({**asdict(ready), "environment": dict(ready.to_environment())})
         else:
-            sys.stdout.write(ready.exports())
+            sys.stdout.write(ready.format_exports())
         sys.stdout.flush()
         end = f"the state is kept in {home}" if home else "all state is deleted"
-        say(f"cluster {ready.cluster_name} is ready at {ready.url}; Ctrl-C stops the server, and {end}")
+        print_notice(f"cluster {ready.cluster_name} is ready at {ready.url}; Ctrl-C stops the server, and {end}")
 
-    signal.signal(signal.SIGTERM, _end)  # until the server installs its own handler
-    with nullcontext(home.absolute()) if home else temporary_home() as folder:
-        settings = server.with_zones(load_settings(home=folder, host=host, port=port), shape)
-        raise typer.Exit(run(settings, readied=readied, make_app=emulation.app, work=emulation.working))
+    signal.signal(signal.SIGTERM, _handle_sigterm)  # until the server installs its own handler
+    with nullcontext(home.absolute()) if home else create_temp_state_dir() as state_dir:
+        settings = server.add_cluster_zones(load_settings(home=state_dir, host=host, port=port), shape)
+        raise typer.Exit(
+            run(settings, readied=announce_ready, make_app=emulation.create_app, work=emulation.run_worker)
+        )
 
 
-def _end(_number: int, _frame: object) -> NoReturn:
+def _handle_sigterm(_number: int, _frame: object) -> NoReturn:
     """Exit cleanly so that the temporary state directory is removed."""
-    raise SystemExit(_TERMINATED)
+    raise SystemExit(_SIGTERM_EXIT_CODE)

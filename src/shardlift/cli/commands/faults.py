@@ -8,19 +8,21 @@ from typing import Annotated
 import typer
 
 from shardlift.cli.connection.client import Document
-from shardlift.cli.connection.session import client_of
-from shardlift.cli.display.output import AsJson, print_fields, print_json, print_table, say
-from shardlift.cli.options.completion import cluster_names
+from shardlift.cli.connection.session import get_api_client
+from shardlift.cli.display.output import AsJson, print_fields, print_json, print_notice, print_table
+from shardlift.cli.options.completion import complete_cluster_name
 from shardlift.errors import UsageError, parse_value
 from shardlift.model import FaultKind
-from shardlift.model.values.numbers import duration
-from shardlift.text.readable import counted
+from shardlift.model.values.numbers import parse_duration
+from shardlift.text.formatting import pluralize
 
 app = typer.Typer(no_args_is_help=True, help="Inject faults into simulated clusters.")
 
-ClusterRef = Annotated[str, typer.Argument(help="Name or ID of a simulated cluster.", autocompletion=cluster_names)]
+ClusterRef = Annotated[
+    str, typer.Argument(help="Name or ID of a simulated cluster.", autocompletion=complete_cluster_name)
+]
 
-_QUIET = {"cluster_id", "added_at"}
+_HIDDEN_FIELDS = {"cluster_id", "added_at"}
 
 
 @app.command("add")
@@ -56,22 +58,22 @@ def add(
         "message": message,
         "lost": lost or None,
         "code": code,
-        "body": body and _json_or_text(body),
-        "delay_s": delay and parse_value(duration, delay, "--delay"),
+        "body": body and _parse_json_or_text(body),
+        "delay_s": delay and parse_value(parse_duration, delay, "--delay"),
         "cut": cut or None,
     }
-    added = client_of(context, alone=True).post("faults", body=given)
+    added = get_api_client(context, alone=True).post("faults", body=given)
     if as_json:
         print_json(added)
         return
-    shown = {name: value for name, value in added.items() if value is not False and name not in _QUIET}
+    shown = {name: value for name, value in added.items() if value is not False and name not in _HIDDEN_FIELDS}
     print_fields(shown)
 
 
 @app.command("list")
 def list_(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) -> None:
     """List the active faults."""
-    _print(client_of(context, alone=True).get("faults", cluster=cluster), as_json=as_json)
+    _print_faults(get_api_client(context, alone=True).get("faults", cluster=cluster), as_json=as_json)
 
 
 @app.command("clear")
@@ -88,20 +90,20 @@ def clear(
         raise UsageError(
             "specify a fault ID, or --all", field="fault", value=fault, remedy="`shardlift fault list` shows the IDs"
         )
-    cleared = client_of(context, alone=True).delete("faults", *([fault] if fault else []), cluster=cluster)
+    cleared = get_api_client(context, alone=True).delete("faults", *([fault] if fault else []), cluster=cluster)
     if not as_json:
-        say(f"cleared {counted(cleared['total'], 'fault')}")
-    _print(cleared, as_json=as_json)
+        print_notice(f"cleared {pluralize(cleared['total'], 'fault')}")
+    _print_faults(cleared, as_json=as_json)
 
 
-def _json_or_text(text: str) -> object:
+def _parse_json_or_text(text: str) -> object:
     try:
         return json.loads(text)
     except (ValueError, RecursionError):
         return text
 
 
-def _print(found: Document, *, as_json: bool) -> None:
+def _print_faults(found: Document, *, as_json: bool) -> None:
     if as_json:
         print_json(found)
         return

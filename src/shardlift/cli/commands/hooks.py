@@ -8,15 +8,15 @@ from typing import Annotated
 import typer
 
 from shardlift.cli.connection.client import Document
-from shardlift.cli.connection.session import client_of
-from shardlift.cli.display.output import AsJson, print_fields, print_json, say
-from shardlift.cli.options.common import ClusterRef, types_of, words_of
-from shardlift.config.reading import content_of, text_of
+from shardlift.cli.connection.session import get_api_client
+from shardlift.cli.display.output import AsJson, print_fields, print_json, print_notice
+from shardlift.cli.options.common import ClusterRef, normalize_node_types, split_command_option
+from shardlift.config.text_files import decode_text, read_file_or_stdin
 from shardlift.errors import UsageError
-from shardlift.model import USUAL_TYPES, HookKind, InstanceType, Leftovers
-from shardlift.model.values import listed
+from shardlift.model import DEFAULT_HOOK_TYPES, HookKind, InstanceType, Leftovers
+from shardlift.model.values import parse_comma_list
 
-_USUAL = ",".join(USUAL_TYPES)
+_DEFAULT_TYPES = ",".join(DEFAULT_HOOK_TYPES)
 
 
 def hook(
@@ -41,7 +41,7 @@ def hook(
         typer.Option(help="Headers for --url, as lines 'Name: value'. @FILE or @- reads them from a file or stdin."),
     ] = None,
     none: Annotated[bool, typer.Option("--none", help="Remove the hook.")] = False,
-    types: Annotated[str, typer.Option(help="Node types that are behind the load balancer.")] = _USUAL,
+    types: Annotated[str, typer.Option(help="Node types that are behind the load balancer.")] = _DEFAULT_TYPES,
     timeout: Annotated[str, typer.Option(help="Timeout for each call, in seconds or with a unit, such as 1m.")] = "10",
     in_flight_timeout: Annotated[
         str, typer.Option(help="Timeout for the node's in-flight requests, in seconds or with a unit, such as 5m.")
@@ -58,58 +58,58 @@ def hook(
 
     Every user on this machine can see command-line arguments, so put URLs and headers that contain secrets in a file.
     """
-    given = _one({"--haproxy": haproxy, "--command": command, "--url": url, "--none": none or None})
-    _belongs("--backend", backend, "--haproxy", given)
-    _belongs("--header", header, "--url", given)
-    client = client_of(context)
+    given = _select_hook_option({"--haproxy": haproxy, "--command": command, "--url": url, "--none": none or None})
+    _require_parent_option("--backend", backend, "--haproxy", given)
+    _require_parent_option("--header", header, "--url", given)
+    client = get_api_client(context)
     if given is None:
-        _show(client.get("clusters", cluster, states=False), as_json=as_json)
+        _print_hook(client.get("clusters", cluster, states=False), as_json=as_json)
         return
     if none:
-        done = client.delete("clusters", cluster, "hook")
+        result = client.delete("clusters", cluster, "hook")
     else:
         body = {
             "kind": {"--haproxy": HookKind.HAPROXY, "--command": HookKind.COMMAND}.get(given, HookKind.HTTP),
-            "types": _types(types),
+            "types": _parse_node_types(types),
             "timeout_s": timeout,
             "in_flight_timeout_s": in_flight_timeout,
             "leftovers": leftovers,
-            "command": words_of(command or "", "--command"),
-            "url": "".join(_secret("--url", [url] if url else [])),
+            "command": split_command_option(command or "", "--command"),
+            "url": "".join(_read_secret_values("--url", [url] if url else [])),
             "method": method.upper(),
-            "headers": _secret("--header", header or []),
+            "headers": _read_secret_values("--header", header or []),
             "socket": haproxy or "",
             "backends": backend or [],
         }
-        done = client.put("clusters", cluster, "hook", body=body)
-    if done["left_out"]:
+        result = client.put("clusters", cluster, "hook", body=body)
+    if result["left_out"]:
         what = "add them again manually" if none else "the new hook will add them again"
-        say(f"currently not in the load balancer: {', '.join(done['left_out'])}; {what}")
+        print_notice(f"currently not in the load balancer: {', '.join(result['left_out'])}; {what}")
     if not none:
-        say(
+        print_notice(
             "tested: every node is in the load balancer"
-            if done["tried"]
+            if result["tried"]
             else "not tested: the first task that stops a node will call the hook"
         )
-    _show(done, as_json=as_json)
+    _print_hook(result, as_json=as_json)
 
 
-def _show(cluster: Document, *, as_json: bool) -> None:
+def _print_hook(cluster: Document, *, as_json: bool) -> None:
     if as_json:
         print_json({name: cluster[name] for name in ("cluster_id", "name", "traffic_hook")})
     elif cluster["traffic_hook"] is None:
-        say(f"cluster {cluster['name']} has no traffic hook, so clients must retry on another node")
+        print_notice(f"cluster {cluster['name']} has no traffic hook, so clients must retry on another node")
     else:
-        print_fields({"cluster": cluster["name"], **hook_fields(cluster["traffic_hook"])})
+        print_fields({"cluster": cluster["name"], **format_hook_fields(cluster["traffic_hook"])})
 
 
-def hook_fields(hook: Mapping[str, object] | None) -> dict[str, object]:
+def format_hook_fields(hook: Mapping[str, object] | None) -> dict[str, object]:
     """Format the fields of a traffic hook for display."""
     parts = (hook or {}).items()
     return {name: ", ".join(map(str, value)) if isinstance(value, list) else value for name, value in parts}
 
 
-def _one(kinds: dict[str, object]) -> str | None:
+def _select_hook_option(kinds: dict[str, object]) -> str | None:
     given = [name for name, value in kinds.items() if value is not None]
     if len(given) > 1:
         raise UsageError(
@@ -120,47 +120,47 @@ def _one(kinds: dict[str, object]) -> str | None:
     return given[0] if given else None
 
 
-def _belongs(name: str, value: list[str] | None, to: str, given: str | None) -> None:
-    if value and given != to:
-        raise UsageError(f"{name} requires {to}", field=name, remedy="specify both options, or neither")
+def _require_parent_option(name: str, value: list[str] | None, parent: str, given: str | None) -> None:
+    if value and given != parent:
+        raise UsageError(f"{name} requires {parent}", field=name, remedy="specify both options, or neither")
 
 
-def _secret(option: str, given: list[str]) -> list[str]:
+def _read_secret_values(option: str, given: list[str]) -> list[str]:
     """Expand each @FILE argument into its lines, and warn about values that are visible in the process list."""
     values: list[str] = []
-    for one in given:
-        if one.startswith("@"):
-            values += _lines(option, one.removeprefix("@"))
+    for argument in given:
+        if argument.startswith("@"):
+            values += _read_lines(option, argument.removeprefix("@"))
         else:
-            values.append(one)
-            say(
+            values.append(argument)
+            print_notice(
                 f"warning: every user on this machine can see {option} in the process list; if it contains a secret, "
                 f"use `{option} @FILE`, or `{option} @-` for standard input"
             )
     return values
 
 
-def _lines(option: str, name: str) -> list[str]:
+def _read_lines(option: str, name: str) -> list[str]:
     try:
-        text = text_of(content_of(name, option))
+        text = decode_text(read_file_or_stdin(name, option))
     except ValueError as error:
         raise UsageError(
             f"{name} cannot be read: {error}", field=option, value=f"@{name}", remedy="save the file as UTF-8"
         ) from None
-    found = [line.strip() for line in text.splitlines() if line.strip()]
-    if not found or (option == "--url" and len(found) > 1):
+    lines = [line.strip() for line in text.splitlines() if line.strip()]
+    if not lines or (option == "--url" and len(lines) > 1):
         raise UsageError(
-            f"{name} has {len(found)} non-empty lines",
+            f"{name} has {len(lines)} non-empty lines",
             field=option,
             value=f"@{name}",
             remedy="specify one URL" if option == "--url" else "specify at least one line in the form 'Name: value'",
         )
-    return found
+    return lines
 
 
-def _types(text: str) -> tuple[InstanceType, ...]:
+def _parse_node_types(text: str) -> tuple[InstanceType, ...]:
     try:
-        return tuple(dict.fromkeys(InstanceType(one) for one in listed(types_of(text)) or ("",)))
+        return tuple(dict.fromkeys(InstanceType(one) for one in parse_comma_list(normalize_node_types(text)) or ("",)))
     except ValueError:
         known = ", ".join(InstanceType)
         raise UsageError("unknown node type", field="--types", value=text, remedy=f"the types are {known}") from None

@@ -9,13 +9,13 @@ from typing import Annotated
 
 import typer
 
-from shardlift.cli.connection.session import client_of
+from shardlift.cli.connection.session import get_api_client
 from shardlift.cli.display.output import AsJson, print_json, print_table
 from shardlift.cli.options.common import ClusterRef
 from shardlift.errors import UsageError
 from shardlift.hosts.agent import systemd as agent
-from shardlift.hosts.agent.compatibility import AGENT, install_command
-from shardlift.text.printed import command
+from shardlift.hosts.agent.compatibility import AGENT, build_install_command
+from shardlift.text.quoting import command
 
 app = typer.Typer(no_args_is_help=True)
 
@@ -35,20 +35,20 @@ def add(
     as_json: AsJson = False,
 ) -> None:
     """Register a spare host for an adopted cluster. `migrate` and `replace --with` move nodes to spare hosts."""
-    hosts = client_of(context).put("clusters", cluster, "spare-hosts", host, body={"zone": zone})
+    hosts = get_api_client(context).put("clusters", cluster, "spare-hosts", host, body={"zone": zone})
     _print_spare_hosts(hosts, as_json=as_json)
 
 
 @app.command("list")
 def list_hosts(context: typer.Context, cluster: ClusterRef, *, as_json: AsJson = False) -> None:
     """List a cluster's spare hosts."""
-    _print_spare_hosts(client_of(context).get("clusters", cluster, "spare-hosts"), as_json=as_json)
+    _print_spare_hosts(get_api_client(context).get("clusters", cluster, "spare-hosts"), as_json=as_json)
 
 
 @app.command("remove")
 def remove(context: typer.Context, cluster: ClusterRef, host: Host, *, as_json: AsJson = False) -> None:
     """Forget a spare host, without changing it."""
-    _print_spare_hosts(client_of(context).delete("clusters", cluster, "spare-hosts", host), as_json=as_json)
+    _print_spare_hosts(get_api_client(context).delete("clusters", cluster, "spare-hosts", host), as_json=as_json)
 
 
 def _print_spare_hosts(hosts: Mapping[str, str], *, as_json: bool) -> None:
@@ -69,8 +69,8 @@ def sudoers(
         )
     line = f"{user} ALL=(root) NOPASSWD: {AGENT}"
     commands = (
-        install_command("shardlift host agent", "shardlift-host", 755, AGENT),
-        install_command(command("shardlift host sudoers --user {}", user), "shardlift", 440, _SUDOERS),
+        build_install_command("shardlift host agent", "shardlift-host", 755, AGENT),
+        build_install_command(command("shardlift host sudoers --user {}", user), "shardlift", 440, _SUDOERS),
     )
     if as_json:
         print_json({"line": line, "commands": commands})
@@ -88,6 +88,8 @@ def sudoers(
 def agent_program(*, as_json: AsJson = False) -> None:
     """Print the host agent, the only program that Shardlift runs as root on a host."""
     if as_json:
-        print_json({"path": AGENT, "sha256": agent.digest(), "program": agent.program().decode()})
+        print_json(
+            {"path": AGENT, "sha256": agent.compute_agent_digest(), "program": agent.build_agent_script().decode()}
+        )
     else:
-        sys.stdout.write(agent.program().decode())
+        sys.stdout.write(agent.build_agent_script().decode())

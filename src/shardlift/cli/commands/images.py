@@ -9,10 +9,10 @@ from typing import Annotated
 import typer
 
 from shardlift.cli.connection.client import Document
-from shardlift.cli.connection.session import client_of
-from shardlift.cli.display.operations import finished
-from shardlift.cli.display.output import AsJson, print_fields, print_json, print_table, say
-from shardlift.text.readable import size
+from shardlift.cli.connection.session import get_api_client
+from shardlift.cli.display.operations import wait_for_operation
+from shardlift.cli.display.output import AsJson, print_fields, print_json, print_notice, print_table
+from shardlift.text.formatting import format_size
 
 app = typer.Typer(no_args_is_help=True)
 
@@ -20,21 +20,21 @@ app = typer.Typer(no_args_is_help=True)
 @app.command("list")
 def list_(context: typer.Context, as_json: AsJson = False) -> None:
     """List all images, most recommended first."""
-    found = client_of(context).get("images")
+    found = get_api_client(context).get("images")
     if as_json:
         print_json(found)
         return
-    references = Counter(one["reference"] for one in found["images"])  # duplicates differ only by name
+    references = Counter(image["reference"] for image in found["images"])  # duplicates differ only by name
     rows = [
         (
-            one["reference"],
-            one["released"],
-            one["name"] if references[one["reference"]] > 1 else "",
-            one["java"],
-            size(one["size_bytes"]),
-            "yes" if one["pulled"] else "",
+            image["reference"],
+            image["released"],
+            image["name"] if references[image["reference"]] > 1 else "",
+            image["java"],
+            format_size(image["size_bytes"]),
+            "yes" if image["pulled"] else "",
         )
-        for one in found["images"]
+        for image in found["images"]
     ]
     columns = ["IMAGE", "RELEASED", "NAME", "JAVA", "SIZE", "PULLED"]
     print_table(columns, rows, empty="the catalog is empty", drop=["JAVA", "SIZE"])
@@ -47,9 +47,9 @@ def pull(
     as_json: AsJson = False,
 ) -> None:
     """Download an image's archive if it is not cached, and verify its digest."""
-    client = client_of(context)
-    finished(client, client.post("images", image, "pull"))
-    _show(client.get("images", image), as_json=as_json)
+    client = get_api_client(context)
+    wait_for_operation(client, client.post("images", image, "pull"))
+    _print_image(client.get("images", image), as_json=as_json)
 
 
 @app.command("add")
@@ -65,24 +65,24 @@ def add(
     as_json: AsJson = False,
 ) -> None:
     """Add your own image to the catalog, or add a package or plugin to its image."""
-    added = client_of(context).post("images", body={"file": str(file.absolute()), "description": description})
-    _show(added, as_json=as_json)
+    added = get_api_client(context).post("images", body={"file": str(file.absolute()), "description": description})
+    _print_image(added, as_json=as_json)
 
 
 @app.command("refresh")
 def refresh(context: typer.Context, as_json: AsJson = False) -> None:
     """Report releases that are newer than those in the catalog. Makes no changes."""
-    found = client_of(context).post("images", "refresh")
+    found = get_api_client(context).post("images", "refresh")
     if as_json:
         print_json(found)
         return
     rows = [(release,) for release in found["releases"]]
     print_table(["NEW RELEASE"], rows, empty="the Maven repository lists no newer releases")
     if found["releases"]:
-        say("to add one, download its archive, then run `shardlift image add FILE`")
+        print_notice("to add one, download its archive, then run `shardlift image add FILE`")
 
 
-def _show(image: Document, *, as_json: bool) -> None:
+def _print_image(image: Document, *, as_json: bool) -> None:
     if as_json:
         print_json(image)
         return
@@ -93,7 +93,7 @@ def _show(image: Document, *, as_json: bool) -> None:
         "description": image["description"],
         "java": image["java"].replace("-", " to "),
         "released": image["released"],
-        "size": size(image["size_bytes"]),
+        "size": format_size(image["size_bytes"]),
         "pulled": "yes" if image["pulled"] else "no",
         "for hosts": ", ".join(image["extras"]) or "the archive",
     }

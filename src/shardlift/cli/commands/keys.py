@@ -9,11 +9,11 @@ import typer
 
 from shardlift.cli.commands.clusters import Project
 from shardlift.cli.connection.client import Document
-from shardlift.cli.connection.session import client_of, session_of, stored_credentials
-from shardlift.cli.display.output import AsJson, answer, print_fields, print_json, print_table, say
+from shardlift.cli.connection.session import get_api_client, get_cli_session, load_stored_credentials
+from shardlift.cli.display.output import AsJson, print_fields, print_json, print_notice, print_result, print_table
 from shardlift.errors import parse_value
-from shardlift.model.values.numbers import lifetime
-from shardlift.text.readable import duration, moment
+from shardlift.model.values.numbers import parse_retention_period
+from shardlift.text.formatting import format_duration, format_timestamp
 
 app = typer.Typer(no_args_is_help=True)
 master = typer.Typer(no_args_is_help=True)
@@ -34,25 +34,25 @@ def create(
 ) -> None:
     """Create an additional key for a project. Its secrets are shown only once."""
     body = {"name": name, **({"viewer": True} if viewer else {})}  # older servers reject this field
-    print_made(context, client_of(context).post("keys", body=body, project=project), as_json=as_json)
+    print_new_secrets(context, get_api_client(context).post("keys", body=body, project=project), as_json=as_json)
 
 
 @app.command("list")
 def list_(context: typer.Context, project: Project = None, as_json: AsJson = False) -> None:
     """List all keys, without their secrets. Use --project to list only one project's keys."""
-    found = client_of(context).get("keys", project=project)
+    found = get_api_client(context).get("keys", project=project)
     if as_json:
         print_json(found)
         return
     rows = [
         (
-            one["ak"],
-            one["name"],
-            one["project"],
-            "administrator" if one["administrator"] else "viewer" if one.get("viewer") else "project",
-            *map(moment, (one["created_at"], one["last_used_at"], one["previous_until"])),
+            key["ak"],
+            key["name"],
+            key["project"],
+            "administrator" if key["administrator"] else "viewer" if key.get("viewer") else "project",
+            *map(format_timestamp, (key["created_at"], key["last_used_at"], key["previous_until"])),
         )
-        for one in found["keys"]
+        for key in found["keys"]
     ]
     columns = ["AK", "NAME", "PROJECT", "RIGHTS", "CREATED", "LAST USED", "OLD SECRET UNTIL"]
     print_table(columns, rows, empty="no keys", drop=["CREATED", "LAST USED"])
@@ -69,11 +69,11 @@ def rotate(
     as_json: AsJson = False,
 ) -> None:
     """Generate a new secret and token for a key, and show them once. The old ones stay valid for a while."""
-    kept_s = math.ceil(parse_value(lifetime, overlap_s, "--overlap-s"))
-    made = client_of(context).post("keys", ak, "rotate", body={"overlap_s": kept_s}, project=project)
-    print_made(context, made, as_json=as_json)
-    say(
-        f"the old secret and token stay valid for {duration(kept_s)}"
+    kept_s = math.ceil(parse_value(parse_retention_period, overlap_s, "--overlap-s"))
+    key = get_api_client(context).post("keys", ak, "rotate", body={"overlap_s": kept_s}, project=project)
+    print_new_secrets(context, key, as_json=as_json)
+    print_notice(
+        f"the old secret and token stay valid for {format_duration(kept_s)}"
         if kept_s
         else "the old secret and token are no longer valid"
     )
@@ -88,40 +88,42 @@ def revoke(
     as_json: AsJson = False,
 ) -> None:
     """Revoke a key immediately. A project's last key requires --last, because its API cannot be used without a key."""
-    gone = client_of(context).delete("keys", ak, last=last, project=project)
+    revoked = get_api_client(context).delete("keys", ak, last=last, project=project)
     if as_json:
-        print_json({"ak": gone["ak"], "project_id": gone["project_id"], "status": "revoked"})
+        print_json({"ak": revoked["ak"], "project_id": revoked["project_id"], "status": "revoked"})
     else:
-        answer(f"Revoked the key {gone['ak']} of project {gone['project']}.")
-    profile = stored_credentials(session_of(context).folder)
+        print_result(f"Revoked the key {revoked['ak']} of project {revoked['project']}.")
+    profile = load_stored_credentials(get_cli_session(context).state_dir)
     if profile is not None and profile.ak == ak:
-        say("the profile in this state directory used this key, so `shardlift credentials` now shows an invalid key")
+        print_notice(
+            "the profile in this state directory used this key, so `shardlift credentials` now shows an invalid key"
+        )
 
 
 @master.command("show")
 def show_master(context: typer.Context, as_json: AsJson = False) -> None:
     """Show the master key's location and ID, and how many secrets it decrypts."""
-    _print(client_of(context).get("masterkey"), as_json=as_json)
+    _print_document(get_api_client(context).get("masterkey"), as_json=as_json)
 
 
 @master.command("rotate")
 def rotate_master(context: typer.Context, as_json: AsJson = False) -> None:
     """Create a new master key and re-encrypt every secret with it. A server may be running."""
-    _print(client_of(context).post("masterkey", "rotate"), as_json=as_json)
-    say("older database backups need the old master key: keep the key with them, or delete them")
+    _print_document(get_api_client(context).post("masterkey", "rotate"), as_json=as_json)
+    print_notice("older database backups need the old master key: keep the key with them, or delete them")
 
 
-def print_made(context: typer.Context, made: Document, *, as_json: bool) -> None:
+def print_new_secrets(context: typer.Context, key: Document, *, as_json: bool) -> None:
     """Print a key's new secrets, and report whether they are saved in the local profile."""
-    _print(made, as_json=as_json)
-    profile = stored_credentials(session_of(context).folder)
-    if profile is not None and profile.sk == made["sk"]:
-        say("these secrets are saved in the profile in this state directory")
+    _print_document(key, as_json=as_json)
+    profile = load_stored_credentials(get_cli_session(context).state_dir)
+    if profile is not None and profile.sk == key["sk"]:
+        print_notice("these secrets are saved in the profile in this state directory")
     else:
-        say("save these secrets now: Shardlift cannot show them again")
+        print_notice("save these secrets now: Shardlift cannot show them again")
 
 
-def _print(document: Document, *, as_json: bool) -> None:
+def _print_document(document: Document, *, as_json: bool) -> None:
     if as_json:
         print_json(document)
     else:

@@ -9,12 +9,12 @@ from typing import Annotated
 
 import typer
 
-from shardlift.cli.commands.tasks import begin_or_watch
-from shardlift.cli.connection.client import Client
-from shardlift.cli.connection.session import client_of, session_of
-from shardlift.cli.display.activities import post_watched
-from shardlift.cli.display.check import check_sheet
-from shardlift.cli.display.output import AsJson, print_json, say
+from shardlift.cli.commands.tasks import show_or_watch_task
+from shardlift.cli.connection.client import NativeApiClient
+from shardlift.cli.connection.session import get_api_client, get_cli_session
+from shardlift.cli.display.activities import post_and_show_progress
+from shardlift.cli.display.check import render_check_report
+from shardlift.cli.display.output import AsJson, print_json, print_notice
 from shardlift.cli.options.common import (
     ByHand,
     ClusterRef,
@@ -23,14 +23,14 @@ from shardlift.cli.options.common import (
     HostCommand,
     Verbose,
     Window,
-    policy_body,
-    types_of,
+    build_policy_body,
+    normalize_node_types,
 )
-from shardlift.cli.options.watching import Timeout, Until, Watch
+from shardlift.cli.options.watch_options import Timeout, Until, Watch
 from shardlift.errors import RefusedError, ShardliftError, UsageError
 from shardlift.model.finding import NAMES_KNOWN
-from shardlift.model.values import listed
-from shardlift.text.readable import some
+from shardlift.model.values import parse_comma_list
+from shardlift.text.formatting import format_names
 
 DryRun = Annotated[bool, typer.Option("--check", help="Only run the checks and the dry run. Makes no changes.")]
 
@@ -59,13 +59,13 @@ def migrate(
 
     The nodes of an adopted cluster move to its spare hosts in that zone. See `shardlift host add`.
     """
-    policy = policy_body(canary=None, gate=gate, window=window, by_hand=by_hand, host_command=host_command)
-    body = {"source": source, "target": target, "inst_type": types_of(inst_type), "policy": policy}
+    policy = build_policy_body(canary=None, gate=gate, window=window, by_hand=by_hand, host_command=host_command)
+    body = {"source": source, "target": target, "inst_type": normalize_node_types(inst_type), "policy": policy}
     if not check:  # --check reports this as a finding
-        nodes = client_of(context).get("clusters", cluster, states=False)["nodes"]
-        if new := [zone for zone in listed(target) if all(node["zone"] != zone for node in nodes)]:
-            say(f"warning: {cluster} has no nodes in zone {some(new)} yet")
-    _begin(context, cluster, "migrate", body, check=check, watch=watch, as_json=as_json)
+        nodes = get_api_client(context).get("clusters", cluster, states=False)["nodes"]
+        if new := [zone for zone in parse_comma_list(target) if all(node["zone"] != zone for node in nodes)]:
+            print_notice(f"warning: {cluster} has no nodes in zone {format_names(new)} yet")
+    _check_or_start_task(context, cluster, "migrate", body, check=check, watch=watch, as_json=as_json)
 
 
 def replace(
@@ -95,9 +95,9 @@ def replace(
     as_json: AsJson = False,
 ) -> None:
     """Replace a node with a new one of the same name. For a dead node, add --no-migrate-data."""
-    policy = policy_body(canary=None, gate=gate, window=window, by_hand=by_hand, host_command=host_command)
+    policy = build_policy_body(canary=None, gate=gate, window=window, by_hand=by_hand, host_command=host_command)
     body = {"node": node, "migrate_data": not no_migrate_data, "host": host, "policy": policy}
-    _begin(context, cluster, "replace", body, check=check, watch=watch, as_json=as_json)
+    _check_or_start_task(context, cluster, "replace", body, check=check, watch=watch, as_json=as_json)
 
 
 def restart(
@@ -140,45 +140,49 @@ def restart(
     The next node starts when the cluster is stable again. If a script fails, its node is restarted, and the task ends.
     """
     given = {"node": ",".join(node or ()), "az": zone or "", "role": inst_type or ""}
-    words = [(by, value) for by, value in given.items() if value]
-    if len(words) > 1:
+    selectors = [(by, value) for by, value in given.items() if value]
+    if len(selectors) > 1:
         raise UsageError(
             "--node, --zone and --type cannot be combined",
-            field="--" + {"az": "zone", "role": "type"}.get(words[1][0], words[1][0]),
-            value=words[1][1],
+            field="--" + {"az": "zone", "role": "type"}.get(selectors[1][0], selectors[1][0]),
+            value=selectors[1][1],
             remedy="specify only one of these options",
         )
-    by, value = words[0] if words else ("role", "all")
-    value = types_of(value) if by == "role" else value
-    policy = policy_body(
+    by, value = selectors[0] if selectors else ("role", "all")
+    value = normalize_node_types(value) if by == "role" else value
+    policy = build_policy_body(
         canary=canary, gate=gate, window=window, by_hand=by_hand, host_command=host_command, downtime=downtime
     )
     body = {"by": by, "value": value, "policy": policy, "script": str(run.absolute()) if run else "", "reboot": reboot}
     if by != "role" and "," in value and not check:  # --check reports these as findings
-        _warn_of_skipped(client_of(context), cluster, by, value)
-    _begin(context, cluster, "restart", body, check=check, watch=watch, as_json=as_json)
+        _warn_about_unknown_names(get_api_client(context), cluster, by, value)
+    _check_or_start_task(context, cluster, "restart", body, check=check, watch=watch, as_json=as_json)
 
 
-def _warn_of_skipped(client: Client, ref: str, by: str, value: str) -> None:
+def _warn_about_unknown_names(client: NativeApiClient, ref: str, by: str, value: str) -> None:
     """Warn about names in the list that match no node. The full check runs only if a name looks unknown."""
     with suppress(ShardliftError):  # starting the task reports the error
         nodes = client.get("clusters", ref, states=False)["nodes"]
-        if {*listed(value)} - {node[key] for node in nodes for key in (("zone",) if by == "az" else ("id", "name"))}:
-            for one in post_watched(client, ref, "restart", "checks", body={"by": by, "value": value})["findings"]:
-                if one["rule"] == NAMES_KNOWN:
-                    say(f"warning: {one['reason']}; {one['remedy']}")
+        if {*parse_comma_list(value)} - {
+            node[key] for node in nodes for key in (("zone",) if by == "az" else ("id", "name"))
+        }:
+            for finding in post_and_show_progress(client, ref, "restart", "checks", body={"by": by, "value": value})[
+                "findings"
+            ]:
+                if finding["rule"] == NAMES_KNOWN:
+                    print_notice(f"warning: {finding['reason']}; {finding['remedy']}")
 
 
-def _begin(
+def _check_or_start_task(
     context: typer.Context, ref: str, move: str, body: Mapping[str, object], *, check: bool, watch: bool, as_json: bool
 ) -> None:
-    client = client_of(context)
+    client = get_api_client(context)
     if check:
-        report = post_watched(client, ref, move, "checks", body=body)
+        report = post_and_show_progress(client, ref, move, "checks", body=body)
         if as_json:
             print_json(report)
         else:
-            check_sheet(report, client.get("clusters", ref, states=False)["name"]).print()
+            render_check_report(report, client.get("clusters", ref, states=False)["name"]).print()
         raise typer.Exit(RefusedError.exit_code if report["plan"] is None else 0)
-    task = post_watched(client, ref, move, body=body)
-    raise typer.Exit(begin_or_watch(session_of(context), task, watch=watch, as_json=as_json))
+    task = post_and_show_progress(client, ref, move, body=body)
+    raise typer.Exit(show_or_watch_task(get_cli_session(context), task, watch=watch, as_json=as_json))

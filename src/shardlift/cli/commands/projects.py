@@ -7,10 +7,10 @@ from typing import Annotated
 
 import typer
 
-from shardlift.cli.commands.keys import print_made
-from shardlift.cli.connection.home_server import own_server
-from shardlift.cli.connection.session import client_of, refuse_url, session_of, stored_credentials
-from shardlift.cli.display.output import AsJson, print_fields, print_json, print_table, say
+from shardlift.cli.commands.keys import print_new_secrets
+from shardlift.cli.connection.local_server import find_local_server
+from shardlift.cli.connection.session import get_api_client, get_cli_session, load_stored_credentials, reject_url_option
+from shardlift.cli.display.output import AsJson, print_fields, print_json, print_notice, print_table
 from shardlift.errors import NotFoundError
 
 app = typer.Typer(no_args_is_help=True)
@@ -23,13 +23,13 @@ def create(
     as_json: AsJson = False,
 ) -> None:
     """Create a project with a key, which is shown only once. The first key becomes the default profile."""
-    print_made(context, client_of(context).post("projects", body={"name": name}), as_json=as_json)
+    print_new_secrets(context, get_api_client(context).post("projects", body={"name": name}), as_json=as_json)
 
 
 @app.command("list")
 def list_(context: typer.Context, as_json: AsJson = False) -> None:
     """List all projects."""
-    found = client_of(context).get("projects")
+    found = get_api_client(context).get("projects")
     if as_json:
         print_json(found)
     else:
@@ -39,17 +39,17 @@ def list_(context: typer.Context, as_json: AsJson = False) -> None:
 
 def credentials(context: typer.Context, as_json: AsJson = False) -> None:
     """Show the default profile: url, project_id, ak, sk and token."""
-    refuse_url(context)
-    home = session_of(context).folder
-    found = stored_credentials(home)
-    if found is None:
+    reject_url_option(context)
+    state_dir = get_cli_session(context).state_dir
+    profile = load_stored_credentials(state_dir)
+    if profile is None:
         raise NotFoundError(
-            f"{home} has no credentials yet",
+            f"{state_dir} has no credentials yet",
             remedy="start `shardlift serve` once, or run `shardlift project create NAME`",
         )
     if as_json:
-        print_json(asdict(found))
+        print_json(asdict(profile))
     else:
-        print_fields(asdict(found))
-    if own_server(home) is None:
-        say("`shardlift serve` is not running for this state directory, so this URL does not respond yet")
+        print_fields(asdict(profile))
+    if find_local_server(state_dir) is None:
+        print_notice("`shardlift serve` is not running for this state directory, so this URL does not respond yet")

@@ -7,19 +7,19 @@ from typing import Annotated
 import typer
 
 from shardlift.cli.connection.client import Document
-from shardlift.cli.connection.session import client_of, session_of
+from shardlift.cli.connection.session import get_api_client, get_cli_session
 from shardlift.cli.display.findings import add_findings, add_remedy
-from shardlift.cli.display.layout import Sheet
+from shardlift.cli.display.layout import OutputBuffer
 from shardlift.cli.display.operations import follow_or_abort
-from shardlift.cli.display.output import AsJson, print_json, print_table, stderr
-from shardlift.cli.display.questions import confirm
+from shardlift.cli.display.output import AsJson, make_stderr_console, print_json, print_table
+from shardlift.cli.display.prompts import require_confirmation
 from shardlift.cli.options.common import ClusterRef
 from shardlift.errors import RefusedError
 from shardlift.model.job import JobKind
 from shardlift.summary.rebuilds import describe_missing_snapshots
-from shardlift.summary.wording import count
-from shardlift.text.printed import command
-from shardlift.text.readable import size, some
+from shardlift.summary.wording import format_count
+from shardlift.text.formatting import format_names, format_size
+from shardlift.text.quoting import command
 from shardlift.text.remedy import advise
 
 
@@ -38,20 +38,20 @@ def reindex(
 
     The new indices have the same documents, mappings, settings and aliases, and the old names become aliases for them.
     """
-    client = client_of(context)
+    client = get_api_client(context)
     plan = client.post("clusters", cluster, "reindex", "checks", body={"image": image})
     if not as_json:
-        _print(plan, cluster, image)
+        _print_reindex_plan(plan, cluster, image)
     done = False
     if plan["rebuilds"] and not check:
         if not yes:
-            old = count(len(plan["rebuilds"]), "old index", "old indices")
+            old = format_count(len(plan["rebuilds"]), "old index", "old indices")
             again = command("shardlift reindex {} --for {} --yes", cluster, image)
             names = plan.get("not_in_snapshot")  # an older server omits it
-            unsaved = f" (not in any snapshot: {some(names)})" if names else ""
-            confirm(f"Rebuild {old}?", f"this deletes {old} after copying them{unsaved}", again)
+            unsaved = f" (not in any snapshot: {format_names(names)})" if names else ""
+            require_confirmation(f"Rebuild {old}?", f"this deletes {old} after copying them{unsaved}", again)
         cluster_id = client.get("clusters", cluster, states=False)["cluster_id"]
-        with session_of(context).working(cluster_id, [JobKind.REINDEX]):
+        with get_cli_session(context).run_cluster_tasks(cluster_id, [JobKind.REINDEX]):
             operation = client.post("clusters", cluster, "reindex", body={"image": image})
             kept = "the indices that were already rebuilt are kept. Run the command again for the rest"
             follow_or_abort(client, operation, "stopping the rebuild and allowing writes again ...", kept)
@@ -59,28 +59,28 @@ def reindex(
     if as_json:
         print_json(plan | {"done": done})
     elif done:
-        rebuilt = count(len(plan["rebuilds"]), "index", "indices")
-        Sheet(stderr()).headline("ok", f"Rebuilt {rebuilt} of {cluster} for {image}.").print()
+        rebuilt = format_count(len(plan["rebuilds"]), "index", "indices")
+        OutputBuffer(make_stderr_console()).add_headline("ok", f"Rebuilt {rebuilt} of {cluster} for {image}.").print()
     if plan["findings"]:
         raise typer.Exit(RefusedError.exit_code)
 
 
-def _print(plan: Document, cluster: str, image: str) -> None:
+def _print_reindex_plan(plan: Document, cluster: str, image: str) -> None:
     rows = [
         (
-            one["index"],
-            one["new"] or "nothing: it contains the results of finished tasks",
-            None if one["size_bytes"] is None else size(one["size_bytes"]),
-            "blocked until the new index is complete" if one["blocks_writes"] else "not affected",
+            rebuild["index"],
+            rebuild["new"] or "nothing: it contains the results of finished tasks",
+            None if rebuild["size_bytes"] is None else format_size(rebuild["size_bytes"]),
+            "blocked until the new index is complete" if rebuild["blocks_writes"] else "not affected",
         )
-        for one in plan["rebuilds"]
+        for rebuild in plan["rebuilds"]
     ]
     none = f"{image} can open all indices" if not plan["findings"] else "Shardlift cannot rebuild any of these indices:"
     print_table(["INDEX", "NEW INDEX", "SIZE", "WRITES"], rows, empty=none, drop=["SIZE"])
-    sheet = Sheet(stderr())
+    sheet = OutputBuffer(make_stderr_console())
     if plan["rebuilds"] and (warning := describe_missing_snapshots(plan.get("not_in_snapshot"))):
         add_remedy(
-            sheet.blank().text(warning),
+            sheet.add_blank_line().text(warning),
             advise("To take a snapshot first, run `shardlift snapshot create {}`", cluster),
             indent=0,
         )

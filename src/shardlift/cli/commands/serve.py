@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from shardlift.cli.connection.session import refuse_url
-from shardlift.cli.display.output import AsJson, print_json, say
+from shardlift.cli.connection.session import reject_url_option
+from shardlift.cli.display.output import AsJson, print_json, print_notice
 
 if TYPE_CHECKING:  # imported lazily at run time
     from shardlift.service.service import Service
@@ -34,18 +34,18 @@ def serve(
     from shardlift.server.serve import run  # noqa: PLC0415 - as above
     from shardlift.text.logs import configure_logs  # noqa: PLC0415 - as above
 
-    refuse_url(context)
+    reject_url_option(context)
     configure_logs(as_json=not sys.stderr.isatty())
     options = {"host": host, "port": port, "tls_cert_file": tls_cert, "tls_key_file": tls_key}
     given = {name: value for name, value in options.items() if value is not None}
     settings = load_settings(**given)
 
-    async def readied(service: Service, url: str) -> None:
-        _remark(
+    async def announce_ready(service: Service, url: str) -> None:
+        _print_if_interactive(
             f"Shardlift is serving {service.settings.home} at {url}. Press Ctrl-C to stop; tasks resume on restart."
         )
 
-    code = run(settings, readied=readied, make_app=create_app_with_faults)
+    code = run(settings, readied=announce_ready, make_app=create_app_with_faults)
     if as_json:
         print_json({"home": str(settings.home), "status": "stopped"})
     raise typer.Exit(code)
@@ -57,23 +57,25 @@ def worker(context: typer.Context, *, as_json: AsJson = False) -> None:
     from shardlift.server.worker import run_worker  # noqa: PLC0415 - as above
     from shardlift.text.logs import configure_logs  # noqa: PLC0415 - slow to import
 
-    refuse_url(context)
+    reject_url_option(context)
     configure_logs(as_json=not sys.stderr.isatty())
     settings = load_settings()
     place = f" for the site {settings.site}" if settings.site else ""
     code = run_worker(
         settings,
-        lambda: _remark(f"The worker is running{place}. Press Ctrl-C to stop; other processes take over its tasks."),
+        lambda: _print_if_interactive(
+            f"The worker is running{place}. Press Ctrl-C to stop; other processes take over its tasks."
+        ),
     )
     if as_json:
         print_json({"home": str(settings.home), "status": "stopped"})
     raise typer.Exit(code)
 
 
-def _remark(text: str) -> None:
+def _print_if_interactive(text: str) -> None:
     """Print a message only if stderr is a terminal.
 
     Otherwise stderr must contain only JSON log lines, which carry the same information.
     """
     if sys.stderr.isatty():
-        say(text)
+        print_notice(text)

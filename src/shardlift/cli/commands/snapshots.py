@@ -9,28 +9,36 @@ from typing import Annotated
 
 import typer
 
-from shardlift.cli.connection.client import Client, Document
-from shardlift.cli.connection.session import client_of
-from shardlift.cli.display.layout import Sheet
-from shardlift.cli.display.output import INTERRUPTED, AsJson, print_json, print_table, say, stderr, stdout
-from shardlift.cli.display.questions import require_name, require_terminal
-from shardlift.cli.display.restores import followed, print_outcome, print_standings
+from shardlift.cli.connection.client import Document, NativeApiClient
+from shardlift.cli.connection.session import get_api_client
+from shardlift.cli.display.layout import OutputBuffer
+from shardlift.cli.display.output import (
+    INTERRUPTED,
+    AsJson,
+    make_stderr_console,
+    make_stdout_console,
+    print_json,
+    print_notice,
+    print_table,
+)
+from shardlift.cli.display.prompts import confirm_by_typing_name, require_terminal
+from shardlift.cli.display.restores import print_restore_result, print_restore_statuses, wait_for_restore
 from shardlift.cli.options.common import ClusterRef
-from shardlift.cli.options.completion import snapshot_names
+from shardlift.cli.options.completion import complete_snapshot_name
 from shardlift.errors import EngineError, NotFoundError, ShardliftError, UsageError
 from shardlift.model import SnapshotState
 from shardlift.model.snapshot import VerificationStatus
-from shardlift.summary.wording import sentence
-from shardlift.text.printed import command, named
-from shardlift.text.readable import counted, moment
+from shardlift.summary.wording import to_sentence
+from shardlift.text.formatting import format_timestamp, pluralize
+from shardlift.text.quoting import command, quote_name
 
 app = typer.Typer(no_args_is_help=True)
 
-SnapshotRef = Annotated[str, typer.Argument(help="Snapshot name or ID.", autocompletion=snapshot_names)]
+SnapshotRef = Annotated[str, typer.Argument(help="Snapshot name or ID.", autocompletion=complete_snapshot_name)]
 
-_LOOK_S = 1.0
-_ENDS = {"ok": "SUCCESS", "trouble": "FAILED"}
-_STATES: Mapping[str, str] = {SnapshotState.RUNNING: "in progress", SnapshotState.SUCCESS: "complete"}
+_POLL_INTERVAL_S = 1.0
+_FINAL_STATUSES = {"ok": "SUCCESS", "trouble": "FAILED"}
+_STATE_LABELS: Mapping[str, str] = {SnapshotState.RUNNING: "in progress", SnapshotState.SUCCESS: "complete"}
 _VERIFICATIONS: Mapping[str, str] = {
     VerificationStatus.FAILED: ", failed verification",
     VerificationStatus.UNVERIFIED: ", unverified",
@@ -54,29 +62,33 @@ def create(
 
     It first verifies the repository, and exits with code 3 if that fails.
     """
-    client = client_of(context)
-    called = name or f"snapshot-{datetime.now(UTC):%Y%m%d-%H%M%S}"
-    body = {"name": called, "description": description, "indices": indices}
-    taken = client.post("clusters", cluster, "snapshots", body=body)
-    if skipped := taken.get("skipped"):
-        say(f"warning: could not save the {' and '.join(skipped)}; see `shardlift docs restore#permissions`")
-    if error := taken.get("verification_error"):
-        say(f"warning: could not verify the repository: {error}; see `shardlift docs snapshots#verification`")
-    while taken["state"] == SnapshotState.RUNNING and not no_wait:  # the engine always finishes a snapshot
-        client.sleep(_LOOK_S)
-        taken = _found(taken, client.get("clusters", cluster, "snapshots")["snapshots"])
+    client = get_api_client(context)
+    snapshot_name = name or f"snapshot-{datetime.now(UTC):%Y%m%d-%H%M%S}"
+    body = {"name": snapshot_name, "description": description, "indices": indices}
+    snapshot = client.post("clusters", cluster, "snapshots", body=body)
+    if skipped := snapshot.get("skipped"):
+        print_notice(f"warning: could not save the {' and '.join(skipped)}; see `shardlift docs restore#permissions`")
+    if error := snapshot.get("verification_error"):
+        print_notice(f"warning: could not verify the repository: {error}; see `shardlift docs snapshots#verification`")
+    while snapshot["state"] == SnapshotState.RUNNING and not no_wait:  # the engine always finishes a snapshot
+        client.sleep(_POLL_INTERVAL_S)
+        snapshot = _get_listed_snapshot(snapshot, client.get("clusters", cluster, "snapshots")["snapshots"])
     if as_json:
-        print_json(taken | ({"skipped": skipped} if skipped else {}))
+        print_json(snapshot | ({"skipped": skipped} if skipped else {}))
     else:
-        _answer(taken, cluster)
-    if taken["state"] in {SnapshotState.PARTIAL, SnapshotState.FAILED} or taken.get("unsafe") or _is_discounted(taken):
+        _print_snapshot_result(snapshot, cluster)
+    if (
+        snapshot["state"] in {SnapshotState.PARTIAL, SnapshotState.FAILED}
+        or snapshot.get("unsafe")
+        or _has_failed_verification(snapshot)
+    ):
         raise typer.Exit(1)
 
 
 @app.command("list")
 def list_(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) -> None:
     """List a cluster's snapshots, newest first, and the status of its restores."""
-    client, restores = client_of(context), None
+    client, restores = get_api_client(context), None
     found = client.get("clusters", cluster, "snapshots")
     with suppress(ShardliftError):  # not supported by older servers
         restores = client.get("clusters", cluster, "restores")["restores"]
@@ -84,12 +96,18 @@ def list_(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) 
         print_json(found | {"restores": restores})
         return
     rows = [
-        (one["name"], moment(one["started_at"]), one.get("version"), len(one["indices"]), _state(one))
+        (
+            one["name"],
+            format_timestamp(one["started_at"]),
+            one.get("version"),
+            len(one["indices"]),
+            _format_snapshot_state(one),
+        )
         for one in found["snapshots"]
     ]
     empty = f"no snapshots yet; take one with `{command('shardlift snapshot create {}', cluster)}`"
     print_table(["NAME", "STARTED", "VERSION", "INDICES", "STATE"], rows, empty=empty, drop=("INDICES",))
-    print_standings(cluster, restores or [])
+    print_restore_statuses(cluster, restores or [])
 
 
 @app.command("restore")
@@ -117,36 +135,36 @@ def restore(
     as_json: AsJson = False,
 ) -> None:
     """Restore indices, and any missing aliases, templates, pipelines and scripts. Exits with code 1 if it fails."""
-    client, path = client_of(context), ("clusters", cluster, "snapshots", snapshot, "restore")
+    client, path = get_api_client(context), ("clusters", cluster, "snapshots", snapshot, "restore")
     options = {"replace": replace, "global_state": global_state, "feature_states": feature_states}
     body: Document = {"into": into, "indices": indices, "rename": rename}
     body |= {name: value for name, value in options.items() if value}  # an older server rejects these fields
     try:
-        begun = client.post(*path, body=body)
+        started = client.post(*path, body=body)
     except UsageError as error:
         if error.field != "confirm":
             raise
         target = into or client.get("clusters", cluster, states=False)["name"]
         if not yes:
-            _confirm(error.message, target)
-        begun = _post_confirmed(client, path, body, target)
+            _confirm_restore(error.message, target)
+        started = _post_confirmed_restore(client, path, body, target)
     try:
-        words = None if no_wait else followed(client, begun)
+        summary = None if no_wait else wait_for_restore(client, started)
     except KeyboardInterrupt:
-        shows = command("shardlift snapshot list {}", begun["cluster"])
-        say(f"the restore continues in the cluster; `{shows}` shows its status")
+        shows = command("shardlift snapshot list {}", started["cluster"])
+        print_notice(f"the restore continues in the cluster; `{shows}` shows its status")
         raise typer.Exit(INTERRUPTED) from None
     except EngineError as error:
-        if "security" not in begun.get("feature_states", ()):
+        if "security" not in started.get("feature_states", ()):
             raise
-        say(f"warning: {error.message}. The snapshot may not contain Shardlift's account: create it again")
-        words = None
+        print_notice(f"warning: {error.message}. The snapshot may not contain Shardlift's account: create it again")
+        summary = None
     if as_json:
-        status = "RUNNING" if words is None else _ENDS[words.state]
-        print_json(begun | {"status": status, "problem": (words and words.advice) or None})
+        status = "RUNNING" if summary is None else _FINAL_STATUSES[summary.state]
+        print_json(started | {"status": status, "problem": (summary and summary.advice) or None})
     else:
-        print_outcome(begun, words)
-    if words is not None and words.advice:
+        print_restore_result(started, summary)
+    if summary is not None and summary.advice:
         raise typer.Exit(1)
 
 
@@ -158,85 +176,85 @@ def delete(
     as_json: AsJson = False,
 ) -> None:
     """Delete a snapshot. If it is still running, stop it first."""
-    client_of(context).delete("clusters", cluster, "snapshots", snapshot)
+    get_api_client(context).delete("clusters", cluster, "snapshots", snapshot)
     if as_json:
         print_json({"snapshot": snapshot, "status": "deleted"})
     else:
-        Sheet(stdout()).headline("ok", f"Deleted the snapshot {snapshot}.").print()
+        OutputBuffer(make_stdout_console()).add_headline("ok", f"Deleted the snapshot {snapshot}.").print()
 
 
 @app.command("rotate")
 def rotate(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) -> None:
     """Point repositories at an empty subdirectory, so that snapshots after a rollback are safe. Deletes nothing."""
-    result = client_of(context).post("clusters", cluster, "repositories", "rotate")
+    result = get_api_client(context).post("clusters", cluster, "repositories", "rotate")
     if as_json:
         print_json(result)
         return
-    sheet, rotated = Sheet(stdout()), result["rotated"]
+    sheet, rotated = OutputBuffer(make_stdout_console()), result["rotated"]
     if not rotated:
-        sheet.headline("ok", "No repository needs rotation.").print()
+        sheet.add_headline("ok", "No repository needs rotation.").print()
         return
-    sheet.headline("ok", f"Rotated {counted(len(rotated), 'repository', 'repositories')}.")
+    sheet.add_headline("ok", f"Rotated {pluralize(len(rotated), 'repository', 'repositories')}.")
     for one in rotated:
-        name, location, archive = (named(one[key]) for key in ("repository", "location", "archive"))
+        name, location, archive = (quote_name(one[key]) for key in ("repository", "location", "archive"))
         sheet.text(f"{name} now writes to {location}. Its earlier snapshots are in the read-only repository {archive}.")
     sheet.text("Take a new snapshot now. It will be a full copy:")
     sheet.command(command("shardlift snapshot create {}", cluster)).print()
 
 
-def _post_confirmed(client: Client, path: tuple[str, ...], body: Document, target: str) -> Document:
-    say("taking a safety snapshot of what is still readable")
+def _post_confirmed_restore(client: NativeApiClient, path: tuple[str, ...], body: Document, target: str) -> Document:
+    print_notice("taking a safety snapshot of what is still readable")
     try:
         return client.post(*path, body=body | {"confirm": target})
     except KeyboardInterrupt:
         shows = command("shardlift snapshot list {}", target)
-        say(f"the safety snapshot continues; `{shows}` shows whether the restore has started")
+        print_notice(f"the safety snapshot continues; `{shows}` shows whether the restore has started")
         raise typer.Exit(INTERRUPTED) from None
 
 
-def _confirm(consequence: str, cluster: str) -> None:
+def _confirm_restore(consequence: str, cluster: str) -> None:
     require_terminal(consequence, "repeat the command with --yes")
-    Sheet(stderr()).headline("warn", sentence(consequence)).print()
-    require_name(cluster, f"Type {cluster} to continue", "nothing was changed")
+    OutputBuffer(make_stderr_console()).add_headline("warn", to_sentence(consequence)).print()
+    confirm_by_typing_name(cluster, f"Type {cluster} to continue", "nothing was changed")
 
 
-def _found(wanted: Document, listed: list[Document]) -> Document:
+def _get_listed_snapshot(wanted: Document, listed: list[Document]) -> Document:
     for one in listed:
         if one["snapshot_id"] == wanted["snapshot_id"]:
             return one
     raise NotFoundError(f"another client deleted snapshot {wanted['name']} meanwhile", remedy="take a new snapshot")
 
 
-def _answer(snapshot: Document, cluster: str) -> None:
-    sheet, name, state = Sheet(stdout()), snapshot["name"], snapshot["state"]
-    indices = counted(len(snapshot["indices"]), "index", "indices")
+def _print_snapshot_result(snapshot: Document, cluster: str) -> None:
+    sheet, name, state = OutputBuffer(make_stdout_console()), snapshot["name"], snapshot["state"]
+    indices = pluralize(len(snapshot["indices"]), "index", "indices")
     if snapshot.get("unsafe"):
-        sheet.headline("trouble", f"The snapshot {name} does not count as a backup.")
+        sheet.add_headline("trouble", f"The snapshot {name} does not count as a backup.")
         sheet.text("It may reuse files from a rolled-back upgrade. Rotate the repository, then take a new snapshot:")
         sheet.command(command("shardlift snapshot rotate {}", cluster))
-    elif _is_discounted(snapshot):
-        sheet.headline("trouble", f"The snapshot {name} does not count as a backup.")
+    elif _has_failed_verification(snapshot):
+        sheet.add_headline("trouble", f"The snapshot {name} does not count as a backup.")
         sheet.text("Its repository failed verification, and has not passed since:")
         sheet.command("shardlift docs snapshots#verification")
     elif state == SnapshotState.RUNNING:
-        sheet.headline("running", f"Taking the snapshot {name} of {indices}.")
+        sheet.add_headline("running", f"Taking the snapshot {name} of {indices}.")
         sheet.text("Check its progress:").command(command("shardlift snapshot list {}", cluster))
     elif state == SnapshotState.SUCCESS:
-        sheet.headline("ok", f"The snapshot {name} is complete, with {indices}.")
+        sheet.add_headline("ok", f"The snapshot {name} is complete, with {indices}.")
     else:
-        sheet.headline("trouble", f"The snapshot {name} is incomplete: {_state(snapshot)}.")
+        sheet.add_headline("trouble", f"The snapshot {name} is incomplete: {_format_snapshot_state(snapshot)}.")
         sheet.text("Check the cluster for missing shards:").command(command("shardlift status {}", cluster))
     sheet.print()
 
 
-def _is_discounted(snapshot: Document) -> bool:
+def _has_failed_verification(snapshot: Document) -> bool:
     return bool(snapshot.get("verification") == VerificationStatus.FAILED)
 
 
-def _state(snapshot: Document) -> str:
-    missing = f"{snapshot['failed_shards']} of {counted(snapshot['shards'], 'shard')} missing"
-    words = _STATES.get(snapshot["state"], snapshot["state"].lower())
-    words += ", unsafe after rollback" if snapshot.get("unsafe") else ""
+def _format_snapshot_state(snapshot: Document) -> str:
+    missing = f"{snapshot['failed_shards']} of {pluralize(snapshot['shards'], 'shard')} missing"
+    label = _STATE_LABELS.get(snapshot["state"], snapshot["state"].lower())
+    label += ", unsafe after rollback" if snapshot.get("unsafe") else ""
     if snapshot["state"] == SnapshotState.SUCCESS:
-        words += _VERIFICATIONS.get(snapshot.get("verification", ""), "")
-    return f"{words}, {missing}" if snapshot["failed_shards"] else words
+        label += _VERIFICATIONS.get(snapshot.get("verification", ""), "")
+    return f"{label}, {missing}" if snapshot["failed_shards"] else label

@@ -6,17 +6,18 @@ from typing import Annotated
 
 import typer
 
-from shardlift.cli.connection.session import next_step, session_of
-from shardlift.cli.display.output import AsJson, print_json, say
-from shardlift.cli.display.status import print_all, print_cluster
-from shardlift.cli.options.completion import cluster_names
-from shardlift.text.printed import command
+from shardlift.cli.connection.session import format_watch_hint, get_cli_session
+from shardlift.cli.display.output import AsJson, print_json, print_notice
+from shardlift.cli.display.status import print_cluster_status, print_status_overview
+from shardlift.cli.options.completion import complete_cluster_name
+from shardlift.text.quoting import command
 
 
 def status(
     context: typer.Context,
     cluster: Annotated[
-        str | None, typer.Argument(help="Cluster name or ID. Defaults to all clusters.", autocompletion=cluster_names)
+        str | None,
+        typer.Argument(help="Cluster name or ID. Defaults to all clusters.", autocompletion=complete_cluster_name),
     ] = None,
     everything: Annotated[
         bool, typer.Option("--all", help="List every cluster or node, including healthy ones.")
@@ -24,8 +25,8 @@ def status(
     as_json: AsJson = False,
 ) -> None:
     """Show the status of all clusters, most urgent first, or of one cluster and its nodes."""
-    session = session_of(context)
-    client = session.client()
+    session = get_cli_session(context)
+    client = session.get_client()
     found = (
         client.get("status", all=everything or as_json)
         if cluster is None
@@ -34,8 +35,8 @@ def status(
     if as_json:
         print_json(found)
     elif cluster is None:
-        print_all(found)
+        print_status_overview(found)
         for one in (one for one in found["clusters"] if one["now"].get("interrupted")):
-            say(next_step(session, command("shardlift task watch {}", one["name"])))
+            print_notice(format_watch_hint(session, command("shardlift task watch {}", one["name"])))
     else:
-        print_cluster(found, everything=everything)
+        print_cluster_status(found, everything=everything)

@@ -13,10 +13,10 @@ from typing import Annotated
 
 import typer
 
-from shardlift.cli.connection.home_server import own_server
-from shardlift.cli.connection.session import refuse_url
-from shardlift.cli.display.output import AsJson, print_json, say
-from shardlift.config.home import SYSTEM_HOME, SYSTEM_SETTINGS, write_file
+from shardlift.cli.connection.local_server import find_local_server
+from shardlift.cli.connection.session import reject_url_option
+from shardlift.cli.display.output import AsJson, print_json, print_notice
+from shardlift.config.state_dir import SYSTEM_SETTINGS, SYSTEM_STATE_DIR, write_private_file
 from shardlift.errors import BusyError, ShardliftError, UsageError
 
 app = typer.Typer(no_args_is_help=True)
@@ -38,7 +38,7 @@ def install(
     as_json: AsJson = False,
 ) -> None:
     """Install and start the service, or update it after updating Shardlift. Running tasks continue."""
-    refuse_url(context)
+    reject_url_option(context)
     program = Path(sysconfig.get_path("scripts")) / "shardlift"
     template = resources.files("shardlift.cli").joinpath("templates", _UNIT.name).read_text("utf-8")
     unit = template.format(program=program, settings=SYSTEM_SETTINGS)
@@ -49,24 +49,24 @@ def install(
             sys.stdout.write(unit)
         return
     _require_systemd()
-    _require_program(program)
-    _require_home()
-    _add_user()
+    _require_accessible_program(program)
+    _require_usable_state_dir()
+    _create_service_user()
     if not SYSTEM_SETTINGS.exists():
-        write_file(SYSTEM_SETTINGS, _SETTINGS)
+        write_private_file(SYSTEM_SETTINGS, _SETTINGS)
         shutil.chown(SYSTEM_SETTINGS, group=_NAME)
         SYSTEM_SETTINGS.chmod(0o640)  # may contain secrets
-    write_file(_UNIT, unit)
+    write_private_file(_UNIT, unit)
     _UNIT.chmod(0o644)
-    _run("systemctl", "daemon-reload")
-    _run("systemctl", "enable", "--quiet", _NAME)
-    _start()
-    server = own_server(SYSTEM_HOME)
+    _run_system_command("systemctl", "daemon-reload")
+    _run_system_command("systemctl", "enable", "--quiet", _NAME)
+    _restart_service()
+    server = find_local_server(SYSTEM_STATE_DIR)
     url = server.name if server else None
     if as_json:
         print_json({"path": str(_UNIT), "program": str(program), "settings": str(SYSTEM_SETTINGS), "url": url})
     else:
-        say(
+        print_notice(
             f"the service is running at {url}. `journalctl -u {_NAME}` shows its log, and its settings are in "
             f"{SYSTEM_SETTINGS}"
         )
@@ -75,17 +75,20 @@ def install(
 @app.command()
 def remove(context: typer.Context, as_json: AsJson = False) -> None:
     """Stop the service and remove its unit. Its data, settings and user are kept."""
-    refuse_url(context)
+    reject_url_option(context)
     _require_systemd()
     if _UNIT.exists():
-        _run("systemctl", "disable", "--quiet", "--now", _NAME)
+        _run_system_command("systemctl", "disable", "--quiet", "--now", _NAME)
         _UNIT.unlink()
-        _run("systemctl", "daemon-reload")
-    kept = {"home": str(SYSTEM_HOME), "settings": str(SYSTEM_SETTINGS), "user": _NAME}
+        _run_system_command("systemctl", "daemon-reload")
+    kept = {"home": str(SYSTEM_STATE_DIR), "settings": str(SYSTEM_SETTINGS), "user": _NAME}
     if as_json:
         print_json({"kept": kept})
     else:
-        say(f"removed the service. To also delete its data:\nrm -r {SYSTEM_HOME} {SYSTEM_SETTINGS}; userdel {_NAME}")
+        print_notice(
+            f"removed the service. To also delete its data:\nrm -r {SYSTEM_STATE_DIR} {SYSTEM_SETTINGS}; "
+            f"userdel {_NAME}"
+        )
 
 
 def _require_systemd() -> None:
@@ -98,12 +101,12 @@ def _require_systemd() -> None:
         raise UsageError("only root can install or remove a service", remedy="repeat the command with sudo")
 
 
-def _require_program(program: Path) -> None:
+def _require_accessible_program(program: Path) -> None:
     """Raise UsageError unless every user can run this installation of Shardlift."""
-    from shardlift.hosts.local.users import OTHERS  # noqa: PLC0415 - slow to import
+    from shardlift.hosts.local.users import UNPRIVILEGED_USER  # noqa: PLC0415 - slow to import
 
     for path in (program, Path(sys.executable), Path(__file__)):
-        blocked = OTHERS.blocked_at(path)
+        blocked = UNPRIVILEGED_USER.find_inaccessible_path(path)
         if blocked is not None:
             raise UsageError(
                 f"the service runs as the user {_NAME}, who cannot access {blocked}",
@@ -113,59 +116,61 @@ def _require_program(program: Path) -> None:
             )
 
 
-def _require_home() -> None:
+def _require_usable_state_dir() -> None:
     """Raise an error unless the service can take over the state directory.
 
     systemd changes the directory's owner to the service user.
     """
-    if (os.environ.get("SHARDLIFT_HOME") or str(SYSTEM_HOME)) != str(SYSTEM_HOME):
+    if (os.environ.get("SHARDLIFT_HOME") or str(SYSTEM_STATE_DIR)) != str(SYSTEM_STATE_DIR):
         raise UsageError(
-            f"the service's state directory is always {SYSTEM_HOME}",
+            f"the service's state directory is always {SYSTEM_STATE_DIR}",
             field="SHARDLIFT_HOME",
             value=os.environ["SHARDLIFT_HOME"],
-            remedy=f"unset SHARDLIFT_HOME; to use a different disk, mount it at {SYSTEM_HOME}",
+            remedy=f"unset SHARDLIFT_HOME; to use a different disk, mount it at {SYSTEM_STATE_DIR}",
         )
-    if not SYSTEM_HOME.exists() or SYSTEM_HOME.stat().st_uid != 0:
+    if not SYSTEM_STATE_DIR.exists() or SYSTEM_STATE_DIR.stat().st_uid != 0:
         return
-    if own_server(SYSTEM_HOME) is not None:
-        raise BusyError(f"root is running `shardlift serve` on {SYSTEM_HOME}", remedy="stop it, then try again")
-    if any(SYSTEM_HOME.glob("nodes/*/*")):
+    if find_local_server(SYSTEM_STATE_DIR) is not None:
+        raise BusyError(f"root is running `shardlift serve` on {SYSTEM_STATE_DIR}", remedy="stop it, then try again")
+    if any(SYSTEM_STATE_DIR.glob("nodes/*/*")):
         raise UsageError(
-            f"{SYSTEM_HOME} contains local clusters created by root, which the service cannot manage",
+            f"{SYSTEM_STATE_DIR} contains local clusters created by root, which the service cannot manage",
             field="SHARDLIFT_HOME",
-            value=str(SYSTEM_HOME),
+            value=str(SYSTEM_STATE_DIR),
             remedy="delete them with `shardlift cluster delete`; or keep them in a different state directory: stop "
-            f"their engines, then run `mv {SYSTEM_HOME} {SYSTEM_HOME}-root`",
+            f"their engines, then run `mv {SYSTEM_STATE_DIR} {SYSTEM_STATE_DIR}-root`",
         )
 
 
-def _add_user() -> None:
+def _create_service_user() -> None:
     from shardlift.hosts.local.users import find_user  # noqa: PLC0415 - as above
 
     if find_user(_NAME) is None:
-        place = ("--home-dir", str(SYSTEM_HOME), "--no-create-home", "--shell", "/usr/sbin/nologin")
-        _run("useradd", "--system", "--user-group", *place, _NAME)
+        place = ("--home-dir", str(SYSTEM_STATE_DIR), "--no-create-home", "--shell", "/usr/sbin/nologin")
+        _run_system_command("useradd", "--system", "--user-group", *place, _NAME)
 
 
-def _start() -> None:
+def _restart_service() -> None:
     """Start or restart the service with the installed version. Raises ShardliftError with the log tail on failure."""
     try:
-        _run("systemctl", "restart", _NAME)
+        _run_system_command("systemctl", "restart", _NAME)
     except ShardliftError:
-        log = _run("journalctl", "--unit", _NAME, "--identifier", _NAME, "--lines", "3", "--output", "cat")
+        log = _run_system_command(
+            "journalctl", "--unit", _NAME, "--identifier", _NAME, "--lines", "3", "--output", "cat"
+        )
         raise ShardliftError(
             f"the service failed to start; its log ends with:\n{log}",
             remedy=f"fix the cause, which is often a setting in {SYSTEM_SETTINGS}, then repeat the command",
         ) from None
 
 
-def _run(*command: str) -> str:
+def _run_system_command(*command: str) -> str:
     """Run a system command and return its output. Raises ShardliftError if it fails."""
     path = f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin"  # useradd is not on a typical PATH
     program = shutil.which(command[0], path=path)
     if program is None:
         raise ShardliftError(f"{command[0]} is not installed on this machine", remedy="install it, then try again")
-    done = subprocess.run(  # noqa: S603  # fixed arguments
+    result = subprocess.run(  # noqa: S603  # fixed arguments
         [program, *command[1:]],
         stdin=subprocess.DEVNULL,
         capture_output=True,
@@ -173,9 +178,9 @@ def _run(*command: str) -> str:
         check=False,
         timeout=_TIMEOUT_S,
     )
-    if done.returncode != 0:
+    if result.returncode != 0:
         raise ShardliftError(
-            f"`{' '.join(command)}` failed: {done.stderr.strip() or f'exit code {done.returncode}'}",
+            f"`{' '.join(command)}` failed: {result.stderr.strip() or f'exit code {result.returncode}'}",
             remedy="fix the cause, then repeat the command",
         )
-    return done.stdout.strip()
+    return result.stdout.strip()

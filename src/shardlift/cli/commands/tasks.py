@@ -9,31 +9,36 @@ from typing import Annotated
 import typer
 
 from shardlift.cli.commands.reports import save_task_report
-from shardlift.cli.commands.way_back import begin_rollback, finalize_upgrade
-from shardlift.cli.connection.client import Client, Document
-from shardlift.cli.connection.session import Session, client_of, next_step, session_of
-from shardlift.cli.display.layout import Sheet
-from shardlift.cli.display.naming import by_name
-from shardlift.cli.display.outcome import Outcome
-from shardlift.cli.display.output import AsJson, print_json, say, stdout
-from shardlift.cli.display.status import say_who_works
-from shardlift.cli.display.summary import add_next_steps, fields_of
-from shardlift.cli.display.task import add_answer, policy_words, print_task, print_tasks
+from shardlift.cli.commands.rollback import confirm_and_start_rollback, finalize_upgrade
+from shardlift.cli.connection.client import Document, NativeApiClient
+from shardlift.cli.connection.session import Session, format_watch_hint, get_api_client, get_cli_session
+from shardlift.cli.display.layout import OutputBuffer
+from shardlift.cli.display.outcome import CommandResult
+from shardlift.cli.display.output import AsJson, make_stdout_console, print_json, print_notice
+from shardlift.cli.display.status import warn_if_no_server
+from shardlift.cli.display.summary import add_next_steps, convert_facts_to_fields
+from shardlift.cli.display.task import add_task_summary, describe_task_policy, print_task, print_tasks
+from shardlift.cli.display.task_references import shorten_task_reference
 from shardlift.cli.display.watch import find_upgrade_path, follow_task
-from shardlift.cli.display.watch_cluster import describe_pending, follow_current_task, follow_started_task, supersedes
-from shardlift.cli.options.common import ClusterRef, Gate, Verbose, Window, gates_of, windows_of
-from shardlift.cli.options.completion import cluster_names
-from shardlift.cli.options.watching import Timeout, Until, Watch
+from shardlift.cli.display.watch_cluster import (
+    describe_pending_upgrade,
+    follow_current_task,
+    follow_started_task,
+    is_path_newer_than_task,
+)
+from shardlift.cli.options.common import ClusterRef, Gate, Verbose, Window, parse_gate_options, read_window_options
+from shardlift.cli.options.completion import complete_cluster_name
+from shardlift.cli.options.watch_options import Timeout, Until, Watch
 from shardlift.errors import NotFoundError, ShardliftError, UsageError
 from shardlift.model import TaskStatus, UpgradePathStatus
-from shardlift.text.printed import command
+from shardlift.text.quoting import command
 
 app = typer.Typer(no_args_is_help=True)
 
 TaskId = Annotated[
     str,
     typer.Argument(
-        help="A cluster name, for its current task; or a task ID or its prefix.", autocompletion=cluster_names
+        help="A cluster name, for its current task; or a task ID or its prefix.", autocompletion=complete_cluster_name
     ),
 ]
 
@@ -46,20 +51,20 @@ def list_(
     as_json: AsJson = False,
 ) -> None:
     """List a cluster's tasks, newest first."""
-    client = client_of(context)
+    client = get_api_client(context)
     page = client.get("clusters", cluster, "tasks", limit=limit)
     if as_json:
         print_json(page)
         return
     for task in (one for one in page["tasks"] if one.get("interrupted")):
-        add_answer(Sheet(stdout()), task, _status_of(client, task)).print()
+        add_task_summary(OutputBuffer(make_stdout_console()), task, _fetch_task_status(client, task)).print()
     print_tasks(page["tasks"], {image["image_id"]: image["version"] for image in client.get("images")["images"]})
-    for task in filter(_in_work, page["tasks"]):
-        say_who_works(session_of(context), task)
+    for task in filter(_is_in_progress, page["tasks"]):
+        warn_if_no_server(get_cli_session(context), task)
     with suppress(NotFoundError):
         route = client.get("clusters", cluster, "route")
         if route["status"] == UpgradePathStatus.RUNNING and route["waiting_for"]:
-            say(f"the upgrade path is waiting for {route['waiting_for']}")
+            print_notice(f"the upgrade path is waiting for {route['waiting_for']}")
 
 
 @app.command("show")
@@ -70,32 +75,34 @@ def show(
     as_json: AsJson = False,
 ) -> None:
     """Show a task's status: one line per node, and the sub-steps of the running or failed node."""
-    client = client_of(context)
+    client = get_api_client(context)
     path = find_upgrade_path(client, task)
     try:
         found = client.get("tasks", task, summary=as_json)
     except NotFoundError as error:
-        if path is not None and supersedes(path, None):
-            error.remedy = describe_pending(path, task)
+        if path is not None and is_path_newer_than_task(path, None):
+            error.remedy = describe_pending_upgrade(path, task)
         raise
-    later = path if path is not None and supersedes(path, found) else None
-    status = found if as_json else _status_of(client, found)
+    later = path if path is not None and is_path_newer_than_task(path, found) else None
+    status = found if as_json else _fetch_task_status(client, found)
     if as_json:
         is_pending = later is not None and later["status"] == UpgradePathStatus.RUNNING
         print_json(found | {"pending_upgrade": later if is_pending else None})
     else:
         if later is not None:
-            Sheet(stdout()).text(describe_pending(later, task), style="bold").text("The previous task:").print()
+            OutputBuffer(make_stdout_console()).text(describe_pending_upgrade(later, task), style="bold").text(
+                "The previous task:"
+            ).print()
         print_task(found, status, verbose=verbose)
-    if _in_work(found) and (as_json or not status.get("interrupted")):
-        say_who_works(session_of(context), status)
+    if _is_in_progress(found) and (as_json or not status.get("interrupted")):
+        warn_if_no_server(get_cli_session(context), status)
 
 
-def _in_work(task: Document) -> bool:
+def _is_in_progress(task: Document) -> bool:
     return task["status"] == TaskStatus.RUNNING and not (task["paused"] and task["at_rest"])
 
 
-def _status_of(client: Client, task: Document) -> Document:
+def _fetch_task_status(client: NativeApiClient, task: Document) -> Document:
     """Fetch the task's status, falling back to the task itself on error.
 
     This must not fail, because the preceding request may already have made a change.
@@ -121,7 +128,7 @@ def watch(
 
     If the cluster has a pending upgrade, for example during its snapshot, this waits for that upgrade's next task.
     """
-    raise typer.Exit(follow_current_task(session_of(context), task, may_ask=not as_json).report(as_json=as_json))
+    raise typer.Exit(follow_current_task(get_cli_session(context), task, may_ask=not as_json).report(as_json=as_json))
 
 
 @app.command("report")
@@ -132,13 +139,15 @@ def report(
     as_json: AsJson = False,
 ) -> None:
     """Write a task report: what happened, who requested it, and the cause of each failed attempt."""
-    save_task_report(client_of(context), task, file, as_json=as_json)
+    save_task_report(get_api_client(context), task, file, as_json=as_json)
 
 
 @app.command("pause")
 def pause(context: typer.Context, task: TaskId, as_json: AsJson = False) -> None:
     """Pause a task before its next node. The current node is finished first."""
-    _answer(session_of(context), client_of(context).post("tasks", task, "pause"), as_json=as_json, hint=False)
+    _print_action_result(
+        get_cli_session(context), get_api_client(context).post("tasks", task, "pause"), as_json=as_json, hint=False
+    )
 
 
 @app.command("resume")
@@ -153,8 +162,10 @@ def resume(
     as_json: AsJson = False,
 ) -> None:
     """Resume a paused task."""
-    begun = client_of(context).post("tasks", task, "resume")
-    raise typer.Exit(begin_or_watch(session_of(context), begun, watch=watch, as_json=as_json, first="Resumed."))
+    started = get_api_client(context).post("tasks", task, "resume")
+    raise typer.Exit(
+        show_or_watch_task(get_cli_session(context), started, watch=watch, as_json=as_json, first="Resumed.")
+    )
 
 
 @app.command("approve")
@@ -172,8 +183,10 @@ def approve(
 
     Approving an upgrade cannot be undone: afterwards, only a snapshot restores the old version. This does not prompt.
     """
-    begun = client_of(context).post("tasks", task, "approve")
-    raise typer.Exit(begin_or_watch(session_of(context), begun, watch=watch, as_json=as_json, first="Approved."))
+    started = get_api_client(context).post("tasks", task, "approve")
+    raise typer.Exit(
+        show_or_watch_task(get_cli_session(context), started, watch=watch, as_json=as_json, first="Approved.")
+    )
 
 
 @app.command("reject")
@@ -188,12 +201,12 @@ def reject(
     as_json: AsJson = False,
 ) -> None:
     """Reject the canary. It is reverted to its old version and rejoins empty, and the upgrade ends."""
-    session, rejected = session_of(context), client_of(context).post("tasks", task, "reject")
+    session, rejected = get_cli_session(context), get_api_client(context).post("tasks", task, "reject")
     if watch:
         since = rejected["revision"]
         outcome = follow_task(session, rejected["task_id"], may_ask=not as_json, since=since, undoing=True)
         raise typer.Exit(outcome.report(as_json=as_json))
-    _answer(session, rejected, as_json=as_json, first="Rejected.")
+    _print_action_result(session, rejected, as_json=as_json, first="Rejected.")
 
 
 @app.command("policy")
@@ -217,20 +230,20 @@ def policy(
                 value=True,
                 remedy=f"omit {option}, or the new values",
             )
-    gates = gates_of(gate) if gate else {} if no_gates else None
-    windows = windows_of(window) if window or no_windows else None
+    gates = parse_gate_options(gate) if gate else {} if no_gates else None
+    windows = read_window_options(window) if window or no_windows else None
     if gates is None and windows is None and not no_canary:
         raise UsageError(
             "no change was requested", remedy="specify --gate, --window, --no-gates, --no-windows or --no-canary"
         )
     change = {"canary": False if no_canary else None, "gates": gates, "windows": windows}
-    changed = client_of(context).patch("tasks", task, "policy", body=change)
+    changed = get_api_client(context).patch("tasks", task, "policy", body=change)
     if as_json:
         print_json(changed)
         return
-    words = policy_words(changed["policy"]) or "no canary, gate or maintenance window"
+    words = describe_task_policy(changed["policy"]) or "no canary, gate or maintenance window"
     when = "starting with the next node" if changed["status"] == TaskStatus.RUNNING else "after its retry"
-    Sheet(stdout()).headline("ok", f"The task uses this policy {when}: {words}.").print()
+    OutputBuffer(make_stdout_console()).add_headline("ok", f"The task uses this policy {when}: {words}.").print()
 
 
 @app.command("retry")
@@ -245,8 +258,10 @@ def retry(
     as_json: AsJson = False,
 ) -> None:
     """Retry a failed task, starting at the failed sub-step."""
-    begun = client_of(context).post("tasks", task, "retry")
-    raise typer.Exit(begin_or_watch(session_of(context), begun, watch=watch, as_json=as_json, first="Retried."))
+    started = get_api_client(context).post("tasks", task, "retry")
+    raise typer.Exit(
+        show_or_watch_task(get_cli_session(context), started, watch=watch, as_json=as_json, first="Retried.")
+    )
 
 
 @app.command("abort")
@@ -261,14 +276,16 @@ def abort(
     as_json: AsJson = False,
 ) -> None:
     """Abort a task at the next safe point, and restore all settings."""
-    session, client = session_of(context), client_of(context)
+    session, client = get_cli_session(context), get_api_client(context)
     ending = client.post("tasks", task, "abort")
     task = ending["task_id"]
     if watch:
         outcome = follow_task(session, task, may_ask=not as_json)
         code = outcome.report(as_json=as_json)
         raise typer.Exit(code if outcome.left_early else 0)
-    _answer(session, ending, as_json=as_json, first="Aborted." if ending["status"] != TaskStatus.RUNNING else "")
+    _print_action_result(
+        session, ending, as_json=as_json, first="Aborted." if ending["status"] != TaskStatus.RUNNING else ""
+    )
 
 
 @app.command("rollback")
@@ -289,17 +306,17 @@ def rollback(
     as_json: AsJson = False,
 ) -> None:
     """Roll back a --downtime upgrade. All nodes return to their old version and data, and later writes are lost."""
-    begun = begin_rollback(session_of(context), task, yes=yes, rehearse=rehearse)
-    raise typer.Exit(begin_or_watch(session_of(context), begun, watch=watch, as_json=as_json))
+    started = confirm_and_start_rollback(get_cli_session(context), task, yes=yes, rehearse=rehearse)
+    raise typer.Exit(show_or_watch_task(get_cli_session(context), started, watch=watch, as_json=as_json))
 
 
 @app.command("finalize")
 def finalize(context: typer.Context, task: TaskId, as_json: AsJson = False) -> None:
     """Delete the rollback data of a --downtime upgrade. After this, it can no longer be rolled back."""
-    finalize_upgrade(session_of(context), task, as_json=as_json)
+    finalize_upgrade(get_cli_session(context), task, as_json=as_json)
 
 
-def begin_or_watch(session: Session, task: Document, *, watch: bool, as_json: bool, first: str = "") -> int:
+def show_or_watch_task(session: Session, task: Document, *, watch: bool, as_json: bool, first: str = "") -> int:
     """Report that the task has started, or watch it until it ends. Return the exit code.
 
     `first` is an opening sentence that names the action taken, such as "Resumed."
@@ -311,25 +328,33 @@ def begin_or_watch(session: Session, task: Document, *, watch: bool, as_json: bo
     return outcome.report(as_json=as_json)
 
 
-def _answer(session: Session, task: Document, *, as_json: bool, first: str = "", hint: bool = True) -> None:
+def _print_action_result(
+    session: Session, task: Document, *, as_json: bool, first: str = "", hint: bool = True
+) -> None:
     show_started(session, task, as_json=as_json, first=first, hint=hint).report(as_json=as_json)
 
 
 def show_started(
     session: Session, task: Document, *, as_json: bool, first: str = "", new: bool = False, hint: bool = True
-) -> Outcome:
+) -> CommandResult:
     """Print a task's current status and next steps. For a `new` task, also print its description and ID."""
-    status = task if as_json else _status_of(session.client(), task)
+    status = task if as_json else _fetch_task_status(session.get_client(), task)
     if not as_json:
         if not first and (status.get("summary") or {}).get("state") == "trouble":
             first = "Accepted."  # the summary describes the problem and does not acknowledge the request
-        sheet = add_answer(Sheet(stdout()), task, status, first)
+        sheet = add_task_summary(OutputBuffer(make_stdout_console()), task, status, first)
         if new:
-            what = fields_of(status.get("facts", ())).get("task")
-            sheet.fields({"task": what, "policy": policy_words(task["policy"]), "id": task["task_id"]}, indent=2)
+            what = convert_facts_to_fields(status.get("facts", ())).get("task")
+            sheet.add_fields(
+                {"task": what, "policy": describe_task_policy(task["policy"]), "id": task["task_id"]}, indent=2
+            )
         if not (hint and status.get("interrupted")):  # the hint shows the same command
             add_next_steps(sheet, status.get("summary"), status)
         sheet.print()
     if hint and task["status"] == TaskStatus.RUNNING:
-        say(next_step(session, by_name(command("shardlift task watch {}", task["task_id"]), status)))
-    return Outcome(0, task)
+        print_notice(
+            format_watch_hint(
+                session, shorten_task_reference(command("shardlift task watch {}", task["task_id"]), status)
+            )
+        )
+    return CommandResult(0, task)

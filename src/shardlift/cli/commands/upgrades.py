@@ -11,32 +11,41 @@ from typing import Annotated
 
 import typer
 
-from shardlift.cli.commands.existing import of_known, write_report
-from shardlift.cli.commands.groups import Others, SnapshotFirst, upgrade_group
-from shardlift.cli.commands.if_needed import upgrade_if_needed
+from shardlift.cli.commands.check_report import build_cluster_report, write_report
+from shardlift.cli.commands.groups import OtherClusters, SnapshotFirst, upgrade_group
+from shardlift.cli.commands.idempotent_upgrade import upgrade_if_needed
 from shardlift.cli.commands.tasks import show_started
 from shardlift.cli.commands.upgrade_paths import (
     Reindex,
     Via,
     Yes,
-    check_path,
-    resolve_kind,
-    upgrade_by_path,
-    upgrade_command,
+    check_upgrade_path,
+    format_upgrade_command,
+    resolve_upgrade_kind,
+    start_upgrade_path,
 )
 from shardlift.cli.commands.url_check import check_url
-from shardlift.cli.connection.client import Client, Document
-from shardlift.cli.connection.session import Session, client_of, make_early_timeout, session_of
-from shardlift.cli.display.activities import post_watched
-from shardlift.cli.display.check import check_sheet
-from shardlift.cli.display.operations import pull_for
-from shardlift.cli.display.outcome import Outcome, add_task_fields
-from shardlift.cli.display.output import AsJson, print_json, print_snapshot_warnings, print_warnings, say
+from shardlift.cli.connection.client import Document, NativeApiClient
+from shardlift.cli.connection.session import Session, get_api_client, get_cli_session, make_preparation_timeout_error
+from shardlift.cli.display.activities import post_and_show_progress
+from shardlift.cli.display.check import render_check_report
+from shardlift.cli.display.operations import pull_upgrade_image
+from shardlift.cli.display.outcome import CommandResult, add_task_fields
+from shardlift.cli.display.output import AsJson, print_json, print_notice, print_snapshot_warnings, print_warnings
 from shardlift.cli.display.runbook import print_runbook
 from shardlift.cli.display.watch import follow_task
-from shardlift.cli.options.common import ByHand, ClusterRef, Downtime, Gate, HostCommand, Verbose, Window, policy_body
-from shardlift.cli.options.completion import cluster_names, target_versions
-from shardlift.cli.options.login import (
+from shardlift.cli.options.common import (
+    ByHand,
+    ClusterRef,
+    Downtime,
+    Gate,
+    HostCommand,
+    Verbose,
+    Window,
+    build_policy_body,
+)
+from shardlift.cli.options.completion import complete_cluster_name, complete_target_version
+from shardlift.cli.options.credentials import (
     ApiKeyFile,
     Ca,
     ClientCert,
@@ -45,30 +54,33 @@ from shardlift.cli.options.login import (
     PasswordFile,
     TokenFile,
     User,
-    access_of,
+    build_cluster_access,
 )
-from shardlift.cli.options.watching import Timeout, Until, Watch
+from shardlift.cli.options.watch_options import Timeout, Until, Watch
 from shardlift.errors import NotFoundError, RefusedError, ShardliftError, UsageError
-from shardlift.hosts.kinds import kind_of
+from shardlift.hosts.kinds import get_cluster_type
 from shardlift.model import Policy, Strategy, Version
 from shardlift.model.requests import RULE_FLAGS, UpgradeKind
-from shardlift.planning.downtime_request import require_fitting
-from shardlift.text.printed import command
-from shardlift.text.readable import release_name
+from shardlift.planning.full_restart_options import validate_full_restart_options
+from shardlift.text.formatting import format_release
+from shardlift.text.quoting import command
 
 ClusterOrUrl = Annotated[
-    str, typer.Argument(help="Cluster name or ID, or the URL of any existing cluster.", autocompletion=cluster_names)
+    str,
+    typer.Argument(
+        help="Cluster name or ID, or the URL of any existing cluster.", autocompletion=complete_cluster_name
+    ),
 ]
 Report = Annotated[Path | None, typer.Option(help="Also write the result to this HTML file.")]
-To = Annotated[
+TargetOption = Annotated[
     str | None,
     typer.Option(
         "--to",
         help="Target, such as 3.8 or opensearch:3.8.0. `check` defaults to the latest version within one hop.",
-        autocompletion=target_versions,
+        autocompletion=complete_target_version,
     ),
 ]
-How = Annotated[Strategy | None, typer.Option(help="Upgrade strategy. Defaults to the cluster's strategy.")]
+StrategyOption = Annotated[Strategy | None, typer.Option(help="Upgrade strategy. Defaults to the cluster's strategy.")]
 BatchSize = Annotated[int, typer.Option(min=1, help="Maximum number of nodes to upgrade at the same time.")]
 BackupCheck = Annotated[
     bool, typer.Option("--backup-check", help="Refuse the upgrade unless every index is in a snapshot.")
@@ -107,8 +119,8 @@ def check(
     context: typer.Context,
     cluster: ClusterOrUrl,
     *,
-    to: To = None,
-    strategy: How = None,
+    to: TargetOption = None,
+    strategy: StrategyOption = None,
     batch_size: BatchSize = 1,
     backup_check: BackupCheck = False,  # noqa: ARG001 - see `_build_body`
     load_check: LoadCheck = False,  # noqa: ARG001
@@ -137,7 +149,7 @@ def check(
     Without --to, the target is the latest version within one upgrade. If --to requires several upgrades, this shows the
     upgrade path that `upgrade` would offer.
     """
-    client = client_of(context)
+    client = get_api_client(context)
     body = _build_body(context, strategy, batch_size, via) | ({} if to is None else {"image": to})
     if ":" in cluster:  # names never contain a colon, and users often omit https://
         if rehearse:
@@ -154,33 +166,41 @@ def check(
                 value=cluster,
                 remedy="run `shardlift cluster adopt NAME URL`, then check NAME",
             )
-        require_fitting(Policy(canary=bool(canary), downtime=downtime))
-        access = access_of(
+        validate_full_restart_options(Policy(canary=bool(canary), downtime=downtime))
+        access = build_cluster_access(
             cluster, user=user, password_file=password_file, api_key_file=api_key_file, token_file=token_file,
             client_cert=client_cert, ca=ca, fingerprint=fingerprint, insecure=insecure,
         )  # fmt: skip
         # This endpoint rejects unknown fields. Omit unset options so that older servers accept the request.
-        asked = access | {
+        url_body = access | {
             name: value for name, value in (body | {"canary": canary, "downtime": downtime}).items() if value
         }
-        login: dict[str, object] = {"--user": user, "--password-file": password_file, "--api-key-file": api_key_file}
-        login |= {"--token-file": token_file, "--client-cert": client_cert}
+        credentials: dict[str, object] = {
+            "--user": user,
+            "--password-file": password_file,
+            "--api-key-file": api_key_file,
+        }
+        credentials |= {"--token-file": token_file, "--client-cert": client_cert}
         trust = {"--ca": ca, "--fingerprint": fingerprint, "--insecure": "" if insecure else None}
-        raise typer.Exit(check_url(client, asked, report, (login, trust), as_json=as_json))
-    policy = policy_body(canary=canary, gate=gate, window=window, by_hand=False, host_command=None, downtime=downtime)
+        raise typer.Exit(check_url(client, url_body, report, (credentials, trust), as_json=as_json))
+    policy = build_policy_body(
+        canary=canary, gate=gate, window=window, by_hand=False, host_command=None, downtime=downtime
+    )
     body |= {"rehearse": rehearse, "policy": policy, "snapshot": snapshot}
-    found = post_watched(client, cluster, "checks", body=_single_hop(body))
-    whole = body | {"image": to or found["image_id"]}
-    has_path = (to or via) and resolve_kind(client, [cluster], whole | {"snapshot": False}) is UpgradeKind.PATH
-    path = check_path(client, cluster, whole) if has_path else None
-    found["ok"] = found["ok"] and (path is None or path["ok"])
+    result = post_and_show_progress(client, cluster, "checks", body=_to_single_hop_body(body))
+    path_body = body | {"image": to or result["image_id"]}
+    has_path = (to or via) and resolve_upgrade_kind(
+        client, [cluster], path_body | {"snapshot": False}
+    ) is UpgradeKind.PATH
+    path = check_upgrade_path(client, cluster, path_body) if has_path else None
+    result["ok"] = result["ok"] and (path is None or path["ok"])
     if as_json:
-        print_json(found | {"route": path})
+        print_json(result | {"route": path})
     else:
-        _print_check(client, cluster, body, found, path)
+        _print_check(client, cluster, body, result, path)
     if report is not None:
-        write_report(of_known(client, cluster, found, path) | {"policy": policy}, report)
-    if not found["ok"]:
+        write_report(build_cluster_report(client, cluster, result, path) | {"policy": policy}, report)
+    if not result["ok"]:
         raise typer.Exit(RefusedError.exit_code)
 
 
@@ -190,31 +210,33 @@ def _build_body(context: typer.Context, strategy: Strategy | None, batch_size: i
     return {"strategy": strategy, "batch_size": batch_size, "via": via or [], **flags}
 
 
-def _single_hop(body: Document) -> Document:
+def _to_single_hop_body(body: Document) -> Document:
     """Return the request body without the fields that apply only to upgrade paths."""
     return {name: value for name, value in body.items() if name not in {"via", "reindex"}}
 
 
-def _print_check(client: Client, ref: str, body: Document, found: Document, path: Document | None) -> None:
+def _print_check(client: NativeApiClient, ref: str, body: Document, result: Document, path: Document | None) -> None:
     """Print the check result, or the upgrade path's if there is one, and the command that starts the upgrade."""
-    cluster, shown = client.get("clusters", ref, states=False), path or found
-    sheet = check_sheet(shown, cluster["name"])
+    cluster, shown = client.get("clusters", ref, states=False), path or result
+    sheet = render_check_report(shown, cluster["name"])
     state = (shown.get("summary") or {}).get("state")
-    if not found["ok"] and (shown["ok"] or state == "ok"):
-        why = "the target requires more than one upgrade" if path else "there is nothing to upgrade"
-        sheet.text(f"The exit code is 3, because {why}.")
-    if (shown["ok"] and (path or found["plan"])) or found.get("downtime_forecast"):
-        target = body.get("image") or client.get("images", found["image_id"])["reference"]
-        policy = body["policy"] | {"by_hand": kind_of(cluster["driver"]).by_hand}
-        if found.get("downtime_forecast"):
+    if not result["ok"] and (shown["ok"] or state == "ok"):
+        reason = "the target requires more than one upgrade" if path else "there is nothing to upgrade"
+        sheet.text(f"The exit code is 3, because {reason}.")
+    if (shown["ok"] and (path or result["plan"])) or result.get("downtime_forecast"):
+        target = body.get("image") or client.get("images", result["image_id"])["reference"]
+        policy = body["policy"] | {"by_hand": get_cluster_type(cluster["driver"]).by_hand}
+        if result.get("downtime_forecast"):
             body, policy = body | {"strategy": None, "batch_size": 1}, policy | {"downtime": True, "canary": None}
-        start = upgrade_command(ref, body | {"image": target, "policy": policy}, "--watch")
+        start = format_upgrade_command(ref, body | {"image": target, "policy": policy}, "--watch")
         lead = "Start the upgrade:" if state == "ok" else "Then start the upgrade:"
-        sheet.blank().text("To upgrade with a full-cluster restart:" if not shown["ok"] else lead).command(start)
+        sheet.add_blank_line().text("To upgrade with a full-cluster restart:" if not shown["ok"] else lead).command(
+            start
+        )
     sheet.print()
 
 
-def _no_target(client: Client, ref: str) -> UsageError:
+def _make_missing_target_error(client: NativeApiClient, ref: str) -> UsageError:
     """Build the error for a missing --to option, listing the releases that a single upgrade can reach."""
     remedy = "add --to with a version from `shardlift image list`"
     with suppress(ShardliftError):  # the usage error takes precedence
@@ -225,7 +247,7 @@ def _no_target(client: Client, ref: str) -> UsageError:
             return UsageError(f"--to is missing, and there is no known newer version for {ref}", remedy=remedy)
         versions: dict[str, dict[str, None]] = {}
         for image in images:
-            versions.setdefault(release_name(image["reference"]).partition(" ")[0], {})[image["version"]] = None
+            versions.setdefault(format_release(image["reference"]).partition(" ")[0], {})[image["version"]] = None
         possible = "; or ".join(f"{engine} {', '.join(numbers)}" for engine, numbers in versions.items())
         remedy = f"choose one, for example `{command('shardlift upgrade {} --to {}', ref, images[0]['reference'])}`"
         return UsageError(f"--to is missing. {ref} can be upgraded directly to {possible}", remedy=remedy)
@@ -235,10 +257,10 @@ def _no_target(client: Client, ref: str) -> UsageError:
 def upgrade(
     context: typer.Context,
     cluster: ClusterRef,
-    others: Others = None,
+    others: OtherClusters = None,
     *,
-    to: To = None,
-    strategy: How = None,
+    to: TargetOption = None,
+    strategy: StrategyOption = None,
     batch_size: BatchSize = 1,
     backup_check: BackupCheck = False,  # noqa: ARG001 - see `_build_body`
     load_check: LoadCheck = False,  # noqa: ARG001
@@ -267,7 +289,7 @@ def upgrade(
 
     With --downtime, this does a full-cluster restart, which `task rollback` can undo until you run `task finalize`.
     """
-    session, client = session_of(context), client_of(context)
+    session, client = get_cli_session(context), get_api_client(context)
     if ":" in cluster:  # names never contain a colon. Do not echo the URL, which may contain a password
         raise NotFoundError(
             "`upgrade` takes the name of an adopted cluster, not a URL",
@@ -275,8 +297,8 @@ def upgrade(
             f"and then `{command('shardlift upgrade NAME --to {}', to or 'VERSION')}`",
         )
     if to is None:
-        raise _no_target(client, cluster)
-    policy = policy_body(
+        raise _make_missing_target_error(client, cluster)
+    policy = build_policy_body(
         canary=canary, gate=gate, window=window, by_hand=by_hand, host_command=host_command, downtime=downtime
     )
     body = _build_body(context, strategy, batch_size, via)
@@ -288,10 +310,10 @@ def upgrade(
                 "--commands prints one hop of one cluster, without a snapshot",
                 remedy="specify one cluster, and omit --snapshot, --via and --if-needed",
             )
-        _note_single_hop(body)
-        print_runbook(client.post("clusters", cluster, "runbook", body=_single_hop(body)), as_json=as_json)
+        _warn_if_reindex_unused(body)
+        print_runbook(client.post("clusters", cluster, "runbook", body=_to_single_hop_body(body)), as_json=as_json)
         return
-    start = partial(_start, session, body, yes=yes, watch=watch, as_json=as_json)
+    start = partial(_start_upgrade, session, body, yes=yes, watch=watch, as_json=as_json)
     try:
         outcome = (
             upgrade_if_needed(session, refs, to, start, watch=watch, as_json=as_json) if if_needed else start(refs)
@@ -299,25 +321,27 @@ def upgrade(
     except KeyboardInterrupt:
         if not session.deadline.has_expired:
             raise
-        error = make_early_timeout(session)
-        say(error.explanation)
-        outcome = Outcome(error.exit_code, {}, left_early=True, error=error.as_dict())
+        error = make_preparation_timeout_error(session)
+        print_notice(error.explanation)
+        outcome = CommandResult(error.exit_code, {}, left_early=True, error=error.as_dict())
     if as_json and outcome.document is not None:
         document = add_task_fields(outcome.document, _find_current_task(client, outcome.document))
         outcome = replace(outcome, document={"changed": True} | document)
     raise typer.Exit(outcome.report(as_json=as_json))
 
 
-def _start(session: Session, body: Document, refs: Sequence[str], *, yes: bool, watch: bool, as_json: bool) -> Outcome:
-    client, ref = session.client(), refs[0]
-    kind = resolve_kind(client, refs, body)
+def _start_upgrade(
+    session: Session, body: Document, refs: Sequence[str], *, yes: bool, watch: bool, as_json: bool
+) -> CommandResult:
+    client, ref = session.get_client(), refs[0]
+    kind = resolve_upgrade_kind(client, refs, body)
     if kind is UpgradeKind.GROUP:
         return upgrade_group(session, refs, body, yes=yes, watch=watch, as_json=as_json)
     if kind is UpgradeKind.PATH:
-        return upgrade_by_path(session, ref, body, yes=yes, watch=watch, as_json=as_json)
-    _note_single_hop(body)
-    pull_for(client, ref, body["image"])
-    task = post_watched(client, ref, "upgrade", body=_single_hop(body))
+        return start_upgrade_path(session, ref, body, yes=yes, watch=watch, as_json=as_json)
+    _warn_if_reindex_unused(body)
+    pull_upgrade_image(client, ref, body["image"])
+    task = post_and_show_progress(client, ref, "upgrade", body=_to_single_hop_body(body))
     print_warnings(task, ref)
     print_snapshot_warnings(task)
     if watch:
@@ -325,12 +349,12 @@ def _start(session: Session, body: Document, refs: Sequence[str], *, yes: bool, 
     return show_started(session, task, as_json=as_json, new=True)
 
 
-def _note_single_hop(body: Document) -> None:
+def _warn_if_reindex_unused(body: Document) -> None:
     if body["reindex"]:
-        say("--reindex has no effect, because this upgrade has only one hop")
+        print_notice("--reindex has no effect, because this upgrade has only one hop")
 
 
-def _find_current_task(client: Client, document: Document) -> Document | None:
+def _find_current_task(client: NativeApiClient, document: Document) -> Document | None:
     """Return the newest task of an upgrade path or a group. None if it has none yet, or if the document is neither."""
     paths = [member["route"] for member in document.get("clusters", ())] or [document]
     task_ids = [hop["task_id"] for path in paths for hop in path.get("hops", ()) if hop["task_id"]]

@@ -16,22 +16,22 @@ from urllib.error import HTTPError, URLError
 from urllib.parse import quote, urlencode, urlsplit
 from urllib.request import BaseHandler, HTTPRedirectHandler, HTTPSHandler, ProxyHandler, Request, build_opener
 
-from shardlift.cli.connection.deadline import Deadline
-from shardlift.errors import ShardliftError, UsageError, error_of
+from shardlift.cli.connection.deadline import CommandDeadline
+from shardlift.errors import ShardliftError, UsageError, deserialize_error
 
 Document = dict[str, Any]
 
 _TIMEOUT_S = 60.0  # for connecting, and for each read of the response
-_WORK_S = 1800.0  # for mutating requests, some of which return only after all checks have run
+_LONG_TIMEOUT_S = 1800.0  # for mutating requests, some of which return only after all checks have run
 _SLOW_READS = ("/audit/verification", "/hosts")  # these read all records, or query each host over SSH
-_ANSWER_MAX_BYTES = 256 * 2**20
-_PAGE = 100
-MEANWHILE_S = 1.0
-_PAUSES_S = (0.5, 2.0)  # before the second and the third attempt
-_TRY_AGAIN = {HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.SERVICE_UNAVAILABLE}
+_RESPONSE_MAX_BYTES = 256 * 2**20
+_PAGE_SIZE = 100
+PROGRESS_INTERVAL_S = 1.0
+_RETRY_DELAYS_S = (0.5, 2.0)  # before the second and the third attempt
+_RETRYABLE_STATUSES = {HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.SERVICE_UNAVAILABLE}
 
 
-class Application(Protocol):
+class ApiConnection(Protocol):
     """A connection to the native API, served either by a server or by this process."""
 
     name: str
@@ -39,89 +39,91 @@ class Application(Protocol):
     def send(self, method: str, path: str, body: bytes | None) -> tuple[int, bytes]:
         """Send a request and return the response status and body. Raises ShardliftError if there is no response."""
 
-    def send_slow(self, path: str, body: bytes, meanwhile: Callable[[], None]) -> tuple[int, bytes]:
+    def send_with_progress(self, path: str, body: bytes, meanwhile: Callable[[], None]) -> tuple[int, bytes]:
         """Send a POST request, calling `meanwhile` every second until it returns. The callback may send requests."""
 
     def sleep(self, seconds: float) -> None:
         """Sleep, while allowing an in-process application to keep running."""
 
 
-class TryAgainError(ShardliftError):
+class RetryableRequestError(ShardliftError):
     """A transient failure after which the request can be retried."""
 
 
-class Client:
+class NativeApiClient:
     """Client for the native API. Every failure is raised as a ShardliftError with a remedy.
 
     Read-only requests are retried twice if the server is unreachable or busy. Other requests are never retried.
     """
 
-    def __init__(self, application: Application, deadline: Deadline | None = None) -> None:
+    def __init__(self, application: ApiConnection, deadline: CommandDeadline | None = None) -> None:
         self._application = application
-        self._deadline = deadline or Deadline()
+        self._deadline = deadline or CommandDeadline()
 
     def get(self, *path: str, **query: object) -> Document:
         """Fetch the document at `/api/v1/PATH`. Query parameters that are None are omitted."""
         if isinstance(wait_s := query.get("wait_s"), int) and wait_s:  # a long poll
-            query["wait_s"] = math.ceil(self._deadline.limit(wait_s))
-        for pause_s in _PAUSES_S:
+            query["wait_s"] = math.ceil(self._deadline.limit_wait(wait_s))
+        for pause_s in _RETRY_DELAYS_S:
             try:
-                return self._send("GET", path, query, None)
-            except TryAgainError:
+                return self._send_request("GET", path, query, None)
+            except RetryableRequestError:
                 self.sleep(pause_s)
-        return self._send("GET", path, query, None)
+        return self._send_request("GET", path, query, None)
 
     def post(self, *path: str, body: Mapping[str, object] | None = None, **query: object) -> Document:
-        return self._send("POST", path, query, body)
+        return self._send_request("POST", path, query, body)
 
-    def post_slow(self, *path: str, body: Mapping[str, object], meanwhile: Callable[[], None]) -> Document:
+    def post_with_progress(self, *path: str, body: Mapping[str, object], meanwhile: Callable[[], None]) -> Document:
         """Send a POST request that may take minutes, calling `meanwhile` every second until it returns."""
 
         def poll() -> None:
-            self._deadline.limit(MEANWHILE_S)
+            self._deadline.limit_wait(PROGRESS_INTERVAL_S)
             meanwhile()
 
-        return self._document(*self._application.send_slow(_address(path, {}), json.dumps(body).encode(), poll))
+        return self._parse_response(
+            *self._application.send_with_progress(_build_request_path(path, {}), json.dumps(body).encode(), poll)
+        )
 
     def put(self, *path: str, body: Mapping[str, object]) -> Document:
-        return self._send("PUT", path, {}, body)
+        return self._send_request("PUT", path, {}, body)
 
     def patch(self, *path: str, body: Mapping[str, object]) -> Document:
-        return self._send("PATCH", path, {}, body)
+        return self._send_request("PATCH", path, {}, body)
 
     def delete(self, *path: str, **query: object) -> Document:
-        return self._send("DELETE", path, query, None)
+        return self._send_request("DELETE", path, query, None)
 
-    def all(self, *path: str, page_size: int = _PAGE, **query: object) -> list[Document]:
+    def fetch_all(self, *path: str, page_size: int = _PAGE_SIZE, **query: object) -> list[Document]:
         """Fetch all items of a paginated list. The last path segment names the response field that holds them."""
         items: list[Document] = []
         while True:  # ends with the last page
             page = self.get(*path, **query, start=len(items) + 1, limit=page_size)
             found, total = page.get(path[-1]), page.get("total")
             if not isinstance(found, list) or not isinstance(total, int):
-                raise self._unknown(f"a document without {path[-1]}")
+                raise self._make_bad_response_error(f"a document without {path[-1]}")
             items += found
             if len(items) >= total or not found:
                 return items
 
     def sleep(self, seconds: float) -> None:
-        self._application.sleep(self._deadline.limit(seconds))
+        self._application.sleep(self._deadline.limit_wait(seconds))
 
-    def _send(
+    def _send_request(
         self, method: str, path: tuple[str, ...], query: Mapping[str, object], body: Mapping[str, object] | None
     ) -> Document:
         sent = None if body is None else json.dumps(body).encode()
-        return self._document(*self._application.send(method, _address(path, query), sent))
+        return self._parse_response(*self._application.send(method, _build_request_path(path, query), sent))
 
-    def _document(self, status: int, text: bytes) -> Document:
-        document = _parsed(text)
+    def _parse_response(self, status: int, text: bytes) -> Document:
+        document = _parse_json_object(text)
         if status >= HTTPStatus.MULTIPLE_CHOICES:
-            raise self._refusal(status, document or {})
+            raise self._make_response_error(status, document or {})
         if document is None:
-            raise self._unknown("a response that is not JSON")
+            raise self._make_bad_response_error("a response that is not JSON")
         return document
 
-    def _refusal(self, status: int, document: Document) -> ShardliftError:
+    def _make_response_error(self, status: int, document: Document) -> ShardliftError:
         """Convert an error response to the corresponding exception."""
         if status == HTTPStatus.UNAUTHORIZED:
             return UsageError(
@@ -129,17 +131,17 @@ class Client:
                 remedy="set SHARDLIFT_TOKEN to the token that `shardlift credentials` shows on the server",
             )
         if "message" in document:
-            return error_of(document, UsageError if status == HTTPStatus.BAD_REQUEST else ShardliftError)
+            return deserialize_error(document, UsageError if status == HTTPStatus.BAD_REQUEST else ShardliftError)
         message = f"{self._application.name} returned {status}: {document.get('error_msg') or 'no reason given'}"
-        if status in _TRY_AGAIN:
-            return TryAgainError(message, remedy="try again later")
+        if status in _RETRYABLE_STATUSES:
+            return RetryableRequestError(message, remedy="try again later")
         return ShardliftError(
             message,
             remedy="if the server runs an older version of Shardlift than this command, restart it with this "
             "version; otherwise, check that --url points to a Shardlift server",
         )
 
-    def _unknown(self, what: str) -> ShardliftError:
+    def _make_bad_response_error(self, what: str) -> ShardliftError:
         return ShardliftError(
             f"{self._application.name} returned {what}",
             remedy="check that --url points to a Shardlift server of this version",
@@ -153,7 +155,7 @@ class _NoRedirect(HTTPRedirectHandler):
         return None
 
 
-class Server:
+class ServerConnection:
     """An HTTP connection to a server. `own` marks the state directory's local server, which bypasses proxies."""
 
     def __init__(
@@ -165,10 +167,10 @@ class Server:
         own: bool = False,
         sleep: Callable[[float], None] = time.sleep,
     ) -> None:
-        from shardlift.model.values.addresses import web_url  # noqa: PLC0415 - would slow down `--help`
+        from shardlift.model.values.addresses import parse_http_url  # noqa: PLC0415 - would slow down `--help`
 
         try:
-            self.name = web_url(url)
+            self.name = parse_http_url(url)
         except ValueError:
             self.name = ""
         if not self.name or urlsplit(self.name).username is not None:
@@ -187,44 +189,44 @@ class Server:
         headers = {**self._headers, **({} if body is None else {"Content-Type": "application/json"})}
         request = Request(self.name + path, body, headers, method=method)  # noqa: S310  (the scheme is checked above)
         try:
-            with self._opener.open(request, timeout=patience_s(method, path)) as answer:
-                status, text = answer.status, answer.read(_ANSWER_MAX_BYTES + 1)
+            with self._opener.open(request, timeout=get_request_timeout_s(method, path)) as response:
+                status, text = response.status, response.read(_RESPONSE_MAX_BYTES + 1)
         except HTTPError as error:
             with error:
-                return error.code, error.read(_ANSWER_MAX_BYTES)
+                return error.code, error.read(_RESPONSE_MAX_BYTES)
         except (OSError, HTTPException) as error:  # URLError is an OSError
-            raise self._silent(error.reason if isinstance(error, URLError) else error) from None
-        if len(text) > _ANSWER_MAX_BYTES:
-            raise ShardliftError(f"{self.name} sent a response larger than {_ANSWER_MAX_BYTES >> 20} MiB")
+            raise self._make_connection_error(error.reason if isinstance(error, URLError) else error) from None
+        if len(text) > _RESPONSE_MAX_BYTES:
+            raise ShardliftError(f"{self.name} sent a response larger than {_RESPONSE_MAX_BYTES >> 20} MiB")
         return status, text
 
-    def send_slow(self, path: str, body: bytes, meanwhile: Callable[[], None]) -> tuple[int, bytes]:
-        answer: Future[tuple[int, bytes]] = Future()
+    def send_with_progress(self, path: str, body: bytes, meanwhile: Callable[[], None]) -> tuple[int, bytes]:
+        future: Future[tuple[int, bytes]] = Future()
 
         def send() -> None:
             try:
-                answer.set_result(self.send("POST", path, body))
+                future.set_result(self.send("POST", path, body))
             except Exception as error:  # noqa: BLE001  (re-raised in the waiting thread)
-                answer.set_exception(error)
+                future.set_exception(error)
 
         Thread(target=send, daemon=True).start()  # must not block the exit after Ctrl-C
-        while not wait({answer}, MEANWHILE_S).done:
+        while not wait({future}, PROGRESS_INTERVAL_S).done:
             meanwhile()
-        return answer.result()
+        return future.result()
 
-    def _silent(self, why: object) -> ShardliftError:
-        from shardlift.model.values.addresses import address  # noqa: PLC0415 - as above
+    def _make_connection_error(self, cause: object) -> ShardliftError:
+        from shardlift.model.values.addresses import format_host_port  # noqa: PLC0415 - as above
 
-        place = address(self.name)
-        if isinstance(why, ssl.SSLCertVerificationError):
+        place = format_host_port(self.name)
+        if isinstance(cause, ssl.SSLCertVerificationError):
             return UsageError(
-                f"the server's certificate at {place} is not trusted: {why.verify_message}",
+                f"the server's certificate at {place} is not trusted: {cause.verify_message}",
                 field="--url",
                 value=self.name,
                 remedy="set SHARDLIFT_TLS_CA_FILE to the certificate of the CA that signed it",
             )
-        return TryAgainError(
-            f"the server at {place} is not responding: {why}",
+        return RetryableRequestError(
+            f"the server at {place} is not responding: {cause}",
             field="--url",
             value=self.name,
             remedy="check the URL, and that `shardlift serve` is running there"
@@ -232,12 +234,12 @@ class Server:
         )
 
 
-def patience_s(method: str, path: str) -> float:
+def get_request_timeout_s(method: str, path: str) -> float:
     """Return the socket timeout for a request, in seconds."""
-    return _TIMEOUT_S if method == "GET" and not path.partition("?")[0].endswith(_SLOW_READS) else _WORK_S
+    return _TIMEOUT_S if method == "GET" and not path.partition("?")[0].endswith(_SLOW_READS) else _LONG_TIMEOUT_S
 
 
-def _address(path: tuple[str, ...], query: Mapping[str, object]) -> str:
+def _build_request_path(path: tuple[str, ...], query: Mapping[str, object]) -> str:
     try:
         address = "/".join(["/api/v1", *(quote(part, safe="") for part in path)])
     except UnicodeEncodeError as error:  # a terminal can send arbitrary bytes
@@ -245,12 +247,12 @@ def _address(path: tuple[str, ...], query: Mapping[str, object]) -> str:
             f"{error.object!r} contains invalid Unicode characters", remedy="check your terminal's encoding"
         ) from None
     given = {name: str(value).lower() if isinstance(value, bool) else value for name, value in query.items()}
-    if words := urlencode({name: value for name, value in given.items() if value is not None}):
-        address = f"{address}?{words}"
+    if query_string := urlencode({name: value for name, value in given.items() if value is not None}):
+        address = f"{address}?{query_string}"
     return address
 
 
-def _parsed(text: bytes) -> Document | None:
+def _parse_json_object(text: bytes) -> Document | None:
     try:
         document = json.loads(text)
     except (ValueError, RecursionError):

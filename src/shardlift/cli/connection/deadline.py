@@ -6,12 +6,12 @@ import math
 import time
 
 from shardlift.errors import ShardliftError
-from shardlift.text.readable import duration
+from shardlift.text.formatting import format_duration
 
 TIMED_OUT = 6  # the exit code
 
 
-class Deadline:
+class CommandDeadline:
     """A deadline that raises KeyboardInterrupt once, like a first Ctrl-C. The cleanup afterward is not limited."""
 
     def __init__(self) -> None:
@@ -24,7 +24,7 @@ class Deadline:
     def cancel(self) -> None:
         self._end_s = math.inf
 
-    def limit(self, wait_s: float) -> float:
+    def limit_wait(self, wait_s: float) -> float:
         """Cap a wait, in seconds, at the time remaining. Raises KeyboardInterrupt if the deadline has passed."""
         left_s = self._end_s - time.monotonic()
         if left_s <= 0:
@@ -34,6 +34,8 @@ class Deadline:
         return min(wait_s, left_s)
 
     def make_error(self, remedy: str | None = None) -> ShardliftError:
-        error = ShardliftError(f"stopped waiting after the timeout of {duration(self._timeout_s)}", remedy=remedy)
+        error = ShardliftError(
+            f"stopped waiting after the timeout of {format_duration(self._timeout_s)}", remedy=remedy
+        )
         error.code, error.exit_code = "timeout", TIMED_OUT
         return error

@@ -16,22 +16,22 @@ from urllib.parse import unquote
 from starlette.routing import Match
 from starlette.types import Message, Scope
 
-from shardlift.cli.connection.attendance import CommandAttendance
-from shardlift.cli.connection.client import MEANWHILE_S
-from shardlift.cli.connection.home_server import own_server, user_name
-from shardlift.cli.display.output import say
+from shardlift.cli.connection.client import PROGRESS_INTERVAL_S
+from shardlift.cli.connection.local_server import find_local_server, get_os_username
+from shardlift.cli.connection.runner_detection import LockFileRunnerDetector
+from shardlift.cli.display.output import print_notice
 from shardlift.config.settings import load_settings
 from shardlift.model.job import JobKind
 from shardlift.server import native
 from shardlift.server.backends import open_home_service
-from shardlift.server.bare_app import bare_app
+from shardlift.server.bare_app import create_bare_app
 from shardlift.service.service import Service
-from shardlift.text.logs import configure_logs, only_warnings
+from shardlift.text.logs import configure_cli_logs, configure_logs
 
 T = TypeVar("T")
 
 
-class InProcess:
+class InProcessConnection:
     """Handles API requests in this process, with the permissions of the state directory's owner.
 
     The event loop runs only during a request or a `sleep`, so tasks make progress only while the command waits for
@@ -42,20 +42,20 @@ class InProcess:
 
     def __init__(self) -> None:
         configure_logs()
-        only_warnings()  # the command itself reports everything else
+        configure_cli_logs()  # the command itself reports everything else
         self._runner = asyncio.Runner()
         self._open = AsyncExitStack()
-        self._work: _Work | None = None
+        self._work: _ClusterRunner | None = None
         try:
-            self._service = self._run(self._open.enter_async_context(open_home_service(load_settings())))
-            self._app = _OnDemand(self._service)
-            self._service.attendance = self._attendance = CommandAttendance(self._service)
+            self._service = self._run_until_complete(self._open.enter_async_context(open_home_service(load_settings())))
+            self._app = _LazyApp(self._service)
+            self._service.attendance = self._attendance = LockFileRunnerDetector(self._service)
             self._open.callback(self._attendance.close)
         except BaseException:
             self.close()
             raise
 
-    def _run(self, work: Coroutine[Any, Any, T]) -> T:
+    def _run_until_complete(self, work: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine to completion. Raises KeyboardInterrupt after Ctrl-C, even if it ignores cancellation.
 
         `asyncio.Runner` would lose the Ctrl-C in that case, which can occur when part of the work finishes just as it
@@ -65,12 +65,12 @@ class InProcess:
         task = loop.create_task(work)
         pressed = threading.Event()
 
-        def interrupt(*_: object) -> None:
+        def handle_sigint(*_: object) -> None:
             pressed.set()
             loop.call_soon_threadsafe(task.cancel)
 
         in_main = threading.current_thread() is threading.main_thread()  # signal handlers need the main thread
-        before = signal.signal(signal.SIGINT, interrupt) if in_main else None
+        before = signal.signal(signal.SIGINT, handle_sigint) if in_main else None
         try:
             return loop.run_until_complete(task)
         finally:
@@ -80,62 +80,62 @@ class InProcess:
                 raise KeyboardInterrupt
 
     def send(self, method: str, path: str, body: bytes | None) -> tuple[int, bytes]:
-        return self._run(self._app.answer(method, path, body or b""))
+        return self._run_until_complete(self._app.handle_request(method, path, body or b""))
 
-    def send_slow(self, path: str, body: bytes, meanwhile: Callable[[], None]) -> tuple[int, bytes]:
-        sent = self._runner.get_loop().create_task(self._app.answer("POST", path, body))
+    def send_with_progress(self, path: str, body: bytes, meanwhile: Callable[[], None]) -> tuple[int, bytes]:
+        sent = self._runner.get_loop().create_task(self._app.handle_request("POST", path, body))
         try:
-            while not self._run(asyncio.wait({sent}, timeout=MEANWHILE_S))[0]:
+            while not self._run_until_complete(asyncio.wait({sent}, timeout=PROGRESS_INTERVAL_S))[0]:
                 meanwhile()
         finally:
             if sent.cancel():  # after Ctrl-C, wait for the request to undo its changes
-                self._run(asyncio.wait({sent}))
+                self._run_until_complete(asyncio.wait({sent}))
         return sent.result()
 
     def sleep(self, seconds: float) -> None:
-        self._run(asyncio.sleep(seconds))
+        self._run_until_complete(asyncio.sleep(seconds))
 
-    def begin_work(self, cluster_id: str, kinds: Collection[JobKind]) -> None:
+    def start_runner(self, cluster_id: str, kinds: Collection[JobKind]) -> None:
         """Start running the cluster's tasks and its jobs of the given kinds."""
-        self._attendance.announce(cluster_id)
-        self._work = _Work(self._service, cluster_id, kinds)
-        self._run(self._work.begin())
+        self._attendance.register_runner(cluster_id)
+        self._work = _ClusterRunner(self._service, cluster_id, kinds)
+        self._run_until_complete(self._work.start())
 
     def stop_jobs(self) -> None:
         if self._work is not None:
             self._work.stop_jobs()
 
-    def finish_work(self) -> None:
+    def finish_runner(self) -> None:
         """Restore the settings that finished tasks have changed."""
         if self._work is not None:
-            self._run(self._work.finish())
+            self._run_until_complete(self._work.finish())
 
-    def stop_work(self) -> None:
+    def stop_runner(self) -> None:
         """Stop the runner immediately. A RUNNING task is left unchanged for the next process to resume."""
         if self._work is not None:
-            self._run(self._work.stop())
+            self._run_until_complete(self._work.stop())
             self._work = None
-            self._attendance.withdraw()
+            self._attendance.unregister_runner()
 
     def close(self) -> None:
         with suppress(KeyboardInterrupt):  # a second Ctrl-C skips the remaining cleanup
-            self.stop_work()
-            self._run(self._open.aclose())
+            self.stop_runner()
+            self._run_until_complete(self._open.aclose())
         self._runner.close()
 
 
-class _OnDemand:
+class _LazyApp:
     """An app that loads its routes on demand, because loading all of them takes longer than most commands."""
 
     def __init__(self, service: Service) -> None:
-        self._app = bare_app(service)
+        self._app = create_bare_app(service)
         self._app.state.logs_errors = False
-        self._parts = [*native.PARTS, "shardlift.emulator.faults"]
+        self._parts = [*native.ROUTE_MODULES, "shardlift.emulator.faults"]
         self._server = service.settings.host, service.settings.port
 
-    async def answer(self, method: str, address: str, body: bytes) -> tuple[int, bytes]:
+    async def handle_request(self, method: str, address: str, body: bytes) -> tuple[int, bytes]:
         """Return the response status and body. Calls the ASGI app directly, as HTTP clients are slow to import."""
-        scope, routes = self._scope(method, address, len(body)), self._app.router.routes
+        scope, routes = self._build_asgi_scope(method, address, len(body)), self._app.router.routes
         while self._parts and not any(route.matches(scope)[0] is Match.FULL for route in routes):
             routes.extend(import_module(self._parts.pop(0)).router.routes)
         request: asyncio.Queue[Message] = asyncio.Queue()  # empty after the body: this client never disconnects
@@ -148,9 +148,9 @@ class _OnDemand:
         await self._app(scope, request.get, send)
         return sent[0]["status"], b"".join(message.get("body", b"") for message in sent)
 
-    def _scope(self, method: str, address: str, body_bytes: int) -> Scope:
+    def _build_asgi_scope(self, method: str, address: str, body_bytes: int) -> Scope:
         path, _, query = address.partition("?")
-        headers = {b"x-auth-token": self._app.state.owner_token, b"x-shardlift-user": user_name()}
+        headers = {b"x-auth-token": self._app.state.owner_token, b"x-shardlift-user": get_os_username()}
         if body_bytes:
             headers[b"content-length"] = str(body_bytes)
         return {
@@ -165,7 +165,7 @@ class _OnDemand:
         }
 
 
-class _Work:
+class _ClusterRunner:
     """Runs the tasks of one cluster, as `shardlift serve` does for all.
 
     The cluster lease decides which process acts. If a server starts meanwhile, it waits for the lease.
@@ -174,24 +174,27 @@ class _Work:
     def __init__(self, service: Service, cluster_id: str, kinds: Collection[JobKind]) -> None:
         self._service = service
         self._cluster_id = cluster_id
-        self._runner = service.runner(kinds, mine=self._mine)
+        self._runner = service.create_runner(kinds, mine=self._should_run_cluster)
         self._loops = AsyncExitStack()
 
-    async def begin(self) -> None:
-        from shardlift.background.loops import Loops, running  # noqa: PLC0415 - slow to import, like the runner
+    async def start(self) -> None:
+        from shardlift.background.loops import Loops, run_loops  # noqa: PLC0415 - slow to import, like the runner
 
-        await self._loops.enter_async_context(running(self._service, self._runner, Loops.RUNNER))
+        await self._loops.enter_async_context(run_loops(self._service, self._runner, Loops.RUNNER))
 
     def stop_jobs(self) -> None:
         self._runner.jobs = self._runner.jobs and replace(self._runner.jobs, kinds=frozenset())
 
-    def _mine(self, cluster_id: str) -> bool:
-        return cluster_id == self._cluster_id and own_server(self._service.settings.home) is None
+    def _should_run_cluster(self, cluster_id: str) -> bool:
+        return cluster_id == self._cluster_id and find_local_server(self._service.settings.home) is None
 
     async def finish(self) -> None:
-        await self._runner.finish()
-        if self._mine(self._cluster_id) and self._cluster_id in await self._service.leases.claimable():
-            say(
+        await self._runner.finish_pending_work()
+        if (
+            self._should_run_cluster(self._cluster_id)
+            and self._cluster_id in await self._service.leases.list_claimable()
+        ):
+            print_notice(
                 "some settings that the task changed have not been restored yet: see the warnings above. `shardlift "
                 "serve` will keep trying to restore them"
             )

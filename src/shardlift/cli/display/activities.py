@@ -6,33 +6,42 @@ import time
 from collections.abc import Mapping
 from contextlib import nullcontext, suppress
 
-from shardlift.cli.connection.client import Client, Document
-from shardlift.cli.display.layout import Sheet
-from shardlift.cli.display.output import stderr
-from shardlift.cli.display.screen import Screen, can_redraw, log, row, rows_of, spinner
+from shardlift.cli.connection.client import Document, NativeApiClient
+from shardlift.cli.display.layout import OutputBuffer
+from shardlift.cli.display.output import make_stderr_console
+from shardlift.cli.display.screen import (
+    LiveDisplay,
+    add_status_row,
+    can_redraw,
+    get_max_view_height,
+    get_spinner_frame,
+    print_log_line,
+)
 from shardlift.errors import ShardliftError
-from shardlift.text.readable import counted, duration
+from shardlift.text.formatting import format_duration, pluralize
 
-_LIVE_MAX = 10
-_QUIET_S = 1.0  # fast requests need no spinner
+_MAX_LIVE_ROWS = 10
+_SPINNER_DELAY_S = 1.0  # fast requests need no spinner
 
 
-def post_watched(client: Client, cluster: str, *path: str, body: Mapping[str, object], task: str = "") -> Document:
+def post_and_show_progress(
+    client: NativeApiClient, cluster: str, *path: str, body: Mapping[str, object], task: str = ""
+) -> Document:
     """Post to a cluster or one of its tasks, showing host activity until the response arrives."""
     view = ActivityView(cluster, logs=not can_redraw())
     only_checks = path[-1] == "checks"
     if view.logs and not only_checks:
-        log(f"checking {cluster} ...")
+        print_log_line(f"checking {cluster} ...")
 
     def refresh() -> None:
         with suppress(ShardliftError):  # not supported by older servers
             view.show(client.get("clusters", cluster, "activities")["activities"])
 
-    with nullcontext() if view.logs else Screen(view.draw):
-        whose = ("tasks", task) if task else ("clusters", cluster)
-        answer = client.post_slow(*whose, *path, body=body, meanwhile=refresh)
-    view.end("checked" if only_checks else "prepared")
-    return answer
+    with nullcontext() if view.logs else LiveDisplay(view.draw):
+        resource = ("tasks", task) if task else ("clusters", cluster)
+        response = client.post_with_progress(*resource, *path, body=body, meanwhile=refresh)
+    view.finish("checked" if only_checks else "prepared")
+    return response
 
 
 class ActivityView:
@@ -44,32 +53,46 @@ class ActivityView:
     def __init__(self, cluster: str, *, logs: bool) -> None:
         self.logs = logs
         self._cluster = cluster
-        self._begun_s = time.monotonic()
+        self._started_s = time.monotonic()
         self._last: list[Document] = []
-        self._said: set[tuple[int, bool]] = set()
+        self._logged: set[tuple[int, bool]] = set()
 
     def show(self, activities: list[Document]) -> None:
         self._last = activities or self._last  # the list is empty just before the response arrives
         for number, one in enumerate(activities if self.logs else ()):
-            if (number, one["ended"]) not in self._said:
-                self._said.add((number, one["ended"]))
-                took = f": {duration(one['took_s'])}" if one["ended"] else " ..."
-                log(f"{one['node']}: {one['what']}{took}")
+            if (number, one["ended"]) not in self._logged:
+                self._logged.add((number, one["ended"]))
+                took = f": {format_duration(one['took_s'])}" if one["ended"] else " ..."
+                print_log_line(f"{one['node']}: {one['what']}{took}")
 
-    def end(self, done: str) -> None:
+    def finish(self, done: str) -> None:
         """Mark all activities as finished once the response has arrived, and print the summary line."""
         self.show([one | {"ended": True} for one in self._last])
         if self._last and not self.logs:
-            sheet, hosts = Sheet(stderr()), counted(len({one["node"] for one in self._last}), "host")
-            row(sheet, sheet.mark("ok"), "", f"{hosts} {done}", duration(time.monotonic() - self._begun_s), indent=0)
+            sheet, hosts = (
+                OutputBuffer(make_stderr_console()),
+                pluralize(len({one["node"] for one in self._last}), "host"),
+            )
+            add_status_row(
+                sheet,
+                sheet.get_status_symbol("ok"),
+                "",
+                f"{hosts} {done}",
+                format_duration(time.monotonic() - self._started_s),
+                indent=0,
+            )
             sheet.print()
 
-    def draw(self, sheet: Sheet) -> None:
-        running, took_s = [one for one in self._last if not one["ended"]], time.monotonic() - self._begun_s
-        if running or took_s >= _QUIET_S:
-            row(sheet, spinner(sheet), "", f"Checking {self._cluster}", duration(took_s), indent=0)
-        shown = running[: max(min(_LIVE_MAX, rows_of(sheet) - 2), 0)]
+    def draw(self, sheet: OutputBuffer) -> None:
+        running, took_s = [one for one in self._last if not one["ended"]], time.monotonic() - self._started_s
+        if running or took_s >= _SPINNER_DELAY_S:
+            add_status_row(
+                sheet, get_spinner_frame(sheet), "", f"Checking {self._cluster}", format_duration(took_s), indent=0
+            )
+        shown = running[: max(min(_MAX_LIVE_ROWS, get_max_view_height(sheet) - 2), 0)]
         for one in shown:
-            row(sheet, sheet.mark("running"), one["node"], f"{one['what']}", duration(one["took_s"]))
+            add_status_row(
+                sheet, sheet.get_status_symbol("running"), one["node"], f"{one['what']}", format_duration(one["took_s"])
+            )
         if more := len(running) - len(shown):
-            row(sheet, sheet.mark("running"), "", f"{more} more in progress")
+            add_status_row(sheet, sheet.get_status_symbol("running"), "", f"{more} more in progress")

@@ -7,15 +7,15 @@ from collections.abc import Iterable, Sequence
 from shardlift.cli.connection.client import Document
 from shardlift.cli.display.findings import add_findings, add_remedy
 from shardlift.cli.display.forecast import add_plan
-from shardlift.cli.display.layout import Sheet
-from shardlift.cli.display.output import stdout
+from shardlift.cli.display.layout import OutputBuffer
+from shardlift.cli.display.output import make_stdout_console
 from shardlift.summary.rebuilds import describe_missing_snapshots
-from shardlift.text.printed import command
-from shardlift.text.readable import counted, release_name, size, some
+from shardlift.text.formatting import format_names, format_release, format_size, pluralize
+from shardlift.text.quoting import command
 from shardlift.text.remedy import list_findings
 
 
-def check_sheet(report: Document, cluster: str, *, reindex: bool = False) -> Sheet:
+def render_check_report(report: Document, cluster: str, *, reindex: bool = False) -> OutputBuffer:
     """Render the verdict, findings, plan and facts of a check, or of an upgrade path with its `hops`.
 
     `reindex` means that Shardlift rebuilds old indices between the hops. Older servers send neither a summary nor the
@@ -23,58 +23,58 @@ def check_sheet(report: Document, cluster: str, *, reindex: bool = False) -> She
     """
     summary, hops = report.get("summary") or {}, report.get("hops") or [report]
     state = summary.get("state", "ok") if report["ok"] or summary.get("state") == "ok" else "block"
-    sheet = Sheet(stdout()).headline(state, verdict_of(report))
+    sheet = OutputBuffer(make_stdout_console()).add_headline(state, format_check_verdict(report))
     if summary.get("detail"):
         add_remedy(sheet, summary["detail"], summary.get("detail_commands"), indent=2)
     for refusal in report.get("refused", ()):
         sheet.text(refusal, indent=2, lead="Not read: ", hang=4)
     if report["ok"] or state != "ok":  # otherwise the verdict already reports that all nodes run the target
-        to_mind = {step["rule"] for step in summary.get("steps", ())}
-        add_findings(sheet, (one for hop in hops for one in list_findings(hop)), cluster=cluster, to_mind=to_mind)
+        action_rules = {step["rule"] for step in summary.get("steps", ())}
+        add_findings(sheet, (one for hop in hops for one in list_findings(hop)), cluster=cluster, to_mind=action_rules)
     _add_file_changes(sheet, report.get("file_changes", ()))
     if "hops" in report:
         _add_hops(sheet, hops, cluster, reindex=reindex)
     add_plan(sheet, hops[0], "Plan of hop 1" if "hops" in report else "Plan")
-    sheet.blank().fields(facts_of(summary)).blank()
-    _add_rules(sheet, hops)
+    sheet.add_blank_line().add_fields(format_summary_facts(summary)).add_blank_line()
+    _add_passed_check_count(sheet, hops)
     for page in dict.fromkeys(filter(None, (hop.get("read_first") for hop in hops))):
         sheet.text(page, lead="Breaking changes: ", hang=2)
     return sheet
 
 
-def verdict_of(report: Document) -> str:
+def format_check_verdict(report: Document) -> str:
     """Return a check's verdict as one sentence. Older servers report only whether it passed."""
     if summary := report.get("summary"):
         return f"{summary['sentence']}."
     return "All checks passed." if report["ok"] else "A check failed."
 
 
-def facts_of(summary: Document) -> dict[str, str]:
+def format_summary_facts(summary: Document) -> dict[str, str]:
     """Return a summary's facts as a mapping from label to text."""
-    return {one["label"]: ". ".join(filter(None, (one["answer"], one["why"]))) for one in summary.get("facts", ())}
+    return {fact["label"]: ". ".join(filter(None, (fact["answer"], fact["why"]))) for fact in summary.get("facts", ())}
 
 
-def _add_file_changes(sheet: Sheet, changes: Iterable[Document]) -> None:
+def _add_file_changes(sheet: OutputBuffer, changes: Iterable[Document]) -> None:
     for change in changes:
         nodes, host = ", ".join(change["nodes"]), change.get("new_host")
         what = f"write this file on {host}, the new host of {nodes}" if host else f"change this file on {nodes}"
-        sheet.blank().text(f"Shardlift will {what}:", style="bold")
+        sheet.add_blank_line().text(f"Shardlift will {what}:", style="bold")
         for line in change["diff"].splitlines():
             sheet.command(line)
 
 
-def _add_hops(sheet: Sheet, hops: Sequence[Document], cluster: str, *, reindex: bool) -> None:
+def _add_hops(sheet: OutputBuffer, hops: Sequence[Document], cluster: str, *, reindex: bool) -> None:
     each = "a full-cluster restart" if hops[0].get("downtime") else "a rolling upgrade"
-    sheet.blank().text(f"Upgrade path: {counted(len(hops), 'hop')}, each {each}", style="bold")
+    sheet.add_blank_line().text(f"Upgrade path: {pluralize(len(hops), 'hop')}, each {each}", style="bold")
     for number, hop in enumerate(hops, 1):
-        source, target = release_name(hop["from"]), release_name(hop["to"])
+        source, target = format_release(hop["from"]), format_release(hop["to"])
         amounts = [
-            f"{size(hop[field])} to {verb}"
+            f"{format_size(hop[field])} to {verb}"
             for field, verb in (("bytes_to_copy", "move"), ("download_bytes", "download"))
             if hop[field]
         ]
         rules = sorted({one["rule"] for one in hop["findings"] if one["severity"] == "block"})
-        blocked = [f"blocked by {some(rules)}"] if rules else []
+        blocked = [f"blocked by {format_names(rules)}"] if rules else []
         sheet.text("; ".join((f"{source} to {target}", *amounts, *blocked)), indent=2, lead=f"{number}  ")
         if old := hop["rebuild_first"]:
             how = command("shardlift reindex {} --for {}", cluster, hop["to"])
@@ -84,14 +84,16 @@ def _add_hops(sheet: Sheet, hops: Sequence[Document], cluster: str, *, reindex: 
                 if reindex
                 else f"With --reindex, Shardlift rebuilds them. Otherwise the upgrade waits here until you run `{how}`"
             )
-            sheet.text(f"This version cannot open {counted(len(old), 'index', 'indices')}: {some(old)}.", indent=5)
+            sheet.text(
+                f"This version cannot open {pluralize(len(old), 'index', 'indices')}: {format_names(old)}.", indent=5
+            )
             add_remedy(sheet, way, [how], indent=5)
             if reindex and (warning := describe_missing_snapshots(hop.get("not_in_snapshot"))):
                 sheet.text(warning, indent=5)
 
 
-def _add_rules(sheet: Sheet, hops: Sequence[Document]) -> None:
+def _add_passed_check_count(sheet: OutputBuffer, hops: Sequence[Document]) -> None:
     found = {one["rule"] for hop in hops for one in hop["findings"]}
-    if hops[0].get("forecast") and (held := len(set(hops[0].get("rules_held", ())) - found)):
+    if hops[0].get("forecast") and (passed := len(set(hops[0].get("rules_held", ())) - found)):
         other = "other " if found else ""
-        sheet.text(f"{counted(held, f'{other}check')} passed. Nothing was changed.")
+        sheet.text(f"{pluralize(passed, f'{other}check')} passed. Nothing was changed.")

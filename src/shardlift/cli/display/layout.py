@@ -2,7 +2,7 @@
 
 Text that users copy is never truncated or wrapped: commands, requests and long words such as URLs. A pipe has no width,
 so each paragraph or row is a single line there. Many values come from tenants, engines and hosts, so all text is passed
-through `printable` and never interpreted as Rich markup.
+through `to_printable` and never interpreted as Rich markup.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ from rich.cells import cell_len
 from rich.console import Console, ConsoleOptions, RenderResult
 from rich.text import Text
 
-from shardlift.text.printed import printable
+from shardlift.text.quoting import to_printable
 from shardlift.text.remedy import get_commands, split_at_commands
 
 PIPE_WIDTH = 10_000
 _GAP = "  "
-_WRAPPED_MIN = 20  # narrower text columns are hard to read
+_MIN_WRAP_WIDTH = 20  # narrower text columns are hard to read
 # Maps a summary state or finding severity to its symbol, ASCII fallback and style.
 _MARKS = {
     "trouble": ("✗", "x", "bold red"),
@@ -35,11 +35,11 @@ _MARKS = {
     "later": ("·", ".", "dim"),
 }
 _CODE = re.compile(r"`[^`]+`")
-_BOUND = "\ue000"  # placeholder for a non-breaking space; cannot occur in the output of `printable`
+_NO_BREAK_SPACE = "\ue000"  # placeholder for a non-breaking space; cannot occur in the output of `to_printable`
 _WORD = re.compile(r"(?:GET |PUT |POST |DELETE )?\S+")
 
 
-class Sheet:
+class OutputBuffer:
     """Collects formatted lines for printing or for a live view.
 
     A `Text` is trusted and keeps its style. Each command listed by a `Remedy` gets its own line if the text wraps. No
@@ -62,29 +62,29 @@ class Sheet:
         if self.lines:
             self.console.print(Text("\n").join(self.lines), soft_wrap=True)
 
-    def mark(self, state: str) -> Text:
+    def get_status_symbol(self, state: str) -> Text:
         """Return the styled symbol for a state or severity. The accompanying text must convey the same information."""
         sign, plain, style = _MARKS.get(state, _MARKS["unknown"])
         return Text(plain if self.ascii_only else sign, style)
 
-    def headline(self, state: str, sentence: str) -> Self:
+    def add_headline(self, state: str, sentence: str) -> Self:
         """Add the main result as a bold line with a status symbol."""
-        return self.text(sentence, lead=Text.assemble(self.mark(state), " "), style="bold")
+        return self.text(sentence, lead=Text.assemble(self.get_status_symbol(state), " "), style="bold")
 
-    def blank(self) -> Self:
+    def add_blank_line(self) -> Self:
         """Add a blank line, unless the output is empty or already ends with one."""
         if self.lines and self.lines[-1]:
             self.lines.append(Text())
         return self
 
     def text(
-        self, words: object, *, indent: int = 0, lead: Text | str = "", hang: int | None = None, style: str = ""
+        self, text: object, *, indent: int = 0, lead: Text | str = "", hang: int | None = None, style: str = ""
     ) -> Self:
         """Add a paragraph after `lead`. Continuation lines start at column `hang`, by default below the first line."""
-        first = Text.assemble(" " * indent, lead if isinstance(lead, Text) else printable(lead))
+        first = Text.assemble(" " * indent, lead if isinstance(lead, Text) else to_printable(lead))
         hang = first.cell_len if hang is None else hang
-        commands = [printable(one) for one in get_commands(words)]
-        line, *rest = _wrapped(printable(words), commands, self.width - first.cell_len, self.width - hang)
+        commands = [to_printable(one) for one in get_commands(text)]
+        line, *rest = _wrap_with_commands(to_printable(text), commands, self.width - first.cell_len, self.width - hang)
         if first.plain.strip() and first.cell_len + cell_len(line) > self.width and self.width < PIPE_WIDTH:
             line, rest = "", [line, *rest]
         self.lines.append(Text.assemble(first, (line, style)))
@@ -94,20 +94,20 @@ class Sheet:
             self.lines.append(Text.assemble(" " * at, (one if at == hang else one.lstrip(), style)))
         return self
 
-    def command(self, words: str, *, indent: int = 2) -> Self:
+    def command(self, text: str, *, indent: int = 2) -> Self:
         """Add a command or request on its own line, for the user to copy."""
-        self.lines.append(Text(" " * indent + printable(words)))
+        self.lines.append(Text(" " * indent + to_printable(text)))
         return self
 
-    def fields(self, fields: Mapping[str, object], *, indent: int = 0) -> Self:
+    def add_fields(self, fields: Mapping[str, object], *, indent: int = 0) -> Self:
         """Add an aligned line with the name and value of each non-empty field."""
-        shown = {printable(name): words for name, value in fields.items() if (words := _plain(value))}
+        shown = {to_printable(name): text for name, value in fields.items() if (text := _format_value(value))}
         width = max(map(cell_len, shown), default=0)
-        for name, words in shown.items():
-            self.text(words, indent=indent, lead=Text(_padded(name, width) + _GAP, "dim"))
+        for name, text in shown.items():
+            self.text(text, indent=indent, lead=Text(_pad_to_width(name, width) + _GAP, "dim"))
         return self
 
-    def table(
+    def add_table(
         self, columns: Sequence[str], rows: Iterable[Sequence[object]], *, drop: Sequence[str] = (), indent: int = 0
     ) -> Self:
         """Add a table, omitting empty columns. The header is omitted if no column has a name.
@@ -115,68 +115,72 @@ class Sheet:
         `drop` lists the columns to remove in a narrow terminal, least important first. The last column wraps. If the
         table still does not fit, each row is shown as a block of fields.
         """
-        cells = [[one if isinstance(one, Text) else _plain(one) for one in row] for row in rows]
+        cells = [[one if isinstance(one, Text) else _format_value(one) for one in row] for row in rows]
         widths = {
             at: max(cell_len(name), widest)
             for at, name in enumerate(columns)
             if (widest := max((cell_len(str(row[at])) for row in cells), default=0))
         }
         for name in (*drop, None):
-            if not widths or indent + _narrowest(list(widths.values())) <= self.width:
+            if not widths or indent + _get_min_table_width(list(widths.values())) <= self.width:
                 break
             if name is None and any(columns):
-                return self._blocks(columns, cells, indent)
+                return self._add_rows_as_fields(columns, cells, indent)
             widths = {at: width for at, width in widths.items() if columns[at] != name}
         head: list[Text | str] = [Text(name, "bold") for name in columns]
         for row in ([head] if any(columns) else []) + cells if widths else ():
-            self._row([(row[at], width) for at, width in widths.items()], indent)
+            self._add_row([(row[at], width) for at, width in widths.items()], indent)
         return self
 
-    def _row(self, cells: Sequence[tuple[Text | str, int]], indent: int) -> None:
+    def _add_row(self, cells: Sequence[tuple[Text | str, int]], indent: int) -> None:
         lead = Text()
         for cell, width in cells[:-1]:
             lead.append(cell).append(" " * (width - cell_len(str(cell))) + _GAP)
         last = cells[-1][0]
         self.text(str(last), indent=indent, lead=lead, style=str(last.style) if isinstance(last, Text) else "")
 
-    def _blocks(self, columns: Sequence[str], cells: Iterable[Sequence[Text | str]], indent: int) -> Self:
+    def _add_rows_as_fields(self, columns: Sequence[str], cells: Iterable[Sequence[Text | str]], indent: int) -> Self:
         for row in cells:
-            self.blank().fields(dict(zip(map(str.lower, columns), map(str, row), strict=True)), indent=indent)
+            self.add_blank_line().add_fields(
+                dict(zip(map(str.lower, columns), map(str, row), strict=True)), indent=indent
+            )
         return self
 
 
-def _narrowest(widths: Sequence[int]) -> int:
+def _get_min_table_width(widths: Sequence[int]) -> int:
     """Return the minimum width of a table, with its last column wrapped."""
-    return sum(width + len(_GAP) for width in widths[:-1]) + min(widths[-1], _WRAPPED_MIN)
+    return sum(width + len(_GAP) for width in widths[:-1]) + min(widths[-1], _MIN_WRAP_WIDTH)
 
 
-def _plain(value: object) -> str:
+def _format_value(value: object) -> str:
     if isinstance(value, list | tuple):
-        return ", ".join(map(printable, value))
-    return "" if value is None else printable(value)
+        return ", ".join(map(to_printable, value))
+    return "" if value is None else to_printable(value)
 
 
-def _padded(words: str, width: int) -> str:
-    return words + " " * (width - cell_len(words))
+def _pad_to_width(text: str, width: int) -> str:
+    return text + " " * (width - cell_len(text))
 
 
-def _wrapped(words: str, commands: Sequence[str], first_room: int, room: int) -> list[str]:
+def _wrap_with_commands(text: str, commands: Sequence[str], first_room: int, room: int) -> list[str]:
     """Wrap text at word boundaries. If it needs several lines, each command gets its own line."""
-    if cell_len(words) <= first_room or room > PIPE_WIDTH // 2:
-        return [words]
+    if cell_len(text) <= first_room or room > PIPE_WIDTH // 2:
+        return [text]
     lines: list[str] = []
-    for part, to_copy in split_at_commands(words, commands) if commands else [(words, False)]:
+    for part, to_copy in split_at_commands(text, commands) if commands else [(text, False)]:
         if to_copy:
             lines += [_GAP + part] if lines else ["", _GAP + part]
         else:
-            bound = _CODE.sub(lambda code: code[0].replace(" ", _BOUND), part)
-            lines += (line.replace(_BOUND, " ") for line in _filled(bound, room if lines else first_room, room))
+            bound = _CODE.sub(lambda code: code[0].replace(" ", _NO_BREAK_SPACE), part)
+            lines += (
+                line.replace(_NO_BREAK_SPACE, " ") for line in _wrap_words(bound, room if lines else first_room, room)
+            )
     return lines or [""]
 
 
-def _filled(words: str, first_room: int, room: int) -> Iterator[str]:
+def _wrap_words(text: str, first_room: int, room: int) -> Iterator[str]:
     line, left = "", first_room
-    for word in _WORD.findall(words):
+    for word in _WORD.findall(text):
         if (line or left < room) and cell_len(line) + bool(line) + cell_len(word) > left:
             yield line
             line, left = "", room

@@ -7,16 +7,16 @@ from itertools import takewhile
 
 from rich.console import Console
 
-from shardlift.cli.display.layout import Sheet
+from shardlift.cli.display.layout import OutputBuffer
 
 _WIDTH_MAX = 120  # the line length of the Markdown source
 _ITEM = re.compile(r"(?:-|\d+\.) ")
 _CELL_END = re.compile(r"(?<!\\)\|")
 
 
-def print_page(page: str, console: Console) -> None:
+def print_manual_page(page: str, console: Console) -> None:
     """Print a Markdown page with its markup intact, rewrapped to the terminal width."""
-    sheet = Sheet(console)
+    sheet = OutputBuffer(console)
     sheet.width = min(sheet.width, _WIDTH_MAX)
     for at, part in enumerate(page.split("```")):
         if at % 2:
@@ -24,16 +24,16 @@ def print_page(page: str, console: Console) -> None:
                 sheet.command(line)
         else:
             for block in filter(str.strip, part.split("\n\n")):
-                _add_block(sheet.blank(), block.strip().splitlines())
-        sheet.blank()
+                _add_block(sheet.add_blank_line(), block.strip().splitlines())
+        sheet.add_blank_line()
     sheet.print()
 
 
-def _add_block(sheet: Sheet, lines: list[str]) -> None:
+def _add_block(sheet: OutputBuffer, lines: list[str]) -> None:
     if lines[0].startswith("|"):
         table = list(takewhile(lambda line: line.startswith("|"), lines))
         head, _, *rows = ([cell.strip() for cell in _CELL_END.split(line)[1:-1]] for line in table)
-        sheet.table(head, rows).blank()
+        sheet.add_table(head, rows).add_blank_line()
         lines = lines[len(table) :]
     paragraphs: list[str] = []
     for line in lines:
@@ -41,6 +41,6 @@ def _add_block(sheet: Sheet, lines: list[str]) -> None:
             paragraphs.append(line)
         else:
             paragraphs[-1] += f" {line.strip()}"
-    for words in paragraphs:
-        lead = item[0] if (item := _ITEM.match(words)) else ""
-        sheet.text(words.removeprefix(lead), lead=lead, style="bold" if words.startswith("#") else "")
+    for paragraph in paragraphs:
+        lead = item[0] if (item := _ITEM.match(paragraph)) else ""
+        sheet.text(paragraph.removeprefix(lead), lead=lead, style="bold" if paragraph.startswith("#") else "")

@@ -12,7 +12,7 @@ TASK_FIELDS = ("task_id", "status", "nodes_total", "nodes_completed", "bytes_mov
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class CommandResult:
     """The exit code and JSON output of a command.
 
     `document`: the result for --json, or None after a signal.

@@ -15,9 +15,9 @@ from rich.console import Console
 from rich.text import Text
 
 from shardlift.cli.display.findings import add_findings
-from shardlift.cli.display.layout import PIPE_WIDTH, Sheet
+from shardlift.cli.display.layout import PIPE_WIDTH, OutputBuffer
 from shardlift.errors import RefusedError, ShardliftError
-from shardlift.text.readable import counted
+from shardlift.text.formatting import pluralize
 from shardlift.text.remedy import Remedy, get_commands
 
 if TYPE_CHECKING:
@@ -27,15 +27,15 @@ INTERRUPTED = 130  # the exit code after Ctrl-C
 AsJson = Annotated[bool, typer.Option("--json", help="Print one JSON document to stdout.")]
 
 
-def stdout() -> Console:
-    return _console(for_errors=False)
+def make_stdout_console() -> Console:
+    return _make_console(for_errors=False)
 
 
-def stderr() -> Console:
-    return _console(for_errors=True)
+def make_stderr_console() -> Console:
+    return _make_console(for_errors=True)
 
 
-def _console(*, for_errors: bool) -> Console:
+def _make_console(*, for_errors: bool) -> Console:
     console = Console(stderr=for_errors, highlight=False, emoji=False, markup=False, soft_wrap=True)
     if not console.is_terminal:
         console.width = PIPE_WIDTH
@@ -45,14 +45,14 @@ def _console(*, for_errors: bool) -> Console:
 def print_warnings(started: Mapping[str, Any], cluster: str) -> None:
     """Print the warnings that a task or group started with. Older servers send none."""
     if findings := started.get("findings"):
-        sheet = Sheet(stderr()).text(f"Starting with {counted(len(findings), 'warning')}:")
+        sheet = OutputBuffer(make_stderr_console()).text(f"Starting with {pluralize(len(findings), 'warning')}:")
         add_findings(sheet, findings, cluster=cluster).print()
 
 
 def print_snapshot_warnings(started: Mapping[str, Any]) -> None:
     """Print which clusters start an upgrade without a snapshot. An older server does not report that."""
     for warning in started.get("snapshot_warnings", ()):
-        say(warning, lead="warning: ")
+        print_notice(warning, lead="warning: ")
 
 
 def print_json(document: Mapping[str, object]) -> None:
@@ -60,14 +60,14 @@ def print_json(document: Mapping[str, object]) -> None:
     sys.stdout.write(json.dumps(document, indent=2, default=str) + "\n")
 
 
-def answer(sentence: str) -> None:
+def print_result(sentence: str) -> None:
     """Print a one-sentence result to stdout."""
-    Sheet(stdout()).text(sentence).print()
+    OutputBuffer(make_stdout_console()).text(sentence).print()
 
 
 def print_fields(fields: Mapping[str, object]) -> None:
     """Print the name and value of each non-empty field, one per line."""
-    Sheet(stdout()).fields(fields).print()
+    OutputBuffer(make_stdout_console()).add_fields(fields).print()
 
 
 def print_table(
@@ -78,17 +78,17 @@ def print_table(
     `drop` lists the columns to omit in a narrow terminal, in order.
     """
     if listed := list(rows):
-        Sheet(stdout()).table(columns, listed, drop=drop).print()
+        OutputBuffer(make_stdout_console()).add_table(columns, listed, drop=drop).print()
     else:
-        say(empty)
+        print_notice(empty)
 
 
-def say(text: str, lead: str = "") -> None:
+def print_notice(text: str, lead: str = "") -> None:
     """Print an informational message to stderr."""
-    _message(Sheet(stderr()), text, lead).print()
+    _add_message(OutputBuffer(make_stderr_console()), text, lead).print()
 
 
-def _message(sheet: Sheet, text: str, lead: Text | str = "") -> Sheet:
+def _add_message(sheet: OutputBuffer, text: str, lead: Text | str = "") -> OutputBuffer:
     """Add a possibly multi-line message, indenting all lines after the first."""
     first, *rest = (Remedy(line, get_commands(text)) for line in text.split("\n"))
     sheet.text(first, lead=lead)
@@ -106,18 +106,18 @@ def print_error(error: ShardliftError, *, as_json: bool) -> None:
     if as_json:
         print_json(error.as_dict())
     if isinstance(error, RefusedError) and error.findings:
-        sheet = Sheet(stderr()).headline("block", f"{error.message}.")
+        sheet = OutputBuffer(make_stderr_console()).add_headline("block", f"{error.message}.")
         add_findings(sheet, [finding.as_dict() for finding in error.findings]).print()
         return
-    sheet = _message(Sheet(stderr()), error.message, Text("error: ", "bold red"))
+    sheet = _add_message(OutputBuffer(make_stderr_console()), error.message, Text("error: ", "bold red"))
     if error.field is not None and error.value is not None:
         sheet.text(error.value, indent=2, lead=f"{error.field}: ")
     if error.remedy is not None:
-        _message(sheet, error.remedy, Text("remedy: ", "bold"))
+        _add_message(sheet, error.remedy, Text("remedy: ", "bold"))
     sheet.print()
 
 
-def print_unexpected(error: BaseException, log: Path, *, as_json: bool) -> None:
+def print_unexpected_error(error: BaseException, log: Path, *, as_json: bool) -> None:
     """Print a one-line message about an unexpected exception, pointing to the log with the traceback."""
     message = f"unexpected {type(error).__name__}; see {log} for details"
     print_error(ShardliftError(message, remedy="please report it, and attach that file"), as_json=as_json)

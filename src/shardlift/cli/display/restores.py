@@ -6,54 +6,75 @@ import time
 from contextlib import nullcontext
 from dataclasses import fields
 
-from shardlift.cli.connection.client import Client, Document
+from shardlift.cli.connection.client import Document, NativeApiClient
 from shardlift.cli.display.findings import add_remedy
-from shardlift.cli.display.layout import Sheet
-from shardlift.cli.display.output import stdout
-from shardlift.cli.display.screen import Screen, bar, can_redraw, log, row, spinner
+from shardlift.cli.display.layout import OutputBuffer
+from shardlift.cli.display.output import make_stdout_console
+from shardlift.cli.display.screen import (
+    LiveDisplay,
+    add_progress_bar,
+    add_status_row,
+    can_redraw,
+    get_spinner_frame,
+    print_log_line,
+)
 from shardlift.errors import NotFoundError
 from shardlift.model.restore import NO_INDICES, IndexRestore
-from shardlift.planning.restoring.selection import SYSTEM
-from shardlift.summary.of_restore import RestoreWords, object_names, of_restore, restore_notes
-from shardlift.text.printed import command, named
-from shardlift.text.readable import counted, duration, size, some
+from shardlift.planning.restore.selection import SYSTEM_PREFIXES
+from shardlift.summary.restore_summary import (
+    RestoreSummary,
+    format_object_names,
+    iter_restore_problems,
+    summarize_restore,
+)
+from shardlift.text.formatting import format_duration, format_names, format_size, pluralize
+from shardlift.text.quoting import command, quote_name
 
-_LOOK_S = 1.0
+_POLL_INTERVAL_S = 1.0
 _LINES_MAX = 4  # progress log lines
 _FINISHED_SHOWN = 3
 
 
-def followed(client: Client, begun: Document) -> RestoreWords:
+def wait_for_restore(client: NativeApiClient, started: Document) -> RestoreSummary:
     """Show a restore's progress until no shard is pending. Raises NotFoundError if an index is deleted."""
-    words, said, redraws, begun_s = _now(client, begun), -1, can_redraw(), time.monotonic()
+    summary, logged, redraws, started_s = _fetch_restore_summary(client, started), -1, can_redraw(), time.monotonic()
 
-    def draw(sheet: Sheet) -> None:
-        row(sheet, spinner(sheet), "", words.sentence, duration(time.monotonic() - begun_s), indent=0)
-        bar(sheet, words.part, words.amount)
+    def draw(sheet: OutputBuffer) -> None:
+        add_status_row(
+            sheet,
+            get_spinner_frame(sheet),
+            "",
+            summary.sentence,
+            format_duration(time.monotonic() - started_s),
+            indent=0,
+        )
+        add_progress_bar(sheet, summary.part, summary.amount)
 
-    with Screen(draw) if redraws else nullcontext():
-        while words.state == "running":  # the engine always finishes a restore
-            if not redraws and said != (said := int(words.part * _LINES_MAX)):
-                log(f"{words.sentence.removesuffix('.')}: {words.amount}")
-            client.sleep(_LOOK_S)
-            words = _now(client, begun)
-    return words
+    with LiveDisplay(draw) if redraws else nullcontext():
+        while summary.state == "running":  # the engine always finishes a restore
+            if not redraws and logged != (logged := int(summary.part * _LINES_MAX)):
+                print_log_line(f"{summary.sentence.removesuffix('.')}: {summary.amount}")
+            client.sleep(_POLL_INTERVAL_S)
+            summary = _fetch_restore_summary(client, started)
+    return summary
 
 
-def _now(client: Client, begun: Document) -> RestoreWords:
-    found, names = client.get("clusters", begun["cluster_id"], "restores"), begun["indices"].values()
+def _fetch_restore_summary(client: NativeApiClient, started: Document) -> RestoreSummary:
+    found, names = client.get("clusters", started["cluster_id"], "restores"), started["indices"].values()
     if gone := sorted({*names} - {*found["indices"]}):
         raise NotFoundError(
-            f"another client deleted {some([*map(named, gone)])} during the restore",
-            remedy=f"`{command('shardlift snapshot list {}', begun['cluster'])}` shows the status of the other indices",
+            f"another client deleted {format_names([*map(quote_name, gone)])} during the restore",
+            remedy=(
+                f"`{command('shardlift snapshot list {}', started['cluster'])}` shows the status of the other indices"
+            ),
         )
-    known = {one.index: one for restore in found["restores"] for one in _indices(restore)}
+    known = {one.index: one for restore in found["restores"] for one in _parse_index_restores(restore)}
     # A relocated primary no longer reports its snapshot, but it only relocates once it is fully restored.
-    indices = [known.get(name, IndexRestore(name, begun["snapshot"], 0)) for name in names]
-    return of_restore(begun["snapshot"], begun["cluster"], indices, begun["total_bytes"])
+    indices = [known.get(name, IndexRestore(name, started["snapshot"], 0)) for name in names]
+    return summarize_restore(started["snapshot"], started["cluster"], indices, started["total_bytes"])
 
 
-def _indices(restore: Document) -> list[IndexRestore]:
+def _parse_index_restores(restore: Document) -> list[IndexRestore]:
     known = {one.name for one in fields(IndexRestore)}
     return [
         IndexRestore(snapshot=restore["snapshot"], **{key: value for key, value in one.items() if key in known})
@@ -61,86 +82,86 @@ def _indices(restore: Document) -> list[IndexRestore]:
     ]
 
 
-def print_outcome(begun: Document, words: RestoreWords | None) -> None:
+def print_restore_result(started: Document, summary: RestoreSummary | None) -> None:
     """Print the result of `snapshot restore`. The summary is None with --no-wait. Older servers send fewer fields."""
-    sheet, cluster = Sheet(stdout()), begun["cluster"]
-    sheet.headline(*_headline(begun, words)).fields(_facts(begun), indent=2)
-    if words is None:
+    sheet, cluster = OutputBuffer(make_stdout_console()), started["cluster"]
+    sheet.add_headline(*_build_headline(started, summary)).add_fields(_build_result_fields(started), indent=2)
+    if summary is None:
         sheet.text("Check the progress:").command(command("shardlift snapshot list {}", cluster))
-    elif words.advice and (undo := _build_undo_command(begun)):
-        sheet.text(f"{words.cause} Restore a different snapshot, or return to the previous data:").command(undo)
-    elif words.advice:
-        sheet.text(words.advice).command(command("shardlift status {}", cluster))
-    for problem, remedy in restore_notes(begun):
-        sheet.blank().headline("warn", problem)
-        add_remedy(sheet, remedy[:1].upper() + remedy[1:], begun.get("commands"), indent=2)
-    if not_needed := object_names(begun.get("not_needed", ())):
-        sheet.blank().text(f"Not restored, because these indices do not need them: {not_needed}.")
-        everything = ("shardlift snapshot restore {} {} --indices {}", cluster, begun["snapshot"], NO_INDICES)
+    elif summary.advice and (undo := _build_undo_command(started)):
+        sheet.text(f"{summary.cause} Restore a different snapshot, or return to the previous data:").command(undo)
+    elif summary.advice:
+        sheet.text(summary.advice).command(command("shardlift status {}", cluster))
+    for problem, remedy in iter_restore_problems(started):
+        sheet.add_blank_line().add_headline("warn", problem)
+        add_remedy(sheet, remedy[:1].upper() + remedy[1:], started.get("commands"), indent=2)
+    if not_needed := format_object_names(started.get("not_needed", ())):
+        sheet.add_blank_line().text(f"Not restored, because these indices do not need them: {not_needed}.")
+        everything = ("shardlift snapshot restore {} {} --indices {}", cluster, started["snapshot"], NO_INDICES)
         sheet.text("To restore them too:").command(command(*everything))
     sheet.print()
 
 
-def _build_undo_command(begun: Document) -> str:
+def _build_undo_command(started: Document) -> str:
     """Return the command that restores the safety snapshot, or an empty string if that has none of the indices."""
-    unsaved = begun.get("unsaved", ())
-    saved = [index for index in begun.get("replaced", ()) if index not in unsaved]
-    if not (saved and begun["safety_snapshot"]):
+    unsaved = started.get("unsaved", ())
+    saved = [index for index in started.get("replaced", ()) if index not in unsaved]
+    if not (saved and started["safety_snapshot"]):
         return ""
-    cluster, snapshot = begun["cluster"], begun["safety_snapshot"]
+    cluster, snapshot = started["cluster"], started["safety_snapshot"]
     # Without --indices, a restore skips system indices, and is refused if the snapshot has an incomplete index.
-    if unsaved or any(index.startswith(SYSTEM) for index in saved):
+    if unsaved or any(index.startswith(SYSTEM_PREFIXES) for index in saved):
         return command("shardlift snapshot restore {} {} --replace --indices {}", cluster, snapshot, ",".join(saved))
     return command("shardlift snapshot restore {} {} --replace", cluster, snapshot)
 
 
-def _headline(begun: Document, words: RestoreWords | None) -> tuple[str, str]:
-    cluster, snapshot, names = begun["cluster"], named(begun["snapshot"]), begun["indices"]
-    if words is None:
-        indices = counted(len(names), "index", "indices")
+def _build_headline(started: Document, summary: RestoreSummary | None) -> tuple[str, str]:
+    cluster, snapshot, names = started["cluster"], quote_name(started["snapshot"]), started["indices"]
+    if summary is None:
+        indices = pluralize(len(names), "index", "indices")
         return "running", f"{cluster} is restoring {indices} from the snapshot {snapshot}."
-    sentence = words.sentence if names else f"Restored the snapshot {snapshot} into {cluster}, without its indices."
-    if words.state == "ok" and (missing := begun.get("missing")):
-        return "warn", f"{sentence} Action required: {counted(len(missing), 'problem')} below."
-    return words.state, sentence
+    sentence = summary.sentence if names else f"Restored the snapshot {snapshot} into {cluster}, without its indices."
+    if summary.state == "ok" and (missing := started.get("missing")):
+        return "warn", f"{sentence} Action required: {pluralize(len(missing), 'problem')} below."
+    return summary.state, sentence
 
 
-def _describe_aliases(begun: Document) -> str:
-    if begun["aliases"]:
+def _describe_aliases(started: Document) -> str:
+    if started["aliases"]:
         return "as in the snapshot"
-    if any(old != new for old, new in begun["indices"].items()):
+    if any(old != new for old, new in started["indices"].items()):
         return "none, because the indices are renamed"
-    if begun.get("replaced"):  # they keep their current aliases
+    if started.get("replaced"):  # they keep their current aliases
         return ""
-    return "see below" if any(one["kind"] == "alias" for one in begun.get("missing", ())) else "not restored"
+    return "see below" if any(one["kind"] == "alias" for one in started.get("missing", ())) else "not restored"
 
 
-def _facts(begun: Document) -> dict[str, object]:
-    indices, size_bytes, left_out = begun["indices"], begun["total_bytes"], begun["left_out"]
+def _build_result_fields(started: Document) -> dict[str, object]:
+    indices, size_bytes, left_out = started["indices"], started["total_bytes"], started["left_out"]
     replaced = [
-        *map(named, begun.get("replaced", ())),
-        *["the global state"] * begun.get("global_state", False),
-        *(f"the feature state {named(one)}" for one in begun.get("feature_states", ())),
+        *map(quote_name, started.get("replaced", ())),
+        *["the global state"] * started.get("global_state", False),
+        *(f"the feature state {quote_name(one)}" for one in started.get("feature_states", ())),
     ]
     return {
-        "Indices": some([*map(named, indices.values())]),
-        "Size": "" if size_bytes is None or not indices else f"{size(size_bytes)}, without replicas",
-        "Aliases": _describe_aliases(begun) if indices else "",
-        "Created": object_names(begun.get("created", ())),
-        "Replaced": some(replaced),
-        "Safety snapshot": begun.get("safety_snapshot") or ("none" if replaced else ""),
-        "Skipped": f"{some([*map(named, left_out)])} (system indices)" if left_out else "",
+        "Indices": format_names([*map(quote_name, indices.values())]),
+        "Size": "" if size_bytes is None or not indices else f"{format_size(size_bytes)}, without replicas",
+        "Aliases": _describe_aliases(started) if indices else "",
+        "Created": format_object_names(started.get("created", ())),
+        "Replaced": format_names(replaced),
+        "Safety snapshot": started.get("safety_snapshot") or ("none" if replaced else ""),
+        "Skipped": f"{format_names([*map(quote_name, left_out)])} (system indices)" if left_out else "",
     }
 
 
-def print_standings(cluster: str, restores: list[Document]) -> None:
+def print_restore_statuses(cluster: str, restores: list[Document]) -> None:
     """Print all unfinished restores, and the newest finished ones."""
-    sheet, finished = Sheet(stdout()), [one for one in restores if one["status"] == "SUCCESS"]
+    sheet, finished = OutputBuffer(make_stdout_console()), [one for one in restores if one["status"] == "SUCCESS"]
     for one in (one for one in restores if one not in finished[_FINISHED_SHOWN:]):
-        words = of_restore(one["snapshot"], cluster, _indices(one))
-        sheet.headline(words.state, words.sentence)
-        if words.state != "ok":
-            sheet.text(words.advice or f"So far: {words.amount}.", indent=2)
+        summary = summarize_restore(one["snapshot"], cluster, _parse_index_restores(one))
+        sheet.add_headline(summary.state, summary.sentence)
+        if summary.state != "ok":
+            sheet.text(summary.advice or f"So far: {summary.amount}.", indent=2)
     if restores:
-        stdout().print()
+        make_stdout_console().print()
         sheet.print()

@@ -3,23 +3,25 @@
 from __future__ import annotations
 
 from shardlift.cli.connection.client import Document
-from shardlift.cli.display.layout import Sheet
-from shardlift.cli.display.output import print_json, stdout
-from shardlift.text.printed import named
+from shardlift.cli.display.layout import OutputBuffer
+from shardlift.cli.display.output import make_stdout_console, print_json
+from shardlift.text.quoting import quote_name
 
 
-def print_runbook(found: Document, *, as_json: bool) -> None:
+def print_runbook(runbook: Document, *, as_json: bool) -> None:
     """Print an upgrade's requests and commands under one heading per node, for a change request or manual use."""
     if as_json:
-        print_json(found)
+        print_json(runbook)
         return
-    sheet, heading = Sheet(stdout()), None
-    for action in found["actions"]:
+    sheet, heading = OutputBuffer(make_stdout_console()), None
+    for action in runbook["actions"]:
         if action["node"] != heading:
             after = "Before the first node" if heading is None else "After the last node"
-            sheet.blank().text(f"## {named(action['node']) if action['node'] else after}", style="bold").blank()
+            sheet.add_blank_line().text(
+                f"## {quote_name(action['node']) if action['node'] else after}", style="bold"
+            ).add_blank_line()
             heading = action["node"]
-        where = named(action["where"]) if action["where"] == action["node"] else action["where"]
+        where = quote_name(action["where"]) if action["where"] == action["node"] else action["where"]
         if sheet.console.is_terminal and not action.get("in_words"):
             sheet.text(f"- {where}:").command(action["command"], indent=4)
         else:

@@ -17,9 +17,9 @@ from rich.console import Console
 from rich.live import Live
 from rich.text import Text
 
-from shardlift.cli.display.layout import Sheet
-from shardlift.cli.display.output import stderr
-from shardlift.text.printed import printable
+from shardlift.cli.display.layout import OutputBuffer
+from shardlift.cli.display.output import make_stderr_console
+from shardlift.text.quoting import to_printable
 
 _TICK_S = 0.125
 _WIDTH_MAX = 100  # columns; any wider, and the times are hard to match to their rows
@@ -28,16 +28,16 @@ _BAR_MIN = 10
 _SIGNALS = (signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGTSTP)
 
 
-def log(words: str, command: str = "") -> None:
+def print_log_line(words: str, command: str = "") -> None:
     """Print a line with a UTC timestamp to stderr. In a narrow terminal, `command` gets its own line."""
-    sheet, lead = Sheet(stderr()), Text(f"{datetime.now(UTC):%H:%M:%S} ", "dim")
+    sheet, lead = OutputBuffer(make_stderr_console()), Text(f"{datetime.now(UTC):%H:%M:%S} ", "dim")
     sheet.text(f"{words}: {command}" if command else words, lead=lead)
     if command and len(sheet.lines) > 1:
-        sheet = Sheet(sheet.console).text(f"{words}:", lead=lead).command(command)
+        sheet = OutputBuffer(sheet.console).text(f"{words}:", lead=lead).command(command)
     sheet.print()
 
 
-def in_background(file: IO[str]) -> bool:
+def is_background_job(file: IO[str]) -> bool:
     """Return whether another process group is in the terminal's foreground."""
     with suppress(OSError, ValueError):
         return os.tcgetpgrp(file.fileno()) != os.getpgrp()
@@ -45,90 +45,92 @@ def in_background(file: IO[str]) -> bool:
 
 
 def can_redraw() -> bool:
-    console = stderr()
-    return console.is_interactive and not in_background(console.file)
+    console = make_stderr_console()
+    return console.is_interactive and not is_background_job(console.file)
 
 
-class Screen:
+class LiveDisplay:
     """Context manager that shows the output of `draw` as a live view on stderr, and erases it on exit.
 
     The view is never taller than the terminal. It redraws only after a change, so that users can select its text. Other
     output to stderr appears above it.
     """
 
-    def __init__(self, draw: Callable[[Sheet], object]) -> None:
+    def __init__(self, draw: Callable[[OutputBuffer], object]) -> None:
         self._draw = draw
-        self._console = stderr()
+        self._console = make_stderr_console()
         self._console.file = sys.stderr
         self._live = Live(
             console=self._console, auto_refresh=False, transient=True, redirect_stdout=False, redirect_stderr=False
         )
-        self._lock, self._over, self._open = threading.RLock(), threading.Event(), ExitStack()
+        self._lock, self._stopped, self._exit_stack = threading.RLock(), threading.Event(), ExitStack()
         self._shown: list[Text] = []
         self._above: set[str] = set()
-        self._suspended = self._lost = False
+        self._suspended = self._position_lost = False
 
     def __enter__(self) -> Self:
         # Redraw in a thread, because without a server the main thread runs the task.
-        ticker = threading.Thread(target=self._tick, daemon=True)
+        ticker = threading.Thread(target=self._run_refresh_loop, daemon=True)
         with ExitStack() as stack:
-            stack.enter_context(before_signals(self._leave, self._return))
+            stack.enter_context(restore_terminal_on_signal(self._suspend, self._resume))
             stack.enter_context(self._live)
             self._console.show_cursor()  # a hidden cursor would stay hidden after `kill -9`
-            stack.callback(self._forget_if_lost)
-            stack.enter_context(redirect_stderr(cast("TextIO", _Above(self._console, self._forget_if_lost))))
+            stack.callback(self._reset_after_suspend)
+            stack.enter_context(redirect_stderr(cast("TextIO", _StderrProxy(self._console, self._reset_after_suspend))))
             ticker.start()
             stack.callback(ticker.join)
-            stack.callback(self._over.set)
-            self._open = stack.pop_all()
+            stack.callback(self._stopped.set)
+            self._exit_stack = stack.pop_all()
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._open.close()
+        self._exit_stack.close()
 
     def refresh(self) -> None:
         with self._lock:
-            if self._suspended or in_background(self._console.file):
+            if self._suspended or is_background_job(self._console.file):
                 return
-            self._forget_if_lost()
-            sheet = Sheet(self._console)
+            self._reset_after_suspend()
+            sheet = OutputBuffer(self._console)
             self._draw(sheet)
-            lines = [line if line.cell_len <= sheet.width else self._moved_above(line) for line in sheet.lines]
-            if len(lines) > (room := rows_of(sheet)):
+            lines = [
+                line if line.cell_len <= sheet.width else self._print_long_line_above(line) for line in sheet.lines
+            ]
+            if len(lines) > (room := get_max_view_height(sheet)):
                 lines[room - 1 :] = lines[-1:]  # keep the last line, which may be a prompt
-            if lines != self._shown and not self._lost:
+            if lines != self._shown and not self._position_lost:
                 self._shown = sheet.lines = lines
                 self._live.update(sheet, refresh=True)
 
-    def _moved_above(self, line: Text) -> Text:
+    def _print_long_line_above(self, line: Text) -> Text:
         """Print a long line once above the live view, which would truncate it, and return a placeholder."""
         if line.plain not in self._above:
             self._above.add(line.plain)
             self._console.print(line, soft_wrap=True)
         return Text("  (the long line above)", "dim")
 
-    def _tick(self) -> None:
+    def _run_refresh_loop(self) -> None:
         with suppress(OSError):  # the terminal has closed
-            while not self._over.wait(_TICK_S):
+            while not self._stopped.wait(_TICK_S):
                 self.refresh()
 
-    def _leave(self) -> None:
-        self._suspended = self._lost = True
+    def _suspend(self) -> None:
+        self._suspended = self._position_lost = True
         os.write(self._console.file.fileno(), b"\n")  # bypass Rich, whose lock may be held
 
-    def _return(self) -> None:
+    def _resume(self) -> None:
         self._suspended = False
 
-    def _forget_if_lost(self) -> None:
+    def _reset_after_suspend(self) -> None:
         """Reset the view after Ctrl-Z, so that Rich does not erase the shell output that has replaced it."""
         with self._lock:
-            if self._lost:
-                self._lost, self._shown = False, []
+            if self._position_lost:
+                self._position_lost, self._shown = False, []
                 with self._console.capture():
                     self._live.update("", refresh=True)
 
 
-class _Above(io.TextIOBase):
+class _StderrProxy(io.TextIOBase):
     """A replacement for stderr that prints each complete line above the live view."""
 
     def __init__(self, console: Console, before: Callable[[], None]) -> None:
@@ -151,59 +153,61 @@ class _Above(io.TextIOBase):
 
 
 @contextmanager
-def before_signals(restore: Callable[[], None], resumed: Callable[[], None] = lambda: None) -> Iterator[None]:
+def restore_terminal_on_signal(
+    restore: Callable[[], None], resumed: Callable[[], None] = lambda: None
+) -> Iterator[None]:
     """Restore the terminal before a signal terminates or suspends the process, then deliver the signal as usual."""
     in_main = threading.current_thread() is threading.main_thread()  # signal handlers need the main thread
     known = {number: signal.getsignal(number) for number in _SIGNALS if in_main}
     before = {number: handler for number, handler in known.items() if handler not in {signal.SIG_IGN, None}}
 
-    def handle(number: int, _frame: object) -> None:
+    def handle_signal(number: int, _frame: object) -> None:
         with suppress(OSError, ValueError):
             restore()
         signal.signal(number, before[signal.Signals(number)])
         signal.raise_signal(number)
-        signal.signal(number, handle)  # reached when the process resumes after Ctrl-Z
+        signal.signal(number, handle_signal)  # reached when the process resumes after Ctrl-Z
         resumed()
 
     try:
         for number in before:
-            signal.signal(number, handle)
+            signal.signal(number, handle_signal)
         yield
     finally:
         for number, handler in before.items():
             signal.signal(number, handler)
 
 
-def rows_of(sheet: Sheet) -> int:
+def get_max_view_height(sheet: OutputBuffer) -> int:
     """Return the maximum number of lines in a live view, reserving one terminal line for closing it."""
     return max(sheet.console.height - 1, 1)
 
 
-def spinner(sheet: Sheet) -> Text:
+def get_spinner_frame(sheet: OutputBuffer) -> Text:
     signs = "|/-\\" if sheet.ascii_only else "⠋⠙⠹⠸⠼⠴⠦⠧⠇⠏"
     return Text(signs[int(time.monotonic() / _TICK_S) % len(signs)], "cyan")
 
 
-def bar(sheet: Sheet, part: float, label: str = "") -> None:
+def add_progress_bar(sheet: OutputBuffer, fraction: float, label: str = "") -> None:
     """Add a progress bar for a fraction between 0 and 1. The bar is also readable without color."""
-    label = printable(label)
+    label = to_printable(label)
     room = min(sheet.width, _WIDTH_MAX) - 3
     if room - len(label) - 2 < _BAR_MIN:
         label = ""
     width = room - (len(label) + 2 if label else 0)
-    full = int(width * min(max(part, 0), 1))
+    full = int(width * min(max(fraction, 0), 1))
     done, left = "=-" if sheet.ascii_only else "━─"
     sheet.lines.append(
         Text.assemble("  ", (done * full, "cyan"), (left * (width - full), "dim"), label and f"  {label}")
     )
 
 
-def row(sheet: Sheet, mark: Text, name: str, words: str, took: str = "", *, indent: int = 2) -> None:
+def add_status_row(sheet: OutputBuffer, mark: Text, name: str, text: str, took: str = "", *, indent: int = 2) -> None:
     """Add a row with a symbol, a name, wrapped text and a right-aligned duration."""
-    whole, first = sheet.width, len(sheet.lines)
-    edge = min(whole, _WIDTH_MAX) - 1
+    full_width, first = sheet.width, len(sheet.lines)
+    edge = min(full_width, _WIDTH_MAX) - 1
     sheet.width = edge - _TIME_WIDTH
-    sheet.text(words, indent=indent, lead=Text.assemble(mark, " ", name and f"{printable(name)}  "))
-    sheet.width, line = whole, sheet.lines[first]
+    sheet.text(text, indent=indent, lead=Text.assemble(mark, " ", name and f"{to_printable(name)}  "))
+    sheet.width, line = full_width, sheet.lines[first]
     if took and (gap := edge - line.cell_len - len(took)) > 0:
         line.append(" " * gap).append(took, "dim")

@@ -9,96 +9,113 @@ from contextlib import suppress
 from rich.text import Text
 
 from shardlift.cli.connection.client import Document
-from shardlift.cli.connection.session import Session, next_step
-from shardlift.cli.display.layout import Sheet
-from shardlift.cli.display.naming import by_name
-from shardlift.cli.display.output import say, stdout
-from shardlift.cli.display.summary import add_next_steps, add_summary, fields_of
+from shardlift.cli.connection.session import Session, format_watch_hint
+from shardlift.cli.display.layout import OutputBuffer
+from shardlift.cli.display.output import make_stdout_console, print_notice
+from shardlift.cli.display.summary import add_next_steps, add_summary, convert_facts_to_fields
+from shardlift.cli.display.task_references import shorten_task_reference
 from shardlift.errors import BusyError, ShardliftError
-from shardlift.text.printed import command, printable
+from shardlift.text.quoting import command, to_printable
 from shardlift.text.remedy import advise
 
 NODES_MAX = 20  # above this, similar nodes share a line
-_ALIKE_MAX = 3
+_MAX_SIMILAR_ROWS = 3
 _COLUMNS = ("NODE", "ZONE", "ROLES", "VERSION", "HEAP", "DISK", "NOW")
 
 
-def print_all(found: Document) -> None:
+def print_status_overview(status: Document) -> None:
     """Print one line for each cluster in the status response."""
-    sheet = Sheet(stdout()).text(f"{found['sentence']}.", style="bold").blank()
-    names, rows = Counter(one["name"] for one in found["clusters"]), []
-    for one in found["clusters"]:
+    sheet = OutputBuffer(make_stdout_console()).text(f"{status['sentence']}.", style="bold").add_blank_line()
+    names, rows = Counter(one["name"] for one in status["clusters"]), []
+    for one in status["clusters"]:
         state = one["now"]["state"]
-        odd = state in {"ok", "upgradable"} and not one["needs_nothing"]  # such as a yellow cluster
-        twin = f" (id {one['cluster_id']})" if names[one["name"]] > 1 else ""  # same name in another project
-        name = Text.assemble(sheet.mark("warn" if odd else state), " ", printable(one["name"]))
-        rows.append((name, one["now"]["text"] + twin))
-    sheet.table(("", ""), rows)
-    if found["others"]:
-        sheet.text(f"{found['others']} (--all lists them)", lead=Text.assemble(sheet.mark("ok"), " "))
-    if not found["total"]:
+        is_degraded = state in {"ok", "upgradable"} and not one["needs_nothing"]  # such as a yellow cluster
+        id_suffix = f" (id {one['cluster_id']})" if names[one["name"]] > 1 else ""  # same name in another project
+        name = Text.assemble(sheet.get_status_symbol("warn" if is_degraded else state), " ", to_printable(one["name"]))
+        rows.append((name, one["now"]["text"] + id_suffix))
+    sheet.add_table(("", ""), rows)
+    if status["others"]:
+        sheet.text(f"{status['others']} (--all lists them)", lead=Text.assemble(sheet.get_status_symbol("ok"), " "))
+    if not status["total"]:
         sheet.text("Add one. This does not change the cluster:").command("shardlift cluster adopt NAME URL")
-    elif found["clusters"] and (first := found["clusters"][0])["now"]["state"] in {"trouble", "needs_operator"}:
-        sure = names[first["name"]] == 1 and not first["name"].startswith("-")
-        sheet.blank().text("Show details:")
-        sheet.command(command("shardlift status {}", first["name"] if sure else first["cluster_id"]))
+    elif status["clusters"] and (first := status["clusters"][0])["now"]["state"] in {"trouble", "needs_operator"}:
+        can_use_name = names[first["name"]] == 1 and not first["name"].startswith("-")
+        sheet.add_blank_line().text("Show details:")
+        sheet.command(command("shardlift status {}", first["name"] if can_use_name else first["cluster_id"]))
     sheet.print()
 
 
-def print_cluster(found: Document, *, everything: bool) -> None:
+def print_cluster_status(status: Document, *, everything: bool) -> None:
     """Print a cluster's summary, facts, nodes and next steps."""
-    sheet = add_summary(Sheet(stdout()), found["summary"]).blank().fields(fields_of(found["facts"]), indent=2).blank()
-    nodes = found["nodes"]
-    groups = [[node] for node in nodes] if everything or len(nodes) <= NODES_MAX else _grouped(nodes)
+    sheet = (
+        add_summary(OutputBuffer(make_stdout_console()), status["summary"])
+        .add_blank_line()
+        .add_fields(convert_facts_to_fields(status["facts"]), indent=2)
+        .add_blank_line()
+    )
+    nodes = status["nodes"]
+    groups = [[node] for node in nodes] if everything or len(nodes) <= NODES_MAX else _group_similar_nodes(nodes)
     zoned = len({node["zone"] for node in nodes}) > 1
-    sheet.table(_COLUMNS, [_row(sheet, group, zoned=zoned) for group in groups], drop=("ROLES", "ZONE"), indent=2)
+    sheet.add_table(
+        _COLUMNS, [_build_node_row(sheet, group, zoned=zoned) for group in groups], drop=("ROLES", "ZONE"), indent=2
+    )
     if len(groups) < len(nodes):
         sheet.text("Use --all to list every node.", indent=2, style="dim")
-    add_next_steps(sheet.blank(), found["summary"], found).print()
+    add_next_steps(sheet.add_blank_line(), status["summary"], status).print()
 
 
-def say_who_works(session: Session, task: Document) -> None:
+def warn_if_no_server(session: Session, task: Document) -> None:
     """Print how to continue a task if no server is running, since it stays RUNNING after its terminal closes."""
-    if not session.served():
-        say(next_step(session, by_name(command("shardlift task watch {}", task["task_id"]), task)))
+    if not session.has_server():
+        print_notice(
+            format_watch_hint(
+                session, shorten_task_reference(command("shardlift task watch {}", task["task_id"]), task)
+            )
+        )
 
 
 def explain_busy_cluster(session: Session, error: BusyError) -> None:
     """Rewrite a BusyError if no process is running the cluster's task, because waiting would not help."""
     with suppress(ShardliftError):
-        status = session.client().get("clusters", str(error.value), "status")
+        status = session.get_client().get("clusters", str(error.value), "status")
         if status.get("interrupted"):
             sentence, (step, *_) = status["summary"]["sentence"], status["summary"]["steps"]
             error.message = f"{sentence[:1].lower()}{sentence[1:]}"
-            error.remedy = advise("start a server, or continue it with `{}`", by_name(step["command"], status))
+            error.remedy = advise(
+                "start a server, or continue it with `{}`", shorten_task_reference(step["command"], status)
+            )
 
 
-def _grouped(nodes: Sequence[Document]) -> list[list[Document]]:
+def _group_similar_nodes(nodes: Sequence[Document]) -> list[list[Document]]:
     """Group similar nodes into rows, with unusual nodes first. Small groups keep one row per node."""
-    alike: dict[object, list[Document]] = {}
+    similar: dict[object, list[Document]] = {}
     for node in nodes:
-        alike.setdefault((node["roles"], node["version"], node["now"]), []).append(node)
-    groups = [part for group in alike.values() for part in ([[one] for one in group] if _named(group) else [group])]
+        similar.setdefault((node["roles"], node["version"], node["now"]), []).append(node)
+    groups = [
+        part
+        for group in similar.values()
+        for part in ([[one] for one in group] if _should_list_individually(group) else [group])
+    ]
     return sorted(groups, key=lambda group: (group[0]["state"] is None, len(group) > 1))
 
 
-def _named(group: Sequence[Document]) -> bool:
-    return len(group) <= (_ALIKE_MAX if group[0]["state"] is None else NODES_MAX // 2)
+def _should_list_individually(group: Sequence[Document]) -> bool:
+    return len(group) <= (_MAX_SIMILAR_ROWS if group[0]["state"] is None else NODES_MAX // 2)
 
 
-def _row(sheet: Sheet, group: Sequence[Document], *, zoned: bool) -> tuple[object, ...]:
+def _build_node_row(sheet: OutputBuffer, group: Sequence[Document], *, zoned: bool) -> tuple[object, ...]:
     first, zones = group[0], sorted({node["zone"] for node in group})
     return (
         first["name"] if len(group) == 1 else f"{len(group)} nodes",
         "" if not zoned else zones[0] if len(zones) == 1 else f"{len(zones)} zones",
         first["roles"],
         first["version"],
-        _percent(node["heap_percent"] for node in group),
-        _percent(node["disk_percent"] for node in group),
-        Text(printable(first["now"]), sheet.mark(first["state"]).style if first["state"] else ""),
+        _format_percent_range(node["heap_percent"] for node in group),
+        _format_percent_range(node["disk_percent"] for node in group),
+        Text(to_printable(first["now"]), sheet.get_status_symbol(first["state"]).style if first["state"] else ""),
     )
 
 
-def _percent(values: Iterable[int | None]) -> str:
+def _format_percent_range(values: Iterable[int | None]) -> str:
     known = [one for one in values if one is not None]
     return "" if not known else f"{known[0]:>2}%" if min(known) == max(known) else f"{min(known)}-{max(known)}%"

@@ -9,89 +9,92 @@ from rich.cells import cell_len
 from rich.text import Text
 
 from shardlift.cli.connection.client import Document
-from shardlift.cli.display.following import between
-from shardlift.cli.display.layout import Sheet
-from shardlift.cli.display.output import print_table, stdout
+from shardlift.cli.display.layout import OutputBuffer
+from shardlift.cli.display.output import make_stdout_console, print_table
 from shardlift.cli.display.status import NODES_MAX
-from shardlift.cli.display.summary import add_next_steps, add_summary, fields_of
+from shardlift.cli.display.summary import add_next_steps, add_summary, convert_facts_to_fields
+from shardlift.cli.display.task_tracker import format_elapsed_time
 from shardlift.model import StepStatus, TaskKind, TaskStatus, WaitKind
-from shardlift.summary.phase import PHASE_WORDS
+from shardlift.summary.phase import PHASE_LABELS
 from shardlift.summary.wording import NOUNS
-from shardlift.text.printed import printable
-from shardlift.text.readable import counted, size
+from shardlift.text.formatting import format_size, pluralize
+from shardlift.text.quoting import to_printable
 
-_REACTIONS = {"on_breach", "wait_timeout_s"}  # control what a breached gate does; all other keys are limits
-_NEAR = 3  # in a large cluster, the number of nodes shown before and after the current ones
-_ID_SHOWN = 8
+_GATE_OPTIONS = {"on_breach", "wait_timeout_s"}  # control what a breached gate does; all other keys are limits
+_CONTEXT_NODES = 3  # in a large cluster, the number of nodes shown before and after the current ones
+_SHORT_ID_LENGTH = 8
 _MARKS = {StepStatus.SUCCESS: "ok", StepStatus.RUNNING: "running", StepStatus.FAILED: "trouble"}
 
 
 def print_tasks(tasks: Sequence[Document], versions: Mapping[str, str]) -> None:
     """Print one line per task, with full IDs if stdout is a pipe. `versions` maps image IDs to versions."""
-    shown = _ID_SHOWN if stdout().is_terminal else None
-    undone = {task.get("undoes"): _undone(task) for task in reversed(tasks)}
+    shown = _SHORT_ID_LENGTH if make_stdout_console().is_terminal else None
+    undone = {task.get("undoes"): _format_undone_state(task) for task in reversed(tasks)}
     rows = [
-        (task["task_id"][:shown], _title(task, versions),
+        (task["task_id"][:shown], _format_task_title(task, versions),
          f"{datetime.fromisoformat(task['created_at']):%Y-%m-%d %H:%M}",
          f"{task['nodes_completed']}/{task['nodes_total']}",
          f"{task['route']['hop']}/{task['route']['hops_total']}" if task["route"] else "",
-         undone.get(task["task_id"]) or _state(task))
+         undone.get(task["task_id"]) or _format_task_state(task))
         for task in tasks
     ]  # fmt: skip
     columns = ["ID", "TASK", "STARTED (UTC)", "NODES", "STEP", "STATE"]
     print_table(columns, rows, empty="this cluster has no tasks yet", drop=("STEP", "NODES"))
 
 
-def _title(task: Document, versions: Mapping[str, str]) -> str:
-    noun = next((words for kind, words in NOUNS.items() if kind == task["kind"]), "task")
+def _format_task_title(task: Document, versions: Mapping[str, str]) -> str:
+    noun = next((label for kind, label in NOUNS.items() if kind == task["kind"]), "task")
     to = versions.get(task["image_id"]) if task["kind"] in {TaskKind.UPGRADING, TaskKind.ROLLING_BACK} else None
     return f"{noun} to {to}" if to else noun
 
 
-def _undone(back: Document) -> str:
+def _format_undone_state(undo_task: Document) -> str:
     """Return the state label for the upgrade that this task undoes, or an empty string if it is not undone yet."""
-    if back["kind"] == TaskKind.REJECTING:
+    if undo_task["kind"] == TaskKind.REJECTING:
         return "canary rejected"
-    words = "failed, rolled back" if back.get("automatic") else "rolled back"
-    return words if back["status"] == TaskStatus.SUCCESS else "failed" if back.get("automatic") else ""
+    label = "failed, rolled back" if undo_task.get("automatic") else "rolled back"
+    return label if undo_task["status"] == TaskStatus.SUCCESS else "failed" if undo_task.get("automatic") else ""
 
 
-def _state(task: Document) -> str:
+def _format_task_state(task: Document) -> str:
     if task.get("interrupted"):
         return "interrupted"
-    return PHASE_WORDS.get(task.get("phase", ""), task["status"].lower().replace("_", " "))
+    return PHASE_LABELS.get(task.get("phase", ""), task["status"].lower().replace("_", " "))
 
 
-def add_answer(sheet: Sheet, task: Document, status: Document, first: str = "") -> Sheet:
+def add_task_summary(sheet: OutputBuffer, task: Document, status: Document, first: str = "") -> OutputBuffer:
     """Add a task's summary and warnings, or just its state if the server is too old to send a summary."""
     if status.get("summary"):
         add_summary(sheet, status["summary"], first)
         for warning in task.get("warnings", ()):
             sheet.text(f"Warning: {warning}", indent=2)
         return sheet
-    return sheet.text(f"The {_title(task, {})}: {_state(task)}.", style="bold")
+    return sheet.text(f"The {_format_task_title(task, {})}: {_format_task_state(task)}.", style="bold")
 
 
 def print_task(task: Document, status: Document, *, verbose: bool) -> None:
     """Print a task's summary, facts, nodes and next steps."""
-    sheet, moved = add_answer(Sheet(stdout()), task, status).blank(), task["bytes_moved"]
+    sheet, moved = (
+        add_task_summary(OutputBuffer(make_stdout_console()), task, status).add_blank_line(),
+        task["bytes_moved"],
+    )
     more = {
         "strategy": task["strategy"],
-        "policy": policy_words(task["policy"]),
-        "moved": size(moved) if moved else None,
+        "policy": describe_task_policy(task["policy"]),
+        "moved": format_size(moved) if moved else None,
         "attempts": task["execute_times"] if task["execute_times"] > 1 else None,
         "message": task["fail_message"] if verbose or not status.get("summary") else None,
         "id": task["task_id"],
     }
-    sheet.fields(fields_of(status.get("facts", ())) | more, indent=2).blank()
+    sheet.add_fields(convert_facts_to_fields(status.get("facts", ())) | more, indent=2).add_blank_line()
     lines = {node["name"]: node for node in status.get("nodes", ())}
     _add_nodes(sheet, task | {"interrupted": status.get("interrupted", False)}, lines, verbose=verbose)
-    add_next_steps(sheet.blank(), status.get("summary"), status).print()
+    add_next_steps(sheet.add_blank_line(), status.get("summary"), status).print()
 
 
-def policy_words(policy: Document) -> str:
+def describe_task_policy(policy: Document) -> str:
     """Describe a policy's canary, downtime, gates and maintenance windows. Empty if it has none."""
-    gates = [f"{name}={limit:g}" for name, limit in (policy["gates"] or {}).items() if name not in _REACTIONS]
+    gates = [f"{name}={limit:g}" for name, limit in (policy["gates"] or {}).items() if name not in _GATE_OPTIONS]
     parts = (
         "canary" if policy["canary"] else "",
         "all nodes stop together" if policy.get("downtime") else "",
@@ -101,7 +104,7 @@ def policy_words(policy: Document) -> str:
     return "; ".join(filter(None, parts))
 
 
-def _add_nodes(sheet: Sheet, task: Document, lines: Mapping[str, Document], *, verbose: bool) -> None:
+def _add_nodes(sheet: OutputBuffer, task: Document, lines: Mapping[str, Document], *, verbose: bool) -> None:
     steps: dict[str, list[Document]] = {}
     for row in task["steps"]:
         steps.setdefault(row["node"], []).append(row)
@@ -109,48 +112,62 @@ def _add_nodes(sheet: Sheet, task: Document, lines: Mapping[str, Document], *, v
     first, last = 0, len(names)
     if len(names) > NODES_MAX and not verbose:
         current = [names.index(name) for name in task["current_nodes"]] or [done]
-        first, last = max(min(current) - _NEAR, 0), max(current) + 1 + _NEAR
+        first, last = max(min(current) - _CONTEXT_NODES, 0), max(current) + 1 + _CONTEXT_NODES
     if first:
-        sheet.text(counted(first, "earlier node"), indent=2, lead=Text.assemble(sheet.mark("ok"), " "))
-    width, opened = max(map(cell_len, map(printable, names[first:last])), default=0), 0
+        sheet.text(pluralize(first, "earlier node"), indent=2, lead=Text.assemble(sheet.get_status_symbol("ok"), " "))
+    width, opened = max(map(cell_len, map(to_printable, names[first:last])), default=0), 0
     for name in names[first:last]:
-        begun = [row for row in steps[name] if row["status"] != StepStatus.WAITING]
-        state, words = _node(task, steps[name], begun, lines.get(name, {}))
-        padded = printable(name) + " " * (width - cell_len(printable(name)) + 2)
-        sheet.text(words, indent=2, lead=Text.assemble(sheet.mark(state), " ", padded))
-        if verbose or state == "trouble" or (name in task["current_nodes"] and (opened := opened + 1) <= _NEAR):
-            sheet.table(("", "", ""), [_step(sheet, task, row, verbose=verbose) for row in begun], indent=4)
+        started = [row for row in steps[name] if row["status"] != StepStatus.WAITING]
+        state, label = _describe_node(task, steps[name], started, lines.get(name, {}))
+        padded = to_printable(name) + " " * (width - cell_len(to_printable(name)) + 2)
+        sheet.text(label, indent=2, lead=Text.assemble(sheet.get_status_symbol(state), " ", padded))
+        if (
+            verbose
+            or state == "trouble"
+            or (name in task["current_nodes"] and (opened := opened + 1) <= _CONTEXT_NODES)
+        ):
+            sheet.add_table(
+                ("", "", ""), [_build_step_row(sheet, task, row, verbose=verbose) for row in started], indent=4
+            )
     if rest := names[last:]:
-        sheet.text(counted(len(rest), "later node"), indent=2, lead=Text.assemble(sheet.mark("later"), " "))
+        sheet.text(
+            pluralize(len(rest), "later node"), indent=2, lead=Text.assemble(sheet.get_status_symbol("later"), " ")
+        )
 
 
-def _node(task: Document, rows: Sequence[Document], begun: Sequence[Document], line: Document) -> tuple[str, str]:
+def _describe_node(
+    task: Document, rows: Sequence[Document], started: Sequence[Document], line: Document
+) -> tuple[str, str]:
     """Return a node's display state and status text."""
     if all(row["status"] == StepStatus.SUCCESS for row in rows):
-        return "ok", f"done in {between(rows[0]['begin'], rows[-1]['end'])}" if rows[0]["begin"] else "done"
+        return "ok", f"done in {format_elapsed_time(rows[0]['begin'], rows[-1]['end'])}" if rows[0]["begin"] else "done"
     if failed := next((row for row in rows if row["status"] == StepStatus.FAILED), None):
         return "trouble", f"{failed['name'].lower()} failed"
     if task["status"] != TaskStatus.RUNNING:
-        return "later", "not finished" if begun else "not started"
-    return (line.get("state") or "running" if begun else "later"), line.get("now", "")
+        return "later", "not finished" if started else "not started"
+    return (line.get("state") or "running" if started else "later"), line.get("now", "")
 
 
-def _step(sheet: Sheet, task: Document, row: Document, *, verbose: bool) -> tuple[object, ...]:
+def _build_step_row(sheet: OutputBuffer, task: Document, row: Document, *, verbose: bool) -> tuple[object, ...]:
     if task["interrupted"] and row["status"] == StepStatus.RUNNING:
-        return Text.assemble(sheet.mark("needs_operator"), " ", printable(row["name"])), "", "interrupted"
-    progress, words = row["progress"], row["desc"]
+        return (
+            Text.assemble(sheet.get_status_symbol("needs_operator"), " ", to_printable(row["name"])),
+            "",
+            "interrupted",
+        )
+    progress, label = row["progress"], row["desc"]
     if not verbose and row["status"] != StepStatus.RUNNING:
-        words = row["evidence"].get("error", words) if row["status"] == StepStatus.FAILED else ""
+        label = row["evidence"].get("error", label) if row["status"] == StepStatus.FAILED else ""
     if not verbose and progress.get("kind") == WaitKind.HOST:
-        words = "waiting for work on the host"  # the next steps show the command
+        label = "waiting for work on the host"  # the next steps show the command
     elif row["status"] == StepStatus.RUNNING:
         left, limit = progress.get("bytes_left"), progress.get("recovery_limit_bytes_per_s")
         parts = (
-            f"waiting for {progress['waiting_for']}" if progress.get("waiting_for") else words,
-            f"{size(left)} left" if left else "",
-            f"recovery limit {size(limit)}/s" if limit else "",
+            f"waiting for {progress['waiting_for']}" if progress.get("waiting_for") else label,
+            f"{format_size(left)} left" if left else "",
+            f"recovery limit {format_size(limit)}/s" if limit else "",
             f"held back: {held}" if (held := progress.get("recovery_limit_held_back")) else "",
         )
-        words = ", ".join(filter(None, parts))
-    name = Text.assemble(sheet.mark(_MARKS[row["status"]]), " ", printable(row["name"]))
-    return name, between(row["begin"], row["end"]), words
+        label = ", ".join(filter(None, parts))
+    name = Text.assemble(sheet.get_status_symbol(_MARKS[row["status"]]), " ", to_printable(row["name"]))
+    return name, format_elapsed_time(row["begin"], row["end"]), label

@@ -5,13 +5,13 @@ from __future__ import annotations
 import time
 
 from shardlift.cli.connection.client import Document
-from shardlift.cli.display.following import Followed, between, is_done
-from shardlift.cli.display.screen import log
-from shardlift.model import StepStatus, SubStep, WaitAction, WaitKind, commands_for
-from shardlift.summary.wording import count
-from shardlift.text.readable import counted, size
+from shardlift.cli.display.screen import print_log_line
+from shardlift.cli.display.task_tracker import TaskTracker, format_elapsed_time, is_step_done
+from shardlift.model import StepStatus, SubStep, WaitAction, WaitKind, build_wait_commands
+from shardlift.summary.wording import format_count
+from shardlift.text.formatting import format_size, pluralize
 
-_SILENT_MAX_S = 120  # after this long without output, log what the task is waiting for
+_HEARTBEAT_INTERVAL_S = 120  # after this long without output, log what the task is waiting for
 
 
 class TaskLog:
@@ -21,79 +21,82 @@ class TaskLog:
     one.
     """
 
-    def __init__(self, followed: Followed, *, verbose: bool, since: int | None = None) -> None:
-        self._followed = followed
+    def __init__(self, followed: TaskTracker, *, verbose: bool, since: int | None = None) -> None:
+        self._tracker = followed
         self._verbose = verbose
         since = followed.task["revision"] if since is None else since
-        begun = [row for rows in followed.nodes.values() for row in rows if row["status"] != StepStatus.WAITING]
-        self._first = [row for row in begun if row.get("revision", 0) > since or not is_done(row)]
-        self._is_new = all(row.get("revision", 0) > since for row in begun)
-        self._done = {name for name, rows in followed.nodes.items() if is_done(rows[-1])}
+        started = [row for rows in followed.nodes.values() for row in rows if row["status"] != StepStatus.WAITING]
+        self._first = [row for row in started if row.get("revision", 0) > since or not is_step_done(row)]
+        self._is_new = all(row.get("revision", 0) > since for row in started)
+        self._done = {name for name, rows in followed.nodes.items() if is_step_done(rows[-1])}
         self._done -= {row["node"] for row in self._first}
-        self._said: dict[str, set[object]] = {}
-        self._state, self._said_s = "", time.monotonic()
+        self._logged_events: dict[str, set[object]] = {}
+        self._state, self._last_logged_s = "", time.monotonic()
 
-    def begin(self) -> None:
-        task, live = self._followed.task, self._followed.live
-        what = f"{self._followed.told['cluster_name']}: {live['title']}" if live else "the task"
-        how = "started" if self._is_new else f"is at {len(self._done)} of {counted(task['nodes_total'], 'node')}"
-        log(f"{what} {how}, task {task['task_id']} (times in UTC)")
+    def print_header(self) -> None:
+        task, live = self._tracker.task, self._tracker.live
+        what = f"{self._tracker.summarized_task['cluster_name']}: {live['title']}" if live else "the task"
+        how = "started" if self._is_new else f"is at {len(self._done)} of {pluralize(task['nodes_total'], 'node')}"
+        print_log_line(f"{what} {how}, task {task['task_id']} (times in UTC)")
 
-    def show(self) -> None:
+    def print_new_events(self) -> None:
         """Print the events since the last call."""
-        rows, self._first = [*self._first, *self._followed.take_changes()], []
+        rows, self._first = [*self._first, *self._tracker.pop_changed_steps()], []
         for row in sorted(rows, key=lambda row: (row["status"] == StepStatus.RUNNING, row["end"] or "")):
             if self._verbose:
-                self._sub_step(row)
-            if event := self._event(row):
-                self._once(row, "event", event)
-        if self._followed.runs:
-            self._of_task(self._followed.task)
+                self._log_sub_step(row)
+            if event := self._describe_event(row):
+                self._log_once(row, "event", event)
+        if self._tracker.is_running:
+            self._log_task_state(self._tracker.task)
 
-    def _sub_step(self, row: Document) -> None:
+    def _log_sub_step(self, row: Document) -> None:
         name, reason = f"{row['order']} {row['name']}", row["progress"].get("waiting_for")
         if row["status"] == StepStatus.SUCCESS:
-            self._once(row, "ends", f"{name}: done in {between(row['begin'], row['end'])}")
+            self._log_once(row, "ends", f"{name}: done in {format_elapsed_time(row['begin'], row['end'])}")
         elif row["status"] == StepStatus.RUNNING:
-            self._once(row, "begins", f"{name}: started")
+            self._log_once(row, "begins", f"{name}: started")
             if reason:
-                self._once(row, reason, f"{name}: waiting for {reason}")
+                self._log_once(row, reason, f"{name}: waiting for {reason}")
 
-    def _event(self, row: Document) -> str:
+    def _describe_event(self, row: Document) -> str:
         order, progress = row["order"], row["progress"]
         if row["status"] == StepStatus.FAILED:
             return f"{row['name']} failed: {row['desc']}"
         if row["status"] == StepStatus.RUNNING and order == SubStep.DATA_MIGRATION and progress.get("shards_left"):
-            copies, left = count(progress["shards_left"], "copy", "copies"), progress.get("bytes_left")
-            return f"relocating {copies}{f' ({size(left)})' if left else ''} to other nodes"
-        return self._describe_result(row) if is_done(row) else ""
+            copies, left = format_count(progress["shards_left"], "copy", "copies"), progress.get("bytes_left")
+            return f"relocating {copies}{f' ({format_size(left)})' if left else ''} to other nodes"
+        return self._describe_result(row) if is_step_done(row) else ""
 
     def _describe_result(self, row: Document) -> str:
-        followed, order = self._followed, row["order"]
+        tracker, order = self._tracker, row["order"]
         if order == SubStep.NODE_START:
-            away = followed.away(row["node"])
+            away = tracker.format_node_downtime(row["node"])
             return f"started{away and f' after {away}'}"
         if order == SubStep.CLUSTER_REJOIN:
             version = row["evidence"].get("version")  # as reported by the node
             return f"rejoined running {version}" if version else "rejoined"
         if order == SubStep.TASK_STATUS_UPDATE and row["node"] not in self._done:
             self._done.add(row["node"])
-            return f"done, {len(self._done)} of {followed.task['nodes_total']}"
+            return f"done, {len(self._done)} of {tracker.task['nodes_total']}"
         return "stopped" if order == SubStep.NODE_SHUTDOWN else ""
 
-    def _once(self, row: Document, what: str, words: str) -> None:
-        said, key = self._said.setdefault(row["node"], set()), (row["order"], row["attempts"], row["status"], what)
-        if key not in said:
-            said.add(key)
-            self._say(f"{row['node']}: {words}")
+    def _log_once(self, row: Document, what: str, message: str) -> None:
+        logged, key = (
+            self._logged_events.setdefault(row["node"], set()),
+            (row["order"], row["attempts"], row["status"], what),
+        )
+        if key not in logged:
+            logged.add(key)
+            self._log_line(f"{row['node']}: {message}")
 
-    def _of_task(self, task: Document) -> None:
+    def _log_task_state(self, task: Document) -> None:
         waits, state, commands = task.get("waits"), "", tuple[str, ...]()
         if waits and (waits["kind"] != WaitKind.OTHER or task["at_rest"] or task["waiting_for"]):
             # Overrides for other waits, such as --no-windows, are not suggested as the next step.
             if waits["kind"] in {WaitKind.APPROVAL, WaitKind.PAUSE}:
-                answers = [one for at, one in enumerate(waits["actions"]) if not at or one == WaitAction.REJECT]
-                commands = commands_for(answers, waits["evidence"])
+                actions = [one for at, one in enumerate(waits["actions"]) if not at or one == WaitAction.REJECT]
+                commands = build_wait_commands(actions, waits["evidence"])
             state = f"waiting for {waits['reason']}"
         elif task["aborting"]:
             state = "aborting at the next safe point"
@@ -101,12 +104,12 @@ class TaskLog:
             state = "pausing before the next node"
         if state != self._state:
             self._state = state
-            self._say(state or "continuing", *commands[:1])
+            self._log_line(state or "continuing", *commands[:1])
             for line in commands[1:]:
-                self._say("or reject the canary", line)
-        elif waits and not state and time.monotonic() > self._said_s + _SILENT_MAX_S:
-            self._say(f"still waiting for {waits['reason']}")
+                self._log_line("or reject the canary", line)
+        elif waits and not state and time.monotonic() > self._last_logged_s + _HEARTBEAT_INTERVAL_S:
+            self._log_line(f"still waiting for {waits['reason']}")
 
-    def _say(self, words: str, command: str = "") -> None:
-        self._said_s = time.monotonic()
-        log(words, command)
+    def _log_line(self, message: str, command: str = "") -> None:
+        self._last_logged_s = time.monotonic()
+        print_log_line(message, command)

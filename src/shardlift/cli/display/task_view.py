@@ -9,18 +9,18 @@ from rich.cells import cell_len
 from rich.text import Text
 
 from shardlift.cli.connection.client import Document
-from shardlift.cli.display.following import Followed, between, is_done
-from shardlift.cli.display.layout import Sheet
-from shardlift.cli.display.screen import bar, row, rows_of, spinner
-from shardlift.cli.display.summary import add_next_steps, detail_of
+from shardlift.cli.display.layout import OutputBuffer
+from shardlift.cli.display.screen import add_progress_bar, add_status_row, get_max_view_height, get_spinner_frame
+from shardlift.cli.display.summary import add_next_steps, get_summary_detail
+from shardlift.cli.display.task_tracker import TaskTracker, format_elapsed_time, is_step_done
 from shardlift.model import StepStatus, SubStep, TaskStatus, WaitAction, WaitKind
 from shardlift.summary.phase import Phase
-from shardlift.text.printed import printable
-from shardlift.text.readable import counted, size
+from shardlift.text.formatting import format_size, pluralize
+from shardlift.text.quoting import to_printable
 
-QUESTION = "Or press y to approve it."
-_BOTH = "Or press y to approve it, or r to reject it."
-_ALL_SHOWN = 12
+APPROVE_PROMPT = "Or press y to approve it."
+_APPROVE_OR_REJECT_PROMPT = "Or press y to approve it, or r to reject it."
+_MAX_LISTED_NODES = 12
 _WAITS_SHOWN = 3  # with more active nodes, each is limited to one line
 
 
@@ -33,20 +33,20 @@ class TaskView:
     `confirms`: the operator has pressed `y` once and must confirm the approval.
     """
 
-    followed: Followed
+    followed: TaskTracker
     hop: str = ""
     asks: bool = False
     confirms: bool = False
     _printed: str = ""
 
     @property
-    def answers(self) -> dict[str, WaitAction]:
+    def key_bindings(self) -> dict[str, WaitAction]:
         """The action for each key while the canary is waiting for approval."""
         offered = (self.followed.task.get("waits") or {}).get("actions", ())
         return {"y": WaitAction.APPROVE} | ({"r": WaitAction.REJECT} if WaitAction.REJECT in offered else {})
 
     @property
-    def confirmation(self) -> str:
+    def confirmation_reason(self) -> str:
         """The reason why an approval must be confirmed, or an empty string if no confirmation is needed."""
         if not self.followed.summary:
             return "Shardlift could not check for a snapshot"
@@ -56,132 +56,140 @@ class TaskView:
         return "Approval cannot be undone"  # the summary reports a problem instead, such as a node that is down
 
     @property
-    def question(self) -> str:
+    def prompt_text(self) -> str:
         if self.confirms:
-            return f"{self.confirmation}. Press y again to approve, or any other key to go back."
-        return _BOTH if "r" in self.answers else QUESTION
+            return f"{self.confirmation_reason}. Press y again to approve, or any other key to go back."
+        return _APPROVE_OR_REJECT_PROMPT if "r" in self.key_bindings else APPROVE_PROMPT
 
-    def draw(self, sheet: Sheet) -> None:
-        followed, below = self.followed, Sheet(sheet.console)
-        task, summary, live = followed.task, followed.summary, followed.live
+    def draw(self, sheet: OutputBuffer) -> None:
+        tracker, below = self.followed, OutputBuffer(sheet.console)
+        task, summary, live = tracker.task, tracker.summary, tracker.live
         if summary:
-            sheet.headline(summary["state"], summary["sentence"])
-        steps = sum(map(is_done, (one for name in task["current_nodes"] for one in followed.nodes[name])))
+            sheet.add_headline(summary["state"], summary["sentence"])
+        steps = sum(map(is_step_done, (one for name in task["current_nodes"] for one in tracker.nodes[name])))
         part = (task["nodes_completed"] + steps / len(SubStep)) / max(task["nodes_total"], 1)
-        bar(sheet, part, ": ".join(filter(None, (self.hop, live.get("title")))))
-        sheet.blank()
-        of_cluster(below, live)
+        add_progress_bar(sheet, part, ": ".join(filter(None, (self.hop, live.get("title")))))
+        sheet.add_blank_line()
+        add_cluster_health(below, live)
         if summary and summary["state"] != "running":
-            self._add_needs(below, rows_of(sheet) - len(sheet.lines) - len(below.lines) - 5)
+            self._add_wait_details(below, get_max_view_height(sheet) - len(sheet.lines) - len(below.lines) - 5)
         if self.asks:
-            below.blank().text(self.question, style="bold")
+            below.add_blank_line().text(self.prompt_text, style="bold")
         if task.get("phase") == Phase.PREPARES:
-            row(sheet, spinner(sheet), "hosts", summary.get("detail", "preparing"), between(task["created_at"], None))
-        self._add_nodes(sheet, rows_of(sheet) - len(sheet.lines) - len(below.lines) - 1)
+            add_status_row(
+                sheet,
+                get_spinner_frame(sheet),
+                "hosts",
+                summary.get("detail", "preparing"),
+                format_elapsed_time(task["created_at"], None),
+            )
+        self._add_nodes(sheet, get_max_view_height(sheet) - len(sheet.lines) - len(below.lines) - 1)
         while below.lines and not below.lines[-1]:
             below.lines.pop()
         if below.lines:
-            sheet.blank().lines.extend(below.lines)
+            sheet.add_blank_line().lines.extend(below.lines)
 
-    def _add_needs(self, sheet: Sheet, room: int) -> None:
+    def _add_wait_details(self, sheet: OutputBuffer, room: int) -> None:
         """Add the wait reason and the operator's next steps, or print them above the view if they do not fit."""
-        summary, needs = self.followed.summary, Sheet(sheet.console)
+        summary, needs = self.followed.summary, OutputBuffer(sheet.console)
         if summary["detail"]:
-            needs.text(detail_of(summary))
-        add_next_steps(needs.blank(), summary, self.followed.told)
+            needs.text(get_summary_detail(summary))
+        add_next_steps(needs.add_blank_line(), summary, self.followed.summarized_task)
         if len(needs.lines) <= room:
-            sheet.blank().lines.extend(needs.lines)
-        elif (words := "".join(map(str, needs.lines))) != self._printed:
-            self._printed = words
+            sheet.add_blank_line().lines.extend(needs.lines)
+        elif (text := "".join(map(str, needs.lines))) != self._printed:
+            self._printed = text
             needs.print()
 
-    def _add_nodes(self, sheet: Sheet, room: int) -> None:
+    def _add_nodes(self, sheet: OutputBuffer, room: int) -> None:
         """Add a line per node. If there are too many, list only the active nodes and count the rest."""
         nodes, first = self.followed.nodes, len(sheet.lines)
-        at_work = [name for name in self.followed.task["current_nodes"] if not is_done(nodes[name][-1])]
-        if len(nodes) <= _ALL_SHOWN:
-            self._add_each(sheet, list(nodes), brief=len(at_work) > _WAITS_SHOWN)
+        active = [name for name in self.followed.task["current_nodes"] if not is_step_done(nodes[name][-1])]
+        if len(nodes) <= _MAX_LISTED_NODES:
+            self._add_node_rows(sheet, list(nodes), brief=len(active) > _WAITS_SHOWN)
             if len(sheet.lines) - first <= room:
                 return
             del sheet.lines[first:]
-        done = sum(is_done(rows[-1]) for rows in nodes.values())
-        shown = at_work
-        if len(at_work) > room - 2:  # in a batch, most nodes are waiting for the one with a running sub-step
-            shown = sorted(at_work, key=lambda name: all(one["status"] != StepStatus.RUNNING for one in nodes[name]))
+        done = sum(is_step_done(rows[-1]) for rows in nodes.values())
+        shown = active
+        if len(active) > room - 2:  # in a batch, most nodes are waiting for the one with a running sub-step
+            shown = sorted(active, key=lambda name: all(one["status"] != StepStatus.RUNNING for one in nodes[name]))
             del shown[max(room - 3, 1) :]
         if done:
-            row(sheet, sheet.mark("ok"), "", f"{counted(done, 'node')} done")
-        self._add_each(sheet, shown, brief=len(at_work) > _WAITS_SHOWN)
-        if more := len(at_work) - len(shown):
-            row(sheet, sheet.mark("running"), "", f"{more} more in progress")
-        if later := len(nodes) - done - len(at_work):
-            row(sheet, sheet.mark("later"), "", f"{counted(later, 'node')} to go")
+            add_status_row(sheet, sheet.get_status_symbol("ok"), "", f"{pluralize(done, 'node')} done")
+        self._add_node_rows(sheet, shown, brief=len(active) > _WAITS_SHOWN)
+        if more := len(active) - len(shown):
+            add_status_row(sheet, sheet.get_status_symbol("running"), "", f"{more} more in progress")
+        if later := len(nodes) - done - len(active):
+            add_status_row(sheet, sheet.get_status_symbol("later"), "", f"{pluralize(later, 'node')} to go")
 
-    def _add_each(self, sheet: Sheet, names: Sequence[str], *, brief: bool) -> None:
-        widths = [cell_len(printable(name)) for name in names]
+    def _add_node_rows(self, sheet: OutputBuffer, names: Sequence[str], *, brief: bool) -> None:
+        widths = [cell_len(to_printable(name)) for name in names]
         for name, width in zip(names, widths, strict=True):
-            mark, words, took = self._node(sheet, name, brief=brief)
-            row(sheet, mark, name + " " * (max(widths) - width), words, took)
+            mark, text, took = self._describe_node(sheet, name, brief=brief)
+            add_status_row(sheet, mark, name + " " * (max(widths) - width), text, took)
 
-    def _node(self, sheet: Sheet, name: str, *, brief: bool) -> tuple[Text, str, str]:
+    def _describe_node(self, sheet: OutputBuffer, name: str, *, brief: bool) -> tuple[Text, str, str]:
         """Return a node's symbol, status text and elapsed time. Nothing is animated while waiting for an operator."""
-        followed, rows = self.followed, self.followed.nodes[name]
-        now = next((one for one in rows if not is_done(one)), None)
-        if now is None:
-            away = followed.away(name)
-            words = filter(None, (followed.live.get("version"), away and f"was down for {away}"))
-            took = between(rows[0]["begin"], rows[-1]["begin"])
-            return sheet.mark("ok"), ", ".join(words) or "done", took
+        tracker, rows = self.followed, self.followed.nodes[name]
+        current = next((one for one in rows if not is_step_done(one)), None)
+        if current is None:
+            downtime = tracker.format_node_downtime(name)
+            text = filter(None, (tracker.live.get("version"), downtime and f"was down for {downtime}"))
+            took = format_elapsed_time(rows[0]["begin"], rows[-1]["begin"])
+            return sheet.get_status_symbol("ok"), ", ".join(text) or "done", took
         if rows[0]["begin"] is None:
-            return sheet.mark("later"), "", ""
-        step, progress = f"{now['name']} ({now['order'] + 1} of {len(rows)})", now["progress"]
-        if now["status"] == StepStatus.FAILED:
-            return sheet.mark("trouble"), f"{step}: failed", ""
-        if now["status"] == StepStatus.WAITING:
-            return sheet.mark("running"), f"next: {step}", ""
-        if kind := followed.waits_for_people:
-            asks = "canary, waiting for approval" if kind == WaitKind.APPROVAL else f"{step}: waiting for an operator"
-            return sheet.mark("needs_operator"), asks, ""
+            return sheet.get_status_symbol("later"), "", ""
+        step, progress = f"{current['name']} ({current['order'] + 1} of {len(rows)})", current["progress"]
+        if current["status"] == StepStatus.FAILED:
+            return sheet.get_status_symbol("trouble"), f"{step}: failed", ""
+        if current["status"] == StepStatus.WAITING:
+            return sheet.get_status_symbol("running"), f"next: {step}", ""
+        if kind := tracker.operator_wait_kind:
+            label = "canary, waiting for approval" if kind == WaitKind.APPROVAL else f"{step}: waiting for an operator"
+            return sheet.get_status_symbol("needs_operator"), label, ""
         if progress.get("waiting_for") and progress.get("kind") != WaitKind.APPROVAL and not brief:
             left = progress.get("bytes_left")
-            step += f": waiting for {progress['waiting_for']}{f'; {size(left)} left' if left else ''}"
-        return spinner(sheet), step, between(now["begin"], None)
+            step += f": waiting for {progress['waiting_for']}{f'; {format_size(left)} left' if left else ''}"
+        return get_spinner_frame(sheet), step, format_elapsed_time(current["begin"], None)
 
 
-def of_cluster(sheet: Sheet, live: Document) -> None:
-    sheet.fields({"cluster": live.get("health"), "clients": live.get("clients")}, indent=2)
+def add_cluster_health(sheet: OutputBuffer, live: Document) -> None:
+    sheet.add_fields({"cluster": live.get("health"), "clients": live.get("clients")}, indent=2)
 
 
-def verdict(followed: Followed) -> tuple[str, str]:
+def describe_task_result(tracker: TaskTracker) -> tuple[str, str]:
     """Return the display state and headline of a finished task. Older servers send no summary."""
-    task, summary = followed.task, followed.summary
+    task, summary = tracker.task, tracker.summary
     succeeded = task["status"] == TaskStatus.SUCCESS
-    if succeeded and followed.live.get("result"):
-        return "ok", f"{followed.live['result']}."
+    if succeeded and tracker.live.get("result"):
+        return "ok", f"{tracker.live['result']}."
     if summary:
-        asked = not succeeded and task["aborting"] and not followed.told.get("undone_by")
-        state = "warn" if asked or (not succeeded and summary["state"] == "unknown") else summary["state"]
+        was_aborted = not succeeded and task["aborting"] and not tracker.summarized_task.get("undone_by")
+        state = "warn" if was_aborted or (not succeeded and summary["state"] == "unknown") else summary["state"]
         return state, f"{summary['sentence']}."
-    done = f"{task['nodes_completed']} of {counted(task['nodes_total'], 'node')}"
+    done = f"{task['nodes_completed']} of {pluralize(task['nodes_total'], 'node')}"
     return "ok" if succeeded else "trouble", f"The task ended as {task['status']}, after {done}."
 
 
-def after_verdict(sheet: Sheet, followed: Followed, retry: str, abort: str) -> None:
+def add_result_details(sheet: OutputBuffer, tracker: TaskTracker, retry: str, abort: str) -> None:
     """Add the cluster's final status and any remaining steps."""
-    task, summary, live = followed.task, followed.summary, followed.live
+    task, summary, live = tracker.task, tracker.summary, tracker.live
     notes = live["notes"] if live and summary else task["fail_message"]
     if task["status"] == TaskStatus.SUCCESS:
-        sheet.fields(
+        sheet.add_fields(
             {"cluster": live["health"] if live and summary.get("state") == "trouble" else "", "note": notes}, indent=2
         )
         return
     if summary.get("detail"):
-        sheet.blank().text(detail_of(summary), indent=2)
-    sheet.blank().fields({"cluster": live.get("health"), "nodes": live.get("releases"), "note": notes}, indent=2)
+        sheet.add_blank_line().text(get_summary_detail(summary), indent=2)
+    sheet.add_blank_line().add_fields(
+        {"cluster": live.get("health"), "nodes": live.get("releases"), "note": notes}, indent=2
+    )
     if task["status"] == TaskStatus.FAILED and not task["aborting"]:
         steps = [one for one in summary.get("steps", ()) if all(action["kind"] != "retry" for action in one["actions"])]
-        add_next_steps(sheet.blank(), {"commands": (), "steps": steps, "actions": ()}, {})
-        sheet.blank().text("Then retry:" if steps else "Fix the cause, then retry:").command(retry)
+        add_next_steps(sheet.add_blank_line(), {"commands": (), "steps": steps, "actions": ()}, {})
+        sheet.add_blank_line().text("Then retry:" if steps else "Fix the cause, then retry:").command(retry)
         sheet.text("Or abort the task:").command(abort)
     elif summary.get("state") == "trouble":
-        add_next_steps(sheet.blank(), summary | {"way_back": ()}, {})
+        add_next_steps(sheet.add_blank_line(), summary | {"way_back": ()}, {})

@@ -10,10 +10,10 @@ from shardlift.cli.connection.session import Session
 TERMINATED = 128 + signal.SIGTERM  # the exit code
 
 
-def handle_sigterm(session: Session) -> None:
+def install_sigterm_handler(session: Session) -> None:
     """Install the SIGTERM handler for the life of the process. Server commands replace it with their own."""
 
-    def terminate(number: int, frame: FrameType | None) -> None:
+    def handle_signal(number: int, frame: FrameType | None) -> None:
         if not session.is_in_process:  # a server does the work, so there is nothing to finish
             signal.signal(number, signal.SIG_DFL)
             signal.raise_signal(number)
@@ -28,4 +28,4 @@ def handle_sigterm(session: Session) -> None:
         (interrupt if callable(interrupt) else signal.default_int_handler)(signal.SIGINT, frame)
 
     if signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
-        signal.signal(signal.SIGTERM, terminate)
+        signal.signal(signal.SIGTERM, handle_signal)

@@ -2,43 +2,46 @@
 
 from __future__ import annotations
 
-from shardlift.cli.connection.client import Client, Document
+from shardlift.cli.connection.client import Document, NativeApiClient
 from shardlift.cli.display.findings import add_remedy
-from shardlift.cli.display.layout import Sheet
-from shardlift.cli.display.output import print_json, stdout
+from shardlift.cli.display.layout import OutputBuffer
+from shardlift.cli.display.output import make_stdout_console, print_json
 from shardlift.model import TaskStatus, UpgradePathStatus
-from shardlift.text.readable import release_name
+from shardlift.text.formatting import format_release
 
 _HOPS = {"SUCCESS": ("ok", "done"), "RUNNING": ("running", "running"), "WAITING": ("later", "not started")}
 
 
-def print_upgrade_path(client: Client, path: Document, *, as_json: bool) -> None:
+def print_upgrade_path(client: NativeApiClient, path: Document, *, as_json: bool) -> None:
     """Print an upgrade path. While it is running, the headline is the cluster's summary, as in the web UI."""
     if as_json:
         print_json(path)
         return
-    runs = path["status"] == UpgradePathStatus.RUNNING
+    is_running = path["status"] == UpgradePathStatus.RUNNING
     has_task = any(hop["status"] == TaskStatus.RUNNING for hop in path["hops"])
-    cluster, sheet = client.get("clusters", path["cluster_id"], states=runs or has_task), Sheet(stdout())
+    cluster, sheet = (
+        client.get("clusters", path["cluster_id"], states=is_running or has_task),
+        OutputBuffer(make_stdout_console()),
+    )
     is_interrupted = (cluster.get("now") or {}).get("interrupted")
-    if summary := (runs or is_interrupted) and cluster.get("summary"):
-        sheet.headline(summary["state"], f"{summary['sentence']}.")
+    if summary := (is_running or is_interrupted) and cluster.get("summary"):
+        sheet.add_headline(summary["state"], f"{summary['sentence']}.")
     else:
-        sheet.headline(*_in_short(path, cluster["name"]))
+        sheet.add_headline(*_build_headline(path, cluster["name"]))
     rows = []
     for number, hop in enumerate(path["hops"], 1):
-        state, words = _HOPS.get(hop["status"], ("trouble", "failed" if runs else "ended early"))
+        state, label = _HOPS.get(hop["status"], ("trouble", "failed" if is_running else "ended early"))
         if is_interrupted and hop["status"] == TaskStatus.RUNNING:
-            state, words = "needs_operator", "interrupted"
-        rows.append((sheet.mark(state), f"hop {number}", _target(hop), words))
-    sheet.blank().table([""] * 4, rows, indent=2).blank()
-    if runs and path["waiting_for"] and not is_interrupted:
+            state, label = "needs_operator", "interrupted"
+        rows.append((sheet.get_status_symbol(state), f"hop {number}", _format_hop_target(hop), label))
+    sheet.add_blank_line().add_table([""] * 4, rows, indent=2).add_blank_line()
+    if is_running and path["waiting_for"] and not is_interrupted:
         add_remedy(sheet, f"Waiting for {path['waiting_for']}", (path.get("waits") or {}).get("commands"), indent=0)
     sheet.print()
 
 
-def _in_short(path: Document, name: str) -> tuple[str, str]:
-    goal = _target(path["hops"][-1])
+def _build_headline(path: Document, name: str) -> tuple[str, str]:
+    goal = _format_hop_target(path["hops"][-1])
     if path["status"] == UpgradePathStatus.SUCCESS:
         return "ok", f"{name} was upgraded to {goal}."
     if path["status"] == UpgradePathStatus.RUNNING:
@@ -49,5 +52,5 @@ def _in_short(path: Document, name: str) -> tuple[str, str]:
     return "warn", f"{aborted}. No further hops will start."
 
 
-def _target(hop: Document) -> str:
-    return release_name(hop["to"] or hop["image_id"])
+def _format_hop_target(hop: Document) -> str:
+    return format_release(hop["to"] or hop["image_id"])

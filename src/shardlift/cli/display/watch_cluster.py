@@ -5,38 +5,38 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from shardlift.cli.connection.client import Client, Document
+from shardlift.cli.connection.client import Document, NativeApiClient
 from shardlift.cli.connection.session import Session
 from shardlift.cli.display.interruption import report_interruption
-from shardlift.cli.display.outcome import Outcome, add_task_fields
-from shardlift.cli.display.output import say
+from shardlift.cli.display.outcome import CommandResult, add_task_fields
+from shardlift.cli.display.output import print_notice
 from shardlift.cli.display.watch import find_upgrade_path, follow_task
 from shardlift.cli.display.watch_path import follow_upgrade_path
 from shardlift.errors import NotFoundError
 from shardlift.model import TaskStatus, UpgradePathStatus
-from shardlift.text.printed import command
-from shardlift.text.readable import release_name
+from shardlift.text.formatting import format_release
+from shardlift.text.quoting import command
 from shardlift.text.remedy import advise
 
 
-def follow_current_task(session: Session, ref: str, *, may_ask: bool) -> Outcome:
+def follow_current_task(session: Session, ref: str, *, may_ask: bool) -> CommandResult:
     """Follow the task that `ref` identifies. For a cluster with a pending upgrade, wait for that upgrade's task."""
-    client = session.client()
+    client = session.get_client()
     try:
         path = find_upgrade_path(client, ref)  # first, so that a task that starts meanwhile is found
         task = _find_task(client, ref, path)
     except KeyboardInterrupt:
         again, end = command("shardlift task watch {}", ref), command("shardlift task abort {} --watch", ref)
         return report_interruption(session, None, again, end, dict)
-    if path is not None and supersedes(path, task):
+    if path is not None and is_path_newer_than_task(path, task):
         last_hop = None if session.until_approval else path["hop"] + 1
-        outcome = follow_in_turn(session, ref, may_ask=may_ask, last_hop=last_hop)
-        return _describe_as_task(client, outcome, path["hop"], last_hop)
+        outcome = follow_path_with_predecessors(session, ref, may_ask=may_ask, last_hop=last_hop)
+        return _to_task_result(client, outcome, path["hop"], last_hop)
     assert task is not None, "a running path supersedes it"
     return follow_started_task(session, task, may_ask=may_ask)
 
 
-def _find_task(client: Client, ref: str, path: Document | None) -> Document | None:
+def _find_task(client: NativeApiClient, ref: str, path: Document | None) -> Document | None:
     """Return the task. None if a cluster has none yet, because its upgrade path is about to start the first."""
     try:
         return client.get("tasks", ref)
@@ -46,18 +46,18 @@ def _find_task(client: Client, ref: str, path: Document | None) -> Document | No
         return None
 
 
-def follow_started_task(session: Session, task: Document, *, may_ask: bool, since: int | None = None) -> Outcome:
+def follow_started_task(session: Session, task: Document, *, may_ask: bool, since: int | None = None) -> CommandResult:
     """Follow the task. With `--until approval`, a later hop's canary can be the one to wait for."""
-    client = session.client()
+    client = session.get_client()
     path = find_upgrade_path(client, task["cluster_id"]) if session.until_approval else None
     hops = [hop["task_id"] for hop in path["hops"]] if path and path["status"] == UpgradePathStatus.RUNNING else []
     if task["task_id"] not in hops[:-1]:
         return follow_task(session, task["task_id"], may_ask=may_ask, since=since)
     outcome = follow_upgrade_path(session, task["cluster_id"], may_ask=may_ask)
-    return _describe_as_task(client, outcome, 0, None)
+    return _to_task_result(client, outcome, 0, None)
 
 
-def supersedes(path: Document, task: Document | None) -> bool:
+def is_path_newer_than_task(path: Document, task: Document | None) -> bool:
     """Return whether the upgrade path supersedes the cluster's latest task, because its next task has not started.
 
     This includes a path that was aborted before its first task.
@@ -70,15 +70,17 @@ def supersedes(path: Document, task: Document | None) -> bool:
     return path["hop"] < path["hops_total"] and all(hop["status"] == TaskStatus.SUCCESS for hop in started)
 
 
-def describe_pending(path: Document, ref: str) -> str:
+def describe_pending_upgrade(path: Document, ref: str) -> str:
     """Describe an upgrade path that supersedes the cluster's latest task."""
-    target = release_name(path["hops"][-1]["to"] or path["hops"][-1]["image_id"])
+    target = format_release(path["hops"][-1]["to"] or path["hops"][-1]["image_id"])
     if path["status"] != UpgradePathStatus.RUNNING:
         return f"The latest upgrade, to {target}, was aborted before its first task."
     return advise("An upgrade to {} is pending. To wait for its next task, run `shardlift task watch {}`", target, ref)
 
 
-def _describe_as_task(client: Client, outcome: Outcome, earlier_hops: int, last_hop: int | None) -> Outcome:
+def _to_task_result(
+    client: NativeApiClient, outcome: CommandResult, earlier_hops: int, last_hop: int | None
+) -> CommandResult:
     """Replace the upgrade path in a result with its last watched task, or add null task fields if there is none."""
     path = outcome.document
     if path is None:
@@ -89,41 +91,47 @@ def _describe_as_task(client: Client, outcome: Outcome, earlier_hops: int, last_
     return replace(outcome, document=client.get("tasks", path["hops"][hop - 1]["task_id"], summary=True))
 
 
-def follow_in_turn(session: Session, ref: str, *, may_ask: bool, last_hop: int | None = None) -> Outcome:
+def follow_path_with_predecessors(
+    session: Session, ref: str, *, may_ask: bool, last_hop: int | None = None
+) -> CommandResult:
     """Follow a cluster's upgrade path, after the earlier paths of its group.
 
     Without a server, nothing else would run those earlier paths.
     """
-    client = session.client()
+    client = session.get_client()
     path = client.get("clusters", ref, "route")
     if path["status"] == UpgradePathStatus.RUNNING and not path["hop"] and path.get("group_id"):
         members = client.get("groups", path["group_id"])["clusters"]
         before = members[: [one["cluster_id"] for one in members].index(path["cluster_id"])]
-        if outcome := follow_members(session, before, ref, may_ask=may_ask):
+        if outcome := follow_group_members(session, before, ref, may_ask=may_ask):
             return (
                 outcome if outcome.document is None else replace(outcome, document=client.get("clusters", ref, "route"))
             )
     return follow_upgrade_path(session, ref, may_ask=may_ask, last_hop=last_hop)
 
 
-def follow_members(session: Session, members: Sequence[Document], last: str, *, may_ask: bool) -> Outcome | None:
+def follow_group_members(
+    session: Session, members: Sequence[Document], last: str, *, may_ask: bool
+) -> CommandResult | None:
     """Follow each running path of a group. Return the result of the first unfinished one, or None if all ended.
 
     This continues after an abort, because each later path ends only when a runner checks it.
     """
-    client = session.client()
-    for one in members:
-        if not _runs(client, one):
+    client = session.get_client()
+    for member in members:
+        if not _is_member_running(client, member):
             continue
-        outcome = follow_upgrade_path(session, _ref(client, one), may_ask=may_ask, is_new=not one["route"]["hop"])
-        if outcome.left_early or _runs(client, one):
-            if last not in {one["name"], one["cluster_id"]}:
-                say(advise("to follow the whole group, run `shardlift route watch {}`", last))
+        outcome = follow_upgrade_path(
+            session, _resolve_cluster_reference(client, member), may_ask=may_ask, is_new=not member["route"]["hop"]
+        )
+        if outcome.left_early or _is_member_running(client, member):
+            if last not in {member["name"], member["cluster_id"]}:
+                print_notice(advise("to follow the whole group, run `shardlift route watch {}`", last))
             return outcome
     return None
 
 
-def _runs(client: Client, member: Document) -> bool:
+def _is_member_running(client: NativeApiClient, member: Document) -> bool:
     """Return whether a group member's upgrade path or one of its tasks is running.
 
     The task of an aborted path may still have to restart a node.
@@ -133,7 +141,7 @@ def _runs(client: Client, member: Document) -> bool:
     return runs and path["route_id"] == member["route"]["route_id"]
 
 
-def _ref(client: Client, member: Document) -> str:
+def _resolve_cluster_reference(client: NativeApiClient, member: Document) -> str:
     """Return the cluster's name for printed commands, or its id if another project has the same name."""
     try:
         client.get("clusters", member["name"], states=False)

@@ -7,76 +7,80 @@ import time
 from contextlib import nullcontext
 from datetime import UTC, datetime
 
-from shardlift.cli.connection.client import Client, Document
-from shardlift.cli.connection.session import HERE, Session, next_step
-from shardlift.cli.display.following import Followed
-from shardlift.cli.display.interruption import report_interruption, working
-from shardlift.cli.display.layout import Sheet
-from shardlift.cli.display.outcome import Outcome
-from shardlift.cli.display.output import print_warnings, say, stderr, stdout
-from shardlift.cli.display.screen import Screen, bar, can_redraw, log
-from shardlift.cli.display.summary import add_next_steps, detail_of
-from shardlift.cli.display.task_view import of_cluster
+from shardlift.cli.connection.client import Document, NativeApiClient
+from shardlift.cli.connection.session import NO_SERVER_NOTICE, Session, format_watch_hint
+from shardlift.cli.display.interruption import report_interruption, run_with_graceful_shutdown
+from shardlift.cli.display.layout import OutputBuffer
+from shardlift.cli.display.outcome import CommandResult
+from shardlift.cli.display.output import make_stderr_console, make_stdout_console, print_notice, print_warnings
+from shardlift.cli.display.screen import LiveDisplay, add_progress_bar, can_redraw, print_log_line
+from shardlift.cli.display.summary import add_next_steps, get_summary_detail
+from shardlift.cli.display.task_tracker import TaskTracker
+from shardlift.cli.display.task_view import add_cluster_health
 from shardlift.cli.display.upgrade_path import print_upgrade_path
 from shardlift.cli.display.watch import (
     CanaryIsWaitingError,
-    add_headline,
+    add_or_log_headline,
     follow_with_recovery,
-    print_end,
+    print_task_result,
     print_waiting_canary,
 )
 from shardlift.errors import ShardliftError
 from shardlift.model import TaskStatus, UpgradePathStatus, WaitKind
-from shardlift.model.wait import FOR_PEOPLE
-from shardlift.text.printed import command
-from shardlift.text.readable import moment
+from shardlift.model.wait import OPERATOR_WAITS
+from shardlift.text.formatting import format_timestamp
+from shardlift.text.quoting import command
 
-_LOOKS_MAX = 600  # a hop's checks can take minutes
-_LOOK_S, _PATH_SUMMARY_S = 1.0, 10.0
+_MAX_POLLS = 600  # a hop's checks can take minutes
+_POLL_INTERVAL_S, _PATH_SUMMARY_S = 1.0, 10.0
 
 
 def follow_upgrade_path(
     session: Session, ref: str, *, may_ask: bool, is_new: bool = False, last_hop: int | None = None
-) -> Outcome:
+) -> CommandResult:
     """Follow an upgrade path's tasks until it ends, running them if no server does.
 
     The exit code is 0 on success and otherwise 1, including when the path waits for an operator. `is_new` means that
     the path has just started. With `last_hop`, the result is that of this hop, which has not started yet.
     """
-    client, again, cluster_id = session.client(), command("shardlift route watch {}", ref), None
+    client, again, cluster_id = session.get_client(), command("shardlift route watch {}", ref), None
     try:
         path = client.get("clusters", ref, "route")
         cluster_id = path["cluster_id"]
-        if path["status"] == UpgradePathStatus.RUNNING and not session.served() and not session.works_here:
-            say(HERE)
-            session.works_here = True
-        with working(session, path["cluster_id"], path=True):
+        if (
+            path["status"] == UpgradePathStatus.RUNNING
+            and not session.has_server()
+            and not session.has_shown_no_server_notice
+        ):
+            print_notice(NO_SERVER_NOTICE)
+            session.has_shown_no_server_notice = True
+        with run_with_graceful_shutdown(session, path["cluster_id"], path=True):
             path = _follow_hops(session, path, may_ask=may_ask, is_new=is_new, last_hop=last_hop)
         has_succeeded = last_hop is not None and path["hops"][last_hop - 1]["status"] == TaskStatus.SUCCESS
         if not has_succeeded:
-            _print_end_of_path(client, ref, path)
+            _print_path_result(client, ref, path)
     except CanaryIsWaitingError as waiting:
-        print_waiting_canary(session, waiting.followed)
-        return Outcome(0, client.get("clusters", ref, "route"), left_early=True)
+        print_waiting_canary(session, waiting.tracker)
+        return CommandResult(0, client.get("clusters", ref, "route"), left_early=True)
     except KeyboardInterrupt:
         end = f"{command('shardlift route abort {}', ref)}; {again}"
         return report_interruption(session, cluster_id, again, end, lambda: client.get("clusters", ref, "route"))
     has_failed = any(hop["status"] == TaskStatus.FAILED for hop in path["hops"])  # then the next command is a retry
     has_more = not has_succeeded or last_hop != path["hops_total"]
-    if path["status"] == UpgradePathStatus.RUNNING and has_more and not (has_failed and session.served()):
-        say(("its upgrade path has more hops; " if has_succeeded else "") + next_step(session, again))
-    return Outcome(0 if has_succeeded or path["status"] == UpgradePathStatus.SUCCESS else 1, path)
+    if path["status"] == UpgradePathStatus.RUNNING and has_more and not (has_failed and session.has_server()):
+        print_notice(("its upgrade path has more hops; " if has_succeeded else "") + format_watch_hint(session, again))
+    return CommandResult(0 if has_succeeded or path["status"] == UpgradePathStatus.SUCCESS else 1, path)
 
 
-def print_followed_path(client: Client, outcome: Outcome) -> None:
+def print_path_after_watch(client: NativeApiClient, outcome: CommandResult) -> None:
     """Print the path as text, unless the operator has just seen all hops in a terminal."""
-    if outcome.document and not outcome.left_early and not (can_redraw() and stdout().is_terminal):
+    if outcome.document and not outcome.left_early and not (can_redraw() and make_stdout_console().is_terminal):
         print_upgrade_path(client, outcome.document, as_json=False)
 
 
 def _follow_hops(session: Session, path: Document, *, may_ask: bool, is_new: bool, last_hop: int | None) -> Document:
     """Show each hop's task. Return the path once it has ended or waits for an operator, or after `last_hop`."""
-    client, known = session.client(), 0 if is_new else path["hop"] if last_hop is None else last_hop - 1
+    client, known = session.get_client(), 0 if is_new else path["hop"] if last_hop is None else last_hop - 1
     is_past = known and known < path["hops_total"] and path["hops"][known - 1]["status"] == TaskStatus.SUCCESS
     shown = known if is_past else max(known - 1, 0)
     path = path if is_new else _request_new_check(client, path)
@@ -87,88 +91,91 @@ def _follow_hops(session: Session, path: Document, *, may_ask: bool, is_new: boo
         shown += 1
         if shown == last_hop and shown < path["hops_total"]:
             session.stop_jobs()
-        followed = Followed(client.get("tasks", path["hops"][shown - 1]["task_id"], summary=True))
+        tracker = TaskTracker(client.get("tasks", path["hops"][shown - 1]["task_id"], summary=True))
         hop = f"hop {shown} of {path['hops_total']}" if path["hops_total"] > 1 else ""
         if shown > known:
-            print_warnings(followed.task, followed.told.get("cluster_name", ""))
-        last = follow_with_recovery(session, followed, 0 if shown > known else None, may_ask=may_ask, hop=hop)
-        print_end(last, hop, path_goes_on=shown < path["hops_total"])
+            print_warnings(tracker.task, tracker.summarized_task.get("cluster_name", ""))
+        last = follow_with_recovery(session, tracker, 0 if shown > known else None, may_ask=may_ask, hop=hop)
+        print_task_result(last, hop, path_goes_on=shown < path["hops_total"])
         path = client.get("clusters", path["cluster_id"], "route")
     return path
 
 
-def _goes_on(path: Document, shown: int) -> bool:
+def _is_next_hop_pending(path: Document, shown: int) -> bool:
     """Return whether the upgrade path is between two hops and can continue without an operator."""
-    for_people = path["waits"]["kind"] in FOR_PEOPLE if path.get("waits") else path["waiting_for"] is not None
-    return path["status"] == UpgradePathStatus.RUNNING and path["hop"] <= shown and not for_people
+    needs_operator = path["waits"]["kind"] in OPERATOR_WAITS if path.get("waits") else path["waiting_for"] is not None
+    return path["status"] == UpgradePathStatus.RUNNING and path["hop"] <= shown and not needs_operator
 
 
-def _request_new_check(client: Client, path: Document) -> Document:
+def _request_new_check(client: NativeApiClient, path: Document) -> Document:
     """Request a new check of a blocked hop, since the operator may have fixed the cause."""
-    if (path.get("waits") or {}).get("kind") != WaitKind.HOP_BLOCKED or _is_due(path):
+    if (path.get("waits") or {}).get("kind") != WaitKind.HOP_BLOCKED or _is_recheck_due(path):
         return path
     try:
         return client.post("clusters", path["cluster_id"], "route", "resume")
     except ShardliftError:  # a read-only key, or the path has just ended
-        say(f"showing the result of an earlier check; the next one is at {moment(path['look_at'])}")
+        print_notice(f"showing the result of an earlier check; the next one is at {format_timestamp(path['look_at'])}")
         return path
 
 
-def _is_due(path: Document) -> bool:
+def _is_recheck_due(path: Document) -> bool:
     """Return whether a blocked hop is due to be checked again, in which case its last result may be stale."""
     blocked = (path.get("waits") or {}).get("kind") == WaitKind.HOP_BLOCKED
     return blocked and (path["look_at"] is None or datetime.fromisoformat(path["look_at"]) <= datetime.now(UTC))
 
 
-def _tried_again(client: Client, path: Document) -> Document:
-    say("checking the next hop again ...")
-    for _ in range(_LOOKS_MAX):
-        client.sleep(_LOOK_S)
+def _wait_for_recheck(client: NativeApiClient, path: Document) -> Document:
+    print_notice("checking the next hop again ...")
+    for _ in range(_MAX_POLLS):
+        client.sleep(_POLL_INTERVAL_S)
         if (now := client.get("clusters", path["cluster_id"], "route")) != path:
             return now
     return path
 
 
-def _wait_for_hop(client: Client, path: Document, shown: int) -> Document:
-    path = _tried_again(client, path) if _is_due(path) else path
-    if not _goes_on(path, shown):
+def _wait_for_hop(client: NativeApiClient, path: Document, shown: int) -> Document:
+    path = _wait_for_recheck(client, path) if _is_recheck_due(path) else path
+    if not _is_next_hop_pending(path, shown):
         return path
-    told: Document = {}
-    said, told_s, redraws = None, -math.inf, can_redraw()
-    with Screen(lambda sheet: _draw_path(sheet, told)) if redraws else nullcontext():
-        while _goes_on(path, shown):
-            changed, said = path["waiting_for"] != said, path["waiting_for"]
-            if redraws and (changed or time.monotonic() > told_s + _PATH_SUMMARY_S):
-                told, told_s = client.get("clusters", path["cluster_id"], "route", summary=True), time.monotonic()
-            elif changed and said:
-                log(f"waiting for {said}")
-            client.sleep(_LOOK_S)
+    summarized: Document = {}
+    last_reason, summarized_s, redraws = None, -math.inf, can_redraw()
+    with LiveDisplay(lambda sheet: _draw_path(sheet, summarized)) if redraws else nullcontext():
+        while _is_next_hop_pending(path, shown):
+            changed, last_reason = path["waiting_for"] != last_reason, path["waiting_for"]
+            if redraws and (changed or time.monotonic() > summarized_s + _PATH_SUMMARY_S):
+                summarized, summarized_s = (
+                    client.get("clusters", path["cluster_id"], "route", summary=True),
+                    time.monotonic(),
+                )
+            elif changed and last_reason:
+                print_log_line(f"waiting for {last_reason}")
+            client.sleep(_POLL_INTERVAL_S)
             path = client.get("clusters", path["cluster_id"], "route")
     return path
 
 
-def _draw_path(sheet: Sheet, path: Document) -> None:
+def _draw_path(sheet: OutputBuffer, path: Document) -> None:
     if summary := path.get("summary"):
-        sheet.headline(summary["state"], summary["sentence"])
+        sheet.add_headline(summary["state"], summary["sentence"])
         if path["hops_total"] > 1:
-            bar(sheet, path["hop"] / path["hops_total"], f"{path['hop']} of {path['hops_total']} hops")
-        sheet.blank().text(detail_of(summary), indent=2).blank()
-        of_cluster(sheet, path["live"])
+            add_progress_bar(sheet, path["hop"] / path["hops_total"], f"{path['hop']} of {path['hops_total']} hops")
+        sheet.add_blank_line().text(get_summary_detail(summary), indent=2).add_blank_line()
+        add_cluster_health(sheet, path["live"])
     elif path.get("waiting_for"):
-        sheet.headline("waiting", f"The upgrade path is waiting for {path['waiting_for']}")
+        sheet.add_headline("waiting", f"The upgrade path is waiting for {path['waiting_for']}")
 
 
-def _print_end_of_path(client: Client, ref: str, path: Document) -> None:
-    sheet, hops = Sheet(stderr()), path["hops"]
+def _print_path_result(client: NativeApiClient, ref: str, path: Document) -> None:
+    sheet, hops = OutputBuffer(make_stderr_console()), path["hops"]
     done = sum(hop["status"] == TaskStatus.SUCCESS for hop in hops)
     if path["status"] == UpgradePathStatus.SUCCESS:  # already reported by the last hop
         return
     if path["status"] != UpgradePathStatus.RUNNING:
-        add_headline(sheet, "warn", f"The upgrade path of {ref} ended after {done} of {len(hops)} hops.")
+        add_or_log_headline(sheet, "warn", f"The upgrade path of {ref} ended after {done} of {len(hops)} hops.")
     elif done == path["hop"]:  # a failed hop has already printed its next steps
         if summary := client.get("clusters", path["cluster_id"], "route", summary=True).get("summary"):
-            add_headline(sheet, summary["state"], f"{summary['sentence']}.")
-            add_next_steps(sheet.text(detail_of(summary), indent=2).blank(), summary, {})
+            add_or_log_headline(sheet, summary["state"], f"{summary['sentence']}.")
+            add_next_steps(sheet.text(get_summary_detail(summary), indent=2).add_blank_line(), summary, {})
         else:
-            add_headline(sheet, "needs_operator", f"The upgrade path is waiting for {path['waiting_for']}")
+            add_or_log_headline(sheet, "needs_operator", f"The upgrade path is waiting for {path['waiting_for']}")
     sheet.print()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from shardlift.text.printed import command
+from shardlift.text.quoting import command
 from shardlift.text.remedy import advise
 
 _MOVES = ("restart", "replace", "migrate")
@@ -13,10 +13,10 @@ _RESTORE_ARGUMENTS = 2  # of `snapshot restore`
 
 def suggest_command(arguments: Sequence[str]) -> str:
     """Return the remedy for a command line that could not be parsed."""
-    words = [one for one in arguments if not one.startswith("-")]
-    first, rest = words[:1], words[1:]
+    positional = [one for one in arguments if not one.startswith("-")]
+    first, rest = positional[:1], positional[1:]
     if "-h" in arguments or first == ["help"]:
-        topic = rest if first == ["help"] else words
+        topic = rest if first == ["help"] else positional
         return advise("run `{}`", command(" ".join(["shardlift", *["{}"] * len(topic), "--help"]), *topic))
     if first == ["version"]:
         return advise("run `shardlift --version`")
@@ -25,8 +25,8 @@ def suggest_command(arguments: Sequence[str]) -> str:
             "`shardlift task show {} --verbose` shows the sub-steps, and `shardlift audit list` shows all requests",
             rest[0] if rest else "CLUSTER",
         )
-    if words[:2] == ["task", "cancel"] or first == ["cancel"]:
-        return advise("run `shardlift task abort {}`", words[-1] if words[-1] != "cancel" else "CLUSTER")
+    if positional[:2] == ["task", "cancel"] or first == ["cancel"]:
+        return advise("run `shardlift task abort {}`", positional[-1] if positional[-1] != "cancel" else "CLUSTER")
     if first == ["restore"] and len(rest) == _RESTORE_ARGUMENTS:
         return advise(
             "this command restores Shardlift's own backup; for indices, run `shardlift snapshot restore {} {}`", *rest

@@ -10,18 +10,18 @@ from typing import Annotated
 
 import typer
 
-from shardlift.cli.connection.session import session_of
-from shardlift.cli.display.output import say
-from shardlift.cli.options.completion import cluster_names
+from shardlift.cli.connection.session import get_cli_session
+from shardlift.cli.display.output import print_notice
+from shardlift.cli.options.completion import complete_cluster_name
 from shardlift.errors import UsageError, parse_value
 from shardlift.model import policy
-from shardlift.model.policy import here_words
-from shardlift.model.values import WrongValueError, listed, match_keyword, spelled
-from shardlift.model.values.gates import GATE_NAMES, gate_limit, gate_pairs
+from shardlift.model.policy import describe_window_in_local_time
+from shardlift.model.values import InvalidValueError, match_keyword, normalize_keyword, parse_comma_list
+from shardlift.model.values.gates import GATE_NAMES, parse_gate_limit, parse_gate_pairs
 
 ROLES = {"data": "ess", "cold": "ess-cold", "client": "ess-client", "master": "ess-master"}
-_OTHER_ROLES = {"cluster-manager": "master", "manager": "master", "coordinating": "client", "data-cold": "cold"}
-ClusterRef = Annotated[str, typer.Argument(help="Cluster name or ID.", autocompletion=cluster_names)]
+_ROLE_ALIASES = {"cluster-manager": "master", "manager": "master", "coordinating": "client", "data-cold": "cold"}
+ClusterRef = Annotated[str, typer.Argument(help="Cluster name or ID.", autocompletion=complete_cluster_name)]
 Gate = Annotated[
     list[str] | None,
     typer.Option("--gate", help="Limit that must hold before each node, such as search_latency_ms=200. Repeatable."),
@@ -45,14 +45,14 @@ HostCommand = Annotated[
 
 def _set_verbose(context: typer.Context, given: bool) -> bool:
     if given and not context.resilient_parsing:  # completion has no session
-        session_of(context).verbose = True
+        get_cli_session(context).verbose = True
     return given
 
 
 Verbose = Annotated[bool, typer.Option("--verbose", callback=_set_verbose, help="Also show all sub-steps.")]
 
 
-def policy_body(
+def build_policy_body(
     *,
     canary: bool | None,
     gate: Sequence[str] | None,
@@ -64,15 +64,15 @@ def policy_body(
     """Build the task policy for an API request from the command's options."""
     return {
         "canary": canary,
-        "gates": gates_of(gate) if gate else None,
-        "windows": windows_of(window),
+        "gates": parse_gate_options(gate) if gate else None,
+        "windows": read_window_options(window),
         "by_hand": by_hand,
-        "host_command": words_of(host_command or "", "--host-command"),
+        "host_command": split_command_option(host_command or "", "--host-command"),
         **({"downtime": True} if downtime else {}),  # older servers reject this field
     }
 
 
-def words_of(command: str, option: str) -> list[str]:
+def split_command_option(command: str, option: str) -> list[str]:
     """Split a command line into a program and its arguments. Raises UsageError for invalid quoting."""
     try:
         return shlex.split(command)
@@ -82,47 +82,50 @@ def words_of(command: str, option: str) -> list[str]:
         ) from None
 
 
-def types_of(text: str) -> str:
+def normalize_node_types(text: str) -> str:
     """Convert role names such as `data` or `cluster_manager` to CSS node types. The server validates them."""
-    words = (match_keyword(one, (*_OTHER_ROLES, *ROLES.values())) for one in listed(text))
-    return ",".join(ROLES.get(_OTHER_ROLES.get(word, word), word) for word in words)
+    roles = (match_keyword(one, (*_ROLE_ALIASES, *ROLES.values())) for one in parse_comma_list(text))
+    return ",".join(ROLES.get(_ROLE_ALIASES.get(role, role), role) for role in roles)
 
 
-def gates_of(words: Sequence[str]) -> dict[str, str]:
+def parse_gate_options(options: Sequence[str]) -> dict[str, str]:
     """Parse `NAME=VALUE` gates, and print the normalized form of any written differently.
 
     Raises UsageError for invalid syntax or duplicates. The server validates the names and values.
     """
-    named: dict[str, str] = {}
-    for word in words:
-        pairs = parse_value(gate_pairs, word, "--gate")
+    gates: dict[str, str] = {}
+    for option in options:
+        pairs = parse_value(parse_gate_pairs, option, "--gate")
         for name, value in pairs:
-            if name in named:
+            if name in gates:
                 raise UsageError(
-                    f"the gate {name} is specified twice", field="--gate", value=word, remedy="specify each gate once"
+                    f"the gate {name} is specified twice", field="--gate", value=option, remedy="specify each gate once"
                 )
-            named[name] = value
-        with suppress(WrongValueError):
-            plain = ", ".join(f"{name}={_plain_gate(name, value)}" for name, value in pairs)
-            if plain != word and all(name in GATE_NAMES for name, _ in pairs):
-                say(f"{'gates' if pairs[1:] else 'gate'}: {plain}")
-    return named
+            gates[name] = value
+        with suppress(InvalidValueError):
+            normalized = ", ".join(f"{name}={_normalize_gate_value(name, value)}" for name, value in pairs)
+            if normalized != option and all(name in GATE_NAMES for name, _ in pairs):
+                print_notice(f"{'gates' if pairs[1:] else 'gate'}: {normalized}")
+    return gates
 
 
-def _plain_gate(name: str, value: str) -> str:
-    return spelled(value) if name == "on_breach" else f"{gate_limit(name, value):.10g}"
+def _normalize_gate_value(name: str, value: str) -> str:
+    return normalize_keyword(value) if name == "on_breach" else f"{parse_gate_limit(name, value):.10g}"
 
 
-def windows_of(words: Sequence[str] | None) -> list[str]:
+def read_window_options(options: Sequence[str] | None) -> list[str]:
     """Return the maintenance windows, and print how each is interpreted, including in local time.
 
     The server validates them.
     """
-    for word in words or ():
-        with suppress(WrongValueError):
-            plain, here = "; ".join(map(str, policy.Window.all_of(word))), here_words(word, datetime.now(UTC))
-            if plain != word and not (here or "").startswith(plain):
-                say(f"maintenance window: {plain}")
-            if here is not None:
-                say(f"without a time zone, a window is in UTC: {here}")
-    return list(words or ())
+    for option in options or ():
+        with suppress(InvalidValueError):
+            normalized, local = (
+                "; ".join(map(str, policy.Window.parse_all(option))),
+                describe_window_in_local_time(option, datetime.now(UTC)),
+            )
+            if normalized != option and not (local or "").startswith(normalized):
+                print_notice(f"maintenance window: {normalized}")
+            if local is not None:
+                print_notice(f"without a time zone, a window is in UTC: {local}")
+    return list(options or ())

@@ -10,10 +10,10 @@ from collections.abc import Iterator
 from dataclasses import asdict
 from pathlib import Path
 
-from shardlift.comparing.reading.entries import FILE_BYTES_MAX
-from shardlift.comparing.reading.sampling import LogSampler, join_log_entries
+from shardlift.comparison.parsers.entries import FILE_BYTES_MAX
+from shardlift.comparison.parsers.sampling import LogSampler, join_log_entries
 from shardlift.errors import UsageError
-from shardlift.text.readable import size
+from shardlift.text.formatting import format_size
 
 _LINE_MAX = 4 << 20
 _GZIP = b"\x1f\x8b"
@@ -22,7 +22,7 @@ _GZIP = b"\x1f\x8b"
 def read_query_file(file: Path) -> dict[str, object]:
     """Read a query file and return the fields for the comparison request. Raises UsageError if it is unusable."""
 
-    def invalid(problem: str, remedy: str) -> UsageError:
+    def make_error(problem: str, remedy: str) -> UsageError:
         return UsageError(f"{file} {problem}", field="--queries", value=str(file), remedy=remedy)
 
     sampler, other_bytes = LogSampler(), 0
@@ -30,13 +30,13 @@ def read_query_file(file: Path) -> dict[str, object]:
         for line, size_bytes in join_log_entries(_read_lines(file)):
             other_bytes += 0 if sampler.add(line) else size_bytes
             if other_bytes > FILE_BYTES_MAX:
-                problem = f"has more than {size(FILE_BYTES_MAX)} that are not slow log entries"
-                raise invalid(problem, "keep a few searches of each kind")
+                problem = f"has more than {format_size(FILE_BYTES_MAX)} that are not slow log entries"
+                raise make_error(problem, "keep a few searches of each kind")
     except (gzip.BadGzipFile, zlib.error, EOFError) as error:
-        raise invalid(f"is a corrupt gzip file: {error}", "copy it again") from None
+        raise make_error(f"is a corrupt gzip file: {error}", "copy it again") from None
     except OSError as error:
-        raise invalid(f"cannot be read: {error.strerror}", "specify a file with searches") from None
-    sampling = {"gaps": list(sampler.gaps.items()), "skipped": [asdict(one) for one in sampler.skipped]}
+        raise make_error(f"cannot be read: {error.strerror}", "specify a file with searches") from None
+    sampling = {"gaps": list(sampler.gaps.items()), "skipped": [asdict(one) for one in sampler.omissions]}
     return {"queries": "\n".join(sampler.kept), **({"sampling": sampling} if sampler.gaps else {})}
 
 
@@ -47,12 +47,12 @@ def _read_lines(file: Path) -> Iterator[tuple[str, int]]:
         wide = source.peek(2).startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
         with io.TextIOWrapper(source, "utf-16" if wide else "latin-1", errors="replace") as text:
             while line := text.readline(_LINE_MAX):
-                yield (line if wide else _decode(line.encode("latin-1"))).removesuffix("\n"), len(line)
+                yield (line if wide else _decode_line(line.encode("latin-1"))).removesuffix("\n"), len(line)
                 while line and not line.endswith("\n"):
                     line = text.readline(_LINE_MAX)
 
 
-def _decode(line: bytes) -> str:
+def _decode_line(line: bytes) -> str:
     try:
         return line.decode("utf-8-sig")
     except UnicodeError:

@@ -7,98 +7,100 @@ from collections.abc import Awaitable, Callable, Mapping
 
 from shardlift.engine.state_recovery import GATEWAY_REMEDY, NOT_RECOVERED
 from shardlift.errors import EngineError
-from shardlift.execution.context import Outcome, StepContext, StepFailedError
-from shardlift.execution.downtime.state import UNREPAIRED, Downtime
-from shardlift.execution.nodes.ended_process import engine_ended
-from shardlift.execution.nodes.joining import JOIN_PAUSE_S
-from shardlift.execution.nodes.missing_member import lost_its_data, require_not_stray, why_missing
+from shardlift.execution.context import StepContext, StepFailedError, StepResult
+from shardlift.execution.downtime.state import UNREPAIRED, FullRestartState
+from shardlift.execution.nodes.join_wait import JOIN_POLL_INTERVAL_S
+from shardlift.execution.nodes.missing_member import detect_lost_data, diagnose_missing_node, require_no_stray_nodes
+from shardlift.execution.nodes.process_exit import make_engine_exit_error
 from shardlift.execution.nodes.versions import start_planned_version
-from shardlift.execution.steps.cluster_rejoin import require_as_planned, return_clients
-from shardlift.execution.steps.node_start import node_start
-from shardlift.hosts.at_once import on_each
-from shardlift.model import ALLOCATION_ENABLE, Health, NodeSeen
-from shardlift.text.readable import some
+from shardlift.execution.steps.cluster_rejoin import require_node_matches_plan, restore_client_traffic
+from shardlift.execution.steps.node_start import start_node_engine
+from shardlift.hosts.concurrency import map_concurrently
+from shardlift.model import ALLOCATION_ENABLE, Health, ObservedNode
+from shardlift.text.formatting import format_names
 
 _LONG_POLL_S = 2.0
 _GATEWAY_DELAY_S = 300.0  # the default of gateway.recover_after_time
 
 
-class Rejoin:
+class ClusterRejoinSteps:
     """The node start and cluster rejoin sub-steps (10 and 11) of a full-cluster restart.
 
     `repair` runs once the primaries have started, and returns the problems that remain.
     """
 
     def __init__(
-        self, downtime: Downtime, repair: Callable[[StepContext], Awaitable[tuple[str, ...]]] | None = None
+        self, downtime: FullRestartState, repair: Callable[[StepContext], Awaitable[tuple[str, ...]]] | None = None
     ) -> None:
         self._downtime = downtime
         self._repair = repair
         self._started: set[str] = set()
 
-    async def start(self, ctx: StepContext) -> Outcome:
-        outcome = await node_start(ctx)
+    async def start_node(self, ctx: StepContext) -> StepResult:
+        outcome = await start_node_engine(ctx)
         self._started.add(ctx.node.name)
         return outcome
 
-    async def rejoin(self, ctx: StepContext) -> Outcome:
+    async def rejoin_cluster(self, ctx: StepContext) -> StepResult:
         """Wait for all nodes and primaries, then restore the node's client traffic. Replicas recover afterwards.
 
         Checks first: whether the nodes that an earlier run started are still running. May run twice: it only waits, and
         reverts the changes that remain in the undo log.
         """
-        if not ctx.policy.operated:
+        if not ctx.policy.is_operator_managed:
             unstarted = [node for node in self._downtime.nodes if node.name not in self._started]
-            await on_each(unstarted, lambda node: start_planned_version(ctx, node))
+            await map_concurrently(unstarted, lambda node: start_planned_version(ctx, node))
             self._started.update(self._downtime.task.total)
-        member = await self._all_joined(ctx)
-        await require_as_planned(ctx, member)
-        if emptied := lost_its_data(ctx, member):
+        member = await self._wait_for_all_nodes(ctx)
+        await require_node_matches_plan(ctx, member)
+        if emptied := detect_lost_data(ctx, member):
             await ctx.report(emptied)
         await _wait_for_state_recovery(ctx)
-        notes = await ctx.undo_log.restore(key=ALLOCATION_ENABLE)
-        status = await _primaries_started(ctx, emptied)
-        hook_answer = await return_clients(ctx)
+        notes = await ctx.undo_log.revert_changes(key=ALLOCATION_ENABLE)
+        status = await _wait_for_primaries(ctx, emptied)
+        hook_response = await restore_client_traffic(ctx)
         unrepaired = await self._repair(ctx) if self._repair and ctx.node.name == self._downtime.task.total[-1] else ()
         notes += unrepaired
-        clients = f" It is receiving client traffic again: {hook_answer}." if hook_answer else ""
+        clients = f" It is receiving client traffic again: {hook_response}." if hook_response else ""
         noted = f" Note: {'; '.join(notes)}." if notes else ""
-        return Outcome(
+        return StepResult(
             f"The node rejoined running {member.engine} {member.version}; the cluster is {status}.{clients}{noted}",
             {"version": str(member.version), "ephemeral_id": member.ephemeral_id, "status": str(status)}
             | emptied
-            | ({"hook_said": hook_answer} if hook_answer else {})
+            | ({"hook_said": hook_response} if hook_response else {})
             | ({UNREPAIRED: "; ".join(unrepaired)} if unrepaired else {}),
         )
 
-    async def _all_joined(self, ctx: StepContext) -> NodeSeen:
+    async def _wait_for_all_nodes(self, ctx: StepContext) -> ObservedNode:
         """Wait until all nodes have joined, and return this node as the cluster reports it.
 
         Continuing earlier would let the engine rebuild the shard copies of nodes that are late.
         """
-        missing, members = self._downtime.nodes, dict[str, NodeSeen]()
+        missing, members = self._downtime.nodes, dict[str, ObservedNode]()
         await ctx.report({"waiting_for": "all nodes to form the cluster"})
-        async for _ in ctx.rounds(ctx.settings.rejoin_timeout_s, pause_last_s=10 * JOIN_PAUSE_S):
+        async for _ in ctx.poll_until_timeout(ctx.settings.rejoin_timeout_s, pause_last_s=10 * JOIN_POLL_INTERVAL_S):
             try:
-                members = {member.name: member for member in await ctx.engine.nodes()}
+                members = {member.name: member for member in await ctx.engine.fetch_nodes()}
             except EngineError:
                 members = {}
             missing = tuple(node for node in self._downtime.nodes if node.name not in members)
             if not missing:
                 return members[ctx.node.name]
-            await require_not_stray(ctx.engine, missing)
-            for node in () if ctx.policy.operated else missing:
-                if await ctx.hosts.process(node) is None:
+            await require_no_stray_nodes(ctx.engine, missing)
+            for node in () if ctx.policy.is_operator_managed else missing:
+                if await ctx.hosts.find_process(node) is None:
                     what = f"the engine process on {node.name} exited before it joined the cluster"
-                    raise await engine_ended(ctx, node, what, remedy="fix the cause shown in the log, then try again")
-        why = (
-            await why_missing(ctx.engine, missing[0], ctx.cluster.nodes, members)
+                    raise await make_engine_exit_error(
+                        ctx, node, what, remedy="fix the cause shown in the log, then try again"
+                    )
+        reason = (
+            await diagnose_missing_node(ctx.engine, missing[0], ctx.cluster.nodes, members)
             if members
             else "the cluster has no master"
         )
         raise StepFailedError(
-            f"{some([node.name for node in missing])} did not join the cluster within "
-            f"{ctx.settings.rejoin_timeout_s:.0f} s{f': {why}' if why else ''}",
+            f"{format_names([node.name for node in missing])} did not join the cluster within "
+            f"{ctx.settings.rejoin_timeout_s:.0f} s{f': {reason}' if reason else ''}",
             remedy="check the node logs, then try again",
         )
 
@@ -106,9 +108,9 @@ class Rejoin:
 async def _wait_for_state_recovery(ctx: StepContext) -> None:
     """Wait until cluster settings can be read and changed. Raises StepFailedError on timeout."""
     timeout_s, reason = ctx.settings.rejoin_timeout_s + _GATEWAY_DELAY_S, ""
-    async for _ in ctx.rounds(timeout_s, pause_last_s=10 * JOIN_PAUSE_S):
+    async for _ in ctx.poll_until_timeout(timeout_s, pause_last_s=10 * JOIN_POLL_INTERVAL_S):
         try:
-            if (await ctx.engine.health()).state_recovered:
+            if (await ctx.engine.fetch_health()).is_state_recovered:
                 return
         except EngineError as error:
             reason = error.message
@@ -119,26 +121,28 @@ async def _wait_for_state_recovery(ctx: StepContext) -> None:
     raise StepFailedError(f"{reason}, {timeout_s:.0f} s after all nodes joined", remedy=GATEWAY_REMEDY)
 
 
-async def _primaries_started(ctx: StepContext, progress: Mapping[str, object]) -> Health:
+async def _wait_for_primaries(ctx: StepContext, progress: Mapping[str, object]) -> Health:
     """Wait until the cluster is no longer red. Raises StepFailedError after `rejoin_timeout_s` without progress."""
-    why, moved_s, observed_s = "the cluster did not respond", ctx.clock.elapsed_s(), -math.inf
-    async for _ in ctx.rounds(math.inf, pause_last_s=JOIN_PAUSE_S):
+    reason, moved_s, observed_s = "the cluster did not respond", ctx.clock.elapsed_s(), -math.inf
+    async for _ in ctx.poll_until_timeout(math.inf, pause_last_s=JOIN_POLL_INTERVAL_S):
         if observed_s - moved_s >= ctx.settings.rejoin_timeout_s:
             break
         observed_s = ctx.clock.elapsed_s()
         try:
-            health = await ctx.engine.health(wait_status=Health.YELLOW, timeout_s=_LONG_POLL_S)
+            health = await ctx.engine.fetch_health(wait_status=Health.YELLOW, timeout_s=_LONG_POLL_S)
         except EngineError as error:
-            why = error.message
+            reason = error.message
             continue
         if health.status is not Health.RED:
             return health.status
-        if (now := f"{health.active_shards} shard copies are started, {health.unassigned} are unassigned") != why:
-            why, moved_s = now, ctx.clock.elapsed_s()
-            waits = {"waiting_for": f"all primaries to start: {why}", "shards_left": health.unassigned}
+        if (
+            current := f"{health.active_shards} shard copies are started, {health.unassigned} are unassigned"
+        ) != reason:
+            reason, moved_s = current, ctx.clock.elapsed_s()
+            waits = {"waiting_for": f"all primaries to start: {reason}", "shards_left": health.unassigned}
             await ctx.report({**progress, **waits})
     raise StepFailedError(
         f"some primaries have not started, and there has been no progress for {ctx.settings.rejoin_timeout_s:.0f} s: "
-        f"{why}",
+        f"{reason}",
         remedy="find the cause with GET _cluster/allocation/explain, fix it, then try again",
     )

@@ -12,29 +12,31 @@ from datetime import datetime
 
 from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError, RefusedError
-from shardlift.execution.context import Outcome, StepContext, StepFailedError, Steps, not_needed
-from shardlift.execution.downtime.rejoin import Rejoin
-from shardlift.execution.downtime.repositories import record_exposed, repair_repositories
-from shardlift.execution.downtime.state import Downtime
-from shardlift.execution.host_work import host_work
+from shardlift.execution.context import StepContext, StepFailedError, StepResult, Steps, make_skipped_step
+from shardlift.execution.downtime.rejoin import ClusterRejoinSteps
+from shardlift.execution.downtime.repositories import record_exposed_repositories, repair_repositories
+from shardlift.execution.downtime.state import FullRestartState
+from shardlift.execution.host_work import get_host_operations
 from shardlift.execution.nodes.versions import verify_rollback_data
-from shardlift.execution.steps.traffic_removal import traffic_removal
+from shardlift.execution.steps.traffic_removal import drain_client_traffic
 from shardlift.model import Cluster, NodePlan, Plan, Policy, SubStep, Task, TaskKind, TaskStatus
-from shardlift.text.readable import some
+from shardlift.text.formatting import format_names
 from shardlift.text.remedy import advise
 
-RAN = "ran"
+WAS_RUNNING = "ran"
 """Evidence key of sub-step 1: whether the node was running before the rollback."""
-_ELSE_SNAPSHOT = "restore a snapshot into a new cluster instead"
+_SNAPSHOT_REMEDY = "restore a snapshot into a new cluster instead"
 
 
-def rollback_of(upgrade: Task, cluster: Cluster, version: str, at: datetime, *, automatic: bool = False) -> Task:
+def create_rollback_task(
+    upgrade: Task, cluster: Cluster, version: str, at: datetime, *, automatic: bool = False
+) -> Task:
     """Create the task that rolls back an upgrade. The task is never queued.
 
     `version` is the upgrade's target version.
     """
     image_id = str(upgrade.plan.keeps)
-    nodes = tuple(NodePlan(cluster.node(name).id, name, version, fresh_data=False) for name in upgrade.total)
+    nodes = tuple(NodePlan(cluster.get_node(name).id, name, version, fresh_data=False) for name in upgrade.total)
     plan = Plan(
         cluster.id,
         upgrade.strategy,
@@ -72,100 +74,102 @@ async def require_same_nodes(cluster: Cluster, engine: Engine, names: Collection
     known = {node.name for node in cluster.nodes}
     present = set(known)
     with suppress(EngineError):
-        present |= {member.name for member in await engine.nodes()}
+        present |= {member.name for member in await engine.fetch_nodes()}
     if new := sorted(present - {*names}):
         raise RefusedError(
-            f"cluster {cluster.name} cannot be rolled back: {some(new)} joined after the upgrade, and no rollback "
+            f"cluster {cluster.name} cannot be rolled back: "
+            f"{format_names(new)} joined after the upgrade, and no rollback "
             "data exists there",
-            remedy=f"stop {some(new)} permanently, and adopt the cluster again if Shardlift still lists it; or "
-            f"{_ELSE_SNAPSHOT}",
+            remedy=f"stop {format_names(new)} permanently, and adopt the cluster again if Shardlift still lists it; or "
+            f"{_SNAPSHOT_REMEDY}",
         )
     if gone := sorted({*names} - known):
         raise RefusedError(
-            f"cluster {cluster.name} cannot be rolled back: {some(gone)} left after the upgrade, and a rollback "
+            f"cluster {cluster.name} cannot be rolled back: "
+            f"{format_names(gone)} left after the upgrade, and a rollback "
             "requires all nodes",
-            remedy=f"start {some(gone)}, and adopt the cluster again; or {_ELSE_SNAPSHOT}",
+            remedy=f"start {format_names(gone)}, and adopt the cluster again; or {_SNAPSHOT_REMEDY}",
         )
 
 
 class RollbackSteps:
     """The sub-steps of a rollback. Each may run twice."""
 
-    def __init__(self, downtime: Downtime) -> None:
+    def __init__(self, downtime: FullRestartState) -> None:
         self._downtime = downtime
         self._key = str(downtime.task.plan.undoes)
-        self._rejoin = Rejoin(downtime, self._repair_repositories)
+        self._rejoin = ClusterRejoinSteps(downtime, self._repair_repositories)
 
     @property
     def steps(self) -> Steps:
-        with_files = not_needed("it was restored with the rollback data")
+        with_files = make_skipped_step("it was restored with the rollback data")
         return {
-            SubStep.DATA_MIGRATION: not_needed("the node's data is restored from the rollback data"),
-            SubStep.SAFETY_CHECK: self._verify,
-            SubStep.MASTER_HANDOVER: not_needed("all nodes stop"),
-            SubStep.TRAFFIC_REMOVAL: traffic_removal,
-            SubStep.ALLOCATION_HOLD: not_needed("the restored cluster state already holds the replicas"),
-            SubStep.CONFIGURATION_BACKUP: not_needed(
+            SubStep.DATA_MIGRATION: make_skipped_step("the node's data is restored from the rollback data"),
+            SubStep.SAFETY_CHECK: self._verify_rollback_data,
+            SubStep.MASTER_HANDOVER: make_skipped_step("all nodes stop"),
+            SubStep.TRAFFIC_REMOVAL: drain_client_traffic,
+            SubStep.ALLOCATION_HOLD: make_skipped_step("the restored cluster state already holds the replicas"),
+            SubStep.CONFIGURATION_BACKUP: make_skipped_step(
                 "the rollback data contains the configuration from before the upgrade"
             ),
-            SubStep.NODE_SHUTDOWN: self._shutdown,
-            SubStep.NODE_REPLACEMENT: self._return,
+            SubStep.NODE_SHUTDOWN: self._stop_node,
+            SubStep.NODE_REPLACEMENT: self._restore_rollback_data,
             SubStep.CONFIGURATION_RESTORATION: with_files,
             SubStep.PLUGIN_INSTALLATION: with_files,
-            SubStep.NODE_START: self._start,
-            SubStep.CLUSTER_REJOIN: self._rejoin.rejoin,
+            SubStep.NODE_START: self._start_node,
+            SubStep.CLUSTER_REJOIN: self._rejoin.rejoin_cluster,
         }
 
-    async def _verify(self, ctx: StepContext) -> Outcome:
-        await self._require_kept(ctx)
+    async def _verify_rollback_data(self, ctx: StepContext) -> StepResult:
+        await self._require_rollback_data(ctx)
         if ctx.node.name == self._downtime.task.total[0]:
             await require_same_nodes(ctx.cluster, ctx.engine, self._downtime.task.total)
             if not self._downtime.task.plan.automatic:
-                await record_exposed(ctx, self._downtime.journal, self._key)
-        await verify_rollback_data(ctx.keeper, ctx.node, self._key, ctx.image.version)
-        return Outcome(
+                await record_exposed_repositories(ctx, self._downtime.journal, self._key)
+        await verify_rollback_data(ctx.rollback_driver, ctx.node, self._key, ctx.image.version)
+        return StepResult(
             f"The rollback data for {ctx.image.reference} is complete and unchanged.",
-            {RAN: await ctx.hosts.process(ctx.node) is not None},
+            {WAS_RUNNING: await ctx.hosts.find_process(ctx.node) is not None},
         )
 
-    async def _require_kept(self, ctx: StepContext) -> None:
+    async def _require_rollback_data(self, ctx: StepContext) -> None:
         if ctx.cluster.kept is None or ctx.cluster.kept.task_id != self._key:
-            raise StepFailedError("the rollback data has been deleted", remedy=f"abort this task; {_ELSE_SNAPSHOT}")
+            raise StepFailedError("the rollback data has been deleted", remedy=f"abort this task; {_SNAPSHOT_REMEDY}")
 
-    async def _shutdown(self, ctx: StepContext) -> Outcome:
-        await self._require_kept(ctx)
+    async def _stop_node(self, ctx: StepContext) -> StepResult:
+        await self._require_rollback_data(ctx)
         if self._downtime.task.plan.automatic:
-            await self._require_no_write(ctx)
-        return await host_work(ctx.policy).stop(ctx)
+            await self._require_no_writes(ctx)
+        return await get_host_operations(ctx.policy).stop(ctx)
 
-    async def _require_no_write(self, ctx: StepContext) -> None:
+    async def _require_no_writes(self, ctx: StepContext) -> None:
         """Fail an automatic rollback if the node may have accepted writes since Shardlift stopped it.
 
         No operator has agreed to lose those writes.
         """
-        ran = await ctx.hosts.process(ctx.node) is not None
-        if ran or not await ctx.keeper.data_untouched(ctx.node, key=self._key):
+        ran = await ctx.hosts.find_process(ctx.node) is not None
+        if ran or not await ctx.rollback_driver.is_data_untouched(ctx.node, key=self._key):
             raise StepFailedError(
                 "the node was started outside Shardlift, so it may have accepted writes that a rollback would lose",
                 remedy=advise("if you can afford to lose them, run `shardlift task rollback {}`", ctx.cluster.name),
             )
 
-    async def _return(self, ctx: StepContext) -> Outcome:
-        await self._require_kept(ctx)
+    async def _restore_rollback_data(self, ctx: StepContext) -> StepResult:
+        await self._require_rollback_data(ctx)
         # The data is restored again after each additional stop.
         attempt = f"{ctx.task_id}-{self._downtime.rows[ctx.node.name, SubStep.NODE_SHUTDOWN].attempts}"
         await ctx.report({"waiting_for": f"the host to restore {ctx.image.reference} and its data"})
         ctx.check_lease()
-        await ctx.keeper.return_to_kept(ctx.node, key=self._key, attempt=attempt)
-        return Outcome(
+        await ctx.rollback_driver.restore_rollback_data(ctx.node, key=self._key, attempt=attempt)
+        return StepResult(
             f"Restored {ctx.image.reference}, with the data and configuration from before the upgrade.",
             {"image_id": ctx.image.id},
         )
 
-    async def _start(self, ctx: StepContext) -> Outcome:
+    async def _start_node(self, ctx: StepContext) -> StepResult:
         if ctx.node.name == self._downtime.task.total[0]:  # the saved cluster state contains the upgrade's settings
-            await ctx.undo_log.come_back(await self._downtime.journal.changes_of(self._key))
-        return await self._rejoin.start(ctx)
+            await ctx.undo_log.reopen_changes(await self._downtime.journal.list_task_changes(self._key))
+        return await self._rejoin.start_node(ctx)
 
     async def _repair_repositories(self, ctx: StepContext) -> tuple[str, ...]:
         """Repair snapshot repositories after a rollback.

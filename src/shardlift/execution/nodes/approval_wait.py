@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from shardlift.engine.parse import engine_of
+from shardlift.engine.parsers import infer_engine
 from shardlift.execution.context import StepContext
-from shardlift.execution.shards.missing_copies import canary_copies
-from shardlift.model import NodeSeen, Version, Wait, WaitKind
-from shardlift.model.wait import CAN_RETURN
+from shardlift.execution.shards.missing_copies import fetch_canary_shard_status
+from shardlift.model import ObservedNode, Version, Wait, WaitKind
+from shardlift.model.wait import CAN_REVERT
 from shardlift.planning.rejection import find_version_obstacle
 
 
-def describe_approval_wait(ctx: StepContext, canary: NodeSeen, held: int | None = None, missing: str = "") -> Wait:
+def describe_approval_wait(ctx: StepContext, canary: ObservedNode, held: int | None = None, missing: str = "") -> Wait:
     """Build the wait status of a canary that needs approval, without offering a rejection.
 
     `held`: the number of shard copies on the canary, or None if unknown.
@@ -27,13 +27,13 @@ def describe_approval_wait(ctx: StepContext, canary: NodeSeen, held: int | None 
     return Wait(WaitKind.APPROVAL, reason, evidence)
 
 
-async def observe_approval_wait(ctx: StepContext, canary: NodeSeen) -> Wait:
+async def observe_approval_wait(ctx: StepContext, canary: ObservedNode) -> Wait:
     """Build the canary's approval wait status from the cluster's current state. Raises EngineError."""
-    held, missing = await canary_copies(ctx)
+    held, missing = await fetch_canary_shard_status(ctx)
     wait = describe_approval_wait(ctx, canary, held, missing)
     if held or not await _can_revert(ctx):
         return wait
-    return Wait(wait.kind, wait.reason, {**wait.evidence, CAN_RETURN: True})
+    return Wait(wait.kind, wait.reason, {**wait.evidence, CAN_REVERT: True})
 
 
 async def _can_revert(ctx: StepContext) -> bool:
@@ -46,5 +46,5 @@ async def _can_revert(ctx: StepContext) -> bool:
     if any(node.image_id == ctx.image.id for node in ctx.cluster.nodes):  # this includes nodes that are down
         return False
     old = Version.parse(ctx.plan.from_version)
-    others = [member for member in await ctx.engine.nodes() if member.name != ctx.node.name]
-    return find_version_obstacle(others, engine_of(old), old, str(ctx.image.version)) is None
+    others = [member for member in await ctx.engine.fetch_nodes() if member.name != ctx.node.name]
+    return find_version_obstacle(others, infer_engine(old), old, str(ctx.image.version)) is None

@@ -6,47 +6,51 @@ from collections.abc import Iterable, Mapping
 
 from shardlift.engine.protocol import Engine
 from shardlift.execution.context import StepContext, StepFailedError
-from shardlift.model import Node, NodeSeen, SubStep
+from shardlift.model import Node, ObservedNode, SubStep
 from shardlift.model.task import WITHOUT_DATA
-from shardlift.text.printed import named
+from shardlift.text.quoting import quote_name
 
 
-async def why_missing(engine: Engine, node: Node, nodes: Iterable[Node], members: Mapping[str, NodeSeen]) -> str | None:
+async def diagnose_missing_node(
+    engine: Engine, node: Node, nodes: Iterable[Node], members: Mapping[str, ObservedNode]
+) -> str | None:
     """Explain why a node has not joined and how to fix it, or return None if the cause is unknown.
 
     `nodes`: the nodes that the cluster should have.
     """
-    own, known = named(node.name), {one.name for one in nodes}
+    own, known = quote_name(node.name), {one.name for one in nodes}
     host = node.address if ":" not in node.address else f"[{node.address}]"
     address = f"{host}:{node.transport_port}"
     renamed = next((name for name, one in members.items() if one.address == address and name not in known), None)
     if renamed is not None:
         return (
-            f"a node named {named(renamed)} joined from the address of {own}: set node.name to {own} on that host, "
+            f"a node named {quote_name(renamed)} joined from the address of {own}: "
+            f"set node.name to {own} on that host, "
             "and restart it"
         )
-    return await why_stray(engine, node)
+    return await diagnose_stray_node(engine, node)
 
 
-async def why_stray(engine: Engine, node: Node) -> str | None:
+async def diagnose_stray_node(engine: Engine, node: Node) -> str | None:
     """Return the problem and its remedy if the node reports a different cluster UUID, otherwise None."""
-    if not await engine.is_stray(node.name):
+    if not await engine.is_in_other_cluster(node.name):
         return None
     return (
-        f"{named(node.name)} is responding, but belongs to a different cluster: it started without its data. Stop it "
+        f"{quote_name(node.name)} is responding, but belongs to a different cluster: "
+        "it started without its data. Stop it "
         "now, because anything that clients write to it will be lost. Check path.data, its volume and the discovery "
         "settings, then start it again"
     )
 
 
-async def require_not_stray(engine: Engine, nodes: Iterable[Node]) -> None:
+async def require_no_stray_nodes(engine: Engine, nodes: Iterable[Node]) -> None:
     """Raise StepFailedError if any of the nodes has formed a new cluster, because it would never join."""
     for node in nodes:
-        if problem := await why_stray(engine, node):
+        if problem := await diagnose_stray_node(engine, node):
             raise StepFailedError(problem, remedy="try again when the node has rejoined with its data")
 
 
-def lost_its_data(ctx: StepContext, member: NodeSeen) -> dict[str, object]:
+def detect_lost_data(ctx: StepContext, member: ObservedNode) -> dict[str, object]:
     """Return evidence if the node unexpectedly rejoined with an empty data path, otherwise an empty dict."""
     before = ctx.evidence_of(SubStep.SAFETY_CHECK).get("node_id")
     keeps_data = not (ctx.plan.fresh_data or ctx.plan.host or ctx.rejects)

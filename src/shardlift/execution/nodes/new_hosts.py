@@ -7,13 +7,15 @@ from collections.abc import Sequence
 from shardlift.errors import DriverError
 from shardlift.execution.context import ClusterContext
 from shardlift.execution.undo_log import UndoLog
-from shardlift.hosts.at_once import on_each
-from shardlift.hosts.protocol import Machines, able
+from shardlift.hosts.concurrency import map_concurrently
+from shardlift.hosts.protocol import MachineDriver, require_capability
 from shardlift.model import NodePlan, Task
 
 
-def yet_to_move(context: ClusterContext, task: Task) -> list[NodePlan]:
-    return [one for one in task.plan.nodes if one.host and one.host.address != context.cluster.node(one.name).address]
+def list_pending_moves(context: ClusterContext, task: Task) -> list[NodePlan]:
+    return [
+        one for one in task.plan.nodes if one.host and one.host.address != context.cluster.get_node(one.name).address
+    ]
 
 
 async def prepare_new_hosts(
@@ -21,18 +23,21 @@ async def prepare_new_hosts(
 ) -> dict[str, DriverError]:
     """Prepare the nodes' new hosts in parallel, and return any errors by node name."""
     for host in (plan.host for plan in plans if plan.host):
-        await undo_log.begin_on_hosts(host.source, host.address)
+        await undo_log.record_host_files(host.source, host.address)
 
     async def prepare(plan: NodePlan) -> DriverError | None:
         assert plan.host is not None, "only nodes that move have a host to prepare"
-        machines, node = able(context.hosts, Machines, "move nodes"), context.cluster.node(plan.name)
+        machines, node = (
+            require_capability(context.hosts, MachineDriver, "move nodes"),
+            context.cluster.get_node(plan.name),
+        )
         try:
-            await machines.move_in(node, plan.host, key=task.id, zone=plan.to_zone)
+            await machines.prepare_new_host(node, plan.host, key=task.id, zone=plan.to_zone)
         except DriverError as error:
             return error
         return None
 
-    errors = await on_each(plans, prepare)
+    errors = await map_concurrently(plans, prepare)
     return {plan.name: error for plan, error in zip(plans, errors, strict=True) if error is not None}
 
 
@@ -42,8 +47,8 @@ async def write_forced_zones(context: ClusterContext, task: Task) -> tuple[str, 
     Returns a message for each node where that fails.
     """
     plan = task.plan
-    if plan.forced is None or task.policy.operated or not isinstance(context.hosts, Machines):
+    if plan.forced is None or task.policy.is_operator_managed or not isinstance(context.hosts, MachineDriver):
         return ()
     context.journal.lease.check()
     to_zones = {node.name: node.to_zone for node in plan.nodes if node.to_zone}
-    return await context.hosts.write_forced(plan.forced, to_zones, key=task.id)
+    return await context.hosts.write_forced_zones(plan.forced, to_zones, key=task.id)

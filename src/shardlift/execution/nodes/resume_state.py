@@ -16,12 +16,12 @@ from dataclasses import dataclass, field, replace
 import structlog
 
 from shardlift.engine.protocol import Engine
-from shardlift.execution.context import Outcome
+from shardlift.execution.context import StepResult
 from shardlift.execution.last_step import Rows
-from shardlift.execution.nodes.missing_plugins import missing_plugins
+from shardlift.execution.nodes.missing_plugins import find_missing_plugins
 from shardlift.execution.undo_log import UndoLog
 from shardlift.hosts.protocol import Driver, Hosts, Provisioner
-from shardlift.model import ALLOCATION_ENABLE, Cluster, Image, NodePlan, NodeSeen, StepStatus, SubStep
+from shardlift.model import ALLOCATION_ENABLE, Cluster, Image, NodePlan, ObservedNode, StepStatus, SubStep
 from shardlift.store.journal import Journal
 
 _log = structlog.get_logger(__name__)
@@ -29,7 +29,7 @@ _log = structlog.get_logger(__name__)
 _IDENTITY = ("ephemeral_id", "node_id", "version")
 
 
-def identity_in(evidence: Mapping[str, object]) -> dict[str, object]:
+def extract_node_identity(evidence: Mapping[str, object]) -> dict[str, object]:
     """Return the evidence fields that identify the node's process, which a skipped sub-step must preserve."""
     return {key: evidence[key] for key in _IDENTITY if key in evidence}
 
@@ -38,7 +38,7 @@ def identity_in(evidence: Mapping[str, object]) -> dict[str, object]:
 class ResumeState:
     """Reconciles recorded sub-steps with the nodes' actual state, reopening them in memory and in the journal.
 
-    `finished`: the nodes that an operator completed manually, as detected by `groups`.
+    `finished`: the nodes that an operator completed manually, as detected by `split_batch`.
     """
 
     task_id: str
@@ -51,42 +51,44 @@ class ResumeState:
     operated: bool
     finished: set[str] = field(default_factory=set)
 
-    def change_begun(self, name: str) -> bool:
+    def has_replacement_started(self, name: str) -> bool:
         """Return whether Shardlift has started changing the node. If so, an abort waits until the node is done."""
         return self.rows[name, SubStep.NODE_REPLACEMENT].begin is not None
 
-    def untouched(self, batch: tuple[NodePlan, ...]) -> bool:
+    def is_batch_unstarted(self, batch: tuple[NodePlan, ...]) -> bool:
         """Return whether no sub-step has started for any node of the batch."""
         waiting = all(self.rows[plan.name, step].status is StepStatus.WAITING for plan in batch for step in SubStep)
-        return waiting and not any(self.change_begun(plan.name) for plan in batch)
+        return waiting and not any(self.has_replacement_started(plan.name) for plan in batch)
 
-    async def runs(self, name: str) -> bool:
-        return await self.hosts.process(self.cluster.node(name)) is not None
+    async def is_node_running(self, name: str) -> bool:
+        return await self.hosts.find_process(self.cluster.get_node(name)) is not None
 
-    async def stopped_meanwhile(self, name: str) -> bool:
+    async def is_stopped_externally(self, name: str) -> bool:
         """Return whether an operator has already stopped the node, possibly while Shardlift was not running."""
         if name in self.finished:
             return True
         known = self.rows[name, SubStep.SAFETY_CHECK].evidence.get("ephemeral_id")
         if not self.operated or known is None:
             return False
-        return all(member.ephemeral_id != known for member in await self.engine.nodes())
+        return all(member.ephemeral_id != known for member in await self.engine.fetch_nodes())
 
-    async def groups(self, batch: tuple[NodePlan, ...]) -> tuple[tuple[NodePlan, ...], ...]:
+    async def split_batch(self, batch: tuple[NodePlan, ...]) -> tuple[tuple[NodePlan, ...], ...]:
         """Split the batch so that down nodes are handled first, because a retry may come hours after the failure."""
-        if self.untouched(batch):
+        if self.is_batch_unstarted(batch):
             return (batch,)
-        self.finished.update([plan.name for plan in batch if await self._is_finished(plan)])
-        await self._reopen_started(batch)
+        self.finished.update([plan.name for plan in batch if await self._is_completed_manually(plan)])
+        await self._reopen_restarted_nodes(batch)
         if len(batch) == 1:
             return (batch,)
         down = [
-            plan for plan in batch if self._done(plan.name, SubStep.NODE_SHUTDOWN) or not await self.runs(plan.name)
+            plan
+            for plan in batch
+            if self._is_step_done(plan.name, SubStep.NODE_SHUTDOWN) or not await self.is_node_running(plan.name)
         ]
         up = [plan for plan in batch if plan not in down]
         return tuple(tuple(group) for group in (down, up) if group)
 
-    async def nothing_to_protect(self, name: str, step: SubStep) -> Outcome | None:
+    async def find_skip_result(self, name: str, step: SubStep) -> StepResult | None:
         """Return the result to record if the sub-step can be skipped, or None if it has to run.
 
         Safeguards are skipped for a half-upgraded node that is down or not in the cluster. A manually completed node
@@ -94,64 +96,66 @@ class ResumeState:
         still count. The shutdown itself always checks again. Raises EngineError.
         """
         if name in self.finished and step in {SubStep.NODE_SHUTDOWN, SubStep.NODE_REPLACEMENT}:
-            return Outcome(
+            return StepResult(
                 "Not needed: the node was started outside Shardlift, and is in the cluster with the planned version."
             )
-        if step >= SubStep.CONFIGURATION_BACKUP or not self.change_begun(name):
+        if step >= SubStep.CONFIGURATION_BACKUP or not self.has_replacement_started(name):
             return None
-        if await self.runs(name) and await self._in_cluster(name):
+        if await self.is_node_running(name) and await self._is_in_cluster(name):
             return None
-        return Outcome(
+        return StepResult(
             "Not needed: the node is partially upgraded, and is down or not in the cluster.",
-            identity_in(self.rows[name, step].evidence),
+            extract_node_identity(self.rows[name, step].evidence),
         )
 
-    def remedy(self, name: str, step: SubStep) -> str:
+    def get_alternative_remedy(self, name: str, step: SubStep) -> str:
         """Return extra advice if a manually started, half-upgraded node cannot stop again, else an empty string."""
-        if step > SubStep.NODE_SHUTDOWN or not self.change_begun(name):
+        if step > SubStep.NODE_SHUTDOWN or not self.has_replacement_started(name):
             return ""
         return (
             "; or stop the node, which was started while it was partially upgraded, and try again: Shardlift then "
             "continues its upgrade, and data that only this node holds is unavailable until it rejoins"
         )
 
-    async def _in_cluster(self, name: str) -> bool:
-        if any(member.name == name for member in await self.engine.nodes()):
+    async def _is_in_cluster(self, name: str) -> bool:
+        if any(member.name == name for member in await self.engine.fetch_nodes()):
             return True
-        return any(copy.node == name for copy in await self.engine.shards())
+        return any(copy.node == name for copy in await self.engine.fetch_shards())
 
-    async def _is_finished(self, plan: NodePlan) -> bool:
+    async def _is_completed_manually(self, plan: NodePlan) -> bool:
         """Return whether the node was started after its shutdown, with no remaining work that needs another stop."""
         name, hosts = plan.name, self.hosts
         stopped = self.rows[name, SubStep.NODE_SHUTDOWN].status in {StepStatus.RUNNING, StepStatus.SUCCESS}
         if self.operated or not isinstance(hosts, Driver) or not stopped:
             return False
-        if self._done(name, SubStep.PLUGIN_INSTALLATION) or not await self.runs(name):
+        if self._is_step_done(name, SubStep.PLUGIN_INSTALLATION) or not await self.is_node_running(name):
             return False
-        member = next((one for one in await self.engine.nodes() if one.name == name), None)
+        member = next((one for one in await self.engine.fetch_nodes() if one.name == name), None)
         if member is None or not self._is_as_planned(plan, member):
             return False
         # Check the running node rather than the host's files, because an engine loads plugins only at startup.
-        missing = missing_plugins(self.rows[name, SubStep.CONFIGURATION_BACKUP].evidence, self.image, member.plugins)
-        return not missing and await self._host_is_done(plan, hosts)
+        missing = find_missing_plugins(
+            self.rows[name, SubStep.CONFIGURATION_BACKUP].evidence, self.image, member.plugins
+        )
+        return not missing and await self._is_host_work_done(plan, hosts)
 
-    async def _host_is_done(self, plan: NodePlan, hosts: Driver) -> bool:
+    async def _is_host_work_done(self, plan: NodePlan, hosts: Driver) -> bool:
         """Return whether all host operations that require a stopped node are complete."""
-        name, node = plan.name, self.cluster.node(plan.name)
+        name, node = plan.name, self.cluster.get_node(plan.name)
         upgrades = node.image_id != self.image.id
-        if upgrades and await hosts.current_image(node) != self.image.id:  # a half-installed package has no image
+        if upgrades and await hosts.fetch_image_id(node) != self.image.id:  # a half-installed package has no image
             return False
         # Shardlift writes the whole configuration of its own nodes, and only while they are stopped.
         if isinstance(hosts, Provisioner) and (upgrades or plan.fresh_data or plan.to_zone):
-            return self._done(name, SubStep.CONFIGURATION_RESTORATION)
-        policy = (await self.journal.control(self.task_id)).policy
-        if self._done(name, SubStep.NODE_REPLACEMENT) or not (policy.script or policy.reboot):
+            return self._is_step_done(name, SubStep.CONFIGURATION_RESTORATION)
+        policy = (await self.journal.load_control_state(self.task_id)).policy
+        if self._is_step_done(name, SubStep.NODE_REPLACEMENT) or not (policy.script or policy.reboot):
             return True
-        return await hosts.script_and_reboot_done(
+        return await hosts.is_host_maintenance_done(
             node, key=self.task_id, script=bool(policy.script), reboot=policy.reboot
         )
 
-    def _is_as_planned(self, plan: NodePlan, member: NodeSeen) -> bool:
+    def _is_as_planned(self, plan: NodePlan, member: ObservedNode) -> bool:
         """Return whether the node is a new process with the planned version, zone and data directory."""
         before = self.rows[plan.name, SubStep.SAFETY_CHECK].evidence
         if member.ephemeral_id == before.get("ephemeral_id"):
@@ -161,12 +165,12 @@ class ResumeState:
         if plan.to_zone and plan.to_zone not in member.attributes.values():
             return False
         if plan.host is not None:
-            return self.cluster.node(plan.name).address == plan.host.address
-        if not plan.fresh_data or self._done(plan.name, SubStep.NODE_REPLACEMENT):
+            return self.cluster.get_node(plan.name).address == plan.host.address
+        if not plan.fresh_data or self._is_step_done(plan.name, SubStep.NODE_REPLACEMENT):
             return True
         return member.id != before.get("node_id", member.id)  # an empty data directory gives a node a new ID
 
-    async def _reopen_started(self, batch: tuple[NodePlan, ...]) -> None:
+    async def _reopen_restarted_nodes(self, batch: tuple[NodePlan, ...]) -> None:
         """Reopen the sub-steps of nodes that were started externally after Shardlift had stopped them.
 
         The batch's other running nodes are reopened too, because their check results are equally outdated.
@@ -175,25 +179,29 @@ class ResumeState:
             plan.name
             for plan in batch
             if plan.name not in self.finished
-            and not all(self._done(plan.name, step) for step in range(SubStep.NODE_START))
+            and not all(self._is_step_done(plan.name, step) for step in range(SubStep.NODE_START))
         ]
-        started = [name for name in unfinished if self._done(name, SubStep.NODE_SHUTDOWN) and await self.runs(name)]
+        started = [
+            name
+            for name in unfinished
+            if self._is_step_done(name, SubStep.NODE_SHUTDOWN) and await self.is_node_running(name)
+        ]
         if started and self.operated:  # the host work is complete, unless the old version is running again
             target = self.image.engine, self.image.version
-            done = {one.name for one in await self.engine.nodes() if (one.engine, one.version) == target}
+            done = {one.name for one in await self.engine.fetch_nodes() if (one.engine, one.version) == target}
             started = [name for name in started if name not in done]
         if not started:
             return
-        running = [name for name in unfinished if name in started or await self.runs(name)]
+        running = [name for name in unfinished if name in started or await self.is_node_running(name)]
         _log.info("partially upgraded nodes were started, stopping them again", task=self.task_id, nodes=started)
         if len(running) == len(batch):  # let their replicas recover, or the safety check would time out
-            await UndoLog(self.journal, self.engine, self.task_id).restore(key=ALLOCATION_ENABLE)
-        await self.journal.reopen(self.task_id, running, last=SubStep.NODE_SHUTDOWN)
+            await UndoLog(self.journal, self.engine, self.task_id).revert_changes(key=ALLOCATION_ENABLE)
+        await self.journal.reopen_steps(self.task_id, running, last=SubStep.NODE_SHUTDOWN)
         for name in running:
             for step in SubStep:
                 row = self.rows[name, step]
                 if step <= SubStep.NODE_SHUTDOWN or row.status is StepStatus.RUNNING:
                     self.rows[name, step] = replace(row, status=StepStatus.WAITING, end=None, progress={})
 
-    def _done(self, name: str, step: int) -> bool:
+    def _is_step_done(self, name: str, step: int) -> bool:
         return self.rows[name, step].status is StepStatus.SUCCESS

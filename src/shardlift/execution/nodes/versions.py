@@ -6,10 +6,10 @@ from collections.abc import Collection
 
 from shardlift.errors import DriverError
 from shardlift.execution.context import StepContext, StepFailedError
-from shardlift.hosts.protocol import Keeper, ProcessSeen
+from shardlift.hosts.protocol import EngineProcess, RollbackDriver
 from shardlift.model import Node, Version
 from shardlift.model.installed_version import advise_reinstall_or_upgrade
-from shardlift.text.printed import named
+from shardlift.text.quoting import quote_name
 from shardlift.text.remedy import advise
 
 
@@ -23,49 +23,50 @@ async def require_same_version(ctx: StepContext) -> None:
     Call this before the stop, even for a node that moves, because a failed move restarts it on its old host.
     """
     image, host = ctx.image, ctx.plan.host
-    if ctx.policy.operated or not (ctx.restarts or ctx.node.image_id == image.id):
+    if ctx.policy.is_operator_managed or not (ctx.restarts or ctx.node.image_id == image.id):
         return
     if host is not None and host.model:  # its old host is lost
         return
-    installed = await ctx.driver.installed_version(ctx.node)
+    installed = await ctx.driver.fetch_installed_version(ctx.node)
     if installed is not None and installed != image.version:
         remedy = advise_reinstall_or_upgrade(
             ctx.cluster.name, image.engine, image.version, installed, downtime=ctx.policy.downtime
         )
         raise StepFailedError(
-            f"{named(ctx.node.name)} would start with {installed} instead of {image.version}, because its installation "
+            f"{quote_name(ctx.node.name)} would start with {installed} instead of {image.version}, "
+            "because its installation "
             "was changed outside Shardlift",
             remedy=advise("run `shardlift task abort {}`, and then {}", ctx.task_id, remedy),
         )
 
 
-async def start_planned_version(ctx: StepContext, node: Node, versions: Collection[Version] = ()) -> ProcessSeen:
+async def start_planned_version(ctx: StepContext, node: Node, versions: Collection[Version] = ()) -> EngineProcess:
     """Start the node unless it is running. Raises DriverError if its installed version is not in `versions`.
 
     The default is the task's version. A newer engine upgrades the data at its first start, which cannot be undone.
     """
     versions = versions or (ctx.image.version,)
-    installed = await ctx.driver.installed_version(node)
-    if installed is not None and installed not in versions and await ctx.driver.process(node) is None:
+    installed = await ctx.driver.fetch_installed_version(node)
+    if installed is not None and installed not in versions and await ctx.driver.find_process(node) is None:
         planned = " or ".join(map(str, sorted(versions)))
         raise DriverError(
-            f"Shardlift did not start {named(node.name)}, because it would run {installed} instead of {planned}",
+            f"Shardlift did not start {quote_name(node.name)}, because it would run {installed} instead of {planned}",
             remedy=f"install {ctx.image.engine} {planned} on its host without starting it, then try again",
         )
     ctx.check_lease()
     return await ctx.driver.start(node)
 
 
-async def verify_rollback_data(keeper: Keeper, node: Node, key: str, promised: Version) -> bool:
+async def verify_rollback_data(driver: RollbackDriver, node: Node, key: str, expected: Version) -> bool:
     """Raise DriverError unless the rollback data is intact and has the expected version.
 
     Earlier releases saved the installed version instead of the running one. Returns False if the host cannot determine
     the version.
     """
-    saved = await keeper.verify_kept(node, key=key)
-    if saved is not None and saved != promised:
+    saved = await driver.verify_rollback_data(node, key=key)
+    if saved is not None and saved != expected:
         raise WrongRollbackVersionError(
-            f"the rollback data of {named(node.name)} contains {saved} instead of {promised}, because {saved} was "
+            f"the rollback data of {quote_name(node.name)} contains {saved} instead of {expected}, because {saved} was "
             "already installed before the upgrade",
             remedy=advise("keep the new version, or restore a snapshot into a new cluster: `shardlift docs recovery`"),
         )

@@ -5,93 +5,101 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import datetime
 
-from shardlift.execution.context import Outcome, StepContext, Steps
-from shardlift.execution.downtime.rollback import RAN, RollbackSteps
-from shardlift.execution.downtime.state import UNREPAIRED, Downtime
-from shardlift.execution.downtime.steps import DowntimeSteps
-from shardlift.execution.procedures.after_failure import recover_cluster
-from shardlift.execution.procedures.procedure import STEPS, Batch, Procedure, Recovery
-from shardlift.execution.task_run import Stop, TaskRun
+from shardlift.execution.context import StepContext, StepResult, Steps
+from shardlift.execution.downtime.rollback import WAS_RUNNING, RollbackSteps
+from shardlift.execution.downtime.state import UNREPAIRED, FullRestartState
+from shardlift.execution.downtime.steps import FullRestartSteps
+from shardlift.execution.procedures.failure_recovery import recover_cluster
+from shardlift.execution.procedures.procedure import STEPS, Batch, Procedure, RecoveryResult
+from shardlift.execution.task_run import StopRun, TaskRun
 from shardlift.model import NodePlan, StepRow, StepStatus, SubStep
-from shardlift.planning.roles import eligible
+from shardlift.planning.roles import is_master_eligible
 
 _PARALLEL = frozenset({SubStep.DATA_MIGRATION, *range(SubStep.CONFIGURATION_BACKUP, SubStep.CLUSTER_REJOIN)})
 
 
-class FullRestart(Procedure):
+class FullRestartProcedure(Procedure):
     """Upgrades or restarts all nodes as one batch. Its sub-steps decide for themselves what to repeat or skip."""
 
     def __init__(self, run: TaskRun) -> None:
         super().__init__(run)
-        self._state = Downtime(run.context, run.task, run.rows)
+        self._state = FullRestartState(run.context, run.task, run.rows)
         self._steps = {**STEPS, **self._create_steps()}
 
     def _create_steps(self) -> Steps:
-        return DowntimeSteps(self._state).steps
+        return FullRestartSteps(self._state).steps
 
-    async def hold_cluster(self) -> None:
+    async def apply_cluster_settings(self) -> None:
         """Do nothing: no shards are relocated, so no settings are needed."""
 
     async def resume(self, batch: Batch) -> tuple[Batch, ...]:
         state = self._state
-        stopped_at = state.begun(SubStep.NODE_SHUTDOWN) or state.begun(SubStep.NODE_REPLACEMENT)
-        if stopped_at and not state.begun(SubStep.DATA_MIGRATION):
-            await state.start_over()
-        if not state.task.policy.operated and state.done(SubStep.DATA_MIGRATION):
+        stopped_at = state.get_step_start_time(SubStep.NODE_SHUTDOWN) or state.get_step_start_time(
+            SubStep.NODE_REPLACEMENT
+        )
+        if stopped_at and not state.get_step_start_time(SubStep.DATA_MIGRATION):
+            await state.reset_progress()
+        if not state.task.policy.is_operator_managed and state.get_finished_nodes(SubStep.DATA_MIGRATION):
             await self._reopen_stale_steps()
         return (batch,)
 
     async def _reopen_stale_steps(self) -> None:
         """Repeat sub-steps if someone has started a node, or deleted the rollback data."""
         state = self._state
-        stopped = state.done(SubStep.NODE_SHUTDOWN) - state.done(SubStep.PLUGIN_INSTALLATION)
-        started = stopped and stopped & await state.running()
-        if state.changed:
-            await state.reopen(started, SubStep.NODE_SHUTDOWN)
-        elif started or (state.task.plan.keeps is not None and not await state.journal.kept()):
-            await state.reopen(state.task.total, SubStep.NODE_SHUTDOWN)  # data from different stops is inconsistent
+        stopped = state.get_finished_nodes(SubStep.NODE_SHUTDOWN) - state.get_finished_nodes(
+            SubStep.PLUGIN_INSTALLATION
+        )
+        started = stopped and stopped & await state.fetch_running_nodes()
+        if state.has_changed_nodes:
+            await state.reopen_steps(started, SubStep.NODE_SHUTDOWN)
+        elif started or (state.task.plan.keeps is not None and not await state.journal.load_rollback_data()):
+            await state.reopen_steps(
+                state.task.total, SubStep.NODE_SHUTDOWN
+            )  # data from different stops is inconsistent
 
     def split_into_waves(self, step: SubStep, plans: Sequence[NodePlan]) -> list[list[NodePlan]]:
         """Group the nodes that run a sub-step in parallel. Master-eligible nodes stop last."""
         if step not in _PARALLEL:
             return [[plan] for plan in plans]
-        last = {node.name for node in self._state.nodes if step is SubStep.NODE_SHUTDOWN and eligible(node, None)}
+        last = {
+            node.name for node in self._state.nodes if step is SubStep.NODE_SHUTDOWN and is_master_eligible(node, None)
+        }
         waves = [plan for plan in plans if plan.name not in last], [plan for plan in plans if plan.name in last]
         return [wave for wave in waves if wave]
 
-    async def may_abort_before(self, _plans: Sequence[NodePlan], step: SubStep) -> bool:
-        return step <= SubStep.NODE_SHUTDOWN and not self.run.task.plan.automatic and await self._state.in_service()
+    async def can_abort_before(self, _plans: Sequence[NodePlan], step: SubStep) -> bool:
+        return step <= SubStep.NODE_SHUTDOWN and not self.run.task.plan.automatic and await self._state.is_in_service()
 
-    def must_finish(self, _node: str) -> bool:
+    def should_defer_abort(self, _node: str) -> bool:
         task = self.run.task
         stops = (self.run.rows[name, SubStep.NODE_SHUTDOWN] for name in task.total)
         stopped = any(row.begin and row.status is not StepStatus.RUNNING for row in stops)  # or reopened since
-        return (stopped or self._state.changed or task.plan.automatic) and not task.policy.operated
+        return (stopped or self._state.has_changed_nodes or task.plan.automatic) and not task.policy.is_operator_managed
 
-    async def run_step(self, ctx: StepContext, step: SubStep, *, resuming: bool) -> Outcome:  # noqa: ARG002
+    async def run_step(self, ctx: StepContext, step: SubStep, *, resuming: bool) -> StepResult:  # noqa: ARG002
         return await self.run.retry(lambda: self._steps[step](ctx))
 
     @property
-    def expects_no_response(self) -> bool:
-        return self._state.begun(SubStep.NODE_SHUTDOWN) is not None
+    def is_downtime_expected(self) -> bool:
+        return self._state.get_step_start_time(SubStep.NODE_SHUTDOWN) is not None
 
     def get_start_time(self, row: StepRow) -> datetime | None:
         return row.begin if row.status is StepStatus.RUNNING else self.run.context.clock.now()
 
-    async def recover(self, stop: Stop) -> Recovery:
+    async def recover(self, stop: StopRun) -> RecoveryResult:
         await self.abort()  # a retry saves the rollback data again
         ctx = self.create_context(self.run.task.plan.nodes[0], stop.step)
-        return await recover_cluster(self._state, ctx, were_running=self._were_running())
+        return await recover_cluster(self._state, ctx, were_running=self._is_cluster_initially_up())
 
-    def _were_running(self) -> bool:
+    def _is_cluster_initially_up(self) -> bool:
         return True
 
     async def abort(self) -> None:
-        if self.run.task.plan.keeps is not None and not self._state.changed:
-            await self._state.journal.give_up_kept()
+        if self.run.task.plan.keeps is not None and not self._state.has_changed_nodes:
+            await self._state.journal.release_rollback_data()
 
 
-class Rollback(FullRestart):
+class RollbackProcedure(FullRestartProcedure):
     """Restores the rollback data on all nodes. The new version may not be running, so nothing depends on it."""
 
     waits_for_gates = False
@@ -106,21 +114,23 @@ class Rollback(FullRestart):
         Old and new nodes may have formed a cluster since. A node that was restored alone would lack their writes.
         """
         state, names = self._state, self.run.task.total
-        if state.done(SubStep.NODE_SHUTDOWN) and len(state.done(SubStep.NODE_REPLACEMENT)) < len(names):
-            await state.reopen(names, SubStep.NODE_REPLACEMENT)
+        if state.get_finished_nodes(SubStep.NODE_SHUTDOWN) and len(
+            state.get_finished_nodes(SubStep.NODE_REPLACEMENT)
+        ) < len(names):
+            await state.reopen_steps(names, SubStep.NODE_REPLACEMENT)
 
     @property
-    def expects_no_response(self) -> bool:
+    def is_downtime_expected(self) -> bool:
         return True
 
-    def _were_running(self) -> bool:
+    def _is_cluster_initially_up(self) -> bool:
         """Return whether all nodes were running before the rollback.
 
         Some may have been stopped partway through an upgrade or an earlier rollback.
         """
-        return all(self.run.rows[name, SubStep.SAFETY_CHECK].evidence.get(RAN) for name in self.run.task.total)
+        return all(self.run.rows[name, SubStep.SAFETY_CHECK].evidence.get(WAS_RUNNING) for name in self.run.task.total)
 
     async def finish(self) -> tuple[str, ...]:
-        await self._state.journal.give_up_kept()
+        await self._state.journal.release_rollback_data()
         unrepaired = self.run.rows[self.run.task.total[-1], SubStep.CLUSTER_REJOIN].evidence.get(UNREPAIRED)
         return (str(unrepaired),) if unrepaired else ()

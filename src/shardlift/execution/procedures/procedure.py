@@ -7,44 +7,44 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
-from shardlift.execution.context import Outcome, Step, StepContext
-from shardlift.execution.steps.allocation_hold import allocation_hold
-from shardlift.execution.steps.cluster_rejoin import cluster_rejoin
-from shardlift.execution.steps.configuration_backup import configuration_backup
-from shardlift.execution.steps.configuration_restoration import configuration_restoration
-from shardlift.execution.steps.data_migration import data_migration
-from shardlift.execution.steps.master_handover import master_handover
-from shardlift.execution.steps.node_replacement import node_replacement
-from shardlift.execution.steps.node_shutdown import node_shutdown
-from shardlift.execution.steps.node_start import node_start
-from shardlift.execution.steps.plugin_installation import plugin_installation
-from shardlift.execution.steps.safety_check import safety_check
-from shardlift.execution.steps.task_status_update import task_status_update
-from shardlift.execution.steps.traffic_removal import traffic_removal
-from shardlift.execution.task_run import Stop, TaskRun
+from shardlift.execution.context import Step, StepContext, StepResult
+from shardlift.execution.steps.allocation_hold import hold_shard_allocation
+from shardlift.execution.steps.cluster_rejoin import wait_for_cluster_rejoin
+from shardlift.execution.steps.configuration_backup import back_up_configuration
+from shardlift.execution.steps.configuration_restoration import restore_node_configuration
+from shardlift.execution.steps.data_migration import migrate_node_data
+from shardlift.execution.steps.master_handover import hand_over_master
+from shardlift.execution.steps.node_replacement import replace_node_engine
+from shardlift.execution.steps.node_shutdown import shut_down_node
+from shardlift.execution.steps.node_start import start_node_engine
+from shardlift.execution.steps.plugin_installation import verify_node_plugins
+from shardlift.execution.steps.safety_check import run_safety_check
+from shardlift.execution.steps.task_status_update import finish_node
+from shardlift.execution.steps.traffic_removal import drain_client_traffic
+from shardlift.execution.task_run import StopRun, TaskRun
 from shardlift.model import NodePlan, StepRow, SubStep
 
 STEPS: dict[SubStep, Step] = {
-    SubStep.DATA_MIGRATION: data_migration,
-    SubStep.SAFETY_CHECK: safety_check,
-    SubStep.MASTER_HANDOVER: master_handover,
-    SubStep.TRAFFIC_REMOVAL: traffic_removal,
-    SubStep.ALLOCATION_HOLD: allocation_hold,
-    SubStep.CONFIGURATION_BACKUP: configuration_backup,
-    SubStep.NODE_SHUTDOWN: node_shutdown,
-    SubStep.NODE_REPLACEMENT: node_replacement,
-    SubStep.CONFIGURATION_RESTORATION: configuration_restoration,
-    SubStep.PLUGIN_INSTALLATION: plugin_installation,
-    SubStep.NODE_START: node_start,
-    SubStep.CLUSTER_REJOIN: cluster_rejoin,
-    SubStep.TASK_STATUS_UPDATE: task_status_update,
+    SubStep.DATA_MIGRATION: migrate_node_data,
+    SubStep.SAFETY_CHECK: run_safety_check,
+    SubStep.MASTER_HANDOVER: hand_over_master,
+    SubStep.TRAFFIC_REMOVAL: drain_client_traffic,
+    SubStep.ALLOCATION_HOLD: hold_shard_allocation,
+    SubStep.CONFIGURATION_BACKUP: back_up_configuration,
+    SubStep.NODE_SHUTDOWN: shut_down_node,
+    SubStep.NODE_REPLACEMENT: replace_node_engine,
+    SubStep.CONFIGURATION_RESTORATION: restore_node_configuration,
+    SubStep.PLUGIN_INSTALLATION: verify_node_plugins,
+    SubStep.NODE_START: start_node_engine,
+    SubStep.CLUSTER_REJOIN: wait_for_cluster_rejoin,
+    SubStep.TASK_STATUS_UPDATE: finish_node,
 }
 
 Batch = tuple[NodePlan, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class Recovery:
+class RecoveryResult:
     """The result of recovering from a failed sub-step. `rolls_back`: an automatic rollback must follow."""
 
     notes: tuple[str, ...] = ()
@@ -64,10 +64,10 @@ class Procedure(ABC):
         self.run = run
 
     def create_context(self, plan: NodePlan, step: SubStep) -> StepContext:
-        return self.run.create_context(plan, step, lambda: self.must_finish(plan.name))
+        return self.run.create_context(plan, step, lambda: self.should_defer_abort(plan.name))
 
     @abstractmethod
-    async def hold_cluster(self) -> None:
+    async def apply_cluster_settings(self) -> None:
         """Apply the cluster settings that last for the whole task."""
 
     @abstractmethod
@@ -79,23 +79,23 @@ class Procedure(ABC):
         """Return the groups of nodes that run this sub-step in parallel, in order."""
 
     @abstractmethod
-    async def may_abort_before(self, plans: Sequence[NodePlan], step: SubStep) -> bool:
+    async def can_abort_before(self, plans: Sequence[NodePlan], step: SubStep) -> bool:
         """Return whether the task can end before this sub-step without leaving a node stopped."""
 
     @abstractmethod
-    def must_finish(self, node: str) -> bool:
+    def should_defer_abort(self, node: str) -> bool:
         """Return whether the node's sub-steps must ignore an abort, because it would leave the node stopped."""
 
     @abstractmethod
-    async def run_step(self, ctx: StepContext, step: SubStep, *, resuming: bool) -> Outcome:
+    async def run_step(self, ctx: StepContext, step: SubStep, *, resuming: bool) -> StepResult:
         """Run one sub-step. `resuming`: it is the first one after a crash or a retry."""
 
     @abstractmethod
-    async def recover(self, stop: Stop) -> Recovery:
+    async def recover(self, stop: StopRun) -> RecoveryResult:
         """Bring nodes back after a failed sub-step, where that loses no data. Safe to repeat."""
 
     @property
-    def expects_no_response(self) -> bool:
+    def is_downtime_expected(self) -> bool:
         """Whether the cluster may be down on purpose."""
         return False
 
@@ -103,7 +103,7 @@ class Procedure(ABC):
         """Return the start time to record for a sub-step that is starting now."""
         return row.begin
 
-    def advise_after_failure(self, _node: str, _step: SubStep) -> str:
+    def get_failure_advice(self, _node: str, _step: SubStep) -> str:
         """Return text to append to the description of a failed sub-step."""
         return ""
 

@@ -5,13 +5,15 @@ from __future__ import annotations
 from shardlift.engine.protocol import Engine
 from shardlift.model import Cluster, Image
 from shardlift.model.restore import NameKind
-from shardlift.planning.rejection import Obstacle, Surroundings, obstacle
+from shardlift.planning.rejection import RejectionContext, RejectionObstacle, find_rejection_obstacle
 
 
-async def present_obstacle(
+async def fetch_rejection_obstacle(
     engine: Engine, cluster: Cluster, canary: str, old: Image, new_version: str
-) -> Obstacle | None:
+) -> RejectionObstacle | None:
     """Query the cluster and return what prevents the canary's rejection, if anything. Raises EngineError."""
-    closed = [name for name, kind in (await engine.restores.names()).items() if kind is NameKind.CLOSED]
-    seen = Surroundings(await engine.nodes(), await engine.shards(), (await engine.health()).status, closed)
-    return obstacle(cluster, canary, old, new_version, seen)
+    closed = [name for name, kind in (await engine.restores.list_names()).items() if kind is NameKind.CLOSED]
+    state = RejectionContext(
+        await engine.fetch_nodes(), await engine.fetch_shards(), (await engine.fetch_health()).status, closed
+    )
+    return find_rejection_obstacle(cluster, canary, old, new_version, state)

@@ -7,15 +7,15 @@ from dataclasses import replace
 
 from shardlift.errors import DriverError, EngineError
 from shardlift.execution.context import StepContext, StepFailedError
-from shardlift.execution.host_work.by_others import has_stopped, members_of
-from shardlift.execution.host_work.by_program import CANNOT_BOOTSTRAP, ByProgram
-from shardlift.execution.nodes.way_back import WayBack
+from shardlift.execution.host_work.external import fetch_members_by_name, has_original_process_exited
+from shardlift.execution.host_work.host_command import CANNOT_BOOTSTRAP, HostCommandOperations
+from shardlift.execution.nodes.revert import NodeRevertResult
 from shardlift.model import EXCLUDE_NAME, EngineKind, SubStep, Version
 from shardlift.planning.advice.data_paths import BOOTSTRAP
-from shardlift.text.printed import named
+from shardlift.text.quoting import quote_name
 
 
-async def restart_canary(ctx: StepContext, failed: SubStep) -> WayBack | None:
+async def restart_canary(ctx: StepContext, failed: SubStep) -> NodeRevertResult | None:
     """Restart the canary on the new version after a failed rejection. Returns None if there is nothing to do.
 
     Safe to repeat: it never stops a cluster member. In the result, `returned` means that a retry must repeat the whole
@@ -25,37 +25,41 @@ async def restart_canary(ctx: StepContext, failed: SubStep) -> WayBack | None:
         return None
     # The cluster may need the canary's vote to respond. The exclusion is already set unless someone removed it.
     with suppress(EngineError):
-        await ctx.undo_log.add_token(EXCLUDE_NAME, ctx.node.name)
-    members = await members_of(ctx)
+        await ctx.undo_log.add_list_item(EXCLUDE_NAME, ctx.node.name)
+    members = await fetch_members_by_name(ctx)
     if member := (members or {}).get(ctx.node.name):
-        restarted = has_stopped(ctx, member) and str(member.version) == ctx.plan.from_version
-        return WayBack(returned=ctx.policy.operated, note=_running(ctx)) if restarted else None
-    if members is None and await ctx.engine.answers(ctx.node.name):
+        restarted = has_original_process_exited(ctx, member) and str(member.version) == ctx.plan.from_version
+        return (
+            NodeRevertResult(returned=ctx.policy.is_operator_managed, note=_describe_restart_success(ctx))
+            if restarted
+            else None
+        )
+    if members is None and await ctx.engine.is_reachable(ctx.node.name):
         return None
-    return await (_restart_with_script(ctx, failed) if ctx.policy.operated else _restart_with_driver(ctx))
+    return await (_restart_with_script(ctx, failed) if ctx.policy.is_operator_managed else _restart_with_driver(ctx))
 
 
-async def _restart_with_driver(ctx: StepContext) -> WayBack | None:
+async def _restart_with_driver(ctx: StepContext) -> NodeRevertResult | None:
     """Restart the canary through the driver, which refuses to start a half-restored node.
 
     A retry finds the running process and stops it again.
     """
     try:
-        if await ctx.driver.current_image(ctx.node) != ctx.node.image_id:
+        if await ctx.driver.fetch_image_id(ctx.node) != ctx.node.image_id:
             return None
         ctx.check_lease()
         await ctx.driver.start(ctx.node)
-        async for _ in ctx.rounds(ctx.settings.boot_timeout_s):
-            if ctx.node.name in (await members_of(ctx) or {}):
-                return WayBack(returned=False, note=_running(ctx))
-            if await ctx.hosts.process(ctx.node) is None:
+        async for _ in ctx.poll_until_timeout(ctx.settings.boot_timeout_s):
+            if ctx.node.name in (await fetch_members_by_name(ctx) or {}):
+                return NodeRevertResult(returned=False, note=_describe_restart_success(ctx))
+            if await ctx.hosts.find_process(ctx.node) is None:
                 break
     except DriverError as error:
-        return WayBack(returned=False, note=_down(ctx, error.message))
-    return WayBack(returned=False, note=_down(ctx, "it did not join the cluster"))
+        return NodeRevertResult(returned=False, note=_describe_restart_failure(ctx, error.message))
+    return NodeRevertResult(returned=False, note=_describe_restart_failure(ctx, "it did not join the cluster"))
 
 
-async def _restart_with_script(ctx: StepContext, failed: SubStep) -> WayBack:
+async def _restart_with_script(ctx: StepContext, failed: SubStep) -> NodeRevertResult:
     """Restart the canary with the host command's stop, install and start actions.
 
     Every script implements these three, and any of them may select the version.
@@ -64,22 +68,26 @@ async def _restart_with_script(ctx: StepContext, failed: SubStep) -> WayBack:
         cause = (
             f"your script may have emptied it, so it could bootstrap a new cluster; remove {BOOTSTRAP} before any start"
         )
-        return WayBack(returned=False, note=_down(ctx, cause))
+        return NodeRevertResult(returned=False, note=_describe_restart_failure(ctx, cause))
     version = Version.parse(ctx.plan.from_version)
     # Only a migration from Elasticsearch to OpenSearch lowers the version number.
     engine = EngineKind.OPENSEARCH if version < ctx.image.version else ctx.image.engine
     upgrade = replace(ctx, image=replace(ctx.image, engine=engine, version=version))
     try:
-        await ByProgram().reinstall(upgrade)
+        await HostCommandOperations().reinstall(upgrade)
     except StepFailedError as error:
-        return WayBack(returned=True, note=_down(ctx, error.message))
-    return WayBack(returned=True, note=_running(ctx))
+        return NodeRevertResult(returned=True, note=_describe_restart_failure(ctx, error.message))
+    return NodeRevertResult(returned=True, note=_describe_restart_success(ctx))
 
 
-def _running(ctx: StepContext) -> str:
-    advice = "; check that your script implements the reject action before you retry" if ctx.policy.operated else ""
-    return f"{named(ctx.node.name)} is running {ctx.plan.from_version} again{advice}"
+def _describe_restart_success(ctx: StepContext) -> str:
+    advice = (
+        "; check that your script implements the reject action before you retry"
+        if ctx.policy.is_operator_managed
+        else ""
+    )
+    return f"{quote_name(ctx.node.name)} is running {ctx.plan.from_version} again{advice}"
 
 
-def _down(ctx: StepContext, cause: str) -> str:
-    return f"{named(ctx.node.name)} could not be restarted on {ctx.plan.from_version}: {cause}"
+def _describe_restart_failure(ctx: StepContext, cause: str) -> str:
+    return f"{quote_name(ctx.node.name)} could not be restarted on {ctx.plan.from_version}: {cause}"

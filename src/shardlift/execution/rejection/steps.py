@@ -8,137 +8,137 @@ from __future__ import annotations
 
 import math
 
-from shardlift.execution.context import READING_REST, Outcome, Step, StepContext, StepFailedError
-from shardlift.execution.host_work import host_work
-from shardlift.execution.host_work.by_driver import confirm_data_paths
-from shardlift.execution.nodes.stop_check import why_not_stop
-from shardlift.execution.steps.task_status_update import task_status_update
-from shardlift.model import EXCLUDE_NAME, Health, NodeSeen, SubStep
-from shardlift.text.readable import counted
+from shardlift.execution.context import POLL_IDLE_FACTOR, Step, StepContext, StepFailedError, StepResult
+from shardlift.execution.host_work import get_host_operations
+from shardlift.execution.host_work.driver import confirm_data_paths
+from shardlift.execution.nodes.stop_check import find_stop_blocker
+from shardlift.execution.steps.task_status_update import finish_node
+from shardlift.model import EXCLUDE_NAME, Health, ObservedNode, SubStep
+from shardlift.text.formatting import pluralize
 
 
-async def keep_out(ctx: StepContext) -> Outcome:
+async def exclude_canary(ctx: StepContext) -> StepResult:
     """Exclude the canary from shard allocation (sub-step 0). May run twice: the undo log tracks the exclusion."""
-    await ctx.undo_log.add_token(EXCLUDE_NAME, ctx.node.name)
-    return Outcome("The canary remains excluded from shard allocation.")
+    await ctx.undo_log.add_list_item(EXCLUDE_NAME, ctx.node.name)
+    return StepResult("The canary remains excluded from shard allocation.")
 
 
-async def may_return(ctx: StepContext) -> Outcome:
+async def check_rejection_safety(ctx: StepContext) -> StepResult:
     """Wait until the canary can be reverted, and record its identity (sub-step 1).
 
     The usual rules are not used: they would require replicas that only the canary can hold, and that are waiting for
     this very task. May run twice: it only waits.
     """
-    notes = await ctx.undo_log.reassert()
-    member = await _until_it_may_stop(ctx)
+    notes = await ctx.undo_log.reapply_settings()
+    member = await _wait_until_safe_to_stop(ctx)
     noted = f" Note: {'; '.join(notes)}." if notes else ""
-    said = f"The canary holds no shards, and all other nodes are up with the old version.{noted}"
+    desc = f"The canary holds no shards, and all other nodes are up with the old version.{noted}"
     if member is None:
-        return Outcome(said)
-    return Outcome(said, {"ephemeral_id": member.ephemeral_id, "node_id": member.id, "version": str(member.version)})
+        return StepResult(desc)
+    return StepResult(desc, {"ephemeral_id": member.ephemeral_id, "node_id": member.id, "version": str(member.version)})
 
 
-async def old_release(ctx: StepContext) -> Outcome:
+async def prepare_old_release(ctx: StepContext) -> StepResult:
     """Ensure that the host has everything the old version needs (sub-step 5). May run twice: backups are kept."""
-    if ctx.policy.operated:
-        return await host_work(ctx.policy).backup(ctx)
+    if ctx.policy.is_operator_managed:
+        return await get_host_operations(ctx.policy).backup(ctx)
     ctx.check_lease()
-    await ctx.driver.prepare_return(ctx.node, ctx.image, upgrade=_upgrade(ctx))
-    await ctx.driver.backup(ctx.node, key=ctx.task_id)
-    old = await ctx.driver.backup(ctx.node, key=_upgrade(ctx))
-    return Outcome(
-        f"The host has {ctx.image.reference}, and {counted(len(old.files), 'file')} from before the upgrade.",
+    await ctx.driver.prepare_rejection(ctx.node, ctx.image, upgrade=_get_upgrade_id(ctx))
+    await ctx.driver.back_up_config(ctx.node, key=ctx.task_id)
+    old = await ctx.driver.back_up_config(ctx.node, key=_get_upgrade_id(ctx))
+    return StepResult(
+        f"The host has {ctx.image.reference}, and {pluralize(len(old.files), 'file')} from before the upgrade.",
         {"digest": old.digest, "plugins": [f"{plugin.name} {plugin.version}" for plugin in old.plugins]},
     )
 
 
-async def stop(ctx: StepContext) -> Outcome:
+async def stop_canary(ctx: StepContext) -> StepResult:
     """Stop the canary (sub-step 6).
 
     Checks first: the same conditions as sub-step 1. May run twice, like any stop.
     """
     if not ctx.policy.by_hand:  # a manual stop repeats the check itself until the operator acts
-        await _until_it_may_stop(ctx)
-    return await host_work(ctx.policy).stop(ctx)
+        await _wait_until_safe_to_stop(ctx)
+    return await get_host_operations(ctx.policy).stop(ctx)
 
 
-async def take_back(ctx: StepContext) -> Outcome:
+async def revert_canary(ctx: StepContext) -> StepResult:
     """Restore the canary's old engine, plugins and files, and empty its data directory (sub-step 7).
 
     Checks first: whether the cluster is missing data. May run twice: the host records what it has done.
     """
-    if (await ctx.engine.health()).status is Health.RED:
+    if (await ctx.engine.fetch_health()).status is Health.RED:
         raise StepFailedError(
             "the cluster is red while the canary is down, so Shardlift did not empty the canary",
             remedy="find out why a primary is missing with GET _cluster/allocation/explain, recover it, then try again",
         )
-    if ctx.policy.operated:
-        return await host_work(ctx.policy).replace(ctx)
+    if ctx.policy.is_operator_managed:
+        return await get_host_operations(ctx.policy).replace(ctx)
     ctx.check_lease()
     await confirm_data_paths(ctx)  # an earlier release may have stopped the node
-    restored = await ctx.driver.take_back(ctx.node, ctx.image, key=ctx.task_id, upgrade=_upgrade(ctx))
-    return Outcome(
+    restored = await ctx.driver.revert_canary(ctx.node, ctx.image, key=ctx.task_id, upgrade=_get_upgrade_id(ctx))
+    return StepResult(
         f"Reinstalled {ctx.image.reference}, and emptied the node's data path.",
         {"image_id": ctx.image.id, "fresh_data": True, "translated": restored.translated, "changed": restored.diffs},
     )
 
 
-async def old_configuration(ctx: StepContext) -> Outcome:
+async def report_restored_configuration(ctx: StepContext) -> StepResult:
     """Report the restored configuration (sub-step 8).
 
     The files were already restored with the engine, because its package reads them.
     """
-    if ctx.policy.operated:
-        return await host_work(ctx.policy).restore(ctx)
+    if ctx.policy.is_operator_managed:
+        return await get_host_operations(ctx.policy).restore(ctx)
     done = ctx.evidence_of(SubStep.NODE_REPLACEMENT)
-    return Outcome(
+    return StepResult(
         "Restored the configuration from before the upgrade, without the list of initial masters.",
         {"translated": done.get("translated", ()), "kept": (), "diffs": done.get("changed", ())},
     )
 
 
-async def finish(ctx: StepContext) -> Outcome:
+async def finish_rejection(ctx: StepContext) -> StepResult:
     """Finish the node and delete the data that the upgrade set aside (sub-step 12). May run twice."""
-    outcome = await task_status_update(ctx)
-    if not ctx.policy.operated:
+    outcome = await finish_node(ctx)
+    if not ctx.policy.is_operator_managed:
         ctx.check_lease()
-        await ctx.driver.discard(ctx.node, key=_upgrade(ctx))
+        await ctx.driver.discard_old_data(ctx.node, key=_get_upgrade_id(ctx))
     return outcome
 
 
 REJECTION_STEPS: dict[SubStep, Step] = {
-    SubStep.DATA_MIGRATION: keep_out,
-    SubStep.SAFETY_CHECK: may_return,
-    SubStep.CONFIGURATION_BACKUP: old_release,
-    SubStep.NODE_SHUTDOWN: stop,
-    SubStep.NODE_REPLACEMENT: take_back,
-    SubStep.CONFIGURATION_RESTORATION: old_configuration,
-    SubStep.TASK_STATUS_UPDATE: finish,
+    SubStep.DATA_MIGRATION: exclude_canary,
+    SubStep.SAFETY_CHECK: check_rejection_safety,
+    SubStep.CONFIGURATION_BACKUP: prepare_old_release,
+    SubStep.NODE_SHUTDOWN: stop_canary,
+    SubStep.NODE_REPLACEMENT: revert_canary,
+    SubStep.CONFIGURATION_RESTORATION: report_restored_configuration,
+    SubStep.TASK_STATUS_UPDATE: finish_rejection,
 }
 
 
-async def _until_it_may_stop(ctx: StepContext) -> NodeSeen | None:
+async def _wait_until_safe_to_stop(ctx: StepContext) -> ObservedNode | None:
     """Wait indefinitely until the canary can stop, and return it if it is in the cluster. Raises AbortedError."""
-    look_at_s, said = -math.inf, ""
-    async for _ in ctx.rounds(math.inf):
-        if (begun_s := ctx.clock.elapsed_s()) >= look_at_s:
-            await ctx.undo_log.add_token(EXCLUDE_NAME, ctx.node.name)
-            if (reason := await _reason_to_wait(ctx)) is None:
+    next_check_s, reported = -math.inf, ""
+    async for _ in ctx.poll_until_timeout(math.inf):
+        if (start_s := ctx.clock.elapsed_s()) >= next_check_s:
+            await ctx.undo_log.add_list_item(EXCLUDE_NAME, ctx.node.name)
+            if (reason := await _find_wait_reason(ctx)) is None:
                 break
-            look_at_s = begun_s + READING_REST * (ctx.clock.elapsed_s() - begun_s)
-            if reason != said:
+            next_check_s = start_s + POLL_IDLE_FACTOR * (ctx.clock.elapsed_s() - start_s)
+            if reason != reported:
                 await ctx.report({"waiting_for": reason})
-                said = reason
-        await ctx.unless_aborted("before the canary was stopped")
-    return next((member for member in await ctx.engine.nodes() if member.name == ctx.node.name), None)
+                reported = reason
+        await ctx.raise_if_aborted("before the canary was stopped")
+    return next((member for member in await ctx.engine.fetch_nodes() if member.name == ctx.node.name), None)
 
 
-async def _reason_to_wait(ctx: StepContext) -> str | None:
-    if (problem := await why_not_stop(ctx)) is not None:
+async def _find_wait_reason(ctx: StepContext) -> str | None:
+    if (problem := await find_stop_blocker(ctx)) is not None:
         return f"the canary to be safe to stop: {problem.message}"
-    return "a snapshot to finish" if await ctx.engine.snapshot_runs() else None
+    return "a snapshot to finish" if await ctx.engine.is_snapshot_running() else None
 
 
-def _upgrade(ctx: StepContext) -> str:
+def _get_upgrade_id(ctx: StepContext) -> str:
     assert ctx.rejects is not None, "these are the sub-steps of a rejection"
     return ctx.rejects

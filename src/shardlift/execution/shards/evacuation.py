@@ -17,31 +17,31 @@ from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from shardlift.execution.context import Outcome, StepContext, StepFailedError
+from shardlift.execution.context import StepContext, StepFailedError, StepResult
 from shardlift.execution.shards.explicit_moves import (
-    last_copies_left,
+    build_partial_evacuation_result,
+    make_stalled_evacuation_error,
     move_all_copies,
     move_last_copies,
     report_relocation,
-    stalled,
 )
-from shardlift.execution.shards.recovery_rate import with_raised_rate
-from shardlift.model import EXCLUDE_ID, EXCLUDE_NAME, CopyState, Explanation, NodeSeen, ShardCopy, SubStep
-from shardlift.planning.advice.blocked_copies import stalled_findings
-from shardlift.planning.safety import last_copies
+from shardlift.execution.shards.recovery_rate import run_with_raised_recovery_limit
+from shardlift.model import EXCLUDE_ID, EXCLUDE_NAME, CopyState, Explanation, ObservedNode, ShardCopy, SubStep
+from shardlift.planning.advice.blocked_copies import report_stalled_copies
+from shardlift.planning.safety import find_last_copies
 from shardlift.system.deadlines import Deadline
 
 _LONG_POLL_S = 5.0
 _EXPLAINED_MAX = 200
 _NAMED_MAX = 20
 # Allocation deciders whose "no" is permanent. Others, such as disk, throttling or snapshots, can clear by themselves.
-_PERMANENT = frozenset(
+_PERMANENT_DECIDERS = frozenset(
     {"filter", "same_shard", "node_version", "awareness", "shards_limit", "enable", "tier", "data_tier"}
 )
 # If someone removes our exclusion more often than this, the sub-step fails.
 _REASSERTED_MAX = 5
 # A multiple of `drain_stalled_s`. The balancer of a large cluster can take minutes to start a move.
-_ALLOWED_STALL = 20
+_ALLOWED_STALL_FACTOR = 20
 
 
 @dataclass(slots=True)
@@ -58,29 +58,29 @@ class _Progress:
     why: str = ""
 
 
-async def evacuate(ctx: StepContext) -> Outcome:
+async def evacuate_node(ctx: StepContext) -> StepResult:
     """Relocate shard copies off the node as planned: none, only the unreplicated ones, or all."""
-    await ctx.undo_log.reassert()
+    await ctx.undo_log.reapply_settings()
     if ctx.plan.repair:
-        return Outcome("Not needed: the node is not in the cluster, and other nodes hold its shards.")
+        return StepResult("Not needed: the node is not in the cluster, and other nodes hold its shards.")
     if ctx.plan.moves_last_copies:
-        return await with_raised_rate(ctx, move_last_copies)
+        return await run_with_raised_recovery_limit(ctx, move_last_copies)
     if not ctx.plan.drained:
-        return last_copies_left(ctx, 0)
-    return await with_raised_rate(ctx, _move_all)
+        return build_partial_evacuation_result(ctx, 0)
+    return await run_with_raised_recovery_limit(ctx, _drain_node)
 
 
-async def _move_all(ctx: StepContext) -> Outcome:
-    member = await find_member(ctx)
+async def _drain_node(ctx: StepContext) -> StepResult:
+    member = await require_cluster_member(ctx)
     deadline = Deadline(ctx.settings.drain_timeout_s, ctx.clock.elapsed_s)
     moved = await move_all_copies(ctx, deadline)
     progress = _Progress(groups=set(moved))
-    async for _ in ctx.rounds(deadline):
-        await ctx.unless_aborted("while shards were being relocated off the node")
-        await _assert_exclusion(ctx, member, progress)
-        await ctx.engine.health(wait_stable=True, timeout_s=_LONG_POLL_S)
+    async for _ in ctx.poll_until_timeout(deadline):
+        await ctx.raise_if_aborted("while shards were being relocated off the node")
+        await _ensure_exclusion(ctx, member, progress)
+        await ctx.engine.fetch_health(wait_stable=True, timeout_s=_LONG_POLL_S)
         progress.observed_s = ctx.clock.elapsed_s()
-        shards = await ctx.engine.shards()
+        shards = await ctx.engine.fetch_shards()
         left = [copy for copy in shards if copy.node == ctx.node.name]
         progress.groups |= {copy.group for copy in left}
         if len(left) != progress.left:  # a small copy can relocate between two polls
@@ -88,11 +88,11 @@ async def _move_all(ctx: StepContext) -> Outcome:
         if not left:
             await ctx.count_recoveries()
             count = len(progress.groups)
-            return Outcome(
+            return StepResult(
                 f"{SubStep.DATA_MIGRATION.desc} Relocated {count} shard copies.",
                 {"copies_moved": count, "bytes_moved": sum(moved.values())},
             )
-        member = await find_member(ctx)
+        member = await require_cluster_member(ctx)
         moving = any(copy.state in (CopyState.RELOCATING, CopyState.INITIALIZING) for copy in left)
         await ctx.adjust_rate(moving)
         relocating = sum(copy.state is CopyState.RELOCATING for copy in left)
@@ -100,25 +100,29 @@ async def _move_all(ctx: StepContext) -> Outcome:
         if moving:
             progress.stuck, progress.why, progress.allowed_since_s = frozenset(), "", None
             continue
-        done = await _judge(ctx, left, shards, progress)
+        done = await _evaluate_remaining_copies(ctx, left, shards, progress)
         if done is not None:
             await ctx.count_recoveries()
             return done
     raise StepFailedError(
         f"the node still held shards after {ctx.settings.drain_timeout_s:.0f} s",
-        evidence={"shards_left": _names(copy for copy in await ctx.engine.shards() if copy.node == ctx.node.name)},
+        evidence={
+            "shards_left": _format_shard_names(
+                copy for copy in await ctx.engine.fetch_shards() if copy.node == ctx.node.name
+            )
+        },
         remedy="find out why relocation is slow, increase SHARDLIFT_DRAIN_TIMEOUT_S, then try again",
     )
 
 
-async def _assert_exclusion(ctx: StepContext, member: NodeSeen, progress: _Progress) -> None:
+async def _ensure_exclusion(ctx: StepContext, member: ObservedNode, progress: _Progress) -> None:
     """Set the node's allocation exclusion, or set it again if another client has removed it.
 
     A canary may rejoin with a different ID, so it is excluded by name, and by name only: Elasticsearch applies just the
     most recently changed exclusion (Elasticsearch issue 55815).
     """
     key, token = (EXCLUDE_NAME, member.name) if ctx.plan.canary else (EXCLUDE_ID, member.id)
-    excluded = (await ctx.engine.settings()).effective(key) or ""
+    excluded = (await ctx.engine.fetch_settings()).get_effective_value(key) or ""
     if token in excluded.split(","):
         return
     if progress.reasserted > _REASSERTED_MAX:
@@ -128,48 +132,50 @@ async def _assert_exclusion(ctx: StepContext, member: NodeSeen, progress: _Progr
             remedy=f"find out what resets {key}, disable it during the task, then try again",
         )
     progress.reasserted += 1
-    await ctx.undo_log.add_token(key, token)
+    await ctx.undo_log.add_list_item(key, token)
 
 
-async def _judge(
+async def _evaluate_remaining_copies(
     ctx: StepContext, left: list[ShardCopy], shards: tuple[ShardCopy, ...], progress: _Progress
-) -> Outcome | None:
+) -> StepResult | None:
     """Decide what to do about shard copies that are not relocating.
 
     Returns the result if they can stay, or None to keep waiting. Raises StepFailedError if the evacuation has stalled.
     """
-    alone = last_copies(shards, {ctx.node.name})
-    held = [copy for copy in left if copy.group in alone]
-    explained = [await ctx.engine.explain(copy) for copy in (held or left)[:_EXPLAINED_MAX]]
+    unreplicated = find_last_copies(shards, {ctx.node.name})
+    held = [copy for copy in left if copy.group in unreplicated]
+    explained = [await ctx.engine.explain_allocation(copy) for copy in (held or left)[:_EXPLAINED_MAX]]
     movable = [reason for reason in explained if reason.can_move != "no"]
-    _require_that_allowed_moves_begin(ctx, movable, progress)
+    _fail_if_allowed_moves_stall(ctx, movable, progress)
     if movable:
-        progress.stuck, progress.why = frozenset(), f"{_explained(movable[0])} ({movable[0].can_move})"
+        progress.stuck, progress.why = frozenset(), f"{_format_explanation(movable[0])} ({movable[0].can_move})"
         return None
     if not held:
-        kept = _names(left)
-        return Outcome(
+        kept = _format_shard_names(left)
+        return StepResult(
             f"{SubStep.DATA_MIGRATION.desc} {len(left)} copies remain, because no other node can hold them; each has "
             "a started copy on another node.",
-            {"copies_kept": kept, "why": [_explained(reason) for reason in explained[:_NAMED_MAX]]},
+            {"copies_kept": kept, "why": [_format_explanation(reason) for reason in explained[:_NAMED_MAX]]},
         )
-    progress.why = _explained(explained[0])
-    now = frozenset(copy.group for copy in held)
-    if now != progress.stuck or not all(_permanent(reason) for reason in explained):
-        progress.stuck, progress.stuck_since_s = now, ctx.clock.elapsed_s()
+    progress.why = _format_explanation(explained[0])
+    stuck = frozenset(copy.group for copy in held)
+    if stuck != progress.stuck or not all(_is_permanently_blocked(reason) for reason in explained):
+        progress.stuck, progress.stuck_since_s = stuck, ctx.clock.elapsed_s()
         return None
     if progress.observed_s - progress.stuck_since_s < ctx.settings.drain_stalled_s:
         return None
-    raise stalled(now, stalled_findings(await ctx.rule_input(await ctx.engine.observe()), ctx.node.name, explained))
+    raise make_stalled_evacuation_error(
+        stuck, report_stalled_copies(await ctx.build_rule_input(await ctx.engine.observe()), ctx.node.name, explained)
+    )
 
 
-def _require_that_allowed_moves_begin(ctx: StepContext, movable: list[Explanation], progress: _Progress) -> None:
+def _fail_if_allowed_moves_stall(ctx: StepContext, movable: list[Explanation], progress: _Progress) -> None:
     now_s = progress.observed_s
     if not movable or any(reason.can_move != "yes" for reason in movable):
         progress.allowed_since_s = None
     elif progress.allowed_since_s is None:
         progress.allowed_since_s = ctx.clock.elapsed_s()
-    elif now_s - progress.allowed_since_s > max(_ALLOWED_STALL * ctx.settings.drain_stalled_s, 2 * _LONG_POLL_S):
+    elif now_s - progress.allowed_since_s > max(_ALLOWED_STALL_FACTOR * ctx.settings.drain_stalled_s, 2 * _LONG_POLL_S):
         raise StepFailedError(
             f"{len(movable)} shard copies can be relocated off the node, but none has moved for "
             f"{now_s - progress.allowed_since_s:.0f} s",
@@ -178,31 +184,34 @@ def _require_that_allowed_moves_begin(ctx: StepContext, movable: list[Explanatio
         )
 
 
-def _permanent(reason: Explanation) -> bool:
+def _is_permanently_blocked(reason: Explanation) -> bool:
     """Return whether every node refuses the shard copy for a permanent reason, so that waiting cannot help."""
     by_node: dict[str | None, set[str]] = defaultdict(set)
     for decision in reason.decisions:
         if decision.verdict == "NO":
             by_node[decision.node].add(decision.decider)
-    return bool(by_node) and all(deciders & _PERMANENT for deciders in by_node.values())
+    return bool(by_node) and all(deciders & _PERMANENT_DECIDERS for deciders in by_node.values())
 
 
-def _explained(reason: Explanation) -> str:
+def _format_explanation(reason: Explanation) -> str:
     reasons = sorted({f"{d.decider}: {d.explanation}" for d in reason.decisions if d.verdict != "YES"})
     return f"{reason.index}[{reason.shard}] {'primary' if reason.primary else 'replica'}: {'; '.join(reasons) or 'no'}"
 
 
-def _names(copies: Iterable[ShardCopy]) -> list[str]:
+def _format_shard_names(copies: Iterable[ShardCopy]) -> list[str]:
     return [f"{copy.index}[{copy.shard}]" for copy in copies][:_NAMED_MAX]
 
 
-async def find_member(ctx: StepContext) -> NodeSeen:
+async def require_cluster_member(ctx: StepContext) -> ObservedNode:
     """Return the node as the cluster sees it. Raises StepFailedError if it is not in the cluster."""
-    for member in await ctx.engine.nodes():
+    for member in await ctx.engine.fetch_nodes():
         if member.name == ctx.node.name:
             return member
     raise StepFailedError(
         "the node is not in the cluster",
-        evidence={"process": str(await ctx.hosts.process(ctx.node)), "log": list(await ctx.hosts.log_tail(ctx.node))},
+        evidence={
+            "process": str(await ctx.hosts.find_process(ctx.node)),
+            "log": list(await ctx.hosts.read_log_tail(ctx.node)),
+        },
         remedy=f"start it (it should respond at {ctx.node.url}), then try again",
     )

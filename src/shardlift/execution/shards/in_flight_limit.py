@@ -10,7 +10,7 @@ from shardlift.model import Move, MoveVerdict
 Group = tuple[str, int]
 
 
-async def begin_moves(
+async def start_relocations(
     ctx: StepContext, planned: list[tuple[Move, int]], sizes_bytes: Mapping[Group, int], moving: Collection[Group]
 ) -> tuple[MoveVerdict, ...]:
     """Start as many planned relocations as the limits allow, and return the engine's verdicts.
@@ -29,4 +29,4 @@ async def begin_moves(
     if not chosen:
         return ()
     ctx.check_lease()
-    return await ctx.engine.move(tuple(chosen))
+    return await ctx.engine.move_shards(tuple(chosen))

@@ -5,11 +5,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from shardlift.execution.context import StepContext
-from shardlift.execution.shards.in_flight_limit import Group, begin_moves
+from shardlift.execution.shards.in_flight_limit import Group, start_relocations
 from shardlift.model import CopyState, Finding, ShardCopy
-from shardlift.planning.plan.explicit_moves import departures
-from shardlift.planning.safety import last_copies, shard_names
-from shardlift.text.readable import some
+from shardlift.planning.plan.explicit_moves import plan_evacuation
+from shardlift.planning.safety import find_last_copies, format_shard_names
+from shardlift.text.formatting import format_names
 
 _NEW = "INDEX_CREATED"
 
@@ -26,11 +26,11 @@ class LateCopies:
     stuck: tuple[Finding, ...] = ()
 
     @property
-    def waiting_for(self) -> str:
-        return f"new unreplicated shards to relocate off the node: {some(shard_names(self.leaving))}"
+    def wait_reason(self) -> str:
+        return f"new unreplicated shards to relocate off the node: {format_names(format_shard_names(self.leaving))}"
 
 
-async def move_late_copies(ctx: StepContext) -> LateCopies:
+async def relocate_new_shards(ctx: StepContext) -> LateCopies:
     """Start relocating newly created, unreplicated shards off the node, if the plan moves last copies.
 
     Does not wait, so call it again until none remain. A copy whose replica is recovering stays, because waiting is
@@ -38,20 +38,26 @@ async def move_late_copies(ctx: StepContext) -> LateCopies:
     """
     if not ctx.plan.moves_last_copies:
         return LateCopies()
-    shards = await ctx.engine.shards()
-    late = last_copies(shards, ctx.away) - {copy.group for copy in shards if _comes(copy, ctx.away)}
+    shards = await ctx.engine.fetch_shards()
+    late = find_last_copies(shards, ctx.down_nodes) - {
+        copy.group for copy in shards if _is_expected_to_start(copy, ctx.down_nodes)
+    }
     leaving = frozenset(copy.group for copy in shards if copy.group in late and copy.state is CopyState.RELOCATING)
     here = late & {copy.group for copy in shards if copy.node == ctx.node.name and copy.state is CopyState.STARTED}
     if leaving or not here:
         return LateCopies(leaving)
-    seen = await ctx.engine.observe()
-    found = departures(
-        await ctx.rule_input(seen), ctx.node.name, here, preferred=ctx.upgraded(seen), closed=ctx.also_away
+    observation = await ctx.engine.observe()
+    found = plan_evacuation(
+        await ctx.build_rule_input(observation),
+        ctx.node.name,
+        here,
+        preferred=ctx.get_upgraded_nodes(observation),
+        closed=ctx.also_away,
     )
-    verdicts = await begin_moves(ctx, list(zip(found.moves, found.sizes_bytes, strict=True)), {}, ())
+    verdicts = await start_relocations(ctx, list(zip(found.moves, found.sizes_bytes, strict=True)), {}, ())
     return LateCopies(frozenset(one.move.group for one in verdicts if one.allowed), found.stuck)
 
 
-def _comes(copy: ShardCopy, away: frozenset[str]) -> bool:
+def _is_expected_to_start(copy: ShardCopy, away: frozenset[str]) -> bool:
     """Return whether the shard copy is recovering on a node that stays up, or is waiting for its own node."""
     return copy.unassigned_reason != _NEW if copy.node is None else copy.node not in away

@@ -6,22 +6,22 @@ import math
 from collections import Counter
 from contextlib import suppress
 
-from shardlift.engine.explain import setting_behind
+from shardlift.engine.explanations import extract_blocking_setting
 from shardlift.errors import EngineError
 from shardlift.execution.context import StepContext
 from shardlift.model import Decision, Explanation, Observation, ShardCopy
-from shardlift.planning.rules.returning import way_to_return
-from shardlift.planning.rules.unassigned import waits_for_node
-from shardlift.planning.safety import shard_names
-from shardlift.text.printed import request
-from shardlift.text.readable import some
+from shardlift.planning.rules.reallocation import suggest_reallocation_remedy
+from shardlift.planning.rules.unassigned import is_waiting_for_node
+from shardlift.planning.safety import format_shard_names
+from shardlift.text.formatting import format_names
+from shardlift.text.quoting import request
 
-_RETRY_S = 60.0
+_RETRY_INTERVAL_S = 60.0
 # The engine has found a node for the copy, or is still searching. No action is needed.
-_PASSING = frozenset({"yes", "throttled", "awaiting_info"})
+_TRANSIENT_DECISIONS = frozenset({"yes", "throttled", "awaiting_info"})
 
 
-class Unassigned:
+class UnassignedShardExplainer:
     """Retries the allocation of unassigned shard copies and explains why it fails.
 
     The engine gives up on a copy after five failed attempts, until a retry is requested. `remedy` belongs to the latest
@@ -33,64 +33,73 @@ class Unassigned:
         self._retry_at_s = -math.inf
         self.remedy: str | None = None
 
-    async def explained(self, seen: Observation, copies: tuple[ShardCopy, ...]) -> str:
+    async def retry_and_explain(self, observation: Observation, copies: tuple[ShardCopy, ...]) -> str:
         """Retry failed allocations, and return the engine's explanation for one of the unassigned copies."""
         ctx, self.remedy = self._ctx, None
         if not copies:
             return "the state of its copies has just changed"
         if ctx.clock.elapsed_s() >= self._retry_at_s:
             ctx.check_lease()
-            await ctx.engine.retry_failed()
-            self._retry_at_s = ctx.clock.elapsed_s() + _RETRY_S
-        copy = min(copies, key=lambda one: (not one.primary, not waits_for_node(one)))
-        asked = {"index": copy.index, "shard": copy.shard, "primary": copy.primary}
-        self.remedy = f"find the cause with {request('GET _cluster/allocation/explain', body=asked)} and fix it"
-        said = f"{len(copies)} shard copies remain unassigned: {some(shard_names(one.group for one in copies))}"
+            await ctx.engine.retry_failed_allocations()
+            self._retry_at_s = ctx.clock.elapsed_s() + _RETRY_INTERVAL_S
+        copy = min(copies, key=lambda one: (not one.primary, not is_waiting_for_node(one)))
+        body = {"index": copy.index, "shard": copy.shard, "primary": copy.primary}
+        self.remedy = f"find the cause with {request('GET _cluster/allocation/explain', body=body)} and fix it"
+        message = (
+            f"{len(copies)} shard copies remain unassigned: "
+            f"{format_names(format_shard_names(one.group for one in copies))}"
+        )
         with suppress(EngineError):  # it may have been assigned by now
-            said += await self._reason(seen, await ctx.engine.explain(copy))
-        return said
+            message += await self._describe_reason(observation, await ctx.engine.explain_allocation(copy))
+        return message
 
-    async def _reason(self, seen: Observation, told: Explanation) -> str:
-        if told.can_move in _PASSING:
+    async def _describe_reason(self, observation: Observation, explanation: Explanation) -> str:
+        if explanation.can_move in _TRANSIENT_DECISIONS:
             self.remedy = None
-            return f" (not yet; the engine's decision is {told.can_move})"
-        objection = _objection(told, self._ctx.node.name)
+            return f" (not yet; the engine's decision is {explanation.can_move})"
+        objection = _find_blocking_decision(explanation, self._ctx.node.name)
         if objection is None:
-            return f" (the engine's decision is {told.can_move})"
-        setting = setting_behind(objection)
-        reason = f"; for {told.index}[{told.shard}] on {objection.node}, the engine reports: {objection.explanation}"
+            return f" (the engine's decision is {explanation.can_move})"
+        setting = extract_blocking_setting(objection)
+        reason = (
+            f"; for {explanation.index}[{explanation.shard}] on {objection.node}, "
+            f"the engine reports: {objection.explanation}"
+        )
         reason += f"; the setting is {setting}" if setting else ""
-        if told.can_move == "allocation_delayed":
+        if explanation.can_move == "allocation_delayed":
             self.remedy = None
             return f"{reason}; the copy is allocated to another node after index.unassigned.node_left.delayed_timeout"
-        way = way_to_return(await self._ctx.rule_input(seen), told.index, objection.decider, objection.node or "")
-        self.remedy = way or self.remedy
+        remedy = suggest_reallocation_remedy(
+            await self._ctx.build_rule_input(observation), explanation.index, objection.decider, objection.node or ""
+        )
+        self.remedy = remedy or self.remedy
         return reason
 
 
-def _objection(told: Explanation, node: str) -> Decision | None:
+def _find_blocking_decision(explanation: Explanation, node: str) -> Decision | None:
     """Return the allocation decision that keeps the copy off the node.
 
     If the node already holds another copy of that shard, return the decision for a different node.
     """
-    against = [one for one in told.decisions if one.verdict == "NO"]
+    against = [one for one in explanation.decisions if one.verdict == "NO"]
     taken = {one.node for one in against if one.decider == "same_shard"}
     return min(against, key=lambda one: (one.node in taken, one.node != node), default=None)
 
 
-async def canary_copies(ctx: StepContext) -> tuple[int, str]:
+async def fetch_canary_shard_status(ctx: StepContext) -> tuple[int, str]:
     """Return the canary's shard copy count and a description of any missing replicas. Raises EngineError.
 
     A canary that was started manually after its task had failed may have received shards.
     """
-    shards = await ctx.engine.shards()
+    shards = await ctx.engine.fetch_shards()
     held = sum(copy.node == ctx.node.name for copy in shards)
     missing = [copy.group for copy in shards if copy.node is None and not copy.primary]
     if not missing:
         return held, ""
-    started = Counter(copy.group for copy in shards if copy.serving)
+    started = Counter(copy.group for copy in shards if copy.is_serving)
     single = sum(started[group] == 1 for group in set(missing))
     return held, (
-        f"{len(missing)} replicas are unassigned until then ({some(shard_names(set(missing)))}), and {single} shards "
+        f"{len(missing)} replicas are unassigned until then ({format_names(format_shard_names(set(missing)))}), "
+        f"and {single} shards "
         "have only one copy"
     )

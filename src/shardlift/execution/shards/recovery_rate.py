@@ -13,27 +13,29 @@ from dataclasses import dataclass, replace
 import structlog
 
 from shardlift.errors import EngineError
-from shardlift.execution.context import READING_REST, Outcome, StepContext
-from shardlift.model import Gates, NodeSeen
+from shardlift.execution.context import POLL_IDLE_FACTOR, StepContext, StepResult
+from shardlift.model import Gates, ObservedNode
 from shardlift.planning.estimates.recovery_rate import (
     RECOVERY_LIMIT,
-    Load,
-    LoadSeen,
-    base_limit_bytes,
-    judge_load,
-    limit_text,
-    next_limit_bytes,
+    LoadAssessment,
+    LoadLevel,
+    assess_load,
+    compute_next_recovery_limit,
+    find_base_recovery_limit,
+    format_recovery_limit,
 )
 
 _log = structlog.get_logger(__name__)
 # The load average covers a minute and reacts slowly. More frequent changes would overshoot.
-_LOOK_S = 10.0
-_REFUSALS = frozenset({400, 401, 403})
-_IDLE = LoadSeen(Load.ALARM, "no shards are moving")
-_THEIRS = "another client has changed it"
+_POLL_INTERVAL_S = 10.0
+_REJECTED_STATUSES = frozenset({400, 401, 403})
+_IDLE = LoadAssessment(LoadLevel.ALARM, "no shards are moving")
+_CHANGED_EXTERNALLY = "another client has changed it"
 
 
-async def with_raised_rate(ctx: StepContext, work: Callable[[StepContext], Awaitable[Outcome]]) -> Outcome:
+async def run_with_raised_recovery_limit(
+    ctx: StepContext, work: Callable[[StepContext], Awaitable[StepResult]]
+) -> StepResult:
     """Run `work` with a raised shard recovery limit, and restore the old limit afterwards.
 
     After an error, the raised limit remains: the executor either restores all settings or restarts the work.
@@ -42,14 +44,14 @@ async def with_raised_rate(ctx: StepContext, work: Callable[[StepContext], Await
         # An earlier process with a different configuration may have raised the limit.
         await ctx.undo_log.set_limit(RECOVERY_LIMIT, None, known=None)
         return await work(ctx)
-    rate = _Rate(ctx)
-    done = await work(replace(ctx, adjust_rate=rate.adjust, report=rate.report))
+    rate = _RecoveryRateController(ctx)
+    result = await work(replace(ctx, adjust_rate=rate.adjust_limit, report=rate.report_progress))
     await ctx.undo_log.set_limit(RECOVERY_LIMIT, None, known=rate.known)
-    return Outcome(done.desc, {**done.evidence, **rate.evidence()})
+    return StepResult(result.desc, {**result.evidence, **rate.build_evidence()})
 
 
 @dataclass(slots=True)
-class _Rate:
+class _RecoveryRateController:
     """Adjusts the shard recovery limit, in bytes per second, to the load on the nodes.
 
     After a crash, it starts again from the original limit.
@@ -68,31 +70,31 @@ class _Rate:
     why: str = ""
     held_back: str = ""
     begun: bool = False
-    seen: tuple[NodeSeen, ...] = ()
+    seen: tuple[ObservedNode, ...] = ()
     look_at_s: float = 0.0
 
-    async def adjust(self, moving: bool) -> None:
+    async def adjust_limit(self, moving: bool) -> None:
         """Measure the node load and adjust the limit, at most once per poll interval."""
-        begun_s = self.ctx.clock.elapsed_s()
-        if self.why or begun_s < self.look_at_s:
+        start_s = self.ctx.clock.elapsed_s()
+        if self.why or start_s < self.look_at_s:
             return
         try:
-            if self.begun or await self._begin():
-                await self._set(moving=moving)
+            if self.begun or await self._read_base_limit():
+                await self._update_limit(moving=moving)
         except EngineError as error:
             # It is unknown whether the change was applied, so start again from the original limit.
             self.begun, self.known = False, None
-            if error.status in _REFUSALS:
+            if error.status in _REJECTED_STATUSES:
                 self.why = f"the cluster rejected the change: {error.message}"
             _log.info("the recovery limit is unchanged for now", task=self.ctx.task_id, error=error.message)
         now_s = self.ctx.clock.elapsed_s()
-        self.look_at_s = now_s + max(_LOOK_S, READING_REST * (now_s - begun_s))
+        self.look_at_s = now_s + max(_POLL_INTERVAL_S, POLL_IDLE_FACTOR * (now_s - start_s))
 
-    async def report(self, progress: Mapping[str, object]) -> None:
+    async def report_progress(self, progress: Mapping[str, object]) -> None:
         """Report progress together with the current recovery limit."""
-        await self.ctx.report({**progress, **self._in_force()})
+        await self.ctx.report({**progress, **self._get_limit_status()})
 
-    def evidence(self) -> dict[str, object]:
+    def build_evidence(self) -> dict[str, object]:
         """Return journal evidence of how the limit was raised, or why it was not."""
         evidence: dict[str, object] = {"recovery_limit_left": self.why} if self.why else {}
         if self.highest_bytes > self.base_bytes:
@@ -100,7 +102,7 @@ class _Rate:
             evidence["recovery_limit_raised_to_bytes_per_s"] = self.highest_bytes
         return evidence
 
-    def _in_force(self) -> dict[str, object]:
+    def _get_limit_status(self) -> dict[str, object]:
         if self.why:
             return {"recovery_limit_left": self.why}
         if not self.begun:
@@ -108,18 +110,18 @@ class _Rate:
         evidence: dict[str, object] = {"recovery_limit_bytes_per_s": self.present_bytes}
         return evidence | ({"recovery_limit_held_back": self.held_back} if self.held_back else {})
 
-    async def _begin(self) -> bool:
+    async def _read_base_limit(self) -> bool:
         """Read the cluster's current recovery limit. Returns False if Shardlift must not change it."""
         undo_log, engine = self.ctx.undo_log, self.ctx.engine
         ours = await undo_log.set_limit(RECOVERY_LIMIT, None, known=None)
-        if not ours or await undo_log.limit_disputed(RECOVERY_LIMIT):
-            self.why = _THEIRS
+        if not ours or await undo_log.is_limit_overridden(RECOVERY_LIMIT):
+            self.why = _CHANGED_EXTERNALLY
             return False
-        settings = await engine.settings(defaults=True)
+        settings = await engine.fetch_settings(defaults=True)
         self.before = settings.transient.get(RECOVERY_LIMIT, settings.persistent.get(RECOVERY_LIMIT))
-        configured = {} if self.before is not None else await engine.configured(RECOVERY_LIMIT)
-        nodes = () if self.before is not None else await engine.nodes()
-        base_bytes = base_limit_bytes(self.before, configured, settings.defaults.get(RECOVERY_LIMIT), nodes)
+        configured = {} if self.before is not None else await engine.fetch_node_setting(RECOVERY_LIMIT)
+        nodes = () if self.before is not None else await engine.fetch_nodes()
+        base_bytes = find_base_recovery_limit(self.before, configured, settings.defaults.get(RECOVERY_LIMIT), nodes)
         if base_bytes is None:
             self.why = "there is no limit, or it differs between nodes"
             return False
@@ -127,28 +129,28 @@ class _Rate:
         self.base_bytes = self.present_bytes = base_bytes
         return True
 
-    async def _set(self, *, moving: bool) -> None:
-        found = await self._load() if moving else _IDLE
+    async def _update_limit(self, *, moving: bool) -> None:
+        found = await self._measure_load() if moving else _IDLE
         factor = self.ctx.settings.recovery_raise_max
-        wanted_bytes = next_limit_bytes(self.base_bytes, self.present_bytes, found.load, factor)
+        wanted_bytes = compute_next_recovery_limit(self.base_bytes, self.present_bytes, found.load, factor)
         self.held_back = found.why
         if wanted_bytes == self.present_bytes == self.base_bytes:
             return  # we have not changed it
-        value = None if wanted_bytes == self.base_bytes else limit_text(wanted_bytes)
+        value = None if wanted_bytes == self.base_bytes else format_recovery_limit(wanted_bytes)
         if not await self.ctx.undo_log.set_limit(RECOVERY_LIMIT, value, known=self.known):
-            self.why = _THEIRS
+            self.why = _CHANGED_EXTERNALLY
             return
         self.known = (self.before if value is None else value,)
         self.present_bytes = wanted_bytes
         self.highest_bytes = max(self.highest_bytes, wanted_bytes)
 
-    async def _load(self) -> LoadSeen:
+    async def _measure_load(self) -> LoadAssessment:
         """Return the node load since the previous poll. It is unknown if the cluster does not respond."""
         try:
-            seen = await self.ctx.engine.nodes_with_load()
+            nodes = await self.ctx.engine.fetch_nodes_with_load()
         except EngineError:
-            seen = ()
+            nodes = ()
         gates = (await self.ctx.control()).policy.gates or Gates()
-        found = judge_load(self.seen, seen, gates)
-        self.seen = seen
+        found = assess_load(self.seen, nodes, gates)
+        self.seen = nodes
         return found

@@ -5,28 +5,28 @@ from __future__ import annotations
 from dataclasses import replace
 
 from shardlift.errors import EngineError
-from shardlift.execution.context import Outcome, StepContext
-from shardlift.execution.shards.retention_leases import wait_for_leases
+from shardlift.execution.context import StepContext, StepResult
+from shardlift.execution.shards.retention_leases import wait_for_retention_leases
 from shardlift.model import ALLOCATION_ENABLE
 
-_NAMED = 10
+_MAX_LISTED = 10
 
 
-async def allocation_hold(ctx: StepContext) -> Outcome:
+async def hold_shard_allocation(ctx: StepContext) -> StepResult:
     """Pause machine learning jobs and transforms, and disable replica allocation while the node is down.
 
     Without the pause, the jobs of each stopped node would restart on another one. It lasts until the task ends, or
     waits for an approval, a maintenance window or `shardlift task resume`. May run twice: paused jobs are not listed.
     """
-    said = ""
-    for feature in sorted(await ctx.engine.jobs()):
+    notes = ""
+    for feature in sorted(await ctx.engine.fetch_active_features()):
         refusal = await ctx.undo_log.pause_jobs(feature)
-        said += f" {feature} jobs {'are paused' if refusal is None else f'could not be paused: {refusal}'}."
+        notes += f" {feature} jobs {'are paused' if refusal is None else f'could not be paused: {refusal}'}."
     held = await _hold_replicas(ctx)
-    return replace(held, desc=held.desc + said)
+    return replace(held, desc=held.desc + notes)
 
 
-async def _hold_replicas(ctx: StepContext) -> Outcome:
+async def _hold_replicas(ctx: StepContext) -> StepResult:
     """Keep the engine from rebuilding the node's replicas elsewhere, and flush all indices.
 
     Skipped for the `drain` strategy: no copy is left on the node, and the setting would also block other relocations.
@@ -34,13 +34,13 @@ async def _hold_replicas(ctx: StepContext) -> Outcome:
     Checks first: whether the node's copies can later recover without a full file copy, and waits until they can. May
     run twice: the undo log tracks the setting, and a second flush is cheap.
     """
-    if not (ctx.strategy.keeps_data or ctx.plan.takes_over):
-        return Outcome("Not needed: no shard copy is missing while the node is down.")
+    if not (ctx.strategy.should_keep_data or ctx.plan.takes_over):
+        return StepResult("Not needed: no shard copy is missing while the node is down.")
     # No copy misses any writes during a full-cluster restart.
-    rebuilt, evidence = ((), {}) if ctx.policy.downtime else await wait_for_leases(ctx)
+    rebuilt, evidence = ((), {}) if ctx.policy.downtime else await wait_for_retention_leases(ctx)
     if rebuilt:
         evidence |= {
-            "rebuilt": [f"{one.index}[{one.shard}]" for one in rebuilt[:_NAMED]],
+            "rebuilt": [f"{copy.index}[{copy.shard}]" for copy in rebuilt[:_MAX_LISTED]],
             "rebuilt_copies": len(rebuilt),
         }
     await ctx.undo_log.set_value(ALLOCATION_ENABLE, "primaries")
@@ -49,11 +49,11 @@ async def _hold_replicas(ctx: StepContext) -> Outcome:
         await ctx.engine.flush()
     except EngineError as error:
         # A flush only shortens the recovery. Without it the node replays more operations.
-        return Outcome(f"Replicas are held until the node rejoins. The flush failed: {error.message}", evidence)
+        return StepResult(f"Replicas are held until the node rejoins. The flush failed: {error.message}", evidence)
     if rebuilt:
-        return Outcome(
+        return StepResult(
             "Replicas are held until the node rejoins, and all indices are flushed. The engine may copy the files of "
             f"{len(rebuilt)} shard copies again, because they have had many recent writes. No data is at risk.",
             evidence,
         )
-    return Outcome("Replicas are held until the node rejoins, and all indices are flushed.", evidence)
+    return StepResult("Replicas are held until the node rejoins, and all indices are flushed.", evidence)

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from shardlift.execution.context import ONLY_RESTARTED, Outcome, StepContext
-from shardlift.execution.host_work import host_work
+from shardlift.execution.context import ONLY_RESTARTED, StepContext, StepResult
+from shardlift.execution.host_work import get_host_operations
 
 
-async def configuration_backup(ctx: StepContext) -> Outcome:
+async def back_up_configuration(ctx: StepContext) -> StepResult:
     """Back up the node's configuration, keystore, certificates and plugin list.
 
     Checks first: whether the node's engine or zone changes at all. May run twice: the host keeps one backup per task,
     and returns it again.
     """
-    if not ctx.replaced:
+    if not ctx.needs_replacement:
         return ONLY_RESTARTED
-    return await host_work(ctx.policy).backup(ctx)
+    return await get_host_operations(ctx.policy).backup(ctx)

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from shardlift.errors import EngineError
-from shardlift.execution.context import Outcome, StepContext, StepFailedError
+from shardlift.execution.context import StepContext, StepFailedError, StepResult
 from shardlift.execution.undo_log import VOTING
 
 
-async def master_handover(ctx: StepContext) -> Outcome:
+async def hand_over_master(ctx: StepContext) -> StepResult:
     """Have the cluster elect a different master before this one stops, so that writes do not stall.
 
     Otherwise they would wait for an election timeout. A voting exclusion makes the elected master step down, and is
@@ -20,29 +20,31 @@ async def master_handover(ctx: StepContext) -> Outcome:
     Checks first: whether the node is the elected master. May run twice: if a different master is elected, it only
     removes our exclusions.
     """
-    elected = await ctx.engine.elected()
+    elected = await ctx.engine.fetch_elected_master()
     if elected != ctx.node.name:
-        await ctx.undo_log.restore(kind=VOTING)
-        return Outcome(f"Not needed: the elected master is {elected}.", {"elected": elected})
-    members = await ctx.engine.nodes() if ctx.also_away else ()
-    other_masters = [member.name for member in members if member.name in ctx.also_away and member.master_eligible]
+        await ctx.undo_log.revert_changes(kind=VOTING)
+        return StepResult(f"Not needed: the elected master is {elected}.", {"elected": elected})
+    members = await ctx.engine.fetch_nodes() if ctx.also_away else ()
+    other_masters = [member.name for member in members if member.name in ctx.also_away and member.is_master_eligible]
     for name in (*other_masters, ctx.node.name):
         if not await ctx.undo_log.exclude_from_voting(name):
-            await ctx.undo_log.restore(kind=VOTING)
-            return Outcome("This version has no master handover; the other nodes elect a master when this one stops.")
+            await ctx.undo_log.revert_changes(kind=VOTING)
+            return StepResult(
+                "This version has no master handover; the other nodes elect a master when this one stops."
+            )
     elected = await _wait_for_election(ctx)
-    await ctx.undo_log.restore(kind=VOTING)
-    return Outcome(f"The node was the elected master; {elected} has taken over.", {"elected": elected})
+    await ctx.undo_log.revert_changes(kind=VOTING)
+    return StepResult(f"The node was the elected master; {elected} has taken over.", {"elected": elected})
 
 
 async def _wait_for_election(ctx: StepContext) -> str:
     await ctx.report({"waiting_for": "a different master to be elected"})
-    async for _ in ctx.rounds(ctx.settings.handover_timeout_s):
+    async for _ in ctx.poll_until_timeout(ctx.settings.handover_timeout_s):
         try:
-            elected = await ctx.engine.elected()
+            elected = await ctx.engine.fetch_elected_master()
         except EngineError:
             continue  # the cluster does not respond during the election
-        if elected is not None and elected not in ctx.away:
+        if elected is not None and elected not in ctx.down_nodes:
             return elected
     raise StepFailedError(
         f"no other master was elected within {ctx.settings.handover_timeout_s:.0f} s",

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from shardlift.execution.context import ONLY_RESTARTED, Outcome, StepContext
-from shardlift.execution.host_work import host_work
+from shardlift.execution.context import ONLY_RESTARTED, StepContext, StepResult
+from shardlift.execution.host_work import get_host_operations
 
 
-async def node_replacement(ctx: StepContext) -> Outcome:
+async def replace_node_engine(ctx: StepContext) -> StepResult:
     """Switch the stopped node to the target engine with one atomic rename.
 
     If planned, the node gets an empty data path or its spare node's data directory. The old data stays on the host
@@ -15,8 +15,8 @@ async def node_replacement(ctx: StepContext) -> Outcome:
     Checks first: whether the cluster is missing data, before the old data path is set aside. May run twice: the host
     records the switch per task, and does not repeat it.
     """
-    if ctx.replaced:
-        return await host_work(ctx.policy).replace(ctx)
+    if ctx.needs_replacement:
+        return await get_host_operations(ctx.policy).replace(ctx)
     if ctx.policy.script or ctx.policy.reboot:
-        return await host_work(ctx.policy).script_and_reboot(ctx)
+        return await get_host_operations(ctx.policy).run_script_and_reboot(ctx)
     return ONLY_RESTARTED

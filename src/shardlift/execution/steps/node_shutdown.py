@@ -4,104 +4,104 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from shardlift.execution.context import Outcome, StepContext, StepFailedError
-from shardlift.execution.host_work import host_work
-from shardlift.execution.nodes.spare_nodes import join_temporary_master
-from shardlift.execution.nodes.stop_check import why_not_stop
+from shardlift.execution.context import StepContext, StepFailedError, StepResult
+from shardlift.execution.host_work import get_host_operations
+from shardlift.execution.nodes.spare_nodes import add_temporary_master
+from shardlift.execution.nodes.stop_check import find_stop_blocker
 from shardlift.execution.nodes.versions import require_same_version
-from shardlift.execution.shards.late_copies import LateCopies, move_late_copies
-from shardlift.hosts.at_once import on_each
-from shardlift.hosts.ssh.scripts import script_of
+from shardlift.execution.shards.late_copies import LateCopies, relocate_new_shards
+from shardlift.hosts.concurrency import map_concurrently
+from shardlift.hosts.ssh.scripts import load_script
 from shardlift.system.deadlines import STOP_CHECK_VALID_S
 
 # A node that is only briefly unresponsive does not count as down.
-_BLIP_S = 10.0
+_GRACE_PERIOD_S = 10.0
 
 
-async def node_shutdown(ctx: StepContext) -> Outcome:
+async def shut_down_node(ctx: StepContext) -> StepResult:
     """Stop the engine process with SIGTERM, followed by SIGKILL after a timeout.
 
     Checks first what may have changed since the safety check: all other nodes are in the cluster and respond, they can
     elect a master, no shard has its only started copy here, and no snapshot is running. May run twice: stopping a
     stopped process does nothing.
     """
-    await require_means(ctx)
-    if await ctx.hosts.process(ctx.node) is not None:
+    await check_stop_prerequisites(ctx)
+    if await ctx.hosts.find_process(ctx.node) is not None:
         await _check_other_hosts(ctx)
-        await join_temporary_master(ctx)
-        ctx = await _check_stop(ctx)
-    return await host_work(ctx.policy).stop(ctx)
+        await add_temporary_master(ctx)
+        ctx = await _run_stop_checks(ctx)
+    return await get_host_operations(ctx.policy).stop(ctx)
 
 
-async def require_means(ctx: StepContext) -> None:
+async def check_stop_prerequisites(ctx: StepContext) -> None:
     """Check the script, the installed version, the image, the package lock and the disk space before the stop."""
     if ctx.policy.script:
-        script_of(ctx.policy.script)  # raises an error if it cannot be read
-    if ctx.replaced and not ctx.policy.operated:
-        if not await ctx.hosts.image_ready(ctx.image, ctx.node):
-            await ctx.hosts.prepare(ctx.image)
+        load_script(ctx.policy.script)  # raises an error if it cannot be read
+    if ctx.needs_replacement and not ctx.policy.is_operator_managed:
+        if not await ctx.hosts.is_image_ready(ctx.image, ctx.node):
+            await ctx.hosts.prepare_image(ctx.image)
         await ctx.driver.check_installation(ctx.node, ctx.image, key=ctx.task_id)
     await require_same_version(ctx)
 
 
 async def _check_other_hosts(ctx: StepContext) -> None:
     """Check the other hosts before the first stop, so that none halts the upgrade later with mixed versions."""
-    installs = ctx.replaced and ctx.node.image_id != ctx.image.id and not ctx.policy.operated
+    installs = ctx.needs_replacement and ctx.node.image_id != ctx.image.id and not ctx.policy.is_operator_managed
     if installs and ctx.hosts.inspects and not ctx.upgraded_batches:
-        others = [node for node in ctx.cluster.nodes if node.name not in ctx.away]
-        await on_each(others, lambda node: ctx.driver.check_installation(node, ctx.image, key=ctx.task_id))
+        others = [node for node in ctx.cluster.nodes if node.name not in ctx.down_nodes]
+        await map_concurrently(others, lambda node: ctx.driver.check_installation(node, ctx.image, key=ctx.task_id))
 
 
-async def _check_stop(ctx: StepContext) -> StepContext:
+async def _run_stop_checks(ctx: StepContext) -> StepContext:
     """Check that the node can stop, and return a context that repeats the check if the stop is delayed.
 
     A suspension of this process is one cause of such a delay.
     """
-    checked_s = await _require_may_stop(ctx)
+    checked_s = await _require_safe_to_stop(ctx)
 
     async def recheck() -> bool:
         nonlocal checked_s
         if ctx.clock.elapsed_s() - checked_s < STOP_CHECK_VALID_S:
             return False
         await ctx.report({"waiting_for": "the checks before the stop, which are repeated after a delay"})
-        await _require_may_stop(ctx)
+        await _require_safe_to_stop(ctx)
         checked_s = ctx.clock.elapsed_s()  # otherwise, checks that are always this slow would repeat forever
         return True
 
     return replace(ctx, recheck_stop=recheck)
 
 
-async def _require_may_stop(ctx: StepContext) -> float:
+async def _require_safe_to_stop(ctx: StepContext) -> float:
     """Raise StepFailedError unless the node can be stopped safely now. Returns the start time of that check.
 
     A hung master-eligible node stays in the cluster for half a minute, but its vote is already missing. Unreplicated
     shards of new indices are relocated first, if the plan moves such copies.
     """
     problem, moved_s = None, None
-    async for _ in ctx.rounds(ctx.settings.drain_timeout_s):
-        await snapshots_end(ctx)
-        begun_s = ctx.clock.elapsed_s()
-        problem = await why_not_stop(ctx)
+    async for _ in ctx.poll_until_timeout(ctx.settings.drain_timeout_s):
+        await wait_for_running_snapshots(ctx)
+        start_s = ctx.clock.elapsed_s()
+        problem = await find_stop_blocker(ctx)
         if problem is None:
-            return begun_s
-        late = await move_late_copies(ctx) if problem.findings else LateCopies()
+            return start_s
+        late = await relocate_new_shards(ctx) if problem.findings else LateCopies()
         if late.leaving:
-            await ctx.unless_aborted("before the node was stopped")
-            await ctx.report({"waiting_for": late.waiting_for})
+            await ctx.raise_if_aborted("before the node was stopped")
+            await ctx.report({"waiting_for": late.wait_reason})
         if late.leaving or moved_s is None:
             moved_s = ctx.clock.elapsed_s()
-        elif begun_s - moved_s >= _BLIP_S:
+        elif start_s - moved_s >= _GRACE_PERIOD_S:
             break
     assert problem is not None, "there was at least one round"
     raise problem
 
 
-async def snapshots_end(ctx: StepContext) -> None:
+async def wait_for_running_snapshots(ctx: StepContext) -> None:
     """Wait for snapshots that started after the safety check, because stopping the node would make them partial."""
-    async for _ in ctx.rounds(ctx.settings.safety_timeout_s):
-        if not await ctx.engine.snapshot_runs():
+    async for _ in ctx.poll_until_timeout(ctx.settings.safety_timeout_s):
+        if not await ctx.engine.is_snapshot_running():
             return
-        await ctx.unless_aborted("before the node was stopped")
+        await ctx.raise_if_aborted("before the node was stopped")
         await ctx.report({"waiting_for": "a snapshot to finish, which would be incomplete without the node"})
     raise StepFailedError(
         f"a snapshot has been running for {ctx.settings.safety_timeout_s:.0f} s",

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from shardlift.execution.context import Outcome, StepContext
-from shardlift.execution.host_work import host_work
+from shardlift.execution.context import StepContext, StepResult
+from shardlift.execution.host_work import get_host_operations
 from shardlift.model import EXCLUDE_NAME
 
 
-async def node_start(ctx: StepContext) -> Outcome:
+async def start_node_engine(ctx: StepContext) -> StepResult:
     """Start the engine and wait until it responds over HTTP. Fails immediately if the process exits.
 
     Checks first: whether a canary is still excluded from allocation, so that it joins without shards. May run twice:
@@ -16,6 +16,6 @@ async def node_start(ctx: StepContext) -> Outcome:
     ctx.check_lease()
     if ctx.plan.canary:
         # If the task failed since the evacuation, Shardlift has removed this exclusion.
-        await ctx.undo_log.add_token(EXCLUDE_NAME, ctx.node.name)
+        await ctx.undo_log.add_list_item(EXCLUDE_NAME, ctx.node.name)
         ctx.check_lease()
-    return await host_work(ctx.policy).start(ctx)
+    return await get_host_operations(ctx.policy).start(ctx)

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from shardlift.execution.context import ONLY_RESTARTED, Outcome, StepContext
-from shardlift.execution.host_work import host_work
+from shardlift.execution.context import ONLY_RESTARTED, StepContext, StepResult
+from shardlift.execution.host_work import get_host_operations
 
 
-async def plugin_installation(ctx: StepContext) -> Outcome:
+async def verify_node_plugins(ctx: StepContext) -> StepResult:
     """Verify that the upgraded node has every plugin that it had before.
 
     Plugins are part of the image, so this installs nothing. It only compares the engine's plugins with the backup, and
     therefore may run twice.
     """
-    if not ctx.replaced:
+    if not ctx.needs_replacement:
         return ONLY_RESTARTED
-    return await host_work(ctx.policy).plugins(ctx)
+    return await get_host_operations(ctx.policy).verify_plugins(ctx)

@@ -2,24 +2,24 @@
 
 from __future__ import annotations
 
-from shardlift.execution.context import Outcome, StepContext, StepFailedError
-from shardlift.execution.host_work import host_work
+from shardlift.execution.context import StepContext, StepFailedError, StepResult
+from shardlift.execution.host_work import get_host_operations
 from shardlift.execution.nodes.spare_nodes import remove_unneeded_spare
 from shardlift.model import Health, SubStep
 
 
-async def task_status_update(ctx: StepContext) -> Outcome:
+async def finish_node(ctx: StepContext) -> StepResult:
     """Delete what was kept only for a revert: the node's old data, and its spare node if no other node needs it.
 
     Checks first: whether the cluster is red, because the old data may then be the only copy. May run twice: deletion is
     idempotent.
     """
-    if ctx.plan.fresh_data and (await ctx.engine.health()).status is Health.RED:
+    if ctx.plan.fresh_data and (await ctx.engine.fetch_health()).status is Health.RED:
         raise StepFailedError(
             "the cluster is red, so Shardlift did not delete the node's old data",
             remedy="check which primaries are missing; the old data is next to the node's data directory",
         )
     await remove_unneeded_spare(ctx)
     ctx.check_lease()
-    await host_work(ctx.policy).finish(ctx)
-    return Outcome(SubStep.TASK_STATUS_UPDATE.desc)
+    await get_host_operations(ctx.policy).finish(ctx)
+    return StepResult(SubStep.TASK_STATUS_UPDATE.desc)

@@ -7,8 +7,8 @@ still supports the verbs of earlier protocols, so it can be installed before all
 from __future__ import annotations
 
 from shardlift.errors import DriverError
-from shardlift.hosts.agent.node import Answer
-from shardlift.text.printed import command
+from shardlift.hosts.agent.node import AgentResponse
+from shardlift.text.quoting import command
 from shardlift.text.remedy import advise
 
 AGENT = "/usr/local/sbin/shardlift-host"
@@ -16,7 +16,7 @@ PROTOCOL = 4
 SAFE_PROTOCOL = 3
 """The oldest protocol that supports every task on a host whose installed version is the running one."""
 # These agents report only their digest.
-_RELEASED = {
+_PROTOCOL_BY_DIGEST = {
     "c34546ce4e4525dbfaa7321cd168f71ecb77971d026d6ccb5d0061ad8751487b": 1,  # 3e474f9c
     "5696e2336ee693cc8bb4b78aa163e7c1ce2f26f1b4af996553022bccdb0cac5a": 2,  # 1f3a1b29
 }
@@ -43,20 +43,20 @@ class OutdatedAgentError(DriverError):
     """The installed agent is too old for the operation. Nothing has run on the host."""
 
     def __init__(self, host: str, purpose: str) -> None:
-        update = install_command("shardlift host agent", "shardlift-host", 755, AGENT, host)
+        update = build_install_command("shardlift host agent", "shardlift-host", 755, AGENT, host)
         super().__init__(
             f"{host}: the host agent {AGENT} is too old to {purpose}",
             remedy=advise("update it as a user with full sudo permissions: `{}`", update),
         )
 
 
-def read_protocol(version: Answer) -> int:
+def read_protocol(version: AgentResponse) -> int:
     """Return the protocol number from the agent's version response, or 0 for an unknown agent."""
-    reported = version.text("protocol")
-    return int(reported) if reported.isdecimal() else _RELEASED.get(version.text("digest"), 0)
+    reported = version.get_value("protocol")
+    return int(reported) if reported.isdecimal() else _PROTOCOL_BY_DIGEST.get(version.get_value("digest"), 0)
 
 
-def install_command(source: str, name: str, mode: int, path: str, host: str = "HOST") -> str:
+def build_install_command(source: str, name: str, mode: int, path: str, host: str = "HOST") -> str:
     """Return a command that installs the output of `source` on a host, even if sudo prompts for a password."""
     copy = command("sudo install -o root -g root -m {} {} {} && rm {}", mode, name, path, name)
     target = f"[{host}]:" if ":" in host else f"{host}:"

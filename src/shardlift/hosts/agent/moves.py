@@ -8,16 +8,16 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from shardlift.hosts.agent.node import Answer, NodeAgent
-from shardlift.text.printed import printable
+from shardlift.hosts.agent.node import AgentResponse, NodeAgent
+from shardlift.text.quoting import to_printable
 
-PIECE_BYTES = 2 * 1024**2  # as in shell/moves.sh
+ARCHIVE_PART_BYTES = 2 * 1024**2  # as in shell/moves.sh
 Row = Sequence[str]
 """One line of an agent request or response: a name followed by its values."""
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class NodeDirectory:
     """A directory that a node uses.
 
     `kind`: data, repo or other. `mount`, `system`: the mount point and type of its file system.
@@ -45,7 +45,7 @@ class Footprint:
 
     account: tuple[str, ...]
     config: str
-    places: tuple[Place, ...] = ()
+    places: tuple[NodeDirectory, ...] = ()
     owners: tuple[tuple[str, str], ...] = ()
     needs: tuple[str, ...] = ()
     stays: tuple[str, ...] = ()
@@ -55,7 +55,7 @@ class Footprint:
 
 
 @dataclass(frozen=True, slots=True)
-class PathSeen:
+class PathStatus:
     """The state of a path on a spare host, as seen by the engine's user.
 
     `last`: the deepest part of the path that the user can reach.
@@ -71,7 +71,7 @@ class PathSeen:
 
 
 @dataclass(frozen=True, slots=True)
-class SpareSeen:
+class SpareHostReport:
     """The state of a spare host before a node moves to it.
 
     `address`: its address as seen by the other nodes. `engines`: the units of running engines.
@@ -86,14 +86,14 @@ class SpareSeen:
     packages: tuple[tuple[str, str], ...] = ()
     free_bytes: int = 0
     map_count: int = 0
-    paths: Mapping[str, PathSeen] = field(default_factory=dict)
+    paths: Mapping[str, PathStatus] = field(default_factory=dict)
     certificates: Mapping[str, str] = field(default_factory=dict)
     lacks: tuple[tuple[str, str], ...] = ()
     resolves: frozenset[tuple[str, str]] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
-class Piece:
+class NodeArchive:
     """A tar archive of node files. `kind`: config, plugins, bin, system or linked."""
 
     kind: str
@@ -103,64 +103,70 @@ class Piece:
 
 
 class MoveAgent(NodeAgent):
-    async def footprint(self, unit: str, questions: Iterable[Row]) -> Footprint:
+    async def fetch_footprint(self, unit: str, queries: Iterable[Row]) -> Footprint:
         """Return the node's host requirements. Queries: `certificate FILE ADDRESS:PORT` and `mentions ADDRESS`."""
-        answer = Answer(await self._call("footprint", unit, stdin=_lines(questions), timeout_s=300))
-        members = (("group", name) for name in answer.texts("member"))
+        response = AgentResponse(await self._call("footprint", unit, stdin=_encode_rows(queries), timeout_s=300))
+        members = (("group", name) for name in response.get_values("member"))
         return Footprint(
-            account=tuple(answer.row("account", 4)),
-            config=answer.text("config"),
-            places=tuple(Place(a, b, c, d, rights == "writable") for a, b, c, d, rights in answer.rows("place")),
-            owners=tuple(dict.fromkeys((*((kind, name) for kind, name in answer.rows("owner")), *members))),
-            needs=answer.texts("needs"),
-            stays=answer.texts("stays"),
-            map_count=int(answer.text("map_count") or 0),
-            certificates={file: (path, found) for file, path, found in answer.rows("certificate")},
-            mentions=answer.texts("mentions"),
+            account=tuple(response.get_row("account", 4)),
+            config=response.get_value("config"),
+            places=tuple(
+                NodeDirectory(a, b, c, d, access == "writable") for a, b, c, d, access in response.get_rows("place")
+            ),
+            owners=tuple(dict.fromkeys((*((kind, name) for kind, name in response.get_rows("owner")), *members))),
+            needs=response.get_values("needs"),
+            stays=response.get_values("stays"),
+            map_count=int(response.get_value("map_count") or 0),
+            certificates={file: (path, found) for file, path, found in response.get_rows("certificate")},
+            mentions=response.get_values("mentions"),
         )
 
-    async def survey(self, peer: str, folder: str, questions: Iterable[Row] = ()) -> SpareSeen:
+    async def inspect_spare_host(self, peer: str, data_dir: str, queries: Iterable[Row] = ()) -> SpareHostReport:
         """Inspect a spare host, given the node's future data directory.
 
         Queries: first "account", as in `Footprint`, then "path", "certificate", "user", "group" and "name".
         """
-        answer = Answer(await self._call("survey", peer, folder, stdin=_lines(questions), timeout_s=120))
-        return SpareSeen(
-            address=answer.text("address"),
-            names=tuple(filter(None, answer.row("name", 2))),
-            engines=tuple(row[-1] for row in answer.rows("engine")),
-            packages=tuple((name, version) for name, version in answer.rows("package")),
-            free_bytes=int(answer.text("free").partition(" ")[0] or 0),
-            map_count=int(answer.text("map_count") or 0),
-            paths={path: PathSeen(a, b, c, d, has == "filled") for path, a, b, c, d, has in answer.rows("path")},
-            certificates={path: found for path, found in answer.rows("certificate")},  # noqa: C416  (rows are lists)
-            lacks=tuple((kind, name) for kind, name in answer.rows("lacks")),
-            resolves=frozenset((name, address) for name, address in answer.rows("resolves")),
+        response = AgentResponse(await self._call("survey", peer, data_dir, stdin=_encode_rows(queries), timeout_s=120))
+        return SpareHostReport(
+            address=response.get_value("address"),
+            names=tuple(filter(None, response.get_row("name", 2))),
+            engines=tuple(row[-1] for row in response.get_rows("engine")),
+            packages=tuple((name, version) for name, version in response.get_rows("package")),
+            free_bytes=int(response.get_value("free").partition(" ")[0] or 0),
+            map_count=int(response.get_value("map_count") or 0),
+            paths={
+                path: PathStatus(a, b, c, d, has == "filled") for path, a, b, c, d, has in response.get_rows("path")
+            },
+            certificates={path: found for path, found in response.get_rows("certificate")},  # noqa: C416  (rows are lists)
+            lacks=tuple((kind, name) for kind, name in response.get_rows("lacks")),
+            resolves=frozenset((name, address) for name, address in response.get_rows("resolves")),
         )
 
-    async def pack(self, key: str, unit: str) -> tuple[tuple[Row, ...], tuple[Piece, ...]]:
+    async def pack_node_files(self, key: str, unit: str) -> tuple[tuple[Row, ...], tuple[NodeArchive, ...]]:
         """Archive the node's files, except for the engine and its data.
 
-        Return the rows for `settle` and the archives.
+        Return the rows for `install_node` and the archives.
         """
-        printed = await self._call("pack", key, unit, timeout_s=1800)
-        rows = (line.split("\t") for line in printed.decode(errors="replace").split("\n") if line)
-        pieces = tuple(
-            Piece(kind, name, sha256, int(size)) for kind, name, sha256, size in Answer(printed).rows("piece")
+        output = await self._call("pack", key, unit, timeout_s=1800)
+        rows = (line.split("\t") for line in output.decode(errors="replace").split("\n") if line)
+        archives = tuple(
+            NodeArchive(kind, name, sha256, int(size))
+            for kind, name, sha256, size in AgentResponse(output).get_rows("piece")
         )
-        return tuple(row for row in rows if row[0] != "piece"), pieces
+        return tuple(row for row in rows if row[0] != "piece"), archives
 
-    async def packed(self, key: str, unit: str, sha256: str, part: int) -> bytes:
-        """Return one part of an archive. Every part except the last has a size of `PIECE_BYTES`."""
+    async def read_archive_part(self, key: str, unit: str, sha256: str, part: int) -> bytes:
+        """Return one part of an archive. Every part except the last has a size of `ARCHIVE_PART_BYTES`."""
         return await self._call("packed", key, unit, sha256, str(part), timeout_s=300)
 
-    async def settle(self, key: str, unit: str, package: str, version: str, rows: Iterable[Row]) -> None:
+    async def install_node(self, key: str, unit: str, package: str, version: str, rows: Iterable[Row]) -> None:
         """Install a staged package and the node's files on a spare host, without starting the engine.
 
-        `rows`: the rows from `pack`, `piece KIND NAME FILE` for each archive that was uploaded as FILE, and `own NAME`
-        for each certificate and key. A certificate or key that already exists on the host is not overwritten.
+        `rows`: the rows from `pack_node_files`, `piece KIND NAME FILE` for each archive that was uploaded as FILE, and
+        `own NAME` for each certificate and key. A certificate or key that already exists on the host is not
+        overwritten.
         """
-        await self._call("settle", key, unit, package, version, stdin=_lines([*rows, ["end"]]), timeout_s=1800)
+        await self._call("settle", key, unit, package, version, stdin=_encode_rows([*rows, ["end"]]), timeout_s=1800)
 
     async def set_enabled(self, key: str, unit: str, *, enabled: bool) -> None:
         """Enable or disable the node on this host."""
@@ -170,15 +176,15 @@ class MoveAgent(NodeAgent):
         """Verify and record the node's data paths. Raises DriverError if they cannot be verified or emptied."""
         await self._call("data-paths", key, unit, stdin=node_id.encode(), timeout_s=300)
 
-    async def empty(self, key: str, unit: str) -> None:
+    async def move_data_aside(self, key: str, unit: str) -> None:
         """Move the stopped node's data aside, at most once per key."""
         await self._call("empty", key, unit, timeout_s=300)
 
-    async def discard(self, key: str, unit: str) -> None:
+    async def discard_old_data(self, key: str, unit: str) -> None:
         """Delete the old data that was moved aside for this key."""
         await self._call("discard", key, unit, timeout_s=1800)
 
 
-def _lines(rows: Iterable[Row]) -> bytes:
+def _encode_rows(rows: Iterable[Row]) -> bytes:
     """Encode rows as tab-separated lines. Values are sanitized so that none is empty or contains a separator."""
-    return "".join("\t".join(printable(value) or "?" for value in row) + "\n" for row in rows).encode()
+    return "".join("\t".join(to_printable(value) or "?" for value in row) + "\n" for row in rows).encode()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from shardlift.errors import DriverError
-from shardlift.hosts.agent.node import Answer, NodeAgent, require_success
+from shardlift.hosts.agent.node import AgentResponse, NodeAgent, require_success
 from shardlift.model.host_programs import PACKAGE_MANAGERS, PROGRAMS, MissingPrograms, Purpose
 
 # These directories are the agent's PATH. The SSH user may not be allowed to execute a program that root can.
@@ -28,5 +28,7 @@ async def find_missing_programs(agent: NodeAgent, kind: str) -> MissingPrograms:
 
     `kind`: the installation type, or "" to check only the programs that all types use.
     """
-    result = await agent.as_user(["sh", "-c", _LIST_ABSENT, "sh", *sorted({*PROGRAMS, *PACKAGE_MANAGERS})])
-    return MissingPrograms.from_absent(Answer(require_success(agent.host.name, result)).texts("absent"), kind)
+    result = await agent.run_as_user(["sh", "-c", _LIST_ABSENT, "sh", *sorted({*PROGRAMS, *PACKAGE_MANAGERS})])
+    return MissingPrograms.from_absent(
+        AgentResponse(require_success(agent.host.name, result)).get_values("absent"), kind
+    )

@@ -22,19 +22,26 @@ from shardlift.hosts.agent.compatibility import (
     OutdatedAgentError,
     read_protocol,
 )
-from shardlift.hosts.agent.last_start import TAIL_LINES, explain_copy, explain_log_tail, explain_unit_start
+from shardlift.hosts.agent.last_start import TAIL_LINES, explain_log_tail, explain_sandbox_failure, explain_unit_failure
 from shardlift.hosts.agent.moves import MoveAgent
-from shardlift.hosts.agent.node import CAUSE, Answer, for_running, joined, number, with_tool_error
+from shardlift.hosts.agent.node import (
+    CAUSE_PREFIX,
+    AgentResponse,
+    append_tool_error,
+    assemble_script,
+    make_running_version_args,
+    parse_decimal,
+)
 from shardlift.hosts.agent.programs import MissingProgramsError, find_missing_programs
-from shardlift.hosts.protocol import Completed, Host, HostUnreachableError
-from shardlift.model import HostReport, Installed, Rehearsal
+from shardlift.hosts.protocol import CompletedCommand, Host, HostUnreachableError
+from shardlift.model import HostReport, InstalledPackage, Rehearsal
 from shardlift.model.host_programs import Purpose
 from shardlift.model.host_report import PasswordSource
-from shardlift.text.printed import printable
+from shardlift.text.quoting import to_printable
 from shardlift.text.remedy import advise
 
 PART_BYTES = 16 * 1024**2  # as in shell/files.sh
-_REHEARSED_S = 660.0  # up to 300 s waiting for another rehearsal, then unpacking, then up to 240 s
+_REHEARSAL_TIMEOUT_S = 660.0  # up to 300 s waiting for another rehearsal, then unpacking, then up to 240 s
 # /run belongs to root, and is empty after a reboot.
 _UPLOAD = """umask 077 && mkdir -p "${1%/*}" && cat >"$1.new" || exit
 test "$(sha256sum <"$1.new" | cut -c 1-64)" = "$2" && mv "$1.new" "$1" || exit 1"""
@@ -44,7 +51,7 @@ PARTS = """head files arguments unit configured_paths next_start systemd guard d
     ask sandbox main"""
 _OVERRIDES_FILE = ".shardlift-overrides"  # as in shell/sandbox_environment.sh
 _NOTE_LINE_MAX = 2000  # as in shell/guard.sh
-_SECONDS = {"us": 1e-6, "ms": 1e-3, "s": 1, "min": 60, "h": 3600, "d": 86_400, "w": 604_800}
+_SECONDS_PER_UNIT = {"us": 1e-6, "ms": 1e-3, "s": 1, "min": 60, "h": 3600, "d": 86_400, "w": 604_800}
 
 
 class JobState(StrEnum):
@@ -58,7 +65,7 @@ class JobState(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class EngineFound:
+class DiscoveredEngine:
     """A running engine and its installation.
 
     `kind`: deb, rpm, archive or container. For a container, all other fields are empty. `version` is the running
@@ -91,20 +98,20 @@ class Installation:
 
 
 @dataclass(slots=True)
-class _Selection:
+class _SelectedAgent:
     """The agent selected for a host. `command` is empty until one has been selected."""
 
     command: tuple[str, ...] = ()
     protocol: int = PROTOCOL
 
 
-def program() -> bytes:
-    return joined(*PARTS.split())
+def build_agent_script() -> bytes:
+    return assemble_script(*PARTS.split())
 
 
 @cache
-def digest() -> str:
-    return hashlib.sha256(program()).hexdigest()
+def compute_agent_digest() -> str:
+    return hashlib.sha256(build_agent_script()).hexdigest()
 
 
 class HostAgent(MoveAgent):
@@ -112,31 +119,31 @@ class HostAgent(MoveAgent):
 
     def __init__(self, host: Host) -> None:
         super().__init__(host)
-        self._selected = _Selection()  # shared with the copy that `patient` returns
+        self._selected = _SelectedAgent()  # shared with the copy that `retrying_agent` returns
 
-    async def find(self, pid: int) -> EngineFound:
+    async def discover_engine(self, pid: int) -> DiscoveredEngine:
         """Return the installation of a running engine, given the PID that it reports (which may be container-local)."""
-        answer = Answer(await self._call("find", str(pid)))
-        return EngineFound(**{name: answer.text(name) for name in EngineFound.__slots__})
+        response = AgentResponse(await self._call("find", str(pid)))
+        return DiscoveredEngine(**{name: response.get_value(name) for name in DiscoveredEngine.__slots__})
 
-    async def inspect(self, unit: str) -> HostReport:
+    async def inspect_host(self, unit: str) -> HostReport:
         """Collect the host facts that affect an upgrade. The only side effect is a package index refresh."""
         return await self._read_report("inspect", unit, timeout_s=300)
 
-    async def startable(self, unit: str) -> HostReport:
+    async def inspect_startup(self, unit: str) -> HostReport:
         """Collect only the host facts that affect the next start. Read-only, and queries no package repository."""
         return await self._read_report("startable", unit, timeout_s=60)
 
     async def _read_report(self, verb: str, unit: str, *, timeout_s: float) -> HostReport:
         try:
-            report = _report(Answer(await self._call(verb, unit, timeout_s=timeout_s)), unit)
+            report = _parse_report(AgentResponse(await self._call(verb, unit, timeout_s=timeout_s)), unit)
         except HostUnreachableError:
             raise
         except DriverError:  # the agent reports a misleading cause if basic programs are missing
             await self.require_programs(Purpose.BASIC)
             raise
         missing = await find_missing_programs(self, report.installed.kind)
-        return self._with_limits(replace(report, missing_programs=missing))
+        return self._add_agent_limitations(replace(report, missing_programs=missing))
 
     async def require_programs(self, purposes: Purpose, kind: str = "") -> None:
         """Raise MissingProgramsError unless the host has the programs for these purposes and installation type."""
@@ -144,14 +151,14 @@ class HostAgent(MoveAgent):
         if missing.select(purposes):
             raise MissingProgramsError(self.host.name, missing, purposes)
 
-    def _with_limits(self, report: HostReport) -> HostReport:
+    def _add_agent_limitations(self, report: HostReport) -> HostReport:
         protocol, purpose = REQUIREMENTS["empty"]
         if self._selected.protocol >= protocol:
             return report
         error = OutdatedAgentError(self.host.name, purpose)
         return replace(report, cannot_empty=(error.message, str(error.remedy)))
 
-    async def require_current(self, purpose: str) -> None:
+    async def require_safe_protocol(self, purpose: str) -> None:
         """Raise OutdatedAgentError unless the agent supports `SAFE_PROTOCOL`.
 
         `purpose` completes the message "too old to ...".
@@ -160,39 +167,39 @@ class HostAgent(MoveAgent):
         if self._selected.protocol < SAFE_PROTOCOL:
             raise OutdatedAgentError(self.host.name, purpose)
 
-    async def installed(self, unit: str) -> Installed:
-        return _installed(Answer(await self._call("installed", unit)))
+    async def fetch_installed_package(self, unit: str) -> InstalledPackage:
+        return _parse_installed_package(AgentResponse(await self._call("installed", unit)))
 
     async def require_restorable(self, unit: str, running: str) -> None:
         """Raise DriverError if the programs or plugins of a running but uninstalled version cannot be restored."""
-        await self._call(*for_running(running), "restorable", unit)
+        await self._call(*make_running_version_args(running), "restorable", unit)
 
-    async def data_folders(self, unit: str) -> tuple[str, ...]:
-        return Answer(await self._call("installed", unit)).texts("data")
+    async def list_data_dirs(self, unit: str) -> tuple[str, ...]:
+        return AgentResponse(await self._call("installed", unit)).get_values("data")
 
-    async def stage(self, package: str, version: str) -> None:
+    async def stage_package(self, package: str, version: str) -> None:
         """Download and verify a package from the host's own repository, without installing it.
 
         The node may be running.
         """
         await self._call("stage", package, version, timeout_s=3600)
 
-    async def receive(self, package: str, version: str, file: str, part: int, content: bytes) -> None:
+    async def upload_part(self, package: str, version: str, file: str, part: int, content: bytes) -> None:
         """Upload one part of a file. Parts must be sent in order, starting at 0.
 
         Every part except the last has a size of `PART_BYTES`. `file`: deb, rpm, tar (for an archive) or a plugin name.
         """
         await self._call("receive", package, version, file, str(part), stdin=content, timeout_s=600)
 
-    async def received(self, package: str, version: str, file: str, sha256: str) -> None:
+    async def finish_upload(self, package: str, version: str, file: str, sha256: str) -> None:
         """Verify the checksum of an uploaded file and mark it as staged."""
         await self._call("received", package, version, file, sha256, timeout_s=300)
 
-    async def packaged(self, unit: str, package: str, version: str, name: str) -> bytes | None:
+    async def read_default_config(self, unit: str, package: str, version: str, name: str) -> bytes | None:
         """Return a configuration file as shipped in a staged or installed release, or None if it has no such file."""
-        return await self._read("packaged", unit, package, version, name)
+        return await self._read_file("packaged", unit, package, version, name)
 
-    async def rehearse(
+    async def rehearse_start(
         self,
         unit: str,
         package: str,
@@ -208,36 +215,38 @@ class HostAgent(MoveAgent):
         `metadata`: whether to give it a fresh copy of the node's metadata instead of empty data directories.
         `overrides`: settings for the copy only. If None, or if the agent is older, the agent limits the caches itself.
         """
-        words = ("rehearse", unit, package, version, "yes" if metadata else "no")
-        return await self._rehearse(words, files, overrides)
+        args = ("rehearse", unit, package, version, "yes" if metadata else "no")
+        return await self._run_rehearsal(args, files, overrides)
 
     async def rehearse_rollback(self, key: str, unit: str, overrides: Mapping[str, str] | None = None) -> Rehearsal:
         """Test-start a copy of the node from the release, configuration and metadata in its rollback data."""
-        return await self._rehearse(("rehearse-rollback", key, unit), {}, overrides)
+        return await self._run_rehearsal(("rehearse-rollback", key, unit), {}, overrides)
 
-    async def _rehearse(
-        self, words: Sequence[str], files: Mapping[str, bytes], overrides: Mapping[str, str] | None
+    async def _run_rehearsal(
+        self, args: Sequence[str], files: Mapping[str, bytes], overrides: Mapping[str, str] | None
     ) -> Rehearsal:
-        answer = Answer(await self._call(*words, stdin=pack_rehearsal_files(files, overrides), timeout_s=_REHEARSED_S))
+        response = AgentResponse(
+            await self._call(*args, stdin=pack_rehearsal_files(files, overrides), timeout_s=_REHEARSAL_TIMEOUT_S)
+        )
         return Rehearsal(
-            starts={"yes": True, "no": False}.get(answer.text("starts")),
-            cause=explain_copy(answer),
-            earlier=answer.text("earlier") == "yes",
-            served=tuple((address, certificate) for address, certificate in answer.rows("served")),
-            metadata=answer.text("metadata") == "copied",
-            unchecked=answer.text("unchecked"),
-            tls_failed=answer.text("tls") == "failed",
-            start_s=number(answer.text("seconds")),
-            start_limit_s=_seconds(answer.text("start_limit")),
+            starts={"yes": True, "no": False}.get(response.get_value("starts")),
+            cause=explain_sandbox_failure(response),
+            earlier=response.get_value("earlier") == "yes",
+            served=tuple((address, certificate) for address, certificate in response.get_rows("served")),
+            metadata=response.get_value("metadata") == "copied",
+            unchecked=response.get_value("unchecked"),
+            tls_failed=response.get_value("tls") == "failed",
+            start_s=parse_decimal(response.get_value("seconds")),
+            start_limit_s=_parse_time_span(response.get_value("start_limit")),
         )
 
-    async def relay(self, *words: str, stdin: bytes, timeout_s: float) -> bytes:
+    async def run_sandbox_verb(self, *words: str, stdin: bytes, timeout_s: float) -> bytes:
         """Run one of the agent's sandbox subcommands and return its raw output."""
         return await self._call(*words, stdin=stdin, timeout_s=timeout_s)
 
-    async def staged(self, package: str, version: str) -> frozenset[str]:
+    async def list_staged_files(self, package: str, version: str) -> frozenset[str]:
         """Return the staged files of a release, by the names under which they are uploaded."""
-        return frozenset(Answer(await self._call("staged", package, version)).texts("staged"))
+        return frozenset(AgentResponse(await self._call("staged", package, version)).get_values("staged"))
 
     async def start(self, unit: str) -> None:
         """Request an engine start without waiting. Poll the process state for the outcome."""
@@ -246,76 +255,79 @@ class HostAgent(MoveAgent):
     async def explain_exit(self, unit: str) -> str:
         """Return why the last start failed, or an empty string. Falls back to the log tail with an older agent."""
         if records := await self._call("last-start", unit):
-            return explain_unit_start(Answer(records))
-        return explain_log_tail(unit, (await self.process(unit)).result, await self.log(unit, TAIL_LINES))
+            return explain_unit_failure(AgentResponse(records))
+        return explain_log_tail(
+            unit, (await self.fetch_process(unit)).result, await self.read_log_tail(unit, TAIL_LINES)
+        )
 
-    async def note(self, key: str, unit: str, lines: Sequence[str]) -> None:
+    async def write_note(self, key: str, unit: str, lines: Sequence[str]) -> None:
         """Add comment lines to the systemd drop-in that keeps the engine stopped, now or when the engine is stopped."""
-        text = "".join(f"{_plain(line)}\n" for line in lines).encode()
+        text = "".join(f"{_sanitize_note_line(line)}\n" for line in lines).encode()
         await self._call("note", key, unit, hashlib.sha256(text).hexdigest(), stdin=text)
 
-    async def neighbours(self, unit: str) -> tuple[str, ...]:
+    async def list_other_engines(self, unit: str) -> tuple[str, ...]:
         """Return the units of the other engines that run on the host."""
-        return tuple(row[-1] for row in Answer(await self._call("neighbours", unit)).rows("neighbour"))
+        return tuple(row[-1] for row in AgentResponse(await self._call("neighbours", unit)).get_rows("neighbour"))
 
     async def reboot(self, key: str, unit: str) -> bool:
         """Reboot the host once per key, and return whether it has rebooted. The engine stays down until `start`."""
-        return Answer(await self._call("reboot", key, unit)).text("rebooted") == "yes"
+        return AgentResponse(await self._call("reboot", key, unit)).get_value("rebooted") == "yes"
 
-    async def rebooted(self, key: str, unit: str) -> bool:
+    async def has_rebooted(self, key: str, unit: str) -> bool:
         """Return whether the host has rebooted for this key, without triggering a reboot."""
-        return Answer(await self._call("rebooted", key, unit)).text("rebooted") == "yes"
+        return AgentResponse(await self._call("rebooted", key, unit)).get_value("rebooted") == "yes"
 
-    async def preflight(self, key: str, unit: str, package: str, version: str) -> None:
+    async def run_preflight_check(self, key: str, unit: str, package: str, version: str) -> None:
         """Raise DriverError if an installation could not start. Waits up to two minutes for another package manager."""
         await self._call("preflight", key, unit, package, version, timeout_s=300)
 
-    async def install(self, key: str, unit: str, package: str, version: str) -> bool:
+    async def start_installation(self, key: str, unit: str, package: str, version: str) -> bool:
         """Start installing a staged package. Return False if this version was already installed.
 
-        The installation survives a lost connection; poll it with `installing`. The unit must be stopped and backed up,
-        and cannot be started until the installation is complete. Installing the backed-up version restores its
-        programs, plugins and configuration.
+        The installation survives a lost connection; poll it with `poll_installation`. The unit must be stopped and
+        backed up, and cannot be started until the installation is complete. Installing the backed-up version restores
+        its programs, plugins and configuration.
         """
-        answer = Answer(await self._call("install", key, unit, package, version, timeout_s=120))
-        return answer.row("before", 2) != [version, "installed"]
+        response = AgentResponse(await self._call("install", key, unit, package, version, timeout_s=120))
+        return response.get_row("before", 2) != [version, "installed"]
 
-    async def installing(self, key: str) -> Installation:
-        answer = Answer(await self._call("installing", key))
-        state, version = answer.row("state", 2)
+    async def poll_installation(self, key: str) -> Installation:
+        response = AgentResponse(await self._call("installing", key))
+        state, version = response.get_row("state", 2)
         return Installation(
             JobState(state),
             version,
-            answer.text("failure") and with_tool_error(answer.text("failure"), answer.texts("output")),
-            answer.text("remedy"),
-            answer.texts("output"),
-            incomplete=bool(answer.text("incomplete")),
+            response.get_value("failure")
+            and append_tool_error(response.get_value("failure"), response.get_values("output")),
+            response.get_value("remedy"),
+            response.get_values("output"),
+            incomplete=bool(response.get_value("incomplete")),
         )
 
-    async def finish(self, key: str, unit: str) -> tuple[str, ...]:
+    async def finish_configuration(self, key: str, unit: str) -> tuple[str, ...]:
         """Mark the configuration as complete, which allows the engine to be started again.
 
         Return the files that the package placed next to those that operators have edited.
         """
-        return Answer(await self._call("finish", key, unit)).texts("proposed")
+        return AgentResponse(await self._call("finish", key, unit)).get_values("proposed")
 
-    async def revert(self, key: str, unit: str) -> bool:
+    async def start_revert(self, key: str, unit: str) -> bool:
         """Start reverting the node. Return False if the old version was already restored and failed to start.
 
         An agent older than protocol 3 restores the settings at this point instead of during the installation.
         """
-        return not Answer(await self._call("revert", key, unit)).rows("refused")
+        return not AgentResponse(await self._call("revert", key, unit)).get_rows("refused")
 
     async def require_revertible(self, key: str, unit: str) -> None:
         """Raise DriverError unless the backup exists and the node's data directories can be emptied. Read-only."""
         await self._call("revertible", key, unit)
 
-    async def tidy(self, key: str) -> None:
+    async def clean_up(self, key: str) -> None:
         """Remove the files created on the host for this key, and the staged packages if no other task uses them."""
         await self._call("tidy", key)
         self._selected.command = ()  # the last task on a host removes the agent that we uploaded
 
-    async def _run(self, words: Sequence[str], stdin: bytes, timeout_s: float) -> Completed:
+    async def _run(self, words: Sequence[str], stdin: bytes, timeout_s: float) -> CompletedCommand:
         """Run an agent subcommand. If the agent does not respond, select it again and retry once.
 
         A reboot removes an uploaded agent.
@@ -323,71 +335,72 @@ class HostAgent(MoveAgent):
         selected, known = self._selected, bool(self._selected.command)
         if not known:
             selected.command, selected.protocol = await self._select_agent()
-        ended = await self._run_selected(words, stdin, timeout_s)
-        if ended.code and known and not _is_agent_error(ended):
+        result = await self._run_selected(words, stdin, timeout_s)
+        if result.code and known and not _is_agent_error(result):
             selected.command, selected.protocol = await self._select_agent()
-            ended = await self._run_selected(words, stdin, timeout_s)
-        return ended
+            result = await self._run_selected(words, stdin, timeout_s)
+        return result
 
-    async def _run_selected(self, words: Sequence[str], stdin: bytes, timeout_s: float) -> Completed:
+    async def _run_selected(self, args: Sequence[str], stdin: bytes, timeout_s: float) -> CompletedCommand:
         """Run a subcommand with the selected agent, adapting, skipping or rejecting it if the agent is too old."""
-        selected, command, verb = self._selected, self._selected.command, words[0]
+        selected, command, verb = self._selected, self._selected.command, args[0]
         required, purpose = REQUIREMENTS.get(verb, (1, ""))
         if selected.protocol < max(required, SAFE_PROTOCOL) and verb != "process":  # it may have been updated since
-            version = await self.host.as_root([*command, "version"], timeout_s=30)
-            selected.protocol = read_protocol(Answer(version.stdout)) or selected.protocol
+            version = await self.host.run_as_root([*command, "version"], timeout_s=30)
+            selected.protocol = read_protocol(AgentResponse(version.stdout)) or selected.protocol
         if selected.protocol < required:
             if verb in OPTIONAL_VERBS:
-                return Completed(0, b"", "")
+                return CompletedCommand(0, b"", "")
             raise OutdatedAgentError(self.host.name, purpose)
         if (verb, selected.protocol) == ("rehearse", 1):  # it cannot copy metadata
-            words = words[:-1]
-        return await self.host.as_root([*command, *words], stdin=stdin, timeout_s=timeout_s)
+            args = args[:-1]
+        return await self.host.run_as_root([*command, *args], stdin=stdin, timeout_s=timeout_s)
 
     async def _select_agent(self) -> tuple[tuple[str, ...], int]:
         """Return the command and protocol version of the agent to use.
 
         Prefers this release's agent, uploading it if necessary, and falls back to the installed one.
         """
-        seen = await self.host.as_root([AGENT, "version"], timeout_s=30)
-        if seen.code == 0 and Answer(seen.stdout).text("digest") == digest():
+        probe = await self.host.run_as_root([AGENT, "version"], timeout_s=30)
+        if probe.code == 0 and AgentResponse(probe.stdout).get_value("digest") == compute_agent_digest():
             return (AGENT,), PROTOCOL
-        uploaded = f"/run/shardlift-host/agent-{digest()[:16]}"
+        uploaded = f"/run/shardlift-host/agent-{compute_agent_digest()[:16]}"
         try:
-            put = await self.host.as_root(
-                ["sh", "-c", _UPLOAD, "sh", uploaded, digest()], stdin=program(), timeout_s=30
+            upload = await self.host.run_as_root(
+                ["sh", "-c", _UPLOAD, "sh", uploaded, compute_agent_digest()], stdin=build_agent_script(), timeout_s=30
             )
         except HostUnreachableError:
             raise
         except DriverError:  # sudo allows only the installed agent, or nothing
-            if _is_agent_error(seen):
-                self._checked(seen)
-            if seen.code:
+            if _is_agent_error(probe):
+                self._require_success(probe)
+            if probe.code:
                 raise
         else:
-            if put.code == 0:
+            if upload.code == 0:
                 return ("sh", uploaded), PROTOCOL
-            if seen.code:
+            if probe.code:
                 raise DriverError(
-                    f"{self.host.name}: the host agent is missing, and Shardlift cannot upload it: {put.stderr[-300:]}",
+                    f"{self.host.name}: the host agent is missing, "
+                    f"and Shardlift cannot upload it: {upload.stderr[-300:]}",
                     remedy=advise("ask an administrator to run the commands that `shardlift host sudoers` prints"),
                 )
-        if protocol := read_protocol(Answer(seen.stdout)):
+        if protocol := read_protocol(AgentResponse(probe.stdout)):
             return (AGENT,), protocol
         raise OutdatedAgentError(self.host.name, "work with this version of Shardlift")
 
 
-def _is_agent_error(ended: Completed) -> bool:
+def _is_agent_error(result: CompletedCommand) -> bool:
     """Return whether the error came from the agent, not from sudo, whose "command not found" also has its name."""
-    return any(line.startswith(CAUSE) for line in ended.stderr.splitlines())
+    return any(line.startswith(CAUSE_PREFIX) for line in result.stderr.splitlines())
 
 
-def _plain(line: str) -> str:
+def _sanitize_note_line(line: str) -> str:
     """Convert a line to the form that the agent accepts in a note.
 
     Truncation is marked, because the line may contain a request for the operator to copy.
     """
-    text = printable(line).encode("ascii", "backslashreplace").decode()
+    text = to_printable(line).encode("ascii", "backslashreplace").decode()
     if len(text) > _NOTE_LINE_MAX:
         return f"(truncated) {text[: _NOTE_LINE_MAX // 2]}..."
     return text.rstrip("\\ ")
@@ -396,66 +409,66 @@ def _plain(line: str) -> str:
 def pack_rehearsal_files(files: Mapping[str, bytes], overrides: Mapping[str, str] | None) -> bytes:
     """Build the input archive for a rehearsal. An older agent treats the overrides as an unused file."""
     if overrides is None:
-        return archive_of(files)
+        return build_tar_archive(files)
     lines = "".join(f"{name}={value}\n" for name, value in overrides.items())
-    return archive_of({**files, _OVERRIDES_FILE: lines.encode()})
+    return build_tar_archive({**files, _OVERRIDES_FILE: lines.encode()})
 
 
-def archive_of(files: Mapping[str, bytes], mode: int = 0o600) -> bytes:
+def build_tar_archive(files: Mapping[str, bytes], mode: int = 0o600) -> bytes:
     """Return the files as a tar archive, or empty bytes if there are none."""
     if not files:
         return b""
-    made = BytesIO()
-    with tarfile.open(fileobj=made, mode="w") as archive:
+    buffer = BytesIO()
+    with tarfile.open(fileobj=buffer, mode="w") as archive:
         for name, content in files.items():
             entry = tarfile.TarInfo(name)
             entry.size, entry.mode = len(content), mode
             archive.addfile(entry, BytesIO(content))
-    return made.getvalue()
+    return buffer.getvalue()
 
 
-def _report(answer: Answer, unit: str) -> HostReport:
-    load, enabled = answer.row("unit_file", 2)
-    java, java_version = answer.row("java", 2)
-    named_by, secret, state, certain = answer.row("password", 4)
-    problem = answer.text("source")
-    ahead_s = (number(answer.text("clock")) or time.time()) - time.time()
+def _parse_report(response: AgentResponse, unit: str) -> HostReport:
+    load, enabled = response.get_row("unit_file", 2)
+    java, java_version = response.get_row("java", 2)
+    named_by, secret, state, certain = response.get_row("password", 4)
+    problem = response.get_value("source")
+    ahead_s = (parse_decimal(response.get_value("clock")) or time.time()) - time.time()
     return HostReport(
         unit=unit,
-        installed=_installed(answer),
+        installed=_parse_installed_package(response),
         masked=load == "masked",
         enabled=enabled.startswith("enabled"),
-        home=answer.text("home"),
-        config=answer.text("config"),
-        start_timeout_s=_seconds(answer.text("start_timeout")),
-        drop_ins=answer.texts("drop_in"),
-        certificates=tuple((file, number(end)) for file, end in answer.rows("certificate")),
+        home=response.get_value("home"),
+        config=response.get_value("config"),
+        start_timeout_s=_parse_time_span(response.get_value("start_timeout")),
+        drop_ins=response.get_values("drop_in"),
+        certificates=tuple((file, parse_decimal(end)) for file, end in response.get_rows("certificate")),
         java=java,
         java_version=java_version,
-        free=tuple((path, int(size)) for path, size in answer.rows("free")),
-        interferes=answer.texts("interferes"),
-        plugins=answer.plugins(),
-        extra_plugins=answer.plugins("extra"),
-        keystore=answer.text("keystore"),
-        edited=answer.texts("edited"),
-        held=bool(answer.text("held")),
-        pinned=answer.text("pinned"),
+        free=tuple((path, int(size)) for path, size in response.get_rows("free")),
+        interferes=response.get_values("interferes"),
+        plugins=response.parse_plugins(),
+        extra_plugins=response.parse_plugins("extra"),
+        keystore=response.get_value("keystore"),
+        edited=response.get_values("edited"),
+        held=bool(response.get_value("held")),
+        pinned=response.get_value("pinned"),
         source_problem="" if problem == "answers" else problem,
-        offered=answer.texts("offered"),
+        offered=response.get_values("offered"),
         ahead_s=round(ahead_s),
         password=PasswordSource(named_by, secret, state == "missing", state == "volatile", bool(certain)),
-        untried=answer.texts("untried"),
-        linked=answer.texts("linked"),
-        package_lock=answer.text("locked"),
-        cannot_empty=next(((cause, remedy) for cause, remedy in answer.rows("unmovable")), None),
+        untried=response.get_values("untried"),
+        linked=response.get_values("linked"),
+        package_lock=response.get_value("locked"),
+        cannot_empty=next(((cause, remedy) for cause, remedy in response.get_rows("unmovable")), None),
     )
 
 
-def _installed(answer: Answer) -> Installed:
-    return Installed(*map(answer.text, ("kind", "package", "version", "state", "engine_version")))
+def _parse_installed_package(response: AgentResponse) -> InstalledPackage:
+    return InstalledPackage(*map(response.get_value, ("kind", "package", "version", "state", "engine_version")))
 
 
-def _seconds(text: str) -> float | None:
+def _parse_time_span(text: str) -> float | None:
     """Convert a systemd time span such as "1min 15s" to seconds. Return None for "infinity"."""
     parts = re.findall(r"(?<![\d.])([\d.]+)([a-z]+)", text)
-    return sum(float(count) * _SECONDS.get(unit, 86_400 * 30) for count, unit in parts) if parts else None
+    return sum(float(count) * _SECONDS_PER_UNIT.get(unit, 86_400 * 30) for count, unit in parts) if parts else None

@@ -14,18 +14,18 @@ from shardlift.hosts.compose.definitions import list_dependencies
 from shardlift.hosts.compose.discovery import list_label_files, probe_node
 from shardlift.hosts.compose.drift import check_drift
 from shardlift.hosts.compose.file_edit import File
-from shardlift.hosts.compose.findings import block, warn
+from shardlift.hosts.compose.findings import make_blocker, make_warning
 from shardlift.hosts.compose.image_edits import split_image
 from shardlift.hosts.compose.other_projects import check_other_projects
-from shardlift.hosts.compose.project import Sources, find_file
+from shardlift.hosts.compose.project import Sources, find_defining_file
 from shardlift.hosts.compose.services import Services
 from shardlift.hosts.compose.sidecars import check_sidecars
 from shardlift.hosts.compose.state import Upgrade
 from shardlift.model import Finding, Version
 from shardlift.model.access import ComposeNode
 from shardlift.model.containers import advise_mount
-from shardlift.text.printed import command
-from shardlift.text.readable import some
+from shardlift.text.formatting import format_names
+from shardlift.text.quoting import command
 from shardlift.text.remedy import advise
 
 _UPDATERS = ("watchtower", "ouroboros", "whats-up-docker", "getwud/wud")
@@ -36,7 +36,7 @@ def check_memory_mounts(node: ComposeNode, container: Container) -> Iterator[Fin
     """Yield a finding for each data path on a tmpfs. This is the only data that a plain restart loses."""
     for path in node.data_paths:
         if (mount := container.find_mount(path)) is not None and mount.kind == "tmpfs":
-            yield block(
+            yield make_blocker(
                 node.service,
                 "the node's data is in memory, and stopping the container deletes it",
                 f"{mount.target} is a tmpfs",
@@ -50,22 +50,30 @@ async def check_node(services: Services, sources: Sources, node: ComposeNode, ve
     containers = await docker.list_services(service)
     running = [one for one in containers if one.status == "running" and one.is_active]
     if not containers:
-        yield block(service, "the service has no container", "Docker lists none", advise("run `docker compose up -d`"))
+        yield make_blocker(
+            service, "the service has no container", "Docker lists none", advise("run `docker compose up -d`")
+        )
         return
     if len(running) > 1:
-        yield block(service, "the service has several replicas", some([one.name for one in running]), "scale it to 1")
+        yield make_blocker(
+            service, "the service has several replicas", format_names([one.name for one in running]), "scale it to 1"
+        )
     container = (running or containers)[0]
-    lost = None if container.is_held else await check_node_files(services, sources, node, container)
+    lost = None if container.is_placeholder else await check_node_files(services, sources, node, container)
     for finding in (*check_memory_mounts(node, container), *_check_mounts(node, container, lost)):
         yield finding
-    if container.is_held:
+    if container.is_placeholder:
         return
     if list_label_files(container) != (docker.project.files, docker.project.env_files):
-        evidence = f"it uses {some([*sum(list_label_files(container), ())])}"
-        yield block(service, "the container was created from different files than at adoption", evidence, _ADOPT_AGAIN)
-    elif running and await probe_node(docker, container) not in (node, _with_root_group(node)):
-        evidence = f"the data was in {some(node.data_paths)}, and the port was {node.port}"
-        yield block(service, "the node's paths, port or user have changed since adoption", evidence, _ADOPT_AGAIN)
+        evidence = f"it uses {format_names([*sum(list_label_files(container), ())])}"
+        yield make_blocker(
+            service, "the container was created from different files than at adoption", evidence, _ADOPT_AGAIN
+        )
+    elif running and await probe_node(docker, container) not in (node, _copy_with_root_group(node)):
+        evidence = f"the data was in {format_names(node.data_paths)}, and the port was {node.port}"
+        yield make_blocker(
+            service, "the node's paths, port or user have changed since adoption", evidence, _ADOPT_AGAIN
+        )
     elif drift := await check_node_drift(services, sources, node, container, version):
         yield _defer_remedy(drift) if lost or not all(map(container.find_mount, node.data_paths)) else drift
     async for finding in check_sidecars(services, sources, container):
@@ -79,7 +87,7 @@ async def check_dashboards(
 
     `target`: the target version, or None if it has already been checked.
     """
-    if (container := await services.find(service)) is None:
+    if (container := await services.find_container(service)) is None:
         return
     if lost := await check_dashboards_files(services, sources, container):
         yield lost
@@ -98,7 +106,7 @@ def _defer_remedy(drift: Finding) -> Finding:
     return replace(drift, remedy="first save the files that exist only in the container. After that: " + drift.remedy)
 
 
-def _with_root_group(node: ComposeNode) -> ComposeNode:
+def _copy_with_root_group(node: ComposeNode) -> ComposeNode:
     """Return the node with primary group 0, as it runs after an upgrade to Elasticsearch 7.10 or later."""
     return replace(node, user=f"{node.user.partition(':')[0]}:0")
 
@@ -118,7 +126,7 @@ def _check_mounts(node: ComposeNode, container: Container, lost: Finding | None)
             )
             if container.find_mount(node.config) is None:
                 copies.append((node.config, f"./{node.service}-config"))
-        yield block(
+        yield make_blocker(
             node.service,
             "the node's data is inside its container, and recreating the container deletes it",
             f"{', '.join(paths)} is on neither a volume nor a bind mount",
@@ -130,7 +138,7 @@ def _check_mounts(node: ComposeNode, container: Container, lost: Finding | None)
         if any(is_below(mount.target, f"{node.home}/{one}") for one in ("plugins", "modules", "lib")) or is_below(
             node.home, mount.target
         ):
-            yield block(
+            yield make_blocker(
                 node.service,
                 "a mount would carry programs of the old version into the new one",
                 f"{mount.target} is mounted from {mount.source}",
@@ -148,7 +156,7 @@ async def check_node_drift(
     docker, service = services.docker, container.service
     if await docker.find_image(container.image) not in {container.image_id, None}:
         pulled = await services.images.read_version(container.image, node.home) or "an unknown version"
-        return block(
+        return make_blocker(
             service,
             "the service's tag now refers to a different image than the running one",
             f"the container runs {version}, and {container.image} now contains {pulled}",
@@ -159,13 +167,15 @@ async def check_node_drift(
 
 async def check_writable(services: Services, sources: Sources, upgrade: Upgrade) -> AsyncIterator[Finding]:
     edits = [*(edit for plan in upgrade.plans.values() for edit in plan.edits), *upgrade.final.edits]
-    files = {edit.file for edit in edits} | {File(find_file(sources.files, service).name) for service in upgrade.nodes}
+    files = {edit.file for edit in edits} | {
+        File(find_defining_file(sources.files, service).name) for service in upgrade.nodes
+    }
     images = [plan.old_image for plan in upgrade.nodes.values()]
     async for finding in check_other_projects(services.docker, [one.path for one in files if not one.volume], images):
         yield finding
     for file in sorted(files, key=str):
         if not await services.project.is_writable(file):
-            yield block(
+            yield make_blocker(
                 "",
                 "a file that the upgrade must edit is not writable",
                 str(file),
@@ -173,35 +183,44 @@ async def check_writable(services: Services, sources: Sources, upgrade: Upgrade)
             )
 
 
-async def check_surroundings(services: Services, sources: Sources, upgrade: Upgrade) -> AsyncIterator[Finding]:
+async def check_side_effects(services: Services, sources: Sources, upgrade: Upgrade) -> AsyncIterator[Finding]:
     """Yield warnings about other services and tools that affect the upgrade or are affected by it."""
     docker = services.docker
     in_git = 'cd "$1" && until test -e .git; do test "$PWD" != / && cd .. || exit; done'
-    if not (await docker.call(("sh", "-c", in_git, "sh", docker.project.directory))).code:
+    if not (await docker.run_unchecked(("sh", "-c", in_git, "sh", docker.project.directory))).code:
         remedy = "commit the change afterwards, and do not deploy or check out during the task"
-        yield warn("", "the upgrade edits files in a Git work tree", docker.project.directory, remedy)
+        yield make_warning("", "the upgrade edits files in a Git work tree", docker.project.directory, remedy)
     images = (await docker.run("docker", "ps", "--format", "{{.Image}}", action="list containers")).decode().split()
     if updaters := sorted({image for image in images if any(name in image for name in _UPDATERS)}):
-        yield warn("", "an automatic updater could recreate the nodes", some(updaters), "stop it during the upgrade")
+        yield make_warning(
+            "", "an automatic updater could recreate the nodes", format_names(updaters), "stop it during the upgrade"
+        )
     if clients := _list_clients(sources, list(upgrade.plans), list(upgrade.nodes)):
         reason = "other services use the engine, and may require a specific version"
-        yield warn(
-            "", reason, some(clients), "check that they support the new version; Shardlift does not upgrade them"
+        yield make_warning(
+            "",
+            reason,
+            format_names(clients),
+            "check that they support the new version; Shardlift does not upgrade them",
         )
     for service, (cause, remedy) in upgrade.skipped.items():
-        yield warn(service, "this service will not be upgraded, and may stop working", cause, remedy)
+        yield make_warning(service, "this service will not be upgraded, and may stop working", cause, remedy)
     if upgrade.dashboards:
         reason = "Kibana or Dashboards is upgraded after the nodes, and is unavailable until then"
         remedy = "notify its users. It also stays down while a canary of a new major version is waiting for approval"
-        yield warn("", reason, some(sorted(upgrade.dashboards)), remedy)
+        yield make_warning("", reason, format_names(sorted(upgrade.dashboards)), remedy)
     if upgrade.final.obstacle:
-        yield warn("", "the upgraded services will keep exact tags", upgrade.final.obstacle, upgrade.final.remedy)
+        yield make_warning(
+            "", "the upgraded services will keep exact tags", upgrade.final.obstacle, upgrade.final.remedy
+        )
     if upgrade.final.affected:
         reason = "your next `up -d` will recreate other services that use the version variable"
-        yield warn("", reason, some(upgrade.final.affected), _advise_next_up(sources, upgrade))
+        yield make_warning(
+            "", reason, format_names(upgrade.final.affected), _format_compose_up_advice(sources, upgrade)
+        )
 
 
-def _advise_next_up(sources: Sources, upgrade: Upgrade) -> str:
+def _format_compose_up_advice(sources: Sources, upgrade: Upgrade) -> str:
     """Return advice on running `docker compose up` safely after the upgrade.
 
     When Compose 2 recreates a service, it also restarts all dependent services at the same time.

@@ -7,16 +7,16 @@ from collections.abc import Awaitable, Callable, Sequence
 
 from shardlift.errors import DriverError
 from shardlift.hosts.compose.container import Container
-from shardlift.hosts.compose.sandbox import Launch, NodeCopy
+from shardlift.hosts.compose.sandbox import LaunchSpec, NodeCopy
 from shardlift.hosts.compose.services import Services
 from shardlift.hosts.compose.settings_edits import list_settings, parse_settings
 from shardlift.hosts.compose.state import ServicePlan
-from shardlift.hosts.configuration.change import encoded
+from shardlift.hosts.configuration.change import encode_config
 from shardlift.hosts.protocol import Sandbox
 from shardlift.hosts.sandbox_protocol import exchange_requests, select_query_settings
 from shardlift.model import Image
 from shardlift.model.access import ComposeNode
-from shardlift.model.comparison import Reply, Request, Room, decides_answers
+from shardlift.model.comparison import Reply, Request, SandboxCapacity, can_affect_results
 
 _PORT, _START_TIMEOUT_S = 19200, 600
 _SECRETS = ("ELASTIC_PASSWORD", "ELASTIC_PASSWORD_FILE", "KEYSTORE_PASSWORD", "DISABLE_SECURITY_PLUGIN")
@@ -42,17 +42,17 @@ class ComposeSandbox(Sandbox):
         self._settings_file = f"{engine}.yml"
         self._plans: dict[str, ServicePlan] = {}
 
-    async def room(self) -> Room:
-        services, container = self._services, await self._services.require(self._node.service)
-        await services.pull_helper()
-        found = await services.make_helper(self._node, container).ask("room", "-")
-        disk, free = (int(one) * 1024 for one in found.row("disk_kib", 2))
+    async def fetch_capacity(self) -> SandboxCapacity:
+        services, container = self._services, await self._services.require_container(self._node.service)
+        await services.pull_helper_image()
+        response = await services.make_helper(self._node, container).run_verb("room", "-")
+        disk, free = (int(one) * 1024 for one in response.get_row("disk_kib", 2))
         release = (await services.images.read_contents(container.image_id, self._node.home)).release
-        memory, repositories = int(found.text("memory_kib")) * 1024, await self._list_repositories(container)
-        return Room("", release, memory, free, disk, beside_data=True, repositories=repositories)
+        memory, repositories = int(response.get_value("memory_kib")) * 1024, await self._list_repositories(container)
+        return SandboxCapacity("", release, memory, free, disk, beside_data=True, repositories=repositories)
 
-    async def bring(self, image: Image) -> None:
-        container = await self._services.require(self._node.service)
+    async def stage_release(self, image: Image) -> None:
+        container = await self._services.require_container(self._node.service)
         if (await self._services.images.read_contents(container.image_id, self._node.home)).release != image.reference:
             self._plans[image.reference] = await self._stage(image)
 
@@ -60,14 +60,14 @@ class ComposeSandbox(Sandbox):
         self, release: str, *, heap_mib: int, deadline_s: int, free_mib: int, keeps_data: bool
     ) -> str | None:
         services, node, plan, name = self._services, self._node, self._plans.get(release), self._settings_file
-        container = await services.require(node.service)
+        container = await services.require_container(node.service)
         image = plan.staged if plan else container.image_id
-        files = {file: encoded(edit.after) for file, edit in plan.settings.files.items()} if plan else {}
-        own = files.get(name) or await services.read_file(container, f"{node.config}/{name}") or b""
-        files[name] = select_query_settings(own, name)
+        files = {file: encode_config(edit.after) for file, edit in plan.settings.files.items()} if plan else {}
+        content = files.get(name) or await services.read_file(container, f"{node.config}/{name}") or b""
+        files[name] = select_query_settings(content, name)
         changed = {**container.environment, **(plan.settings.environment if plan else {})}
         environment: dict[str, str | None] = dict.fromkeys((*list_settings(changed), *_SECRETS))
-        environment |= {key: value for key, value in list_settings(changed).items() if decides_answers(key)}
+        environment |= {key: value for key, value in list_settings(changed).items() if can_affect_results(key)}
         contents = await services.images.read_contents(image, node.home)
         environment |= dict(_SWITCHES[one] for one in (*contents.plugins, *contents.modules) if one in _SWITCHES)
         environment |= {
@@ -83,28 +83,28 @@ class ComposeSandbox(Sandbox):
         }
         if not keeps_data:
             await self._copy.create(container, idle_s=deadline_s, free_mib=free_mib)
-        await self._copy.fill(metadata=False)
-        await self._copy.call("remove-keystore")
+        await self._copy.populate_volumes(metadata=False)
+        await self._copy.run_in_supervisor("remove-keystore")
         model = await services.project.preview(apply=plan.edits if plan else ())
-        launch = Launch(model, image, _PORT, heap_mib, _START_TIMEOUT_S, environment, files)
+        launch = LaunchSpec(model, image, _PORT, heap_mib, _START_TIMEOUT_S, environment, files)
         return await self._copy.start(container, launch)
 
-    async def ask(self, requests: Sequence[Request], *, each_s: int) -> list[Reply]:
-        async def relay(sent: bytes, timeout_s: float) -> bytes:
-            return await self._copy.call("ask", str(_PORT), str(each_s), stdin=sent, timeout_s=timeout_s)
+    async def send_requests(self, requests: Sequence[Request], *, each_s: int) -> list[Reply]:
+        async def send_batch(sent: bytes, timeout_s: float) -> bytes:
+            return await self._copy.run_in_supervisor("ask", str(_PORT), str(each_s), stdin=sent, timeout_s=timeout_s)
 
-        return await exchange_requests(self._services.docker.host.name, requests, each_s, relay)
+        return await exchange_requests(self._services.docker.host.name, requests, each_s, send_batch)
 
     async def remove(self, *, tidy: bool) -> None:
         await self._copy.remove()
         if tidy and (await self._services.state.read()).upgrade is None:
-            await self._services.images.remove_staged()
+            await self._services.images.remove_staging_tags()
 
     async def _list_repositories(self, container: Container) -> tuple[str, ...]:
         """Return the `path.repo` directories that are visible in the sandbox."""
-        own = await self._services.read_file(container, f"{self._node.config}/{self._settings_file}")
+        content = await self._services.read_file(container, f"{self._node.config}/{self._settings_file}")
         try:
-            settings = parse_settings(own or b"", self._settings_file) | list_settings(container.environment)
+            settings = parse_settings(content or b"", self._settings_file) | list_settings(container.environment)
         except DriverError:
             return ()
         paths = (posixpath.join(self._node.home, one) for one in settings.get("path.repo", "").split(",") if one)

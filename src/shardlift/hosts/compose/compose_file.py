@@ -12,9 +12,9 @@ from ruamel.yaml.nodes import MappingNode, Node, ScalarNode, SequenceNode
 
 from shardlift.errors import DriverError
 from shardlift.hosts.compose.container import HOLD_MESSAGE
-from shardlift.hosts.compose.file_edit import line_ending
+from shardlift.hosts.compose.file_edit import detect_line_ending
 from shardlift.hosts.compose.yaml_nodes import convert_to_data, list_entries, parse_nodes
-from shardlift.hosts.configuration.change import require_short
+from shardlift.hosts.configuration.change import require_within_size_limit
 
 Path = tuple[str, ...]
 """A key path from the document root. The last key can also be the name in a `NAME=value` list item."""
@@ -35,7 +35,7 @@ class ComposeFile:
     """
 
     def __init__(self, name: str, text: str) -> None:
-        require_short(text, name)
+        require_within_size_limit(text, name)
         self.name, self.text = name, text
         self._root, self._aliases = parse_nodes(name, text)
 
@@ -58,14 +58,14 @@ class ComposeFile:
 
     def set_value(self, path: Path, value: str | None) -> str:
         """Set a value directly in the service, overriding any inherited value. None unsets a variable."""
-        parent, name = self._require_own(path[:-1]), path[-1]
+        parent, name = self._require_own_block(path[:-1]), path[-1]
         is_list, is_service = isinstance(parent, SequenceNode), parent is self.find(*path[:2])
         if value is None:
             entry = f"- {name}" if is_list else f"{name}: null"
         else:
             value = f"{name}={value}" if is_list else value
             entry = f"- {_quote(value)}" if is_list else f"{name}: {_quote(value)}"
-        key, own = self._find_own(parent, name)
+        key, own = self._find_own_entry(parent, name)
         if key is None or own is None:
             return self._insert(parent, entry) if is_service else self._append(parent, entry)
         start, end = self._find_lines(key, own)
@@ -76,12 +76,12 @@ class ComposeFile:
             return renamed[:start] + self._format_lines(parent, entry) + renamed[start:]
         if value is None or not own.value:
             return self._replace_lines(start, end, self._format_lines(parent, entry))
-        return self.replace_source(own, _restyle(self.get_source(own), value))
+        return self.replace_source(own, _format_replacement(self.get_source(own), value))
 
     def remove(self, path: Path) -> str:
         """Remove a variable. If it is inherited, shared or the only entry in its block, unset it instead."""
-        parent = self._require_own(path[:-1])
-        key, own = self._find_own(parent, path[-1])
+        parent = self._require_own_block(path[:-1])
+        key, own = self._find_own_entry(parent, path[-1])
         if key is None or own is None or len(parent.value) == 1 or own in self._aliases.values():
             return self.set_value(path, None)
         start, end = self._find_lines(key, own)
@@ -90,13 +90,13 @@ class ComposeFile:
 
     def rename(self, path: Path, name: str) -> str | None:
         """Rename a variable without reformatting its value. Return None if the service inherits it."""
-        key, _ = self._find_own(self._require_own(path[:-1]), path[-1])
+        key, _ = self._find_own_entry(self._require_own_block(path[:-1]), path[-1])
         return None if key is None else self.replace_source(key, self.get_source(key).replace(path[-1], name, 1))
 
-    def open_block(self, service: str, name: str) -> str:
+    def ensure_own_block(self, service: str, name: str) -> str:
         """Give the service its own editable block if possible, with a merge key for the mapping that it shared."""
-        parent, shared = self._require_own(("services", service)), self.find("services", service, name)
-        key, own = self._find_own(parent, name)
+        parent, shared = self._require_own_block(("services", service)), self.find("services", service, name)
+        key, own = self._find_own_entry(parent, name)
         if shared is None:
             return self._insert(parent, f"{name}:")
         if own is shared or not isinstance(shared, MappingNode) or not shared.anchor:
@@ -107,10 +107,10 @@ class ComposeFile:
         start, end = self._find_lines(key, own)
         return self._replace_lines(start, end, self._format_lines(parent, f"{name}:", merge))
 
-    def hold(self, service: str) -> str:
+    def add_placeholder(self, service: str) -> str:
         """Replace the service's entrypoint with a placeholder, and comment out the original."""
-        parent = self._require_own(("services", service))
-        key, own = self._find_own(parent, "entrypoint")
+        parent = self._require_own_block(("services", service))
+        key, own = self._find_own_entry(parent, "entrypoint")
         if key is None or own is None:
             return self._insert(parent, _HOLD + _HOLD_NOTE)
         start, end = self._find_lines(key, own)
@@ -118,12 +118,12 @@ class ComposeFile:
             return self.text
         if any(start <= anchor.start_mark.index < end for anchor in self._aliases.values()):
             raise self._build_anchor_error(("services", service, "entrypoint"))
-        line: str = " " * key.start_mark.column + _HOLD + _HOLD_NOTE + line_ending(self.text)
+        line: str = " " * key.start_mark.column + _HOLD + _HOLD_NOTE + detect_line_ending(self.text)
         return self.text[:start] + line + re.sub(r"(?m)^(?=.)", _DISABLED, self.text[start:end]) + self.text[end:]
 
-    def release(self, service: str) -> str:
+    def remove_placeholder(self, service: str) -> str:
         """Remove the placeholder entrypoint and restore the original one."""
-        key, own = self._find_own(self.find("services", service), "entrypoint")
+        key, own = self._find_own_entry(self.find("services", service), "entrypoint")
         if key is None or own is None or HOLD_MESSAGE not in self.get_source(own):
             return self.text
         start, end = self._find_lines(key, own)
@@ -138,11 +138,11 @@ class ComposeFile:
         before, after = self.resolve("services") or {}, ComposeFile(self.name, text).resolve("services") or {}
         return {name for name in {*before, *after} if before.get(name) != after.get(name)}
 
-    def _require_own(self, path: Path) -> MappingNode | SequenceNode:
+    def _require_own_block(self, path: Path) -> MappingNode | SequenceNode:
         """Return the block at a path. Raises DriverError unless it is defined in place, with one entry per line."""
         node = self.find(*path[:1])
         for name in path[1:]:
-            key, node = self._find_own(node, name)
+            key, node = self._find_own_entry(node, name)
             if key is None or node is None or node in self._aliases:
                 node = None
                 break
@@ -161,7 +161,7 @@ class ComposeFile:
             remedy="move the anchor to a top-level `x-` entry",
         )
 
-    def _find_own(self, parent: Node | None, name: str) -> tuple[Node | None, Node | None]:
+    def _find_own_entry(self, parent: Node | None, name: str) -> tuple[Node | None, Node | None]:
         entries = list_entries(parent, merged=False)
         return next(((key, value) for found, key, value in entries if found == name), (None, None))
 
@@ -192,7 +192,7 @@ class ComposeFile:
         """Format entries with the block's indentation and the file's line ending."""
         rest = self.text[self._find_first_line(parent) :]
         indent = len(rest) - len(rest.lstrip(" ")) + (0 if parent.value else 2)
-        return "".join(" " * indent + entry + line_ending(self.text) for entry in entries)
+        return "".join(" " * indent + entry + detect_line_ending(self.text) for entry in entries)
 
     def _insert(self, parent: MappingNode | SequenceNode, *entries: str) -> str:
         start = self._find_first_line(parent)
@@ -200,13 +200,13 @@ class ComposeFile:
 
     def _append(self, parent: MappingNode | SequenceNode, entry: str) -> str:
         end = self._find_end(parent, parent)
-        separator = "" if self.text[end - 1] == "\n" else line_ending(self.text)
+        separator = "" if self.text[end - 1] == "\n" else detect_line_ending(self.text)
         return self._replace_lines(end, end, separator + self._format_lines(parent, entry))
 
     def _replace_lines(self, start: int, end: int, lines: str) -> str:
         """Replace a range of lines, without adding a final line ending to a file that has none."""
         text = self.text[:start] + lines + self.text[end:]
-        return text if self.text.endswith("\n") else text.removesuffix(line_ending(text))
+        return text if self.text.endswith("\n") else text.removesuffix(detect_line_ending(text))
 
 
 def list_includes(file: ComposeFile) -> Iterator[str]:
@@ -216,7 +216,7 @@ def list_includes(file: ComposeFile) -> Iterator[str]:
         yield from [paths] if isinstance(paths, str) else paths
 
 
-def _restyle(source: str, value: str) -> str:
+def _format_replacement(source: str, value: str) -> str:
     """Format a new YAML value with the anchor, tag and quoting style of the old one."""
     scalar = _PROPERTIES.sub("", source, count=1)
     quote, line_endings = scalar[:1], scalar[len(scalar.rstrip()) :]  # a block scalar includes its line endings

@@ -7,20 +7,20 @@ from shardlift.hosts.compose.docker import Docker
 from shardlift.hosts.compose.services import Services
 from shardlift.hosts.ssh.command_log import CommandLog
 from shardlift.hosts.ssh.commands import SshHosts
-from shardlift.model import SshLogin
+from shardlift.model import SshAccess
 from shardlift.model.access import ComposeProject
 
 _REMOTE_STATE = ".local/state/shardlift-compose"  # relative to the home directory of the SSH user
-_WORD_MAX = 200
+_MAX_LOGGED_ARG_LENGTH = 200
 
 
 class ComposeConnection:
     """A connection to one Docker host. The caller must close it."""
 
-    def __init__(self, login: SshLogin, project: ComposeProject, settings: Settings) -> None:
+    def __init__(self, login: SshAccess, project: ComposeProject, settings: Settings) -> None:
         self._log = CommandLog(settings.home)
-        self._hosts = SshHosts(login, config=settings.ssh_config, log=self._record)
-        self.host = self._hosts.host(project.host or "this machine")
+        self._hosts = SshHosts(login, config=settings.ssh_config, log=self._log_command)
+        self.host = self._hosts.get_host(project.host or "this machine")
         state = _REMOTE_STATE if project.host else str(settings.home.absolute() / "compose")
         self.services = Services(Docker(self.host, project), state, settings.helper_image)
 
@@ -28,6 +28,8 @@ class ComposeConnection:
         await self._hosts.close()
         self._log.close()
 
-    def _record(self, host: str, argv: tuple[str, ...], code: int | None, took_s: float, _output: str) -> None:
+    def _log_command(self, host: str, argv: tuple[str, ...], code: int | None, took_s: float, _output: str) -> None:
         """Log a command without script bodies or output, because Compose can print the user's passwords."""
-        self._log(host, tuple("(script)" if len(word) > _WORD_MAX else word for word in argv), code, took_s, "")
+        self._log(
+            host, tuple("(script)" if len(arg) > _MAX_LOGGED_ARG_LENGTH else arg for arg in argv), code, took_s, ""
+        )

@@ -16,7 +16,7 @@ SECRET_LENGTH_MIN = 6  # masking shorter values would garble ordinary words
 
 
 @dataclass(frozen=True, slots=True)
-class Mount:
+class ContainerMount:
     """A mount in a container. `kind`: bind, volume or tmpfs. `source`: a host path or volume name."""
 
     kind: str
@@ -42,7 +42,7 @@ class Container:
     restart_count: int
     exit_code: int
     labels: Mapping[str, str]
-    mounts: tuple[Mount, ...]
+    mounts: tuple[ContainerMount, ...]
     published_ports: frozenset[int]
     groups: tuple[str, ...]
     command: str = field(repr=False)
@@ -57,10 +57,10 @@ class Container:
     def parse(cls, found: Mapping[str, Any]) -> Container:
         config, state, host = found["Config"], found["State"], found["HostConfig"]
         mounts = [
-            Mount(one["Type"], one.get("Name") or one["Source"], one["Destination"].rstrip("/"))
+            ContainerMount(one["Type"], one.get("Name") or one["Source"], one["Destination"].rstrip("/"))
             for one in found["Mounts"]
         ]
-        mounts += [Mount("tmpfs", "", target.rstrip("/")) for target in host.get("Tmpfs") or ()]
+        mounts += [ContainerMount("tmpfs", "", target.rstrip("/")) for target in host.get("Tmpfs") or ()]
         modes = (host.get(key) or "" for key in ("NetworkMode", "PidMode", "IpcMode"))
         # In Elastic's images, the engine is a member of group 0, through which it may have access to a bind mount.
         image_groups = ("0",) if "ELASTIC_CONTAINER=true" in (config["Env"] or ()) else ()
@@ -92,17 +92,17 @@ class Container:
         return self.get_label("service")
 
     @property
-    def is_held(self) -> bool:
+    def is_placeholder(self) -> bool:
         """Whether the container runs a placeholder instead of the engine."""
         return HOLD_MESSAGE in self.command
 
     @property
     def is_active(self) -> bool:
         """Whether the container's real program, not a placeholder, is running or about to be restarted."""
-        return self.status in {"running", "restarting", "paused"} and not self.is_held
+        return self.status in {"running", "restarting", "paused"} and not self.is_placeholder
 
     @property
-    def installs_at_startup(self) -> bool:
+    def has_install_command(self) -> bool:
         """Whether the container's command installs plugins or keystore entries at startup."""
         return re.search(r"-plugin\s+install|-keystore\s+add", self.command) is not None
 
@@ -119,7 +119,7 @@ class Container:
     def get_label(self, name: str) -> str:
         return self.labels.get(LABEL + name, "")
 
-    def find_mount(self, path: str) -> Mount | None:
+    def find_mount(self, path: str) -> ContainerMount | None:
         """Return the innermost mount that contains this path."""
         around = (mount for mount in self.mounts if is_below(path, mount.target))
         return max(around, key=lambda mount: len(mount.target), default=None)

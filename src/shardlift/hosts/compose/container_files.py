@@ -8,13 +8,13 @@ from collections.abc import Collection, Mapping
 
 from shardlift.hosts.compose.container import Container, is_below
 from shardlift.hosts.compose.demo_security import select_demo_files
-from shardlift.hosts.compose.findings import block, warn
+from shardlift.hosts.compose.findings import make_blocker, make_warning
 from shardlift.hosts.compose.project import Sources
 from shardlift.hosts.compose.services import Services
 from shardlift.model import Finding
 from shardlift.model.access import ComposeNode
 from shardlift.model.containers import advise_mount
-from shardlift.text.readable import some
+from shardlift.text.formatting import format_names
 
 _LIST_KEYSTORE = 'test ! -e "$2" || "$1" list'
 
@@ -70,7 +70,9 @@ def report_lost_files(
         first = f"{remedy}. Before you apply that, " if names else ""
         remedy = first + advise_mount(container.name, *copies[0], user, also=copies[1:])
     reason = "files that exist only in the container would be lost when it is recreated"
-    return (warn if container.installs_at_startup else block)(container.service, reason, some(evidence), remedy)
+    return (make_warning if container.has_install_command else make_blocker)(
+        container.service, reason, format_names(evidence), remedy
+    )
 
 
 async def _has_own_secrets(services: Services, node: ComposeNode, container: Container, engine: str) -> bool:
@@ -81,7 +83,7 @@ async def _has_own_secrets(services: Services, node: ComposeNode, container: Con
     user = f"{node.user.partition(':')[0]}:0"
     paths = f"{node.home}/bin/{engine}-keystore", f"{node.config}/{engine}.keystore"
     argv = ("docker", "exec", f"--user={user}", container.id, "sh", "-c", _LIST_KEYSTORE, "sh", *paths)
-    result = await services.docker.call(argv)
+    result = await services.docker.run_unchecked(argv)
     own = _parse_entries(result.stdout) - {"keystore.seed"}
     if container.environment.get("ELASTIC_PASSWORD") or container.environment.get("ELASTIC_PASSWORD_FILE"):
         own.discard("bootstrap.password")

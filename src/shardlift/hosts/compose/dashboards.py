@@ -26,7 +26,7 @@ from shardlift.hosts.compose.services import Services
 from shardlift.model import EngineKind
 from shardlift.system.deadlines import Deadline
 from shardlift.text.log_cause import find_cause
-from shardlift.text.printed import command
+from shardlift.text.quoting import command
 from shardlift.text.remedy import advise
 
 _NAMES = {
@@ -74,14 +74,14 @@ async def start_dashboards(services: Services, timeout_s: float) -> None:
 
 async def resume_dashboards(services: Services, service: str) -> None:
     """Start a stopped dashboard service without waiting. Its container is reused if the version is unchanged."""
-    state, container = await services.state.read(), await services.find(service)
+    state, container = await services.state.read(), await services.find_container(service)
     if container is None or container.status == "created":
-        await services.replace(service, force=False)
+        await services.replace_container(service, force=False)
         return
     plan = state.find_plan(service)
     is_sidecar = bool(container.namespaces_from or container.volumes_from)
     if plan is None or state.is_switched(service) or container.image_id != plan.old_image_id or is_sidecar:
-        await services.replace(service, force=is_sidecar and not container.is_active)
+        await services.replace_container(service, force=is_sidecar and not container.is_active)
     else:
         await services.docker.run("docker", "start", container.id, action=f"start {service}")
 
@@ -91,10 +91,10 @@ async def _wait_until_ready(services: Services, service: str, timeout_s: float) 
 
     The service is left running after a timeout, because an interrupted migration blocks the next start.
     """
-    deadline, first = Deadline(timeout_s), await services.require(service)
-    while not await _is_ready(services, container := await services.require(service)):
+    deadline, first = Deadline(timeout_s), await services.require_container(service)
+    while not await _is_ready(services, container := await services.require_container(service)):
         crashed = container.status != "running" or container.restart_count > first.restart_count
-        if crashed or deadline.missed():
+        if crashed or deadline.has_expired():
             if crashed:
                 problem, cause = "has exited", await explain_container_exit(services, container)
             else:

@@ -7,7 +7,7 @@ import re
 from shardlift.errors import DriverError
 from shardlift.hosts.compose.container import Container
 from shardlift.hosts.compose.container_files import list_changed_files, report_lost_files
-from shardlift.hosts.compose.findings import block, warn
+from shardlift.hosts.compose.findings import make_blocker, make_warning
 from shardlift.hosts.compose.project import Sources
 from shardlift.hosts.compose.services import Services
 from shardlift.hosts.compose.settings_edits import parse_settings
@@ -17,7 +17,7 @@ from shardlift.text.remedy import advise
 _KIBANA, _DASHBOARDS = "/usr/share/kibana", "/usr/share/opensearch-dashboards"
 _CONFIG_VARIABLES = {_KIBANA: "KBN_PATH_CONF", _DASHBOARDS: "OSD_PATH_CONF"}
 # The data directory holds the enrollment CA and, in older versions, the keystore. Everything else is regenerated.
-_KEPT_DATA = (".keystore", ".crt", ".pem", ".key", ".p12")
+_PERSISTENT_SUFFIXES = (".keystore", ".crt", ".pem", ".key", ".p12")
 _REJECTS_SUPERUSER = 8
 _USER_OPTION = re.compile(r"--elasticsearch\.username[= ][\"']?([\w.@-]{1,100})")
 _VARIABLE = re.compile(r"\$\{(\w{1,100})(?::(\w{1,100}))?\}")
@@ -32,7 +32,7 @@ async def check_dashboards_files(services: Services, sources: Sources, container
     for home in (_KIBANA, _DASHBOARDS):
         config, data, plugins = _find_config(container, home), f"{home}/data", f"{home}/plugins"
         lost = {path for path in changed if path.startswith((f"{config}/", f"{plugins}/"))}
-        lost |= {path for path in changed if path.startswith(f"{data}/") and path.endswith(_KEPT_DATA)}
+        lost |= {path for path in changed if path.startswith(f"{data}/") and path.endswith(_PERSISTENT_SUFFIXES)}
         settings = f"{config}/opensearch_dashboards.yml"
         if settings in lost and await _is_rewritten_at_startup(services, container, settings):
             lost.remove(settings)
@@ -59,12 +59,14 @@ async def check_dashboards_user(services: Services, container: Container, target
         try:
             user = parse_settings(content, "kibana.yml").get("elasticsearch.username", "")
         except DriverError as error:
-            return warn(container.service, "Kibana's user is unknown", error.message, "if it is elastic, " + remedy)
+            return make_warning(
+                container.service, "Kibana's user is unknown", error.message, "if it is elastic, " + remedy
+            )
         user = _VARIABLE.sub(lambda found: environment.get(found[1], found[2] or ""), user)
     if user.strip("\"'") != "elastic":
         return None
     reason = f"Kibana {target} does not start with the user elastic"
-    return block(container.service, reason, f"{place} is elastic", remedy)
+    return make_blocker(container.service, reason, f"{place} is elastic", remedy)
 
 
 def _find_config(container: Container, home: str) -> str:
@@ -75,6 +77,6 @@ async def _is_rewritten_at_startup(services: Services, container: Container, pat
     """Return whether the file's only changes are those that the entrypoint makes to disable the security plugin."""
     if container.environment.get("DISABLE_SECURITY_DASHBOARDS_PLUGIN") != "true":
         return False
-    default = await services.images.read_default(container.image_id, path) or b""
+    default = await services.images.read_default_file(container.image_id, path) or b""
     expected = re.sub(rb"(?m)^opensearch_security.*", b"", default).replace(b"https", b"http")
     return (await services.read_file(container, path) or b"").split() == expected.split()

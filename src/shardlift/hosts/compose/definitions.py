@@ -28,7 +28,7 @@ def flatten_definition(model: Model, service: str) -> dict[str, Any]:
     return flat
 
 
-def digest_definition(model: Model, service: str) -> dict[str, str]:
+def hash_definition(model: Model, service: str) -> dict[str, str]:
     """Return the flattened definition with each value replaced by its hash, so that it is safe to store."""
     return {
         key: hashlib.sha256(json.dumps(value, sort_keys=True).encode()).hexdigest()[:16]
@@ -61,5 +61,5 @@ def get_environment(model: Model, service: str) -> dict[str, str]:
     return {name: value for name, value in environment.items() if value is not None}
 
 
-def unescape(text: str) -> str:
+def unescape_dollars(text: str) -> str:
     return text.replace("$$", "$")

@@ -12,7 +12,7 @@ from collections.abc import Collection
 from cryptography import x509
 
 from shardlift.hosts.compose.container import Container
-from shardlift.hosts.compose.findings import block
+from shardlift.hosts.compose.findings import make_blocker
 from shardlift.hosts.compose.services import Services
 from shardlift.hosts.compose.settings_edits import list_settings, parse_settings
 from shardlift.model import Finding
@@ -45,7 +45,7 @@ async def select_demo_files(
     if any(fresh.values()):
         found |= {path for path in changed if _OTHER_FILES.fullmatch(posixpath.relpath(path, node.home))}
     if settings in changed:
-        expected = fresh.get(_SETTINGS) or await services.images.read_default(container.image_id, settings)
+        expected = fresh.get(_SETTINGS) or await services.images.read_default_file(container.image_id, settings)
         current = parse_settings(await services.read_file(container, settings) or b"", _SETTINGS)
         if container.environment.get("DISABLE_SECURITY_PLUGIN") == "true":  # early images write it to the file
             current.pop(_DISABLED, None)
@@ -59,8 +59,8 @@ async def check_demo_ca(services: Services, node: ComposeNode, container: Contai
     path = f"{node.config}/{_CA}"
     if container.find_mount(path) or container.environment.get("DISABLE_SECURITY_PLUGIN") == "true":
         return None
-    own = await services.read_file(container, f"{node.config}/{_SETTINGS}") or b""
-    settings = parse_settings(own, _SETTINGS) | list_settings(container.environment)
+    content = await services.read_file(container, f"{node.config}/{_SETTINGS}") or b""
+    settings = parse_settings(content, _SETTINGS) | list_settings(container.environment)
     if (
         settings.get(_DISABLED) == "true"
         or settings.get("plugins.security.ssl.transport.pemtrustedcas_filepath") != _CA
@@ -69,9 +69,9 @@ async def check_demo_ca(services: Services, node: ComposeNode, container: Contai
     if (image_id := await services.docker.find_image(new_image)) is None:
         return None
     new = (await _run_installer(services, node, container, image_id)).get(_CA, b"")
-    if not have_different_keys(await services.read_file(container, path) or b"", new):
+    if not has_different_public_key(await services.read_file(container, path) or b"", new):
         return None
-    return block(
+    return make_blocker(
         node.service,
         "the new image has a different demo CA, so an upgraded node could not join the others",
         f"{_CA} has a different public key in {new_image}",
@@ -79,7 +79,7 @@ async def check_demo_ca(services: Services, node: ComposeNode, container: Contai
     )
 
 
-def have_different_keys(first: bytes, second: bytes) -> bool:
+def has_different_public_key(first: bytes, second: bytes) -> bool:
     """Return whether both inputs are certificates and their public keys differ.
 
     Only the keys are compared, because a CA that was renewed with the same key still works.

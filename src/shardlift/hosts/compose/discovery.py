@@ -10,20 +10,20 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from shardlift.errors import DriverError, UsageError
-from shardlift.hosts.at_once import on_each
 from shardlift.hosts.compose.container import LABEL, Container
-from shardlift.hosts.compose.docker import Docker, build_error, summarize_error
+from shardlift.hosts.compose.docker import Docker, build_command_error, summarize_error
+from shardlift.hosts.concurrency import map_concurrently
 from shardlift.hosts.ssh.commands import SshHost
 from shardlift.model.access import ComposeNode, ComposeProject
 from shardlift.system.deadlines import active_timeout
-from shardlift.text.readable import some
+from shardlift.text.formatting import format_names
 from shardlift.text.remedy import advise
 
 _TIMEOUT_S = 60.0
 _HTTP_PORTS = range(9200, 9300)
 _OTHER_PRODUCTS = ("wazuh", "datanode", "graylog")  # they bundle an engine, and have versions of their own
-_BY_URL = "adopt the cluster by its URL without --compose, and upgrade it with --by-hand or --host-command"
-SEPARATE_PROJECTS = (
+_URL_REMEDY = "adopt the cluster by its URL without --compose, and upgrade it with --by-hand or --host-command"
+SEPARATE_PROJECTS_REMEDY = (
     "check that the other project's data is on volumes or bind mounts, then recreate its containers from a copy of "
     "the files in another directory. To keep that data, keep the project name, and give each bind mount its current "
     "absolute path"
@@ -52,7 +52,7 @@ async def discover_project(host: SshHost, requested: ComposeProject) -> ComposeP
     """
     docker, directory = await _open_docker(host, requested)
     everything = await docker.list_containers(f"label={LABEL}oneoff=False", "status=running")
-    running = [one for one in everything if await _is_in(docker, one, directory)]
+    running = [one for one in everything if await _is_in_project(docker, one, directory)]
     if not running:
         raise UsageError(
             f"no Compose project in {requested.directory} is running on {host.name}",
@@ -61,7 +61,7 @@ async def discover_project(host: SshHost, requested: ComposeProject) -> ComposeP
             remedy=advise("specify the directory that `docker compose ls` shows, or start the project. ")
             + "Swarm stacks and containers from `docker run` are not supported",
         )
-    found = zip(running, await on_each(running, lambda one: probe_node(docker, one)), strict=True)
+    found = zip(running, await map_concurrently(running, lambda one: probe_node(docker, one)), strict=True)
     nodes = [(container, node) for container, node in found if node is not None]
     _require_supported([container for container, _ in nodes], [node for _, node in nodes], requested.directory)
     first = nodes[0][0]
@@ -108,15 +108,15 @@ async def _list_processes(docker: Docker, container: Container) -> str:
     The result is empty if the container has stopped, or has no shell and therefore no supported node. `docker top` is
     tried first because it starts nothing in the container, but it fails on rootless Docker without a delegated cgroup.
     """
-    result = await docker.call(("docker", "top", container.id, "-o", "pid,args", "ww"))
+    result = await docker.run_unchecked(("docker", "top", container.id, "-o", "pid,args", "ww"))
     if result.code:
-        result = await docker.call(("docker", "exec", container.id, "sh", "-c", _LIST_PROCESSES))
+        result = await docker.run_unchecked(("docker", "exec", container.id, "sh", "-c", _LIST_PROCESSES))
     output = result.stdout.decode(errors="replace").replace("\0", " ")
     if not result.code:
         return output
     if _GONE.search(result.stderr) or "executable file not found" in output + result.stderr:
         return ""
-    raise build_error(f"cannot list the processes of {container.service}", result)
+    raise build_command_error(f"cannot list the processes of {container.service}", result)
 
 
 async def detect_scheme(docker: Docker, service: str, port: int) -> str:
@@ -145,16 +145,16 @@ async def _open_docker(host: SshHost, requested: ComposeProject) -> tuple[Docker
     project = replace(requested, sudo="permission denied" in (direct.stderr + direct.stdout.decode()).lower())
     docker = Docker(host, project, retry_s=0)
     # Podman identifies itself in this way both as the server and as the `docker` command.
-    if b"Podman Engine" in (await docker.call(("docker", "version"))).stdout:
+    if b"Podman Engine" in (await docker.run_unchecked(("docker", "version"))).stdout:
         raise UsageError(
             f"the container engine on {host.name} is Podman, which is not supported: it has no stable engine ID, so "
             "Shardlift cannot verify that its commands reach the adopted project",
             field="--compose",
             value=requested.directory,
-            remedy=_BY_URL,
+            remedy=_URL_REMEDY,
         )
     docker_id = (await docker.run(*info, action="access Docker")).decode().strip()
-    options = await docker.call(("docker", "compose", "--help"))
+    options = await docker.run_unchecked(("docker", "compose", "--help"))
     if b"--dry-run" not in options.stdout:
         raise UsageError(
             f"`docker compose` on {host.name} is missing or too old: it has no --dry-run option",
@@ -162,7 +162,7 @@ async def _open_docker(host: SshHost, requested: ComposeProject) -> tuple[Docker
             value=requested.directory,
             remedy=advise("install the Compose plugin 2.18 or later, and run `docker compose up -d` once with it"),
         )
-    real = await docker.call(("readlink", "-e", "--", requested.directory))
+    real = await docker.run_unchecked(("readlink", "-e", "--", requested.directory))
     if real.code:
         cause = summarize_error(real) if real.stderr else "no such directory"
         raise UsageError(
@@ -174,40 +174,46 @@ async def _open_docker(host: SshHost, requested: ComposeProject) -> tuple[Docker
     return Docker(host, replace(project, docker_id=docker_id), retry_s=0), real.stdout.decode().removesuffix("\n")
 
 
-async def _is_in(docker: Docker, container: Container, requested: str) -> bool:
+async def _is_in_project(docker: Docker, container: Container, requested: str) -> bool:
     """Return whether the requested path is the container's project directory, or one of its Compose files."""
     paths = (container.get_label("project.working_dir"), *list_label_files(container)[0])
     if requested in paths:
         return True
-    return requested in (await docker.call(("readlink", "-e", "--", *paths))).stdout.decode().splitlines()
+    return requested in (await docker.run_unchecked(("readlink", "-e", "--", *paths))).stdout.decode().splitlines()
 
 
 def _require_supported(containers: Sequence[Container], nodes: Sequence[ComposeNode], directory: str) -> None:
-    def refuse(reason: str, remedy: str) -> UsageError:
+    def make_usage_error(reason: str, remedy: str) -> UsageError:
         return UsageError(reason, field="--compose", value=directory, remedy=remedy)
 
     if not nodes:
-        raise refuse(
+        raise make_usage_error(
             f"no running service in {directory} has an Elasticsearch or OpenSearch node",
             "start the node's service, and wait until it is listening",
         )
     if len(names := sorted({one.get_label("project") for one in containers})) > 1:
-        raise refuse(
-            f"several projects run from {directory}: {some(names)}. They share the files that Shardlift edits, so "
+        raise make_usage_error(
+            f"several projects run from {directory}: {format_names(names)}. "
+            "They share the files that Shardlift edits, so "
             "upgrading one would also change the others at their next start",
-            SEPARATE_PROJECTS,
+            SEPARATE_PROJECTS_REMEDY,
         )
     if replicated := [name for name, count in Counter(node.service for node in nodes).items() if count > 1]:
-        raise refuse(
-            f"the service {some(replicated)} has several replicas, which Compose cannot upgrade one at a time",
+        raise make_usage_error(
+            f"the service {format_names(replicated)} has several replicas, which Compose cannot upgrade one at a time",
             "define one service for each node",
         )
     if any(one.get_label("version").startswith("1.") for one in containers):
-        raise refuse("these containers were created by Compose 1", advise("recreate them with `docker compose up -d`"))
+        raise make_usage_error(
+            "these containers were created by Compose 1", advise("recreate them with `docker compose up -d`")
+        )
     if bundled := [node.service for node in nodes if any(name in node.home for name in _OTHER_PRODUCTS)]:
-        raise refuse(f"the engine in {some(bundled)} is part of Wazuh or Graylog, which upgrade it themselves", _BY_URL)
+        raise make_usage_error(
+            f"the engine in {format_names(bundled)} is part of Wazuh or Graylog, which upgrade it themselves",
+            _URL_REMEDY,
+        )
     if len({list_label_files(one) for one in containers}) > 1:
-        raise refuse(
+        raise make_usage_error(
             "the nodes were created from different Compose files",
             advise("run `docker compose up -d --force-recreate` once with all the files"),
         )

@@ -15,8 +15,8 @@ from shardlift.errors import DriverError
 from shardlift.hosts.compose.container import LABEL, SECRET_LENGTH_MIN, Container
 from shardlift.hosts.compose.invocation import Invocation, build_model_invocation
 from shardlift.hosts.compose.variables import advise_variables
-from shardlift.hosts.configuration.change import shown
-from shardlift.hosts.protocol import Completed, HostUnreachableError
+from shardlift.hosts.configuration.change import redact_config
+from shardlift.hosts.protocol import CompletedCommand, HostUnreachableError
 from shardlift.hosts.ssh.commands import SshHost
 from shardlift.model.access import ComposeProject
 from shardlift.system.deadlines import Stopwatch
@@ -62,7 +62,9 @@ class Docker:
         self._retry_s = retry_s
         self._is_verified = not project.docker_id
 
-    async def call(self, argv: Sequence[str], *, stdin: bytes = b"", timeout_s: float = _TIMEOUT_S) -> Completed:
+    async def run_unchecked(
+        self, argv: Sequence[str], *, stdin: bytes = b"", timeout_s: float = _TIMEOUT_S
+    ) -> CompletedCommand:
         """Run a command with access to Docker, and return its result without checking the exit code."""
         with Stopwatch() as stopwatch:
             while True:
@@ -76,14 +78,16 @@ class Docker:
 
     async def run(self, *argv: str, action: str, stdin: bytes = b"", timeout_s: float = _TIMEOUT_S) -> bytes:
         """Run a command and return its output. On failure, raise DriverError with the message "cannot <action>"."""
-        result = await self.call(argv, stdin=stdin, timeout_s=timeout_s)
+        result = await self.run_unchecked(argv, stdin=stdin, timeout_s=timeout_s)
         if result.code:
-            raise build_error(f"{self.host.name}: cannot {action}", result)
+            raise build_command_error(f"{self.host.name}: cannot {action}", result)
         return result.stdout
 
-    async def run_compose(self, invocation: Invocation, *, action: str, timeout_s: float = _TIMEOUT_S) -> Completed:
+    async def run_compose(
+        self, invocation: Invocation, *, action: str, timeout_s: float = _TIMEOUT_S
+    ) -> CompletedCommand:
         """Run a Compose command. On failure, raise DriverError with the values of stored variables masked."""
-        result = await self.call(invocation.argv, stdin=invocation.stdin, timeout_s=timeout_s)
+        result = await self.run_unchecked(invocation.argv, stdin=invocation.stdin, timeout_s=timeout_s)
         if not result.code:
             return result
         problem = f"{self.host.name}: cannot {action}"
@@ -96,10 +100,10 @@ class Docker:
             if len(value) >= SECRET_LENGTH_MIN:
                 result = replace(result, stderr=result.stderr.replace(value, "***"))
         if missing := sorted(set(_UNSET_VARIABLE.findall(result.stderr))):
-            raise build_error(problem, result, f"fix the cause. {advise_variables(missing, self.project)}")
-        raise build_error(problem, result)
+            raise build_command_error(problem, result, f"fix the cause. {advise_variables(missing, self.project)}")
+        raise build_command_error(problem, result)
 
-    async def run_model(self, name: str, model: Mapping[str, Any], *arguments: str, action: str) -> None:
+    async def run_with_model(self, name: str, model: Mapping[str, Any], *arguments: str, action: str) -> None:
         """Run a Compose command on a resolved model, using `name` as the project name."""
         invocation = build_model_invocation(self.project, name, model, arguments)
         await self.run_compose(invocation, action=action, timeout_s=LONG_TIMEOUT_S)
@@ -107,22 +111,22 @@ class Docker:
     async def list_containers(self, *filters: str) -> tuple[Container, ...]:
         """Return all containers that match Docker's filters, newest first."""
         argv = ("sh", "-c", _LIST, "process", *(f"--filter={one}" for one in filters))
-        result = await self.call(argv)
+        result = await self.run_unchecked(argv)
         if "no such object" in result.stderr.lower():  # it was removed between the two commands
             return await self.list_containers(*filters)
         if result.code:
-            raise build_error(f"{self.host.name}: cannot list containers", result)
+            raise build_command_error(f"{self.host.name}: cannot list containers", result)
         return tuple(map(Container.parse, json.loads(result.stdout)))
 
     async def list_services(self, service: str = "") -> tuple[Container, ...]:
         """Return the containers of the project, or of one of its services."""
-        return await self.list_containers(*self._filters(service))
+        return await self.list_containers(*self._build_label_filters(service))
 
     async def find_image(self, image: str) -> str | None:
         """Return the ID of a local image, or None."""
-        result = await self.call(("docker", "image", "inspect", "--format", "{{.Id}}", image))
+        result = await self.run_unchecked(("docker", "image", "inspect", "--format", "{{.Id}}", image))
         if result.code and "no such" not in result.stderr.lower():
-            raise build_error(f"{self.host.name}: cannot inspect the image {image}", result)
+            raise build_command_error(f"{self.host.name}: cannot inspect the image {image}", result)
         return None if result.code else result.stdout.decode().strip()
 
     async def pull(
@@ -130,14 +134,14 @@ class Docker:
     ) -> None:
         """Pull the image unless it is present."""
         if await self.find_image(image) is None:
-            result = await self.call(("docker", "pull", "--quiet", image), timeout_s=LONG_TIMEOUT_S)
+            result = await self.run_unchecked(("docker", "pull", "--quiet", image), timeout_s=LONG_TIMEOUT_S)
             if result.code:
-                raise build_error(f"{self.host.name}: cannot pull {image}", result, remedy)
+                raise build_command_error(f"{self.host.name}: cannot pull {image}", result, remedy)
 
     async def connect(self, service: str, port: int) -> socket.socket:
         """Open a TCP connection inside a service's container. Implements `Relay`, and so raises OSError."""
         service = next((one.service for one in self.project.nodes.values() if one.service.lower() == service), service)
-        filters = (f"--filter={one}" for one in (*self._filters(service), "status=running"))
+        filters = (f"--filter={one}" for one in (*self._build_label_filters(service), "status=running"))
         argv = ("env", f"RELAY={_RELAY}", f"PORT={port}", "sh", "-c", _EXEC, "relay", *filters)
         try:
             await self._verify_engine()
@@ -157,11 +161,11 @@ class Docker:
 
     async def list_ports(self, container: Container) -> list[int]:
         """Return the container's listening TCP ports, excluding that of Docker's embedded DNS server."""
-        tables = await self.call(("docker", "exec", container.id, "cat", "/proc/net/tcp", "/proc/net/tcp6"))
+        tables = await self.run_unchecked(("docker", "exec", container.id, "cat", "/proc/net/tcp", "/proc/net/tcp6"))
         listening = re.findall(r"(?m)^ *\d+: (\w+):(\w{4}) \w+:0000 0A ", tables.stdout.decode(errors="replace"))
         return sorted({int(port, 16) for address, port in listening if address != "0B00007F"})
 
-    def _filters(self, service: str) -> tuple[str, ...]:
+    def _build_label_filters(self, service: str) -> tuple[str, ...]:
         labels = {"project": self.project.name, "oneoff": "False", "service": service}
         return tuple(f"label={LABEL}{name}={value}" for name, value in labels.items() if value)
 
@@ -183,8 +187,8 @@ class Docker:
             )
         self._is_verified = True
 
-    async def _call_once(self, argv: Sequence[str], stdin: bytes, timeout_s: float) -> Completed:
-        run = self.host.as_root if self.project.sudo else self.host.run
+    async def _call_once(self, argv: Sequence[str], stdin: bytes, timeout_s: float) -> CompletedCommand:
+        run = self.host.run_as_root if self.project.sudo else self.host.run
         result = await run(argv, stdin=stdin, timeout_s=timeout_s)
         if _DAEMON_DOWN.search(result.stderr):
             raise HostUnreachableError(
@@ -194,11 +198,13 @@ class Docker:
         return result
 
 
-def build_error(problem: str, result: Completed, remedy: str = "fix the cause, then try again") -> DriverError:
+def build_command_error(
+    problem: str, result: CompletedCommand, remedy: str = "fix the cause, then try again"
+) -> DriverError:
     return DriverError(f"{problem}: {summarize_error(result)}", remedy=remedy)
 
 
-def summarize_error(result: Completed) -> str:
+def summarize_error(result: CompletedCommand) -> str:
     """Return the last lines of a failed command's error output, without passwords."""
     lines = [line.strip() for line in result.stderr.splitlines() if line.strip() and not _WARNING.search(line)]
-    return "; ".join(map(shown, lines[-_ERROR_LINES:]))[-_ERROR_LENGTH:] or f"exit code {result.code}"
+    return "; ".join(map(redact_config, lines[-_ERROR_LINES:]))[-_ERROR_LENGTH:] or f"exit code {result.code}"

@@ -6,17 +6,17 @@ import posixpath
 from collections.abc import Collection
 
 from shardlift.hosts.compose.container import HOLD_MESSAGE, Container
-from shardlift.hosts.compose.definitions import unescape
-from shardlift.hosts.compose.findings import block
+from shardlift.hosts.compose.definitions import unescape_dollars
+from shardlift.hosts.compose.findings import make_blocker
 from shardlift.hosts.compose.pending_edits import advise_pending_edit
 from shardlift.hosts.compose.project import Sources
 from shardlift.hosts.compose.services import Services
 from shardlift.hosts.compose.variables import advise_variables, list_missing_variables, list_references, parse_env_file
 from shardlift.model import Finding
-from shardlift.text.readable import some
+from shardlift.text.formatting import format_names
 from shardlift.text.remedy import advise
 
-_DIFFERS = "the Compose files differ from the running container"
+_DRIFT_REASON = "the Compose files differ from the running container"
 _INJECTION_DIRECTORIES = {"configs": "/", "secrets": "/run/secrets"}
 
 
@@ -25,31 +25,33 @@ async def check_drift(services: Services, sources: Sources, container: Container
     service, docker = container.service, services.docker
     if service not in sources.services:
         remedy = "restore its definition, or start the nodes from the same files and adopt the project again"
-        return block(service, _DIFFERS, f"{some(docker.project.files)} does not define it", remedy)
+        return make_blocker(service, _DRIFT_REASON, f"{format_names(docker.project.files)} does not define it", remedy)
     if HOLD_MESSAGE in str(sources.services[service].get("entrypoint")):  # an interrupted task has written this
         return None
-    if not await services.project.would_recreate(service):
+    if not await services.project.needs_recreation(service):
         return await _check_injected_files(services, sources, container)
     environment = sources.services[service].get("environment", {})
-    differing = [name for name, value in environment.items() if _differs(value, container.environment.get(name))]
+    differing = [name for name, value in environment.items() if _has_changed(value, container.environment.get(name))]
     used = await _list_used_variables(services, sources, service, differing)
     if missing := list_missing_variables(used, sources.env_files.values(), docker.project):
         remedy = advise(
             "{}. If you have edited the service instead, {}",
             *(advise_variables(missing, docker.project), advise_pending_edit(service)),
         )
-        return block(service, _DIFFERS, f"it uses variables that no file sets: {', '.join(missing)}", remedy)
+        return make_blocker(
+            service, _DRIFT_REASON, f"it uses variables that no file sets: {', '.join(missing)}", remedy
+        )
     evidence = "`docker compose up -d` would recreate it"
     if differing:
-        evidence += f", and change {some(differing)}"
+        evidence += f", and change {format_names(differing)}"
     elif await docker.find_image(container.image) != container.image_id:
         evidence += f", because {container.image} now refers to a different image"
     shell = ". If a value comes from your shell, repeat `cluster adopt` with --compose-env NAME"
-    return block(service, _DIFFERS, evidence, advise_pending_edit(service) + shell)
+    return make_blocker(service, _DRIFT_REASON, evidence, advise_pending_edit(service) + shell)
 
 
-def _differs(resolved: str | None, actual: str | None) -> bool:
-    return unescape(resolved or "") != (actual or "")
+def _has_changed(resolved: str | None, actual: str | None) -> bool:
+    return unescape_dollars(resolved or "") != (actual or "")
 
 
 async def _list_used_variables(
@@ -80,12 +82,12 @@ async def _check_injected_files(services: Services, sources: Sources, container:
             if variable := source.get("environment"):
                 if missing := list_missing_variables([variable], sources.env_files.values(), project):
                     evidence = f"{path} needs variables that no file sets: {', '.join(missing)}"
-                    return block(service, _DIFFERS, evidence, advise_variables(missing, project))
+                    return make_blocker(service, _DRIFT_REASON, evidence, advise_variables(missing, project))
             elif content := source.get("content"):
                 actual = await services.read_file(container, path) or b""
-                if not actual.startswith(unescape(content).encode()):  # an entrypoint can append to it
+                if not actual.startswith(unescape_dollars(content).encode()):  # an entrypoint can append to it
                     used = list_references([file.resolve(kind, name) for file in sources.files])
                     missing = list_missing_variables(used, sources.env_files.values(), project)
                     remedy = advise_variables(missing, project) if missing else advise_pending_edit(service)
-                    return block(service, _DIFFERS, f"a new container would get a different {path}", remedy)
+                    return make_blocker(service, _DRIFT_REASON, f"a new container would get a different {path}", remedy)
     return None

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from difflib import SequenceMatcher, unified_diff
 
 from shardlift.errors import DriverError
-from shardlift.hosts.configuration.change import shown
+from shardlift.hosts.configuration.change import redact_config
 from shardlift.text.remedy import advise
 
 
@@ -40,51 +40,55 @@ class FileEdit:
     @property
     def diff(self) -> str:
         """A unified diff without context lines, which could contain a password under any name."""
-        before, after = shown(self.before).splitlines(), shown(self.after).splitlines()
+        before, after = redact_config(self.before).splitlines(), redact_config(self.after).splitlines()
         return "\n".join(unified_diff(before, after, str(self.file), f"{self.file} (new)", n=0, lineterm=""))
 
     def apply(self, text: str) -> str:
         """Apply this edit to `text` and return the result. Raises EditConflictError on a conflict."""
-        return self._convert(text, forward=True)
+        return self._patch_text(text, forward=True)
 
     def undo(self, text: str) -> str:
         """Undo this edit in `text` and return the result. Lines that were edited afterward are left unchanged."""
-        return self._convert(text, forward=False)
+        return self._patch_text(text, forward=False)
 
-    def _convert(self, text: str, *, forward: bool) -> str:
+    def _patch_text(self, text: str, *, forward: bool) -> str:
         if text in {self.before, self.after}:
             return self.after if forward else self.before
-        before, after, lines = _split(self.before), _split(self.after), _split(text)
-        positions = {old + offset: new + offset for old, new, size in _match(before, lines) for offset in range(size)}
+        before, after, lines = _split_lines(self.before), _split_lines(self.after), _split_lines(text)
+        positions = {
+            old + offset: new + offset
+            for old, new, size in _find_matching_blocks(before, lines)
+            for offset in range(size)
+        }
         for start, end, new in reversed(list(_find_hunks(before, after))):
             # The hunk lies between the nearest unchanged lines.
             low = next((positions[at] + 1 for at in reversed(range(start)) if at in positions), 0)
             high = next((positions[at] for at in range(end, len(before)) if at in positions), len(lines))
             source, target = (before[start:end], new) if forward else (new, before[start:end])
-            if source and (found := _find(lines, source, low, high)) is not None:
+            if source and (found := _find_sublist(lines, source, low, high)) is not None:
                 # Keep a block that this edit created if other entries have been added to it.
                 following = _measure_indent(lines[found + len(source) :])
                 if forward or not following > _measure_indent(source) >= _measure_indent(before[end:]):
                     lines[found : found + len(source)] = target
-            elif target and _find(lines, target, low, high) is None:
+            elif target and _find_sublist(lines, target, low, high) is None:
                 if not source:
                     lines[low:low] = target
                 elif forward:
                     raise EditConflictError(
                         f"line {start + 1} of {self.file} was edited after Shardlift planned its change",
-                        remedy=advise("set it back to `{}`, then try again", shown(source[0]).strip()),
+                        remedy=advise("set it back to `{}`, then try again", redact_config(source[0]).strip()),
                     )
         joined = "".join(lines)
-        return joined if text.endswith("\n") else joined.removesuffix(line_ending(text))
+        return joined if text.endswith("\n") else joined.removesuffix(detect_line_ending(text))
 
 
-def line_ending(text: str) -> str:
+def detect_line_ending(text: str) -> str:
     return "\r\n" if "\r\n" in text else "\n"
 
 
-def _split(text: str) -> list[str]:
+def _split_lines(text: str) -> list[str]:
     """Split text into lines, keeping the line endings and adding a final one if it is missing."""
-    whole = text if text.endswith("\n") else text + line_ending(text)
+    whole = text if text.endswith("\n") else text + detect_line_ending(text)
     return [f"{line}\n" for line in whole.split("\n")[:-1]]
 
 
@@ -94,7 +98,7 @@ def _measure_indent(lines: Sequence[str]) -> int:
     return len(first) - len(first.lstrip(" "))
 
 
-def _qualify(lines: Sequence[str]) -> list[tuple[str, ...]]:
+def _qualify_lines(lines: Sequence[str]) -> list[tuple[str, ...]]:
     """Prefix each line with the keys that enclose it, so that equal lines of different services never match."""
     parents: dict[int, str] = {}
     qualified = []
@@ -110,18 +114,18 @@ def _qualify(lines: Sequence[str]) -> list[tuple[str, ...]]:
     return qualified
 
 
-def _match(first: Sequence[str], second: Sequence[str]) -> Sequence[tuple[int, int, int]]:
-    return SequenceMatcher(None, _qualify(first), _qualify(second), autojunk=False).get_matching_blocks()
+def _find_matching_blocks(first: Sequence[str], second: Sequence[str]) -> Sequence[tuple[int, int, int]]:
+    return SequenceMatcher(None, _qualify_lines(first), _qualify_lines(second), autojunk=False).get_matching_blocks()
 
 
 def _find_hunks(before: list[str], after: list[str]) -> Iterator[tuple[int, int, list[str]]]:
     """Yield the range of each change in `before`, and its new lines."""
     old_end = new_end = 0
-    for old, new, size in _match(before, after):
+    for old, new, size in _find_matching_blocks(before, after):
         if (old, new) != (old_end, new_end):
             yield old_end, old, after[new_end:new]
         old_end, new_end = old + size, new + size
 
 
-def _find(lines: list[str], wanted: list[str], low: int, high: int) -> int | None:
+def _find_sublist(lines: list[str], wanted: list[str], low: int, high: int) -> int | None:
     return next((at for at in range(low, high - len(wanted) + 1) if lines[at : at + len(wanted)] == wanted), None)

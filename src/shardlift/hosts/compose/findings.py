@@ -5,9 +5,9 @@ from __future__ import annotations
 from shardlift.model import Finding, Severity
 
 
-def block(subject: str, reason: str, evidence: str, remedy: str) -> Finding:
+def make_blocker(subject: str, reason: str, evidence: str, remedy: str) -> Finding:
     return Finding("", Severity.BLOCK, subject, reason, evidence, remedy)
 
 
-def warn(subject: str, reason: str, evidence: str, remedy: str) -> Finding:
+def make_warning(subject: str, reason: str, evidence: str, remedy: str) -> Finding:
     return Finding("", Severity.WARN, subject, reason, evidence, remedy)

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from shardlift.hosts.agent.node import Answer, NodeAgent, joined
+from shardlift.hosts.agent.node import AgentResponse, NodeAgent, assemble_script
 from shardlift.hosts.compose.container import Container
 from shardlift.hosts.compose.docker import LONG_TIMEOUT_S, Docker
-from shardlift.hosts.protocol import Completed
+from shardlift.hosts.protocol import CompletedCommand
 from shardlift.model.access import ComposeNode
 
 PARTS = ("files", "data_entries", "restore_configuration", "kept", "metadata", "ask", "container")
@@ -18,7 +18,7 @@ _SAVE_IMAGE = 'image=$1 && shift && docker save "$image" | "$@"'
 _LOAD_IMAGE = '"$@" | docker load --quiet'
 
 
-class Helper(NodeAgent):
+class HelperContainer(NodeAgent):
     """An agent client that runs `shell/container.sh` as the engine's user, in a new container for each call."""
 
     def __init__(self, docker: Docker, image: str, node: ComposeNode, container: Container) -> None:
@@ -39,37 +39,43 @@ class Helper(NodeAgent):
         groups = (f"--group-add={group}" for group in container.groups)
         return f"--user={node.user}", *groups, *(f"--env={name}={value}" for name, value in variables.items())
 
-    async def call(self, verb: str, *arguments: str) -> str:
+    async def run_operation(self, verb: str, *arguments: str) -> str:
         """Run an agent subcommand and return the value of its "result" line."""
-        return (await self.ask(verb, *arguments, timeout_s=LONG_TIMEOUT_S)).text("result")
+        return (await self.run_verb(verb, *arguments, timeout_s=LONG_TIMEOUT_S)).get_value("result")
 
     async def save_image(self, key: str, image_id: str) -> str:
         """Add an image to the rollback data, and return the digest of the archive."""
         return (await self._run_pipeline(_SAVE_IMAGE, ("save", image_id), "store-image", key)).decode().strip()
 
-    async def list_image(self, image_id: str) -> Answer:
+    async def list_image(self, image_id: str) -> AgentResponse:
         """List the manifest and blobs of an image as Docker exports it, without storing the archive."""
-        return Answer(await self._run_pipeline(_SAVE_IMAGE, ("save", image_id), "list-image", "none"))
+        return AgentResponse(await self._run_pipeline(_SAVE_IMAGE, ("save", image_id), "list-image", "none"))
 
-    async def list_stored_image(self, key: str, digest: str) -> Answer:
+    async def list_stored_image(self, key: str, digest: str) -> AgentResponse:
         """List the manifest and blobs of the image archive in the rollback data."""
-        return await self.ask("list-stored-image", key, digest, timeout_s=LONG_TIMEOUT_S)
+        return await self.run_verb("list-stored-image", key, digest, timeout_s=LONG_TIMEOUT_S)
 
     async def load_image(self, key: str, digest: str) -> None:
         await self._run_pipeline(_LOAD_IMAGE, ("load",), "print-image", key, digest)
 
-    async def _run_pipeline(self, script: str, arguments: Sequence[str], *words: str) -> bytes:
+    async def _run_pipeline(self, script: str, arguments: Sequence[str], *agent_args: str) -> bytes:
         """Run a shell pipeline, passing it `arguments` followed by the helper container's command line."""
-        argv = ("bash", "-o", "pipefail", "-c", script, *arguments, *self._build_command(words))
-        return self._checked(await self._docker.call(argv, timeout_s=LONG_TIMEOUT_S))
+        argv = ("bash", "-o", "pipefail", "-c", script, *arguments, *self._build_command(agent_args))
+        return self._require_success(await self._docker.run_unchecked(argv, timeout_s=LONG_TIMEOUT_S))
 
-    async def _run(self, words: Sequence[str], stdin: bytes, timeout_s: float) -> Completed:
-        return await self._docker.call(self._build_command(words), stdin=stdin, timeout_s=timeout_s)
+    async def _run(self, words: Sequence[str], stdin: bytes, timeout_s: float) -> CompletedCommand:
+        return await self._docker.run_unchecked(self._build_command(words), stdin=stdin, timeout_s=timeout_s)
 
-    def _build_command(self, words: Sequence[str]) -> tuple[str, ...]:
+    def _build_command(self, agent_args: Sequence[str]) -> tuple[str, ...]:
         run = ("docker", "run", "--rm", "--interactive", "--log-driver=none", "--pid=host", *_OPTIONS)
-        return *run, f"--volumes-from={self.container.id}", *self.build_options(), self.image, *build_program(*words)
+        return (
+            *run,
+            f"--volumes-from={self.container.id}",
+            *self.build_options(),
+            self.image,
+            *build_agent_command(*agent_args),
+        )
 
 
-def build_program(*words: str) -> tuple[str, ...]:
-    return "sh", "-c", joined(*PARTS).decode(), "shardlift-host", *words
+def build_agent_command(*agent_args: str) -> tuple[str, ...]:
+    return "sh", "-c", assemble_script(*PARTS).decode(), "shardlift-host", *agent_args

@@ -9,35 +9,35 @@ from __future__ import annotations
 from pydantic import BaseModel, Field, TypeAdapter, ValidationError
 
 from shardlift.errors import DriverError
-from shardlift.hosts.agent.node import Answer
+from shardlift.hosts.agent.node import AgentResponse
 from shardlift.text.remedy import advise
 
 _BLOBS = "blobs/sha256/"  # since Docker 25, and with the containerd store; older formats are complete or not written
 
 
-class _Entry(BaseModel):
+class _ManifestEntry(BaseModel):
     config: str = Field(alias="Config")
     layers: list[str] = Field(alias="Layers", min_length=1)
 
 
-_MANIFEST = TypeAdapter(list[_Entry])
+_MANIFEST = TypeAdapter(list[_ManifestEntry])
 
 
-def find_defect(listing: Answer) -> str:
+def find_archive_defect(listing: AgentResponse) -> str:
     """Describe what an image archive is missing, given its "list-image" output. Empty if it is complete."""
     try:
-        entries = _MANIFEST.validate_json(listing.text("manifest"))
+        entries = _MANIFEST.validate_json(listing.get_value("manifest"))
     except ValidationError:
         entries = []
     if not entries:
         return "it lists no layers"
     needed = {name for entry in entries for name in (entry.config, *entry.layers) if name.startswith(_BLOBS)}
-    intact = {row[0] for row in listing.rows("blob") if row[0] == _BLOBS + row[-1]}
+    intact = {row[0] for row in listing.get_rows("blob") if row[0] == _BLOBS + row[-1]}
     return f"only {len(needed & intact)} of its {len(needed)} blobs are present and intact" if needed - intact else ""
 
 
-def require_complete(image: str, listing: Answer) -> None:
-    if defect := find_defect(listing):
+def require_complete_archive(image: str, listing: AgentResponse) -> None:
+    if defect := find_archive_defect(listing):
         raise DriverError(
             f"Docker exports an incomplete archive of the image {image}: {defect}",
             remedy=advise(

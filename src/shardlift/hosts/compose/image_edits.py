@@ -15,8 +15,8 @@ from typing import Any
 from shardlift.errors import DriverError
 from shardlift.hosts.compose.compose_file import ComposeFile, Path
 from shardlift.hosts.compose.file_edit import File, FileEdit
-from shardlift.hosts.compose.project import Sources, find_file
-from shardlift.text.readable import some
+from shardlift.hosts.compose.project import Sources, find_defining_file
+from shardlift.text.formatting import format_names
 from shardlift.text.remedy import advise
 
 IMAGE_OVERRIDE = "x-shardlift-image"
@@ -28,7 +28,7 @@ _VENDOR = re.compile(
 
 
 @dataclass(frozen=True, slots=True)
-class Value:
+class VersionedValue:
     """A service setting that contains the version. `path` is relative to the service."""
 
     path: Path
@@ -58,7 +58,7 @@ class ImageChange:
     service only.
     """
 
-    values: tuple[Value, ...]
+    values: tuple[VersionedValue, ...]
     pins: tuple[FileEdit, ...]
     builds: bool = False
 
@@ -111,12 +111,14 @@ def plan_image_change(sources: Sources, service: str, old_version: str, new_vers
                 f"the service {service} is built, and none of its build arguments contains the version {old_version}",
                 remedy=f"use `ARG VERSION` in the Dockerfile's FROM line, and set it to {old_version} in `build.args`",
             )
-        values = [Value(path, old, version.sub(new_version, old)) for path, old in found.items()]
+        values = [VersionedValue(path, old, version.sub(new_version, old)) for path, old in found.items()]
     else:
         repository, tag = split_image(image)
         tag = tag.partition("@")[0]
         new = f"{repository}:{version.sub(new_version, tag) if version.search(tag) else new_version}"
-        if override := find_file(sources.files, service, IMAGE_OVERRIDE).resolve("services", service, IMAGE_OVERRIDE):
+        if override := find_defining_file(sources.files, service, IMAGE_OVERRIDE).resolve(
+            "services", service, IMAGE_OVERRIDE
+        ):
             new = str(override).replace("{version}", new_version)
         elif not _VENDOR.fullmatch(repository):
             raise DriverError(
@@ -125,11 +127,11 @@ def plan_image_change(sources: Sources, service: str, old_version: str, new_vers
                     "add `{}: IMAGE:TAG` to the service, with the image that has {}", IMAGE_OVERRIDE, new_version
                 ),
             )
-        values = [Value(("image",), image, new)]
-    return ImageChange(tuple(values), tuple(_pin(sources, service, value) for value in values), builds)
+        values = [VersionedValue(("image",), image, new)]
+    return ImageChange(tuple(values), tuple(_pin_value(sources, service, value) for value in values), builds)
 
 
-def require_unshared(sources: Sources, file: ComposeFile, service: str, text: str) -> None:
+def require_isolated_edit(sources: Sources, file: ComposeFile, service: str, text: str) -> None:
     """Raise DriverError if an edit intended for one service would also change other services."""
     others = file.list_changed_services(text) - {service}
     for one in sources.files:
@@ -139,13 +141,13 @@ def require_unshared(sources: Sources, file: ComposeFile, service: str, text: st
                 others.add(name)
     if others:
         raise DriverError(
-            f"the definition of {service} in {file.name} is reused by {some(sorted(others))}",
+            f"the definition of {service} in {file.name} is reused by {format_names(sorted(others))}",
             remedy="move the shared settings to a top-level `x-` block, and merge that into each service",
         )
 
 
-def _pin(sources: Sources, service: str, value: Value) -> FileEdit:
-    file = find_file(sources.files, service, *value.path)
+def _pin_value(sources: Sources, service: str, value: VersionedValue) -> FileEdit:
+    file = find_defining_file(sources.files, service, *value.path)
     text = file.set_value(("services", service, *value.path), value.new)
-    require_unshared(sources, file, service, text)
+    require_isolated_edit(sources, file, service, text)
     return FileEdit(File(file.name), file.text, text)

@@ -26,7 +26,7 @@ class ImageContents:
     modules: tuple[str, ...]
 
 
-class Images:
+class DockerImages:
     """The Docker images of one project."""
 
     def __init__(self, docker: Docker) -> None:
@@ -34,7 +34,7 @@ class Images:
         self._contents: dict[str, ImageContents] = {}
         self._outputs: dict[tuple[object, ...], bytes] = {}
 
-    def name_staged(self, service: str, version: str) -> str:
+    def get_staging_name(self, service: str, version: str) -> str:
         """Return the temporary name of a newly built image. Under its usual name, `up -d` would start it too early."""
         name = re.sub(r"[^a-z0-9]+", "-", f"{self._docker.project.name}-{service}".lower()).strip("-")
         return f"shardlift-staged/{name}:{version}"
@@ -51,7 +51,7 @@ class Images:
                 "services": {service: alone | {"image": staged, "build": build}},
                 "secrets": model.get("secrets", {}),
             }
-            await self._docker.run_model("shardlift-staged", own, "build", action=f"build the image of {service}")
+            await self._docker.run_with_model("shardlift-staged", own, "build", action=f"build the image of {service}")
 
     async def read_contents(self, image: str, home: str) -> ImageContents:
         image_id = await self._docker.find_image(image)
@@ -73,9 +73,9 @@ class Images:
             return None
         return parse_version((await self.read_contents(image, home)).release.partition(":")[2])
 
-    async def read_default(self, image: str, path: str) -> bytes | None:
+    async def read_default_file(self, image: str, path: str) -> bytes | None:
         """Return a file as shipped in the image, or None if it cannot be read."""
-        result = await self._docker.call((*_RUN, image, "-c", 'cat -- "$1"', "sh", path))
+        result = await self._docker.run_unchecked((*_RUN, image, "-c", 'cat -- "$1"', "sh", path))
         return None if result.code else result.stdout
 
     async def run_script(self, image_id: str, script: str, *arguments: str, stdin: bytes = b"") -> bytes:
@@ -89,10 +89,10 @@ class Images:
             self._outputs[key] = await self._docker.run(*argv, action=f"inspect the image {image_id[:19]}", stdin=stdin)
         return self._outputs[key]
 
-    async def require_old(self, name: str, image_id: str) -> None:
+    async def require_old_image(self, name: str, image_id: str) -> None:
         """Raise DriverError unless exactly this image is present, or can be pulled again."""
         if await self._docker.find_image(image_id) is None:
-            await self._docker.call(("docker", "pull", "--quiet", name), timeout_s=LONG_TIMEOUT_S)
+            await self._docker.run_unchecked(("docker", "pull", "--quiet", name), timeout_s=LONG_TIMEOUT_S)
         if await self._docker.find_image(image_id) is None:
             raise DriverError(
                 f"the old image {name} ({image_id[:19]}) was deleted, and the registry does not have it",
@@ -103,11 +103,11 @@ class Images:
         if image != name and "@" not in name:  # a digest needs no tag
             await self._docker.run("docker", "tag", image, name, action=f"tag the image {name}")
 
-    async def remove_staged(self) -> None:
+    async def remove_staging_tags(self) -> None:
         """Remove Shardlift's temporary image tags. Images with another tag or a container are kept."""
-        project = self.name_staged("", "").partition(":")[0]
+        project = self.get_staging_name("", "").partition(":")[0]
         argv = ("docker", "images", f"--filter=reference={project}-*", "--format", "{{.Repository}}:{{.Tag}}")
-        own = {self.name_staged(one.service, "") for one in await self._docker.list_services()}
+        own = {self.get_staging_name(one.service, "") for one in await self._docker.list_services()}
         names = (await self._docker.run(*argv, action="list images")).decode().split()
         if staged := [name for name in names if f"{name.partition(':')[0]}:" in own]:
-            await self._docker.call(("docker", "rmi", *staged))
+            await self._docker.run_unchecked(("docker", "rmi", *staged))

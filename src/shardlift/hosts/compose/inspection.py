@@ -7,25 +7,25 @@ from contextlib import suppress
 from dataclasses import replace
 
 from shardlift.errors import DriverError, NotFoundError
-from shardlift.hosts.activity import doing
+from shardlift.hosts.activity import track_activity
 from shardlift.hosts.compose import checks
 from shardlift.hosts.compose.demo_security import check_demo_ca
 from shardlift.hosts.compose.file_edit import File, FileEdit
-from shardlift.hosts.compose.findings import block, warn
+from shardlift.hosts.compose.findings import make_blocker, make_warning
 from shardlift.hosts.compose.project import Sources
 from shardlift.hosts.compose.rehearsal import ComposeRehearsal
 from shardlift.hosts.compose.services import Services
 from shardlift.hosts.compose.settings_edits import decode_setting, remove_bootstrap_variables
-from shardlift.hosts.compose.sidecars import check_foreign_sidecars
+from shardlift.hosts.compose.sidecars import check_external_sidecars
 from shardlift.hosts.compose.state import Upgrade
 from shardlift.hosts.compose.upgrade_plan import plan_upgrade
-from shardlift.hosts.configuration.translate import Release
+from shardlift.hosts.configuration.translation import EngineRelease
 from shardlift.hosts.protocol import Hosts, HostUnreachableError
-from shardlift.images.catalogue import Catalogue
-from shardlift.model import EngineKind, Finding, HostReport, Image, Installed, NewHost, Node, Severity, Version
+from shardlift.images.catalog import ImageCatalog
+from shardlift.model import EngineKind, Finding, HostReport, Image, InstalledPackage, NewHost, Node, Severity, Version
 from shardlift.model.access import ComposeNode
-from shardlift.releases.built_in import is_built_in
-from shardlift.text.readable import some
+from shardlift.releases.built_in_plugins import is_built_in_plugin
+from shardlift.text.formatting import format_names
 
 
 class ComposeInspection(Hosts):
@@ -33,131 +33,133 @@ class ComposeInspection(Hosts):
 
     inspects = True
 
-    def __init__(self, services: Services, nodes: Collection[Node], catalogue: Catalogue) -> None:
+    def __init__(self, services: Services, nodes: Collection[Node], catalogue: ImageCatalog) -> None:
         self._services = services
         self._nodes = tuple(nodes)
-        self._catalogue = catalogue
+        self._catalog = catalogue
 
-    async def survey(self, node: Node, host: str) -> NewHost:
+    async def inspect_new_host(self, node: Node, host: str) -> NewHost:
         raise DriverError(
             f"{node.name} cannot move to {host}, because a Compose project runs on one Docker engine",
             remedy="start a cluster on that host, and restore a snapshot there",
         )
 
-    async def prepare(self, image: Image) -> None:
+    async def prepare_image(self, image: Image) -> None:
         """Pull or build all images. If the upgrade cannot be planned, the inspection reports why."""
         upgrade = (await self._services.state.read()).upgrade
         try:
             if upgrade is None or upgrade.release != image.id or not upgrade.switched:
-                upgrade = await self._plan(image)
+                upgrade = await self._plan_upgrade(image)
         except HostUnreachableError:
             raise
         except DriverError:
             return
-        await self._stage(upgrade)
+        await self._stage_images(upgrade)
 
-    async def image_ready(self, image: Image, node: Node | None = None) -> bool:
+    async def is_image_ready(self, image: Image, node: Node | None = None) -> bool:
         del image, node
         return True  # `check_installation` stages what is missing
 
-    async def inspect(self, nodes: Collection[Node], rehearse: Image | None = None) -> Mapping[str, HostReport]:
-        reports, upgrade = await self._inspect(nodes, rehearse)
-        if rehearse is None or upgrade is None or _list_blocking(reports.values()):
+    async def inspect_hosts(self, nodes: Collection[Node], rehearse: Image | None = None) -> Mapping[str, HostReport]:
+        reports, upgrade = await self._inspect_project(nodes, rehearse)
+        if rehearse is None or upgrade is None or _list_blocking_findings(reports.values()):
             return reports
         for node in nodes:
-            place = self._get_place(node)
-            if (plan := upgrade.nodes.get(place.service)) is not None:
-                container, current = await self._services.require(place.service), self._get_release(node)
-                rehearsal = ComposeRehearsal(self._services, place, container, plan, str(current.engine))
-                with doing(node.name, f"rehearsing the start with {rehearse.reference}"):
+            spec = self._get_compose_node(node)
+            if (plan := upgrade.nodes.get(spec.service)) is not None:
+                container, current = await self._services.require_container(spec.service), self._get_release(node)
+                rehearsal = ComposeRehearsal(self._services, spec, container, plan, str(current.engine))
+                with track_activity(node.name, f"rehearsing the start with {rehearse.reference}"):
                     result = await rehearsal.rehearse_upgrade(str(current.version), rehearse)
                 reports[node.name] = replace(reports[node.name], rehearsal=result)
         return reports
 
-    async def preview(self, nodes: Collection[Node], image: Image) -> Mapping[str, HostReport]:
-        return (await self._inspect(nodes, image))[0]
+    async def preview_upgrade(self, nodes: Collection[Node], image: Image) -> Mapping[str, HostReport]:
+        return (await self._inspect_project(nodes, image))[0]
 
-    async def inspect_start(self, nodes: Collection[Node]) -> Mapping[str, HostReport]:
+    async def inspect_startup(self, nodes: Collection[Node]) -> Mapping[str, HostReport]:
         """Inspect the nodes for a restart.
 
         A restart keeps the container, so findings that prevent recreating it only prevent emptying the node.
         """
         reports = {}
         for node in nodes:
-            place = self._get_place(node)
+            spec = self._get_compose_node(node)
             try:
-                report = (await self._inspect([node], None))[0][node.name]
-                container = await self._services.require(place.service)
+                report = (await self._inspect_project([node], None))[0][node.name]
+                container = await self._services.require_container(spec.service)
             except DriverError as error:
                 reports[node.name] = HostReport(unasked=error.explanation)
                 continue
-            findings = tuple(checks.check_memory_mounts(place, container))
-            findings += tuple([one async for one in check_foreign_sidecars(self._services, container)])
+            findings = tuple(checks.check_memory_mounts(spec, container))
+            findings += tuple([one async for one in check_external_sidecars(self._services, container)])
             with suppress(DriverError):  # a restart needs no files, and the report has this error
                 sources, version = await self._services.project.load(), report.installed.version
-                if drift := await checks.check_node_drift(self._services, sources, place, container, version):
+                if drift := await checks.check_node_drift(self._services, sources, spec, container, version):
                     reason = "a restart keeps the container, so it does not apply changes in the Compose files"
                     findings += (replace(drift, severity=Severity.WARN, reason=reason),)
-            obstacles = [(f"{one.reason}: {one.evidence}", one.remedy) for one in _list_blocking([report])]
+            obstacles = [(f"{one.reason}: {one.evidence}", one.remedy) for one in _list_blocking_findings([report])]
             reports[node.name] = replace(report, findings=findings, cannot_empty=[*obstacles, report.cannot_empty][0])
         return reports
 
-    async def _inspect(
+    async def _inspect_project(
         self, nodes: Collection[Node], image: Image | None
     ) -> tuple[dict[str, HostReport], Upgrade | None]:
-        reports = {node.name: self._describe(node) for node in nodes}
+        reports = {node.name: self._build_base_report(node) for node in nodes}
         first, upgrade, shared = next(iter(reports), ""), None, list[Finding]()
         try:
             sources = await self._services.project.load()
             for node in nodes:
-                with doing(node.name, "checking its container and the Compose files"):
+                with track_activity(node.name, "checking its container and the Compose files"):
                     reports[node.name] = await self._inspect_node(sources, node)
-            if image is not None and (upgrade := await self._plan(image)) is not None:
+            if image is not None and (upgrade := await self._plan_upgrade(image)) is not None:
                 shared += [one async for one in checks.check_writable(self._services, sources, upgrade)]
                 for service in upgrade.dashboards:
                     found = checks.check_dashboards(self._services, sources, service, image.version)
                     shared += [one async for one in found]
                 shared += await self._check_images(upgrade, image)
-                shared += [one async for one in checks.check_surroundings(self._services, sources, upgrade)]
+                shared += [one async for one in checks.check_side_effects(self._services, sources, upgrade)]
                 for node in nodes:
                     if finding := await self._check_mixed_versions(node, upgrade):
                         reports[node.name] = replace(reports[node.name], rolling_findings=(finding,))
         except HostUnreachableError:
             raise
         except DriverError as error:
-            shared.append(block("", "the Compose project cannot be changed", error.message, error.remedy or ""))
+            shared.append(make_blocker("", "the Compose project cannot be changed", error.message, error.remedy or ""))
         if reports:
             report, diffs = reports[first], _list_diffs(upgrade) if upgrade else ()
             reports[first] = replace(report, findings=(*report.findings, *shared), diffs=diffs)
         return reports, upgrade
 
-    def _describe(self, node: Node) -> HostReport:
-        place, release = self._get_place(node), self._get_release(node)
-        installed = Installed("compose", str(release.engine), str(release.version), "installed")
-        return HostReport(installed, enabled=True, home=place.home, config=place.config, unit=place.service)
+    def _build_base_report(self, node: Node) -> HostReport:
+        spec, release = self._get_compose_node(node), self._get_release(node)
+        installed = InstalledPackage("compose", str(release.engine), str(release.version), "installed")
+        return HostReport(installed, enabled=True, home=spec.home, config=spec.config, unit=spec.service)
 
     async def _inspect_node(self, sources: Sources, node: Node) -> HostReport:
-        place, report, project = self._get_place(node), self._describe(node), self._services.project
-        findings = [one async for one in checks.check_node(self._services, sources, place, report.installed.version)]
-        container, obstacle = await self._services.find(place.service), None
+        spec, report, project = self._get_compose_node(node), self._build_base_report(node), self._services.project
+        findings = [one async for one in checks.check_node(self._services, sources, spec, report.installed.version)]
+        container, obstacle = await self._services.find_container(spec.service), None
         try:
-            if place.service in sources.services:
-                await remove_bootstrap_variables(project, sources, place.service, self._get_release(node))
+            if spec.service in sources.services:
+                await remove_bootstrap_variables(project, sources, spec.service, self._get_release(node))
         except DriverError as error:
             obstacle = f"an emptied node must have no list of initial masters: {error.message}", str(error.remedy)
-        published = container is not None and place.port in container.published_ports
-        places = await project.locate_variables(sources, place.service)
-        files = {setting: file for variable, file in places.items() if (setting := decode_setting(variable))}
+        published = container is not None and spec.port in container.published_ports
+        locations = await project.locate_variables(sources, spec.service)
+        files = {setting: file for variable, file in locations.items() if (setting := decode_setting(variable))}
         return replace(
             report, findings=tuple(findings), publishes_port=published, cannot_empty=obstacle, setting_files=files
         )
 
     async def _check_mixed_versions(self, node: Node, upgrade: Upgrade) -> Finding | None:
-        place = self._get_place(node)
-        plan = upgrade.nodes.get(place.service)
+        spec = self._get_compose_node(node)
+        plan = upgrade.nodes.get(spec.service)
         if plan is None or len(self._nodes) == 1 or self._get_release(node).engine is not EngineKind.OPENSEARCH:
             return None
-        return await check_demo_ca(self._services, place, await self._services.require(place.service), plan.staged)
+        return await check_demo_ca(
+            self._services, spec, await self._services.require_container(spec.service), plan.staged
+        )
 
     async def _check_images(self, upgrade: Upgrade, target: Image) -> list[Finding]:
         """Check the release and plugins in the new images that are present.
@@ -166,55 +168,59 @@ class ComposeInspection(Hosts):
         """
         findings, images = [], self._services.images
         for node in self._nodes:
-            place = self._get_place(node)
-            plan = upgrade.nodes.get(place.service)
+            spec = self._get_compose_node(node)
+            plan = upgrade.nodes.get(spec.service)
             if plan is None or await self._services.docker.find_image(plan.staged) is None:
                 continue
-            old, new = [await images.read_contents(one, place.home) for one in (plan.old_image_id, plan.staged)]
+            old, new = [await images.read_contents(one, spec.home) for one in (plan.old_image_id, plan.staged)]
             if new.release != target.reference:
-                evidence = f"{plan.new_image} contains {new.release or f'no engine in {place.home}'}"
+                evidence = f"{plan.new_image} contains {new.release or f'no engine in {spec.home}'}"
                 remedy = "correct the image, or use the build argument in the Dockerfile's FROM line"
-                findings.append(block(node.name, f"the new image is not {target.reference}", evidence, remedy))
-            elif missing := [one for one in old.plugins if one not in new.plugins and not is_built_in(one, target)]:
+                findings.append(make_blocker(node.name, f"the new image is not {target.reference}", evidence, remedy))
+            elif missing := [
+                one for one in old.plugins if one not in new.plugins and not is_built_in_plugin(one, target)
+            ]:
                 remedy = "if your indices need them, install them in a Dockerfile with a version argument"
-                findings.append(warn(node.name, "the new image is missing plugins", some(missing), remedy))
+                findings.append(
+                    make_warning(node.name, "the new image is missing plugins", format_names(missing), remedy)
+                )
         return findings
 
-    async def _plan(self, image: Image, key: str = "") -> Upgrade | None:
+    async def _plan_upgrade(self, image: Image, key: str = "") -> Upgrade | None:
         """Plan the upgrade to `image`, or return None if all nodes already run that release."""
         nodes = {
-            self._get_place(node).service: (self._get_place(node), node.image_id, self._get_release(node))
+            self._get_compose_node(node).service: (self._get_compose_node(node), node.image_id, self._get_release(node))
             for node in self._nodes
             if not self._has_release(node, image)
         }
         return await plan_upgrade(self._services, nodes, image, key) if nodes else None
 
-    async def _stage(self, upgrade: Upgrade | None) -> None:
+    async def _stage_images(self, upgrade: Upgrade | None) -> None:
         services = self._services
-        await services.pull_helper()
+        await services.pull_helper_image()
         for service, plan in upgrade.plans.items() if upgrade else ():
             if await services.docker.find_image(plan.staged) is None:
-                with doing(service, f"{'building' if plan.image.builds else 'pulling'} {plan.new_image}"):
+                with track_activity(service, f"{'building' if plan.image.builds else 'pulling'} {plan.new_image}"):
                     await services.images.stage(await services.project.resolve(), service, plan.image, plan.staged)
 
-    def _get_place(self, node: Node) -> ComposeNode:
-        if (place := self._services.docker.project.nodes.get(node.name)) is None:
+    def _get_compose_node(self, node: Node) -> ComposeNode:
+        if (spec := self._services.docker.project.nodes.get(node.name)) is None:
             raise DriverError(f"the service of {node.name} is unknown", remedy="start it, and adopt the project again")
-        return place
+        return spec
 
-    def _get_release(self, node: Node) -> Release:
+    def _get_release(self, node: Node) -> EngineRelease:
         try:
-            image = self._catalogue.find(node.image_id)
+            image = self._catalog.find(node.image_id)
         except NotFoundError:  # if the image is not in the catalog, the ID is `engine:version`
             engine, _, version = node.image_id.partition(":")
-            return Release(EngineKind(engine), Version.parse(version), secured=True)
-        return Release(image.engine, image.version, secured=True)
+            return EngineRelease(EngineKind(engine), Version.parse(version), secured=True)
+        return EngineRelease(image.engine, image.version, secured=True)
 
     def _has_release(self, node: Node, image: Image) -> bool:
-        return self._get_release(node) == Release(image.engine, image.version, secured=True)
+        return self._get_release(node) == EngineRelease(image.engine, image.version, secured=True)
 
 
-def _list_blocking(reports: Iterable[HostReport]) -> list[Finding]:
+def _list_blocking_findings(reports: Iterable[HostReport]) -> list[Finding]:
     return [one for report in reports for one in report.findings if one.severity is Severity.BLOCK]
 
 

@@ -41,8 +41,12 @@ class Invocation:
 
 def build_invocation(project: ComposeProject, arguments: Sequence[str], *, detached: bool = False) -> Invocation:
     """Build a Compose command for the project's files. A `detached` command finishes even if Shardlift is killed."""
-    script = (_CLEAR_ENVIRONMENT, *_prepare(project, project.directory), _DETACHED if detached else 'exec "$@"')
-    return _build(script, (*_list_options(project), *arguments))
+    script = (
+        _CLEAR_ENVIRONMENT,
+        *_generate_setup_commands(project, project.directory),
+        _DETACHED if detached else 'exec "$@"',
+    )
+    return _wrap_script(script, (*_list_options(project), *arguments))
 
 
 def build_model_invocation(
@@ -50,11 +54,14 @@ def build_model_invocation(
 ) -> Invocation:
     """Build a Compose command that runs a resolved model as project `name`. Secrets can still refer to variables."""
     own = ComposeProject(project.directory, name=name, files=("-",), env_files=project.env_files)
-    script = (*_prepare(project, project.directory), f'printf %s {shlex.quote(json.dumps(model))} | "$@"')
-    return _build(script, (*_list_options(own), *arguments))
+    script = (
+        *_generate_setup_commands(project, project.directory),
+        f'printf %s {shlex.quote(json.dumps(model))} | "$@"',
+    )
+    return _wrap_script(script, (*_list_options(own), *arguments))
 
 
-def name_mirror() -> str:
+def make_mirror_path() -> str:
     return f"/tmp/shardlift-preview-{secrets.token_hex(16)}"  # noqa: S108 - `mkdir` fails if it exists
 
 
@@ -79,11 +86,11 @@ def build_preview_invocation(
     for directory in directories:
         source, target = shlex.quote(directory), shlex.quote(mirror + directory)
         script.append(f"find -H {source} -mindepth 1 -maxdepth 1 -exec ln -s -t {target} {{}} + 2>/dev/null")
-    script += [*_prepare(project, mirror + project.directory), '"$@"']
-    return _build(script, (*_list_options(project, mirror), *arguments))
+    script += [*_generate_setup_commands(project, mirror + project.directory), '"$@"']
+    return _wrap_script(script, (*_list_options(project, mirror), *arguments))
 
 
-def _prepare(project: ComposeProject, directory: str) -> Iterator[str]:
+def _generate_setup_commands(project: ComposeProject, directory: str) -> Iterator[str]:
     yield f"cd -- {shlex.quote(directory)} || exit"
     if "HOME" in project.variables:  # it must not select a different Docker context
         yield 'export DOCKER_CONFIG="${DOCKER_CONFIG:-$HOME/.docker}"'
@@ -100,7 +107,7 @@ def _list_options(project: ComposeProject, root: str = "") -> Iterator[str]:
             yield from (option, root + path if posixpath.isabs(path) else path)
 
 
-def _build(script: Sequence[str], arguments: Sequence[str]) -> Invocation:
+def _wrap_script(script: Sequence[str], arguments: Sequence[str]) -> Invocation:
     """Build an invocation with the script in braces, so that a truncated script fails without running at all."""
     text = "\n".join(("{", *script, "}"))
     return Invocation(("sh", "-c", _RUN_INPUT, "compose", "docker", "compose", *arguments), text.encode())

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from shardlift.hosts.compose.container import Container
 from shardlift.hosts.compose.services import Services
-from shardlift.text.log_cause import Exit, explain_exit
+from shardlift.text.log_cause import ProcessExit, explain_exit
 
 _LINES = 400
 _EVENT_MARGIN_S = 60
@@ -19,22 +19,22 @@ async def explain_container_exit(services: Services, container: Container) -> st
     started = f"{container.started_at_s:.6f}"
     if container.status != "running":
         log = await services.read_log(container, _LINES, f"--since={started}")
-        return explain_exit(Exit(container.exit_code, container.oom_killed), log)
+        return explain_exit(ProcessExit(container.exit_code, container.oom_killed), log)
     if not container.restart_count:
         return ""
     log = await services.read_log(container, _LINES, f"--until={started}")
     return explain_exit(await _read_previous_exit(services, container), log)
 
 
-async def _read_previous_exit(services: Services, container: Container) -> Exit:
+async def _read_previous_exit(services: Services, container: Container) -> ProcessExit:
     """Read the previous exit status from Docker's events, because an automatic restart resets the container state."""
     period = f"--since={container.finished_at_s - _EVENT_MARGIN_S:.6f}", f"--until={container.started_at_s:.6f}"
     filters = (f"--filter={one}" for one in (f"container={container.id}", "event=start", "event=oom", "event=die"))
-    result = await services.docker.call(("docker", "events", *period, *filters, f"--format={_EVENT}"))
-    ended, oom_killed = Exit(), False
+    result = await services.docker.run_unchecked(("docker", "events", *period, *filters, f"--format={_EVENT}"))
+    exit_info, oom_killed = ProcessExit(), False
     for line in result.stdout.decode(errors="replace").splitlines():
         action, _, code = line.partition(" ")
         if action == "die" and code.isdecimal():
-            ended = Exit(int(code), oom_killed)
+            exit_info = ProcessExit(int(code), oom_killed)
         oom_killed = action == "oom"
-    return ended
+    return exit_info

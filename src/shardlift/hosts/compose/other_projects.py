@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Collection
 
 from shardlift.hosts.compose.container import LABEL, Container
-from shardlift.hosts.compose.discovery import SEPARATE_PROJECTS, list_label_files
+from shardlift.hosts.compose.discovery import SEPARATE_PROJECTS_REMEDY, list_label_files
 from shardlift.hosts.compose.docker import Docker
-from shardlift.hosts.compose.findings import block
+from shardlift.hosts.compose.findings import make_blocker
 from shardlift.model import Finding
-from shardlift.text.readable import some
+from shardlift.text.formatting import format_names
 
 
 async def check_other_projects(
@@ -31,7 +31,7 @@ async def check_other_projects(
     for name, inputs in sorted(readers.items()):
         if shared := sorted(path for path in edited if real[path] in {real[one] for one in inputs}):
             reason = "another project shares files that the upgrade edits, so its next start would also be an upgrade"
-            yield block("", reason, f"the project {name} uses {some(shared)}", SEPARATE_PROJECTS)
+            yield make_blocker("", reason, f"the project {name} uses {format_names(shared)}", SEPARATE_PROJECTS_REMEDY)
 
 
 def _list_inputs(container: Container, images: Collection[str]) -> tuple[str, ...]:

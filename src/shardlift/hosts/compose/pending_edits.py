@@ -9,14 +9,14 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from shardlift.errors import DriverError
-from shardlift.hosts.compose.definitions import digest_definition, list_changed_keys
+from shardlift.hosts.compose.definitions import hash_definition, list_changed_keys
 from shardlift.hosts.compose.docker import Docker
-from shardlift.hosts.compose.project import Model, Project
+from shardlift.hosts.compose.project import Model, ProjectFiles
 from shardlift.hosts.compose.settings_edits import decode_setting
 from shardlift.hosts.compose.state import Definition, StateFile
-from shardlift.hosts.configuration.translate import BOOTSTRAP
-from shardlift.text.printed import command
-from shardlift.text.readable import some
+from shardlift.hosts.configuration.translation import BOOTSTRAP
+from shardlift.text.formatting import format_names
+from shardlift.text.quoting import command
 from shardlift.text.remedy import advise
 
 
@@ -27,13 +27,13 @@ class PendingEditError(DriverError):
 class PendingEdits:
     """Recorded service definitions, used to detect edits that the user has not applied."""
 
-    def __init__(self, docker: Docker, project: Project, state: StateFile) -> None:
+    def __init__(self, docker: Docker, project: ProjectFiles, state: StateFile) -> None:
         self._docker, self._project, self._state = docker, project, state
 
     async def record(self, model: Model, services: Iterable[str]) -> None:
         """Record the definitions of services whose containers match the model."""
         async with self._state.update() as state:
-            state.definitions |= {service: Definition(digest_definition(model, service)) for service in services}
+            state.definitions |= {service: Definition(hash_definition(model, service)) for service in services}
 
     async def record_placeholder(self, service: str, container_id: str) -> None:
         """Record the ID of a service's placeholder container.
@@ -44,7 +44,7 @@ class PendingEdits:
             if service in state.definitions:
                 state.definitions[service].placeholder = container_id
 
-    async def forget(self, service: str) -> None:
+    async def discard_definition(self, service: str) -> None:
         """Discard the recorded definition after the container has been replaced.
 
         If the new container fails, a retry must be able to apply the operator's fix.
@@ -52,7 +52,7 @@ class PendingEdits:
         async with self._state.update() as state:
             state.definitions.pop(service, None)
 
-    async def require_none(self, service: str) -> None:
+    async def require_no_edits(self, service: str) -> None:
         """Raise PendingEditError if the user has edited the service, and has not applied the edit."""
         state = await self._state.read()
         if (recorded := state.definitions.get(service)) is None:
@@ -63,15 +63,15 @@ class PendingEdits:
             own.add("entrypoint")  # set by the placeholder
         edited = [
             key
-            for key in list_changed_keys(recorded.digests, digest_definition(model, service))
+            for key in list_changed_keys(recorded.digests, hash_definition(model, service))
             if key not in own and decode_setting(key.removeprefix("environment.")) not in BOOTSTRAP
         ]
         if not edited:
             return
         is_ours = any(one.id == recorded.placeholder for one in await self._docker.list_services(service))
-        if is_ours or await self._project.would_recreate(service):
+        if is_ours or await self._project.needs_recreation(service):
             raise PendingEditError(
-                f"the service {service} was edited during the task: {some(edited)}",
+                f"the service {service} was edited during the task: {format_names(edited)}",
                 remedy=advise("{}; then try again", advise_pending_edit(service)),
             )
         await self.record(model, [service])

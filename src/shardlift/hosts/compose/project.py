@@ -14,9 +14,14 @@ from typing import Any, TypeVar
 
 from shardlift.errors import DriverError
 from shardlift.hosts.compose.compose_file import ComposeFile, list_includes
-from shardlift.hosts.compose.docker import LONG_TIMEOUT_S, Docker, build_error
+from shardlift.hosts.compose.docker import LONG_TIMEOUT_S, Docker, build_command_error
 from shardlift.hosts.compose.file_edit import File, FileEdit
-from shardlift.hosts.compose.invocation import ALL_PROFILES, build_invocation, build_preview_invocation, name_mirror
+from shardlift.hosts.compose.invocation import (
+    ALL_PROFILES,
+    build_invocation,
+    build_preview_invocation,
+    make_mirror_path,
+)
 from shardlift.hosts.compose.variables import parse_env_file
 
 T = TypeVar("T")
@@ -67,7 +72,7 @@ class Sources:
         return services
 
 
-def find_file(files: Sequence[ComposeFile], service: str, *path: str) -> ComposeFile:
+def find_defining_file(files: Sequence[ComposeFile], service: str, *path: str) -> ComposeFile:
     """Return the last file that defines a service's setting, falling back to its parent block, then the service."""
     for wanted in (path, path[:-1], ()):
         for file in reversed(files):
@@ -79,7 +84,7 @@ def find_file(files: Sequence[ComposeFile], service: str, *path: str) -> Compose
     )
 
 
-class Project:
+class ProjectFiles:
     """The files of one project. `helper_image` is needed only for files inside a mount."""
 
     def __init__(self, docker: Docker, helper_image: str) -> None:
@@ -117,7 +122,7 @@ class Project:
 
         await self._run_with_profiles(run)
 
-    async def would_recreate(self, *services: str) -> bool:
+    async def needs_recreation(self, *services: str) -> bool:
         """Return whether `up -d` would replace or remove a container of these services.
 
         Uses a dry run, because `config --hash` is unreliable.
@@ -152,7 +157,7 @@ class Project:
         return {min(names, key=lambda name: unused[name]) for service in used if (names := profiles.get(service))}
 
     async def _resolve(self, texts: Mapping[str, str], profiles: Sequence[str]) -> Model:
-        project, mirror, arguments = self._docker.project, name_mirror(), (*profiles, "config", "--format", "json")
+        project, mirror, arguments = self._docker.project, make_mirror_path(), (*profiles, "config", "--format", "json")
         if texts:
             texts = await self._redirect_includes(texts, mirror)
             invocation = build_preview_invocation(project, mirror, texts, arguments)
@@ -180,7 +185,7 @@ class Project:
             directory = project.directory if file.name in project.files else posixpath.dirname(file.name)
             for entry in [entries] if isinstance(entries, str) else entries:
                 path = posixpath.normpath(posixpath.join(directory, entry if isinstance(entry, str) else entry["path"]))
-                result = await self._docker.call(self._build_command(File(path), _READ))
+                result = await self._docker.run_unchecked(self._build_command(File(path), _READ))
                 if not result.code:
                     texts[path] = result.stdout.decode(errors="replace")
         return texts
@@ -192,12 +197,12 @@ class Project:
 
     async def locate_variables(self, sources: Sources, service: str) -> dict[str, str]:
         """Return the file that sets each variable of the service, where that is known."""
-        places = await self.locate_env_file_variables(sources, service)
+        locations = await self.locate_env_file_variables(sources, service)
         for file in sources.files:
             for name in sources.services.get(service, {}).get("environment", ()):
                 if file.find("services", service, "environment", name) is not None:
-                    places[name] = file.name
-        return places
+                    locations[name] = file.name
+        return locations
 
     async def read_compose_files(self) -> tuple[ComposeFile, ...]:
         """Return the project's Compose files, with included files first."""
@@ -213,18 +218,18 @@ class Project:
 
     async def read(self, file: File) -> str | None:
         """Return the text, or None if the file does not exist."""
-        result = await self._docker.call(self._build_command(file, _READ))
+        result = await self._docker.run_unchecked(self._build_command(file, _READ))
         if result.code == _MISSING:
             return None
         if result.code:
-            raise build_error(f"{self._docker.host.name}: cannot read {file}", result)
+            raise build_command_error(f"{self._docker.host.name}: cannot read {file}", result)
         try:
             return result.stdout.decode()
         except UnicodeDecodeError:
             raise DriverError(f"{file} is not UTF-8", remedy="convert it to UTF-8, then try again") from None
 
     async def is_writable(self, file: File) -> bool:
-        return (await self._docker.call(self._build_command(file, _WRITABLE))).code == 0
+        return (await self._docker.run_unchecked(self._build_command(file, _WRITABLE))).code == 0
 
     async def write(self, file: File, before: str, after: str) -> None:
         """Replace a file's content if it still equals `before`, preserving its owner, mode and links."""

@@ -12,16 +12,16 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from shardlift.errors import DriverError
-from shardlift.hosts.agent.node import Answer, require_success
-from shardlift.hosts.agent.systemd import archive_of
+from shardlift.hosts.agent.node import AgentResponse, require_success
+from shardlift.hosts.agent.systemd import build_tar_archive
 from shardlift.hosts.compose.container import Container, is_below
-from shardlift.hosts.compose.helper import build_program
+from shardlift.hosts.compose.helper import build_agent_command
 from shardlift.hosts.compose.project import Model
 from shardlift.hosts.compose.services import Services
 from shardlift.hosts.compose.settings_edits import Variables, decode_setting
 from shardlift.model.access import ComposeNode
 from shardlift.system.deadlines import Deadline
-from shardlift.text.log_cause import Exit, explain_exit
+from shardlift.text.log_cause import ProcessExit, explain_exit
 
 _LABEL = "shardlift.sandbox"
 _INHERITED = (
@@ -34,7 +34,7 @@ _OUT_OF_MEMORY = re.compile(r"java\.lang\.OutOfMemoryError")
 
 
 @dataclass(frozen=True, slots=True)
-class Launch:
+class LaunchSpec:
     """The parameters for starting a sandboxed copy of a node.
 
     `model`: the project as resolved from the edited files. `environment`: sandbox-specific variables and settings,
@@ -51,7 +51,7 @@ class Launch:
     logs_path: str = ""
 
 
-class UnclearStartError(DriverError):
+class InconclusiveStartError(DriverError):
     """The sandboxed node timed out or ran out of memory, so the result is inconclusive."""
 
 
@@ -66,7 +66,7 @@ class NodeCopy:
     async def create(self, container: Container, *, idle_s: int, free_mib: int) -> None:
         """Start the supervisor, with empty volumes. An earlier sandbox is removed."""
         await self.remove()
-        await self._services.pull_helper()
+        await self._services.pull_helper_image()
         label, names = self._filter.removeprefix("label="), self._list_volumes()
         mounts = [
             f"--mount=type=volume,source={self._name}-{one},target=/sandbox/{one},volume-label={label}" for one in names
@@ -76,51 +76,55 @@ class NodeCopy:
             "docker", "run", "--detach", f"--name={self._name}", f"--label={label}", "--network=none",
             "--hostname=sandbox", "--add-host=sandbox:127.0.0.1", "--security-opt=label=disable",
             f"--volumes-from={container.id}:ro", *mounts, *options, self._services.helper_image,
-            *build_program("supervise", "-", str(idle_s), str(free_mib)), action="create the sandbox",
+            *build_agent_command("supervise", "-", str(idle_s), str(free_mib)), action="create the sandbox",
         )  # fmt: skip
         chown = ("chown", self._node.user, *(f"/sandbox/{one}" for one in names))
         await self._docker.run("docker", "exec", "--user=0", self._name, *chown, action="create the sandbox")
 
-    async def call(self, verb: str, *words: str, key: str = "-", stdin: bytes = b"", timeout_s: float = 900) -> bytes:
+    async def run_in_supervisor(
+        self, verb: str, *words: str, key: str = "-", stdin: bytes = b"", timeout_s: float = 900
+    ) -> bytes:
         """Run a subcommand of `shell/container.sh` in the supervisor container."""
-        argv = ("docker", "exec", "--interactive", self._name, *build_program(verb, key, *words))
-        result = await self._docker.call(argv, stdin=stdin, timeout_s=timeout_s)
+        argv = ("docker", "exec", "--interactive", self._name, *build_agent_command(verb, key, *words))
+        result = await self._docker.run_unchecked(argv, stdin=stdin, timeout_s=timeout_s)
         if re.search(r"(?i)no such container|is not running", result.stderr):
             raise DriverError(
                 "the sandbox is gone: its disk ran short, it timed out, or Docker was restarted", remedy="try again"
             )
         return require_success(self._docker.host.name, result)
 
-    async def fill(self, *, metadata: bool, key: str = "-", below: str = "") -> Answer:
-        return Answer(await self.call("fill", "yes" if metadata else "no", below, key=key))
+    async def populate_volumes(self, *, metadata: bool, key: str = "-", below: str = "") -> AgentResponse:
+        return AgentResponse(await self.run_in_supervisor("fill", "yes" if metadata else "no", below, key=key))
 
-    async def start(self, container: Container, launch: Launch) -> str | None:
+    async def start(self, container: Container, launch: LaunchSpec) -> str | None:
         """Start the sandboxed node and wait for its HTTP port. Return the cause if it exits, otherwise None.
 
         Any previous instance is killed first.
         """
         docker, name = self._docker, f"{self._name}-node"
-        await docker.call(("docker", "rm", "--force", "--volumes", name))
+        await docker.run_unchecked(("docker", "rm", "--force", "--volumes", name))
         model = self._build_model(launch.model, container, launch, name)
-        await docker.run_model(self._name, model, "up", "--no-start", action="create the copy of the node")
+        await docker.run_with_model(self._name, model, "up", "--no-start", action="create the copy of the node")
         if launch.files:
             copy = ("docker", "cp", "-", f"{name}:{self._node.config}")
             # Docker gives the files to root, and OpenSearch's entrypoint may append to them.
-            await docker.run(*copy, action="configure the copy of the node", stdin=archive_of(launch.files, 0o666))
+            await docker.run(
+                *copy, action="configure the copy of the node", stdin=build_tar_archive(launch.files, 0o666)
+            )
         # Unlike `docker start`, Compose copies inline configs and secrets into the container.
-        await docker.run_model(
+        await docker.run_with_model(
             self._name, model, "up", "--detach", "--no-recreate", action="start the copy of the node"
         )
         deadline = Deadline(launch.timeout_s)
-        while not Answer(await self.call("listens", str(launch.port))).text("result"):
+        while not AgentResponse(await self.run_in_supervisor("listens", str(launch.port))).get_value("result"):
             (found,) = await docker.list_containers(f"name=^{name}$")
             if found.status != "running":
                 log = await self._services.read_log(found, 200)
                 if found.exit_code == 137 or any(map(_OUT_OF_MEMORY.search, log)):  # noqa: PLR2004  (SIGKILL)
-                    raise UnclearStartError(f"the copy ran out of memory, with a heap of {launch.heap_mib} MiB")
-                return explain_exit(Exit(found.exit_code), log)
-            if deadline.missed():
-                raise UnclearStartError(f"the copy of the node did not start within {launch.timeout_s:.0f} s")
+                    raise InconclusiveStartError(f"the copy ran out of memory, with a heap of {launch.heap_mib} MiB")
+                return explain_exit(ProcessExit(found.exit_code), log)
+            if deadline.has_expired():
+                raise InconclusiveStartError(f"the copy of the node did not start within {launch.timeout_s:.0f} s")
         return None
 
     async def remove(self) -> None:
@@ -131,7 +135,9 @@ class NodeCopy:
         data = {f"data{number}": path for number, path in enumerate(self._node.data_paths, 1)}
         return {"config": self._node.config, **data}
 
-    def _build_model(self, model: Mapping[str, Any], container: Container, launch: Launch, name: str) -> dict[str, Any]:
+    def _build_model(
+        self, model: Mapping[str, Any], container: Container, launch: LaunchSpec, name: str
+    ) -> dict[str, Any]:
         node, resolved = self._node, model["services"][self._node.service]
         own = {key: path for key, path in self._list_volumes().items() if key != "config" or container.find_mount(path)}
         volumes: dict[str, Any] = {key: {"external": True, "name": f"{self._name}-{key}"} for key in own}
@@ -146,9 +152,9 @@ class NodeCopy:
             copied = "config" in own and is_below(mount.target, node.config)
             if mount.kind != "tmpfs" and mount.target not in replaced and not copied:
                 volumes |= {mount.source: {"external": True}} if mount.kind == "volume" else {}
-                source, target = _escape(mount.source), _escape(mount.target)
+                source, target = _escape_dollars(mount.source), _escape_dollars(mount.target)
                 mounts.append({"type": mount.kind, "source": source, "target": target, "read_only": True})
-        changes = {key: value and _escape(value) for key, value in launch.environment.items()}
+        changes = {key: value and _escape_dollars(value) for key, value in launch.environment.items()}
         # A setting can have two spellings, and the engine must get only one.
         names = resolved.get("environment", ())
         overridden = dict.fromkeys(variable for variable in names if decode_setting(variable) in changes)
@@ -156,7 +162,7 @@ class NodeCopy:
         # Compose would fill a variable without a value from the shell or from `.env`.
         environment = {variable: value for variable, value in environment.items() if value is not None}
         for variable in ("ES_JAVA_OPTS", "OPENSEARCH_JAVA_OPTS"):
-            options = environment.get(variable) or _escape(container.environment.get(variable, ""))
+            options = environment.get(variable) or _escape_dollars(container.environment.get(variable, ""))
             environment[variable] = f"{options} {_SMALL_JVM.format(launch.heap_mib)}".strip()
         service = {key: resolved[key] for key in _INHERITED if resolved.get(key) is not None} | {
             "image": launch.image, "container_name": name, "environment": environment, "volumes": mounts,
@@ -171,6 +177,6 @@ class NodeCopy:
         return {"services": {"node": service}, "volumes": volumes, **injected}
 
 
-def _escape(text: str) -> str:
+def _escape_dollars(text: str) -> str:
     """Escape dollar signs, because Compose interpolates the model a second time."""
     return text.replace("$", "$$")

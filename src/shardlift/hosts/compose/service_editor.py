@@ -6,8 +6,8 @@ from collections.abc import Sequence
 
 from shardlift.hosts.compose.compose_file import ComposeFile
 from shardlift.hosts.compose.file_edit import File, FileEdit
-from shardlift.hosts.compose.image_edits import require_unshared
-from shardlift.hosts.compose.project import Sources, find_file
+from shardlift.hosts.compose.image_edits import require_isolated_edit
+from shardlift.hosts.compose.project import Sources, find_defining_file
 
 
 class ServiceEditor:
@@ -25,32 +25,32 @@ class ServiceEditor:
 
     def set_entry(self, block: str, name: str, value: str | None) -> None:
         """Set an entry in a block. None unsets a variable, even one from an anchor, an `env_file` or another file."""
-        file = self._open_block(block, name)
-        self._record(file, file.set_value(("services", self._service, block, name), value))
+        file = self._ensure_own_block(block, name)
+        self._record_edit(file, file.set_value(("services", self._service, block, name), value))
 
     def remove_variable(self, name: str) -> None:
-        file = self._open_block("environment", name)
-        self._record(file, file.remove(("services", self._service, "environment", name)))
+        file = self._ensure_own_block("environment", name)
+        self._record_edit(file, file.remove(("services", self._service, "environment", name)))
 
     def rename_variable(self, name: str, new_name: str, value: str) -> None:
         """Rename a variable, keeping its value as written because it may refer to other variables.
 
         `value`: the resolved value, used as a fallback.
         """
-        file, path = self._open_block("environment", name), ("services", self._service, "environment", name)
+        file, path = self._ensure_own_block("environment", name), ("services", self._service, "environment", name)
         if text := file.rename(path, new_name):
-            self._record(file, text)
+            self._record_edit(file, text)
         else:
             self.set_entry("environment", new_name, file.resolve(*path) or value)
             self.remove_variable(name)
 
-    def _open_block(self, block: str, name: str) -> ComposeFile:
-        file = find_file(list(self._files.values()), self._service, block, name)
-        self._record(file, file.open_block(self._service, block))
+    def _ensure_own_block(self, block: str, name: str) -> ComposeFile:
+        file = find_defining_file(list(self._files.values()), self._service, block, name)
+        self._record_edit(file, file.ensure_own_block(self._service, block))
         return self._files[file.name]
 
-    def _record(self, file: ComposeFile, text: str) -> None:
+    def _record_edit(self, file: ComposeFile, text: str) -> None:
         if text != file.text:
-            require_unshared(self._sources, file, self._service, text)
+            require_isolated_edit(self._sources, file, self._service, text)
             self.edits.append(FileEdit(File(file.name), file.text, text))
             self._files[file.name] = ComposeFile(file.name, text)

@@ -12,15 +12,15 @@ import tarfile
 
 from shardlift.errors import DriverError
 from shardlift.hosts.compose.container import Container, list_sidecars
-from shardlift.hosts.compose.docker import Docker, build_error
+from shardlift.hosts.compose.docker import Docker, build_command_error
 from shardlift.hosts.compose.file_edit import File
-from shardlift.hosts.compose.helper import PULL_REMEDY, Helper
-from shardlift.hosts.compose.images import Images
+from shardlift.hosts.compose.helper import PULL_REMEDY, HelperContainer
+from shardlift.hosts.compose.images import DockerImages
 from shardlift.hosts.compose.pending_edits import PendingEdits
-from shardlift.hosts.compose.project import Project, find_file
-from shardlift.hosts.compose.state import State, StateFile
-from shardlift.hosts.compose.stopping import stop_service
-from shardlift.hosts.protocol import Stopped
+from shardlift.hosts.compose.project import ProjectFiles, find_defining_file
+from shardlift.hosts.compose.shutdown import stop_service
+from shardlift.hosts.compose.state import ProjectState, StateFile
+from shardlift.hosts.protocol import StopResult
 from shardlift.model.access import ComposeNode
 from shardlift.system.deadlines import STOP_CHECK_VALID_S
 from shardlift.system.pausing import limit_pause
@@ -40,41 +40,41 @@ class Services:
     def __init__(self, docker: Docker, state_directory: str, helper_image: str) -> None:
         self.docker = docker
         self.helper_image = helper_image
-        self.project = Project(docker, helper_image)
-        self.images = Images(docker)
+        self.project = ProjectFiles(docker, helper_image)
+        self.images = DockerImages(docker)
         self.state = StateFile(docker, state_directory)
         self.pending_edits = PendingEdits(docker, self.project, self.state)
         self.editing, self.planning, self.attaching = asyncio.Lock(), asyncio.Lock(), asyncio.Lock()
 
-    async def find(self, service: str) -> Container | None:
+    async def find_container(self, service: str) -> Container | None:
         """Return the service's container. If an interrupted change has left two, prefer the running one."""
         found = await self.docker.list_services(service)
         return next((one for one in found if one.is_active), found[0] if found else None)
 
-    async def require(self, service: str) -> Container:
-        if (container := await self.find(service)) is None:
+    async def require_container(self, service: str) -> Container:
+        if (container := await self.find_container(service)) is None:
             raise DriverError(
                 f"the service {service} has no container",
                 remedy=advise("create it with `docker compose up -d`, then try again"),
             )
         return container
 
-    async def pull_helper(self) -> None:
+    async def pull_helper_image(self) -> None:
         await self.docker.pull(self.helper_image, PULL_REMEDY)
 
-    async def open_helper(self, node: ComposeNode) -> Helper:
+    async def open_helper(self, node: ComposeNode) -> HelperContainer:
         """Return a helper with the node's mounts.
 
         After `docker compose down`, first create a stopped container for them.
         """
-        if (container := await self.find(node.service)) is None:
+        if (container := await self.find_container(node.service)) is None:
             await self.project.recreate(node.service, start=False)
-        return self.make_helper(node, container or await self.require(node.service))
+        return self.make_helper(node, container or await self.require_container(node.service))
 
-    def make_helper(self, node: ComposeNode, container: Container) -> Helper:
-        return Helper(self.docker, self.helper_image, node, container)
+    def make_helper(self, node: ComposeNode, container: Container) -> HelperContainer:
+        return HelperContainer(self.docker, self.helper_image, node, container)
 
-    async def stop(self, service: str, timeout_s: float) -> Stopped:
+    async def stop(self, service: str, timeout_s: float) -> StopResult:
         with limit_pause(STOP_CHECK_VALID_S):
             await self._record_sidecars(service)
         return await stop_service(self.docker, service, timeout_s)
@@ -92,47 +92,47 @@ class Services:
                     parents = {one.service for one in containers if sidecar.is_attached_to(one)}
                     state.sidecars.setdefault(sidecar.service, sorted(parents))
 
-    async def replace(self, service: str, *, force: bool) -> None:
+    async def replace_container(self, service: str, *, force: bool) -> None:
         """Recreate and start a service that is not a node. With `force`, recreate it even if Compose sees no change."""
-        await self.pending_edits.require_none(service)
+        await self.pending_edits.require_no_edits(service)
         await self.project.recreate(service, *(["--force-recreate"] if force else []), start=True)
-        await self.pending_edits.forget(service)
+        await self.pending_edits.discard_definition(service)
 
-    async def hold(self, node: ComposeNode) -> Container:
+    async def put_on_hold(self, node: ComposeNode) -> Container:
         """Replace a stopped node's container with a placeholder and return it.
 
         Raises DriverError if the node is running.
         """
         service = node.service
-        before = await self.find(service)
+        before = await self.find_container(service)
         if before is not None and before.is_active:
             raise DriverError(
                 f"the service {service} was started during the task",
                 remedy="try again, and leave it stopped during the task",
             )
-        if before is not None and not before.is_held:
-            await self.pending_edits.require_none(service)
+        if before is not None and not before.is_placeholder:
+            await self.pending_edits.require_no_edits(service)
             async with self.state.update() as state:
                 state.data_sources.setdefault(service, list_data_sources(node, before))
         async with self.editing:
-            file = find_file(await self.project.read_compose_files(), service)
-            await self.project.write(File(file.name), file.text, file.hold(service))
-        if before is not None and before.is_held:
+            file = find_defining_file(await self.project.read_compose_files(), service)
+            await self.project.write(File(file.name), file.text, file.add_placeholder(service))
+        if before is not None and before.is_placeholder:
             return before
         await self.project.recreate(service, "--timeout=60", start=True)
-        held = await self.require(service)
-        if not held.is_held:
+        held = await self.require_container(service)
+        if not held.is_placeholder:
             await self.stop(service, 60)
             raise DriverError(f"the hold in {file.name} has no effect on {service}", remedy="report this error")
         await self.pending_edits.record_placeholder(service, held.id)
         return held
 
-    async def release(self, service: str) -> bool:
+    async def release_hold(self, service: str) -> bool:
         """Remove the service's placeholder from the Compose files, and return whether there was one."""
         released = False
         async with self.editing:
             for file in await self.project.read_compose_files():
-                text = file.release(service)
+                text = file.remove_placeholder(service)
                 await self.project.write(File(file.name), file.text, text)
                 released |= text != file.text
         return released
@@ -140,8 +140,8 @@ class Services:
     async def start(self, node: ComposeNode) -> Container:
         """Start a node unless it is running. Its container is recreated only if a task has changed the node."""
         service, state = node.service, await self.state.read()
-        container = await self.find(service)
-        if container is None or container.status != "running" or container.is_held:
+        container = await self.find_container(service)
+        if container is None or container.status != "running" or container.is_placeholder:
             if service in state.incomplete:
                 raise DriverError(
                     f"{service} must stay stopped, because its image and its data may not match",
@@ -150,12 +150,12 @@ class Services:
             if container is not None and container.status == "restarting":  # `docker start` would not skip the backoff
                 await self.stop(service, 0)
             if service in state.data_sources:
-                await self.pending_edits.require_none(service)
-            released = await self.release(service)
-            if released or container is None or container.is_held or service in state.data_sources:
-                container = await self._recreate_verified(node, state)
+                await self.pending_edits.require_no_edits(service)
+            released = await self.release_hold(service)
+            if released or container is None or container.is_placeholder or service in state.data_sources:
+                container = await self._recreate_and_verify(node, state)
             await self._start_container(container)
-            container = await self.require(service)
+            container = await self.require_container(service)
         return container
 
     async def _start_container(self, container: Container) -> None:
@@ -168,15 +168,15 @@ class Services:
                 return
         await self.docker.run("docker", "start", container.id, action=f"start {service}")
 
-    async def _recreate_verified(self, node: ComposeNode, state: State) -> Container:
+    async def _recreate_and_verify(self, node: ComposeNode, state: ProjectState) -> Container:
         """Recreate the container without starting it, and verify its image and data mounts.
 
         On a mismatch, put the service back on hold and raise DriverError.
         """
         service = node.service
         await self.project.recreate(service, "--timeout=0", start=False)
-        await self.pending_edits.forget(service)
-        container, plan, problem = await self.require(service), state.find_plan(service), None
+        await self.pending_edits.discard_definition(service)
+        container, plan, problem = await self.require_container(service), state.find_plan(service), None
         found = list_data_sources(node, container)
         if found != (sources := state.data_sources.get(service, found)):
             problem = f"its data was in {', '.join(sources)}", "mount that at its data path again"
@@ -186,7 +186,7 @@ class Services:
                 expected = plan.new_image if switched else plan.old_image
                 problem = f"it would run {container.image}", f"set its image to {expected}"
         if problem is not None and not container.is_active:
-            await self.hold(node)
+            await self.put_on_hold(node)
             raise DriverError(
                 f"Shardlift will not start {service}: {problem[0]}", remedy=f"{problem[1]}, then try again"
             )
@@ -194,11 +194,11 @@ class Services:
 
     async def read_file(self, container: Container, path: str) -> bytes | None:
         """Return a file as the container sees it, or None. The container need not be running."""
-        result = await self.docker.call(("docker", "cp", "--follow-link", f"{container.id}:{path}", "-"))
+        result = await self.docker.run_unchecked(("docker", "cp", "--follow-link", f"{container.id}:{path}", "-"))
         if result.code:
             if "no such" in result.stderr.lower() or "could not find" in result.stderr.lower():
                 return None
-            raise build_error(f"cannot read {path} in {container.service}", result)
+            raise build_command_error(f"cannot read {path} in {container.service}", result)
         with tarfile.open(fileobj=io.BytesIO(result.stdout)) as archive:
             content = archive.extractfile(archive.getmembers()[0])
             return None if content is None else content.read()
@@ -206,7 +206,7 @@ class Services:
     async def read_log(self, container: Container, lines: int, *options: str) -> tuple[str, ...]:
         """Return the tail of a container's log with passwords masked. `options` are passed to `docker logs`."""
         script = 'docker logs --tail "$0" "$@" 2>&1'
-        result = await self.docker.call(("sh", "-c", script, str(lines), *options, container.id))
+        result = await self.docker.run_unchecked(("sh", "-c", script, str(lines), *options, container.id))
         return tuple(map(mask_passwords, container.mask_secrets(result.stdout.decode(errors="replace")).splitlines()))
 
 

@@ -12,12 +12,12 @@ from shardlift.errors import DriverError
 from shardlift.hosts.compose.container import Container
 from shardlift.hosts.compose.definitions import get_environment
 from shardlift.hosts.compose.file_edit import File, FileEdit
-from shardlift.hosts.compose.project import Project, Sources
+from shardlift.hosts.compose.project import ProjectFiles, Sources
 from shardlift.hosts.compose.service_editor import ServiceEditor
-from shardlift.hosts.configuration.change import Change, decoded
-from shardlift.hosts.configuration.translate import BOOTSTRAP, Release, translate_settings
+from shardlift.hosts.configuration.change import ConfigChange, decode_config
+from shardlift.hosts.configuration.translation import BOOTSTRAP, EngineRelease, translate_settings
 from shardlift.hosts.configuration.yaml_settings import SettingsFile
-from shardlift.text.readable import some
+from shardlift.text.formatting import format_names
 
 _SETTING = re.compile(r"[a-z0-9_-]+\.[\w.-]+")
 _ENCODED = "ES_SETTING_"
@@ -43,17 +43,19 @@ class SettingsChange:
     def edits(self) -> tuple[FileEdit, ...]:
         return *self.files.values(), *self.environment_edits
 
-    def with_file(self, container: Container, directory: str, name: str, own: bytes, change: Change) -> SettingsChange:
+    def merge_file_change(
+        self, container: Container, directory: str, name: str, content: bytes, change: ConfigChange
+    ) -> SettingsChange:
         """Return a copy that includes a change to a mounted configuration file.
 
         Files that are not mounted are ignored, because the new image replaces them.
         """
         path = f"{directory}/{name}"
         mount = container.find_mount(path)
-        if mount is None or change.content == own:
+        if mount is None or change.content == content:
             return self
         file = File(posixpath.relpath(path, mount.target).removeprefix("."), mount.source)
-        edit = FileEdit(file, decoded(own), decoded(change.content))
+        edit = FileEdit(file, decode_config(content), decode_config(change.content))
         return replace(self, files={**self.files, name: edit}, notes=self.notes + change.notes)
 
 
@@ -77,13 +79,19 @@ def parse_settings(content: bytes, name: str) -> dict[str, str]:
 
 
 async def translate_node_settings(
-    project: Project, sources: Sources, container: Container, directory: str, own: bytes, *, source: Release,
-    target: Release,
-) -> SettingsChange:  # fmt: skip
+    project: ProjectFiles,
+    sources: Sources,
+    container: Container,
+    directory: str,
+    content: bytes,
+    *,
+    source: EngineRelease,
+    target: EngineRelease,
+) -> SettingsChange:
     """Translate a node's environment variables and settings file for the target release."""
     name, environment = f"{source.engine}.yml", get_environment(sources.model, container.service)
     before = list_settings(environment)
-    if _SECURITY in before or _SECURITY in parse_settings(own, name):  # the translation requires it in each file
+    if _SECURITY in before or _SECURITY in parse_settings(content, name):  # the translation requires it in each file
         target = replace(target, secured=False)
     as_file = "".join(f"{key}: {json.dumps(value)}\n" for key, value in before.items()).encode()
     translated = translate_settings(as_file, source, target)
@@ -92,11 +100,11 @@ async def translate_node_settings(
     emptied = (variable for variable in change.environment if environment.get(variable) == "")
     notes = (f"Shardlift unsets {variable}, because {target} rejects an empty value" for variable in emptied)
     change = replace(change, notes=(*translated.notes, *notes))
-    return change.with_file(container, directory, name, own, translate_settings(own, source, target))
+    return change.merge_file_change(container, directory, name, content, translate_settings(content, source, target))
 
 
 async def remove_bootstrap_variables(
-    project: Project, sources: Sources, service: str, release: Release
+    project: ProjectFiles, sources: Sources, service: str, release: EngineRelease
 ) -> SettingsChange:
     """Plan the removal of the variables with which a node without data could bootstrap a new cluster."""
     settings = list_settings(get_environment(sources.model, service))
@@ -105,7 +113,7 @@ async def remove_bootstrap_variables(
 
 
 async def plan_environment(
-    project: Project, sources: Sources, service: str, after: Mapping[str, str], release: Release
+    project: ProjectFiles, sources: Sources, service: str, after: Mapping[str, str], release: EngineRelease
 ) -> SettingsChange:
     """Plan the edits that give the service exactly the settings in `after`. Raises DriverError if that is impossible.
 
@@ -126,24 +134,24 @@ async def plan_environment(
         try:
             change = change_environment(sources, service, after, overrides)
         except DriverError as error:
-            places = _describe_places(unwanted, await project.locate_variables(sources, service))
-            raise DriverError(f"{places} must be changed, but {error.message}", remedy=error.remedy) from None
+            locations = _describe_locations(unwanted, await project.locate_variables(sources, service))
+            raise DriverError(f"{locations} must be changed, but {error.message}", remedy=error.remedy) from None
         resolved = get_environment(await project.preview(apply=change.edits), service) if change.edits else environment
         unwanted = [name for name in unwanted if resolved.get(name) or (name in resolved and not accepts_empty)]
         if not unwanted:
             return change
         if not fallbacks:
-            places = _describe_places(unwanted, await project.locate_env_file_variables(sources, service))
+            locations = _describe_locations(unwanted, await project.locate_env_file_variables(sources, service))
             raise DriverError(
-                f"{places} cannot be unset for {service} alone",
+                f"{locations} cannot be unset for {service} alone",
                 remedy="remove it from .env and each `env_file`, and set it in the `environment` of each service that "
                 "needs it",
             )
         overrides |= dict.fromkeys(unwanted, fallbacks.pop(0))
 
 
-def _describe_places(variables: Collection[str], places: Mapping[str, str]) -> str:
-    return some([f"{name} in {places[name]}" if name in places else name for name in variables])
+def _describe_locations(variables: Collection[str], locations: Mapping[str, str]) -> str:
+    return format_names([f"{name} in {locations[name]}" if name in locations else name for name in variables])
 
 
 def change_environment(

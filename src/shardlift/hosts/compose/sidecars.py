@@ -13,12 +13,12 @@ from collections.abc import AsyncIterator, Sequence
 from shardlift.errors import DriverError
 from shardlift.hosts.compose.container import Container, is_below, list_sidecars
 from shardlift.hosts.compose.drift import check_drift
-from shardlift.hosts.compose.findings import block, warn
+from shardlift.hosts.compose.findings import make_blocker, make_warning
 from shardlift.hosts.compose.last_start import explain_container_exit
 from shardlift.hosts.compose.project import Sources
 from shardlift.hosts.compose.services import Services
 from shardlift.model import Finding
-from shardlift.text.readable import some
+from shardlift.text.formatting import format_names
 
 _TEMPORARY = ("/tmp", "/var/tmp", "/run", "/var/run", "/var/cache", "/var/log")  # noqa: S108
 
@@ -31,25 +31,27 @@ async def check_sidecars(services: Services, sources: Sources, parent: Container
         evidence = f"it uses the network, processes or volumes of {parent.service}"
         if sidecar.service in nodes:
             reason = "this node depends on the container of another service that must be replaced"
-            yield block(sidecar.service, reason, evidence, "remove its network_mode, pid, ipc or volumes_from")
+            yield make_blocker(sidecar.service, reason, evidence, "remove its network_mode, pid, ipc or volumes_from")
         elif drift := await check_drift(services, sources, sidecar):
             yield drift
-        elif files := await _list_own_files(services, sidecar):
+        elif files := await _list_container_only_files(services, sidecar):
             reason = "this service will be recreated too, and will lose the files that exist only in its container"
             remedy = "if it does not create them again when it starts, move them to a volume first"
-            yield warn(sidecar.service, reason, f"{evidence}, and has {some(files)}", remedy)
+            yield make_warning(sidecar.service, reason, f"{evidence}, and has {format_names(files)}", remedy)
         else:
-            yield warn(sidecar.service, "this service will be recreated too", evidence, "expect a short interruption")
-    async for finding in check_foreign_sidecars(services, parent):
+            yield make_warning(
+                sidecar.service, "this service will be recreated too", evidence, "expect a short interruption"
+            )
+    async for finding in check_external_sidecars(services, parent):
         yield finding
 
 
-async def check_foreign_sidecars(services: Services, parent: Container) -> AsyncIterator[Finding]:
+async def check_external_sidecars(services: Services, parent: Container) -> AsyncIterator[Finding]:
     """Warn about sidecars outside the project, which Shardlift cannot recreate because it lacks their definitions."""
     for container in await services.docker.list_containers("status=running"):
         is_foreign = container.get_label("project") != services.docker.project.name
         if is_foreign and any(map(parent.has_name, container.namespaces_from)):
-            yield warn(
+            yield make_warning(
                 container.name,
                 "a container outside the project will be cut off",
                 f"it uses the network or processes of {parent.service}",
@@ -57,7 +59,7 @@ async def check_foreign_sidecars(services: Services, parent: Container) -> Async
             )
 
 
-async def _list_own_files(services: Services, container: Container) -> list[str]:
+async def _list_container_only_files(services: Services, container: Container) -> list[str]:
     action = f"compare {container.service} with its image"
     output = await services.docker.run("docker", "diff", container.id, action=action)
     changed = set(re.findall(r"(?m)^[AC] (.*)$", output.decode(errors="replace")))
@@ -72,18 +74,20 @@ async def reattach_sidecars(services: Services) -> list[str]:
     async with services.attaching:
         state = await services.state.read()
         for service, names in state.sidecars.items():
-            parents = [one for name in names if (one := await services.find(name)) is not None and one.is_active]
+            parents = [
+                one for name in names if (one := await services.find_container(name)) is not None and one.is_active
+            ]
             if len(parents) == len(names) and service not in state.stopped:
-                await _reattach(services, service, parents)
+                await _reattach_sidecar(services, service, parents)
                 attached.append(service)
     return attached
 
 
-async def _reattach(services: Services, service: str, parents: Sequence[Container]) -> None:
+async def _reattach_sidecar(services: Services, service: str, parents: Sequence[Container]) -> None:
     containers = await services.docker.list_services(service)
     is_detached = any(not one.is_attached_to(parent) for one in containers for parent in parents)
     if not containers or is_detached or any(one.status == "created" for one in containers):
-        await services.replace(service, force=True)
+        await services.replace_container(service, force=True)
         return
     started_s = max(parent.started_at_s for parent in parents)
     for container in containers:
@@ -94,7 +98,7 @@ async def _reattach(services: Services, service: str, parents: Sequence[Containe
 async def finish_sidecars(services: Services) -> None:
     """Reattach the sidecars a final time, in case one exited because its node was not ready yet."""
     for service in await reattach_sidecars(services):
-        container = await services.require(service)
+        container = await services.require_container(service)
         if container.status != "running" and container.exit_code:
             raise DriverError(
                 f"the nodes are running, but {service} has exited: {await explain_container_exit(services, container)}",

@@ -93,7 +93,7 @@ class Definition:
 
 
 @dataclass(slots=True)
-class State:
+class ProjectState:
     """The persistent state of a Compose project. All fields except `upgrade` and `archives` are keyed by service.
 
     `kept`: the key of the service's rollback data.
@@ -123,7 +123,7 @@ class State:
         return self.upgrade is not None and service in self.upgrade.switched
 
 
-_ADAPTER = TypeAdapter(State)
+_ADAPTER = TypeAdapter(ProjectState)
 
 
 class StateFile:
@@ -135,8 +135,8 @@ class StateFile:
         self.path = f"{directory}/{docker.project.name}-{engine}.json"
         self._lock = asyncio.Lock()
 
-    async def read(self) -> State:
-        content = await self._run(_READ, "read")
+    async def read(self) -> ProjectState:
+        content = await self._run_script(_READ, "read")
         try:
             return _ADAPTER.validate_json(content or b"{}")
         except ValidationError:  # its message would quote the user's files
@@ -145,16 +145,16 @@ class StateFile:
             ) from None
 
     @asynccontextmanager
-    async def update(self) -> AsyncIterator[State]:
+    async def update(self) -> AsyncIterator[ProjectState]:
         """Yield the state, and store it if the block has changed it and raised no error."""
         async with self._lock:
             state = await self.read()
             before = _ADAPTER.dump_json(state)
             yield state
             if (content := _ADAPTER.dump_json(state)) != before:
-                await self._run(_DELETE if state == State() else _WRITE, "write", content)
+                await self._run_script(_DELETE if state == ProjectState() else _WRITE, "write", content)
 
-    async def _run(self, script: str, action: str, content: bytes = b"") -> bytes:
+    async def _run_script(self, script: str, action: str, content: bytes = b"") -> bytes:
         name = "process" if action == "read" else "state"  # the command log leaves out polling
         argv = ("sh", "-c", script, name, self.path, hashlib.sha256(content).hexdigest())
         result = await self._host.run(argv, stdin=content, timeout_s=_TIMEOUT_S)

@@ -7,18 +7,18 @@ from collections.abc import Mapping
 from shardlift.errors import DriverError
 from shardlift.hosts.compose.container import Container
 from shardlift.hosts.compose.dashboards import is_known_dashboards, list_dashboards
-from shardlift.hosts.compose.image_edits import ImageChange, plan_image_change, require_unshared
-from shardlift.hosts.compose.project import Sources, find_file
+from shardlift.hosts.compose.image_edits import ImageChange, plan_image_change, require_isolated_edit
+from shardlift.hosts.compose.project import Sources, find_defining_file
 from shardlift.hosts.compose.services import Services
 from shardlift.hosts.compose.settings_edits import SettingsChange, translate_node_settings
 from shardlift.hosts.compose.state import ServicePlan, Upgrade
 from shardlift.hosts.compose.version_edits import plan_final_edits
-from shardlift.hosts.configuration.jvm_options import LOGGING, OPTIONS, with_defaults
-from shardlift.hosts.configuration.translate import Release
+from shardlift.hosts.configuration.jvm_options import JVM_OPTIONS_FILE, LOG4J_FILE, merge_defaults
+from shardlift.hosts.configuration.translation import EngineRelease
 from shardlift.model import Image
 from shardlift.model.access import ComposeNode
 
-Nodes = Mapping[str, tuple[ComposeNode, str, Release]]
+Nodes = Mapping[str, tuple[ComposeNode, str, EngineRelease]]
 """For each service that needs the upgrade: its node, its `Node.image_id`, and its current release."""
 
 
@@ -33,13 +33,13 @@ async def plan_upgrade(services: Services, nodes: Nodes, target: Image, key: str
         )
     plans, dashboards, skipped = {}, {}, {}
     for service, (node, release_id, release) in nodes.items():
-        container = await services.require(service)
+        container = await services.require_container(service)
         if service not in sources.services:
             raise DriverError(f"the Compose files no longer define {service}", remedy="restore its definition")
         change = plan_image_change(sources, service, str(release.version), version)
-        file = find_file(sources.files, service)
-        require_unshared(sources, file, service, file.hold(service))
-        staged = _name_image(services, service, change, version)
+        file = find_defining_file(sources.files, service)
+        require_isolated_edit(sources, file, service, file.add_placeholder(service))
+        staged = _get_staged_image_name(services, service, change, version)
         settings = await _plan_settings(
             services, sources, node, container, source=release, target=target, staged=staged
         )
@@ -52,35 +52,41 @@ async def plan_upgrade(services: Services, nodes: Nodes, target: Image, key: str
             if is_known_dashboards(service, sources.services[service]):
                 skipped[service] = error.message, str(error.remedy)
             continue
-        found, image = await services.find(service), sources.services[service].get("image", "")
+        found, image = await services.find_container(service), sources.services[service].get("image", "")
         old = (found.image, found.image_id) if found else (image or f"{services.docker.project.name}-{service}", "")
-        dashboards[service] = ServicePlan(*old, _name_image(services, service, change, version), change)
+        dashboards[service] = ServicePlan(*old, _get_staged_image_name(services, service, change, version), change)
     final, extended = await plan_final_edits(services, sources, {**plans, **dashboards})
     plans, dashboards = ({service: extended[service] for service in group} for group in (plans, dashboards))
     return Upgrade(key, target.id, plans, dashboards, skipped, final)
 
 
-def _name_image(services: Services, service: str, change: ImageChange, version: str) -> str:
-    return services.images.name_staged(service, version) if change.builds else str(change.new_image)
+def _get_staged_image_name(services: Services, service: str, change: ImageChange, version: str) -> str:
+    return services.images.get_staging_name(service, version) if change.builds else str(change.new_image)
 
 
 async def _plan_settings(
-    services: Services, sources: Sources, node: ComposeNode, container: Container, *, source: Release, target: Image,
+    services: Services,
+    sources: Sources,
+    node: ComposeNode,
+    container: Container,
+    *,
+    source: EngineRelease,
+    target: Image,
     staged: str,
-) -> SettingsChange:  # fmt: skip
+) -> SettingsChange:
     own = await services.read_file(container, f"{node.config}/{source.engine}.yml") or b""
-    release = Release(target.engine, target.version, secured=True)
+    release = EngineRelease(target.engine, target.version, secured=True)
     change = await translate_node_settings(
         services.project, sources, container, node.config, own, source=source, target=release
     )
-    for name in (OPTIONS, LOGGING):  # a mounted copy has the defaults of the old version
+    for name in (JVM_OPTIONS_FILE, LOG4J_FILE):  # a mounted copy has the defaults of the old version
         path = f"{node.config}/{name}"
         if container.find_mount(path) and (content := await services.read_file(container, path)):
             if await services.docker.find_image(staged) is None:
                 break
-            old, new = [await services.images.read_default(image, path) for image in (container.image_id, staged)]
-            merged = with_defaults(name, content, new, target.java_max, old or source)
-            change = change.with_file(container, node.config, name, content, merged)
+            old, new = [await services.images.read_default_file(image, path) for image in (container.image_id, staged)]
+            merged = merge_defaults(name, content, new, target.java_max, old or source)
+            change = change.merge_file_change(container, node.config, name, content, merged)
     return change
 
 

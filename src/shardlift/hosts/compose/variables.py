@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterable
 
 from shardlift.hosts.compose.invocation import INHERITED_VARIABLES
 from shardlift.model.access import ComposeProject
-from shardlift.text.readable import some
+from shardlift.text.formatting import format_names
 
 # Anything else after a `$` could be part of a password, and must not be printed.
 _REFERENCE = re.compile(r"\$\{([A-Za-z_]\w{0,200})|(?<!\w)\$([A-Z_][A-Z0-9_]{0,200})\b")
@@ -51,6 +51,7 @@ def advise_variables(names: Collection[str], project: ComposeProject) -> str:
     options = " ".join(f"--compose-env {name}" for name in sorted({*names, *project.variables}))
     file = project.env_files[-1] if project.env_files else ".env"
     return (
-        f"Shardlift ignores your shell's variables. Set {some(sorted(names))} in {file}, or export the values and "
+        f"Shardlift ignores your shell's variables. Set {format_names(sorted(names))} in {file}, "
+        "or export the values and "
         f"repeat `cluster adopt` with {options}"
     )

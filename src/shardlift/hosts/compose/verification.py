@@ -22,7 +22,7 @@ from shardlift.text.remedy import advise
 async def verify_node(services: Services, node: ComposeNode, version: str) -> None:
     """Verify a node and its sidecars before an upgrade or a replacement. `version` is its running version."""
     sources = await services.project.load()
-    await _require_none_blocking(check_node(services, sources, node, version))
+    await _require_no_blockers(check_node(services, sources, node, version))
     await _record_definitions(services, sources, node.service)
 
 
@@ -31,13 +31,13 @@ async def verify_node_recovery(services: Services, service: str) -> None:
 
     Files in the node's container do not count, because the node gets the configuration that it had before the upgrade.
     """
-    container = await services.find(service)
+    container = await services.find_container(service)
     if container is None or not container.is_active:
         return
     sources = await services.project.load()
     if drift := await check_drift(services, sources, container):
         raise _build_error(drift)
-    await _require_none_blocking(check_sidecars(services, sources, container))
+    await _require_no_blockers(check_sidecars(services, sources, container))
     await _record_definitions(services, sources, service)
 
 
@@ -45,7 +45,7 @@ async def verify_dashboards(services: Services, names: Iterable[str], target: Ve
     """Verify Kibana or Dashboards services, except those that the task has already verified and stopped."""
     for service in sorted({*names} - (await services.state.read()).stopped):
         sources = await services.project.load()
-        await _require_none_blocking(check_dashboards(services, sources, service, target))
+        await _require_no_blockers(check_dashboards(services, sources, service, target))
         await _record_definitions(services, sources, service)
 
 
@@ -54,14 +54,14 @@ async def verify_result(services: Services, names: Iterable[str]) -> None:
     containers, affected = await services.docker.list_services(), set(names)
     affected |= {sidecar.service for service in affected for sidecar in list_sidecars(containers, service)}
     running = {one.service: one for one in containers if one.service in affected and one.is_active}
-    if running and await services.project.would_recreate(*sorted(running)):
+    if running and await services.project.needs_recreation(*sorted(running)):
         sources = await services.project.load()
         for container in running.values():
             if drift := await check_drift(services, sources, container):
                 raise _build_error(drift, "the nodes are running, but the final check failed for ")
 
 
-async def _require_none_blocking(findings: AsyncIterator[Finding]) -> None:
+async def _require_no_blockers(findings: AsyncIterator[Finding]) -> None:
     if blocking := [finding async for finding in findings if finding.severity is Severity.BLOCK]:
         raise _build_error(blocking[0])
 

@@ -12,13 +12,13 @@ from shardlift.errors import DriverError
 from shardlift.hosts.compose.container import Container, list_sidecars
 from shardlift.hosts.compose.definitions import flatten_definition, list_changed_keys, list_changed_services
 from shardlift.hosts.compose.file_edit import File, FileEdit
-from shardlift.hosts.compose.image_edits import FinalEdits, Value
-from shardlift.hosts.compose.project import Model, Sources, find_file
+from shardlift.hosts.compose.image_edits import FinalEdits, VersionedValue
+from shardlift.hosts.compose.project import Model, Sources, find_defining_file
 from shardlift.hosts.compose.service_editor import ServiceEditor
 from shardlift.hosts.compose.services import Services
 from shardlift.hosts.compose.settings_edits import decode_setting
 from shardlift.hosts.compose.state import ServicePlan
-from shardlift.text.readable import some
+from shardlift.text.formatting import format_names
 
 _VARIABLE = re.compile(r"\$\{?([A-Za-z_]\w{0,200})")
 _ASSIGNMENT = re.compile(r"""(?m)^\ufeff?[ \t]*(?:export[ \t]+)?(\w+)[ \t]*[=:][ \t]*["']?([^\s"'$#]+)""")
@@ -44,7 +44,7 @@ class _VersionSource:
 
     @property
     def name(self) -> str:
-        return some(sorted(self.variables)) or "the shared image"
+        return format_names(sorted(self.variables)) or "the shared image"
 
 
 async def plan_final_edits(services: Services, sources: Sources, plans: Plans) -> tuple[FinalEdits, Plans]:
@@ -52,7 +52,9 @@ async def plan_final_edits(services: Services, sources: Sources, plans: Plans) -
     try:
         source = _find_version_source(sources, plans)
         after = await services.project.preview(apply=source.edits)
-        extended = {service: _pin_copies(sources, after, service, plan, source) for service, plan in plans.items()}
+        extended = {
+            service: _pin_version_references(sources, after, service, plan, source) for service, plan in plans.items()
+        }
         affected = sorted(list_changed_services(sources.model, after) - plans.keys())
         containers = await services.docker.list_services()
         managed = {*plans, *(node.service for node in services.docker.project.nodes.values())}
@@ -61,9 +63,11 @@ async def plan_final_edits(services: Services, sources: Sources, plans: Plans) -
             service
             for service in affected
             if service in managed
-            or not (_is_one_shot(sources, service, containers) or _keeps_version(sources, after, service, source))
+            or not (
+                _is_one_shot(sources, service, containers) or _is_version_independent(sources, after, service, source)
+            )
         ]
-        _require_no_others([*others, *_list_unresolved_users(sources, source)], source)
+        _require_no_affected_services([*others, *_list_unresolved_dependents(sources, source)], source)
     except _PinsRequiredError as error:
         return error.final, plans
     return FinalEdits(source.edits, affected=tuple(affected)), extended
@@ -74,7 +78,7 @@ def _find_version_source(sources: Sources, plans: Plans) -> _VersionSource:
     variables: dict[str, str] = {}
     for service, plan in plans.items():
         for value in plan.image.values:
-            file = find_file(sources.files, service, *value.path)
+            file = find_defining_file(sources.files, service, *value.path)
             node = file.find("services", service, *value.path)
             text = file.get_source(node) if isinstance(node, ScalarNode) else ""
             if found := next(_edit_variables(sources, text, value), None):
@@ -87,7 +91,7 @@ def _find_version_source(sources: Sources, plans: Plans) -> _VersionSource:
     return _VersionSource(tuple(edits), variables)
 
 
-def _edit_variables(sources: Sources, source: str, value: Value) -> Iterator[tuple[str, str, FileEdit]]:
+def _edit_variables(sources: Sources, source: str, value: VersionedValue) -> Iterator[tuple[str, str, FileEdit]]:
     """Yield the name, new value and edit of each variable in the source that holds the version."""
     assignments = {
         line[1]: (path, line) for path, text in sources.env_files.items() for line in _ASSIGNMENT.finditer(text)
@@ -100,7 +104,9 @@ def _edit_variables(sources: Sources, source: str, value: Value) -> Iterator[tup
                 yield name, new, FileEdit(File(path), text, text[: line.start(2)] + new + text[line.end(2) :])
 
 
-def _pin_copies(sources: Sources, after: Model, service: str, plan: ServicePlan, source: _VersionSource) -> ServicePlan:
+def _pin_version_references(
+    sources: Sources, after: Model, service: str, plan: ServicePlan, source: _VersionSource
+) -> ServicePlan:
     """Pin the labels and variables that repeat the version, so that the final edits do not change the container."""
     before, final = flatten_definition(sources.model, service), flatten_definition(after, service)
     pinned = {value.key: value.new for value in plan.image.values}
@@ -118,7 +124,7 @@ def _pin_copies(sources: Sources, after: Model, service: str, plan: ServicePlan,
             editor.set_entry(block, name, final[key])
         except DriverError as error:
             raise _PinsRequiredError(error.message, f"{error.remedy} before the upgrade, or {_KEEP_TAGS}") from None
-        values.append(Value((block, name), before[key], final[key]))
+        values.append(VersionedValue((block, name), before[key], final[key]))
     image = replace(plan.image, values=(*plan.image.values, *values), pins=(*plan.image.pins, *editor.edits))
     return replace(plan, image=image)
 
@@ -139,7 +145,7 @@ def _is_one_shot(sources: Sources, service: str, containers: Collection[Containe
     return has_completed and has_job and not is_server
 
 
-def _keeps_version(sources: Sources, after: Model, service: str, source: _VersionSource) -> bool:
+def _is_version_independent(sources: Sources, after: Model, service: str, source: _VersionSource) -> bool:
     """Return whether the service gets the version only in labels or through `env_file: .env`.
 
     Any other use could select the software that it runs.
@@ -149,7 +155,7 @@ def _keeps_version(sources: Sources, after: Model, service: str, source: _Versio
     return all(key in passed_on or key.startswith("labels.") for key in keys)
 
 
-def _list_unresolved_users(sources: Sources, source: _VersionSource) -> list[str]:
+def _list_unresolved_dependents(sources: Sources, source: _VersionSource) -> list[str]:
     """Return the services that use the version and belong to profiles that Compose cannot resolve."""
     users: set[str] = set()
     for file in sources.files:
@@ -162,15 +168,16 @@ def _list_unresolved_users(sources: Sources, source: _VersionSource) -> list[str
     return sorted(users - sources.services.keys())
 
 
-def _require_no_others(others: Sequence[str], source: _VersionSource) -> None:
+def _require_no_affected_services(others: Sequence[str], source: _VersionSource) -> None:
     if not others:
         return
-    cause = f"changing {source.name} would also recreate {some(others)}"
+    cause = f"changing {source.name} would also recreate {format_names(others)}"
     if not source.variables:
         raise _PinsRequiredError(cause)
     assignments = " and ".join(f"{name}={value}" for name, value in source.variables.items())
     raise _PinsRequiredError(
         cause,
-        f"when you no longer need a rollback and want to upgrade {some(others)} too, set {assignments} first. Only "
+        f"when you no longer need a rollback and want to upgrade {format_names(others)} too, "
+        f"set {assignments} first. Only "
         "then put the variable back into the edited lines, because the old version cannot open the upgraded data",
     )

@@ -14,7 +14,7 @@ _SECRET = re.compile(r"((?:password|passphrase|secret|token)[^\s:=]{0,64}[ \t]*[
 
 
 @dataclass(frozen=True, slots=True)
-class Change:
+class ConfigChange:
     """The new content of a configuration file, with a description of the changes.
 
     `diff` is a unified diff with passwords masked, empty if nothing changes. `notes` has one sentence for each of the
@@ -26,26 +26,28 @@ class Change:
     notes: tuple[str, ...]
 
     @classmethod
-    def of(cls, file: str, before: str, after: str, notes: Iterable[str]) -> Change:
-        lines = unified_diff(shown(before).splitlines(), shown(after).splitlines(), file, f"{file} (new)", lineterm="")
-        return cls(encoded(after), "\n".join(lines), tuple(notes))
+    def from_texts(cls, file: str, before: str, after: str, notes: Iterable[str]) -> ConfigChange:
+        lines = unified_diff(
+            redact_config(before).splitlines(), redact_config(after).splitlines(), file, f"{file} (new)", lineterm=""
+        )
+        return cls(encode_config(after), "\n".join(lines), tuple(notes))
 
 
-def decoded(content: bytes) -> str:
-    """Decode a file in any ASCII-compatible encoding. `encoded` restores the original bytes."""
+def decode_config(content: bytes) -> str:
+    """Decode a file in any ASCII-compatible encoding. `encode_config` restores the original bytes."""
     return content.decode("utf-8", "surrogateescape")
 
 
-def encoded(text: str) -> bytes:
+def encode_config(text: str) -> bytes:
     return text.encode("utf-8", "surrogateescape")
 
 
-def shown(text: str) -> str:
+def redact_config(text: str) -> str:
     """Return configuration text for display, with password values masked."""
-    return _SECRET.sub(r"\1***", encoded(text).decode("utf-8", "replace"))
+    return _SECRET.sub(r"\1***", encode_config(text).decode("utf-8", "replace"))
 
 
-def require_short(text: str, file: str) -> None:
+def require_within_size_limit(text: str, file: str) -> None:
     if len(text) > _CHARACTERS_MAX:
         raise DriverError(
             f"{file} has {len(text)} characters, and the limit is {_CHARACTERS_MAX}",

@@ -16,7 +16,7 @@ from ruamel.yaml.nodes import CollectionNode, MappingNode, Node, ScalarNode, Seq
 from ruamel.yaml.scanner import Scanner
 
 from shardlift.errors import DriverError
-from shardlift.hosts.configuration.change import require_short
+from shardlift.hosts.configuration.change import require_within_size_limit
 
 _BRACKETS_MAX = 100  # in one line; ruamel needs 40 s for 5,000
 _BYTE_ORDER_MARK = "\N{ZERO WIDTH NO-BREAK SPACE}"
@@ -49,11 +49,11 @@ class Setting:
     def name(self) -> str:
         return self.prefix + self.key
 
-    def settings(self) -> Iterator[Setting]:
+    def iter_settings(self) -> Iterator[Setting]:
         if not self.parts:
             yield self
         for part in self.parts:
-            yield from part.settings()
+            yield from part.iter_settings()
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,40 +80,46 @@ class SettingsFile:
 
     def __init__(self, content: bytes, name: str) -> None:
         self.name = name
-        self.text = _decoded(content, name)
+        self.text = _decode_utf8(content, name)
         self._mark = _BYTE_ORDER_MARK * self.text.startswith(_BYTE_ORDER_MARK)
         self._original = self.text.removeprefix(self._mark)
         self._body = _BARE_RETURN.sub("\n", self._original)  # YAML accepts that line ending too
-        self._entries = _read(self._body, name)
-        self.settings: Mapping[str, Setting] = {one.name: one for entry in self._entries for one in entry.settings()}
+        self._entries = _parse_file(self._body, name)
+        self.settings: Mapping[str, Setting] = {
+            one.name: one for entry in self._entries for one in entry.iter_settings()
+        }
 
-    def changed(self, edits: Edits) -> str:
+    def apply_edits(self, edits: Edits) -> str:
         """Return the edited text. Raises DriverError if other settings would also change."""
         text, entries = self._body, self._entries
-        first = next((entry for entry in entries if any(one.name in edits.names for one in entry.settings())), None)
-        indent = text[_line_start(text, entries[0].start) : entries[0].start] if entries else ""
+        first = next(
+            (entry for entry in entries if any(one.name in edits.names for one in entry.iter_settings())), None
+        )
+        indent = text[_find_line_start(text, entries[0].start) : entries[0].start] if entries else ""
         end = "\r\n" if "\r\n" in text else "\n"
-        top = len(text) if first is None else _line_start(text, first.start)
+        top = len(text) if first is None else _find_line_start(text, first.start)
         changes = [
-            edit for entry in entries for edit in _edits(text, entry, edits, (_line_start(text, entry.start), indent))
+            edit
+            for entry in entries
+            for edit in _generate_replacements(text, entry, edits, (_find_line_start(text, entry.start), indent))
         ]
         if edits.added:
             before = end if top == len(text) and text and not text.endswith("\n") else ""
             lines = "".join(f"{indent}{name}: {value}{end}" for name, value in edits.added.items())
             changes.append((top, top, before + lines))
-        self._require_settings(_apply(text, changes), edits)
-        return self._with_changes(changes)
+        self._require_settings(_apply_replacements(text, changes), edits)
+        return self._render_changes(changes)
 
-    def with_values(self, change: Callable[[Setting, str], str]) -> str:
+    def map_values(self, change: Callable[[Setting, str], str]) -> str:
         """Return the text with each value replaced by the result of `change(setting, text_after_key)`."""
         changes = [
             (one.key_end, one.end, change(one, self._body[one.key_end : one.end])) for one in self.settings.values()
         ]
-        return self._with_changes(changes)
+        return self._render_changes(changes)
 
-    def _with_changes(self, changes: Iterable[_Edit]) -> str:
+    def _render_changes(self, changes: Iterable[_Edit]) -> str:
         """Apply replacements to the original text, preserving its line endings and byte order mark."""
-        changed = _apply(self._original, changes)
+        changed = _apply_replacements(self._original, changes)
         only_returns = "\r" in self._original and "\n" not in self._original
         return self._mark + (changed.replace("\n", "\r") if only_returns else changed)
 
@@ -124,7 +130,7 @@ class SettingsFile:
             if (new := edits.names.get(name, name)) is not None:
                 expected[new] = edits.values.get(name, one.value)
         try:
-            found = {one.name: one.value for entry in _read(text, self.name) for one in entry.settings()}
+            found = {one.name: one.value for entry in _parse_file(text, self.name) for one in entry.iter_settings()}
         except DriverError:
             found = {}
         if found != expected:
@@ -148,7 +154,7 @@ class _Scanner(Scanner):
         return super().scan_plain_spaces(indent, start_mark) or ([spaces] if "\t" in spaces else [])
 
 
-def _decoded(content: bytes, file: str) -> str:
+def _decode_utf8(content: bytes, file: str) -> str:
     try:
         return content.decode("utf-8")
     except UnicodeDecodeError as error:
@@ -159,9 +165,9 @@ def _decoded(content: bytes, file: str) -> str:
         ) from None
 
 
-def _read(text: str, file: str) -> tuple[Setting, ...]:
+def _parse_file(text: str, file: str) -> tuple[Setting, ...]:
     """Return the top-level entries of the file."""
-    require_short(text, file)
+    require_within_size_limit(text, file)
     for number, line in enumerate(text.split("\n"), 1):
         if line.count("[") + line.count("{") > _BRACKETS_MAX:
             raise DriverError(
@@ -183,9 +189,9 @@ def _read(text: str, file: str) -> tuple[Setting, ...]:
         return ()
     if not isinstance(root, MappingNode):
         raise DriverError(f"{file} has no settings of the form `name: value`", remedy="fix it, then try again")
-    entries = tuple(_entries(root, text, "", file))
+    entries = tuple(_parse_section(root, text, "", file))
     seen: dict[str, Setting] = {}
-    for setting in (setting for entry in entries for setting in entry.settings()):
+    for setting in (setting for entry in entries for setting in entry.iter_settings()):
         first = seen.setdefault(setting.name, setting)
         if first is not setting:
             lines = " and ".join(str(text.count("\n", 0, one.start) + 1) for one in (first, setting))
@@ -195,13 +201,13 @@ def _read(text: str, file: str) -> tuple[Setting, ...]:
     return entries
 
 
-def _entries(section: MappingNode, text: str, prefix: str, file: str) -> Iterator[Setting]:
+def _parse_section(section: MappingNode, text: str, prefix: str, file: str) -> Iterator[Setting]:
     for key, value in section.value:
         start, key_end = key.start_mark.index, key.end_mark.index
         if not isinstance(key, ScalarNode):
             line = key.start_mark.line + 1
             raise DriverError(f"line {line} of {file} has a key that is not a string", remedy="fix it, then try again")
-        value_start, end = value.start_mark.index, _content_end(value, text)
+        value_start, end = value.start_mark.index, _find_content_end(value, text)
         content = text[value_start:end]
         parts: tuple[Setting, ...] = ()
         # ruamel reports the anchor's position for an alias, and the next key's position for an empty value.
@@ -209,17 +215,17 @@ def _entries(section: MappingNode, text: str, prefix: str, file: str) -> Iterato
             found = _NO_VALUE.match(text, key_end)
             end = found.end() if found else key_end
         elif isinstance(value, MappingNode):
-            parts = tuple(_entries(value, text, f"{prefix}{key.value}.", file))
+            parts = tuple(_parse_section(value, text, f"{prefix}{key.value}.", file))
         in_line = isinstance(value, CollectionNode) and bool(value.flow_style)
-        yield Setting(prefix, key.value, start, key_end, end, content, _words(value), parts, in_line)
+        yield Setting(prefix, key.value, start, key_end, end, content, _list_scalar_values(value), parts, in_line)
 
 
-def _words(value: Node) -> tuple[str, ...]:
+def _list_scalar_values(value: Node) -> tuple[str, ...]:
     items = value.value if isinstance(value, SequenceNode) else [value]
     return tuple(str(item.value) for item in items if isinstance(item, ScalarNode))
 
 
-def _content_end(node: Node, text: str) -> int:
+def _find_content_end(node: Node, text: str) -> int:
     """Return the end offset of a YAML node, without the trailing comments and blank lines that ruamel includes."""
     while isinstance(node, CollectionNode) and not node.flow_style and node.value:
         last = node.value[-1]
@@ -229,25 +235,25 @@ def _content_end(node: Node, text: str) -> int:
     return start + len(text[start:end].rstrip())
 
 
-def _edits(text: str, entry: Setting, edits: Edits, top: tuple[int, str]) -> Iterator[_Edit]:
+def _generate_replacements(text: str, entry: Setting, edits: Edits, top: tuple[int, str]) -> Iterator[_Edit]:
     """Yield the text replacements for an entry.
 
     `top`: the offset and indentation at which to insert a setting that moves out of its section.
     """
-    settings = list(entry.settings())
+    settings = list(entry.iter_settings())
     names = [(one.prefix, edits.names.get(one.name, one.name)) for one in settings]
     leaves = all(new is None or not new.startswith(prefix) for prefix, new in names)
     if entry.parts and (not entry.in_line or any(one.name in edits.values for one in settings)):
         if leaves:  # the engine rejects an empty section
-            yield _line_start(text, entry.start), _line_end(text, entry.key_end), ""
+            yield _find_line_start(text, entry.start), _find_line_end(text, entry.key_end), ""
         for part in entry.parts:
-            yield from _edits(text, part, edits, top)
+            yield from _generate_replacements(text, part, edits, top)
         return
     if entry.name in edits.values:
         yield entry.key_end, entry.end, f": {edits.values[entry.name]}"
     if all(one.name not in edits.names for one in settings):
         return
-    start, end = _line_start(text, entry.start), _line_end(text, entry.end)
+    start, end = _find_line_start(text, entry.start), _find_line_end(text, entry.end)
     new = edits.names.get(entry.name)
     if new is not None and new.startswith(entry.prefix):
         key = text[entry.start : entry.key_end].replace(entry.key, new.removeprefix(entry.prefix))
@@ -259,19 +265,19 @@ def _edits(text: str, entry: Setting, edits: Edits, top: tuple[int, str]) -> Ite
             yield top[0], top[0], line if line.endswith("\n") else line + "\n"
 
 
-def _apply(text: str, edits: Iterable[_Edit]) -> str:
+def _apply_replacements(text: str, edits: Iterable[_Edit]) -> str:
     out: list[str] = []
-    at = 0
+    offset = 0
     for start, end, replacement in sorted(edits, key=lambda edit: edit[:2]):
-        out += text[at:start], replacement
-        at = end
-    return "".join([*out, text[at:]])
+        out += text[offset:start], replacement
+        offset = end
+    return "".join([*out, text[offset:]])
 
 
-def _line_start(text: str, at: int) -> int:
-    return text.rfind("\n", 0, at) + 1
+def _find_line_start(text: str, offset: int) -> int:
+    return text.rfind("\n", 0, offset) + 1
 
 
-def _line_end(text: str, at: int) -> int:
-    found = text.find("\n", at)
+def _find_line_end(text: str, offset: int) -> int:
+    found = text.find("\n", offset)
     return len(text) if found < 0 else found + 1

@@ -19,7 +19,7 @@ Endpoint = tuple[str, int, int]
 """Address, HTTP port, transport port."""
 
 
-def allocate(home: Path, count: int, taken: frozenset[str]) -> tuple[Endpoint, ...]:
+def allocate_endpoints(home: Path, count: int, taken: frozenset[str]) -> tuple[Endpoint, ...]:
     """Return `count` free endpoints. Raises DriverError if too few are free.
 
     `taken`: the address or `address:port` of every existing node, including stopped ones.
@@ -28,14 +28,14 @@ def allocate(home: Path, count: int, taken: frozenset[str]) -> tuple[Endpoint, .
     collide. Each address is tested by binding both ports.
     """
     found: list[Endpoint] = []
-    for address in _candidates(home):
+    for address in _generate_candidates(home):
         if len(found) == count:
             return tuple(found)
         if address in taken:
             continue
-        free = _bindable(address)
+        free = _can_bind(address)
         if free is None:
-            return _on_one_address(count, taken)
+            return _allocate_localhost_ports(count, taken)
         if free:
             found.append((address, HTTP_PORT, TRANSPORT_PORT))
     raise DriverError(
@@ -43,8 +43,8 @@ def allocate(home: Path, count: int, taken: frozenset[str]) -> tuple[Endpoint, .
     )
 
 
-def _candidates(home: Path) -> Iterator[str]:
-    seed = hashlib.sha256(str(home.resolve()).encode()).digest()
+def _generate_candidates(state_dir: Path) -> Iterator[str]:
+    seed = hashlib.sha256(str(state_dir.resolve()).encode()).digest()
     second, start = 1 + seed[0] % 254, int.from_bytes(seed[1:3])
     for step in range(_TRIES_MAX):
         third, fourth = divmod((start + step) % 65_536, 256)
@@ -52,7 +52,7 @@ def _candidates(home: Path) -> Iterator[str]:
             yield f"127.{second}.{third}.{fourth}"
 
 
-def _bindable(address: str) -> bool | None:
+def _can_bind(address: str) -> bool | None:
     """Return whether both ports of the address are free. None if the machine has no such address."""
     with ExitStack() as stack:
         for port in (HTTP_PORT, TRANSPORT_PORT):
@@ -65,7 +65,7 @@ def _bindable(address: str) -> bool | None:
     return True
 
 
-def _on_one_address(count: int, taken: frozenset[str]) -> tuple[Endpoint, ...]:
+def _allocate_localhost_ports(count: int, taken: frozenset[str]) -> tuple[Endpoint, ...]:
     """Allocate free ports on 127.0.0.1. All sockets stay open until the end, so that no port is returned twice."""
     ports: list[int] = []
     with ExitStack() as stack:

@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from shardlift.errors import DriverError
-from shardlift.hosts.protocol import Completed
+from shardlift.hosts.protocol import CompletedCommand
 
 
 class LocalConnections:
@@ -20,11 +20,13 @@ class LocalConnections:
     Each command has its own session. As over SSH, it keeps running after a timeout, a hangup or Shardlift's exit.
     """
 
-    async def user(self, host: str) -> str:
+    async def fetch_username(self, host: str) -> str:
         del host
         return "root" if os.geteuid() == 0 else str(os.geteuid())
 
-    async def execute(self, host: str, command: str, stdin: bytes, answer: tuple[str, str] | None = None) -> Completed:
+    async def execute(
+        self, host: str, command: str, stdin: bytes, answer: tuple[str, str] | None = None
+    ) -> CompletedCommand:
         """Run a command to completion. `answer`: a prompt to expect on stderr, and the reply to send before `stdin`."""
         pipe = asyncio.subprocess.PIPE
         try:
@@ -53,7 +55,7 @@ class LocalConnections:
                 with suppress(ProcessLookupError):
                     process.kill()
         code = process.returncode or 0
-        return Completed(code if code >= 0 else 128 - code, stdout, (before + stderr).decode(errors="replace"))
+        return CompletedCommand(code if code >= 0 else 128 - code, stdout, (before + stderr).decode(errors="replace"))
 
     async def attach(self, host: str, command: str, channel: socket.socket) -> None:
         """Start the command with this socket as its standard input and output, and take ownership of the socket."""

@@ -12,32 +12,32 @@ from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
-from shardlift.config.home import open_folder, path_part
 from shardlift.config.settings import Settings
+from shardlift.config.state_dir import make_dirs, validate_path_component
 from shardlift.errors import DriverError
 from shardlift.hosts.agent.driver import summarize_changes
-from shardlift.hosts.agent.keeper import AgentKeeper
-from shardlift.hosts.agent.last_start import explain_local_start
+from shardlift.hosts.agent.last_start import explain_local_failure
 from shardlift.hosts.agent.node import UnitState
-from shardlift.hosts.configuration.translate import translate_created
-from shardlift.hosts.local import addresses, guarded, jvm, render
-from shardlift.hosts.local.created_config import MARKER, files_in, marked, new_defaults
+from shardlift.hosts.agent.rollback_driver import AgentRollbackDriver
+from shardlift.hosts.configuration.translation import translate_local_settings
+from shardlift.hosts.local import addresses, initial_config, jvm, untrusted_dirs
+from shardlift.hosts.local.default_config import MARKER, parse_marker, plan_default_updates, read_file_tree
+from shardlift.hosts.local.initial_config import get_settings_filename
 from shardlift.hosts.local.layout import NodePaths, read_json, write_json
-from shardlift.hosts.local.render import yml_name
-from shardlift.hosts.local.this_machine import FolderAgent, ThisMachine, in_thread
-from shardlift.hosts.local.users import OTHERS, NodeUser, SystemUsers, owner
-from shardlift.hosts.protocol import Backup, ProcessSeen, Provisioner, Restored
+from shardlift.hosts.local.local_host import LocalHost, LocalNodeAgent, run_in_thread
+from shardlift.hosts.local.users import UNPRIVILEGED_USER, NodeUser, SystemUsers, find_directory_owner
+from shardlift.hosts.protocol import Backup, ConfigRestoreResult, EngineProcess, Provisioner
 from shardlift.images.store import ImageStore
-from shardlift.model import EngineKind, Image, NewHost, Node, PluginSeen, Version
+from shardlift.model import EngineKind, Image, NewHost, Node, ObservedPlugin, Version
 
 T = TypeVar("T")
 
 _STOP_TIMEOUT_S = 30
-_SETTINGS = {yml_name(kind): kind for kind in EngineKind}
-_DELETED_S = 1800
+_SETTINGS_FILES = {get_settings_filename(kind): kind for kind in EngineKind}
+_CHANGE_TIMEOUT_S = 1800
 
 
-class LocalDriver(AgentKeeper, Provisioner):
+class LocalDriver(AgentRollbackDriver, Provisioner):
     """A driver that sets up each node's directory, engine link and data. The host agent does the rest."""
 
     by_hand = False
@@ -45,199 +45,235 @@ class LocalDriver(AgentKeeper, Provisioner):
     def __init__(self, settings: Settings, store: ImageStore) -> None:
         self._settings = settings
         self._store = store
-        self._home = settings.home.absolute()
+        self._state_dir = settings.home.absolute()
         self._nodes = settings.nodes_path.absolute()
-        self._users = SystemUsers(settings.node_user, self._home / "users.lock")
-        self._turns: defaultdict[Path, threading.Lock] = defaultdict(threading.Lock)
+        self._users = SystemUsers(settings.node_user, self._state_dir / "users.lock")
+        self._locks: defaultdict[Path, threading.Lock] = defaultdict(threading.Lock)
 
     # Host setup
 
-    async def allocate(self, count: int, taken: frozenset[str]) -> tuple[addresses.Endpoint, ...]:
-        """Return endpoints (address, HTTP port, transport port) for new nodes; see `addresses.allocate`."""
-        return await asyncio.to_thread(addresses.allocate, self._home, count, taken)
+    async def allocate_endpoints(self, count: int, taken: frozenset[str]) -> tuple[addresses.Endpoint, ...]:
+        """Return endpoints (address, HTTP port, transport port) for new nodes; see `addresses.allocate_endpoints`."""
+        return await asyncio.to_thread(addresses.allocate_endpoints, self._state_dir, count, taken)
 
-    async def java_problem(self, image: Image) -> str | None:
-        return await asyncio.to_thread(lambda: jvm.java_for(image, jvm.find(self._settings)))
+    async def find_java_problem(self, image: Image) -> str | None:
+        return await asyncio.to_thread(lambda: jvm.explain_missing_jvm(image, jvm.discover_jvms(self._settings)))
 
-    async def prepare(self, image: Image) -> None:
-        def work() -> None:
-            self._java(image, self._users.shared() or OTHERS)  # first, because it can fail without a download
+    async def prepare_image(self, image: Image) -> None:
+        def install_image() -> None:
+            self._select_java(
+                image, self._users.find_shared_user() or UNPRIVILEGED_USER
+            )  # first, because it can fail without a download
             self._store.pull(image)
             self._store.unpack(image)
 
         # A cancelled call does not wait for the download. That touches no node, and the next call waits for its lock.
-        await asyncio.shield(in_thread(work))
+        await asyncio.shield(run_in_thread(install_image))
 
-    async def image_ready(self, image: Image, node: Node | None = None) -> bool:
+    async def is_image_ready(self, image: Image, node: Node | None = None) -> bool:
         del node  # all nodes share this machine
-        return await in_thread(lambda: self._store.is_unpacked(image))
+        return await run_in_thread(lambda: self._store.is_unpacked(image))
 
-    async def image_plugins(self, image: Image) -> tuple[PluginSeen, ...] | None:
-        if not await self.image_ready(image):
+    async def list_image_plugins(self, image: Image) -> tuple[ObservedPlugin, ...] | None:
+        if not await self.is_image_ready(image):
             return None
-        engine = self._store.unpacked(image.id).path
-        return (await FolderAgent(ThisMachine()).ask("brought", str(engine.absolute()))).plugins()
+        engine = self._store.load_unpacked_image(image.id).path
+        return (await LocalNodeAgent(LocalHost()).run_verb("brought", str(engine.absolute()))).parse_plugins()
 
     # Node lifecycle
 
-    async def create(self, node: Node, image: Image, *, seeds: tuple[Node, ...], heap_mib: int) -> None:
-        def work(paths: NodePaths) -> None:
-            open_folder(paths.run)
-            for folder in (paths.data, paths.logs, paths.tmp):
-                folder.mkdir(mode=0o750, exist_ok=True)
-            user, engine = self._users.own(paths), self._store.unpacked(image.id)
-            user.require(paths.root, "the node's directory")
+    async def create_node(self, node: Node, image: Image, *, seeds: tuple[Node, ...], heap_mib: int) -> None:
+        def create_files(paths: NodePaths) -> None:
+            make_dirs(paths.run)
+            for directory in (paths.data, paths.logs, paths.tmp):
+                directory.mkdir(mode=0o750, exist_ok=True)
+            user, engine = self._users.assign_ownership(paths), self._store.load_unpacked_image(image.id)
+            user.require_access(paths.root, "the node's directory")
             if not paths.state.exists():
                 write_json(paths.state, {"heap_mib": heap_mib, "node_id": node.id})
             if not paths.config.exists():
-                fresh = render.fresh_copy(render.rendered(engine, paths, self._java(image, user), heap_mib), paths)
-                (fresh / yml_name(image.engine)).write_text(render.render_yml(engine, node, seeds, paths), "utf-8")
+                fresh = initial_config.make_staging_copy(
+                    initial_config.render_defaults(engine, paths, self._select_java(image, user), heap_mib), paths
+                )
+                (fresh / get_settings_filename(image.engine)).write_text(
+                    initial_config.render_yml(engine, node, seeds, paths), "utf-8"
+                )
                 write_json(fresh / MARKER, {"image": image.id})
-                user.own(fresh)
+                user.take_ownership(fresh)
                 fresh.rename(paths.config)
-            if _current(paths) is None:
+            if _read_image_id(paths) is None:
                 paths.engine.symlink_to(engine.path.absolute())
-                paths.log("create", image=image.id)
+                paths.log_action("create", image=image.id)
 
-        if await self.process(node) is None:  # if `cluster create` is repeated, a running node keeps its user
-            await self._on(node, work)
+        if await self.find_process(node) is None:  # if `cluster create` is repeated, a running node keeps its user
+            await self._run_with_node_lock(node, create_files)
 
-    async def start(self, node: Node, *, bootstrap: tuple[str, ...] = ()) -> ProcessSeen:
-        def command(paths: NodePaths) -> list[str]:
-            image_id = _current(paths)
+    async def start(self, node: Node, *, bootstrap: tuple[str, ...] = ()) -> EngineProcess:
+        def build_command(paths: NodePaths) -> list[str]:
+            image_id = _read_image_id(paths)
             if image_id is None:
                 raise DriverError(
                     f"the engine of node {paths.root.name} is not installed at {paths.engine}",
                     remedy="run the command on the machine that hosts the node",
                 )
-            image, user = self._store.unpacked(image_id), self._users.own(paths)
+            image, user = self._store.load_unpacked_image(image_id), self._users.assign_ownership(paths)
             program = image.path.absolute() / "bin" / str(image.engine)
             for path, what in ((program, "the engine"), (paths.config, "its configuration"), (paths.data, "its data")):
-                user.require(path, what)
-            _share_snapshots(paths, user)  # the engine fails to start if a configured directory is missing
-            variables = render.environment(paths, image, self._java(image, user), self._settings.jvm_options)
-            arguments = render.bootstrap_arguments(image.engine, image.version, bootstrap)
+                user.require_access(path, what)
+            _create_snapshot_dir(paths, user)  # the engine fails to start if a configured directory is missing
+            variables = initial_config.build_environment(
+                paths, image, self._select_java(image, user), self._settings.jvm_options
+            )
+            arguments = initial_config.build_bootstrap_args(image.engine, image.version, bootstrap)
             # `env` would treat a path that contains = as a variable assignment.
             run = ("/bin/sh", "-c", 'exec "$0" "$@"', str(program), *arguments)
             return [image.id, *map("=".join, variables.items()), *run]
 
-        seen = await self.agent(node).process(self.unit(node))
-        if seen.state is UnitState.STOPPING:  # only children of a killed engine are left
+        status = await self.get_agent(node).fetch_process(self.get_unit(node))
+        if status.state is UnitState.STOPPING:  # only children of a killed engine are left
             await self.stop(node, timeout_s=_STOP_TIMEOUT_S)
-        elif seen.living is not None:
-            return seen.living
-        seen = (await self.agent(node).ask("start", self.unit(node), *await self._on(node, command))).process()
-        return ProcessSeen(seen.pid, seen.started_at_s or 0)
+        elif status.running_process is not None:
+            return status.running_process
+        status = (
+            await self.get_agent(node).run_verb(
+                "start", self.get_unit(node), *await self._run_with_node_lock(node, build_command)
+            )
+        ).parse_process()
+        return EngineProcess(status.pid, status.started_at_s or 0)
 
     async def explain_exit(self, node: Node) -> str:
-        return explain_local_start(await self.agent(node).ask("last-start", self.unit(node)))
+        return explain_local_failure(await self.get_agent(node).run_verb("last-start", self.get_unit(node)))
 
-    async def survey(self, node: Node, host: str) -> NewHost:
+    async def inspect_new_host(self, node: Node, host: str) -> NewHost:
         raise DriverError(
             f"{node.name} cannot move to {host}: all nodes of this cluster run on this machine",
             remedy="do not specify a host",
         )
 
-    async def snapshot_folder(self, node: Node) -> str:
-        def work(paths: NodePaths) -> str:
-            _share_snapshots(paths, self._users.of_node(paths))
+    async def ensure_snapshot_dir(self, node: Node) -> str:
+        def create_directory(paths: NodePaths) -> str:
+            _create_snapshot_dir(paths, self._users.ensure_node_user(paths))
             return str(paths.snapshots)
 
-        return await self._on(node, work)
+        return await self._run_with_node_lock(node, create_directory)
 
-    async def delete(self, node: Node) -> None:
-        def work(paths: NodePaths) -> None:
+    async def delete_node(self, node: Node) -> None:
+        def delete_files(paths: NodePaths) -> None:
             cluster = paths.root.parent
             if paths.root.exists():
-                guarded.remove(paths.root)
-            with self._turns[cluster]:  # other threads are deleting the cluster's other nodes
+                untrusted_dirs.remove_tree(paths.root)
+            with self._locks[cluster]:  # other threads are deleting the cluster's other nodes
                 if cluster.exists() and {*cluster.iterdir()} <= {paths.snapshots}:
-                    guarded.remove(cluster)
+                    untrusted_dirs.remove_tree(cluster)
             if os.geteuid() == 0 and not cluster.exists():
                 self._users.remove(node.cluster_id)
 
         await self.stop(node, timeout_s=_STOP_TIMEOUT_S)
-        await self._on(node, work)
+        await self._run_with_node_lock(node, delete_files)
 
     # Upgrade steps
 
-    async def backup(self, node: Node, *, key: str) -> Backup:
-        saved = await super().backup(node, key=path_part(key, "key"))
-        for name in _SETTINGS.keys() & saved.links:
+    async def back_up_config(self, node: Node, *, key: str) -> Backup:
+        saved = await super().back_up_config(node, key=validate_path_component(key, "key"))
+        for name in _SETTINGS_FILES.keys() & saved.links:
             raise DriverError(
-                f"{self.unit(node)}/config/{name} is a symbolic link, so Shardlift cannot translate its settings",
+                f"{self.get_unit(node)}/config/{name} is a symbolic link, so Shardlift cannot translate its settings",
                 remedy="replace the link with a copy of the file, then try again",
             )
         return saved
 
-    async def current_image(self, node: Node) -> str | None:
-        return await self._on(node, _current)
+    async def fetch_image_id(self, node: Node) -> str | None:
+        return await self._run_with_node_lock(node, _read_image_id)
 
-    async def installed_version(self, node: Node) -> Version | None:
-        image_id = await self.current_image(node)
-        return None if image_id is None else await in_thread(lambda: self._store.unpacked(image_id).version)
+    async def fetch_installed_version(self, node: Node) -> Version | None:
+        image_id = await self.fetch_image_id(node)
+        return (
+            None if image_id is None else await run_in_thread(lambda: self._store.load_unpacked_image(image_id).version)
+        )
 
-    async def keep_problems(self, nodes: Collection[Node]) -> Mapping[str, str]:
+    async def check_rollback_support(self, nodes: Collection[Node]) -> Mapping[str, str]:
         problem = "its engine link no longer points to the image that it is running; restore the link"
-        relinked = {node.name: problem for node in nodes if await self.current_image(node) != node.image_id}
-        return {**await super().keep_problems(nodes), **relinked}
+        relinked = {node.name: problem for node in nodes if await self.fetch_image_id(node) != node.image_id}
+        return {**await super().check_rollback_support(nodes), **relinked}
 
-    async def switch(self, node: Node, image: Image, *, key: str, fresh_data: bool) -> bool:
-        engine = self._store.unpacked(image.id).path.absolute()
-        return await self._change("switch", key, node, str(engine), json.dumps(fresh_data))
+    async def switch_image(self, node: Node, image: Image, *, key: str, fresh_data: bool) -> bool:
+        engine = self._store.load_unpacked_image(image.id).path.absolute()
+        return await self._apply_change("switch", key, node, str(engine), json.dumps(fresh_data))
 
-    async def hand_over(self, source: Node, target: Node, *, key: str) -> bool:
-        await self._on(target, _transfer_old_data)
-        return await self._change("take", key, target, self.unit(source))
+    async def transfer_data(self, source: Node, target: Node, *, key: str) -> bool:
+        await self._run_with_node_lock(target, _transfer_old_data)
+        return await self._apply_change("take", key, target, self.get_unit(source))
 
-    async def restore(self, node: Node, image: Image, *, key: str, zone: str | None = None) -> Restored:
+    async def restore_config(
+        self, node: Node, image: Image, *, key: str, zone: str | None = None
+    ) -> ConfigRestoreResult:
         """Update the configuration files one at a time.
 
         Up-to-date files are skipped, so a retry after a crash is safe.
         """
-        if running := await self.process(node):
+        if running := await self.find_process(node):
             raise DriverError(f"{node.name} is still running as process {running.pid}", remedy="stop it and try again")
-        paths, agent, unit = NodePaths.of(self._nodes, node), self.agent(node), self.unit(node)
-        report, done = paths.backups / path_part(key, "key") / "restored.json", {"image": image.id, "key": key}
-        await self._on(node, partial(_take_up, key=key))
-        marker = marked(await self.read(node, MARKER))
+        paths, agent, unit = NodePaths.from_node(self._nodes, node), self.get_agent(node), self.get_unit(node)
+        report, done = (
+            paths.backups / validate_path_component(key, "key") / "restored.json",
+            {"image": image.id, "key": key},
+        )
+        await self._run_with_node_lock(node, partial(_prepare_restore, key=key))
+        marker = parse_marker(await self.read_config_file(node, MARKER))
         already = done.items() <= marker.items()
         if not already:
-            files, notes, kept = await self._changes(node, str(marker.get("image", node.image_id)), image, key, zone)
-            told = {"translated": [*dict.fromkeys(read_json(report).get("translated", []) + notes)], "kept": kept}
-            await in_thread(lambda: write_json(report, told), node.name)
+            files, notes, kept = await self._plan_config_changes(
+                node, str(marker.get("image", node.image_id)), image, key, zone
+            )
+            summary = {"translated": [*dict.fromkeys(read_json(report).get("translated", []) + notes)], "kept": kept}
+            await run_in_thread(lambda: write_json(report, summary), node.name)
             for name, content in (files | {MARKER: json.dumps(done).encode()}).items():
                 file = key, unit, name
-                await (agent.ask("remove", *file) if content is None else agent.write(*file, content))
-            await in_thread(lambda: paths.log("restore", **done), node.name)
-        told = read_json(report)
-        return Restored(already, tuple(told.get("translated", ())), tuple(told.get("kept", ())))
+                await (agent.run_verb("remove", *file) if content is None else agent.write_config_file(*file, content))
+            await run_in_thread(lambda: paths.log_action("restore", **done), node.name)
+        summary = read_json(report)
+        return ConfigRestoreResult(already, tuple(summary.get("translated", ())), tuple(summary.get("kept", ())))
 
-    async def _changes(
+    async def _plan_config_changes(
         self, node: Node, source_id: str, image: Image, key: str, zone: str | None
     ) -> tuple[dict[str, bytes | None], list[str], list[str]]:
-        """Return the result of `new_defaults` plus the translated settings. The image may be for a different engine."""
+        """Return the result of `plan_default_updates` plus the translated settings.
 
-        def defaults(paths: NodePaths) -> tuple[dict[str, bytes], dict[str, bytes], int]:
-            java = self._java(image, self._users.own(paths))
+        The image may be for a different engine.
+        """
+
+        def load_defaults(paths: NodePaths) -> tuple[dict[str, bytes], dict[str, bytes], int]:
+            java = self._select_java(image, self._users.assign_ownership(paths))
             heap_mib = int(read_json(paths.state).get("heap_mib", self._settings.heap_mib))
-            new = render.rendered(engine, paths, java, heap_mib)
-            return files_in(paths.rendered / path_part(source_id, "image")), files_in(new), java.feature
+            new = initial_config.render_defaults(engine, paths, java, heap_mib)
+            return (
+                read_file_tree(paths.rendered / validate_path_component(source_id, "image")),
+                read_file_tree(new),
+                java.feature,
+            )
 
-        engine, saved = self._store.unpacked(image.id), await self.backup(node, key=key)
-        files, notes, kept = await new_defaults(partial(self.read, node), saved, *await self._on(node, defaults))
-        release, target = render.release_of(engine), yml_name(image.engine)
-        source = next((name for name in (target, *_SETTINGS) if name in saved.files), target)
-        own = await self.read(node, source) or await self.agent(node).saved(key, self.unit(node), source)
-        if not own:
-            raise DriverError(f"{self.unit(node)}/config has no {source}", remedy="restore the file, then try again")
-        repository = {render.PATH_REPO: [str(NodePaths.of(self._nodes, node).snapshots)]}
-        change = translate_created(own, _SETTINGS[source], release, {render.ZONE: zone} if zone else {}, repository)
-        files |= {} if change.content == await self.read(node, target) else {target: change.content}
+        engine, saved = self._store.load_unpacked_image(image.id), await self.back_up_config(node, key=key)
+        files, notes, kept = await plan_default_updates(
+            partial(self.read_config_file, node), saved, *await self._run_with_node_lock(node, load_defaults)
+        )
+        release, target = initial_config.get_image_release(engine), get_settings_filename(image.engine)
+        source = next((name for name in (target, *_SETTINGS_FILES) if name in saved.files), target)
+        settings = await self.read_config_file(node, source) or await self.get_agent(node).read_backup_file(
+            key, self.get_unit(node), source
+        )
+        if not settings:
+            raise DriverError(
+                f"{self.get_unit(node)}/config has no {source}", remedy="restore the file, then try again"
+            )
+        repository = {initial_config.PATH_REPO: [str(NodePaths.from_node(self._nodes, node).snapshots)]}
+        change = translate_local_settings(
+            settings, _SETTINGS_FILES[source], release, {initial_config.ZONE: zone} if zone else {}, repository
+        )
+        files |= {} if change.content == await self.read_config_file(node, target) else {target: change.content}
         notes += change.notes
         for other in {*EngineKind} - {image.engine}:
             left = {
-                yml_name(other): f"{yml_name(other)} is now {target}",
+                get_settings_filename(other): f"{get_settings_filename(other)} is now {target}",
                 f"{other}.keystore": f"{release} cannot read {other}.keystore and creates a new keystore: "
                 f"add your secure settings again with {image.engine}-keystore",
             }
@@ -247,66 +283,70 @@ class LocalDriver(AgentKeeper, Provisioner):
                 kept.remove(name)
         return files, notes, sorted(kept - {target})
 
-    async def prepare_return(self, node: Node, image: Image, *, upgrade: str) -> None:
-        if not (backup := NodePaths.of(self._nodes, node).backups / path_part(upgrade, "key")).is_dir():
+    async def prepare_rejection(self, node: Node, image: Image, *, upgrade: str) -> None:
+        if not (
+            backup := NodePaths.from_node(self._nodes, node).backups / validate_path_component(upgrade, "key")
+        ).is_dir():
             raise DriverError(
                 f"the pre-upgrade configuration backup of {node.name} is missing",
                 remedy=f"restore {backup}, if you have a copy",
             )
-        await self.prepare(image)
+        await self.prepare_image(image)
 
-    async def take_back(self, node: Node, image: Image, *, key: str, upgrade: str) -> Restored:
+    async def revert_canary(self, node: Node, image: Image, *, key: str, upgrade: str) -> ConfigRestoreResult:
         """Restore the old image and configuration, then empty the data directory.
 
         The order matters: the new version must never start with the empty directory.
         """
-        await self.switch(node, image, key=key, fresh_data=False)
-        await self._change("restore", upgrade, node)
-        changes = await self.remove_bootstrap(node, image, key=key)
-        await self.switch(node, image, key=key, fresh_data=True)
+        await self.switch_image(node, image, key=key, fresh_data=False)
+        await self._apply_change("restore", upgrade, node)
+        changes = await self.remove_bootstrap_setting(node, image, key=key)
+        await self.switch_image(node, image, key=key, fresh_data=True)
         return summarize_changes(changes)
 
     async def confirm_data_paths(self, node: Node, *, key: str, node_id: str) -> None:
         del key, node_id  # Shardlift has created the directory
-        await self.agent(node).ask("data-paths", self.unit(node))
+        await self.get_agent(node).run_verb("data-paths", self.get_unit(node))
 
-    async def discard(self, node: Node, *, key: str) -> None:
-        await super().discard(node, key=key)
-        await self._on(node, _transfer_old_data)
-        await self._change("discard", key, node)
+    async def discard_old_data(self, node: Node, *, key: str) -> None:
+        await super().discard_old_data(node, key=key)
+        await self._run_with_node_lock(node, _transfer_old_data)
+        await self._apply_change("discard", key, node)
 
     # Helpers
 
-    def agent(self, node: Node) -> FolderAgent:
-        return FolderAgent(ThisMachine(node.name))
+    def get_agent(self, node: Node) -> LocalNodeAgent:
+        return LocalNodeAgent(LocalHost(node.name))
 
-    def unit(self, node: Node) -> str:
-        return str(NodePaths.of(self._nodes, node).root)
+    def get_unit(self, node: Node) -> str:
+        return str(NodePaths.from_node(self._nodes, node).root)
 
-    def settings_files(self, node: Node) -> Collection[str]:
+    def list_settings_files(self, node: Node) -> Collection[str]:
         del node
-        return _SETTINGS
+        return _SETTINGS_FILES
 
-    async def _on(self, node: Node, work: Callable[[NodePaths], T]) -> T:
-        paths = NodePaths.of(self._nodes, node)
+    async def _run_with_node_lock(self, node: Node, work: Callable[[NodePaths], T]) -> T:
+        paths = NodePaths.from_node(self._nodes, node)
 
-        def alone() -> T:
-            with self._turns[paths.root]:
+        def run_locked() -> T:
+            with self._locks[paths.root]:
                 return work(paths)
 
-        return await in_thread(alone, node.name)
+        return await run_in_thread(run_locked, node.name)
 
-    def _java(self, image: jvm.NeedsJava, user: NodeUser) -> jvm.Jvm:
-        chosen = jvm.choose(image, jvm.find(self._settings))
-        return jvm.reachable(chosen, user, self._home / "jvms")
+    def _select_java(self, image: jvm.NeedsJava, user: NodeUser) -> jvm.Jvm:
+        chosen = jvm.select_jvm(image, jvm.discover_jvms(self._settings))
+        return jvm.ensure_accessible(chosen, user, self._state_dir / "jvms")
 
-    async def _change(self, verb: str, key: str, node: Node, *words: str) -> bool:
+    async def _apply_change(self, verb: str, key: str, node: Node, *words: str) -> bool:
         """Run an agent subcommand, and return whether it changed anything."""
-        answer = await self.agent(node).ask(verb, path_part(key, "key"), self.unit(node), *words, timeout_s=_DELETED_S)
-        return bool(answer.text("changed"))
+        response = await self.get_agent(node).run_verb(
+            verb, validate_path_component(key, "key"), self.get_unit(node), *words, timeout_s=_CHANGE_TIMEOUT_S
+        )
+        return bool(response.get_value("changed"))
 
 
-def _take_up(paths: NodePaths, key: str) -> None:
+def _prepare_restore(paths: NodePaths, key: str) -> None:
     """Require a backup, and complete any configuration directory swap that an earlier release left unfinished."""
     if not (paths.backups / key).is_dir():
         raise DriverError(
@@ -315,7 +355,7 @@ def _take_up(paths: NodePaths, key: str) -> None:
     if not paths.config.exists() and (paths.root / f"config.{key}.new").exists():
         (paths.root / f"config.{key}.new").rename(paths.config)
     for left in paths.root.glob(f"config.{key}.*"):
-        guarded.remove(left, ignore_errors=True)
+        untrusted_dirs.remove_tree(left, ignore_errors=True)
 
 
 def _transfer_old_data(paths: NodePaths) -> None:
@@ -323,18 +363,18 @@ def _transfer_old_data(paths: NodePaths) -> None:
 
     The user changes when a node created by an earlier release restarts.
     """
-    if os.geteuid() == 0 and (user := owner(paths.data)) is not None:
-        user.own(*paths.root.glob("data.*"))
+    if os.geteuid() == 0 and (user := find_directory_owner(paths.data)) is not None:
+        user.take_ownership(*paths.root.glob("data.*"))
 
 
-def _share_snapshots(paths: NodePaths, user: NodeUser) -> None:
+def _create_snapshot_dir(paths: NodePaths, user: NodeUser) -> None:
     """Create the cluster's snapshot directory, owned by the engine's user."""
     paths.snapshots.mkdir(mode=0o750, exist_ok=True)
     if paths.snapshots.lstat().st_uid != user.uid:
-        user.own(paths.snapshots)
+        user.take_ownership(paths.snapshots)
 
 
-def _current(paths: NodePaths) -> str | None:
+def _read_image_id(paths: NodePaths) -> str | None:
     try:
         return paths.engine.readlink().name
     except FileNotFoundError:

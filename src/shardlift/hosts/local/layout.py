@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from shardlift.config.home import path_part, write_file
+from shardlift.config.state_dir import validate_path_component, write_private_file
 from shardlift.model import Node
 
 
@@ -32,10 +32,14 @@ class NodePaths:
         self.engine_owned = (self.tmp, self.logs, self.config, self.data)  # data changes its owner last
 
     @classmethod
-    def of(cls, nodes_path: Path, node: Node) -> NodePaths:
-        return cls(nodes_path / path_part(node.cluster_id, "cluster_id") / path_part(node.name, "node name"))
+    def from_node(cls, nodes_path: Path, node: Node) -> NodePaths:
+        return cls(
+            nodes_path
+            / validate_path_component(node.cluster_id, "cluster_id")
+            / validate_path_component(node.name, "node name")
+        )
 
-    def log(self, effect: str, **facts: Any) -> None:
+    def log_action(self, effect: str, **facts: Any) -> None:
         """Append a line to host.log, the record of every action that Shardlift performed on the host."""
         line = {"time": datetime.now(UTC).isoformat(), "effect": effect, **facts}
         with (self.root / "host.log").open("a", encoding="utf-8") as sink:
@@ -53,4 +57,4 @@ def read_json(path: Path) -> dict[str, Any]:
 
 def write_json(path: Path, data: dict[str, Any]) -> None:
     """Write a JSON file atomically and durably."""
-    write_file(path, json.dumps(data, indent=1))
+    write_private_file(path, json.dumps(data, indent=1))

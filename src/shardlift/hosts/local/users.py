@@ -17,12 +17,12 @@ from pathlib import Path
 
 import psutil
 
-from shardlift.config.home import file_lock
+from shardlift.config.state_dir import create_file_lock
 from shardlift.errors import DriverError, UsageError
-from shardlift.hosts.local import guarded
+from shardlift.hosts.local import untrusted_dirs
 from shardlift.hosts.local.layout import NodePaths
-from shardlift.system.program import run_command
-from shardlift.text.printed import command
+from shardlift.system.subprocesses import run_command
+from shardlift.text.quoting import command
 from shardlift.text.remedy import advise
 
 
@@ -39,39 +39,39 @@ class NodeUser:
     groups: tuple[int, ...]
     drops: bool
 
-    def own(self, *folders: Path) -> None:
+    def take_ownership(self, *folders: Path) -> None:
         """Recursively make this user the owner of the directories. Does nothing for Shardlift's own user.
 
         A directory that the user already owns is skipped. Links inside the directories are never followed.
         """
         if self.drops:
-            for folder in folders:
-                guarded.give(folder, self.uid, self.gid)
+            for directory in folders:
+                untrusted_dirs.chown_tree(directory, self.uid, self.gid)
 
-    def blocked_at(self, path: Path) -> Path | None:
+    def find_inaccessible_path(self, path: Path) -> Path | None:
         """Return the first component of the resolved path that the user cannot enter or read, or None."""
         resolved = path.resolve()
         for part in (*reversed(resolved.parents), resolved):
             entered = part.stat()
             needed = stat.S_IXOTH if part.is_dir() else stat.S_IROTH
-            if not self._allowed(entered, needed):
+            if not self._has_permission(entered, needed):
                 return part
         return None
 
-    def require(self, path: Path, what: str) -> None:
+    def require_access(self, path: Path, what: str) -> None:
         """Raise DriverError if the user cannot access `path`, reporting the first inaccessible component."""
-        blocked = self.blocked_at(path)
+        blocked = self.find_inaccessible_path(path)
         if blocked is not None:
-            verb, right = ("enter", "o+x") if blocked.is_dir() else ("read", "o+rX")
+            verb, mode = ("enter", "o+x") if blocked.is_dir() else ("read", "o+rX")
             raise DriverError(
                 f"the user {self.name} cannot access {what} {path}: it has no permission to {verb} {blocked}",
                 remedy=advise(
                     "run `{}`, or move SHARDLIFT_HOME, or set SHARDLIFT_NODE_USER to a different user",
-                    command("chmod {} {}", right, blocked),
+                    command("chmod {} {}", mode, blocked),
                 ),
             )
 
-    def _allowed(self, entry: os.stat_result, other_bit: int) -> bool:
+    def _has_permission(self, entry: os.stat_result, other_bit: int) -> bool:
         if self.uid == 0:
             return True
         if entry.st_uid == self.uid:
@@ -81,17 +81,19 @@ class NodeUser:
         return bool(entry.st_mode & other_bit)
 
 
-OTHERS = NodeUser("others", -1, -1, (), drops=False)
+UNPRIVILEGED_USER = NodeUser("others", -1, -1, (), drops=False)
 """A user with no special permissions, such as a cluster's newly created user."""
 
 
-def node_user(name: str) -> NodeUser:
+def resolve_node_user(name: str) -> NodeUser:
     """Return the named user when running as root, otherwise the current user.
 
     Raises UsageError if the named user is root or does not exist.
     """
     if uid := os.geteuid():
-        return NodeUser(_name(uid) or str(uid), uid, os.getegid(), (*os.getgroups(), os.getegid()), drops=False)
+        return NodeUser(
+            _find_username(uid) or str(uid), uid, os.getegid(), (*os.getgroups(), os.getegid()), drops=False
+        )
     found = find_user(name)
     if found is None or found.uid == 0:
         raise UsageError(
@@ -113,13 +115,13 @@ def find_user(name: str) -> NodeUser | None:
     return NodeUser(name, entry.pw_uid, entry.pw_gid, tuple(sorted(groups)), drops=True)
 
 
-def owner(folder: Path) -> NodeUser | None:
+def find_directory_owner(directory: Path) -> NodeUser | None:
     """Return the engine user that owns a directory, or None if it is missing or owned by root."""
-    uid = folder.stat().st_uid if folder.exists() else 0
-    return node_user(_name(uid) or str(uid)) if uid else None
+    uid = directory.stat().st_uid if directory.exists() else 0
+    return resolve_node_user(_find_username(uid) or str(uid)) if uid else None
 
 
-def _name(uid: int) -> str | None:
+def _find_username(uid: int) -> str | None:
     try:
         return pwd.getpwuid(uid).pw_name
     except KeyError:  # a container user without a passwd entry, or a deleted user
@@ -127,7 +129,7 @@ def _name(uid: int) -> str | None:
 
 
 _TIMEOUT_S = 60
-_PROGRAMS = "/usr/sbin:/sbin:/usr/bin:/bin"  # a service or a cron job may have a shorter PATH
+_SEARCH_PATH = "/usr/sbin:/sbin:/usr/bin:/bin"  # a service or a cron job may have a shorter PATH
 _SYSTEM_IDS = range(999, 100, -1)  # the usual range of system users, in the order in which useradd takes them
 _ID_LENGTH = 13  # 48 random bits of the cluster ID; user names are limited to 32 characters
 
@@ -139,68 +141,72 @@ class SystemUsers:
     creating or deleting users, because concurrent useradd calls can give one name two UIDs.
     """
 
-    def __init__(self, setting: str, lock: Path, *, programs: str = _PROGRAMS) -> None:
+    def __init__(self, setting: str, lock: Path, *, programs: str = _SEARCH_PATH) -> None:
         """Initialize the manager. `programs` is the colon-separated search path for useradd and userdel."""
         self._setting = setting
         self._lock = lock
         self._programs = programs
 
-    def shared(self) -> NodeUser | None:
+    def find_shared_user(self) -> NodeUser | None:
         """Return the user that all engines share, if any: the configured user, or the current user when not root."""
-        return node_user(self._setting) if self._setting or os.geteuid() != 0 else None
+        return resolve_node_user(self._setting) if self._setting or os.geteuid() != 0 else None
 
-    def of_node(self, paths: NodePaths) -> NodeUser:
+    def ensure_node_user(self, paths: NodePaths) -> NodeUser:
         """Return the user that the node will run as at its next start.
 
         If this machine cannot create users, a node created by an earlier Shardlift version keeps its old user.
         """
-        shared = self.shared()
+        shared = self.find_shared_user()
         if shared is not None:
             return shared
         try:
-            return self.of_cluster(paths.root.parent.name)
+            return self.ensure_cluster_user(paths.root.parent.name)
         except DriverError:
-            former = owner(paths.data)
+            former = find_directory_owner(paths.data)
             if former is None:
                 raise
             return former
 
-    def own(self, paths: NodePaths) -> NodeUser:
+    def assign_ownership(self, paths: NodePaths) -> NodeUser:
         """Make the node's user the owner of a stopped node's directories, and deny access to other clusters' users."""
-        user = self.of_node(paths)
+        user = self.ensure_node_user(paths)
         if user.drops:
             os.chown(paths.root, 0, user.gid)
             paths.root.chmod(0o750)
             paths.root.parent.chmod(0o711)
-            user.own(*(folder for folder in paths.engine_owned if folder.exists()))
+            user.take_ownership(*(directory for directory in paths.engine_owned if directory.exists()))
         return user
 
-    def of_cluster(self, cluster_id: str) -> NodeUser:
+    def ensure_cluster_user(self, cluster_id: str) -> NodeUser:
         """Return the cluster's own system user, and create it if it is missing. Raises DriverError if that fails."""
-        name = account_name(cluster_id)
+        name = make_account_name(cluster_id)
         found = find_user(name)
         if found is not None:
             return found
-        with self._alone():
-            output = "" if find_user(name) else self._add(name, f"Shardlift cluster {cluster_id}")
-        made = find_user(name)
-        if made is None:
+        with self._acquire_lock():
+            output = "" if find_user(name) else self._create_user(name, f"Shardlift cluster {cluster_id}")
+        created = find_user(name)
+        if created is None:
             raise DriverError(
                 f"Shardlift cannot create the system user {name} for this cluster's engines: {output}",
                 remedy="fix the cause, or install useradd (package `passwd` or `shadow-utils`) if it is missing; or "
                 "set SHARDLIFT_NODE_USER to an existing user for all engines",
             )
-        return made
+        return created
 
     def remove(self, cluster_id: str) -> None:
         """Delete the cluster's system user, if there is one. Raises DriverError while that user has processes."""
-        name = account_name(cluster_id)
+        name = make_account_name(cluster_id)
         found = find_user(name)
         if found is None:
             return
         # userdel also refuses if there are zombies, which can persist forever in a container. Check for live processes
         # here instead, and use --force.
-        running = [process for process in psutil.process_iter() if _runs_as(process, found.uid) and _is_here(process)]
+        running = [
+            process
+            for process in psutil.process_iter()
+            if _is_running_as(process, found.uid) and _is_in_same_namespace(process)
+        ]
         if running:
             pid = running[0].pid
             raise DriverError(
@@ -209,7 +215,7 @@ class SystemUsers:
                     "check it with `{}`; when it has exited, delete the cluster again", command("ps -fp {}", pid)
                 ),
             )
-        with self._alone():
+        with self._acquire_lock():
             output = self._run("userdel", "--force", name)
         if find_user(name) is not None:
             raise DriverError(
@@ -217,14 +223,14 @@ class SystemUsers:
                 remedy=advise("run `{}`", command("userdel {}", name)),
             )
 
-    def _alone(self) -> AbstractContextManager[object]:
-        return file_lock(self._lock).acquire(timeout=_TIMEOUT_S)
+    def _acquire_lock(self) -> AbstractContextManager[object]:
+        return create_file_lock(self._lock).acquire(timeout=_TIMEOUT_S)
 
-    def _add(self, name: str, comment: str) -> str:
+    def _create_user(self, name: str, comment: str) -> str:
         # After a crash there may be a group without its user.
         group = ("--gid", name) if _is_group(name) else ("--user-group",)
         place = ("--no-create-home", "--home-dir", "/nonexistent", "--shell", "/usr/sbin/nologin")
-        uid = _unused_uid()
+        uid = _find_unused_uid()
         number = () if uid is None else ("--uid", str(uid))
         return self._run("useradd", "--system", *number, *group, *place, "--comment", comment, name)
 
@@ -234,17 +240,17 @@ class SystemUsers:
         if path is None:
             return f"{program} is not installed on this machine"
         try:
-            answer = run_command([path, *arguments], timeout_s=_TIMEOUT_S)
+            result = run_command([path, *arguments], timeout_s=_TIMEOUT_S)
         except subprocess.TimeoutExpired:
             return f"{program} timed out after {_TIMEOUT_S} s"
-        return answer.stderr.decode(errors="replace").strip() or f"{program} exited with code {answer.returncode}"
+        return result.stderr.decode(errors="replace").strip() or f"{program} exited with code {result.returncode}"
 
 
-def account_name(cluster_id: str) -> str:
+def make_account_name(cluster_id: str) -> str:
     return f"shardlift-{cluster_id[:_ID_LENGTH].lower()}"
 
 
-def _unused_uid() -> int | None:
+def _find_unused_uid() -> int | None:
     """Return a system UID that no user, group or process has, or None.
 
     Container images use this range too (postgres and redis run as 999), and a process with the same UID could read the
@@ -257,7 +263,7 @@ def _unused_uid() -> int | None:
     return next((uid for uid in _SYSTEM_IDS if uid not in taken), None)
 
 
-def _is_here(process: psutil.Process) -> bool:
+def _is_in_same_namespace(process: psutil.Process) -> bool:
     """Return whether the process is in our PID namespace, as all engines are and containers are not."""
     try:
         return Path(f"/proc/{process.pid}/ns/pid").readlink() == Path("/proc/self/ns/pid").readlink()
@@ -265,7 +271,7 @@ def _is_here(process: psutil.Process) -> bool:
         return False
 
 
-def _runs_as(process: psutil.Process, uid: int) -> bool:
+def _is_running_as(process: psutil.Process, uid: int) -> bool:
     with suppress(psutil.Error):
         return uid in process.uids() and process.status() != psutil.STATUS_ZOMBIE
     return False

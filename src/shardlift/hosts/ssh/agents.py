@@ -6,36 +6,36 @@ from collections.abc import Mapping
 
 from shardlift.config.settings import Settings
 from shardlift.errors import DriverError
-from shardlift.hosts.agent.systemd import EngineFound, HostAgent
-from shardlift.hosts.at_once import on_each
+from shardlift.hosts.agent.systemd import DiscoveredEngine, HostAgent
+from shardlift.hosts.concurrency import map_concurrently
 from shardlift.hosts.ssh.command_log import CommandLog
 from shardlift.hosts.ssh.commands import SshHosts
-from shardlift.model import SshLogin
+from shardlift.model import SshAccess
 from shardlift.system.machine import is_local_address
 
 
 class HostAgents:
     """The agent clients for all hosts that one SSH account can reach."""
 
-    def __init__(self, login: SshLogin, settings: Settings) -> None:
+    def __init__(self, login: SshAccess, settings: Settings) -> None:
         self._log = CommandLog(settings.home)
         self._connections = SshHosts(login, config=settings.ssh_config, log=self._log)
         self._agents: dict[str, HostAgent] = {}
         self._is_local = bool(login.machine)
 
-    def agent(self, address: str) -> HostAgent:
+    def get_agent(self, address: str) -> HostAgent:
         if address not in self._agents:
             if self._is_local and not is_local_address(address):  # never act on this machine in place of another
                 raise DriverError(
                     f"{address} is not an address of this machine, and --here works only on this machine",
                     remedy="adopt the cluster with --ssh USER@",
                 )
-            self._agents[address] = HostAgent(self._connections.host(address))
+            self._agents[address] = HostAgent(self._connections.get_host(address))
         return self._agents[address]
 
-    async def find_engines(self, nodes: Mapping[str, tuple[str, int]]) -> Mapping[str, EngineFound]:
+    async def find_engines(self, nodes: Mapping[str, tuple[str, int]]) -> Mapping[str, DiscoveredEngine]:
         """Return each node's installation, by name. `nodes` maps names to the address and PID that the node reports."""
-        found = await on_each(nodes.values(), lambda node: self.agent(node[0]).find(node[1]))
+        found = await map_concurrently(nodes.values(), lambda node: self.get_agent(node[0]).discover_engine(node[1]))
         return dict(zip(nodes, found, strict=True))
 
     async def close(self) -> None:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 _BYTES_MAX = 10 * 2**20  # rotate at this size, keeping one old file
 # These verbs run several times a second and do not change the node, so only their failures are logged.
-_QUESTIONS = frozenset({"version", "process", "installing", "staged", "ask"})
+_POLLING_VERBS = frozenset({"version", "process", "installing", "staged", "ask"})
 
 
 class CommandLog:
@@ -23,7 +23,7 @@ class CommandLog:
 
     def __call__(self, host: str, argv: tuple[str, ...], code: int | None, took_s: float, output: str) -> None:
         """Log one command. `code` is None if the outcome is unknown."""
-        if code == 0 and _QUESTIONS.intersection(argv):
+        if code == 0 and _POLLING_VERBS.intersection(argv):
             return
         line = {
             "at": datetime.now(UTC).isoformat(timespec="milliseconds"),

@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING
 
 from shardlift.errors import DriverError, ShardliftError
 from shardlift.hosts.local.connections import LocalConnections
-from shardlift.hosts.protocol import Completed, HostUnreachableError
-from shardlift.model import SshLogin
+from shardlift.hosts.protocol import CompletedCommand, HostUnreachableError
+from shardlift.model import SshAccess
 from shardlift.system.deadlines import active_timeout
-from shardlift.system.program import one_line
-from shardlift.text.printed import command
+from shardlift.system.subprocesses import flatten_output
+from shardlift.text.quoting import command
 from shardlift.text.remedy import advise
 
 if TYPE_CHECKING:
@@ -30,9 +30,9 @@ contain secrets.
 """
 
 # sshd allows 10 sessions by default, and an abandoned command counts until it exits.
-_AT_ONCE = 8
-_LOGGED = 2000
-_SHOWN = 100
+_MAX_SESSIONS = 8
+_LOGGED_OUTPUT_MAX = 2000
+_SHOWN_COMMAND_MAX = 100
 _FACTS = re.compile(rb"(?:[a-z0-9_]+\t[^\n]*\n)*")
 
 _SUDO = ("env", "LC_ALL=C", "sudo")
@@ -56,7 +56,7 @@ class SshHosts:
     """
 
     def __init__(
-        self, login: SshLogin, *, config: str = "", system: str = "/etc/ssh/ssh_config", log: Log | None = None
+        self, login: SshAccess, *, config: str = "", system: str = "/etc/ssh/ssh_config", log: Log | None = None
     ) -> None:
         self._connections: Connections | LocalConnections = LocalConnections()
         if not login.machine:
@@ -67,7 +67,7 @@ class SshHosts:
         self._log = log
         self._hosts: dict[str, SshHost] = {}
 
-    def host(self, name: str) -> SshHost:
+    def get_host(self, name: str) -> SshHost:
         """Return the host with this name, address or alias. The connection opens on first use."""
         if name not in self._hosts:
             self._hosts[name] = SshHost(name, self._connections, self._password, self._log)
@@ -87,27 +87,27 @@ class _SudoPassword:
     def __init__(self, password: str | None) -> None:
         self._password = password
         self._accepted: set[str] = set()
-        self._refusal: DriverError | None = None
-        self._one_by_one = asyncio.Lock()
+        self._error: DriverError | None = None
+        self._lock = asyncio.Lock()
 
-    async def checked(self, host: SshHost) -> str:
+    async def verify_on_host(self, host: SshHost) -> str:
         """Return the password after verifying, once per host, that sudo accepts it."""
         if self._password is None:
             raise DriverError(
                 f"sudo on {host.name} wants a password for this command, and Shardlift has none", remedy=_SUDOERS
             )
-        async with self._one_by_one:
-            if self._refusal is not None:
-                raise self._refusal
+        async with self._lock:
+            if self._error is not None:
+                raise self._error
             if host.name not in self._accepted:
                 # Send only the password, because sudo would treat further input as more attempts.
-                done = await host.sudo("-v", password=self._password)
-                if done.code:
-                    self._refusal = DriverError(
+                result = await host.run_sudo("-v", password=self._password)
+                if result.code:
+                    self._error = DriverError(
                         f"sudo on {host.name} rejected the stored password",
                         remedy=advise("correct it, or use sudo without a password: {}", _SUDOERS),
                     )
-                    raise self._refusal
+                    raise self._error
                 await host.require_intact_input(self._password)
                 self._accepted.add(host.name)
         return self._password
@@ -123,23 +123,23 @@ class SshHost:
         self._connections = connections
         self._password = password
         self._log = log
-        self._free = asyncio.Semaphore(_AT_ONCE)
+        self._session_slots = asyncio.Semaphore(_MAX_SESSIONS)
         self._needs_password = False
 
-    async def run(self, argv: Sequence[str], *, stdin: bytes = b"", timeout_s: float) -> Completed:
-        return await self._reported(argv, self._execute(argv, stdin), timeout_s)
+    async def run(self, argv: Sequence[str], *, stdin: bytes = b"", timeout_s: float) -> CompletedCommand:
+        return await self._run_and_log(argv, self._execute(argv, stdin), timeout_s)
 
-    async def as_root(self, argv: Sequence[str], *, stdin: bytes = b"", timeout_s: float) -> Completed:
-        return await self._reported(argv, self._execute_as_root(argv, stdin), timeout_s)
+    async def run_as_root(self, argv: Sequence[str], *, stdin: bytes = b"", timeout_s: float) -> CompletedCommand:
+        return await self._run_and_log(argv, self._execute_as_root(argv, stdin), timeout_s)
 
     async def open_stream(self, argv: Sequence[str], *, root: bool) -> socket.socket:
         """Start the command, and return a non-blocking socket for its input and output.
 
-        With `root`, an earlier `as_root` must have shown whether sudo prompts for a password.
+        With `root`, an earlier `run_as_root` must have shown whether sudo prompts for a password.
         """
         first = b""
-        if root and await self._connections.user(self.name) != "root":
-            first = f"{await self._password.checked(self)}\n".encode() if self._needs_password else b""
+        if root and await self._connections.fetch_username(self.name) != "root":
+            first = f"{await self._password.verify_on_host(self)}\n".encode() if self._needs_password else b""
             argv = (*_SUDO, *((*_READ_PASSWORD, "-p", "") if first else ("-n",)), "--", *argv)
         ours, theirs = socket.socketpair()
         try:
@@ -151,75 +151,77 @@ class SshHost:
             raise
         return ours
 
-    async def sudo(self, *arguments: str, stdin: bytes = b"", password: str | None = None) -> Completed:
+    async def run_sudo(self, *arguments: str, stdin: bytes = b"", password: str | None = None) -> CompletedCommand:
         """Run sudo. Raises DriverError if it is not installed or the sudoers file forbids the command.
 
         The password is sent only if sudo prompts for it. `-k` forces the prompt even if credentials are cached.
         """
         options = ("-n",) if password is None else (*_READ_PASSWORD, "-p", _PROMPT)
         answer = None if password is None else (_PROMPT, password)
-        done = await self._execute((*_SUDO, *options, *arguments), stdin, answer)
-        if done.stderr.startswith("env:"):  # it did not find sudo
+        result = await self._execute((*_SUDO, *options, *arguments), stdin, answer)
+        if result.stderr.startswith("env:"):  # it did not find sudo
             raise DriverError(f"{self.name} has no sudo", remedy="install sudo on the host, or log in as root")
-        if done.code == 1 and _NEEDS_TERMINAL.search(done.stderr):
-            line = command("Defaults:{} !requiretty", await self._connections.user(self.name))
+        if result.code == 1 and _NEEDS_TERMINAL.search(result.stderr):
+            line = command("Defaults:{} !requiretty", await self._connections.fetch_username(self.name))
             raise DriverError(
                 f"sudo on {self.name} requires a terminal (requiretty), and Shardlift has none",
                 remedy=advise("run `visudo -f /etc/sudoers.d/shardlift-tty` on the host, and add `{}`", line),
             )
-        if done.code == 1 and (said := _FORBIDDEN.search(done.stderr)):
-            raise DriverError(f"sudo on {self.name} refuses a command: {said[0]}", remedy=_SUDOERS)
-        return done
+        if result.code == 1 and (match := _FORBIDDEN.search(result.stderr)):
+            raise DriverError(f"sudo on {self.name} refuses a command: {match[0]}", remedy=_SUDOERS)
+        return result
 
     async def require_intact_input(self, password: str) -> None:
         """Raise DriverError if sudo consumes the input that follows a valid password, as early sudo-rs releases do."""
         argv = ("sh", "-c", '"$@" && tail -n 1', "sh", *_SUDO, *_READ_PASSWORD, "-v")
-        done = await self._execute(argv, f"{password}\ninput\n".encode())
-        if done.code == 0 and not done.stdout:
+        result = await self._execute(argv, f"{password}\ninput\n".encode())
+        if result.code == 0 and not result.stdout:
             raise DriverError(
                 f"sudo on {self.name} discards a command's input when it reads a password",
                 remedy=advise("update sudo-rs, or use sudo without a password: {}", _SUDOERS),
             )
 
-    async def _execute_as_root(self, argv: Sequence[str], stdin: bytes) -> Completed:
-        if await self._connections.user(self.name) == "root":
+    async def _execute_as_root(self, argv: Sequence[str], stdin: bytes) -> CompletedCommand:
+        if await self._connections.fetch_username(self.name) == "root":
             return await self._execute(argv, stdin)
-        done = await self.sudo("--", *argv, stdin=stdin)
-        if done.code == 1 and _NEEDS_PASSWORD.search(done.stderr):
-            password, self._needs_password = await self._password.checked(self), True
-            done = await self.sudo("--", *argv, stdin=stdin, password=password)
-        return done
+        result = await self.run_sudo("--", *argv, stdin=stdin)
+        if result.code == 1 and _NEEDS_PASSWORD.search(result.stderr):
+            password, self._needs_password = await self._password.verify_on_host(self), True
+            result = await self.run_sudo("--", *argv, stdin=stdin, password=password)
+        return result
 
-    async def _execute(self, argv: Sequence[str], stdin: bytes, answer: tuple[str, str] | None = None) -> Completed:
-        async with self._free:
+    async def _execute(
+        self, argv: Sequence[str], stdin: bytes, answer: tuple[str, str] | None = None
+    ) -> CompletedCommand:
+        async with self._session_slots:
             return await self._connections.execute(self.name, shlex.join(argv), stdin, answer)
 
-    async def _reported(
-        self, argv: Sequence[str], work: Coroutine[None, None, Completed], timeout_s: float
-    ) -> Completed:
+    async def _run_and_log(
+        self, argv: Sequence[str], work: Coroutine[None, None, CompletedCommand], timeout_s: float
+    ) -> CompletedCommand:
         """Await a command with a timeout, and log its outcome."""
-        begun_s = time.monotonic()
+        start_s = time.monotonic()
         code, output = None, "Shardlift abandoned the command"
-        shown = shlex.join(argv)[:_SHOWN]
+        shown = shlex.join(argv)[:_SHOWN_COMMAND_MAX]
         try:
             try:
                 async with active_timeout(timeout_s):
-                    done = await work
+                    result = await work
             except TimeoutError:
                 raise HostUnreachableError(
                     f"`{shown}` timed out on {self.name} after {timeout_s:g} s, and may still be running",
                     remedy=f"find out why it is slow on {self.name}, then try again",
                 ) from None
-            code, output = done.code, _end_of_output(done)
+            code, output = result.code, _format_output_tail(result)
         except ShardliftError as error:
             output = error.message
             raise
         finally:
             if self._log is not None:
-                self._log(self.name, tuple(argv), code, time.monotonic() - begun_s, output)
-        return done
+                self._log(self.name, tuple(argv), code, time.monotonic() - start_s, output)
+        return result
 
 
-def _end_of_output(done: Completed) -> str:
-    facts = done.stdout if _FACTS.fullmatch(done.stdout) else b""
-    return one_line((facts.decode(errors="replace") + done.stderr)[-_LOGGED:])
+def _format_output_tail(result: CompletedCommand) -> str:
+    facts = result.stdout if _FACTS.fullmatch(result.stdout) else b""
+    return flatten_output((facts.decode(errors="replace") + result.stderr)[-_LOGGED_OUTPUT_MAX:])

@@ -1,4 +1,4 @@
-"""The SSH driver for adopted clusters. Extends `Units` with reboots and node moves."""
+"""The SSH driver for adopted clusters. Extends `SystemdDriver` with reboots and node moves."""
 
 from __future__ import annotations
 
@@ -8,27 +8,34 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from shardlift.errors import DriverError
-from shardlift.hosts.activity import doing
-from shardlift.hosts.agent.moves import SpareSeen
-from shardlift.hosts.at_once import on_each
-from shardlift.hosts.configuration.change import Change, decoded
-from shardlift.hosts.configuration.moved_settings import HOSTS_FILE, moved_file, with_forced
+from shardlift.hosts.activity import track_activity
+from shardlift.hosts.agent.moves import SpareHostReport
+from shardlift.hosts.concurrency import map_concurrently
+from shardlift.hosts.configuration.change import ConfigChange, decode_config
+from shardlift.hosts.configuration.moved_settings import HOSTS_FILE, rewrite_for_move, update_forced_zones
 from shardlift.hosts.configuration.yaml_settings import SettingsFile
-from shardlift.hosts.moving.move import Files, Move, at, called_hosts, files_of, new_names
-from shardlift.hosts.protocol import Foreseen, HostUnreachableError, Machines
-from shardlift.hosts.ssh.units import Units
+from shardlift.hosts.protocol import HostUnreachableError, MachineDriver, MovePreview
+from shardlift.hosts.relocation.node_move import (
+    Files,
+    NodeMove,
+    list_url_hosts,
+    map_host_names,
+    read_host_config_files,
+    replace_address,
+)
+from shardlift.hosts.ssh.systemd_driver import SystemdDriver
 from shardlift.model import Access, Finding, ForcedZones, InstanceType, NewHost, Node, Severity
 from shardlift.model.host_programs import Purpose
 from shardlift.model.installed_version import advise_reinstall_or_upgrade
 from shardlift.system.deadlines import Deadline
 from shardlift.text.remedy import advise, join_remedies
 
-_PAUSE_S = 2.0
-_WITHOUT_DATA = (InstanceType.MASTER, InstanceType.CLIENT)
+_POLL_INTERVAL_S = 2.0
+_NON_DATA_TYPES = (InstanceType.MASTER, InstanceType.CLIENT)
 
 
 @dataclass(eq=False, repr=False, kw_only=True)
-class RemoteHosts(Units, Machines):
+class RemoteHosts(SystemdDriver, MachineDriver):
     """The driver for the hosts of one adopted cluster.
 
     When a node moves, its old host keeps all of its files, so the move can be reverted. `access`: how Shardlift
@@ -37,11 +44,11 @@ class RemoteHosts(Units, Machines):
 
     access: Access | None = None
 
-    async def survey(self, node: Node, host: str) -> NewHost:
+    async def inspect_new_host(self, node: Node, host: str) -> NewHost:
         """Inspect a spare host. Raises DriverError if the node cannot move there."""
-        model = await self._model(node)
-        unit, release = self.unit(model), self.release(node)
-        installed = await self.agent(model).installed(unit)
+        model = await self._select_source_node(node)
+        unit, release = self.get_unit(model), self.get_release(node)
+        installed = await self.get_agent(model).fetch_installed_package(unit)
         if installed.package != release.engine:
             raise DriverError(
                 f"the engine on {node.name} is installed from the package {installed.package}, and Shardlift can "
@@ -60,26 +67,28 @@ class RemoteHosts(Units, Machines):
                 f"{node.name} cannot move: it runs {release.version}, and {version} is installed on its host",
                 remedy=advise_reinstall_or_upgrade(node.cluster_id, release.engine, release.version, version),
             )
-        await self.agent(model).require_programs(Purpose.MOVE_OUT, installed.kind)
+        await self.get_agent(model).require_programs(Purpose.MOVE_OUT, installed.kind)
         await self.agent_of(host).require_programs(Purpose.MOVE_IN | Purpose.INSTALL)
-        (folder, *_) = await self.agent(model).data_folders(unit)
-        found = await self.agent_of(host).survey(model.address, folder)  # no retries: the operator is waiting
+        (data_dir, *_) = await self.get_agent(model).list_data_dirs(unit)
+        found = await self.agent_of(host).inspect_spare_host(
+            model.address, data_dir
+        )  # no retries: the operator is waiting
         for address in (host, model.address):
-            await self.agent_of(address).require_current("move a node safely")
-        if problem := _unfit(found, str(release.engine), str(release.version)):
+            await self.agent_of(address).require_safe_protocol("move a node safely")
+        if problem := _find_host_problem(found, str(release.engine), str(release.version)):
             raise DriverError(f"{node.name} cannot move to {host}: {problem[0]}", remedy=problem[1])
         if found.address != host:  # from now on, Shardlift connects there by the address
-            await self.agent_of(found.address).survey(model.address, folder)
-        names = await new_names(self, node.address, found.address, model, called_hosts(self.access))
-        lent = "" if model is node else model.name
-        return NewHost(host, node.address, found.address, found.free_bytes, lent, names=tuple(names.items()))
+            await self.agent_of(found.address).inspect_spare_host(model.address, data_dir)
+        names = await map_host_names(self, node.address, found.address, model, list_url_hosts(self.access))
+        source_name = "" if model is node else model.name
+        return NewHost(host, node.address, found.address, found.free_bytes, source_name, names=tuple(names.items()))
 
-    async def _model(self, node: Node) -> Node:
+    async def _select_source_node(self, node: Node) -> Node:
         """Return the node to copy files from: the node itself, or a similar one if its host or installation is lost."""
         problem: DriverError | None = None
-        for one in (node, *sorted(self._others(node), key=lambda other: other.roles != node.roles)):
+        for one in (node, *sorted(self._list_other_nodes(node), key=lambda other: other.roles != node.roles)):
             try:
-                await self.agent_of(one.address).installed(self.unit(one))
+                await self.agent_of(one.address).fetch_installed_package(self.get_unit(one))
             except DriverError as error:
                 problem = problem or error
             else:
@@ -87,47 +96,47 @@ class RemoteHosts(Units, Machines):
         assert problem is not None, "there is at least one node"
         raise problem
 
-    async def foresee_moves(
+    async def preview_moves(
         self, hosts: Mapping[str, NewHost], to_zones: Mapping[str, str], forced: ForcedZones | None
-    ) -> Foreseen:
+    ) -> MovePreview:
         nodes = {node.name: node for node in self._nodes}
         alive = [node for node in self._nodes if node.name not in hosts or not hosts[node.name].model]
-        before = await self._files(alive)
+        before = await self._read_files(alive)
 
-        async def foresee(name: str) -> tuple[Move, tuple[Finding, ...]]:
-            with doing(name, f"comparing it with {hosts[name].name}"):
-                move = await self._move(nodes[name], hosts[name], to_zones.get(name))
-                return move, await move.findings(await move.footprint(), _settings(before))
+        async def preview_move(name: str) -> tuple[NodeMove, tuple[Finding, ...]]:
+            with track_activity(name, f"comparing it with {hosts[name].name}"):
+                move = await self._plan_move(nodes[name], hosts[name], to_zones.get(name))
+                return move, await move.check_new_host(await move.fetch_footprint(), _parse_settings_files(before))
 
-        found = await on_each(hosts, foresee)
+        found = await map_concurrently(hosts, preview_move)
         now, left = dict(before), dict[str, Files]()
         for move, _ in found:
             name = move.node.name
             own = now.pop(name, None)
             left |= {} if own is None else {name: own}
             own = own or now[move.model.name]
-            now = {other: _renamed(files, move.names) for other, files in now.items()}
-            now[name] = _renamed(own, move.names, move)
+            now = {other: _replace_host_names(files, move.names) for other, files in now.items()}
+            now[name] = _replace_host_names(own, move.names, move)
         if forced is not None:
-            now = {name: self._forced(files, forced, to_zones) for name, files in now.items()}
+            now = {name: self._apply_forced_zones(files, forced, to_zones) for name, files in now.items()}
         stay = {name: files for name, files in now.items() if name not in hosts} | left
-        return Foreseen(
+        return MovePreview(
             tuple(finding for _, findings in found for finding in findings),
-            {name: _diffs(before[name], files) for name, files in stay.items()},
-            {move.node.name: _diffs(move.files, now[move.node.name]) for move, _ in found},
+            {name: _diff_files(before[name], files) for name, files in stay.items()},
+            {move.node.name: _diff_files(move.files, now[move.node.name]) for move, _ in found},
         )
 
-    async def move_in(self, node: Node, host: NewHost, *, key: str, zone: str | None) -> None:
-        move, release = await self._move(node, host, zone), self.release(node)
-        with doing(node.name, f"installing {release.version} on {host.name}"):
-            await move.settle(key)
-        with doing(node.name, f"starting a copy of {node.name} on {host.name}"):
-            rehearsal = await self.make_rehearser(at(node, host.address)).rehearse(
-                self.unit(node), str(release.engine), str(release.version), {}, metadata=False
+    async def prepare_new_host(self, node: Node, host: NewHost, *, key: str, zone: str | None) -> None:
+        move, release = await self._plan_move(node, host, zone), self.get_release(node)
+        with track_activity(node.name, f"installing {release.version} on {host.name}"):
+            await move.install_on_new_host(key)
+        with track_activity(node.name, f"starting a copy of {node.name} on {host.name}"):
+            rehearsal = await self.make_rehearser(replace_address(node, host.address)).rehearse_start(
+                self.get_unit(node), str(release.engine), str(release.version), {}, metadata=False
             )
         served = {int(address.rpartition(":")[2]): certificate for address, certificate in rehearsal.served}
-        nodes = _settings(await self._files(self._others(node))) | {node.name: move.settings}
-        found = await move.findings(await move.footprint(), nodes, served)
+        nodes = _parse_settings_files(await self._read_files(self._list_other_nodes(node))) | {node.name: move.settings}
+        found = await move.check_new_host(await move.fetch_footprint(), nodes, served)
         if blocking := [one for one in found if one.severity is Severity.BLOCK]:  # clearer than the engine's error
             raise DriverError(
                 f"{node.name} cannot move to {host.name}: {'; '.join(f'{x.reason} ({x.evidence})' for x in blocking)}",
@@ -139,81 +148,93 @@ class RemoteHosts(Units, Machines):
                 remedy=f"fix the cause on {host.name}, then try again",
             )
 
-    async def follow_move(self, node: Node, host: NewHost, *, key: str) -> tuple[str, ...]:
-        return await self._rewrite(self._others(node), key, lambda files: _renamed(files, host.renamed))
+    async def update_seed_hosts(self, node: Node, host: NewHost, *, key: str) -> tuple[str, ...]:
+        return await self._rewrite_files(
+            self._list_other_nodes(node), key, lambda files: _replace_host_names(files, host.name_map)
+        )
 
-    async def follow_return(self, node: Node, host: NewHost, *, key: str) -> None:
-        await self._rewrite(self._others(node), key, lambda files: _renamed(files, host.reverted))
+    async def revert_seed_hosts(self, node: Node, host: NewHost, *, key: str) -> None:
+        await self._rewrite_files(
+            self._list_other_nodes(node), key, lambda files: _replace_host_names(files, host.reverse_name_map)
+        )
 
-    async def write_forced(self, forced: ForcedZones, to_zones: Mapping[str, str], *, key: str) -> tuple[str, ...]:
-        async def write(node: Node) -> str:
+    async def write_forced_zones(
+        self, forced: ForcedZones, to_zones: Mapping[str, str], *, key: str
+    ) -> tuple[str, ...]:
+        async def update_node(node: Node) -> str:
             try:
-                await self._rewrite([node], key, lambda files: self._forced(files, forced, to_zones))
+                await self._rewrite_files([node], key, lambda files: self._apply_forced_zones(files, forced, to_zones))
             except DriverError as error:
                 return f"the configuration of {node.name} may still have the old {forced.setting}: {error.message}"
             return ""
 
-        return tuple(filter(None, await on_each(self._nodes, write)))
+        return tuple(filter(None, await map_concurrently(self._nodes, update_node)))
 
-    def _forced(self, files: Files, forced: ForcedZones, to_zones: Mapping[str, str]) -> Files:
-        zones = {to_zones.get(one.name, one.zone) for one in self._nodes if one.instance_type not in _WITHOUT_DATA}
+    def _apply_forced_zones(self, files: Files, forced: ForcedZones, to_zones: Mapping[str, str]) -> Files:
+        zones = {to_zones.get(one.name, one.zone) for one in self._nodes if one.instance_type not in _NON_DATA_TYPES}
         return {
-            name: own if name == HOSTS_FILE else with_forced(own, name, forced, zones - {""})
-            for name, own in files.items()
+            name: content if name == HOSTS_FILE else update_forced_zones(content, name, forced, zones - {""})
+            for name, content in files.items()
         }
 
-    async def _move(self, node: Node, host: NewHost, zone: str | None) -> Move:
-        model = next(one for one in self._nodes if one.name == host.model) if host.model else at(node, host.source)
-        return await Move.read(self, node, host, zone, model=model, access=self.access)
+    async def _plan_move(self, node: Node, host: NewHost, zone: str | None) -> NodeMove:
+        model = (
+            next(one for one in self._nodes if one.name == host.model)
+            if host.model
+            else replace_address(node, host.source)
+        )
+        return await NodeMove.from_hosts(self, node, host, zone, model=model, access=self.access)
 
-    async def _files(self, nodes: Sequence[Node]) -> dict[str, Files]:
-        found = await on_each(nodes, lambda node: files_of(self, node))
+    async def _read_files(self, nodes: Sequence[Node]) -> dict[str, Files]:
+        found = await map_concurrently(nodes, lambda node: read_host_config_files(self, node))
         return {node.name: files for node, files in zip(nodes, found, strict=True)}
 
-    async def _rewrite(self, nodes: Sequence[Node], key: str, change: Callable[[Files], Files]) -> tuple[str, ...]:
+    async def _rewrite_files(
+        self, nodes: Sequence[Node], key: str, change: Callable[[Files], Files]
+    ) -> tuple[str, ...]:
         """Change the files of these nodes, and return the diffs."""
 
-        async def rewrite(node: Node) -> tuple[str, ...]:
-            before = await files_of(self, node)
+        async def rewrite_node_files(node: Node) -> tuple[str, ...]:
+            before = await read_host_config_files(self, node)
             after = change(before)
             for name, content in after.items():
                 if content != before[name]:
-                    await self.agent(node).backup(key, self.unit(node))
-                    await self.agent(node).write(key, self.unit(node), name, content)
-            return _diffs(before, after)
+                    await self.get_agent(node).back_up_config(key, self.get_unit(node))
+                    await self.get_agent(node).write_config_file(key, self.get_unit(node), name, content)
+            return _diff_files(before, after)
 
-        return tuple(diff for diffs in await on_each(nodes, rewrite) for diff in diffs)
+        return tuple(diff for diffs in await map_concurrently(nodes, rewrite_node_files) for diff in diffs)
 
     async def set_enabled(self, node: Node, *, key: str, enabled: bool) -> None:
-        await self.agent(node).set_enabled(key, self.unit(node), enabled=enabled)
+        await self.get_agent(node).set_enabled(key, self.get_unit(node), enabled=enabled)
 
-    async def reboot_problem(self, nodes: Collection[Node]) -> str | None:
+    async def find_reboot_problem(self, nodes: Collection[Node]) -> str | None:
         if self.access is not None and self.access.ssh is not None and self.access.ssh.machine:
             return "Shardlift itself is running on this machine"
         for node in nodes:
-            if others := await self.agent(node).neighbours(self.unit(node)):
+            if others := await self.get_agent(node).list_other_engines(self.get_unit(node)):
                 return f"other engines are running on the host of {node.name}: {', '.join(others)}"
         return None
 
     async def reboot(self, node: Node, *, key: str, timeout_s: float) -> None:
-        unit, deadline = self.unit(node), Deadline(timeout_s)
+        unit, deadline = self.get_unit(node), Deadline(timeout_s)
         while True:
             with suppress(HostUnreachableError):
                 if await self.agent_of(node.address).reboot(key, unit):
                     return
-            if deadline.missed():
+            if deadline.has_expired():
                 break
-            await asyncio.sleep(_PAUSE_S)
+            await asyncio.sleep(_POLL_INTERVAL_S)
         raise DriverError(
             f"the host of {node.name} did not come back within {timeout_s:.0f} s of its reboot",
             remedy="check its console, and start it; then try again",
         )
 
-    def _others(self, node: Node) -> tuple[Node, ...]:
+    def _list_other_nodes(self, node: Node) -> tuple[Node, ...]:
         return tuple(one for one in self._nodes if one.name != node.name)
 
 
-def _unfit(found: SpareSeen, package: str, version: str) -> tuple[str, str] | None:
+def _find_host_problem(found: SpareHostReport, package: str, version: str) -> tuple[str, str] | None:
     """Return the reason and remedy if the host cannot receive a node, otherwise None."""
     if found.engines:
         return f"an engine is already running there ({', '.join(found.engines)})", "choose a host without one"
@@ -225,20 +246,25 @@ def _unfit(found: SpareSeen, package: str, version: str) -> tuple[str, str] | No
     return None
 
 
-def _renamed(files: Files, names: Mapping[str, str], move: Move | None = None) -> Files:
+def _replace_host_names(files: Files, names: Mapping[str, str], move: NodeMove | None = None) -> Files:
     """Return the files with host names replaced. Pass `move` if they belong to the moving node."""
-    return {name: moved_file(own, name, names, move.arrival if move else None) for name, own in files.items()}
-
-
-def _settings(nodes: Mapping[str, Files]) -> dict[str, SettingsFile]:
     return {
-        node: SettingsFile(own, name)
+        name: rewrite_for_move(content, name, names, move.arrival if move else None) for name, content in files.items()
+    }
+
+
+def _parse_settings_files(nodes: Mapping[str, Files]) -> dict[str, SettingsFile]:
+    return {
+        node: SettingsFile(content, name)
         for node, files in nodes.items()
-        for name, own in files.items()
+        for name, content in files.items()
         if name != HOSTS_FILE
     }
 
 
-def _diffs(before: Files, after: Files) -> tuple[str, ...]:
-    changes = (Change.of(name, decoded(before[name]), decoded(content), ()) for name, content in after.items())
+def _diff_files(before: Files, after: Files) -> tuple[str, ...]:
+    changes = (
+        ConfigChange.from_texts(name, decode_config(before[name]), decode_config(content), ())
+        for name, content in after.items()
+    )
     return tuple(change.diff for change in changes if change.diff)

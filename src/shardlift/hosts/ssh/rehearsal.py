@@ -19,7 +19,7 @@ from shardlift.releases.node_storage import limit_caches
 
 
 class Rehearser(Protocol):
-    async def rehearse(
+    async def rehearse_start(
         self, unit: str, package: str, version: str, files: Mapping[str, bytes], *, metadata: bool = True
     ) -> Rehearsal: ...
 
@@ -32,11 +32,11 @@ class UnitRehearser:
     settings_file: str
     roles: tuple[str, ...]
 
-    async def rehearse(
+    async def rehearse_start(
         self, unit: str, package: str, version: str, files: Mapping[str, bytes], *, metadata: bool = True
     ) -> Rehearsal:
         overrides = await self.find_overrides(unit, files)
-        return await self.agent.rehearse(unit, package, version, files, metadata=metadata, overrides=overrides)
+        return await self.agent.rehearse_start(unit, package, version, files, metadata=metadata, overrides=overrides)
 
     async def find_overrides(self, unit: str, files: Mapping[str, bytes]) -> dict[str, str] | None:
         """Return the settings to override in the sandbox.
@@ -44,7 +44,7 @@ class UnitRehearser:
         Returns None instead of failing if the settings file is unreadable, because a rollback can repair it.
         """
         try:
-            content = files.get(self.settings_file) or await self.agent.read(unit, self.settings_file)
+            content = files.get(self.settings_file) or await self.agent.read_config_file(unit, self.settings_file)
             if content is None:
                 return None
             parsed = await asyncio.to_thread(SettingsFile, content, self.settings_file)
@@ -57,7 +57,7 @@ class UnitRehearser:
         return limit_caches(settings, self.roles if "${" in configured else configured.replace(",", " ").split())
 
 
-async def rehearsed(
+async def run_upgrade_rehearsal(
     agent: Rehearser, unit: str, present: str | None, image: Image, files: Mapping[str, bytes]
 ) -> Rehearsal:
     """Test-start a copy of the node with the target image, the given files and the node's metadata.
@@ -69,25 +69,25 @@ async def rehearsed(
     possible, so a failure always counts.
     """
     package, target = str(image.engine), str(image.version)
-    ended = await agent.rehearse(unit, package, target, files)
-    if ended.metadata and not ended.starts:
-        empty = await agent.rehearse(unit, package, target, files, metadata=False)
+    result = await agent.rehearse_start(unit, package, target, files)
+    if result.metadata and not result.starts:
+        empty = await agent.rehearse_start(unit, package, target, files, metadata=False)
         if empty.starts is False:
-            ended = empty
-        elif ended.starts is None:
-            return replace(empty, unchecked=ended.cause) if empty.starts else ended
+            result = empty
+        elif result.starts is None:
+            return replace(empty, unchecked=result.cause) if empty.starts else result
         elif present is None:
-            return replace(ended, refuses_metadata=bool(empty.starts))
+            return replace(result, refuses_metadata=bool(empty.starts))
         else:
-            again = await agent.rehearse(unit, package, present, {})
-            if again.starts is False:
-                both = f"{ended.cause}; {present} does not start with a copy of the metadata either: {again.cause}"
+            control = await agent.rehearse_start(unit, package, present, {})
+            if control.starts is False:
+                both = f"{result.cause}; {present} does not start with a copy of the metadata either: {control.cause}"
                 return replace(empty, unchecked=both)
-            return replace(ended, restarts=again.starts, refuses_metadata=bool(empty.starts))
-    if ended.starts is False and present is not None:
-        again = await agent.rehearse(unit, package, present, {}, metadata=False)
-        return replace(ended, restarts=again.starts)
-    return ended
+            return replace(result, restarts=control.starts, refuses_metadata=bool(empty.starts))
+    if result.starts is False and present is not None:
+        control = await agent.rehearse_start(unit, package, present, {}, metadata=False)
+        return replace(result, restarts=control.starts)
+    return result
 
 
 async def rehearse_saved_release(rehearser: UnitRehearser, unit: str, key: str) -> Rehearsal:
@@ -95,8 +95,8 @@ async def rehearse_saved_release(rehearser: UnitRehearser, unit: str, key: str) 
     result = await rehearser.agent.rehearse_rollback(key, unit, await rehearser.find_overrides(unit, {}))
     if result.starts is not False or result.tls_failed:
         return result
-    installed = await rehearser.agent.installed(unit)
-    current = await rehearser.rehearse(unit, installed.package, installed.version, {})
+    installed = await rehearser.agent.fetch_installed_package(unit)
+    current = await rehearser.rehearse_start(unit, installed.package, installed.version, {})
     if current.starts or current.tls_failed:
         return result
     return replace(

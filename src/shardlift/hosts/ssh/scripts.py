@@ -10,15 +10,15 @@ import asyncio
 import hashlib
 from collections.abc import Mapping
 
-from shardlift.config.reading import content_of, text_of
+from shardlift.config.text_files import decode_text, read_file_or_stdin
 from shardlift.errors import DriverError, UsageError
 from shardlift.hosts.agent.node import NodeAgent
-from shardlift.system.program import Ended, one_line, said
+from shardlift.system.subprocesses import ProgramResult, flatten_output, format_output_suffix
 
-_LOOK_S = 0.5
-_FOLDER = 'cd "$HOME" && umask 077 && mkdir -p .cache/shardlift && cd .cache/shardlift || exit\n'
+_POLL_INTERVAL_S = 0.5
+_ENTER_DIRECTORY = 'cd "$HOME" && umask 077 && mkdir -p .cache/shardlift && cd .cache/shardlift || exit\n'
 # After a lost connection, two of these may run. One creates `begun` and starts the script, which keeps the lock.
-_BEGIN = """
+_START = """
 test ! -e "$1/begun" || exit 0
 mkdir -p "$1" && cat >"$1/script.$$" && test "$(sha256sum <"$1/script.$$" | cut -c 1-64)" = "$2" || exit
 exec 9>"$1/lock" && { flock -w 5 9 && mkdir "$1/begun" || exit 0; } && mv "$1/script.$$" "$1/script" || exit
@@ -30,18 +30,18 @@ timeout -k 10 "$2" $3 "$1/script" >"$1/output" 2>&1 </dev/null 9>&-
 echo "$? $(($(date +%s) - began))" >"$1/ended.new" && mv "$1/ended.new" "$1/ended"' \\
     sh "$key" "$limit" "$first" >/dev/null 2>&1 </dev/null &
 """
-_LOOK = """
+_POLL = """
 flock -n "$1/lock" true && free=yes
 if test -e "$1/ended"; then cat "$1/ended"; elif test "${free-}"; then echo gone; else echo runs && exit; fi
 tail -c 2000 "$1/output" 2>/dev/null
 """
 
 
-def script_of(file: str) -> bytes:
+def load_script(file: str) -> bytes:
     """Read a script, convert its line endings to LF and remove any byte order mark. Raises UsageError if invalid."""
-    content = content_of(file, "script")
+    content = read_file_or_stdin(file, "script")
     try:
-        text = _with_newlines(text_of(content, "#"))
+        text = _normalize_newlines(decode_text(content, "#"))
     except ValueError as error:
         text, cause = "", str(error)
     else:
@@ -56,7 +56,7 @@ def script_of(file: str) -> bytes:
     return text.encode()
 
 
-def _with_newlines(text: str) -> str:
+def _normalize_newlines(text: str) -> str:
     """Convert line endings to LF.
 
     A lone CR counts as a line ending only if the first line ends with one. Otherwise the script may intend to print it.
@@ -69,42 +69,42 @@ def _with_newlines(text: str) -> str:
 
 async def run_script(
     agent: NodeAgent, name: str, script: bytes, *, key: str, environment: Mapping[str, str], timeout_s: float
-) -> Ended:
+) -> ProgramResult:
     """Run the script once for this key, and return its result. After a failure, the next call runs it again.
 
     `name`: the node name, for messages. Raises DriverError if the script was terminated, for example by a reboot.
     """
     variables = [f"{variable}={value}" for variable, value in environment.items()]
-    words = [key, hashlib.sha256(script).hexdigest(), f"{timeout_s:.0f}", *variables]
-    await _shell(agent, name, _BEGIN, *words, stdin=script)
+    args = [key, hashlib.sha256(script).hexdigest(), f"{timeout_s:.0f}", *variables]
+    await _run_shell(agent, name, _START, *args, stdin=script)
     while True:  # bounded by `timeout` on the host
-        state, _, output = (await _shell(agent, name, _LOOK, key)).partition("\n")
+        state, _, output = (await _run_shell(agent, name, _POLL, key)).partition("\n")
         if state == "runs":
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_INTERVAL_S)
             continue
         if state == "gone":
-            await forget_script(agent, key)
+            await remove_script_state(agent, key)
             raise DriverError(
-                f"the script on {name} was terminated, possibly by a reboot{said(output)}",
+                f"the script on {name} was terminated, possibly by a reboot{format_output_suffix(output)}",
                 remedy="check what it changed on the host, then retry the task, which reruns the script",
             )
         code, took_s = map(int, state.split())
         if code:
-            await forget_script(agent, key)
-        return Ended(None if took_s >= timeout_s else code, one_line(output), float(took_s))
+            await remove_script_state(agent, key)
+        return ProgramResult(None if took_s >= timeout_s else code, flatten_output(output), float(took_s))
 
 
-async def forget_script(agent: NodeAgent, key: str) -> None:
+async def remove_script_state(agent: NodeAgent, key: str) -> None:
     """Remove the script's files from the host, so that it can run again."""
-    await agent.as_user(["sh", "-c", 'rm -rf "$HOME/.cache/shardlift/$1"', "sh", key])
+    await agent.run_as_user(["sh", "-c", 'rm -rf "$HOME/.cache/shardlift/$1"', "sh", key])
 
 
-async def _shell(agent: NodeAgent, name: str, program: str, *words: str, stdin: bytes = b"") -> str:
-    ended = await agent.as_user(["sh", "-c", _FOLDER + program, "sh", *words], stdin)
-    if ended.code:
+async def _run_shell(agent: NodeAgent, name: str, program: str, *args: str, stdin: bytes = b"") -> str:
+    result = await agent.run_as_user(["sh", "-c", _ENTER_DIRECTORY + program, "sh", *args], stdin)
+    if result.code:
         raise DriverError(
             f"the script cannot run on {name}: "
-            f"{one_line(ended.stderr)[-300:] or f'the shell exited with code {ended.code}'}",
+            f"{flatten_output(result.stderr)[-300:] or f'the shell exited with code {result.code}'}",
             remedy="give the SSH user a home directory with free space, then try again",
         )
-    return ended.stdout.decode("utf-8", "replace")
+    return result.stdout.decode("utf-8", "replace")

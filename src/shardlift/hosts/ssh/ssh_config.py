@@ -13,7 +13,7 @@ from contextlib import suppress
 from glob import glob
 from pathlib import Path
 
-from shardlift.config.reading import text_of
+from shardlift.config.text_files import decode_text
 
 _WORD = re.compile(r"""(?:"(?:\\.|[^"\\])*"|'[^']*'|\\.|[^\s"'\\])+""")
 _KEYWORD = re.compile(r"""\s*"?(\w+)"?\s*=?\s*""")
@@ -25,24 +25,24 @@ _SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 604_800}
 _DEPTH_MAX = 16  # as in OpenSSH
 
 
-def for_asyncssh(file: str, folder: Path, depth: int = 0) -> str:
+def convert_for_asyncssh(file: str, temp_dir: Path, depth: int = 0) -> str:
     """Return the path of the SSH configuration file, or of an equivalent copy that asyncssh accepts.
 
     The copy has the file's full path under the given directory, so removing that prefix from an error message yields
     the original path. Raises OSError or ValueError if OpenSSH could not read the file either.
     """
     content = Path(file).expanduser().read_bytes()
-    lines = text_of(content, "#").splitlines()
-    plain = [_plain(line, folder, depth) for line in lines]
-    if plain == lines and content.isascii():
+    lines = decode_text(content, "#").splitlines()
+    converted = [_convert_line(line, temp_dir, depth) for line in lines]
+    if converted == lines and content.isascii():
         return file
-    copy = folder / Path(file).expanduser().absolute().relative_to("/")
+    copy = temp_dir / Path(file).expanduser().absolute().relative_to("/")
     copy.parent.mkdir(parents=True, exist_ok=True)
-    copy.write_text("\n".join(plain) + "\n", "utf-8")
+    copy.write_text("\n".join(converted) + "\n", "utf-8")
     return str(copy)
 
 
-def _plain(line: str, folder: Path, depth: int) -> str:
+def _convert_line(line: str, temp_dir: Path, depth: int) -> str:
     """Rewrite a line so that asyncssh interprets it as OpenSSH does. Line numbers are preserved for error messages."""
     found = _KEYWORD.match(line)
     if found is None:
@@ -54,16 +54,16 @@ def _plain(line: str, folder: Path, depth: int) -> str:
     if comment is not None:
         line = line[:comment].rstrip()
     if keyword == "include" and depth < _DEPTH_MAX:
-        return _included(line, folder, depth)
-    value = _value(keyword, line[found.end() :])
+        return _convert_include(line, temp_dir, depth)
+    value = _convert_value(keyword, line[found.end() :])
     return "" if value is None else line[: found.end()] + value
 
 
-def _value(keyword: str, text: str) -> str | None:
+def _convert_value(keyword: str, text: str) -> str | None:
     """Convert an option value for asyncssh, or return None if the option should be omitted."""
     word = text.strip().strip('"')
     if keyword in _TIMES:
-        return None if word == "none" else _TIME.sub(lambda time: str(_seconds(time[1])), text)
+        return None if word == "none" else _TIME.sub(lambda time: str(_parse_duration(time[1])), text)
     if keyword == "host":  # only spaces separate patterns, and no host has a comma or a semicolon
         return text.replace(",", ";")
     if keyword == "pubkeyauthentication" and word.lower() in {"unbound", "host-bound"}:
@@ -76,14 +76,14 @@ def _value(keyword: str, text: str) -> str | None:
     return text
 
 
-def _seconds(time: str) -> int:
+def _parse_duration(time: str) -> int:
     parts = re.findall(r"(\d+)([a-z]?)", time.lower())
     return sum(int(count) * _SECONDS[unit or "s"] for count, unit in parts)
 
 
-def _included(line: str, folder: Path, depth: int) -> str:
+def _convert_include(line: str, temp_dir: Path, depth: int) -> str:
     """Rewrite an Include line to list its files in OpenSSH's order, using converted copies where necessary."""
     places = [Path("~/.ssh").expanduser() / Path(pattern).expanduser() for pattern in shlex.split(line)[1:]]
     files = [file for place in places for file in sorted(glob(str(place))) if Path(file).is_file()]  # noqa: PTH207  (the pattern is a whole path)
-    readable = [for_asyncssh(file, folder, depth + 1) for file in files]
+    readable = [convert_for_asyncssh(file, temp_dir, depth + 1) for file in files]
     return line if readable == files and not files[1:] else f"Include {shlex.join(readable)}"

@@ -23,21 +23,21 @@ from typing import Any
 import asyncssh
 
 from shardlift.errors import DriverError
-from shardlift.hosts.protocol import Completed, HostUnreachableError
-from shardlift.hosts.ssh.ssh_config import for_asyncssh
+from shardlift.hosts.protocol import CompletedCommand, HostUnreachableError
+from shardlift.hosts.ssh.ssh_config import convert_for_asyncssh
 from shardlift.system.deadlines import active_timeout
-from shardlift.system.pausing import ungated_context
-from shardlift.text.printed import command
+from shardlift.system.pausing import create_ungated_context
+from shardlift.text.quoting import command
 from shardlift.text.remedy import advise
 
 _STDOUT_MAX = 4 * 2**20
 _STDERR_KEPT = _GREETING_MAX = 64 * 2**10
 # A login shell may print lines of its own first. The command's output begins after this line.
-_BEGIN = "shardlift-output:"
-_CONNECT_S = 15.0
+_OUTPUT_MARKER = "shardlift-output:"
+_CONNECT_TIMEOUT_S = 15.0
 _STREAMS_PER_CONNECTION = 8  # sshd allows 10 sessions by default
 # These values detect a host's power loss after 8 s.
-_ALIVE_EVERY_S, _ALIVE_MISSED_MAX = 2, 3
+_KEEPALIVE_INTERVAL_S, _KEEPALIVE_COUNT_MAX = 2, 3
 
 _JUMP = re.compile(r"(?:ssh://)?(?:(?P<user>.+)@)?\[?(?P<host>[^]@]+?)\]?(?::(?P<port>\d+))?")
 _USER_FILES, _GLOBAL_FILES = ("~/.ssh/known_hosts",), ("/etc/ssh/ssh_known_hosts",)
@@ -78,20 +78,22 @@ class Connections:
         self._streams = Counter[Destination]()
         self._copying: set[asyncio.Task[None]] = set()
 
-    async def user(self, host: str) -> str:
+    async def fetch_username(self, host: str) -> str:
         """Return the user that we log in as."""
-        return str((await self._connection(Destination(host, self._user))).get_extra_info("username"))
+        return str((await self._ensure_connection(Destination(host, self._user))).get_extra_info("username"))
 
-    async def execute(self, host: str, command: str, stdin: bytes, answer: tuple[str, str] | None = None) -> Completed:
+    async def execute(
+        self, host: str, command: str, stdin: bytes, answer: tuple[str, str] | None = None
+    ) -> CompletedCommand:
         """Run a command to completion. Raises HostUnreachableError if the connection is lost.
 
         `answer`: a prompt and its reply. When the prompt appears on stderr, the reply is sent as one line, followed by
         `stdin`. If it never appears, nothing is sent.
         """
-        to = Destination(host, self._user)
-        connection = await self._connection(to)
-        exchange = _Exchange(stdin, answer)
-        command = f"echo {_BEGIN}; {command}"
+        dest = Destination(host, self._user)
+        connection = await self._ensure_connection(dest)
+        exchange = _CommandSession(stdin, answer)
+        command = f"echo {_OUTPUT_MARKER}; {command}"
         try:
             channel, _ = await connection.create_session(
                 lambda: exchange, command, encoding=None, request_pty=False, env=None, send_env=None
@@ -99,41 +101,41 @@ class Connections:
             await channel.wait_closed()
         except asyncssh.ChannelOpenError as error:
             if connection.is_closed():
-                raise _lost(to, error.reason) from None
+                raise _build_connection_lost_error(dest, error.reason) from None
             raise HostUnreachableError(
-                f"{to.host} refused to start another command: {error.reason}",
-                remedy=f"check for hanging commands on {to.host}, and for MaxSessions below 10 in its sshd_config",
+                f"{dest.host} refused to start another command: {error.reason}",
+                remedy=f"check for hanging commands on {dest.host}, and for MaxSessions below 10 in its sshd_config",
             ) from None
         except (asyncssh.Error, OSError) as error:
-            raise _lost(to, str(error)) from None
+            raise _build_connection_lost_error(dest, str(error)) from None
         finally:
             exchange.abort()
         code = channel.get_returncode()
         # Some servers send no EOF. In that case, the output is complete only if the connection is still open.
         if code is None or (connection.is_closed() and not exchange.at_end):
-            raise _lost(to, str(exchange.loss or "it did not report an exit status"))
-        return exchange.completed(to, code)
+            raise _build_connection_lost_error(dest, str(exchange.loss or "it did not report an exit status"))
+        return exchange.build_result(dest, code)
 
     async def attach(self, host: str, command: str, channel: socket.socket) -> None:
         """Start the command with this socket as its standard input and output, and take ownership of the socket."""
         lanes = (Destination(host, self._user, lane=lane) for lane in itertools.count(1))
-        to = next(one for one in lanes if self._streams[one] < _STREAMS_PER_CONNECTION)
+        dest = next(one for one in lanes if self._streams[one] < _STREAMS_PER_CONNECTION)
         reader, writer = await asyncio.open_connection(sock=channel)
 
-        def release(task: asyncio.Task[None] | None = None) -> None:
+        def release_stream(task: asyncio.Task[None] | None = None) -> None:
             self._copying -= {task}
-            self._streams[to] -= 1
+            self._streams[dest] -= 1
             writer.close()
 
-        self._streams[to] += 1
+        self._streams[dest] += 1
         try:
-            connection = await self._connection(to)
+            connection = await self._ensure_connection(dest)
         except BaseException:
-            release()
+            release_stream()
             raise
         copying = asyncio.create_task(_copy_streams(connection, command, reader, writer))
         self._copying.add(copying)
-        copying.add_done_callback(release)
+        copying.add_done_callback(release_stream)
 
     async def close(self) -> None:
         """Close all connections. Running commands fail with HostUnreachableError."""
@@ -148,51 +150,51 @@ class Connections:
                 opened.close()
                 await opened.wait_closed()
 
-    async def _connection(self, to: Destination) -> asyncssh.SSHClientConnection:
+    async def _ensure_connection(self, dest: Destination) -> asyncssh.SSHClientConnection:
         """Return an open connection. Concurrent callers share one attempt, which continues if one is canceled."""
-        task = self._opened.get(to)
-        if not self._closed and (task is None or (task.done() and not _usable(task))):
+        task = self._opened.get(dest)
+        if not self._closed and (task is None or (task.done() and not _has_open_connection(task))):
             # The connection is shared, and must send its keepalives while this caller is paused.
-            task = self._opened[to] = asyncio.create_task(self._open(to), context=ungated_context())
+            task = self._opened[dest] = asyncio.create_task(self._open(dest), context=create_ungated_context())
         if task is not None:
             await asyncio.wait((task,))
         if task is None or task.cancelled():
-            raise _unreachable(to, "Shardlift has closed its connections")
+            raise _build_unreachable_error(dest, "Shardlift has closed its connections")
         return task.result()
 
-    async def _open(self, to: Destination) -> asyncssh.SSHClientConnection:
-        with TemporaryDirectory(prefix="shardlift-ssh-") as folder:
-            return await self._open_with(to, folder)
+    async def _open(self, dest: Destination) -> asyncssh.SSHClientConnection:
+        with TemporaryDirectory(prefix="shardlift-ssh-") as temp_dir:
+            return await self._connect(dest, temp_dir)
 
-    async def _open_with(self, to: Destination, folder: str) -> asyncssh.SSHClientConnection:
+    async def _connect(self, dest: Destination, temp_dir: str) -> asyncssh.SSHClientConnection:
         """Open the connection, using a temporary directory for converted configuration files."""
         at = ""
         try:
-            setup = await self._setup(to, Path(folder))
-            at = setup.place
-            tunnel = await self._connection(setup.jump) if setup.jump else None
-            async with active_timeout(_CONNECT_S):
+            setup = await self._load_config(dest, Path(temp_dir))
+            at = setup.location_suffix
+            tunnel = await self._ensure_connection(setup.jump_host) if setup.jump_host else None
+            async with active_timeout(_CONNECT_TIMEOUT_S):
                 return await setup.connect(tunnel)
         except asyncssh.Error as error:
-            raise _unreachable(to, error.reason, at) from None
+            raise _build_unreachable_error(dest, error.reason, at) from None
         except TimeoutError:
-            raise _unreachable(to, f"it did not respond within {_CONNECT_S:g} s", at) from None
+            raise _build_unreachable_error(dest, f"it did not respond within {_CONNECT_TIMEOUT_S:g} s", at) from None
         except (OSError, ValueError) as error:
             if isinstance(error, OSError) and error.filename is None:
-                raise _unreachable(to, _reason(error), at) from None
+                raise _build_unreachable_error(dest, _describe_os_error(error), at) from None
             raise DriverError(
-                f"Shardlift cannot use the SSH configuration for {to.host}: {str(error).replace(folder, '')}",
+                f"Shardlift cannot use the SSH configuration for {dest.host}: {str(error).replace(temp_dir, '')}",
                 remedy="correct the file in SHARDLIFT_SSH_CONFIG (by default, ~/.ssh/config), then try again",
             ) from None
 
-    async def _setup(self, to: Destination, folder: Path) -> _Setup:
+    async def _load_config(self, dest: Destination, temp_dir: Path) -> _ConnectionConfig:
         if self._config:
-            return await _Setup.read(to, self._config, (for_asyncssh(self._config, folder),))
-        own = tuple(for_asyncssh(file, folder) for file in _existing(("~/.ssh/config",)))
+            return await _ConnectionConfig.read(dest, self._config, (convert_for_asyncssh(self._config, temp_dir),))
+        own = tuple(convert_for_asyncssh(file, temp_dir) for file in _filter_existing_files(("~/.ssh/config",)))
         with suppress(ValueError):  # asyncssh may not understand a file that OpenSSH's packages have written
-            system = tuple(for_asyncssh(file, folder) for file in _existing((self._system,)))
-            return await _Setup.read(to, "", (*own, *system))
-        return await _Setup.read(to, "", own)
+            system = tuple(convert_for_asyncssh(file, temp_dir) for file in _filter_existing_files((self._system,)))
+            return await _ConnectionConfig.read(dest, "", (*own, *system))
+        return await _ConnectionConfig.read(dest, "", own)
 
 
 async def _copy_streams(
@@ -232,7 +234,7 @@ class _Client(asyncssh.SSHClient):
         known = [key for key in keys if key.public_data in self._named]
         return known + ([] if self._only else [key for key in keys if key not in known]) or None
 
-    def leave_agent(self) -> None:
+    def close_agent(self) -> None:
         if self._agent is not None:
             self._agent.close()
 
@@ -241,13 +243,13 @@ class _Client(asyncssh.SSHClient):
         return False
 
 
-class _Exchange(asyncssh.SSHClientSession[bytes]):
+class _CommandSession(asyncssh.SSHClientSession[bytes]):
     """The input and output of one command. All output is read, but only a limited amount is retained."""
 
     def __init__(self, stdin: bytes, answer: tuple[str, str] | None) -> None:
         self._stdin = stdin
-        self._question, self._answer = (part.encode() for part in answer or ("", ""))
-        self._waits = answer is not None
+        self._prompt, self._reply = (part.encode() for part in answer or ("", ""))
+        self._awaiting_prompt = answer is not None
         self._channel: asyncssh.SSHClientChannel[bytes] | None = None
         self._stdout, self._stderr = bytearray(), bytearray()
         self._stdout_bytes = 0
@@ -258,7 +260,7 @@ class _Exchange(asyncssh.SSHClientSession[bytes]):
         self._channel = chan
 
     def session_started(self) -> None:
-        if not self._waits:
+        if not self._awaiting_prompt:
             self._send(self._stdin)
 
     def data_received(self, data: bytes, datatype: int | None) -> None:
@@ -267,10 +269,10 @@ class _Exchange(asyncssh.SSHClientSession[bytes]):
             self._stdout += data[: _GREETING_MAX + _STDOUT_MAX - len(self._stdout)]
             return
         self._stderr += data
-        if self._waits and self._question in self._stderr:
-            self._waits = False
+        if self._awaiting_prompt and self._prompt in self._stderr:
+            self._awaiting_prompt = False
             self._stderr.clear()
-            self._send(self._answer + b"\n" + self._stdin)
+            self._send(self._reply + b"\n" + self._stdin)
         del self._stderr[:-_STDERR_KEPT]
 
     def eof_received(self) -> bool:
@@ -285,18 +287,18 @@ class _Exchange(asyncssh.SSHClientSession[bytes]):
         if self._channel is not None:
             self._channel.abort()
 
-    def completed(self, to: Destination, code: int) -> Completed:
-        greeting, begun, output = bytes(self._stdout).partition(f"{_BEGIN}\n".encode())
-        if not begun:  # the login shell ran a different command, or none
+    def build_result(self, dest: Destination, code: int) -> CompletedCommand:
+        greeting, marker, output = bytes(self._stdout).partition(f"{_OUTPUT_MARKER}\n".encode())
+        if not marker:  # the login shell ran a different command, or none
             greeting, output = b"", greeting
-        printed = self._stdout_bytes - len(greeting) - len(begun)
+        printed = self._stdout_bytes - len(greeting) - len(marker)
         if printed > _STDOUT_MAX or self._stdout_bytes > len(self._stdout):
             raise DriverError(
-                f"a command on {to.host} printed {printed} bytes, and the limit is {_STDOUT_MAX}",
+                f"a command on {dest.host} printed {printed} bytes, and the limit is {_STDOUT_MAX}",
                 remedy="find out why the output is so large, then try again",
             )
-        stderr = self._stderr.replace(self._question, b"") if self._question else self._stderr
-        return Completed(code if code >= 0 else 128 - code, output, stderr.decode(errors="replace"))
+        stderr = self._stderr.replace(self._prompt, b"") if self._prompt else self._stderr
+        return CompletedCommand(code if code >= 0 else 128 - code, output, stderr.decode(errors="replace"))
 
     def _send(self, data: bytes) -> None:
         assert self._channel is not None, "the session has started"
@@ -306,7 +308,7 @@ class _Exchange(asyncssh.SSHClientSession[bytes]):
 
 
 @dataclass(frozen=True, slots=True)
-class _Setup:
+class _ConnectionConfig:
     """The SSH configuration and known hosts for one destination.
 
     `options` are passed to `asyncssh.connect`. `config`: the file that an operator would pass to `ssh -F`, or empty.
@@ -319,73 +321,84 @@ class _Setup:
     options: dict[str, Any]
 
     @classmethod
-    async def read(cls, to: Destination, config: str, files: tuple[str, ...]) -> _Setup:
+    async def read(cls, dest: Destination, config: str, files: tuple[str, ...]) -> _ConnectionConfig:
         """Load the configuration files, with earlier ones taking precedence. Raises OSError or ValueError."""
-        options: dict[str, Any] = {"host": to.host, "config": list(files)}
-        options |= {"username": to.user} if to.user else {}
-        options |= {"port": to.port} if to.port else {}
+        options: dict[str, Any] = {"host": dest.host, "config": list(files)}
+        options |= {"username": dest.user} if dest.user else {}
+        options |= {"port": dest.port} if dest.port else {}
         found = await asyncssh.SSHClientConnectionOptions.construct(**options, client_keys=None)
-        said = found.config.get
-        own = [file for file in said("UserKnownHostsFile") or () if file != os.devnull]
-        known_files = _existing(own or _USER_FILES) + _existing(said("GlobalKnownHostsFile") or _GLOBAL_FILES)
-        options["known_hosts"] = known = _known_hosts(known_files)
-        trusted, authorities, *_ = known.match(found.host_key_alias or found.host, "", found.port)
-        if not authorities and not said("HostKeyAlgorithms"):
+        get_option = found.config.get
+        own = [file for file in get_option("UserKnownHostsFile") or () if file != os.devnull]
+        known_files = _filter_existing_files(own or _USER_FILES) + _filter_existing_files(
+            get_option("GlobalKnownHostsFile") or _GLOBAL_FILES
+        )
+        options["known_hosts"] = known = _load_known_hosts(known_files)
+        trusted, ca_keys, *_ = known.match(found.host_key_alias or found.host, "", found.port)
+        if not ca_keys and not get_option("HostKeyAlgorithms"):
             # Prefer the known key types, but allow all of them: a reinstalled host may use a different type.
             types = {kind.decode() for key in trusted for kind in key.sig_algorithms}
             options["server_host_key_algs"] = sorted(_KEY_TYPES, key=lambda kind: kind not in types)
-        if said("IdentityFile"):  # asyncssh fails if one is missing; OpenSSH does not
-            options |= {"client_keys": [*_existing(said("IdentityFile"))], "ignore_encrypted": True, "agent_path": None}
-        return cls(to, config, found, known_files, options)
+        if get_option("IdentityFile"):  # asyncssh fails if one is missing; OpenSSH does not
+            options |= {
+                "client_keys": [*_filter_existing_files(get_option("IdentityFile"))],
+                "ignore_encrypted": True,
+                "agent_path": None,
+            }
+        return cls(dest, config, found, known_files, options)
 
     @property
-    def jump(self) -> Destination | None:
-        return self.to.jump or _jump_of(self.to, self.found.tunnel)
+    def jump_host(self) -> Destination | None:
+        return self.to.jump or _parse_proxy_jump(self.to, self.found.tunnel)
 
     @property
-    def place(self) -> str:
+    def location_suffix(self) -> str:
         """The resolved address as a suffix for error messages, such as " at 10.0.0.7:2222"."""
         host = f"[{self.found.host}]" if ":" in self.found.host else self.found.host
-        return f" at {host}:{self.found.port}" + (f" through {self.jump.host}" if self.jump else "")
+        return f" at {host}:{self.found.port}" + (f" through {self.jump_host.host}" if self.jump_host else "")
 
     async def connect(self, tunnel: asyncssh.SSHClientConnection | None) -> asyncssh.SSHClientConnection:
-        said = self.found.config.get
-        files: tuple[str, ...] = tuple(said("IdentityFile") or ())  # type: ignore[arg-type]
-        agent = str(said("IdentityAgent") or os.environ.get("SSH_AUTH_SOCK", "")) if files else ""
-        client = _Client(agent, _public_keys(files), only=bool(said("IdentitiesOnly")))
+        get_option = self.found.config.get
+        files: tuple[str, ...] = tuple(get_option("IdentityFile") or ())  # type: ignore[arg-type]
+        agent = str(get_option("IdentityAgent") or os.environ.get("SSH_AUTH_SOCK", "")) if files else ""
+        client = _Client(agent, _load_public_keys(files), only=bool(get_option("IdentitiesOnly")))
         try:
             return await asyncssh.connect(
-                **self.options, tunnel=tunnel, client_factory=lambda: client, agent_forwarding=False,
-                connect_timeout=None, keepalive_interval=_ALIVE_EVERY_S, keepalive_count_max=_ALIVE_MISSED_MAX,
-            )  # fmt: skip
+                **self.options,
+                tunnel=tunnel,
+                client_factory=lambda: client,
+                agent_forwarding=False,
+                connect_timeout=None,
+                keepalive_interval=_KEEPALIVE_INTERVAL_S,
+                keepalive_count_max=_KEEPALIVE_COUNT_MAX,
+            )
         except asyncssh.HostKeyNotVerifiable as error:
-            raise self._refused_key(client.refused, error.reason) from None
+            raise self._build_host_key_error(client.refused, error.reason) from None
         except asyncssh.PermissionDenied:
-            raise self._refused_login() from None
+            raise self._build_auth_error() from None
         finally:
-            client.leave_agent()
+            client.close_agent()
 
-    def _refused_key(self, key: asyncssh.SSHKey | None, reason: str) -> DriverError:
-        host, by_hand = self.to.host, self._by_hand()
+    def _build_host_key_error(self, key: asyncssh.SSHKey | None, reason: str) -> DriverError:
+        host, ssh_command = self.to.host, self._format_ssh_command()
         if key is None:  # revoked, or a certificate that is not valid
             return DriverError(
                 f"Shardlift does not trust the host key of {host}: {reason}",
-                remedy=advise("find out why with `{}`, then try again", by_hand),
+                remedy=advise("find out why with `{}`, then try again", ssh_command),
             )
         shown = f"{key.algorithm.decode()} {key.get_fingerprint()}"
         if os.devnull in str(self.found.config.get("UserKnownHostsFile")):  # then ssh records no key
             scan = shlex.join(["ssh-keyscan", "-p", str(self.found.port), self.found.host])
-            by_hand = f"{scan} >>~/.ssh/known_hosts"
+            ssh_command = f"{scan} >>~/.ssh/known_hosts"
         compare = advise(
             "run `{}` as Shardlift's user. Accept the key only if the host itself shows this fingerprint: "
             "`ssh-keyscan localhost | ssh-keygen -lf -`",
-            by_hand,
+            ssh_command,
         )
         name = self.found.host_key_alias or self.found.host
         if self.found.port != asyncssh.DEFAULT_PORT and not self.found.host_key_alias:
             name = f"[{name}]:{self.found.port}"
         for file in self.known_files:
-            if _known_hosts((file,)).match(name, "", None)[0]:
+            if _load_known_hosts((file,)).match(name, "", None)[0]:
                 return DriverError(
                     f"the host key of {host} has changed: it is now {shown}, and {file} has a different one. Another "
                     "machine may be responding in its place",
@@ -397,9 +410,10 @@ class _Setup:
                 )
         return DriverError(f"the host key of {host} is unknown: {shown}", remedy=compare)
 
-    def _refused_login(self) -> DriverError:
+    def _build_auth_error(self) -> DriverError:
         remedy = advise(
-            "make sure that `{}` works without a prompt for Shardlift's user, then try again", self._by_hand()
+            "make sure that `{}` works without a prompt for Shardlift's user, then try again",
+            self._format_ssh_command(),
         )
         keys = self.options.get("client_keys") or map(str, Path("~/.ssh").expanduser().glob("id_*"))
         if key := next(filter(_has_passphrase, keys), None):
@@ -412,23 +426,23 @@ class _Setup:
             )
         return DriverError(f"{self.to.host} rejected the SSH login of {self.found.username}", remedy=remedy)
 
-    def _by_hand(self) -> str:
+    def _format_ssh_command(self) -> str:
         """Return the equivalent `ssh` command for an operator to run."""
         config = ["-F", self.config] if self.config else []
         port = ["-p", str(self.to.port)] if self.to.port else []
         return shlex.join(["ssh", *config, *port, f"{self.to.user}@{self.to.host}" if self.to.user else self.to.host])
 
 
-def _public_keys(files: Iterable[str]) -> frozenset[bytes]:
+def _load_public_keys(files: Iterable[str]) -> frozenset[bytes]:
     """Load the `.pub` file next to each private key. Unlike the key itself, it never needs a passphrase."""
     found = set()
-    for file in _existing([f"{file}.pub" for file in files]):
+    for file in _filter_existing_files([f"{file}.pub" for file in files]):
         with suppress(OSError, asyncssh.KeyImportError):
             found.add(asyncssh.read_public_key(file).public_data)
     return frozenset(found)
 
 
-def _jump_of(to: Destination, spec: object) -> Destination | None:
+def _parse_proxy_jump(dest: Destination, spec: object) -> Destination | None:
     """Parse a ProxyJump value and return the last jump host, linked to the preceding ones."""
     jump = None
     for hop in spec.split(",") if isinstance(spec, str) else ():
@@ -436,27 +450,27 @@ def _jump_of(to: Destination, spec: object) -> Destination | None:
         if found is None:
             raise ValueError(f"ProxyJump {spec!r} is not [user@]host[:port]")
         jump = Destination(found["host"], found["user"], int(found["port"]) if found["port"] else None, jump)
-    if jump == to:
-        raise ValueError(f"the ProxyJump of {to.host} forms a loop")
+    if jump == dest:
+        raise ValueError(f"the ProxyJump of {dest.host} forms a loop")
     return jump
 
 
-def _usable(task: asyncio.Task[asyncssh.SSHClientConnection]) -> bool:
+def _has_open_connection(task: asyncio.Task[asyncssh.SSHClientConnection]) -> bool:
     return not task.cancelled() and task.exception() is None and not task.result().is_closed()
 
 
-def _known_hosts(files: tuple[str, ...]) -> asyncssh.SSHKnownHosts:
-    return _parsed(tuple((file, Path(file).stat().st_mtime_ns) for file in files))
+def _load_known_hosts(files: tuple[str, ...]) -> asyncssh.SSHKnownHosts:
+    return _parse_known_hosts(tuple((file, Path(file).stat().st_mtime_ns) for file in files))
 
 
 @lru_cache(maxsize=8)  # parsing takes 0.1 ms per key, and hundreds of hosts may share thousands of keys
-def _parsed(files: tuple[tuple[str, int], ...]) -> asyncssh.SSHKnownHosts:
+def _parse_known_hosts(files: tuple[tuple[str, int], ...]) -> asyncssh.SSHKnownHosts:
     return asyncssh.import_known_hosts(
         "\n".join(Path(file).read_bytes().decode("utf-8", "replace") for file, _ in files)
     )
 
 
-def _existing(paths: Iterable[str]) -> tuple[str, ...]:
+def _filter_existing_files(paths: Iterable[str]) -> tuple[str, ...]:
     expanded = (Path(path).expanduser() for path in paths)
     return tuple(str(path) for path in expanded if path.is_file())
 
@@ -469,7 +483,7 @@ def _has_passphrase(key: str) -> bool:
     return False
 
 
-def _reason(error: OSError) -> str:
+def _describe_os_error(error: OSError) -> str:
     """Return the operating system's message for an error.
 
     asyncio substitutes its own text, and resolver errors have their own negative codes.
@@ -477,15 +491,15 @@ def _reason(error: OSError) -> str:
     return os.strerror(error.errno) if error.errno and error.errno > 0 else error.strerror or str(error)
 
 
-def _lost(to: Destination, why: str) -> HostUnreachableError:
+def _build_connection_lost_error(dest: Destination, reason: str) -> HostUnreachableError:
     return HostUnreachableError(
-        f"Shardlift lost the connection to {to.host} during a command: {why}",
-        remedy=f"check that {to.host} is up, then try again",
+        f"Shardlift lost the connection to {dest.host} during a command: {reason}",
+        remedy=f"check that {dest.host} is up, then try again",
     )
 
 
-def _unreachable(to: Destination, why: str, at: str = "") -> HostUnreachableError:
+def _build_unreachable_error(dest: Destination, reason: str, at: str = "") -> HostUnreachableError:
     return HostUnreachableError(
-        f"Shardlift cannot reach {to.host} over SSH{at}: {why}",
-        remedy=f"check that {to.host} is up and that no firewall blocks SSH, then try again",
+        f"Shardlift cannot reach {dest.host} over SSH{at}: {reason}",
+        remedy=f"check that {dest.host} is up and that no firewall blocks SSH, then try again",
     )

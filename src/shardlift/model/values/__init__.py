@@ -12,7 +12,7 @@ from enum import StrEnum
 from typing import Self
 
 _SHORT_MAX = 256  # about twice the length of a window with all days spelled out and the longest time zone
-_SHOWN = 20
+_PREVIEW_LENGTH = 20
 _SPACES = " \t\r\n\u00a0\u2009\u200b\u202f\u3000\ufeff"
 _QUOTES = "\"'`\u201c\u201d\u201e\u2018\u2019\u201a\u00ab\u00bb"
 _DASH = re.compile(
@@ -21,7 +21,7 @@ _DASH = re.compile(
 )
 
 
-class WrongValueError(ValueError):
+class InvalidValueError(ValueError):
     """A value is invalid or ambiguous. `problem` gives the value and the cause, and `remedy` suggests a correction."""
 
     def __init__(self, problem: str, remedy: str) -> None:
@@ -30,36 +30,41 @@ class WrongValueError(ValueError):
         self.remedy = remedy
 
 
-def tidy(value: object) -> str:
+def strip_input(value: object) -> str:
     """Strip surrounding whitespace and quotes, which users often copy from documents and shells."""
     return str(value).strip(_SPACES + _QUOTES)
 
 
-def short(value: object) -> str:
-    """Strip a short value, such as a number or a window, like `tidy`. Raises WrongValueError if it is too long."""
-    text = tidy(value)
+def require_short_input(value: object) -> str:
+    """Strip a short value, such as a number or a window, like `strip_input`.
+
+    Raises WrongValueError if it is too long.
+    """
+    text = strip_input(value)
     if len(text) > _SHORT_MAX:
-        raise WrongValueError(
-            f"{text[:_SHOWN] + '...'!r} has {len(text)} characters, and the limit is {_SHORT_MAX}",
+        raise InvalidValueError(
+            f"{text[:_PREVIEW_LENGTH] + '...'!r} has {len(text)} characters, and the limit is {_SHORT_MAX}",
             "specify only the value",
         )
     return text
 
 
-def spelled(word: object) -> str:
+def normalize_keyword(word: object) -> str:
     """Normalize case and separators, so that `In_Place`, `in-place` and `in_place` are equal."""
-    return tidy(word).lower().replace("_", "-")
+    return strip_input(word).lower().replace("_", "-")
 
 
 def match_keyword(word: object, keywords: Iterable[str]) -> str:
     """Return the keyword that matches the input, ignoring case and separators, or else the normalized input."""
-    typed = spelled(word)
-    return next((one for one in keywords if spelled(one).replace("-", "") == re.sub("[- ]", "", typed)), typed)
+    typed = normalize_keyword(word)
+    return next(
+        (one for one in keywords if normalize_keyword(one).replace("-", "") == re.sub("[- ]", "", typed)), typed
+    )
 
 
-def dashed(value: object) -> str:
+def normalize_ranges(value: object) -> str:
     """Collapse whitespace in a short value and replace range separators with `-`, as in `mon to fri`."""
-    return _DASH.sub("-", " ".join(short(value).split()))
+    return _DASH.sub("-", " ".join(require_short_input(value).split()))
 
 
 class Choice(StrEnum):
@@ -70,8 +75,8 @@ class Choice(StrEnum):
         return found if isinstance(found := match_keyword(value, cls), cls) else None
 
 
-def listed(value: object) -> tuple[str, ...]:
+def parse_comma_list(value: object) -> tuple[str, ...]:
     """Split a comma-separated string, or a list of such strings, into its non-empty items."""
     if isinstance(value, list | tuple):
-        return tuple(part for one in value for part in listed(one))
-    return tuple(part for one in str(value).split(",") if (part := tidy(one)))
+        return tuple(part for item in value for part in parse_comma_list(item))
+    return tuple(part for item in str(value).split(",") if (part := strip_input(item)))

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import re
 
-from shardlift.model.values import WrongValueError, dashed
+from shardlift.model.values import InvalidValueError, normalize_ranges
 
 DAYS = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
 EVERY_DAY = frozenset(range(len(DAYS)))
-_SHORTEST = 2
+_MIN_PREFIX_LENGTH = 2
 # Only whole words, because `di` is Tuesday in German and Sunday in French.
 _FOREIGN = {
     word.removesuffix("s"): day
@@ -30,47 +30,47 @@ _FILLER = re.compile(r"\b(?:every|each|on|at|from|and|or|von|und|de|du|et|y)\b|[
 _EXCEPT = re.compile(r"\b(?:except|but not)\b")
 
 
-def days(text: str) -> frozenset[int]:
+def parse_days(text: str) -> frozenset[int]:
     """Parse days such as `Fri, Sat`, `fri-mon` or `weekdays`. Empty text means every day. Raises WrongValueError."""
-    taken, *left_out = _EXCEPT.split(_WEEKDAYS.sub("weekdays", dashed(text).lower()), maxsplit=1)
-    found = _named(taken).difference(*map(_named, left_out))
+    included, *excluded = _EXCEPT.split(_WEEKDAYS.sub("weekdays", normalize_ranges(text).lower()), maxsplit=1)
+    found = _parse_day_list(included).difference(*map(_parse_day_list, excluded))
     if not found:
-        raise WrongValueError(
+        raise InvalidValueError(
             f"{text.strip()!r} excludes every day", "write days as mon-fri, sat,sun, weekdays or weekend"
         )
     return found
 
 
-def is_of_days(word: str) -> bool:
+def is_day_token(word: str) -> bool:
     """Return whether a word is part of a list of days, rather than of the time zone that follows it."""
-    first = next(filter(None, _FILLER.split(dashed(word).lower())), "").partition("-")[0]
-    return first in {"", "except", *_ANY, *_GROUPS} or _day(first) is not None
+    first = next(filter(None, _FILLER.split(normalize_ranges(word).lower())), "").partition("-")[0]
+    return first in {"", "except", *_ANY, *_GROUPS} or _parse_day(first) is not None
 
 
-def _named(text: str) -> frozenset[int]:
+def _parse_day_list(text: str) -> frozenset[int]:
     parts = [part for part in dict.fromkeys(_FILLER.split(text)) if part and part not in _ANY]
-    return frozenset(day for part in parts for day in _GROUPS.get(part) or _range(part)) or EVERY_DAY
+    return frozenset(day for part in parts for day in _GROUPS.get(part) or _parse_day_range(part)) or EVERY_DAY
 
 
-def _range(part: str) -> frozenset[int]:
+def _parse_day_range(part: str) -> frozenset[int]:
     """Parse a single day or a range, which may wrap around the end of the week, as in `fri-mon`."""
     named = []
     for name in part.split("-"):
-        if (day := _day(name)) is None:
-            raise WrongValueError(
+        if (day := _parse_day(name)) is None:
+            raise InvalidValueError(
                 f"{name or part!r} is not a day", "write days as mon-fri, sat,sun, weekdays or weekend"
             )
         named.append(day)
     found = frozenset((named[0] + step) % len(DAYS) for step in range((named[-1] - named[0]) % len(DAYS) + 1))
     if named[2:] and found != {*named}:  # `fri-sat-sun` is unambiguous
         words = [DAYS[day][:3] for day in named]
-        raise WrongValueError(
+        raise InvalidValueError(
             f"{part!r} could mean a list of days or a range", f"write {','.join(words)} or {words[0]}-{words[-1]}"
         )
     return found
 
 
-def _day(name: str) -> int | None:
+def _parse_day(name: str) -> int | None:
     word = name.rstrip(".").removesuffix("s")  # fridays, thurs
-    english = (number for number, day in enumerate(DAYS) if len(word) >= _SHORTEST and day.startswith(word))
+    english = (number for number, day in enumerate(DAYS) if len(word) >= _MIN_PREFIX_LENGTH and day.startswith(word))
     return next(english, _FOREIGN.get(word))

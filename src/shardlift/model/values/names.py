@@ -9,42 +9,42 @@ import difflib
 import re
 from collections.abc import Sequence
 
-from shardlift.model.values import spelled
+from shardlift.model.values import normalize_keyword
 
-_NEAR_MAX = 3
+_MAX_SUGGESTIONS = 3
 _NAME_MAX = 255  # the maximum length of an index name
 _PART_MIN = 2
 _RATIO_MIN = 0.7
 _COMPARED_MAX = 5000
 
 
-def near(typed: str, names: Sequence[str]) -> list[str]:
+def find_similar_names(typed: str, names: Sequence[str]) -> list[str]:
     """Return up to three names that the user may have meant, most likely first.
 
     In order of preference: names that differ only in case or separators, names that start with the input or contain it
     as whole words, and likely typos.
     """
-    word = spelled(typed)
+    word = normalize_keyword(typed)
     if not word or len(word) > _NAME_MAX:
         return []
-    plain = {name: spelled(name) for name in names if name and name != typed}
+    plain = {name: normalize_keyword(name) for name in names if name and name != typed}
     if same := [name for name, one in plain.items() if one == word]:
-        return same[:_NEAR_MAX]
+        return same[:_MAX_SUGGESTIONS]
     if len(word) >= _PART_MIN:
-        words = _words(word)
-        if longer := [name for name, one in plain.items() if one.startswith(word) or words in _words(one)]:
-            return sorted(longer, key=len)[:_NEAR_MAX]
+        words = _delimit_words(word)
+        if longer := [name for name, one in plain.items() if one.startswith(word) or words in _delimit_words(one)]:
+            return sorted(longer, key=len)[:_MAX_SUGGESTIONS]
     by_spelling = {one: name for name, one in list(plain.items())[:_COMPARED_MAX]}
-    return [by_spelling[one] for one in difflib.get_close_matches(word, by_spelling, _NEAR_MAX, _RATIO_MIN)]
+    return [by_spelling[one] for one in difflib.get_close_matches(word, by_spelling, _MAX_SUGGESTIONS, _RATIO_MIN)]
 
 
-def did_you_mean(typed: str, names: Sequence[str]) -> str:
+def format_name_suggestion(typed: str, names: Sequence[str]) -> str:
     """Return a remedy prefix such as `did you mean books? `, or an empty string if no name is similar."""
-    found = near(typed, names)
+    found = find_similar_names(typed, names)
     return f"did you mean {' or '.join(found)}? " if found else ""
 
 
-def fits(name: str, pattern: str) -> bool:
+def is_wildcard_match(name: str, pattern: str) -> bool:
     """Return whether a name matches a pattern with `*` wildcards, as in the engines' node filters."""
     first, *parts = pattern.split("*")
     if not parts or len(name) < len(first) + len(parts[-1]):
@@ -58,5 +58,5 @@ def fits(name: str, pattern: str) -> bool:
     return name.startswith(first) and name.endswith(parts[-1])
 
 
-def _words(name: str) -> str:
+def _delimit_words(name: str) -> str:
     return f"-{re.sub(r'[ .:/]', '-', name)}-"

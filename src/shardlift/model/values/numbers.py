@@ -6,9 +6,9 @@ import math
 import re
 from collections.abc import Mapping
 
-from shardlift.model.values import WrongValueError, short, tidy
+from shardlift.model.values import InvalidValueError, require_short_input, strip_input
 
-_TWO_MEANINGS = re.compile(r"[+-]?[1-9]\d{0,2},\d{3}")
+_AMBIGUOUS_COMMA = re.compile(r"[+-]?[1-9]\d{0,2},\d{3}")
 _GROUPED = re.compile(r"([+-]?[1-9]\d{0,2}([,. '\u2019])\d{3}(?:\2\d{3}){0,20})(?:(?!\2)[.,](\d+))?")
 _PLAIN = re.compile(r"[-+.,\d '\u2019_]+(e[+-]?\d+)?")
 _PART = re.compile(r"([\d.,][\d., '\u2019]{0,40}) ?([a-z\u00b5\u03bc]{1,20})(?:\.(?!\d))?(?:,? and |, | )?")
@@ -54,14 +54,14 @@ _SECONDS = {
 }
 
 
-def number(value: object) -> float:
+def parse_number(value: object) -> float:
     """Parse a number such as `50,5`, `10 000` or `1,000,000`.
 
     Raises WrongValueError if it is invalid or ambiguous, like `1,500`.
     """
-    text = " ".join(short(value).split())
-    if _TWO_MEANINGS.fullmatch(text):
-        raise WrongValueError(
+    text = " ".join(require_short_input(value).split())
+    if _AMBIGUOUS_COMMA.fullmatch(text):
+        raise InvalidValueError(
             f"{text} could mean {text.replace(',', '')} or {text.replace(',', '.')}", "write it without a comma"
         )
     grouped = _GROUPED.fullmatch(text)
@@ -74,92 +74,94 @@ def number(value: object) -> float:
     except ValueError:
         found = math.nan
     if not math.isfinite(found):
-        raise WrongValueError(f"{text!r} is not a number", "write it as 200 or 50.5")
+        raise InvalidValueError(f"{text!r} is not a number", "write it as 200 or 50.5")
     return found
 
 
-def percent(value: object) -> float:
+def parse_percent(value: object) -> float:
     """Parse a percentage such as `85`, `85%` or `85 percent`.
 
     Raises WrongValueError if it is invalid or ambiguous, like `0.85` without a percent sign.
     """
-    text = short(value).lower()
+    text = require_short_input(value).lower()
     digits = _PERCENT.sub("", text, count=1)
-    found = number(digits)
+    found = parse_number(digits)
     if digits == text and 1 <= found * 100 < 100:  # noqa: PLR2004  (looks like a ratio, as in engine settings)
-        raise WrongValueError(
+        raise InvalidValueError(
             f"{text} is less than one percent: did you mean {found * 100:g}?", f"write {found * 100:g}, or {text}%"
         )
     if not 0 <= found <= 100:  # noqa: PLR2004  (the range of a percentage)
-        raise WrongValueError(f"{tidy(value)} is not a percentage", "write a number from 0 to 100, such as 85%")
+        raise InvalidValueError(
+            f"{strip_input(value)} is not a percentage", "write a number from 0 to 100, such as 85%"
+        )
     return found
 
 
-def rate(value: object) -> float:
+def parse_rate(value: object) -> float:
     """Convert a rate such as `5`, `5/s`, `30r/m` or `30 per minute` to events per second. Raises WrongValueError."""
-    found = _RATE.fullmatch(_words(value))
-    return number(found[1]) / _SECONDS[found[2]] if found and found[2] in _SECONDS else number(value)
+    found = _RATE.fullmatch(_normalize_text(value))
+    return parse_number(found[1]) / _SECONDS[found[2]] if found and found[2] in _SECONDS else parse_number(value)
 
 
-def size(value: object, unit: str = "b") -> int:
+def parse_size(value: object, unit: str = "b") -> int:
     """Parse a size and convert it to `unit`, rounding down.
 
     A bare number is already in `unit`. All units are powers of 1024. Raises WrongValueError.
     """
-    found = _sum(_words(value), _BYTES, unit)
+    found = _sum_quantities(_normalize_text(value), _BYTES, unit)
     if found is None:
-        raise WrongValueError(f"{tidy(value)!r} is not a size", "write it as 50GiB, 512m or 0")
+        raise InvalidValueError(f"{strip_input(value)!r} is not a size", "write it as 50GiB, 512m or 0")
     return int(found)
 
 
-def duration(value: object, unit: str = "s") -> float:
+def parse_duration(value: object, unit: str = "s") -> float:
     """Parse a duration and convert it to `unit`, which also applies to a bare number. Raises WrongValueError."""
-    text = _words(value)
+    text = _normalize_text(value)
     if (iso := _ISO.fullmatch(text)) and any(iso.groups()):
         counts = zip(iso.groups(), _ISO_UNITS, strict=True)
         return sum(float(count.replace(",", ".")) * _SECONDS[name] for count, name in counts if count) / _SECONDS[unit]
     if watch := _STOPWATCH.fullmatch(text):
         if not watch[3]:
-            raise _two(value, f"{int(watch[1])}h{watch[2]}m", f"{int(watch[1])}m{watch[2]}s")
+            raise _make_ambiguity_error(value, f"{int(watch[1])}h{watch[2]}m", f"{int(watch[1])}m{watch[2]}s")
         text = "{}h{}m{}s".format(*watch.groups())
     if bare := _BARE_END.fullmatch(text):  # systemd treats the trailing number as seconds
-        raise _two(value, f"{bare[1]}h{bare[2]}m", f"{bare[1]}h{bare[2]}s")
-    found = _sum(text, _SECONDS, unit)
+        raise _make_ambiguity_error(value, f"{bare[1]}h{bare[2]}m", f"{bare[1]}h{bare[2]}s")
+    found = _sum_quantities(text, _SECONDS, unit)
     if found is None:
-        raise WrongValueError(f"{tidy(value)!r} is not a duration", "write it as 90s, 15m, 1h30m or 2 days")
+        raise InvalidValueError(f"{strip_input(value)!r} is not a duration", "write it as 90s, 15m, 1h30m or 2 days")
     return found
 
 
-def lifetime(value: object, unit: str = "s") -> float:
-    """Parse a retention period like `duration`, but reject `6M` as ambiguous, because systemd reads it as months."""
-    if found := re.fullmatch(r"([\d.,]+) ?M", short(value)):
-        raise _two(value, f"{found[1]}min", f"{found[1]}months")
-    return duration(value, unit)
+def parse_retention_period(value: object, unit: str = "s") -> float:
+    """Parse a retention period like `parse_duration`, but reject `6M`, because systemd reads it as months."""
+    if found := re.fullmatch(r"([\d.,]+) ?M", require_short_input(value)):
+        raise _make_ambiguity_error(value, f"{found[1]}min", f"{found[1]}months")
+    return parse_duration(value, unit)
 
 
-def whole_days(value: object) -> int:
+def parse_retention_days(value: object) -> int:
     """Parse a retention period in whole days. Months and years are rounded up. Raises WrongValueError."""
-    days = duration(value, "d")
+    days = parse_duration(value, "d")
     if days != int(days):  # accept `1440M` as one day, because 120 years is implausible
-        days = lifetime(value, "d")
-    if days != int(days) and not re.search(r"mo|(?<!a)y|^p\d{1,9}m", _words(value)):
-        raise WrongValueError(f"{tidy(value)!r} is not a whole number of days", "write it as 30 or 30d")
+        days = parse_retention_period(value, "d")
+    if days != int(days) and not re.search(r"mo|(?<!a)y|^p\d{1,9}m", _normalize_text(value)):
+        raise InvalidValueError(f"{strip_input(value)!r} is not a whole number of days", "write it as 30 or 30d")
     return math.ceil(days)
 
 
-def _two(value: object, one: str, other: str) -> WrongValueError:
-    return WrongValueError(f"{tidy(value)!r} could mean {one} or {other}", "specify which one you mean")
+def _make_ambiguity_error(value: object, one: str, other: str) -> InvalidValueError:
+    return InvalidValueError(f"{strip_input(value)!r} could mean {one} or {other}", "specify which one you mean")
 
 
-def _words(value: object) -> str:
-    return " ".join(short(value).lower().split())
+def _normalize_text(value: object) -> str:
+    return " ".join(require_short_input(value).lower().split())
 
 
-def _sum(text: str, units: Mapping[str, float], unit: str) -> float | None:
+def _sum_quantities(text: str, units: Mapping[str, float], unit: str) -> float | None:
     """Sum the parts of a value such as `1h 30m`, or return None if any part is not recognized."""
     if _PLAIN.fullmatch(text):
-        return number(text)
+        return parse_number(text)
     parts = _PART.findall(text)
     if not parts or _PART.sub("", text) or any(name not in units for _, name in parts):
         return None
-    return sum(number(count) * units[name] for count, name in parts) / units[unit]
+    return sum(parse_number(count) * units[name] for count, name in parts) / units[unit]

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from shardlift.model.values import tidy
+from shardlift.model.values import strip_input
 
 
-def expanded(text: str) -> str:
+def expand_path(text: str) -> str:
     """Strip surrounding quotes from a path, and expand `~` to the user's home directory."""
-    path = tidy(text)
+    path = strip_input(text)
     try:
         return str(Path(path).expanduser()) if path.startswith("~") else path
     except RuntimeError:  # there is no such user

@@ -6,7 +6,7 @@ import difflib
 import re
 from collections.abc import Sequence
 
-from shardlift.model.values import tidy
+from shardlift.model.values import strip_input
 
 LATEST = "latest"
 _LENGTH_MAX = 256
@@ -30,13 +30,13 @@ _RELEASE = re.compile(
 )
 
 
-def release(text: str, engine: str = "") -> str:
+def normalize_release(text: str, engine: str = "") -> str:
     """Normalize a release to `engine:version`. Other text, such as an image ID, is returned unchanged.
 
     The version may be partial or `latest`. An engine name alone is not a release, because it may result from an empty
     script variable. A bare version is prefixed with `engine`, the cluster's engine, if that is given.
     """
-    plain = tidy(text)
+    plain = strip_input(text)
     found = _RELEASE.fullmatch(" ".join(plain.split())) if len(plain) <= _LENGTH_MAX else None
     if found is None:
         return plain
@@ -46,20 +46,20 @@ def release(text: str, engine: str = "") -> str:
     return f"{name}:{version}" if name else version
 
 
-def means(wanted: str, reference: str) -> bool:
+def is_release_match(wanted: str, reference: str) -> bool:
     """Return whether an `engine:version` matches a normalized, possibly partial release: `3.4`, `opensearch:3`."""
     engine, _, version = wanted.rpartition(":")
-    has_engine, _, has_version = reference.partition(":")
-    return engine in {"", has_engine} and (version == LATEST or f"{has_version}.".startswith(f"{version}."))
+    ref_engine, _, ref_version = reference.partition(":")
+    return engine in {"", ref_engine} and (version == LATEST or f"{ref_version}.".startswith(f"{version}."))
 
 
-def similar(ref: str, references: Sequence[str]) -> list[str]:
+def find_similar_releases(ref: str, references: Sequence[str]) -> list[str]:
     """Return the releases that the user may have meant. `references` must be sorted oldest first.
 
     In order of preference: the same version, the newest of the same major version or engine, and similar names.
     """
     engine, _, version = ref.rpartition(":")
     for wanted in (version, f"{engine}:{version.partition('.')[0]}", f"{engine or ref}:{LATEST}"):
-        if found := [one for one in references if wanted != LATEST and means(wanted, one)]:
+        if found := [one for one in references if wanted != LATEST and is_release_match(wanted, one)]:
             return found[-3:]
     return difflib.get_close_matches(ref, references, n=3, cutoff=0.6)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 
-from shardlift.model.values import WrongValueError
+from shardlift.model.values import InvalidValueError
 
 _LENGTH_MAX = 255
 _TEXT = re.compile(r"[\w.-]*")
@@ -17,7 +17,7 @@ _GROUPS = ("(.+)", "(.*)")
 
 
 @dataclass(frozen=True, slots=True)
-class Renaming:
+class RenamePattern:
     """A rule that replaces `before` + `group` + `after` with `replacement`, where `$1` is the group's match.
 
     `at_start` and `at_end` anchor the match. An empty replacement leaves all names unchanged.
@@ -31,18 +31,18 @@ class Renaming:
     at_end: bool = False
 
     @classmethod
-    def of_template(cls, text: str) -> Renaming:
+    def from_template(cls, text: str) -> RenamePattern:
         """Parse a template such as `restored-*`, where `*` is the original name. Raises WrongValueError."""
         if not text:
             return cls()
-        if len(text) > _LENGTH_MAX or not _is_text(text.replace("*", "")):
-            raise WrongValueError(
+        if len(text) > _LENGTH_MAX or not _is_valid_literal(text.replace("*", "")):
+            raise InvalidValueError(
                 "this is not a valid index name", "use lowercase letters, digits, - and _, and * for the old name"
             )
         return cls("", _GROUPS[0], "", text.replace("*", "$1"), at_start=True, at_end=True)
 
     @classmethod
-    def of_java(cls, pattern: str, replacement: str) -> Renaming:
+    def from_java_regex(cls, pattern: str, replacement: str) -> RenamePattern:
         """Parse a pattern such as `logs-(.+)` and a replacement such as `old-$1`.
 
         Dots outside the group are literal. Raises WrongValueError.
@@ -52,8 +52,10 @@ class Renaming:
         inner = pattern.removeprefix("^").removesuffix("$").replace("\\.", ".")
         before, group, after = inner.partition(next((one for one in _GROUPS if one in inner), _GROUPS[0]))
         texts = before, after, replacement.replace("$1", "") if group else replacement
-        if not (inner and replacement and len(inner + replacement) <= 2 * _LENGTH_MAX and all(map(_is_text, texts))):
-            raise WrongValueError(
+        if not (
+            inner and replacement and len(inner + replacement) <= 2 * _LENGTH_MAX and all(map(_is_valid_literal, texts))
+        ):
+            raise InvalidValueError(
                 "Shardlift cannot predict the resulting names, so it could overwrite an index",
                 "specify a pattern with at most one (.+), such as logs-(.+), and a replacement such as old-$1",
             )
@@ -81,5 +83,5 @@ class Renaming:
         return name[:start] + self.replacement.replace("$1", name[inside:end]) + rest
 
 
-def _is_text(text: str) -> bool:
+def _is_valid_literal(text: str) -> bool:
     return bool(_TEXT.fullmatch(text)) and text == text.lower()

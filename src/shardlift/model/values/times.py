@@ -8,10 +8,10 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 
-from shardlift.model.values import WrongValueError, dashed, short
-from shardlift.model.values.days import DAYS, EVERY_DAY, days, is_of_days
-from shardlift.model.values.numbers import duration
-from shardlift.model.values.zones import zone_name
+from shardlift.model.values import InvalidValueError, normalize_ranges, require_short_input
+from shardlift.model.values.days import DAYS, EVERY_DAY, is_day_token, parse_days
+from shardlift.model.values.numbers import parse_duration
+from shardlift.model.values.zones import normalize_time_zone
 
 DAY_MIN = 24 * 60
 _WEEK_MIN = len(DAYS) * DAY_MIN
@@ -31,7 +31,7 @@ _TIMES = (
     rf"(?:(?:-(?:(?P<day>[^\d ,-]{{2,10}}),? )?|(?<=:\d\d)\.\.| ?/ ?(?=t?\d\d:))(?P<end>{_TIME})(?=z\b|[^\w:.]|\.?$)"
     r"|(?:/(?=p)| for )(?P<span>p[\d.,wdthms]{2,20}|(?: ?[\d.,]{1,6} ?(?:h|m|d)[a-z]{0,6}){1,3})(?!\w))"
 )
-_REWRITTEN = (
+_REWRITES = (
     (re.compile(r"\b(?:all|whole) day\b", re.IGNORECASE), "00:00-24:00"),
     (re.compile(r"\bbetween (.{1,20}) and ", re.IGNORECASE), r"\1-"),
     (re.compile(r"(?<=[a-z]{3}):(?=\d\d:)", re.IGNORECASE), " "),  # the AWS format, sat:22:00-sun:04:00
@@ -43,7 +43,7 @@ _CRON_HOURS = re.compile(r"(\d{1,2})(?:-(\d{1,2}))?")
 
 
 @dataclass(frozen=True, slots=True)
-class Hours:
+class WeeklyHours:
     """A weekly time range on `days` (0 is Monday), in minutes since midnight. The time zone is empty if not given."""
 
     days: frozenset[int]
@@ -53,11 +53,11 @@ class Hours:
 
     def __str__(self) -> str:
         on = "daily" if self.days == EVERY_DAY else ",".join(DAYS[day][:3] for day in sorted(self.days))
-        return f"{on} {_clock(self.begin_min)}-{_clock(self.end_min)} {self.zone}".rstrip()
+        return f"{on} {_format_time(self.begin_min)}-{_format_time(self.end_min)} {self.zone}".rstrip()
 
 
 @dataclass(frozen=True, slots=True)
-class _Time:
+class _TimeOfDay:
     """A parsed time of day.
 
     `sure`: it is unambiguously AM or PM.
@@ -70,54 +70,63 @@ class _Time:
     whole: bool = False  # written in full, like 10:00
 
     @property
-    def meanings(self) -> tuple[int, ...]:
+    def interpretations(self) -> tuple[int, ...]:
         return (self.minute,) if self.sure else (self.minute, (self.minute + DAY_MIN // 2) % DAY_MIN)
 
 
-def hours(text: str) -> tuple[Hours, ...]:
+def parse_weekly_hours(text: str) -> tuple[WeeklyHours, ...]:
     """Parse days (every day by default), times and a time zone into weekly ranges. Raises WrongValueError.
 
     The result has several ranges if they are separated by semicolons, or if a range is longer than a day.
     """
-    parts = short(text).split(";")
+    parts = require_short_input(text).split(";")
     several = all(re.search(r"\d|all day", part) for part in parts)
-    return tuple(one for part in (dict.fromkeys(parts) if several else [text]) for one in _hours(short(part)))
+    return tuple(
+        one
+        for part in (dict.fromkeys(parts) if several else [text])
+        for one in _parse_window(require_short_input(part))
+    )
 
 
-def _hours(text: str) -> tuple[Hours, ...]:
+def _parse_window(text: str) -> tuple[WeeklyHours, ...]:
     if _DATE.search(text):
-        raise WrongValueError(f"{text!r} contains a date, but a window repeats every week", f"write it as {_EXAMPLE}")
-    plain = dashed(_from_cron(" ".join(text.split())).replace(_EVERY_DATE, ""))
-    for pattern, instead in _REWRITTEN:
-        plain = pattern.sub(instead, plain)
+        raise InvalidValueError(f"{text!r} contains a date, but a window repeats every week", f"write it as {_EXAMPLE}")
+    plain = normalize_ranges(_convert_cron_expression(" ".join(text.split())).replace(_EVERY_DATE, ""))
+    for pattern, replacement in _REWRITES:
+        plain = pattern.sub(replacement, plain)
     found = re.search(_TIMES, plain, flags=re.IGNORECASE | re.ASCII)
     if found is None:
-        only_days = plain and not re.search(r"\d", plain) and all(map(is_of_days, plain.split()))
-        raise WrongValueError(
+        only_days = plain and not re.search(r"\d", plain) and all(map(is_day_token, plain.split()))
+        raise InvalidValueError(
             f"{text!r} has no start and end time",
             f'write "{plain} all day", or "{plain} 01:00-05:00"' if only_days else f"write it as {_EXAMPLE}",
         )
     before, after = plain[: found.start()], plain[found.end() :].strip(" (),.").split()
     if not before:
-        count = next((at for at, word in enumerate(after) if word[0] in "+-" or not is_of_days(word)), len(after))
+        count = next((at for at, word in enumerate(after) if word[0] in "+-" or not is_day_token(word)), len(after))
         before, after = " ".join(after[:count]), after[count:]
-    zone = _zone(found["zone"], " ".join(after).strip("()"))
-    on = days(before)
+    zone = _resolve_time_zone(found["zone"], " ".join(after).strip("()"))
+    on = parse_days(before)
     if found["span"]:
-        return _lasting(on, _times(found["begin"], found["begin"])[0] % DAY_MIN, _span_min(found["span"]), zone)
-    begin, end = _times(found["begin"], found["end"])
+        return _split_into_days(
+            on,
+            _parse_time_range(found["begin"], found["begin"])[0] % DAY_MIN,
+            _parse_duration_minutes(found["span"]),
+            zone,
+        )
+    begin, end = _parse_time_range(found["begin"], found["end"])
     if found["day"]:
-        return _until_day(text, Hours(on, begin, end, zone), days(found["day"]))
-    of_night = "midnight" in found["begin"].lower() or ("night" in before.lower() and begin < DAY_MIN // 2)
-    if of_night and on != EVERY_DAY and end != DAY_MIN:
-        first, second = (Hours(_later(on, ahead), begin, end, zone) for ahead in (0, 1))
-        raise WrongValueError(
+        return _expand_multi_day_range(text, WeeklyHours(on, begin, end, zone), parse_days(found["day"]))
+    is_night = "midnight" in found["begin"].lower() or ("night" in before.lower() and begin < DAY_MIN // 2)
+    if is_night and on != EVERY_DAY and end != DAY_MIN:
+        first, second = (WeeklyHours(_shift_days(on, ahead), begin, end, zone) for ahead in (0, 1))
+        raise InvalidValueError(
             f"{text!r} could mean the night before or after that day", f'write "{first}" or "{second}"'
         )
-    return (Hours(on, begin % DAY_MIN, end, zone),)
+    return (WeeklyHours(on, begin % DAY_MIN, end, zone),)
 
 
-def _from_cron(text: str) -> str:
+def _convert_cron_expression(text: str) -> str:
     """Convert a cron expression that matches whole hours, such as `* 1-4 * * 1-5`, to a time range.
 
     Text that is not a cron expression is returned unchanged.
@@ -128,93 +137,95 @@ def _from_cron(text: str) -> str:
     minute, hour, *dates, weekdays, zone = found.groups()
     span = _CRON_HOURS.fullmatch("0-23" if hour == "*" else hour)
     if minute not in {"*", "0-59"} or span is None or {*dates} - {"*"} or "/" in weekdays:
-        raise WrongValueError(f"{text!r} is a cron expression, which has no end time", f"write it as {_EXAMPLE}")
+        raise InvalidValueError(f"{text!r} is a cron expression, which has no end time", f"write it as {_EXAMPLE}")
     named = re.sub(r"\b[0-7]\b", lambda day: DAYS[int(day[0]) - 1], re.sub(r"\b0-7\b", "*", weekdays))
     return f"{named} {int(span[1]):02}:00-{int(span[2] or span[1]) + 1:02}:00 {zone or ''}"
 
 
-def _zone(of_begin: str | None, of_end: str) -> str:
-    names = sorted({zone_name(name) for name in (of_begin, of_end) if name})
+def _resolve_time_zone(start_zone: str | None, end_zone: str) -> str:
+    names = sorted({normalize_time_zone(name) for name in (start_zone, end_zone) if name})
     if names[1:]:
-        raise WrongValueError(f"it contains two time zones, {' and '.join(names)}", "specify one, at the end")
+        raise InvalidValueError(f"it contains two time zones, {' and '.join(names)}", "specify one, at the end")
     return names[0] if names else ""
 
 
-def _span_min(text: str) -> int:
-    minutes = duration(text, "m")
+def _parse_duration_minutes(text: str) -> int:
+    minutes = parse_duration(text, "m")
     if not 0 < minutes <= _WEEK_MIN or minutes != int(minutes):
-        raise WrongValueError(f"a window cannot last {text.strip()}", "specify whole minutes, up to a week")
+        raise InvalidValueError(f"a window cannot last {text.strip()}", "specify whole minutes, up to a week")
     return int(minutes)
 
 
-def _until_day(text: str, typed: Hours, last: frozenset[int]) -> tuple[Hours, ...]:
+def _expand_multi_day_range(text: str, typed: WeeklyHours, last: frozenset[int]) -> tuple[WeeklyHours, ...]:
     on, begin, end, zone = typed.days, typed.begin_min, typed.end_min, typed.zone
     if len(on) != 1 or len(last) != 1:
-        raise WrongValueError(
+        raise InvalidValueError(
             f"{text!r} has an end day, so it needs exactly one start day and one end day",
             'write "fri 22:00 - mon 06:00", or only the start days: "mon-fri 22:00-04:00"',
         )
     length_min = ((min(last) - min(on)) * DAY_MIN + end - begin) % _WEEK_MIN or _WEEK_MIN
     if on == last and end <= begin:
-        raise WrongValueError(
+        raise InvalidValueError(
             f"{text!r} could end on the next day or in the next week", 'write "sat 22:00 - sun 04:00", with the end day'
         )
-    return _lasting(_later(on, begin // DAY_MIN), begin % DAY_MIN, length_min, zone)
+    return _split_into_days(_shift_days(on, begin // DAY_MIN), begin % DAY_MIN, length_min, zone)
 
 
-def _lasting(on: frozenset[int], begin: int, length_min: int, zone: str) -> tuple[Hours, ...]:
+def _split_into_days(on: frozenset[int], begin: int, length_min: int, zone: str) -> tuple[WeeklyHours, ...]:
     """Split a range longer than 24 hours into its first day, full days and last day. Shorter ranges stay intact."""
     ahead, end = divmod(begin + length_min, DAY_MIN)
     if length_min <= DAY_MIN:
-        return (Hours(on, begin, end or DAY_MIN, zone),)
+        return (WeeklyHours(on, begin, end or DAY_MIN, zone),)
     parts = (
-        Hours(on if begin else frozenset(), begin, DAY_MIN, zone),
-        Hours(_later(on, *range(1 if begin else 0, ahead)), 0, DAY_MIN, zone),
-        Hours(_later(on, ahead) if end else frozenset(), 0, end, zone),
+        WeeklyHours(on if begin else frozenset(), begin, DAY_MIN, zone),
+        WeeklyHours(_shift_days(on, *range(1 if begin else 0, ahead)), 0, DAY_MIN, zone),
+        WeeklyHours(_shift_days(on, ahead) if end else frozenset(), 0, end, zone),
     )
     return tuple(part for part in parts if part.days)
 
 
-def _later(on: frozenset[int], *steps: int) -> frozenset[int]:
+def _shift_days(on: frozenset[int], *steps: int) -> frozenset[int]:
     return frozenset((day + step) % len(DAYS) for day in on for step in steps)
 
 
-def _clock(minute: int) -> str:
+def _format_time(minute: int) -> str:
     return f"{minute // _HOUR_MIN:02}:{minute % _HOUR_MIN:02}"
 
 
-def _times(first: str, last: str) -> tuple[int, int]:
+def _parse_time_range(first: str, last: str) -> tuple[int, int]:
     """Return the start and end of a range in minutes since midnight.
 
     A range such as `1-5` is ambiguous. It needs `am`, `pm`, a leading zero, an hour above 12, or a notation specific to
     the 24-hour clock.
     """
-    begin, end = _time(first, midnight=0), _time(last, midnight=DAY_MIN)
+    begin, end = _parse_time(first, midnight=0), _parse_time(last, midnight=DAY_MIN)
     if (begin.sure and end.sure) or begin.by_24 or end.by_24 or (begin.whole and end.whole):
         return begin.minute, end.minute
     if first == last:
-        typed, both = first, [_clock(one) for one in begin.meanings]
+        typed, both = first, [_format_time(one) for one in begin.interpretations]
     else:
-        pairs = [(one, other) for one in begin.meanings for other in end.meanings]
+        pairs = [(one, other) for one in begin.interpretations for other in end.interpretations]
         pairs.sort(key=lambda pair: (pair[1] - pair[0]) % DAY_MIN or DAY_MIN)
-        typed, both = f"{first}-{last}", [f"{_clock(one)}-{_clock(other)}" for one, other in pairs[:2]]
-    raise WrongValueError(f"{typed} could be in the morning or in the evening", f"write {' or '.join(both)}")
+        typed, both = f"{first}-{last}", [f"{_format_time(one)}-{_format_time(other)}" for one, other in pairs[:2]]
+    raise InvalidValueError(f"{typed} could be in the morning or in the evening", f"write {' or '.join(both)}")
 
 
-def _time(text: str, *, midnight: int) -> _Time:
+def _parse_time(text: str, *, midnight: int) -> _TimeOfDay:
     found = _ONE_TIME.fullmatch(text.lower())
     assert found is not None, "it is a part of _TIMES"
-    word, iso, hour, between, minute, second, half, behind = found.groups()
+    word, iso, hour, separator, minute, second, am_pm, suffix = found.groups()
     if word:
-        return _Time(midnight if word == "midnight" else DAY_MIN // 2)
+        return _TimeOfDay(midnight if word == "midnight" else DAY_MIN // 2)
     if second not in {None, "00", "59" if midnight else "00"}:
-        raise WrongValueError(f"{text} includes seconds, but a window uses whole minutes", "write times as 22:00-04:00")
+        raise InvalidValueError(
+            f"{text} includes seconds, but a window uses whole minutes", "write times as 22:00-04:00"
+        )
     hour_h, rest_min = int(hour), int(minute or 0)
-    right = rest_min < _HOUR_MIN and (1 <= hour_h <= _NOON_H or not half)
-    if half:
-        hour_h = hour_h % _NOON_H + (_NOON_H if half == "p" else 0)
+    valid = rest_min < _HOUR_MIN and (1 <= hour_h <= _NOON_H or not am_pm)
+    if am_pm:
+        hour_h = hour_h % _NOON_H + (_NOON_H if am_pm == "p" else 0)
     at = hour_h * _HOUR_MIN + rest_min + (second == "59")  # 23:59:59 is the end of the day
-    if not right or at > DAY_MIN:
-        raise WrongValueError(f"{text} is not a valid time of day", "write times as 22:00-04:00")
-    by_24 = not half and bool(hour.startswith("0") or hour_h > _NOON_H or iso or behind or between in {"h", "u"})
-    return _Time(at, by_24 or bool(half), by_24, bool(minute) and len(hour) == len("10") and not half)
+    if not valid or at > DAY_MIN:
+        raise InvalidValueError(f"{text} is not a valid time of day", "write times as 22:00-04:00")
+    by_24 = not am_pm and bool(hour.startswith("0") or hour_h > _NOON_H or iso or suffix or separator in {"h", "u"})
+    return _TimeOfDay(at, by_24 or bool(am_pm), by_24, bool(minute) and len(hour) == len("10") and not am_pm)

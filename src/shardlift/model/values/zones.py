@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from functools import cache
 from zoneinfo import ZoneInfo, available_timezones
 
-from shardlift.model.values import WrongValueError, short, tidy
+from shardlift.model.values import InvalidValueError, require_short_input, strip_input
 
 _EAST_MAX_H, _WEST_MAX_H = 14, 12
 _OFFSET = re.compile(r"(?:UTC|GMT|Z)?(?:([+-])(\d{1,2})(?::?([0-5]\d))?)?", re.IGNORECASE | re.ASCII)
@@ -35,38 +35,38 @@ _ABBREVIATIONS = {
 }
 
 
-def zone(name: str) -> tzinfo:
+def parse_time_zone(name: str) -> tzinfo:
     """Parse a time zone from a name, city or UTC offset. Raises WrongValueError."""
-    word = re.sub(r"(?:(?<!\s)\s+)?([+/-])\s*", r"\1", short(name)).replace(" ", "_")
+    word = re.sub(r"(?:(?<!\s)\s+)?([+/-])\s*", r"\1", require_short_input(name)).replace(" ", "_")
     offset = _OFFSET.fullmatch(word)
     if word and offset is not None:
-        ahead = timedelta(hours=int(offset[2] or 0), minutes=int(offset[3] or 0))
-        if ahead <= timedelta(hours=_WEST_MAX_H if offset[1] == "-" else _EAST_MAX_H):
-            return timezone(-ahead if offset[1] == "-" else ahead) if ahead else UTC
+        delta = timedelta(hours=int(offset[2] or 0), minutes=int(offset[3] or 0))
+        if delta <= timedelta(hours=_WEST_MAX_H if offset[1] == "-" else _EAST_MAX_H):
+            return timezone(-delta if offset[1] == "-" else delta) if delta else UTC
     try:
         return ZoneInfo(word)
     except (OSError, ValueError, LookupError):  # an unknown name, a directory, or a path outside the database
-        known = _ABBREVIATIONS.get(word.lower()) or _zones().get(word.lower().replace("-", "_"), ())
+        known = _ABBREVIATIONS.get(word.lower()) or _build_zone_index().get(word.lower().replace("-", "_"), ())
     if not known:
-        raise WrongValueError(f"{tidy(name)!r} is not a time zone", "write Europe/Berlin or +02:00")
-    if len({_clocks(zone(one)) for one in known}) > 1:
-        raise WrongValueError(f"{tidy(name)!r} could mean {' or '.join(known)}", "specify which one you mean")
+        raise InvalidValueError(f"{strip_input(name)!r} is not a time zone", "write Europe/Berlin or +02:00")
+    if len({_sample_utc_offsets(parse_time_zone(one)) for one in known}) > 1:
+        raise InvalidValueError(f"{strip_input(name)!r} could mean {' or '.join(known)}", "specify which one you mean")
     return ZoneInfo(known[-1])
 
 
-def zone_name(name: str) -> str:
+def normalize_time_zone(name: str) -> str:
     """Return the canonical time zone name that `Window` stores, such as `Europe/Berlin`, `UTC` or `+02:00`."""
-    found = zone(name)
+    found = parse_time_zone(name)
     return found.key if isinstance(found, ZoneInfo) else str(found).removeprefix("UTC") or "UTC"
 
 
-def _clocks(here: tzinfo) -> tuple[timedelta | None, ...]:
+def _sample_utc_offsets(tz: tzinfo) -> tuple[timedelta | None, ...]:
     """Return a zone's UTC offsets over a year, to detect aliases such as Asia/Istanbul and Europe/Istanbul."""
-    return tuple(datetime(2025, month, day, tzinfo=here).utcoffset() for month in range(1, 13) for day in (1, 15))
+    return tuple(datetime(2025, month, day, tzinfo=tz).utcoffset() for month in range(1, 13) for day in (1, 15))
 
 
 @cache
-def _zones() -> dict[str, tuple[str, ...]]:
+def _build_zone_index() -> dict[str, tuple[str, ...]]:
     """Return all time zone names, keyed by lowercase full name and by city."""
     found: dict[str, tuple[str, ...]] = {}
     names = {name: name.lower().replace("-", "_") for name in sorted(available_timezones())}

@@ -4,28 +4,36 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from shardlift.model import ALLOCATION_ENABLE, AWARE_OF, IndexSeen, Strategy, TaskKind
-from shardlift.planning.advice.changes import change_indices, change_settings, delete_index, lift_settings
-from shardlift.planning.allocation.filters import Filter, filters_of
-from shardlift.planning.allocation.limits import whole
+from shardlift.model import ALLOCATION_ENABLE, AWARENESS_ATTRIBUTES, ObservedIndex, Strategy, TaskKind
+from shardlift.planning.advice.remedy_requests import (
+    format_index_deletion,
+    format_index_update,
+    format_settings_reset,
+    format_settings_update,
+)
+from shardlift.planning.allocation.filters import AllocationFilter, parse_allocation_filters
+from shardlift.planning.allocation.limits import parse_limit_setting
 from shardlift.planning.rules.rule_input import RuleInput
-from shardlift.text.printed import request
+from shardlift.text.quoting import request
 from shardlift.text.remedy import advise, join_remedies
 
-_NO_ROOM = frozenset({"data_role", "data_tier", "disk_threshold", "no_node"})
+_CAPACITY_DECIDERS = frozenset({"data_role", "data_tier", "disk_threshold", "no_node"})
 _INDEX_LIMIT = "index.routing.allocation.total_shards_per_node"
 _CLUSTER_LIMIT = "cluster.routing.allocation.total_shards_per_node"
-_FOR_NOW = "; note the current values, and restore them after the task"
+_RESTORE_REMINDER = "; note the current values, and restore them after the task"
 
 
-def remedy(rule_input: RuleInput, name: str, decider: str) -> str:
+def suggest_allocation_remedy(rule_input: RuleInput, name: str, decider: str) -> str:
     """Return a remedy that makes the decider accept copies of the index."""
     index = next((one for one in rule_input.seen.indices if one.name == name), None)
-    if index is not None and index.searchable_snapshot and decider in _NO_ROOM:
-        return _mounted(rule_input, name)
-    if made := _REMEDIES.get(decider):
-        return made(rule_input, name, index)
-    aware_of, or_in_place = rule_input.seen.settings.effective(AWARE_OF), _or_in_place(rule_input)
+    if index is not None and index.is_searchable_snapshot and decider in _CAPACITY_DECIDERS:
+        return _suggest_mounted_index_remedy(rule_input, name)
+    if suggest := _REMEDIES.get(decider):
+        return suggest(rule_input, name, index)
+    aware_of, or_in_place = (
+        rule_input.seen.settings.get_effective_value(AWARENESS_ATTRIBUTES),
+        _suggest_in_place_strategy(rule_input),
+    )
     return {
         # Reducing replicas does not help the next three: a last copy still could not move, and another copy would be
         # lost.
@@ -38,7 +46,7 @@ def remedy(rule_input: RuleInput, name: str, decider: str) -> str:
     }.get(decider, "add a data node that can hold the copy, then try again")
 
 
-def _mounted(rule_input: RuleInput, name: str) -> str:
+def _suggest_mounted_index_remedy(rule_input: RuleInput, name: str) -> str:
     """Return the remedy for an index that is mounted from a snapshot.
 
     The engine pins such an index to its tier, and reloads it from the repository if its node stops.
@@ -52,82 +60,90 @@ def _mounted(rule_input: RuleInput, name: str) -> str:
     )
 
 
-def _or_in_place(rule_input: RuleInput) -> str:
+def _suggest_in_place_strategy(rule_input: RuleInput) -> str:
     """Suggest the `in_place` strategy, unless the plan moves only last copies, which that strategy rejects."""
-    return "" if rule_input.moves_last_copies else rule_input.or_strategy(Strategy.IN_PLACE)
+    return "" if rule_input.should_move_last_copies else rule_input.suggest_strategy(Strategy.IN_PLACE)
 
 
-def _filter(rule_input: RuleInput, name: str, index: IndexSeen | None) -> str:
+def _suggest_filter_remedy(rule_input: RuleInput, name: str, index: ObservedIndex | None) -> str:
     """Suggest removing the allocation filters that exclude a data node, while keeping the task's own exclusions."""
     settings, own = rule_input.seen.settings, rule_input.own_tokens
-    of_index = _closing(rule_input, filters_of(index.settings if index else {}, "index"))
-    of_cluster = _closing(
-        rule_input, filters_of({**settings.defaults, **settings.persistent, **settings.transient}, "cluster")
+    index_filters = _find_excluding_filters(
+        rule_input, parse_allocation_filters(index.settings if index else {}, "index")
     )
-    ours = {key: ",".join(word for word in found if word in own) for key, found in of_cluster.items()}
+    cluster_filters = _find_excluding_filters(
+        rule_input,
+        parse_allocation_filters({**settings.defaults, **settings.persistent, **settings.transient}, "cluster"),
+    )
+    ours = {key: ",".join(word for word in found if word in own) for key, found in cluster_filters.items()}
     kept, gone = {key: left for key, left in ours.items() if left}, [key for key, left in ours.items() if not left]
     requests = [
-        *([change_indices([name], dict.fromkeys(of_index))] if of_index else []),
-        *([lift_settings(settings, dict.fromkeys(gone, ""))] if gone else []),
-        *([change_settings(settings, kept)] if kept else []),
+        *([format_index_update([name], dict.fromkeys(index_filters))] if index_filters else []),
+        *([format_settings_reset(settings, dict.fromkeys(gone, ""))] if gone else []),
+        *([format_settings_update(settings, kept)] if kept else []),
     ]
     more = "relax the allocation filters to match more nodes"
-    return advise("{}, or {}{}", more, join_remedies(" and ", requests), _FOR_NOW) if requests else more
+    return advise("{}, or {}{}", more, join_remedies(" and ", requests), _RESTORE_REMINDER) if requests else more
 
 
-def _closing(rule_input: RuleInput, filters: tuple[Filter, ...]) -> dict[str, tuple[str, ...]]:
+def _find_excluding_filters(rule_input: RuleInput, filters: tuple[AllocationFilter, ...]) -> dict[str, tuple[str, ...]]:
     """Return the filter settings that keep shard copies off a data node, with their values."""
-    nodes = [node for node in rule_input.seen.nodes if node.holds_data]
+    nodes = [node for node in rule_input.seen.nodes if node.is_data_node]
     found = {}
     for one in filters:
-        for key, words in one.terms:
-            foreign = tuple(word for word in words if word not in rule_input.own_tokens)
+        for key, values in one.terms:
+            foreign = tuple(word for word in values if word not in rule_input.own_tokens)
             # A node needs to match only one `include` term, so those terms are evaluated together.
-            asked = one if one.kind == "include" else Filter(one.scope, one.kind, ((key, foreign),))
-            if foreign and any(asked.objection(node) for node in nodes):
-                found[f"{one.scope}.routing.allocation.{one.kind}.{key}"] = words
+            tested = one if one.kind == "include" else AllocationFilter(one.scope, one.kind, ((key, foreign),))
+            if foreign and any(tested.find_objection(node) for node in nodes):
+                found[f"{one.scope}.routing.allocation.{one.kind}.{key}"] = values
     return found
 
 
-def _shards_limit(rule_input: RuleInput, name: str, index: IndexSeen | None) -> str:
+def _suggest_shard_limit_remedy(rule_input: RuleInput, name: str, index: ObservedIndex | None) -> str:
     """Suggest adding a node or removing the per-node shard limits.
 
     Raising a limit may not be enough, because the engine does not rearrange other copies to make room.
     """
     settings = rule_input.seen.settings
     requests = []
-    if index is not None and whole(index.settings.get(_INDEX_LIMIT)):
-        requests.append(change_indices([name], {_INDEX_LIMIT: None}))
-    if 0 < whole(settings.effective(_CLUSTER_LIMIT)) < len(rule_input.seen.shards):
-        requests.append(lift_settings(settings, {_CLUSTER_LIMIT: -1}))
+    if index is not None and parse_limit_setting(index.settings.get(_INDEX_LIMIT)):
+        requests.append(format_index_update([name], {_INDEX_LIMIT: None}))
+    if 0 < parse_limit_setting(settings.get_effective_value(_CLUSTER_LIMIT)) < len(rule_input.seen.shards):
+        requests.append(format_settings_reset(settings, {_CLUSTER_LIMIT: -1}))
     more = "add a data node"
-    return advise("{}, or {}{}", more, join_remedies(" and ", requests), _FOR_NOW) if requests else more
+    return advise("{}, or {}{}", more, join_remedies(" and ", requests), _RESTORE_REMINDER) if requests else more
 
 
-def _enable(rule_input: RuleInput, name: str, index: IndexSeen | None) -> str:
+def _suggest_enabling_allocation(rule_input: RuleInput, name: str, index: ObservedIndex | None) -> str:
     key = "index.routing.allocation.enable"
     if index is not None and index.settings.get(key, "all").lower() != "all":
-        return change_indices([name], {key: None})
-    return lift_settings(rule_input.seen.settings, {ALLOCATION_ENABLE: "all"})
+        return format_index_update([name], {key: None})
+    return format_settings_reset(rule_input.seen.settings, {ALLOCATION_ENABLE: "all"})
 
 
-def _data_tier(_rule_input: RuleInput, name: str, index: IndexSeen | None) -> str:
+def _suggest_data_tier_remedy(_rule_input: RuleInput, name: str, index: ObservedIndex | None) -> str:
     tiers = tuple(f"index.routing.allocation.{kind}._tier" for kind in ("require", "include", "exclude"))
     keys = [key for key, value in sorted(index.settings.items() if index else ()) if key.startswith(tiers) and value]
     add = "add a node to that tier"
-    return advise("{}, or {}{}", add, change_indices([name], dict.fromkeys(keys)), _FOR_NOW) if keys else add
-
-
-def _closed(rule_input: RuleInput, name: str, _index: IndexSeen | None) -> str:
-    return advise(
-        "{} and wait for green{}, or {}", request("POST {}/_open", name), _or_in_place(rule_input), delete_index(name)
+    return (
+        advise("{}, or {}{}", add, format_index_update([name], dict.fromkeys(keys)), _RESTORE_REMINDER) if keys else add
     )
 
 
-_REMEDIES: dict[str, Callable[[RuleInput, str, IndexSeen | None], str]] = {
-    "enable": _enable,
-    "closed_index": _closed,
-    "filter": _filter,
-    "shards_limit": _shards_limit,
-    "data_tier": _data_tier,
+def _suggest_closed_index_remedy(rule_input: RuleInput, name: str, _index: ObservedIndex | None) -> str:
+    return advise(
+        "{} and wait for green{}, or {}",
+        request("POST {}/_open", name),
+        _suggest_in_place_strategy(rule_input),
+        format_index_deletion(name),
+    )
+
+
+_REMEDIES: dict[str, Callable[[RuleInput, str, ObservedIndex | None], str]] = {
+    "enable": _suggest_enabling_allocation,
+    "closed_index": _suggest_closed_index_remedy,
+    "filter": _suggest_filter_remedy,
+    "shards_limit": _suggest_shard_limit_remedy,
+    "data_tier": _suggest_data_tier_remedy,
 }

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from shardlift.model import EngineKind, IndexSeen, Observation, Version
-from shardlift.text.printed import request
+from shardlift.model import EngineKind, Observation, ObservedIndex, Version
+from shardlift.text.quoting import request
 from shardlift.text.remedy import advise
 
 # Older releases do not mark these as system indices in the cluster state.
@@ -11,16 +11,16 @@ _ELASTIC_SECURITY, _PLUGIN_SECURITY = ".security", ".opendistro_security"
 _FIRST_MIGRATION = Version(7, 16, 0)
 
 
-def is_system(index: IndexSeen) -> bool:
+def is_system_index(index: ObservedIndex) -> bool:
     return index.system or index.name.partition("-")[0] in {_ELASTIC_SECURITY, _PLUGIN_SECURITY}
 
 
-def disposable(index: IndexSeen) -> bool:
+def is_disposable_index(index: ObservedIndex) -> bool:
     """Return whether the index holds only the results of finished engine tasks, which clients need only briefly."""
     return index.name == ".tasks"
 
 
-def rebuild_by_engine(index: IndexSeen, seen: Observation) -> str:
+def describe_system_index_rebuild(index: ObservedIndex, seen: Observation) -> str:
     """Return instructions for rebuilding a system index that is too old for the target version."""
     oldest = min(seen.nodes, key=lambda node: node.release)
     if index.name.startswith(_PLUGIN_SECURITY):

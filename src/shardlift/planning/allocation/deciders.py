@@ -10,12 +10,18 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from shardlift.model import Decision
-from shardlift.planning.allocation.state import Constraints, Copy, Index, Place, State
+from shardlift.planning.allocation.state import (
+    AllocationCopy,
+    AllocationIndex,
+    AllocationNode,
+    AllocationState,
+    Constraints,
+)
 
 Objection = str | None
-Decider = Callable[[State, Copy, Place], Objection]
-CopyDecider = Callable[[State, Copy], Objection]
-PlaceDecider = Callable[[State, Constraints, Place], Objection]
+Decider = Callable[[AllocationState, AllocationCopy, AllocationNode], Objection]
+CopyDecider = Callable[[AllocationState, AllocationCopy], Objection]
+NodeDecider = Callable[[AllocationState, Constraints, AllocationNode], Objection]
 
 _SNAPSHOT_ROLES = frozenset({"search", "warm"})
 
@@ -23,7 +29,7 @@ _SNAPSHOT_ROLES = frozenset({"search", "warm"})
 # Deciders for a node and a set of index constraints. The result changes only if the node does.
 
 
-def data_role(_state: State, constraints: Constraints, place: Place) -> Objection:
+def data_role(_state: AllocationState, constraints: Constraints, place: AllocationNode) -> Objection:
     """Require a data role, or the special role that an index mounted from a snapshot needs.
 
     OpenSearch mounts snapshots on nodes with the `search` role (3.x: `warm`). Elasticsearch mounts partial ones on
@@ -38,16 +44,16 @@ def data_role(_state: State, constraints: Constraints, place: Place) -> Objectio
     return None if fits else f"the node lacks the role {needed}"
 
 
-def filter(_state: State, constraints: Constraints, place: Place) -> Objection:  # noqa: A001 - the engine's name
+def filter(_state: AllocationState, constraints: Constraints, place: AllocationNode) -> Objection:  # noqa: A001 - the engine's name
     """Apply the cluster's `require`, `include` and `exclude` filters, then the index's."""
     for one in constraints.filters:
-        objection = one.objection(place)
+        objection = one.find_objection(place)
         if objection is not None:
             return objection
     return None
 
 
-def data_tier(state: State, constraints: Constraints, place: Place) -> Objection:
+def data_tier(state: AllocationState, constraints: Constraints, place: AllocationNode) -> Objection:
     """Require the index's Elasticsearch data tier: the first preferred tier that exists, or the required tiers.
 
     A node still counts for its tier while it is evacuated. The `data` role covers all tiers.
@@ -55,37 +61,37 @@ def data_tier(state: State, constraints: Constraints, place: Place) -> Objection
     for key, tiers in constraints.tiers:
         if key == "include._tier_preference":
             roles = [one.roles for one in state.places.values() if one.present]
-            there = next((tier for tier in tiers if any(_in_tier(tier, own) for own in roles)), None)
-            fits = there is not None and _in_tier(there, place.roles)
+            there = next((tier for tier in tiers if any(_is_in_tier(tier, own) for own in roles)), None)
+            fits = there is not None and _is_in_tier(there, place.roles)
         else:
             some = all if key.startswith("require") else any
-            fits = some(_in_tier(tier, place.roles) for tier in tiers)
+            fits = some(_is_in_tier(tier, place.roles) for tier in tiers)
         if not fits:
             return f"node does not match [index.routing.allocation.{key}] [{','.join(tiers)}]"
     return None
 
 
-def _in_tier(tier: str, roles: frozenset[str]) -> bool:
+def _is_in_tier(tier: str, roles: frozenset[str]) -> bool:
     return "data" in roles or tier in roles
 
 
 # Deciders that depend only on the copy.
 
 
-def enable(_state: State, copy: Copy) -> Objection:
+def enable(_state: AllocationState, copy: AllocationCopy) -> Objection:
     """Apply `allocation.enable`, which also restricts relocations. The index setting overrides the cluster setting."""
     value = copy.group.index.enable
-    if value in {"none", "new_primaries"} or (value == "primaries" and not copy.primary):
+    if value in {"none", "new_primaries"} or (value == "primaries" and not copy.is_primary):
         return f"allocations are restricted by [enable={value}]"
     return None
 
 
-def closed_index(_state: State, copy: Copy) -> Objection:
+def closed_index(_state: AllocationState, copy: AllocationCopy) -> Objection:
     """Reject a copy of an index that was closed before version 7.2, which the engine cannot move."""
     return "the index was closed before version 7.2" if copy.group.index.fixed else None
 
 
-def replica_after_primary_active(_state: State, copy: Copy) -> Objection:
+def replica_after_primary_active(_state: AllocationState, copy: AllocationCopy) -> Objection:
     """Reject a replica whose primary is unassigned, because a replica recovers from its primary."""
     primary = copy.group.primary
     if primary is copy or (primary is not None and primary.place is not None):
@@ -96,7 +102,7 @@ def replica_after_primary_active(_state: State, copy: Copy) -> Objection:
 # Deciders for a copy and a node.
 
 
-def same_shard(_state: State, copy: Copy, place: Place) -> Objection:
+def same_shard(_state: AllocationState, copy: AllocationCopy, place: AllocationNode) -> Objection:
     """Reject a node that already holds a copy of the shard."""
     for other in copy.group.copies:
         if other.place is place:
@@ -104,7 +110,7 @@ def same_shard(_state: State, copy: Copy, place: Place) -> Objection:
     return None
 
 
-def node_version(_state: State, copy: Copy, place: Place) -> Objection:
+def node_version(_state: AllocationState, copy: AllocationCopy, place: AllocationNode) -> Objection:
     """Reject a node that runs an older version than the node that holds the primary.
 
     OpenSearch intends to keep a segment-replicated primary off nodes that are newer than its replicas, but never does:
@@ -114,19 +120,22 @@ def node_version(_state: State, copy: Copy, place: Place) -> Objection:
     if primary is not copy:
         holder = None if primary is None else primary.place
         if holder is not None and place.rank < holder.rank:
-            return f"target node [{_release(place)}] is older than the node [{_release(holder)}] of the primary"
+            return (
+                f"target node [{_format_release(place)}] is older than the node "
+                f"[{_format_release(holder)}] of the primary"
+            )
         return None
     source = copy.place
     if source is not None and place.rank < source.rank:
-        return f"cannot relocate the primary from [{_release(source)}] to the older [{_release(place)}]"
+        return f"cannot relocate the primary from [{_format_release(source)}] to the older [{_format_release(place)}]"
     return None
 
 
-def _release(place: Place) -> str:
-    return f"{'OpenSearch' if place.release[0] else 'Elasticsearch'} {place.release[1]}"
+def _format_release(node: AllocationNode) -> str:
+    return f"{'OpenSearch' if node.release[0] else 'Elasticsearch'} {node.release[1]}"
 
 
-def awareness(state: State, copy: Copy, place: Place) -> Objection:
+def awareness(state: AllocationState, copy: AllocationCopy, place: AllocationNode) -> Objection:
     """Allow at most ceil(copies / values) copies of a shard per value of an awareness attribute.
 
     The values of all data nodes count, including the evacuated node, as do forced values. Newer releases exempt an
@@ -152,7 +161,7 @@ def awareness(state: State, copy: Copy, place: Place) -> Objection:
     return None
 
 
-def shards_limit(state: State, copy: Copy, place: Place) -> Objection:
+def shards_limit(state: AllocationState, copy: AllocationCopy, place: AllocationNode) -> Objection:
     """Enforce the index-level and cluster-level `total_shards_per_node` limits."""
     index = copy.group.index
     if index.limit and place.of_index.get(index.name, 0) >= index.limit:
@@ -164,7 +173,7 @@ def shards_limit(state: State, copy: Copy, place: Place) -> Objection:
     return None
 
 
-def disk_threshold(_state: State, copy: Copy, place: Place) -> Objection:
+def disk_threshold(_state: AllocationState, copy: AllocationCopy, place: AllocationNode) -> Objection:
     """Reject a node whose disk would exceed the low watermark after receiving the copy.
 
     The engine is less strict: it checks the low watermark before adding the copy. But the node then accepts no more
@@ -179,24 +188,24 @@ def disk_threshold(_state: State, copy: Copy, place: Place) -> Objection:
     )
 
 
-PLACE_DECIDERS: tuple[PlaceDecider, ...] = (data_role, filter, data_tier)
-ANYWHERE: tuple[CopyDecider, ...] = (enable, closed_index, replica_after_primary_active)
+NODE_DECIDERS: tuple[NodeDecider, ...] = (data_role, filter, data_tier)
+COPY_DECIDERS: tuple[CopyDecider, ...] = (enable, closed_index, replica_after_primary_active)
 PAIR_DECIDERS: tuple[Decider, ...] = (same_shard, node_version, awareness, shards_limit, disk_threshold)
 # These objections end when other copies leave the node.
-ROOM: tuple[Decider, ...] = (shards_limit, disk_threshold)
+CAPACITY_DECIDERS: tuple[Decider, ...] = (shards_limit, disk_threshold)
 
 
-def suits(state: State, constraints: Constraints, place: Place) -> bool:
+def is_eligible_node(state: AllocationState, constraints: Constraints, node: AllocationNode) -> bool:
     """Return whether the node's roles and attributes satisfy the index constraints."""
-    return all(decide(state, constraints, place) is None for decide in PLACE_DECIDERS)
+    return all(decide(state, constraints, node) is None for decide in NODE_DECIDERS)
 
 
-def deciders_for(state: State, index: Index, *, located: bool) -> tuple[Decider, ...]:
+def select_deciders(state: AllocationState, index: AllocationIndex, *, located: bool) -> tuple[Decider, ...]:
     """Return the deciders for a copy and a node that are relevant to this index, cheapest first.
 
     Set `located` if the caller has already checked awareness for the whole location.
     """
-    bounded = any(place.most_bytes is not None for place in state.places.values())
+    bounded = any(node.most_bytes is not None for node in state.places.values())
     return (
         same_shard,
         node_version,
@@ -206,10 +215,10 @@ def deciders_for(state: State, index: Index, *, located: bool) -> tuple[Decider,
     )
 
 
-def objections(state: State, copy: Copy, place: Place) -> tuple[Decision, ...]:
+def list_objections(state: AllocationState, copy: AllocationCopy, node: AllocationNode) -> tuple[Decision, ...]:
     """Return all objections to moving the copy to that node."""
     constraints = copy.group.index.constraints
-    said = [(one.__name__, why) for one in PLACE_DECIDERS if (why := one(state, constraints, place)) is not None]
-    said += [(one.__name__, why) for one in ANYWHERE if (why := one(state, copy)) is not None]
-    said += [(one.__name__, why) for one in PAIR_DECIDERS if (why := one(state, copy, place)) is not None]
-    return tuple(Decision(name, "NO", why, place.name) for name, why in said)
+    found = [(one.__name__, reason) for one in NODE_DECIDERS if (reason := one(state, constraints, node)) is not None]
+    found += [(one.__name__, reason) for one in COPY_DECIDERS if (reason := one(state, copy)) is not None]
+    found += [(one.__name__, reason) for one in PAIR_DECIDERS if (reason := one(state, copy, node)) is not None]
+    return tuple(Decision(name, "NO", reason, node.name) for name, reason in found)

@@ -5,30 +5,30 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 
 from shardlift.model import (
-    AWARE_OF,
-    OWN_ZONE_ATTRIBUTE,
+    AWARENESS_ATTRIBUTES,
+    DEFAULT_ZONE_ATTRIBUTE,
     ClusterSettings,
     Node,
-    NodeSeen,
-    forced_setting,
-    free_at_low,
-    thresholds_enabled,
+    ObservedNode,
+    get_forced_awareness_key,
+    get_low_watermark_headroom,
+    is_disk_threshold_enabled,
 )
 
 # Node attributes that the engines and their plugins set.
-_OF_ENGINES = ("ml.", "xpack.", "transform.", "remote_store.", "shard_indexing_pressure_enabled")
+_BUILT_IN_ATTRIBUTES = ("ml.", "xpack.", "transform.", "remote_store.", "shard_indexing_pressure_enabled")
 _TIERS = frozenset({"hot", "warm", "cold", "frozen"})
 
 
-def most_used_bytes(settings: ClusterSettings, total_bytes: int | None) -> int | None:
+def compute_max_used_bytes(settings: ClusterSettings, total_bytes: int | None) -> int | None:
     """Return the disk usage in bytes at the low watermark, or None if there is no limit or the disk size is unknown."""
-    if total_bytes is None or not thresholds_enabled(settings):
+    if total_bytes is None or not is_disk_threshold_enabled(settings):
         return None
-    free = free_at_low(settings, total_bytes)
+    free = get_low_watermark_headroom(settings, total_bytes)
     return None if free is None else total_bytes - free
 
 
-def whole(text: str | None) -> int:
+def parse_limit_setting(text: str | None) -> int:
     """Parse an integer limit. Return 0 for no limit, which the engines write as -1."""
     try:
         return max(int(text or "0"), 0)
@@ -36,12 +36,14 @@ def whole(text: str | None) -> int:
         return 0
 
 
-def words(text: str | None) -> tuple[str, ...]:
+def parse_list_setting(text: str | None) -> tuple[str, ...]:
     """Split a comma-separated setting into its values."""
     return tuple(word for word in map(str.strip, (text or "").split(",")) if word)
 
 
-def zone_attribute(settings: ClusterSettings, members: Collection[NodeSeen] = (), known: Iterable[Node] = ()) -> str:
+def detect_zone_attribute(
+    settings: ClusterSettings, members: Collection[ObservedNode] = (), known: Iterable[Node] = ()
+) -> str:
     """Return the name of the node attribute that holds the zone, such as `rack` or `aws_availability_zone`.
 
     `known` contains the stored nodes. Operators refer to zones by value, so the attribute that matches the stored zones
@@ -49,15 +51,23 @@ def zone_attribute(settings: ClusterSettings, members: Collection[NodeSeen] = ()
     """
     zones = {node.name: node.zone for node in known if node.zone}
     stored = [(node.attributes, zones[node.name]) for node in members if node.name in zones]
-    names = (_likeliest(settings, members), *sorted({name for attributes, _ in stored for name in attributes}))
+    names = (
+        _guess_zone_attribute(settings, members),
+        *sorted({name for attributes, _ in stored for name in attributes}),
+    )
     return max(names, key=lambda name: sum(attributes.get(name) == zone for attributes, zone in stored))
 
 
-def _likeliest(settings: ClusterSettings, members: Collection[NodeSeen]) -> str:
+def _guess_zone_attribute(settings: ClusterSettings, members: Collection[ObservedNode]) -> str:
     """Return an awareness attribute, preferably a forced one, or else the nodes' only custom attribute."""
-    aware = words(settings.effective(AWARE_OF))
-    if aware and OWN_ZONE_ATTRIBUTE not in aware:
-        return next((name for name in aware if settings.effective(forced_setting(name)) is not None), aware[0])
-    found = {pair for node in members for pair in node.attributes.items() if not pair[0].startswith(_OF_ENGINES)}
+    aware = parse_list_setting(settings.get_effective_value(AWARENESS_ATTRIBUTES))
+    if aware and DEFAULT_ZONE_ATTRIBUTE not in aware:
+        return next(
+            (name for name in aware if settings.get_effective_value(get_forced_awareness_key(name)) is not None),
+            aware[0],
+        )
+    found = {
+        pair for node in members for pair in node.attributes.items() if not pair[0].startswith(_BUILT_IN_ATTRIBUTES)
+    }
     places = {name for name, _ in found} - {name for name, value in found if value in _TIERS}
-    return places.pop() if len(places) == 1 and not aware else OWN_ZONE_ATTRIBUTE
+    return places.pop() if len(places) == 1 and not aware else DEFAULT_ZONE_ATTRIBUTE

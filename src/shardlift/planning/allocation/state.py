@@ -6,27 +6,32 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 from shardlift.model import (
-    AWARE_OF,
+    AWARENESS_ATTRIBUTES,
     ClusterSettings,
     EngineKind,
-    IndexSeen,
     Node,
-    NodeSeen,
     Observation,
+    ObservedIndex,
+    ObservedNode,
     ShardCopy,
     Version,
-    forced_setting,
+    get_forced_awareness_key,
 )
-from shardlift.planning.allocation.filters import Filter, filters_of
-from shardlift.planning.allocation.limits import most_used_bytes, whole, words, zone_attribute
-from shardlift.planning.roles import roles
-from shardlift.planning.safety import loses_last_copy
+from shardlift.planning.allocation.filters import AllocationFilter, parse_allocation_filters
+from shardlift.planning.allocation.limits import (
+    compute_max_used_bytes,
+    detect_zone_attribute,
+    parse_limit_setting,
+    parse_list_setting,
+)
+from shardlift.planning.roles import get_node_roles
+from shardlift.planning.safety import is_last_copy_lost
 
 Release = tuple[bool, Version]
 
 
 @dataclass(slots=True, eq=False)
-class Place:
+class AllocationNode:
     """A node in the allocation model.
 
     `open`: whether it currently accepts copies.
@@ -58,7 +63,7 @@ class Place:
     turn: int = 0
     holds_data: bool = field(init=False)
     load: float = 0.0
-    copies: dict[Copy, None] = field(default_factory=dict)
+    copies: dict[AllocationCopy, None] = field(default_factory=dict)
     of_index: dict[str, int] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
@@ -72,17 +77,17 @@ class Constraints:
     Indices with equal settings share one instance, so instances compare by identity.
     """
 
-    filters: tuple[Filter, ...]
+    filters: tuple[AllocationFilter, ...]
     tiers: tuple[tuple[str, tuple[str, ...]], ...]
     mounted: str
 
     @property
-    def names_ids(self) -> bool:
-        return any(one.names_ids for one in self.filters)
+    def has_id_filter(self) -> bool:
+        return any(one.has_id_term for one in self.filters)
 
 
 @dataclass(slots=True, eq=False)
-class Index:
+class AllocationIndex:
     """An index in the allocation model.
 
     `limit`: the maximum number of copies per node, or 0 for no limit.
@@ -98,48 +103,48 @@ class Index:
     segment: bool
     fixed: bool
     expands: tuple[int, int | None] | None
-    groups: list[Group] = field(default_factory=list)
+    groups: list[ReplicationGroup] = field(default_factory=list)
 
 
 @dataclass(slots=True, eq=False)
-class Group:
+class ReplicationGroup:
     """All copies of one shard."""
 
-    index: Index
+    index: AllocationIndex
     shard: int
-    copies: list[Copy] = field(default_factory=list)
-    primary: Copy | None = None
+    copies: list[AllocationCopy] = field(default_factory=list)
+    primary: AllocationCopy | None = None
 
 
 @dataclass(slots=True, eq=False)
-class Copy:
+class AllocationCopy:
     """A shard copy in the allocation model.
 
     `place` is None while it is unassigned. `started` means that it has all acknowledged writes.
     """
 
-    group: Group
+    group: ReplicationGroup
     size_bytes: int
-    place: Place | None
+    place: AllocationNode | None
     started: bool
 
     @property
-    def primary(self) -> bool:
+    def is_primary(self) -> bool:
         return self.group.primary is self
 
     @property
-    def last(self) -> bool:
+    def is_last_copy(self) -> bool:
         """Whether the shard would lose its last started copy if all closed nodes stopped."""
         started_on = (copy.place for copy in self.group.copies if copy.started and copy.place is not None)
-        return loses_last_copy(started_on, _stops)
+        return is_last_copy_lost(started_on, _is_stopping)
 
 
-def _stops(place: Place) -> bool:
+def _is_stopping(place: AllocationNode) -> bool:
     return not place.open
 
 
 @dataclass(slots=True, eq=False)
-class State:
+class AllocationState:
     """A cluster in the allocation model.
 
     `zones`: the number of values of each awareness attribute.
@@ -152,9 +157,9 @@ class State:
     """
 
     settings: ClusterSettings
-    places: dict[str, Place]
-    indices: dict[str, Index]
-    groups: dict[tuple[str, int], Group]
+    places: dict[str, AllocationNode]
+    indices: dict[str, AllocationIndex]
+    groups: dict[tuple[str, int], ReplicationGroup]
     attributes: tuple[str, ...]
     zone_attribute: str
     node_limit: int
@@ -165,10 +170,10 @@ class State:
     per_copy: float = 0.0
     per_byte: float = 0.0
     common_bytes: int = 0
-    unplaced: dict[Copy, None] = field(default_factory=dict)
+    unplaced: dict[AllocationCopy, None] = field(default_factory=dict)
     exchanges_left: int = 20_000
 
-    def put(self, copy: Copy, place: Place | None) -> None:
+    def move_copy(self, copy: AllocationCopy, place: AllocationNode | None) -> None:
         """Move the copy to a node, or unassign it if `place` is None."""
         source, weight = copy.place, self.per_copy + self.per_byte * copy.size_bytes
         if source is not None:
@@ -192,12 +197,12 @@ class State:
         if copy.group.index.limit:
             place.of_index[copy.group.index.name] = place.of_index.get(copy.group.index.name, 0) + 1
 
-    def full(self, place: Place) -> bool:
+    def is_node_full(self, place: AllocationNode) -> bool:
         """Return whether the node has no room for another copy of any size."""
         over = place.most_bytes is not None and place.used_bytes > place.most_bytes
         return over or 0 < self.node_limit <= len(place.copies)
 
-    def promote(self, group: Group) -> None:
+    def promote_replica(self, group: ReplicationGroup) -> None:
         """Promote a started replica to primary, as the engine does when the primary's node stops.
 
         The copy on the newest version is chosen, or with segment replication, the copy on the oldest.
@@ -209,7 +214,7 @@ class State:
             chosen = min if group.index.segment else max
             group.primary = chosen(living, key=lambda item: item[:2])[2]
 
-    def relocate(self, place: Place, zone: str) -> None:
+    def change_zone(self, place: AllocationNode, zone: str) -> None:
         """Assign a stopped node to the zone in which it will rejoin."""
         place.attributes = {**place.attributes, self.zone_attribute: zone}
         place.location = tuple(place.attributes.get(name) for name in self.attributes)
@@ -221,13 +226,13 @@ class State:
         self.zones = tuple(
             len(
                 {place.attributes[name] for place in data if name in place.attributes}
-                | set(words(self.settings.effective(forced_setting(name))))
+                | set(parse_list_setting(self.settings.get_effective_value(get_forced_awareness_key(name))))
             )
             for name in self.attributes
         )
 
 
-def build_state(seen: Observation, nodes: Sequence[Node], target: Release) -> State:
+def build_allocation_state(seen: Observation, nodes: Sequence[Node], target: Release) -> AllocationState:
     """Build the allocation model from an observation. Known nodes that are down are marked as not present.
 
     A relocating copy is counted on its target. A copy of unknown size gets the size of another copy of its shard, or
@@ -235,26 +240,28 @@ def build_state(seen: Observation, nodes: Sequence[Node], target: Release) -> St
     """
     settings = seen.settings
     ranks = {release: at for at, release in enumerate(sorted({*(node.release for node in seen.nodes), target}))}
-    attributes = words(settings.effective(AWARE_OF))
-    zone = zone_attribute(settings, seen.nodes, nodes)
-    places: dict[str, Place] = {}
+    attributes = parse_list_setting(settings.get_effective_value(AWARENESS_ATTRIBUTES))
+    zone = detect_zone_attribute(settings, seen.nodes, nodes)
+    places: dict[str, AllocationNode] = {}
     for node in seen.nodes:
-        places[node.name] = _place(len(places), node, ranks[node.release], attributes, settings)
+        places[node.name] = _build_present_node(len(places), node, ranks[node.release], attributes, settings)
         places[node.name].open = node.name not in seen.leaving
     for known in nodes:
         if known.name not in places:
-            places[known.name] = _absent(len(places), known, ranks[target], target, attributes, zone=zone)
-    state = State(
+            places[known.name] = _build_absent_node(len(places), known, ranks[target], target, attributes, zone=zone)
+    state = AllocationState(
         settings=settings,
         places=places,
         indices={},
         groups={},
         attributes=attributes,
         zone_attribute=zone,
-        node_limit=whole(settings.effective("cluster.routing.allocation.total_shards_per_node")),
+        node_limit=parse_limit_setting(
+            settings.get_effective_value("cluster.routing.allocation.total_shards_per_node")
+        ),
         target=target,
         target_rank=ranks[target],
-        exempts_expanded=all(node.exempts_expanded for node in seen.nodes),
+        exempts_expanded=all(node.has_auto_expand_exemption for node in seen.nodes),
     )
     _add_indices(state, seen)
     _add_copies(state, seen.shards)
@@ -262,9 +269,11 @@ def build_state(seen: Observation, nodes: Sequence[Node], target: Release) -> St
     return state
 
 
-def _place(number: int, node: NodeSeen, rank: int, attributes: tuple[str, ...], settings: ClusterSettings) -> Place:
+def _build_present_node(
+    number: int, node: ObservedNode, rank: int, attributes: tuple[str, ...], settings: ClusterSettings
+) -> AllocationNode:
     used = node.disk_used_bytes
-    return Place(
+    return AllocationNode(
         number=number,
         name=node.name,
         id=node.id,
@@ -276,20 +285,24 @@ def _place(number: int, node: NodeSeen, rank: int, attributes: tuple[str, ...], 
         location=tuple(node.attributes.get(name) for name in attributes),
         total_bytes=node.disk_total_bytes,
         # Without disk statistics the engine applies no limit. The disk_room rule reports that.
-        most_bytes=None if used is None or node.only_caches else most_used_bytes(settings, node.disk_total_bytes),
+        most_bytes=None
+        if used is None or node.is_dedicated_frozen_node
+        else compute_max_used_bytes(settings, node.disk_total_bytes),
         used_bytes=used or 0,
         peak_bytes=used or 0,
     )
 
 
-def _absent(number: int, node: Node, rank: int, release: Release, attributes: tuple[str, ...], *, zone: str) -> Place:
+def _build_absent_node(
+    number: int, node: Node, rank: int, release: Release, attributes: tuple[str, ...], *, zone: str
+) -> AllocationNode:
     known = {zone: node.zone} if node.zone else {}
-    return Place(
+    return AllocationNode(
         number=number,
         name=node.name,
         id="",
         address=node.address,
-        roles=roles(node, None),
+        roles=get_node_roles(node, None),
         attributes=known,
         rank=rank,
         release=release,
@@ -300,67 +313,77 @@ def _absent(number: int, node: Node, rank: int, release: Release, attributes: tu
     )
 
 
-def _add_indices(state: State, seen: Observation) -> None:
+def _add_indices(state: AllocationState, seen: Observation) -> None:
     settings = state.settings
     keys = {*settings.persistent, *settings.transient, *settings.defaults}
-    effective = {key: settings.effective(key) or "" for key in keys if key.startswith("cluster.routing.allocation.")}
-    filters = filters_of(effective, "cluster")
+    effective = {
+        key: settings.get_effective_value(key) or "" for key in keys if key.startswith("cluster.routing.allocation.")
+    }
+    filters = parse_allocation_filters(effective, "cluster")
     enable = effective.get("cluster.routing.allocation.enable") or "all"
     has_tiers = any(node.engine is EngineKind.ELASTICSEARCH for node in seen.nodes)
-    known: dict[_Sort, Constraints] = {}
+    known: dict[_ConstraintsKey, Constraints] = {}
     for index in seen.indices:
-        state.indices[index.name] = _index(index, _constraints(index, filters, known, tiers=has_tiers), enable)
+        state.indices[index.name] = _build_index(
+            index, _get_constraints(index, filters, known, tiers=has_tiers), enable
+        )
     for copy in seen.shards:
         if copy.index not in state.indices:
-            bare = IndexSeen(copy.index, None, None, 1, len(seen.groups[copy.group]) - 1, closed=False, settings={})
-            state.indices[copy.index] = _index(bare, _constraints(bare, filters, known, tiers=has_tiers), enable)
+            bare = ObservedIndex(copy.index, None, None, 1, len(seen.groups[copy.group]) - 1, closed=False, settings={})
+            state.indices[copy.index] = _build_index(
+                bare, _get_constraints(bare, filters, known, tiers=has_tiers), enable
+            )
 
 
-def _index(seen: IndexSeen, constraints: Constraints, enable: str) -> Index:
+def _build_index(seen: ObservedIndex, constraints: Constraints, enable: str) -> AllocationIndex:
     allocation = "index.routing.allocation."
-    return Index(
+    return AllocationIndex(
         name=seen.name,
         constraints=constraints,
         wanted=seen.replicas + 1,
-        limit=whole(seen.settings.get(f"{allocation}total_shards_per_node")),
+        limit=parse_limit_setting(seen.settings.get(f"{allocation}total_shards_per_node")),
         enable=(seen.settings.get(f"{allocation}enable") or enable).lower(),
-        segment=seen.segment_replication,
+        segment=seen.has_segment_replication,
         fixed=seen.closed and seen.settings.get("index.verified_before_close") != "true",
-        expands=_expands(seen),
+        expands=_parse_auto_expand(seen),
     )
 
 
-_Sort = tuple[tuple[Filter, ...], tuple[tuple[str, tuple[str, ...]], ...], str]
+_ConstraintsKey = tuple[tuple[AllocationFilter, ...], tuple[tuple[str, tuple[str, ...]], ...], str]
 
 
-def _constraints(
-    index: IndexSeen, cluster: tuple[Filter, ...], known: dict[_Sort, Constraints], *, tiers: bool
+def _get_constraints(
+    index: ObservedIndex,
+    cluster: tuple[AllocationFilter, ...],
+    known: dict[_ConstraintsKey, Constraints],
+    *,
+    tiers: bool,
 ) -> Constraints:
     prefix = "index.routing.allocation."
     wanted = tuple(
-        (f"{kind}.{key}", words(value))
+        (f"{kind}.{key}", parse_list_setting(value))
         for kind, key in (("include", "_tier_preference"), ("require", "_tier"), ("include", "_tier"))
         if tiers and (value := index.settings.get(f"{prefix}{kind}.{key}"))
     )
-    mounted = index.settings.get("index.store.type", "") if index.searchable_snapshot else ""
+    mounted = index.settings.get("index.store.type", "") if index.is_searchable_snapshot else ""
     if mounted == "snapshot":
         mounted = "partial" if index.settings.get("index.store.snapshot.partial") == "true" else ""
-    own = filters_of(index.settings, "index") if index.settings else ()
+    own = parse_allocation_filters(index.settings, "index") if index.settings else ()
     sort = (cluster + own, wanted, mounted)
     return known.setdefault(sort, Constraints(*sort))
 
 
-def _expands(index: IndexSeen) -> tuple[int, int | None] | None:
+def _parse_auto_expand(index: ObservedIndex) -> tuple[int, int | None] | None:
     low, dash, high = index.settings.get("index.auto_expand_replicas", "false").partition("-")
-    if not index.expands or not dash or not low.isdecimal():
+    if not index.has_auto_expand_replicas or not dash or not low.isdecimal():
         return None
     return int(low), int(high) if high.isdecimal() else None
 
 
-def _add_copies(state: State, shards: tuple[ShardCopy, ...]) -> None:
+def _add_copies(state: AllocationState, shards: tuple[ShardCopy, ...]) -> None:
     known = [copy.size_bytes for copy in shards if copy.size_bytes is not None]
     mean = sum(known) // len(known) if known else 0
-    largest = _largest(shards) if len(known) < len(shards) else {}
+    largest = _get_largest_copy_sizes(shards) if len(known) < len(shards) else {}
     data = sum(place.holds_data for place in state.places.values()) or 1
     total = sum(known) + mean * (len(shards) - len(known))
     state.common_bytes = mean
@@ -370,17 +393,17 @@ def _add_copies(state: State, shards: tuple[ShardCopy, ...]) -> None:
         key = seen.group
         group = state.groups.get(key)
         if group is None:
-            group = state.groups[key] = Group(state.indices[seen.index], seen.shard)
+            group = state.groups[key] = ReplicationGroup(state.indices[seen.index], seen.shard)
             group.index.groups.append(group)
         size = largest.get(key, mean) if seen.size_bytes is None else seen.size_bytes
-        copy = Copy(group, size, None, started=False)
+        copy = AllocationCopy(group, size, None, started=False)
         group.copies.append(copy)
         if seen.primary:
             group.primary = copy
         _place_copy(state, copy, seen)
 
 
-def _largest(shards: tuple[ShardCopy, ...]) -> dict[tuple[str, int], int]:
+def _get_largest_copy_sizes(shards: tuple[ShardCopy, ...]) -> dict[tuple[str, int], int]:
     """Return the largest known copy size for each shard."""
     largest: dict[tuple[str, int], int] = {}
     for seen in shards:
@@ -389,7 +412,7 @@ def _largest(shards: tuple[ShardCopy, ...]) -> dict[tuple[str, int], int]:
     return largest
 
 
-def _place_copy(state: State, copy: Copy, seen: ShardCopy) -> None:
+def _place_copy(state: AllocationState, copy: AllocationCopy, seen: ShardCopy) -> None:
     """Put the copy on its node. The observed disk usage includes it already, unless it is still relocating there."""
     place = state.places.get(seen.relocating_to or seen.node or "")
     if place is None:
@@ -397,7 +420,7 @@ def _place_copy(state: State, copy: Copy, seen: ShardCopy) -> None:
         return
     arrived = seen.relocating_to is None
     used, peak = place.used_bytes, place.peak_bytes
-    state.put(copy, place)
-    copy.started = seen.serving
+    state.move_copy(copy, place)
+    copy.started = seen.is_serving
     if arrived:
         place.used_bytes, place.peak_bytes = used, peak

@@ -29,11 +29,11 @@ from operator import attrgetter, countOf
 from statistics import fmean
 
 from shardlift.model.plan import NodePlan
-from shardlift.model.sub_step import AT_ONCE, SubStep
+from shardlift.model.sub_step import PARALLEL_SUB_STEPS, SubStep
 from shardlift.model.task import StepRow, StepStatus, Task
 from shardlift.model.wait import WaitKind
 from shardlift.planning.estimates.downtime import DOWNTIME_SPREAD
-from shardlift.planning.estimates.final_balancing import worth_waiting
+from shardlift.planning.estimates.final_balancing import should_wait_for_rebalancing
 
 _DRAIN, _HOLD, _SHUTDOWN = SubStep.DATA_MIGRATION, SubStep.ALLOCATION_HOLD, SubStep.NODE_SHUTDOWN
 _REPLACED, _BOOT = SubStep.NODE_REPLACEMENT, SubStep.NODE_START
@@ -48,7 +48,7 @@ _COPY_BYTES, _ROUND_S = 2_500_000, 0.57
 _PRIOR_DEVIATION = 0.5
 # For independent nodes, 1.28 standard deviations would give an 80% interval, but later nodes hold more copies than
 # earlier ones. This factor achieves 80% in simulated upgrades.
-_FOUR_OF_FIVE = 1.64
+_CONFIDENCE_FACTOR = 1.64
 _SUB_STEPS = len(SubStep)
 _STATUS, _PROGRESS = attrgetter("status"), attrgetter("progress")
 
@@ -67,7 +67,7 @@ class Eta:
 
 
 @dataclass(frozen=True, slots=True)
-class _Took:
+class _DurationStats:
     """The mean and standard deviation of a sub-step's duration in seconds, over `count` measurements."""
 
     mean_s: float
@@ -76,7 +76,7 @@ class _Took:
 
 
 @dataclass(frozen=True, slots=True)
-class _Part:
+class _WorkItem:
     """One piece of the remaining work."""
 
     order: int
@@ -86,7 +86,7 @@ class _Part:
 
 
 @dataclass(frozen=True, slots=True)
-class _Left:
+class _RemainingWork:
     """The totals of several work items, and the sub-step number of each."""
 
     left_s: float
@@ -95,7 +95,7 @@ class _Left:
     orders: tuple[int, ...]
 
     @classmethod
-    def of(cls, parts: Sequence[_Part]) -> _Left:
+    def from_items(cls, parts: Sequence[_WorkItem]) -> _RemainingWork:
         return cls(
             sum(part.left_s for part in parts),
             sum(part.deviation_s**2 for part in parts),
@@ -105,14 +105,14 @@ class _Left:
 
 
 @dataclass(frozen=True, slots=True)
-class _Paces:
+class _EvacuationPace:
     """The measured evacuation time in seconds per byte and per shard copy, or None if not yet measured."""
 
     work_s: float | None
     copy_s: float | None
 
 
-def eta(task: Task, now: datetime) -> Eta | None:
+def compute_eta(task: Task, now: datetime) -> Eta | None:
     """Return the task's ETA at `now`, or None until every remaining sub-step has been measured on some node.
 
     The ETA of an ended task is zero. Batches run sequentially. For work that a batch's nodes do in parallel, the
@@ -123,89 +123,104 @@ def eta(task: Task, now: datetime) -> Eta | None:
     if not task.steps:
         return None
     if task.plan.downtime:
-        return _of_downtime(task, now)
-    took, drains = _measured(task), _drains(task)
-    paces = _Paces(_seconds_per(_work_moved, drains), _seconds_per(_copies_moved, drains))
-    balancing, batches = _final_balancing(task, took.get(_DRAIN), paces, now), _left_of_batches(task, took, paces, now)
+        return _compute_full_restart_eta(task, now)
+    stats, drains = _measure_step_durations(task), _list_finished_drains(task)
+    paces = _EvacuationPace(
+        _compute_seconds_per_unit(_get_effective_bytes_moved, drains),
+        _compute_seconds_per_unit(_get_copies_moved, drains),
+    )
+    balancing, batches = (
+        _estimate_remaining_rebalancing(task, stats.get(_DRAIN), paces, now),
+        _estimate_batches(task, stats, paces, now),
+    )
     if balancing is None or batches is None:
         return None
-    known = [_Left.of([balancing]), *batches]
+    known = [_RemainingWork.from_items([balancing]), *batches]
     left_s = sum(some.left_s for some in known)
     variance = sum(some.variance for some in known)
     # An error in the mean repeats on every remaining node.
     for order, count in Counter(chain.from_iterable(some.orders for some in known)).items():
-        if order in took:
-            variance += (count * took[order].deviation_s) ** 2 / took[order].count
-    off_s = _FOUR_OF_FIVE * math.sqrt(variance)
+        if order in stats:
+            variance += (count * stats[order].deviation_s) ** 2 / stats[order].count
+    margin_s = _CONFIDENCE_FACTOR * math.sqrt(variance)
     overdue_s = sum(some.overdue_s for some in known)
-    held_s = _held_s(task, now)
+    held_s = _get_remaining_hold_s(task, now)
     # An overdue sub-step may overrun by the same amount again.
-    low_s, high_s = max(left_s - off_s, 0.0), left_s + off_s + overdue_s
+    low_s, high_s = max(left_s - margin_s, 0.0), left_s + margin_s + overdue_s
     return Eta(held_s + left_s, held_s + low_s, held_s + high_s, tuple(some.left_s for some in batches))
 
 
-def _held_s(task: Task, now: datetime) -> float:
+def _get_remaining_hold_s(task: Task, now: datetime) -> float:
     return max((task.hold_until - now).total_seconds(), 0.0) if task.hold_until else 0.0
 
 
-def _of_downtime(task: Task, now: datetime) -> Eta | None:
+def _compute_full_restart_eta(task: Task, now: datetime) -> Eta | None:
     """Return the ETA of a full-cluster restart, based on the plan's estimate.
 
     Return None if that estimate has been exceeded, or if the task involves manual work, a script or a reboot.
     """
-    whole_s, policy = task.plan.downtime_s, task.policy
-    if whole_s is None or policy.by_hand or policy.script or policy.reboot:
+    total_s, policy = task.plan.downtime_s, task.policy
+    if total_s is None or policy.by_hand or policy.script or policy.reboot:
         return None
     stop = min((row.begin for row in task.steps if row.order == _SHUTDOWN and row.begin), default=now)
-    left_s, off_s, held_s = whole_s - (now - stop).total_seconds(), whole_s * DOWNTIME_SPREAD, _held_s(task, now)
-    if left_s + off_s <= 0:
+    left_s, margin_s, held_s = (
+        total_s - (now - stop).total_seconds(),
+        total_s * DOWNTIME_SPREAD,
+        _get_remaining_hold_s(task, now),
+    )
+    if left_s + margin_s <= 0:
         return None
     work_s = max(left_s, 0.0)
-    return Eta(held_s + work_s, held_s + max(left_s - off_s, 0.0), held_s + left_s + off_s, (work_s,))
+    return Eta(held_s + work_s, held_s + max(left_s - margin_s, 0.0), held_s + left_s + margin_s, (work_s,))
 
 
-def _left_of_batches(task: Task, took: Mapping[int, _Took], paces: _Paces, now: datetime) -> list[_Left] | None:
+def _estimate_batches(
+    task: Task, stats: Mapping[int, _DurationStats], paces: _EvacuationPace, now: datetime
+) -> list[_RemainingWork] | None:
     """Estimate the remaining work for each batch, or return None if any of it is unknown.
 
     In a large plan most batches are finished or identical, so identical ones are computed only once.
     """
     batches, completed = [], set(task.completed)
-    alike: dict[object, _Left] = {}
+    cache: dict[object, _RemainingWork] = {}
     for number, batch in enumerate(task.plan.batches):
-        nodes = [(plan, task.steps_of(plan.name)) for plan in batch if plan.name not in completed]
-        key = tuple(_shape(plan, rows) or number for plan, rows in nodes)
-        left = alike.get(key) or _left_of_batch(nodes, took, paces, now)
+        nodes = [(plan, task.get_node_steps(plan.name)) for plan in batch if plan.name not in completed]
+        key = tuple(_make_cache_key(plan, rows) or number for plan, rows in nodes)
+        left = cache.get(key) or _estimate_batch(nodes, stats, paces, now)
         if left is None:
             return None
-        alike[key] = left
+        cache[key] = left
         batches.append(left)
     return batches
 
 
-def _shape(plan: NodePlan, rows: Sequence[StepRow]) -> object:
-    """Return a cache key with everything that `_parts` reads, or None if work on the node has started."""
+def _make_cache_key(plan: NodePlan, rows: Sequence[StepRow]) -> object:
+    """Return a cache key with everything that `_estimate_step_work` reads, or None if work on the node has started."""
     if any(map(_PROGRESS, rows)) or countOf(map(_STATUS, rows), StepStatus.WAITING) != _SUB_STEPS:
         return None
-    return plan.creates_spare, plan.takes_over, plan.empties_spare, plan.has_temporary_master, plan.leaving
+    return plan.should_create_spare, plan.takes_over, plan.empties_spare, plan.has_temporary_master, plan.leaving
 
 
-def _left_of_batch(
-    nodes: Iterable[tuple[NodePlan, Sequence[StepRow]]], took: Mapping[int, _Took], paces: _Paces, now: datetime
-) -> _Left | None:
-    parts: list[_Part] = []
-    at_once: dict[int, list[_Part]] = defaultdict(list)
+def _estimate_batch(
+    nodes: Iterable[tuple[NodePlan, Sequence[StepRow]]],
+    stats: Mapping[int, _DurationStats],
+    paces: _EvacuationPace,
+    now: datetime,
+) -> _RemainingWork | None:
+    parts: list[_WorkItem] = []
+    parallel: dict[int, list[_WorkItem]] = defaultdict(list)
     for plan, rows in nodes:
         for row in rows:
-            if row.status is StepStatus.SUCCESS or row.work_done:
+            if row.status is StepStatus.SUCCESS or row.is_work_done:
                 continue
-            for part in _parts(_without_people(row), plan, took, paces, now):
+            for part in _estimate_step_work(_exclude_approval_wait(row), plan, stats, paces, now):
                 if part is None:
                     return None
-                (at_once[row.order] if row.order in AT_ONCE else parts).append(part)
-    return _Left.of([*parts, *(max(some, key=lambda part: part.left_s) for some in at_once.values())])
+                (parallel[row.order] if row.order in PARALLEL_SUB_STEPS else parts).append(part)
+    return _RemainingWork.from_items([*parts, *(max(some, key=lambda part: part.left_s) for some in parallel.values())])
 
 
-def _without_people(row: StepRow) -> StepRow:
+def _exclude_approval_wait(row: StepRow) -> StepRow:
     """Return the row adjusted to exclude the time spent waiting for approval."""
     if row.order != _REJOIN:
         return row
@@ -214,88 +229,94 @@ def _without_people(row: StepRow) -> StepRow:
     return row if row.approved_at is None else replace(row, begin=row.approved_at)
 
 
-def _parts(
-    row: StepRow, plan: NodePlan, took: Mapping[int, _Took], paces: _Paces, now: datetime
-) -> Iterator[_Part | None]:
+def _estimate_step_work(
+    row: StepRow, plan: NodePlan, stats: Mapping[int, _DurationStats], paces: _EvacuationPace, now: datetime
+) -> Iterator[_WorkItem | None]:
     """Yield the remaining work of one sub-step, including work on the spare node. None means unknown."""
-    if row.order == _DRAIN and plan.creates_spare and not row.progress.keys() & {"bytes_left", "shards_left"}:
-        yield _share(_SPARE_BOOT, row, took.get(_SPARE_BOOT) or took.get(_BOOT), now)
+    if row.order == _DRAIN and plan.should_create_spare and not row.progress.keys() & {"bytes_left", "shards_left"}:
+        yield _estimate_remaining_work(_SPARE_BOOT, row, stats.get(_SPARE_BOOT) or stats.get(_BOOT), now)
         row = replace(row, status=StepStatus.WAITING)  # the drain itself has not started
     if row.order == _REPLACED and plan.takes_over:
-        yield _share(_SPARE_STOP, row, took.get(_SHUTDOWN), now)
+        yield _estimate_remaining_work(_SPARE_STOP, row, stats.get(_SHUTDOWN), now)
         row = replace(row, status=StepStatus.WAITING)
     if row.order == _LAST and plan.empties_spare and not plan.has_temporary_master:
-        yield _share(_SPARE_DRAIN, row, took.get(_DRAIN), now)
+        yield _estimate_remaining_work(_SPARE_DRAIN, row, stats.get(_DRAIN), now)
         row = replace(row, status=StepStatus.WAITING)
     if row.order == _HOLD and row.status is not StepStatus.RUNNING:
-        yield _share(_LEASES, row, took.get(_LEASES), now)
+        yield _estimate_remaining_work(_LEASES, row, stats.get(_LEASES), now)
     elif row.order == _HOLD and isinstance(wait_s := row.progress.get("lease_wait_s"), int | float):
-        yield _share(_LEASES, row, _Took(wait_s, 0.0, 1), now)
+        yield _estimate_remaining_work(_LEASES, row, _DurationStats(wait_s, 0.0, 1), now)
         row = replace(row, status=StepStatus.WAITING)  # the hold itself has not started
     if row.order == _DRAIN:
-        yield _drain_left(row, _drain_takes(plan, took.get(_DRAIN), paces), paces, now)
+        yield _estimate_remaining_drain(row, _estimate_drain_duration(plan, stats.get(_DRAIN), paces), paces, now)
     else:
-        yield _share(row.order, row, took.get(row.order), now)
+        yield _estimate_remaining_work(row.order, row, stats.get(row.order), now)
 
 
-def _drain_left(row: StepRow, took: _Took | None, paces: _Paces, now: datetime) -> _Part | None:
+def _estimate_remaining_drain(
+    row: StepRow, stats: _DurationStats | None, paces: _EvacuationPace, now: datetime
+) -> _WorkItem | None:
     if row.status is StepStatus.RUNNING and row.begin is not None:
         size_bytes, copies = row.progress.get("bytes_left"), row.progress.get("shards_left")
         left_s = None
         if isinstance(size_bytes, int) and paces.work_s is not None:
-            left_s = _work(size_bytes, copies) * paces.work_s
+            left_s = _add_copy_overhead(size_bytes, copies) * paces.work_s
         elif isinstance(copies, int) and paces.copy_s is not None:
             left_s = max(copies, 0) * paces.copy_s
         if left_s is not None:
-            return _Part(row.order, left_s, took.deviation_s if took else _PRIOR_DEVIATION * left_s)
-    return _share(row.order, row, took, now)
+            return _WorkItem(row.order, left_s, stats.deviation_s if stats else _PRIOR_DEVIATION * left_s)
+    return _estimate_remaining_work(row.order, row, stats, now)
 
 
-def _drain_takes(plan: NodePlan, took: _Took | None, paces: _Paces) -> _Took | None:
+def _estimate_drain_duration(
+    plan: NodePlan, stats: _DurationStats | None, paces: _EvacuationPace
+) -> _DurationStats | None:
     """Estimate the time to evacuate this node, falling back to the mean of all nodes if its data size is unknown."""
-    if took is None or plan.leaving is None or paces.work_s is None:
-        return took
-    mean_s = _work(plan.leaving.size_bytes, plan.leaving.copies) * paces.work_s
-    return replace(took, mean_s=mean_s, deviation_s=took.deviation_s * mean_s / took.mean_s if took.mean_s else 0.0)
+    if stats is None or plan.leaving is None or paces.work_s is None:
+        return stats
+    mean_s = _add_copy_overhead(plan.leaving.size_bytes, plan.leaving.copies) * paces.work_s
+    return replace(stats, mean_s=mean_s, deviation_s=stats.deviation_s * mean_s / stats.mean_s if stats.mean_s else 0.0)
 
 
-def _work(size_bytes: int, copies: object) -> int:
+def _add_copy_overhead(size_bytes: int, copies: object) -> int:
     return max(size_bytes, 0) + (max(copies, 0) * _COPY_BYTES if isinstance(copies, int) else 0)
 
 
-def _share(order: int, row: StepRow, took: _Took | None, now: datetime) -> _Part | None:
+def _estimate_remaining_work(order: int, row: StepRow, stats: _DurationStats | None, now: datetime) -> _WorkItem | None:
     """Subtract the row's elapsed time from the expected duration. Return None if the duration is unknown."""
-    if took is None:
+    if stats is None:
         return None
     spent_s = max((now - row.begin).total_seconds(), 0.0) if row.status is StepStatus.RUNNING and row.begin else 0.0
-    return _Part(order, max(took.mean_s - spent_s, 0.0), took.deviation_s, max(spent_s - took.mean_s, 0.0))
+    return _WorkItem(order, max(stats.mean_s - spent_s, 0.0), stats.deviation_s, max(spent_s - stats.mean_s, 0.0))
 
 
-def _final_balancing(task: Task, drain: _Took | None, paces: _Paces, now: datetime) -> _Part | None:
+def _estimate_remaining_rebalancing(
+    task: Task, drain: _DurationStats | None, paces: _EvacuationPace, now: datetime
+) -> _WorkItem | None:
     """Estimate the time left for the final rebalancing, from the plan or else from the duration of one evacuation."""
-    if not task.plan.balances_at_end:
-        return _Part(_BALANCING, 0.0, 0.0)
+    if not task.plan.needs_final_rebalancing:
+        return _WorkItem(_BALANCING, 0.0, 0.0)
     if drain is None:
         return None
-    mean_s, deviation_s = _balancing_takes(task, drain, paces)
-    most_s = task.plan.balancing_max_s
-    if most_s is not None and mean_s > most_s:
-        mean_s, deviation_s = most_s if worth_waiting(mean_s, most_s) else 0.0, 0.0
+    mean_s, deviation_s = _estimate_rebalancing_duration(task, drain, paces)
+    limit_s = task.plan.balancing_max_s
+    if limit_s is not None and mean_s > limit_s:
+        mean_s, deviation_s = limit_s if should_wait_for_rebalancing(mean_s, limit_s) else 0.0, 0.0
     last = None
-    if all(row.status is StepStatus.SUCCESS or row.work_done for row in task.steps):
+    if all(row.status is StepStatus.SUCCESS or row.is_work_done for row in task.steps):
         last = max((at for row in task.steps if (at := row.done_at)), default=None)
     spent_s = max((now - last).total_seconds(), 0.0) if last else 0.0
-    return _Part(_BALANCING, max(mean_s - spent_s, 0.0), deviation_s, max(spent_s - mean_s, 0.0))
+    return _WorkItem(_BALANCING, max(mean_s - spent_s, 0.0), deviation_s, max(spent_s - mean_s, 0.0))
 
 
-def _balancing_takes(task: Task, drain: _Took, paces: _Paces) -> tuple[float, float]:
+def _estimate_rebalancing_duration(task: Task, drain: _DurationStats, paces: _EvacuationPace) -> tuple[float, float]:
     """Return the mean and deviation of the rebalancing time in seconds.
 
     The assumed rate is the lower of the evacuation speed and the recovery limit.
     """
     if paces.work_s is None:
         return drain.mean_s, drain.deviation_s
-    limits = (row.evidence.get("recovery_limit_before_bytes_per_s") for row in _drains(task))
+    limits = (row.evidence.get("recovery_limit_before_bytes_per_s") for row in _list_finished_drains(task))
     byte_s = max([paces.work_s, *(1 / limit for limit in limits if isinstance(limit, int) and limit > 0)])
     balancing = task.plan.balancing
     if balancing is None:
@@ -304,34 +325,34 @@ def _balancing_takes(task: Task, drain: _Took, paces: _Paces) -> tuple[float, fl
     return mean_s, _PRIOR_DEVIATION * mean_s
 
 
-def _measured(task: Task) -> Mapping[int, _Took]:
+def _measure_step_durations(task: Task) -> Mapping[int, _DurationStats]:
     """Return duration statistics by sub-step number.
 
     Atypical rows are used only if there are no others: repeated attempts, a canary's rejoin, and a last sub-step that
     evacuated a spare node. A row that may include the wait for a task retry is never used.
     """
-    odd_ones = {(node.name, _REJOIN) for node in task.plan.nodes if node.canary}
-    odd_ones |= {(node.name, _LAST) for node in task.plan.nodes if node.empties_spare}
-    firsts = {node.name for node in task.plan.nodes if node.creates_spare}
+    atypical = {(node.name, _REJOIN) for node in task.plan.nodes if node.canary}
+    atypical |= {(node.name, _LAST) for node in task.plan.nodes if node.empties_spare}
+    firsts = {node.name for node in task.plan.nodes if node.should_create_spare}
     clean: dict[int, list[float]] = defaultdict(list)
     other: dict[int, list[float]] = defaultdict(list)
-    for row in task.succeeded:
+    for row in task.successful_steps:
         if row.begin is None or row.end is None:
             continue
         if row.attempts > 1 and task.execute_times > 1:
             continue
-        seen = other if row.attempts > 1 or (row.node, row.order) in odd_ones else clean
-        seen[row.order].append(_spent_s(_without_people(row)))
+        samples = other if row.attempts > 1 or (row.node, row.order) in atypical else clean
+        samples[row.order].append(_compute_net_duration_s(_exclude_approval_wait(row)))
         if row.order == _DRAIN and row.node in firsts:
-            seen[_SPARE_BOOT].append(_read_seconds(row, "spare_boot_s"))
+            samples[_SPARE_BOOT].append(_read_seconds(row, "spare_boot_s"))
         if row.order == _HOLD:
-            seen[_LEASES].append(
+            samples[_LEASES].append(
                 _read_seconds(row, "leases_waited_s") if row.evidence.get("leases_again") is True else 0.0
             )
-    return {order: _took(clean.get(order) or other[order]) for order in clean.keys() | other.keys()}
+    return {order: _compute_duration_stats(clean.get(order) or other[order]) for order in clean.keys() | other.keys()}
 
 
-def _spent_s(row: StepRow) -> float:
+def _compute_net_duration_s(row: StepRow) -> float:
     """Return a sub-step's duration in seconds, excluding a spare node's boot and the wait for retention leases."""
     assert row.begin is not None, "it has ended"
     assert row.end is not None, "it has ended"
@@ -346,32 +367,32 @@ def _read_seconds(row: StepRow, key: str) -> float:
     return float(seconds) if isinstance(seconds, int | float) else 0.0
 
 
-def _took(seen: Sequence[float]) -> _Took:
-    mean_s = fmean(seen)
-    off = sum((one - mean_s) ** 2 for one in seen) + (_PRIOR_DEVIATION * mean_s) ** 2
-    return _Took(mean_s, math.sqrt(off / len(seen)), len(seen))
+def _compute_duration_stats(samples: Sequence[float]) -> _DurationStats:
+    mean_s = fmean(samples)
+    off = sum((one - mean_s) ** 2 for one in samples) + (_PRIOR_DEVIATION * mean_s) ** 2
+    return _DurationStats(mean_s, math.sqrt(off / len(samples)), len(samples))
 
 
-def _drains(task: Task) -> list[StepRow]:
-    return [row for row in task.succeeded if row.order == _DRAIN]
+def _list_finished_drains(task: Task) -> list[StepRow]:
+    return [row for row in task.successful_steps if row.order == _DRAIN]
 
 
-def _seconds_per(moved: Callable[[StepRow], int], drains: Iterable[StepRow]) -> float | None:
+def _compute_seconds_per_unit(moved: Callable[[StepRow], int], drains: Iterable[StepRow]) -> float | None:
     """Return the seconds per unit of `moved` over the finished evacuations, or None if nothing has moved."""
     amount, spent_s = 0, 0.0
     for row in drains:
         if (some := moved(row)) > 0:
             amount += some
-            spent_s += _spent_s(row)
+            spent_s += _compute_net_duration_s(row)
     return spent_s / amount if amount else None
 
 
-def _copies_moved(row: StepRow) -> int:
+def _get_copies_moved(row: StepRow) -> int:
     moved = row.evidence.get("copies_moved")
     return moved if isinstance(moved, int) else 0
 
 
-def _work_moved(row: StepRow) -> int:
+def _get_effective_bytes_moved(row: StepRow) -> int:
     """Return the bytes moved plus the per-copy overhead, or 0 if the row records no bytes."""
     moved = row.evidence.get("bytes_moved")
-    return _work(moved, _copies_moved(row)) if isinstance(moved, int) and moved > 0 else 0
+    return _add_copy_overhead(moved, _get_copies_moved(row)) if isinstance(moved, int) and moved > 0 else 0

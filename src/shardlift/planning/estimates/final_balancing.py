@@ -8,30 +8,30 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
 from shardlift.model import REBALANCE, ClusterSettings, FinalBalancing
-from shardlift.planning.allocation.chooser import Chooser
 from shardlift.planning.allocation.deciders import awareness
-from shardlift.planning.allocation.state import Copy, Place, State
+from shardlift.planning.allocation.node_selector import NodeSelector
+from shardlift.planning.allocation.state import AllocationCopy, AllocationNode, AllocationState
 
-_AT_ONCE, _AT_ONCE_DEFAULT = "cluster.routing.allocation.cluster_concurrent_rebalance", 2
+_CONCURRENCY_SETTING, _DEFAULT_CONCURRENCY = "cluster.routing.allocation.cluster_concurrent_rebalance", 2
 
 # The engines' balancers accept a difference of one copy.
-_UNEVEN = 2
+_IMBALANCE_MIN = 2
 # The limit on simulated moves. It affects only the ETA, and with 1,000 nodes each move costs several milliseconds.
-_BALANCED_MAX = 2_000
+_MOVES_MAX = 2_000
 # The estimate may be up to twice the actual duration.
 _ERROR_MAX = 2
 
 
 @dataclass(frozen=True, slots=True)
-class _Moved:
+class _Transfer:
     """The source node, target node and size of one shard transfer."""
 
-    source: Place
-    target: Place
+    source: AllocationNode
+    target: AllocationNode
     size_bytes: int
 
 
-def final_balancing(state: State, settings: ClusterSettings, *, aware: bool) -> FinalBalancing:
+def estimate_final_rebalancing(state: AllocationState, settings: ClusterSettings, *, aware: bool) -> FinalBalancing:
     """Estimate what the engine moves once Shardlift has restored the cluster settings.
 
     If the plan enables zone awareness (`aware`), copies that share a zone are separated first. The engine then balances
@@ -41,27 +41,30 @@ def final_balancing(state: State, settings: ClusterSettings, *, aware: bool) -> 
     """
     if aware:
         state.attributes = (state.zone_attribute,)
-        for place in state.places.values():
-            place.location = (place.attributes.get(state.zone_attribute),)
+        for node in state.places.values():
+            node.location = (node.attributes.get(state.zone_attribute),)
         state.count_zones()
-    chooser = Chooser(state)
-    parted = list(_part(state, chooser)) if aware else []
-    evened = list(_even_out(state, chooser)) if settings.effective(REBALANCE) != "none" else []
-    count, at_once = len(parted) + len(evened), int(settings.effective(_AT_ONCE) or _AT_ONCE_DEFAULT)
+    selector = NodeSelector(state)
+    separated = list(_spread_across_zones(state, selector)) if aware else []
+    balanced = list(_balance_copy_counts(state, selector)) if settings.get_effective_value(REBALANCE) != "none" else []
+    count, concurrency = (
+        len(separated) + len(balanced),
+        int(settings.get_effective_value(_CONCURRENCY_SETTING) or _DEFAULT_CONCURRENCY),
+    )
     # -1 is no limit.
-    rounds = math.ceil(count / at_once) if at_once > 0 else min(count, 1)
-    return FinalBalancing(_busiest(parted) + _busiest(evened), rounds)
+    rounds = math.ceil(count / concurrency) if concurrency > 0 else min(count, 1)
+    return FinalBalancing(_get_busiest_node_bytes(separated) + _get_busiest_node_bytes(balanced), rounds)
 
 
-def worth_waiting(takes_s: float, limit_s: float) -> bool:
+def should_wait_for_rebalancing(duration_s: float, limit_s: float) -> bool:
     """Return whether rebalancing can plausibly finish within the timeout.
 
     If not, the task would wait and still end with shards relocating.
     """
-    return takes_s <= _ERROR_MAX * limit_s
+    return duration_s <= _ERROR_MAX * limit_s
 
 
-def _busiest(moves: Iterable[_Moved]) -> int:
+def _get_busiest_node_bytes(moves: Iterable[_Transfer]) -> int:
     """Return the bytes that the busiest node sends or receives. A peer recovery always reads from the primary."""
     sent: Counter[str] = Counter()
     received: Counter[str] = Counter()
@@ -71,48 +74,50 @@ def _busiest(moves: Iterable[_Moved]) -> int:
     return max((*sent.values(), *received.values()), default=0)
 
 
-def _part(state: State, chooser: Chooser) -> Iterator[_Moved]:
+def _spread_across_zones(state: AllocationState, selector: NodeSelector) -> Iterator[_Transfer]:
     """Move each copy that violates zone awareness to the least loaded node that accepts it."""
     for group in state.groups.values():
         for copy in group.copies:
             if copy.place is None or awareness(state, copy, copy.place) is None:
                 continue
-            target = chooser.choose(copy)
+            target = selector.select_node(copy)
             if target is not None:
-                yield _moved(state, copy, target)
+                yield _transfer_copy(state, copy, target)
 
 
-def _even_out(state: State, chooser: Chooser) -> Iterator[_Moved]:
+def _balance_copy_counts(state: AllocationState, selector: NodeSelector) -> Iterator[_Transfer]:
     """Move copies from the fullest node to the emptiest, as long as the deciders allow it."""
-    light = [place for place in state.places.values() if place.present and place.holds_data]
-    counts = {place: len(place.copies) for place in light}
-    for _ in range(_BALANCED_MAX):
+    light = [node for node in state.places.values() if node.present and node.holds_data]
+    counts = {node: len(node.copies) for node in light}
+    for _ in range(_MOVES_MAX):
         if not light:
             return
         target = min(light, key=counts.__getitem__)
-        copy = _spare_copy(chooser, counts, target)
+        copy = _find_movable_copy(selector, counts, target)
         if copy is None:
             light.remove(target)
         else:
             assert copy.place is not None, "it was found on a node"
             counts[copy.place] -= 1
             counts[target] += 1
-            yield _moved(state, copy, target)
+            yield _transfer_copy(state, copy, target)
 
 
-def _spare_copy(chooser: Chooser, counts: dict[Place, int], target: Place) -> Copy | None:
-    for place in sorted(counts, key=counts.__getitem__, reverse=True):
-        if counts[place] - counts[target] < _UNEVEN:
+def _find_movable_copy(
+    selector: NodeSelector, counts: dict[AllocationNode, int], target: AllocationNode
+) -> AllocationCopy | None:
+    for node in sorted(counts, key=counts.__getitem__, reverse=True):
+        if counts[node] - counts[target] < _IMBALANCE_MIN:
             return None
-        found = next((copy for copy in place.copies if chooser.legal(copy, target)), None)
+        found = next((copy for copy in node.copies if selector.can_allocate(copy, target)), None)
         if found is not None:
             return found
     return None
 
 
-def _moved(state: State, copy: Copy, target: Place) -> _Moved:
+def _transfer_copy(state: AllocationState, copy: AllocationCopy, target: AllocationNode) -> _Transfer:
     primary = copy.group.primary
     source = (primary.place if primary is not None else None) or copy.place
     assert source is not None, "it has a place"
-    state.put(copy, target)
-    return _Moved(source, target, copy.size_bytes)
+    state.move_copy(copy, target)
+    return _Transfer(source, target, copy.size_bytes)

@@ -6,74 +6,74 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
-from shardlift.model import ClusterSettings, Recovery, RetainedCopy
-from shardlift.planning.estimates.recovery_rate import RECOVERY_LIMIT, limit_bytes
+from shardlift.model import ClusterSettings, Recovery, RetentionLease
+from shardlift.planning.estimates.recovery_rate import RECOVERY_LIMIT, parse_recovery_limit
 
 # The engines' value of index.soft_deletes.retention_lease.sync_interval.
-LEASES_RENEWED_S = 30.0
+LEASE_RENEWAL_INTERVAL_S = 30.0
 # The engine's timer is a little late, and a renewal needs a moment to reach the replicas.
-_LATE_S = 1.0
+_RENEWAL_DELAY_S = 1.0
 # Copy time counts double, because shards have one copy fewer and clients compete for disks and network.
-_COPYING_COUNTS = 2
-_USUAL_BYTES_PER_S = 40 << 20
+_COPY_COST_FACTOR = 2
+_DEFAULT_BYTES_PER_S = 40 << 20
 # For a smaller copy, fixed overhead dominates the recovery time.
 _MEASURED_FROM_BYTES = 8 << 20
 # The engines update file sizes only every 10 s, and document counts only after a refresh.
 _DOCUMENT_BYTES = 1024
 
 
-def copy_rate(settings: ClusterSettings, recoveries: Iterable[Recovery]) -> float:
+def estimate_copy_rate(settings: ClusterSettings, recoveries: Iterable[Recovery]) -> float:
     """Return the expected bytes per second: the lower of the recovery limit and the measured recovery rate."""
-    limit = limit_bytes(settings.effective(RECOVERY_LIMIT) or "") or _USUAL_BYTES_PER_S
+    limit = parse_recovery_limit(settings.get_effective_value(RECOVERY_LIMIT) or "") or _DEFAULT_BYTES_PER_S
     timed = [one for one in recoveries if one.bytes >= _MEASURED_FROM_BYTES and one.took_ms > 0]
     if not timed:
         return limit
     return min(limit, 1000 * sum(one.bytes for one in timed) / sum(one.took_ms for one in timed))
 
 
-def size_bytes(copies: Iterable[RetainedCopy]) -> int:
+def estimate_copy_bytes(copies: Iterable[RetentionLease]) -> int:
     return sum(max(one.bytes, (one.docs or one.behind) * _DOCUMENT_BYTES) for one in copies)
 
 
-def copying_s(copies: Iterable[RetainedCopy], bytes_per_s: float) -> float:
+def estimate_copy_cost_s(copies: Iterable[RetentionLease], bytes_per_s: float) -> float:
     """Return the cost of copying these shards' files, expressed as seconds of waiting."""
-    return _COPYING_COUNTS * size_bytes(copies) / bytes_per_s
+    return _COPY_COST_FACTOR * estimate_copy_bytes(copies) / bytes_per_s
 
 
-def renewed_within_s(copy: RetainedCopy) -> float:
+def estimate_next_renewal_s(copy: RetentionLease) -> float:
     """Return the seconds until the copy's retention lease is next renewed.
 
     Each index has its own timer, whose phase is derived from the last renewal.
     """
     if copy.age_s is None:
-        return LEASES_RENEWED_S
-    return LEASES_RENEWED_S - max(copy.age_s - _LATE_S, 0) % LEASES_RENEWED_S
+        return LEASE_RENEWAL_INTERVAL_S
+    return LEASE_RENEWAL_INTERVAL_S - max(copy.age_s - _RENEWAL_DELAY_S, 0) % LEASE_RENEWAL_INTERVAL_S
 
 
-def best_wait_s(copies: Iterable[RetainedCopy], bytes_per_s: float) -> float | None:
+def choose_lease_wait_s(copies: Iterable[RetentionLease], bytes_per_s: float) -> float | None:
     """Return the wait in seconds that saves the most time, or None if copying is always cheaper than waiting."""
     saved_s, best_gain_s, best_s = 0.0, 0.0, None
-    for copy in sorted((one for one in copies if one.rebuilt), key=renewed_within_s):
-        saved_s += copying_s([copy], bytes_per_s)
-        if (gain_s := saved_s - renewed_within_s(copy)) > best_gain_s:
-            best_gain_s, best_s = gain_s, renewed_within_s(copy)
+    for copy in sorted((one for one in copies if one.needs_file_recovery), key=estimate_next_renewal_s):
+        saved_s += estimate_copy_cost_s([copy], bytes_per_s)
+        if (gain_s := saved_s - estimate_next_renewal_s(copy)) > best_gain_s:
+            best_gain_s, best_s = gain_s, estimate_next_renewal_s(copy)
     return best_s
 
 
-def behind_again(looks: Sequence[tuple[float, Iterable[RetainedCopy]]], bytes_per_s: float) -> bool:
+def needs_another_lease_wait(samples: Sequence[tuple[float, Iterable[RetentionLease]]], bytes_per_s: float) -> bool:
     """Return whether clients write enough in 30 s that the next node must also wait for a lease renewal.
 
     Each sample holds a time in seconds, on any clock, and the copies observed at that time.
     """
-    watched_s = looks[-1][0] - looks[0][0]
+    watched_s = samples[-1][0] - samples[0][0]
     grown: Counter[tuple[str, int]] = Counter()
-    seen: dict[tuple[str, int], RetainedCopy] = {}
-    for _, copies in looks:
+    seen: dict[tuple[str, int], RetentionLease] = {}
+    for _, copies in samples:
         for copy in copies:
             group = copy.index, copy.shard
             # A renewal resets `behind`, so the writes just before it are unknown.
             grown[group] += max(copy.behind - seen[group].behind, 0) if group in seen else 0
             seen[group] = copy
-    share = LEASES_RENEWED_S / watched_s if watched_s > 0 else 0.0
+    share = LEASE_RENEWAL_INTERVAL_S / watched_s if watched_s > 0 else 0.0
     later = (replace(copy, behind=int(grown[group] * share), age_s=None) for group, copy in seen.items())
-    return best_wait_s(later, bytes_per_s) is not None
+    return choose_lease_wait_s(later, bytes_per_s) is not None

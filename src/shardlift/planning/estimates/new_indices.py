@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 
-from shardlift.model import Finding, IndexSeen, Observation
+from shardlift.model import Finding, Observation, ObservedIndex
 from shardlift.planning.rules.rule_input import warns
 
 RULE = "new_indices_due"
@@ -14,9 +14,11 @@ _WEEK = timedelta(days=7)
 _DAYS_MIN = 3
 
 
-def new_indices_findings(cluster: str, seen: Observation, duration_s: float) -> tuple[Finding, ...]:
+def warn_about_new_indices(cluster: str, seen: Observation, duration_s: float) -> tuple[Finding, ...]:
     """Return a warning if new indices with replicas are expected within `duration_s`, based on the last seven days."""
-    created = [at for index in seen.indices if index.replicas for at in _created(index) if seen.at - at < _WEEK]
+    created = [
+        at for index in seen.indices if index.replicas for at in _iter_creation_date(index) if seen.at - at < _WEEK
+    ]
     expected = round(len(created) * duration_s / _WEEK.total_seconds())
     if not expected or len({at.date() for at in created}) < _DAYS_MIN:
         return ()
@@ -33,7 +35,7 @@ def new_indices_findings(cluster: str, seen: Observation, duration_s: float) -> 
     )
 
 
-def _created(index: IndexSeen) -> Iterator[datetime]:
+def _iter_creation_date(index: ObservedIndex) -> Iterator[datetime]:
     date = index.settings.get("index.creation_date", "")
     if date.isdecimal():
         yield datetime.fromtimestamp(int(date) / 1000, UTC)

@@ -11,9 +11,9 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 
-from shardlift.model import Gates, NodeSeen
-from shardlift.planning.gates import closed_gates
-from shardlift.planning.rules.cluster_state import load_figures
+from shardlift.model import Gates, ObservedNode
+from shardlift.planning.gates import check_gate_limits
+from shardlift.planning.rules.cluster_state import list_load_metrics
 
 RECOVERY_LIMIT = "indices.recovery.max_bytes_per_sec"
 _UNITS = {"b": 0, "k": 1, "kb": 1, "m": 2, "mb": 2, "g": 3, "gb": 3, "t": 4, "tb": 4, "p": 5, "pb": 5}
@@ -27,12 +27,12 @@ _HEAP_CALM_PERCENT, _HEAP_BUSY_PERCENT = 75, 85
 _LATENCY_CALM_SHARE = 0.8
 _LATENCIES = frozenset({"search_latency_ms", "write_latency_ms"})
 # Slower recoveries do not help a full disk.
-_NO_LOAD = frozenset({"disk_percent"})
+_NON_LOAD_GATES = frozenset({"disk_percent"})
 # By default, Elasticsearch derives the limit from the memory size on nodes that have only these data tiers.
-_OWN_LIMIT = frozenset({"data_cold", "data_frozen"})
+_MEMORY_BASED_TIERS = frozenset({"data_cold", "data_frozen"})
 
 
-class Load(StrEnum):
+class LoadLevel(StrEnum):
     """The load level of the nodes. `ALARM` means that a node's load is unknown or exceeds one of the task's gates."""
 
     CALM = "calm"
@@ -42,48 +42,50 @@ class Load(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class LoadSeen:
+class LoadAssessment:
     """The load level of the busiest node. `why` gives the node name and the metric, unless all nodes are calm."""
 
-    load: Load
+    load: LoadLevel
     why: str = ""
 
 
-def next_limit_bytes(base_bytes: int, present_bytes: int, load: Load, factor: int) -> int:
+def compute_next_recovery_limit(base_bytes: int, current_bytes: int, load: LoadLevel, factor: int) -> int:
     """Return the next recovery limit in bytes per second, between `base_bytes` and `factor` times that value."""
     wanted = {
-        Load.CALM: present_bytes * 2,
-        Load.FAIR: present_bytes,
-        Load.BUSY: present_bytes // 2,
-        Load.ALARM: base_bytes,
+        LoadLevel.CALM: current_bytes * 2,
+        LoadLevel.FAIR: current_bytes,
+        LoadLevel.BUSY: current_bytes // 2,
+        LoadLevel.ALARM: base_bytes,
     }[load]
     return max(base_bytes, min(wanted, base_bytes * factor))
 
 
-def judge_load(before: tuple[NodeSeen, ...], now: tuple[NodeSeen, ...], gates: Gates) -> LoadSeen:
+def assess_load(before: tuple[ObservedNode, ...], now: tuple[ObservedNode, ...], gates: Gates) -> LoadAssessment:
     """Classify the cluster load between two readings.
 
     `before` may be empty, but CALM requires both readings of every node. Latency is limited only by the task's gates,
     because only the operator knows what counts as slow.
     """
     if not now:
-        return LoadSeen(Load.ALARM, "the node load is unknown")
+        return LoadAssessment(LoadLevel.ALARM, "the node load is unknown")
     earlier = {node.name: node for node in before}
-    limits = {name: limit for name, limit in gates.limits.items() if name not in _NO_LOAD}
+    limits = {name: limit for name, limit in gates.limits.items() if name not in _NON_LOAD_GATES}
     tighter = {name: limit * _LATENCY_CALM_SHARE for name, limit in limits.items() if name in _LATENCIES}
-    asked = (
-        (Load.ALARM, _unknown(now)),
-        (Load.ALARM, _closed(earlier, now, limits)),
-        (Load.BUSY, _above(earlier, now, calm=False)),
-        (Load.FAIR, _above(earlier, now, calm=True)),
-        (Load.FAIR, _closed(earlier, now, tighter)),
-        (Load.FAIR, (f"{node.name} has just joined" for node in now if node.name not in earlier)),
+    checks = (
+        (LoadLevel.ALARM, _describe_missing_metrics(now)),
+        (LoadLevel.ALARM, _describe_closed_gates(earlier, now, limits)),
+        (LoadLevel.BUSY, _describe_exceeded_thresholds(earlier, now, calm=False)),
+        (LoadLevel.FAIR, _describe_exceeded_thresholds(earlier, now, calm=True)),
+        (LoadLevel.FAIR, _describe_closed_gates(earlier, now, tighter)),
+        (LoadLevel.FAIR, (f"{node.name} has just joined" for node in now if node.name not in earlier)),
     )
-    return next((LoadSeen(load, why) for load, found in asked for why in found), LoadSeen(Load.CALM))
+    return next(
+        (LoadAssessment(load, reason) for load, found in checks for reason in found), LoadAssessment(LoadLevel.CALM)
+    )
 
 
-def base_limit_bytes(
-    chosen: str | None, configured: Mapping[str, str | None], default: str | None, nodes: tuple[NodeSeen, ...]
+def find_base_recovery_limit(
+    chosen: str | None, configured: Mapping[str, str | None], default: str | None, nodes: tuple[ObservedNode, ...]
 ) -> int | None:
     """Return the recovery limit of all nodes in bytes per second, or None if it is unlimited or not uniform.
 
@@ -92,24 +94,24 @@ def base_limit_bytes(
     `default`: the engine's default.
     """
     if chosen is not None:
-        return limit_bytes(chosen)
+        return parse_recovery_limit(chosen)
     if any(node.name not in configured for node in nodes):
         return None
     texts = {configured[node.name] for node in nodes}
     if len(texts) != 1:
         return None
     (text,) = texts
-    if text is None and any(_own_limit(node) for node in nodes):
+    if text is None and any(_has_memory_based_limit(node) for node in nodes):
         return None
-    return limit_bytes(text or default or "")
+    return parse_recovery_limit(text or default or "")
 
 
-def limit_text(size_bytes: int) -> str:
+def format_recovery_limit(size_bytes: int) -> str:
     """Format a recovery limit in bytes. Operators do not use that unit, so Shardlift can recognize its own value."""
     return f"{size_bytes}b"
 
 
-def limit_bytes(text: str) -> int | None:
+def parse_recovery_limit(text: str) -> int | None:
     """Parse a limit such as `40mb` into bytes. Return None if it is invalid or unlimited."""
     found = _SIZE.fullmatch(text.strip().lower())
     if found is None or found[2] not in _UNITS:
@@ -117,36 +119,40 @@ def limit_bytes(text: str) -> int | None:
     return int(float(found[1]) * 1024 ** _UNITS[found[2]]) or None
 
 
-def _own_limit(node: NodeSeen) -> bool:
+def _has_memory_based_limit(node: ObservedNode) -> bool:
     data = {role for role in node.roles if role == "data" or role.startswith("data_")}
-    return bool(data) and data <= _OWN_LIMIT
+    return bool(data) and data <= _MEMORY_BASED_TIERS
 
 
-def _figures(node: NodeSeen) -> Iterator[tuple[str, float | None, float, float]]:
+def _iter_metrics(node: ObservedNode) -> Iterator[tuple[str, float | None, float, float]]:
     """Yield the name, value, calm threshold and busy threshold of each load metric."""
-    for what, value, limit in load_figures(node):
-        yield what, value, limit * _CALM_SHARE, limit
+    for metric, value, limit in list_load_metrics(node):
+        yield metric, value, limit * _CALM_SHARE, limit
     yield "heap percent", node.heap_used_percent, _HEAP_CALM_PERCENT, _HEAP_BUSY_PERCENT
 
 
-def _unknown(nodes: tuple[NodeSeen, ...]) -> Iterator[str]:
+def _describe_missing_metrics(nodes: tuple[ObservedNode, ...]) -> Iterator[str]:
     for node in nodes:
-        yield from (f"{node.name}: {what} is unknown" for what, value, _, _ in _figures(node) if value is None)
+        yield from (f"{node.name}: {metric} is unknown" for metric, value, _, _ in _iter_metrics(node) if value is None)
         if node.rejected_total is None:
             yield f"{node.name}: the number of rejections is unknown"
 
 
-def _above(earlier: Mapping[str, NodeSeen], nodes: tuple[NodeSeen, ...], *, calm: bool) -> Iterator[str]:
+def _describe_exceeded_thresholds(
+    earlier: Mapping[str, ObservedNode], nodes: tuple[ObservedNode, ...], *, calm: bool
+) -> Iterator[str]:
     for node in nodes:
-        for what, value, calm_below, busy_from in _figures(node):
+        for metric, value, calm_below, busy_from in _iter_metrics(node):
             limit = calm_below if calm else busy_from
             if value is not None and value >= limit:
-                yield f"{node.name}: {what} is {value:.2f}, the limit is {limit:g}"
+                yield f"{node.name}: {metric} is {value:.2f}, the limit is {limit:g}"
         before = earlier.get(node.name, node)
         if (node.rejected_total or 0) > (before.rejected_total or 0):
             yield f"{node.name}: requests were rejected"
 
 
-def _closed(earlier: Mapping[str, NodeSeen], nodes: tuple[NodeSeen, ...], limits: Mapping[str, float]) -> Iterator[str]:
-    for finding in closed_gates(earlier, nodes, limits):
+def _describe_closed_gates(
+    earlier: Mapping[str, ObservedNode], nodes: tuple[ObservedNode, ...], limits: Mapping[str, float]
+) -> Iterator[str]:
+    for finding in check_gate_limits(earlier, nodes, limits):
         yield f"{finding.rule}: {finding.subject}: {finding.evidence}"

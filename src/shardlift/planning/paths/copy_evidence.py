@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from shardlift.model import IndexBody
 from shardlift.model.read_filters import ReadFilters
-from shardlift.text.readable import counted, some
+from shardlift.text.formatting import format_names, pluralize
 
 UNFILTERED_ACCOUNT = (
     "adopt the cluster again with an account that has no document or field filters and no masking. On OpenSearch, use "
@@ -37,7 +37,7 @@ def find_filter_obstacle(index: IndexBody, filters: ReadFilters) -> CopyObstacle
     names = (index.name, *index.aliases)
     applying = [str(one) for one in filters.known if index.data_stream is not None or one.can_match(names)]
     if applying:
-        return CopyObstacle("the account's filters would leave data out of the copy", some(applying))
+        return CopyObstacle("the account's filters would leave data out of the copy", format_names(applying))
     if filters.unknown:
         return CopyObstacle("it is unknown whether the account has filters that hide data", filters.unknown)
     return None
@@ -51,7 +51,7 @@ def find_visibility_obstacle(*, stored: int, visible: int, only_empty: bool) -> 
     `only_empty`: whether a search returned only documents without fields.
     """
     if stored and not visible:
-        evidence = f"its shards store {counted(stored, 'document')}, but a search finds none"
+        evidence = f"its shards store {pluralize(stored, 'document')}, but a search finds none"
         return CopyObstacle("it is protected, so the account cannot read its documents", evidence, _PROTECTED_INDEX)
     if only_empty:
         return CopyObstacle("the account cannot read any of its fields", "a search returns only empty documents")

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from shardlift.model import Cluster, ClusterSettings, HostReport, Image, IndexSeen, Observation, PlannedHop
-from shardlift.planning.paths.reindexing import survives_rebuild
-from shardlift.planning.rules.archived_settings import dropped_settings
+from shardlift.model import Cluster, ClusterSettings, HostReport, Image, Observation, ObservedIndex, PlannedHop
+from shardlift.planning.paths.reindexing import is_copied_on_rebuild
+from shardlift.planning.rules.archived_settings import find_dropped_settings
 from shardlift.planning.rules.rule_input import RuleInput
 
 
-def foreseen(rule_input: RuleInput, planned: tuple[PlannedHop, ...], source: Image) -> RuleInput:
+def predict_rule_input(rule_input: RuleInput, planned: tuple[PlannedHop, ...], source: Image) -> RuleInput:
     """Return the rule input for the last hop in `planned`, as if all earlier hops were complete.
 
     All nodes then run `source`, old indices are rebuilt, and the cluster settings that `source` removed are gone. A
@@ -19,30 +19,32 @@ def foreseen(rule_input: RuleInput, planned: tuple[PlannedHop, ...], source: Ima
     """
     return replace(
         rule_input,
-        seen=replace(_later(rule_input.seen, planned), settings=_later_settings(rule_input, source)),
-        cluster=_on(rule_input.cluster, source),
+        seen=replace(_predict_observation(rule_input.seen, planned), settings=_predict_settings(rule_input, source)),
+        cluster=_replace_cluster_image(rule_input.cluster, source),
         image=planned[-1].image,
-        hosts={name: _with_installed(host, source) for name, host in rule_input.hosts.items()},
+        hosts={name: _replace_installed_version(host, source) for name, host in rule_input.hosts.items()},
     )
 
 
-def _later(seen: Observation, planned: tuple[PlannedHop, ...]) -> Observation:
+def _predict_observation(seen: Observation, planned: tuple[PlannedHop, ...]) -> Observation:
     last = planned[-1]
     nodes = tuple(replace(node, engine=last.engine, version=last.version) for node in seen.nodes)
-    made = {name: (hop.engine, hop.version) for hop in planned for name in hop.rebuild}
+    rebuilt_on = {name: (hop.engine, hop.version) for hop in planned for name in hop.rebuild}
 
-    def rebuilt(index: IndexSeen) -> IndexSeen:
-        settings = {key: value for key, value in index.settings.items() if survives_rebuild(key)}
-        return replace(index, created_by=made[index.name][0], created_on=made[index.name][1], settings=settings)
+    def mark_rebuilt(index: ObservedIndex) -> ObservedIndex:
+        settings = {key: value for key, value in index.settings.items() if is_copied_on_rebuild(key)}
+        return replace(
+            index, created_by=rebuilt_on[index.name][0], created_on=rebuilt_on[index.name][1], settings=settings
+        )
 
-    indices = tuple(rebuilt(index) if index.name in made else index for index in seen.indices)
+    indices = tuple(mark_rebuilt(index) if index.name in rebuilt_on else index for index in seen.indices)
     # The engine's deprecation check covers only its next major version. Each hop repeats it when it starts.
     readiness = None if seen.readiness is None else replace(seen.readiness, deprecations=())
     return replace(seen, nodes=nodes, indices=indices, readiness=readiness)
 
 
-def _later_settings(rule_input: RuleInput, source: Image) -> ClusterSettings:
-    settings, dropped = rule_input.seen.settings, dropped_settings(replace(rule_input, image=source))
+def _predict_settings(rule_input: RuleInput, source: Image) -> ClusterSettings:
+    settings, dropped = rule_input.seen.settings, find_dropped_settings(replace(rule_input, image=source))
     persistent, transient = (
         {key: value for key, value in layer.items() if key not in dropped}
         for layer in (settings.persistent, {} if rule_input.downtime else settings.transient)
@@ -50,11 +52,11 @@ def _later_settings(rule_input: RuleInput, source: Image) -> ClusterSettings:
     return replace(settings, persistent=persistent, transient=transient)
 
 
-def _with_installed(host: HostReport, image: Image) -> HostReport:
+def _replace_installed_version(host: HostReport, image: Image) -> HostReport:
     installed = replace(host.installed, version=str(image.version), engine_version=str(image.version))
     return replace(host, installed=installed, cannot_restore=None)
 
 
-def _on(cluster: Cluster, image: Image) -> Cluster:
+def _replace_cluster_image(cluster: Cluster, image: Image) -> Cluster:
     nodes = tuple(replace(node, image_id=image.id) for node in cluster.nodes)
     return replace(cluster, engine=image.engine, version=image.version, image_id=image.id, nodes=nodes)

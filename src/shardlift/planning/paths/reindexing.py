@@ -16,30 +16,30 @@ from shardlift.model import (
     Finding,
     Image,
     IndexBody,
-    IndexSeen,
-    NodeSeen,
     Observation,
+    ObservedIndex,
+    ObservedNode,
     Rebuild,
     ReindexPlan,
     Version,
-    free_at_low,
+    get_low_watermark_headroom,
 )
-from shardlift.planning.advice.changes import delete_index
-from shardlift.planning.advice.system_indices import disposable, is_system, rebuild_by_engine
-from shardlift.planning.estimates.recovery_rate import Load
+from shardlift.planning.advice.remedy_requests import format_index_deletion
+from shardlift.planning.advice.system_indices import describe_system_index_rebuild, is_disposable_index, is_system_index
+from shardlift.planning.estimates.recovery_rate import LoadLevel
 from shardlift.planning.paths.copy_evidence import CopyObstacle
-from shardlift.planning.paths.versions import cannot_open, oldest_index
-from shardlift.planning.rules.rule_input import blocks, put_index
-from shardlift.text.printed import request
-from shardlift.text.readable import size
+from shardlift.planning.paths.versions import find_index_incompatibility, find_index_version_problem
+from shardlift.planning.rules.rule_input import blocks, format_index_setting_request
+from shardlift.text.formatting import format_size
+from shardlift.text.quoting import request
 from shardlift.text.remedy import advise, join_remedies
 
 # Documents per second. The minimum is fairly high, because clients may be unable to write until the copy finishes.
-RATE_FIRST, RATE_LEAST, RATE_MOST = 4_000, 1_000, 1_000_000
+RATE_INITIAL, RATE_MIN, RATE_MAX = 4_000, 1_000, 1_000_000
 _FIRST_WITHOUT_TYPES = Version(7, 0, 0)  # `_reindex` in 6.8 preserves mapping types, which version 7 removed
 _FIRST_MODIFY = Version(7, 16, 0)  # OpenSearch has no `_data_stream/_modify`
 _NAME_MAX_BYTES = 255
-_OWN_NAME = re.compile(r"(\.?)rebuilt-\d+-(.+)")
+_REBUILT_NAME = re.compile(r"(\.?)rebuilt-\d+-(.+)")
 # The engine sets these itself, or rejects them for a new index.
 _NOT_COPIED = re.compile(
     r"archived\..*|index\.(uuid|creation_date|provided_name|history\.uuid|version\..*|resize\..*|shrink\..*|blocks\..*"
@@ -47,23 +47,23 @@ _NOT_COPIED = re.compile(
     r"|mapping\.single_type|routing\.allocation\.initial_recovery\..*)"
 )
 # These would process the documents again during the copy, or let a lifecycle policy act on an incomplete index.
-_LATE = frozenset({"index.default_pipeline", "index.final_pipeline", "index.lifecycle.name"})
+_DEFERRED_SETTINGS = frozenset({"index.default_pipeline", "index.final_pipeline", "index.lifecycle.name"})
 # Only an index that is paused and closed can stop following.
 _UNFOLLOW = ("POST {}/_ccr/pause_follow", "POST {}/_close", "POST {}/_ccr/unfollow", "POST {}/_open")
 _OTHER_BLOCKS = tuple(f"index.blocks.{kind}" for kind in ("metadata", "read_only", "read_only_allow_delete", "read"))
 
 
-def too_old(seen: Observation, image: Image) -> tuple[IndexSeen, ...]:
+def list_incompatible_indices(seen: Observation, image: Image) -> tuple[ObservedIndex, ...]:
     """Return the indices that the image cannot open (rule index_compatible)."""
-    return tuple(index for index in seen.indices if cannot_open(image, index) is not None)
+    return tuple(index for index in seen.indices if find_index_incompatibility(image, index) is not None)
 
 
-def useless(seen: Observation, image: Image) -> str | None:
+def find_rebuild_problem(seen: Observation, image: Image) -> str | None:
     """Return why rebuilding indices on the current version is impossible or would not help, or None if it helps."""
     oldest = min(seen.nodes, key=lambda node: node.release)
     if oldest.engine is EngineKind.ELASTICSEARCH and oldest.version < _FIRST_WITHOUT_TYPES:
         return f"Shardlift can only rebuild indices on Elasticsearch 7.0 or later, not on {oldest.version}"
-    return oldest_index(image.engine, oldest.engine, oldest.version, image.version)
+    return find_index_version_problem(image.engine, oldest.engine, oldest.version, image.version)
 
 
 def plan_rebuilds(seen: Observation, image: Image, bodies: Mapping[str, IndexBody]) -> ReindexPlan:
@@ -71,20 +71,20 @@ def plan_rebuilds(seen: Observation, image: Image, bodies: Mapping[str, IndexBod
 
     `bodies` maps index names to their definitions, and may omit closed indices.
     """
-    old = too_old(seen, image)
-    sizes = {index.name: _size_bytes(seen, index.name) for index in old}
+    old = list_incompatible_indices(seen, image)
+    sizes = {index.name: _get_index_size_bytes(seen, index.name) for index in old}
     rebuilds, findings = [], []
     oldest = min(seen.nodes, key=lambda node: node.release)
     for index in sorted(old, key=lambda one: (sizes[one.name] or 0, one.name)):
         body = bodies.get(index.name, IndexBody(index.name))
         size_bytes = sizes[index.name]
-        if disposable(index):
+        if is_disposable_index(index):
             rebuilds.append(Rebuild(index.name, None, size_bytes, blocks_writes=False))
             continue
-        problem = next(_problems(seen, index, body, oldest), None)
+        problem = next(_iter_rebuild_findings(seen, index, body, oldest), None)
         if problem is None:
-            new = new_name(index.name, oldest.version)
-            rebuilds.append(Rebuild(index.name, new, size_bytes, body.data_stream, _has_writers(body)))
+            new = make_rebuilt_index_name(index.name, oldest.version)
+            rebuilds.append(Rebuild(index.name, new, size_bytes, body.data_stream, _can_receive_writes(body)))
         else:
             findings.append(problem)
     return ReindexPlan(tuple(rebuilds), tuple(findings))
@@ -92,7 +92,7 @@ def plan_rebuilds(seen: Observation, image: Image, bodies: Mapping[str, IndexBod
 
 def exclude_rebuilds(plan: ReindexPlan, obstacles: Mapping[str, CopyObstacle]) -> ReindexPlan:
     """Return the plan with a finding in place of each index that has an obstacle."""
-    findings = (_refusal(name, one.reason, one.evidence, one.remedy) for name, one in obstacles.items())
+    findings = (_build_finding(name, one.reason, one.evidence, one.remedy) for name, one in obstacles.items())
     return ReindexPlan(tuple(one for one in plan.rebuilds if one.index not in obstacles), (*plan.findings, *findings))
 
 
@@ -101,41 +101,48 @@ def list_not_in_snapshot(names: Iterable[str], seen: Observation) -> tuple[str, 
     return None if seen.snapshotted is None else tuple(name for name in names if name not in seen.snapshotted)
 
 
-def new_name(index: str, version: Version) -> str:
+def make_rebuilt_index_name(index: str, version: Version) -> str:
     """Return the name of the replacement index. For an index that was rebuilt before, the old prefix is replaced.
 
     A prefix is used so that index templates for `logs-*` do not add their settings and mappings.
     """
-    own = _OWN_NAME.fullmatch(index)
+    own = _REBUILT_NAME.fullmatch(index)
     dot, name = (own[1], own[2]) if own else ("." if index.startswith(".") else "", index.removeprefix("."))
     return f"{dot}rebuilt-{version.major}-{name}"
 
 
-def survives_rebuild(key: str) -> bool:
+def is_copied_on_rebuild(key: str) -> bool:
     """Return whether a rebuilt index gets this setting from the original."""
     return not _NOT_COPIED.fullmatch(key)
 
 
-def new_body(old: IndexBody, new: str) -> IndexBody:
-    """Build the definition of the replacement index. Aliases and `late_settings` are added after the copy."""
-    settings = {key: value for key, value in old.settings.items() if survives_rebuild(key) and key not in _LATE}
-    mark = {"rebuilds": old.name, "uuid": old.settings.get("index.uuid"), "blocked": old.blocked, "unfiltered": True}
+def build_replacement_index(old: IndexBody, new: str) -> IndexBody:
+    """Build the definition of the replacement index. Aliases and `build_deferred_settings` are added after the copy."""
+    settings = {
+        key: value for key, value in old.settings.items() if is_copied_on_rebuild(key) and key not in _DEFERRED_SETTINGS
+    }
+    mark = {
+        "rebuilds": old.name,
+        "uuid": old.settings.get("index.uuid"),
+        "blocked": old.is_write_blocked,
+        "unfiltered": True,
+    }
     meta = {**old.mappings.get("_meta", {}), "shardlift": mark}
     return IndexBody(new, settings, {**old.mappings, "_meta": meta})
 
 
 def find_template_settings(new: IndexBody) -> dict[str, None]:
     """Return a settings update that removes the pipelines and policy that a template added to the empty new index."""
-    return dict.fromkeys(sorted(_LATE & new.settings.keys()))
+    return dict.fromkeys(sorted(_DEFERRED_SETTINGS & new.settings.keys()))
 
 
-def stores_complete_source(index: IndexBody) -> bool:
+def has_complete_source(index: IndexBody) -> bool:
     source = index.mappings.get("_source", {})
     return not (str(source.get("enabled")).lower() == "false" or source.get("excludes") or source.get("includes"))
 
 
-def mark_of(new: IndexBody) -> Mapping[str, Any]:
-    """Return the rebuild metadata that `new_body` stored in the index mapping.
+def get_rebuild_marker(new: IndexBody) -> Mapping[str, Any]:
+    """Return the rebuild metadata that `build_replacement_index` stored in the index mapping.
 
     It contains `rebuilds`, `uuid`, and whether the old index was already `blocked`. `unfiltered` is missing if an
     earlier release started the copy without checking the account's filters.
@@ -144,26 +151,26 @@ def mark_of(new: IndexBody) -> Mapping[str, Any]:
     return found if isinstance(found, Mapping) else {}
 
 
-def replaces(new: IndexBody, old: IndexBody) -> bool:
+def is_replacement_for(new: IndexBody, old: IndexBody) -> bool:
     """Return whether Shardlift created the new index to replace the old one, matching both name and UUID."""
-    mark = mark_of(new)
+    mark = get_rebuild_marker(new)
     return (mark.get("rebuilds"), mark.get("uuid")) == (old.name, old.settings.get("index.uuid"))
 
 
-def rollover_alias(index: IndexBody) -> str | None:
+def find_rollover_alias(index: IndexBody) -> str | None:
     """Return the rollover alias for which this index is the write index, or None."""
     wanted = {value for key, value in index.settings.items() if key.endswith(".rollover_alias")}
     writes = (alias for alias, fields in index.aliases.items() if fields.get("is_write_index") is True)
     return next((alias for alias in writes if alias in wanted and re.fullmatch(r".*-\d+", index.name)), None)
 
 
-def late_settings(old: IndexBody, *, blocked: bool, rolled_over_ms: int | None) -> dict[str, Any]:
+def build_deferred_settings(old: IndexBody, *, blocked: bool, rolled_over_ms: int | None) -> dict[str, Any]:
     """Return the settings to apply to the new index once all documents are copied.
 
     `blocked` means that an operator had blocked writes. Lifecycle policies and data stream lifecycles count the age
     from the old index's rollover, or from its creation if it never rolled over.
     """
-    found = {key: value for key, value in old.settings.items() if key in _LATE}
+    found = {key: value for key, value in old.settings.items() if key in _DEFERRED_SETTINGS}
     managed = "index.lifecycle.name" in found
     if (managed or old.data_stream is not None) and "index.creation_date" in old.settings:
         date = "index.lifecycle.origination_date"
@@ -174,61 +181,71 @@ def late_settings(old: IndexBody, *, blocked: bool, rolled_over_ms: int | None) 
     return found | ({WRITE_BLOCK: "true"} if blocked else {})
 
 
-def new_aliases(old: IndexBody) -> dict[str, Mapping[str, Any]]:
+def build_replacement_aliases(old: IndexBody) -> dict[str, Mapping[str, Any]]:
     """Return the aliases for the new index: the old index's aliases, plus its name.
 
     A name that Shardlift generated is omitted, because clients do not use it.
     """
-    if _OWN_NAME.fullmatch(old.name):
+    if _REBUILT_NAME.fullmatch(old.name):
         return dict(old.aliases)
     hidden = {"is_hidden": True} if str(old.settings.get("index.hidden")).lower() == "true" else {}
     return {**old.aliases, old.name: hidden}
 
 
-def next_rate(rate: int, load: Load) -> int:
+def compute_next_reindex_rate(rate: int, load: LoadLevel) -> int:
     """Return the reindex rate in documents per second, adjusted for the current load."""
-    wanted = {Load.CALM: rate * 2, Load.FAIR: rate, Load.BUSY: rate // 2, Load.ALARM: RATE_LEAST}[load]
-    return max(RATE_LEAST, min(wanted, RATE_MOST))
+    wanted = {LoadLevel.CALM: rate * 2, LoadLevel.FAIR: rate, LoadLevel.BUSY: rate // 2, LoadLevel.ALARM: RATE_MIN}[
+        load
+    ]
+    return max(RATE_MIN, min(wanted, RATE_MAX))
 
 
-def _has_writers(body: IndexBody) -> bool:
+def _can_receive_writes(body: IndexBody) -> bool:
     """Return whether clients may write to the index. In a data stream or rollover series, they use the newest one."""
     rolled_over = any(alias.get("is_write_index") is False for alias in body.aliases.values())
-    return not (body.blocked or body.data_stream is not None or rolled_over or rollover_alias(body))
+    return not (body.is_write_blocked or body.data_stream is not None or rolled_over or find_rollover_alias(body))
 
 
-def _size_bytes(seen: Observation, index: str) -> int | None:
+def _get_index_size_bytes(seen: Observation, index: str) -> int | None:
     sizes = [copy.size_bytes for copy in seen.shards if copy.index == index and copy.node is not None]
     return None if None in sizes or not sizes else sum(one or 0 for one in sizes)
 
 
-def _problems(seen: Observation, index: IndexSeen, body: IndexBody, oldest: NodeSeen) -> Iterator[Finding]:
+def _iter_rebuild_findings(
+    seen: Observation, index: ObservedIndex, body: IndexBody, oldest: ObservedNode
+) -> Iterator[Finding]:
     """Yield a finding for each reason why the index cannot be rebuilt."""
-    for reason, evidence, remedy in (*_state(seen, index), *_kind(index, seen), *_content(index, body, oldest)):
-        yield _refusal(index.name, reason, evidence, remedy)
+    for reason, evidence, remedy in (
+        *_check_index_state(seen, index),
+        *_check_index_type(index, seen),
+        *_check_index_content(index, body, oldest),
+    ):
+        yield _build_finding(index.name, reason, evidence, remedy)
 
 
-def _refusal(index: str, reason: str, evidence: str, remedy: str) -> Finding:
+def _build_finding(index: str, reason: str, evidence: str, remedy: str) -> Finding:
     reason = f"Shardlift cannot rebuild this index: {reason}"
     return blocks(index, reason=reason, evidence=evidence, remedy=remedy, rule="index_compatible")
 
 
-def _state(seen: Observation, index: IndexSeen) -> Iterator[tuple[str, str, str]]:
+def _check_index_state(seen: Observation, index: ObservedIndex) -> Iterator[tuple[str, str, str]]:
     if index.closed:
         yield (
             "it is closed",
             "state close",
-            advise("{}, then try again; or {}", request("POST {}/_open", index.name), delete_index(index.name)),
+            advise(
+                "{}, then try again; or {}", request("POST {}/_open", index.name), format_index_deletion(index.name)
+            ),
         )
     if found := [key for key in _OTHER_BLOCKS if index.settings.get(key) == "true"]:
         # While metadata is blocked, the engine accepts only a request that removes such a block and changes nothing
         # else.
-        lifts = join_remedies(" and ", (put_index(index.name, key, None) for key in found))
+        lifts = join_remedies(" and ", (format_index_setting_request(index.name, key, None) for key in found))
         yield ("an index block prevents it", f"{' and '.join(found)}: true", lifts + ", then try again")
     missing = [
         group
         for group, copies in seen.groups.items()
-        if group[0] == index.name and not any(copy.primary and copy.serving for copy in copies)
+        if group[0] == index.name and not any(copy.primary and copy.is_serving for copy in copies)
     ]
     if missing:
         shards = ", ".join(str(shard) for _, shard in missing)
@@ -237,29 +254,29 @@ def _state(seen: Observation, index: IndexSeen) -> Iterator[tuple[str, str, str]
             f"shard {shards}",
             "start the node that holds it, or restore the index from a snapshot",
         )
-    size_bytes, free_bytes = _size_bytes(seen, index.name), _free_bytes(seen)
+    size_bytes, free_bytes = _get_index_size_bytes(seen, index.name), _sum_free_bytes(seen)
     if size_bytes is not None and free_bytes is not None and size_bytes > free_bytes:
         yield (
             "there is not enough disk space for a second copy of it",
-            f"its size is {size(size_bytes)}, and {size(free_bytes)} are free below the low watermark",
+            f"its size is {format_size(size_bytes)}, and {format_size(free_bytes)} are free below the low watermark",
             "free up disk space, or add a data node",
         )
 
 
-def _kind(index: IndexSeen, seen: Observation) -> Iterator[tuple[str, str, str]]:
-    if index.searchable_snapshot:
+def _check_index_type(index: ObservedIndex, seen: Observation) -> Iterator[tuple[str, str, str]]:
+    if index.is_searchable_snapshot:
         yield (
             "it is a searchable snapshot",
             f"index.store.type is {index.settings['index.store.type']}",
-            advise("restore it from its snapshot as a regular index; only then {}", delete_index(index.name)),
+            advise("restore it from its snapshot as a regular index; only then {}", format_index_deletion(index.name)),
         )
-    if index.frozen:
+    if index.is_frozen:
         yield (
             "it is frozen, so a reindex would copy nothing",
             "index.frozen is true",
             request("POST {}/_unfreeze", index.name),
         )
-    if index.follower:
+    if index.is_follower:
         yield (
             "it follows an index in a remote cluster",
             "a CCR follower",
@@ -268,16 +285,20 @@ def _kind(index: IndexSeen, seen: Observation) -> Iterator[tuple[str, str, str]]
                 join_remedies(", ", (request(one, index.name) for one in _UNFOLLOW)),
             ),
         )
-    if is_system(index):
-        yield "it is a system index", "the engine or a plugin stores its own data in it", rebuild_by_engine(index, seen)
+    if is_system_index(index):
+        yield (
+            "it is a system index",
+            "the engine or a plugin stores its own data in it",
+            describe_system_index_rebuild(index, seen),
+        )
 
 
-def _content(index: IndexSeen, body: IndexBody, oldest: NodeSeen) -> Iterator[tuple[str, str, str]]:
-    if not stores_complete_source(body):
+def _check_index_content(index: ObservedIndex, body: IndexBody, oldest: ObservedNode) -> Iterator[tuple[str, str, str]]:
+    if not has_complete_source(body):
         yield (
             "it does not store complete documents",
             f"_source is {dict(body.mappings['_source'])}",
-            advise("fill a new index from the original data source; only then {}", delete_index(index.name)),
+            advise("fill a new index from the original data source; only then {}", format_index_deletion(index.name)),
         )
     modifies = oldest.engine is EngineKind.ELASTICSEARCH and oldest.version >= _FIRST_MODIFY
     if body.data_stream is not None and not modifies:
@@ -286,21 +307,23 @@ def _content(index: IndexSeen, body: IndexBody, oldest: NodeSeen) -> Iterator[tu
             f"it belongs to the data stream {body.data_stream}",
             "reindex it into another data stream, or wait until the retention policy deletes the index",
         )
-    name = new_name(index.name, oldest.version)
+    name = make_rebuilt_index_name(index.name, oldest.version)
     if len(name.encode()) > _NAME_MAX_BYTES:
         yield (
             "its new name would be too long",
             name,
-            advise("reindex it into an index with a shorter name; only then {}", delete_index(index.name)),
+            advise("reindex it into an index with a shorter name; only then {}", format_index_deletion(index.name)),
         )
 
 
-def _free_bytes(seen: Observation) -> int | None:
+def _sum_free_bytes(seen: Observation) -> int | None:
     """Return the total free bytes below the low watermark on all data nodes, or None if any disk is unknown."""
     free = 0
     for node in seen.nodes:
-        if node.holds_data:
+        if node.is_data_node:
             if node.disk_total_bytes is None or node.disk_available_bytes is None:
                 return None
-            free += max(0, node.disk_available_bytes - (free_at_low(seen.settings, node.disk_total_bytes) or 0))
+            free += max(
+                0, node.disk_available_bytes - (get_low_watermark_headroom(seen.settings, node.disk_total_bytes) or 0)
+            )
     return free

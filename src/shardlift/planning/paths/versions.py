@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from shardlift.model import EngineKind, Image, IndexSeen, Version
-from shardlift.releases.dates import appeared_before, released
+from shardlift.model import EngineKind, Image, ObservedIndex, Version
+from shardlift.releases.dates import find_release_date, is_released_before
 
 _ES = EngineKind.ELASTICSEARCH
 _OS = EngineKind.OPENSEARCH
@@ -57,7 +57,9 @@ _BREAKING = {
 _FIRST_IN_ORDER = 8
 
 
-def hop_allowed(engine: EngineKind, version: Version, to_engine: EngineKind, to_version: Version) -> str | None:
+def find_upgrade_problem(
+    engine: EngineKind, version: Version, to_engine: EngineKind, to_version: Version
+) -> str | None:
     """Return why a rolling upgrade between the two versions is not supported, or None if it is."""
     if engine is to_engine and to_version < version:
         return f"{to_version} is older than {version}, and an older engine cannot read data written by a newer one"
@@ -65,8 +67,8 @@ def hop_allowed(engine: EngineKind, version: Version, to_engine: EngineKind, to_
     sources = _SOURCES.get((to_engine, major, minor)) or _SOURCES.get((to_engine, major))
     if sources is None:
         return f"Shardlift does not support {to_engine} {major}"
-    if engine is to_engine is _ES and major >= _FIRST_IN_ORDER and appeared_before(_ES, to_version, version):
-        days = f"{released(_ES, to_version) or 'earlier'}", f"{released(_ES, version) or 'later'}"
+    if engine is to_engine is _ES and major >= _FIRST_IN_ORDER and is_released_before(_ES, to_version, version):
+        days = f"{find_release_date(_ES, to_version) or 'earlier'}", f"{find_release_date(_ES, version) or 'later'}"
         return (
             f"Elastic released {to_version} ({days[0]}) before {version} ({days[1]}), and does not support this upgrade"
         )
@@ -77,14 +79,16 @@ def hop_allowed(engine: EngineKind, version: Version, to_engine: EngineKind, to_
     return f"{to_engine} {to_version} requires {allowed}; the cluster runs {engine} {version}"
 
 
-def breaking_changes(running: Iterable[tuple[EngineKind, Version]], image: Image) -> str | None:
+def find_breaking_changes_url(running: Iterable[tuple[EngineKind, Version]], image: Image) -> str | None:
     """Return the URL of the vendor's breaking changes, or None if the major version stays the same."""
     if all((engine, version.major) == (image.engine, image.version.major) for engine, version in running):
         return None
     return _BREAKING[image.engine]
 
 
-def oldest_index(engine: EngineKind, created_by: EngineKind, created_on: Version, to_version: Version) -> str | None:
+def find_index_version_problem(
+    engine: EngineKind, created_by: EngineKind, created_on: Version, to_version: Version
+) -> str | None:
     """Return why the target version cannot open an index created on the given version, or None if it can."""
     bounds = _OLDEST_INDEX.get((engine, to_version.major))
     if bounds is None:
@@ -97,18 +101,18 @@ def oldest_index(engine: EngineKind, created_by: EngineKind, created_on: Version
     return None
 
 
-def cannot_open(image: Image, index: IndexSeen) -> str | None:
+def find_index_incompatibility(image: Image, index: ObservedIndex) -> str | None:
     """Return why the image cannot open the index, or None if it can."""
     if index.created_by is None or index.created_on is None:
         return "the version that created it is unknown"
-    if index.read_only and opens_read_only(image, index):
+    if index.is_verified_read_only and can_open_read_only(image, index):
         return None
-    return oldest_index(image.engine, index.created_by, index.created_on, image.version)
+    return find_index_version_problem(image.engine, index.created_by, index.created_on, image.version)
 
 
-def opens_read_only(image: Image, index: IndexSeen) -> bool:
+def can_open_read_only(image: Image, index: ObservedIndex) -> bool:
     """Return whether the image could open the index if it were read-only."""
     oldest = _OLDEST_READ_ONLY.get((image.engine, image.version.major))
     if oldest is None or index.created_by is not _ES or index.created_on is None or index.created_on < oldest:
         return False
-    return index.searchable_snapshot or not (index.frozen or index.follower)
+    return index.is_searchable_snapshot or not (index.is_frozen or index.is_follower)

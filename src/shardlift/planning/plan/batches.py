@@ -7,9 +7,9 @@ from dataclasses import replace
 
 from shardlift.model import Node, Observation, Severity
 from shardlift.planning.plan.canary import prefer_canary_without_ml
-from shardlift.planning.plan.votes import masters_at_once
-from shardlift.planning.roles import eligible, expected_data, expected_masters, tier
-from shardlift.planning.rules.lists import check_batches
+from shardlift.planning.plan.votes import count_stoppable_masters
+from shardlift.planning.roles import get_expected_data_nodes, get_expected_masters, get_tier_rank, is_master_eligible
+from shardlift.planning.rules.registry import check_batches
 from shardlift.planning.rules.rule_input import RuleInput
 
 Batches = tuple[tuple[Node, ...], ...]
@@ -26,80 +26,80 @@ def order_nodes(nodes: Iterable[Node], seen: Observation) -> tuple[Node, ...]:
     upgraded nodes, which can take the replicas that older nodes cannot hold.
     """
     nodes = tuple(nodes)
-    masters_node = next((node for node in nodes if node.name == seen.elected), None)
-    zones = _zones_in_order(nodes, masters_node)
+    elected = next((node for node in nodes if node.name == seen.elected), None)
+    zones = _order_zones(nodes, elected)
 
-    def rank(node: Node) -> tuple[bool, bool, bool, int, int]:
-        member = seen.node(node.name)
+    def rank_node(node: Node) -> tuple[bool, bool, bool, int, int]:
+        member = seen.find_node(node.name)
         return (
             member is not None,
-            eligible(node, member),
-            node is masters_node,
-            tier(node, member),
+            is_master_eligible(node, member),
+            node is elected,
+            get_tier_rank(node, member),
             zones.index(node.zone),
         )
 
-    return tuple(sorted(nodes, key=rank))
+    return tuple(sorted(nodes, key=rank_node))
 
 
 def make_batches(rule_input: RuleInput) -> Batches:
     """Group the ordered nodes into the largest batches that the request allows and the rules prove safe.
 
     The nodes of a batch are in the same zone and tier, keep their data, and share no shard. A batch contains at most
-    half of the data nodes, and one master-eligible node or as many as `masters_at_once` allows. If a rule still blocks
-    the result, nodes stop one at a time.
+    half of the data nodes, and one master-eligible node or as many as `count_stoppable_masters` allows. If a rule still
+    blocks the result, nodes stop one at a time.
     """
-    ordered = prefer_canary_without_ml(order_nodes(rule_input.to_stop, rule_input.seen), rule_input)
+    ordered = prefer_canary_without_ml(order_nodes(rule_input.nodes_to_stop, rule_input.seen), rule_input)
     singles = tuple((node,) for node in ordered)
-    limit = min(rule_input.batch_size, len(expected_data(rule_input)) // 2)
-    if limit < 2 or not rule_input.strategy.keeps_data or rule_input.unsaved:  # noqa: PLR2004  (two make a batch)
+    limit = min(rule_input.batch_size, len(get_expected_data_nodes(rule_input)) // 2)
+    if limit < 2 or not rule_input.strategy.should_keep_data or rule_input.unsaved:  # noqa: PLR2004  (two make a batch)
         return singles
-    batches = _grouped(rule_input, limit)
+    batches = _group_into_batches(rule_input, limit)
     found = check_batches(replace(rule_input, budget=limit), batches)
     return singles if any(finding.severity is Severity.BLOCK for finding in found) else batches
 
 
-def why_alone(rule_input: RuleInput) -> str:
+def explain_single_node_batches(rule_input: RuleInput) -> str:
     """Explain why nodes stop one at a time, even though the strategy would allow larger batches."""
-    data = len(expected_data(rule_input))
+    data = len(get_expected_data_nodes(rule_input))
     limit = min(rule_input.batch_size, data // 2)
     if limit < 2:  # noqa: PLR2004  (as above)
         return f"at most half of the {data} data nodes may be down"
-    found = check_batches(replace(rule_input, budget=limit), _grouped(rule_input, limit))
+    found = check_batches(replace(rule_input, budget=limit), _group_into_batches(rule_input, limit))
     return next(
         (finding.reason for finding in found if finding.severity is Severity.BLOCK),
         "they must be in the same zone and tier, share no shards, and not both be needed for the master quorum",
     )
 
 
-def _grouped(rule_input: RuleInput, limit: int) -> Batches:
+def _group_into_batches(rule_input: RuleInput, limit: int) -> Batches:
     seen, members = rule_input.seen, rule_input.seen.members
     # Ignore indices with a copy on every data node, which any two nodes share. A rule checks that one started copy
     # remains.
-    everywhere = {index.name for index in seen.indices if index.expands_to_all}
+    everywhere = {index.name for index in seen.indices if index.is_auto_expanded_to_all}
     # Missing nodes are repaired first, so no master is missing when the first batch stops.
-    masters = masters_at_once(rule_input, expected_masters(rule_input))
+    masters = count_stoppable_masters(rule_input, get_expected_masters(rule_input))
     batches: list[list[Node]] = []
     held: set[tuple[str, int]] = set()
     alone = True
-    for node in prefer_canary_without_ml(_zone_by_zone(rule_input), rule_input):
-        mine = {copy.group for copy in seen.copies_on(node.name) if copy.index not in everywhere}
+    for node in prefer_canary_without_ml(_order_for_batching(rule_input), rule_input):
+        shards = {copy.group for copy in seen.get_node_copies(node.name) if copy.index not in everywhere}
         last = batches[-1] if batches else []
         repair = node.name not in members
         fits = (
             not (alone or repair)
             and len(last) < limit
             and last[0].zone == node.zone
-            and tier(last[0], members[last[0].name]) == tier(node, members[node.name])
-            and not mine & held
-            and sum(_can_lead(rule_input, one) for one in (*last, node)) <= masters
+            and get_tier_rank(last[0], members[last[0].name]) == get_tier_rank(node, members[node.name])
+            and not shards & held
+            and sum(_is_master_eligible(rule_input, one) for one in (*last, node)) <= masters
         )
         if fits:
             last.append(node)
-            held |= mine
+            held |= shards
         else:
             batches.append([node])
-            held = mine
+            held = shards
         # The canary, which is the first node that needs no repair, stops alone. So does each repaired node.
         alone = repair or (
             rule_input.canary and all(one.name not in members for batch in batches[:-1] for one in batch)
@@ -107,44 +107,44 @@ def _grouped(rule_input: RuleInput, limit: int) -> Batches:
     return tuple(tuple(batch) for batch in batches)
 
 
-def _zone_by_zone(rule_input: RuleInput) -> list[Node]:
+def _order_for_batching(rule_input: RuleInput) -> list[Node]:
     """Sort the nodes by tier and then by zone, with master-eligible nodes last in each zone.
 
     The elected master is last overall. The master-eligible nodes of its zone and tier come right before it, so that
     they can share its batch, unless a warmer tier also has master-eligible nodes.
     """
     seen = rule_input.seen
-    nodes = rule_input.to_stop
-    masters_node = next((node for node in nodes if node.name == seen.elected), None)
-    zones = _zones_in_order(nodes, masters_node)
-    places = {node.name: _place(rule_input, node) for node in nodes}
+    nodes = rule_input.nodes_to_stop
+    elected = next((node for node in nodes if node.name == seen.elected), None)
+    zones = _order_zones(nodes, elected)
+    places = {node.name: _classify_node(rule_input, node) for node in nodes}
     warmest = max((tier for can_lead, tier, _ in places.values() if can_lead), default=0)
-    last = None if masters_node is None else places[masters_node.name]
+    last = None if elected is None else places[elected.name]
 
-    def rank(node: Node) -> tuple[bool, bool, bool, int, int, bool]:
+    def rank_node(node: Node) -> tuple[bool, bool, bool, int, int, bool]:
         can_lead, at, zone = place = places[node.name]
         return (
-            seen.node(node.name) is not None,
-            node is masters_node or (place == last and at == warmest),
-            node is masters_node,
+            seen.find_node(node.name) is not None,
+            node is elected or (place == last and at == warmest),
+            node is elected,
             at,
             zones.index(zone),
             can_lead,
         )
 
-    return sorted(nodes, key=rank)
+    return sorted(nodes, key=rank_node)
 
 
-def _place(rule_input: RuleInput, node: Node) -> tuple[bool, int, str]:
+def _classify_node(rule_input: RuleInput, node: Node) -> tuple[bool, int, str]:
     """Return whether the node is master-eligible, its tier, and its zone."""
-    return _can_lead(rule_input, node), tier(node, rule_input.seen.node(node.name)), node.zone
+    return _is_master_eligible(rule_input, node), get_tier_rank(node, rule_input.seen.find_node(node.name)), node.zone
 
 
-def _zones_in_order(nodes: Iterable[Node], masters_node: Node | None) -> list[str]:
+def _order_zones(nodes: Iterable[Node], elected: Node | None) -> list[str]:
     """Return the zones in node order, with the elected master's zone last."""
-    last = None if masters_node is None else masters_node.zone
+    last = None if elected is None else elected.zone
     return sorted(dict.fromkeys(node.zone for node in nodes), key=lambda zone: zone == last)
 
 
-def _can_lead(rule_input: RuleInput, node: Node) -> bool:
-    return eligible(node, rule_input.seen.node(node.name))
+def _is_master_eligible(rule_input: RuleInput, node: Node) -> bool:
+    return is_master_eligible(node, rule_input.seen.find_node(node.name))

@@ -13,29 +13,35 @@ from shardlift.model import (
     Finding,
     Forecast,
     Inflow,
-    Leaving,
     Move,
     NodeForecast,
     NodePlan,
+    OutgoingCopies,
     Plan,
     Severity,
     TaskKind,
 )
-from shardlift.planning.advice.blocked_copies import Obstacles, stuck_findings
-from shardlift.planning.allocation.chooser import Chooser
-from shardlift.planning.allocation.evacuation import Drained, bring_back, drain, take_down, wipe
-from shardlift.planning.allocation.state import Copy, Place, State, build_state
-from shardlift.planning.estimates.final_balancing import final_balancing
-from shardlift.planning.plan.downtime import downtime_forecast
-from shardlift.planning.plan.planner import draft_plan, plan_upgrade
-from shardlift.planning.plan.spare_nodes import spare_nodes
-from shardlift.planning.rules.availability import single_copies
-from shardlift.planning.rules.downtime import with_downtime_offer
-from shardlift.planning.rules.lists import check_single_node
-from shardlift.planning.rules.placement import unfitting
-from shardlift.planning.rules.returning import copies_can_return, unassignable_copies
+from shardlift.planning.advice.blocked_copies import BlockedCopies, report_stuck_copies
+from shardlift.planning.allocation.evacuation import (
+    EvacuationResult,
+    simulate_disk_wipe,
+    simulate_evacuation,
+    simulate_node_rejoin,
+    simulate_node_stop,
+)
+from shardlift.planning.allocation.node_selector import NodeSelector
+from shardlift.planning.allocation.state import AllocationCopy, AllocationNode, AllocationState, build_allocation_state
+from shardlift.planning.estimates.final_balancing import estimate_final_rebalancing
+from shardlift.planning.plan.full_restart import forecast_full_restart
+from shardlift.planning.plan.planner import build_draft_plan, plan_upgrade
+from shardlift.planning.plan.spare_nodes import build_spare_nodes
+from shardlift.planning.rules.availability import find_single_copy_shards
+from shardlift.planning.rules.full_restart import add_full_restart_remedy
+from shardlift.planning.rules.placement import list_overreplicated_indices
+from shardlift.planning.rules.reallocation import copies_can_return, list_unassignable_copies
+from shardlift.planning.rules.registry import check_single_node
 from shardlift.planning.rules.rule_input import RuleInput
-from shardlift.planning.rules.zones import held_settings
+from shardlift.planning.rules.zones import get_settings_during_move
 
 _TARGETS_MAX = 8
 # The number of moves that the engine validates in one request.
@@ -47,31 +53,31 @@ def plan_and_forecast(rule_input: RuleInput) -> tuple[Plan | None, Forecast | No
 
     The dry run is performed even then, so that one response lists all problems. It is None if there is nothing to do.
     """
-    plan, dry_run, findings = _planned(rule_input)
-    return plan, dry_run, with_downtime_offer(rule_input, findings)
+    plan, dry_run, findings = _plan_and_simulate(rule_input)
+    return plan, dry_run, add_full_restart_remedy(rule_input, findings)
 
 
-def _planned(rule_input: RuleInput) -> tuple[Plan | None, Forecast | None, tuple[Finding, ...]]:
+def _plan_and_simulate(rule_input: RuleInput) -> tuple[Plan | None, Forecast | None, tuple[Finding, ...]]:
     plan, findings = plan_upgrade(rule_input)
     if len(rule_input.cluster.nodes) == 1 and any(finding.rule == "data_nodes_minimum" for finding in findings):
         return None, None, check_single_node(rule_input)
-    draft = plan or draft_plan(rule_input)
-    if not draft.batches or not rule_input.waiting:
+    draft = plan or build_draft_plan(rule_input)
+    if not draft.batches or not rule_input.pending_nodes:
         return plan, None, findings
     if draft.downtime:
-        return plan, downtime_forecast(rule_input, draft), findings
-    dry_run = forecast(rule_input, draft)
-    refused = {index.name for index in unfitting(rule_input)}
+        return plan, forecast_full_restart(rule_input, draft), findings
+    dry_run = simulate_plan(rule_input, draft)
+    refused = {index.name for index in list_overreplicated_indices(rule_input)}
     if any(finding.rule == copies_can_return.id for finding in findings):
-        refused |= {copy.index for copy in unassignable_copies(rule_input)}
+        refused |= {copy.index for copy in list_unassignable_copies(rule_input)}
     canary = next((node.name for node in draft.nodes if node.canary), None)
-    findings += stuck_findings(rule_input, dry_run, refused, canary)
+    findings += report_stuck_copies(rule_input, dry_run, refused, canary)
     if any(finding.severity is Severity.BLOCK for finding in findings):
         return None, dry_run, findings
-    return _with_amounts(draft, dry_run), dry_run, findings
+    return _attach_move_estimates(draft, dry_run), dry_run, findings
 
 
-def _with_amounts(plan: Plan, dry_run: Forecast) -> Plan:
+def _attach_move_estimates(plan: Plan, dry_run: Forecast) -> Plan:
     """Return the plan annotated with the amounts of data that the dry run moved, for use in the ETA."""
     batches = tuple(
         tuple(replace(node, leaving=dry_run.leaving[node.name]) for node in batch) for batch in plan.batches
@@ -79,31 +85,31 @@ def _with_amounts(plan: Plan, dry_run: Forecast) -> Plan:
     return replace(plan, batches=batches, balancing=dry_run.balancing)
 
 
-def forecast(rule_input: RuleInput, plan: Plan, on_move: Callable[[Move], None] | None = None) -> Forecast:
+def simulate_plan(rule_input: RuleInput, plan: Plan, on_move: Callable[[Move], None] | None = None) -> Forecast:
     """Simulate the plan, using the forced zones that apply during the task.
 
     `on_move` is called for each move off an evacuated node.
     """
     release = (rule_input.image.engine is EngineKind.OPENSEARCH, rule_input.image.version)
-    seen = replace(rule_input.seen, settings=held_settings(rule_input))
-    state = build_state(seen, (*rule_input.cluster.nodes, *spare_nodes(plan, rule_input)), release)
-    return _Walk(state, plan, on_move, _leaves(rule_input)).run(rule_input.seen.settings)
+    seen = replace(rule_input.seen, settings=get_settings_during_move(rule_input))
+    state = build_allocation_state(seen, (*rule_input.cluster.nodes, *build_spare_nodes(plan, rule_input)), release)
+    return _PlanSimulation(state, plan, on_move, _make_evacuation_filter(rule_input)).run(rule_input.seen.settings)
 
 
-def _leaves(rule_input: RuleInput) -> Callable[[Copy], bool]:
+def _make_evacuation_filter(rule_input: RuleInput) -> Callable[[AllocationCopy], bool]:
     """Return a predicate that selects the copies to move off a node that is only partly evacuated.
 
     In a restart, only copies that are already unreplicated move. The model knows too little about a node under repair
     to predict that all its replicas return, and that must not block a restart.
     """
     if rule_input.kind is not TaskKind.REBOOTING:
-        return lambda copy: copy.last
-    single = {shard for node in rule_input.to_stop for shard in single_copies(rule_input, node.name)}
-    return lambda copy: (copy.group.index.name, copy.group.shard) in single and copy.last
+        return lambda copy: copy.is_last_copy
+    single = {shard for node in rule_input.nodes_to_stop for shard in find_single_copy_shards(rule_input, node.name)}
+    return lambda copy: (copy.group.index.name, copy.group.shard) in single and copy.is_last_copy
 
 
 @dataclass(slots=True)
-class _Tally:
+class _NodeCounters:
     """The counters for one node, from the start of its evacuation until it rejoins."""
 
     copies: int = 0
@@ -118,13 +124,13 @@ class _Tally:
     waiting: int = 0
     alone: int = 0
 
-    def add(self, target: str, size_bytes: int) -> None:
+    def record_move(self, target: str, size_bytes: int) -> None:
         self.copies += 1
         self.size_bytes += size_bytes
         self.targets[target] += 1
         self.bytes_to[target] += size_bytes
 
-    def frozen(self, node: NodePlan, batch: int) -> NodeForecast:
+    def to_forecast(self, node: NodePlan, batch: int) -> NodeForecast:
         order = sorted(self.targets, key=lambda name: (-self.bytes_to[name], -self.targets[name], name))
         return NodeForecast(
             name=node.name,
@@ -145,27 +151,35 @@ class _Tally:
         )
 
 
-class _Walk:
+class _PlanSimulation:
     def __init__(
-        self, state: State, plan: Plan, on_move: Callable[[Move], None] | None, leaves: Callable[[Copy], bool]
+        self,
+        state: AllocationState,
+        plan: Plan,
+        on_move: Callable[[Move], None] | None,
+        leaves: Callable[[AllocationCopy], bool],
     ) -> None:
         self._state, self._plan, self._on_move, self._leaves = state, plan, on_move, leaves
-        self._chooser = Chooser(state)
-        self._obstacles = Obstacles(state)
+        self._selector = NodeSelector(state)
+        self._blocked = BlockedCopies(state)
         self._first_moves: list[Move] = []
-        self._leaving: dict[str, Leaving] = {}
+        self._leaving: dict[str, OutgoingCopies] = {}
         # The most recently evacuated nodes are empty, so they receive the copies of the next ones.
-        self._freshest: tuple[Place, ...] = ()
+        self._last_emptied: tuple[AllocationNode, ...] = ()
 
     def run(self, settings: ClusterSettings) -> Forecast:
         """Simulate all batches. `settings` are the values from before the task, which are restored after it."""
-        nodes = [node for number, batch in enumerate(self._plan.batches, start=1) for node in self._take(batch, number)]
+        nodes = [
+            node
+            for number, batch in enumerate(self._plan.batches, start=1)
+            for node in self._simulate_batch(batch, number)
+        ]
         return Forecast(
             strategy=self._plan.strategy,
             nodes=tuple(nodes),
-            stuck=self._obstacles.stuck(),
-            unlisted_held=self._obstacles.unlisted[True],
-            unlisted_kept=self._obstacles.unlisted[False],
+            stuck=self._blocked.list_groups(),
+            unlisted_held=self._blocked.unlisted[True],
+            unlisted_kept=self._blocked.unlisted[False],
             peaks=tuple(
                 DiskPeak(place.name, place.peak_bytes, place.total_bytes)
                 for place in self._state.places.values()
@@ -173,87 +187,87 @@ class _Walk:
             ),
             first_moves=tuple(self._first_moves),
             waiting=len(self._state.unplaced),
-            exhaustive=self._chooser.exhaustive,
+            exhaustive=self._selector.is_exhaustive,
             leaving=self._leaving,
             # This comes last, since it changes the state.
-            balancing=final_balancing(self._state, settings, aware=self._plan.aware)
-            if self._plan.balances_at_end
+            balancing=estimate_final_rebalancing(self._state, settings, aware=self._plan.aware)
+            if self._plan.needs_final_rebalancing
             else None,
         )
 
-    def _take(self, batch: tuple[NodePlan, ...], number: int) -> list[NodeForecast]:
-        state, chooser = self._state, self._chooser
-        self._raise_spares(batch)
-        stopping = [(node, state.places[node.name], _Tally()) for node in batch]
+    def _simulate_batch(self, batch: tuple[NodePlan, ...], number: int) -> list[NodeForecast]:
+        state, selector = self._state, self._selector
+        self._start_spares(batch)
+        stopping = [(node, state.places[node.name], _NodeCounters()) for node in batch]
         for _, place, _ in stopping:
-            chooser.close(place)
+            selector.close(place)
         for node, place, tally in stopping:
-            self._leave(node, place, tally)
-            self._leaving[node.name] = Leaving(tally.copies, tally.size_bytes)
+            self._evacuate_node(node, place, tally)
+            self._leaving[node.name] = OutgoingCopies(tally.copies, tally.size_bytes)
         for node, place, tally in stopping:
-            self._down(node, place, tally)
+            self._stop_node(node, place, tally)
         for node, place, _ in stopping:
-            self._hand_over(node, place)
+            self._take_over_spare_data(node, place)
         for _, place, tally in stopping:
-            for copy in bring_back(state, chooser, place):
+            for copy in simulate_node_rejoin(state, selector, place):
                 tally.rebuilt += 1
                 tally.rebuilt_bytes += copy.size_bytes
-        self._freshest = tuple(place for node, place, _ in stopping if node.drained)
+        self._last_emptied = tuple(place for node, place, _ in stopping if node.drained)
         for node, place, tally in stopping:
-            self._empty_spare(node, place, tally)
-        return [tally.frozen(node, number) for node, _, tally in stopping]
+            self._evacuate_spare(node, place, tally)
+        return [tally.to_forecast(node, number) for node, _, tally in stopping]
 
-    def _leave(self, node: NodePlan, place: Place, tally: _Tally) -> None:
-        state, chooser = self._state, self._chooser
+    def _evacuate_node(self, node: NodePlan, place: AllocationNode, tally: _NodeCounters) -> None:
+        state, selector = self._state, self._selector
         if node.drained:
-            freshest = (state.places[node.fills],) if node.fills else self._freshest
-            self._drain(place, tally, drain(state, chooser, place, tiers=[freshest]))
+            freshest = (state.places[node.fills],) if node.fills else self._last_emptied
+            self._record_evacuation(place, tally, simulate_evacuation(state, selector, place, tiers=[freshest]))
         elif node.moves_last_copies:
-            self._drain(place, tally, drain(state, chooser, place, self._leaves))
+            self._record_evacuation(place, tally, simulate_evacuation(state, selector, place, self._leaves))
 
-    def _raise_spares(self, batch: tuple[NodePlan, ...]) -> None:
+    def _start_spares(self, batch: tuple[NodePlan, ...]) -> None:
         for name in dict.fromkeys(
             node.spare for node in batch if node.spare is not None and not node.has_temporary_master
         ):
             if not self._state.places[name].present:
-                bring_back(self._state, self._chooser, self._state.places[name])
+                simulate_node_rejoin(self._state, self._selector, self._state.places[name])
 
-    def _hand_over(self, node: NodePlan, place: Place) -> None:
+    def _take_over_spare_data(self, node: NodePlan, place: AllocationNode) -> None:
         """Give the node the spare node's data directory and its shard copies, if the plan calls for that."""
         if node.spare is None or not node.takes_over:
             return
         spare = self._state.places[node.spare]
-        self._chooser.close(spare)
-        take_down(self._state, spare)
+        self._selector.close(spare)
+        simulate_node_stop(self._state, spare)
         for copy in list(spare.copies):
-            self._state.put(copy, place)
+            self._state.move_copy(copy, place)
         spare.joining = True
 
-    def _empty_spare(self, node: NodePlan, place: Place, tally: _Tally) -> None:
+    def _evacuate_spare(self, node: NodePlan, place: AllocationNode, tally: _NodeCounters) -> None:
         """Move the spare node's copies to this node or to others, and remove the spare node."""
         if node.spare is None or not node.empties_spare or node.has_temporary_master:
             return
         spare = self._state.places[node.spare]
-        self._chooser.close(spare)
-        self._drain(spare, tally, drain(self._state, self._chooser, spare, tiers=[(place,)]))
-        take_down(self._state, spare)
-        wipe(self._state, spare)
+        self._selector.close(spare)
+        self._record_evacuation(spare, tally, simulate_evacuation(self._state, self._selector, spare, tiers=[(place,)]))
+        simulate_node_stop(self._state, spare)
+        simulate_disk_wipe(self._state, spare)
         spare.joining = True
 
-    def _down(self, node: NodePlan, place: Place, tally: _Tally) -> None:
+    def _stop_node(self, node: NodePlan, place: AllocationNode, tally: _NodeCounters) -> None:
         if place.present:
-            waiting, alone = take_down(self._state, place)
+            waiting, alone = simulate_node_stop(self._state, place)
             if not node.drained:
                 tally.waiting, tally.alone = 0 if node.fresh_data else waiting, alone
         if node.fresh_data:
-            wipe(self._state, place)
+            simulate_disk_wipe(self._state, place)
         if node.to_zone is not None:
-            self._state.relocate(place, node.to_zone)
+            self._state.change_zone(place, node.to_zone)
 
-    def _drain(self, place: Place, tally: _Tally, drained: Drained) -> None:
+    def _record_evacuation(self, place: AllocationNode, tally: _NodeCounters, drained: EvacuationResult) -> None:
         first = not self._first_moves
         for copy, target in drained.moved.items():
-            tally.add(target.name, copy.size_bytes)
+            tally.record_move(target.name, copy.size_bytes)
             if first or self._on_move is not None:
                 move = Move(copy.group.index.name, copy.group.shard, place.name, target.name)
                 if self._on_move is not None:
@@ -263,7 +277,7 @@ class _Walk:
                     self._first_moves.append(move)
         tally.dropped += len(drained.dropped)
         for copy in drained.stuck:
-            held = copy.last
+            held = copy.is_last_copy
             tally.held += held
             tally.kept += not held
-            self._obstacles.add(copy, place, held=held)
+            self._blocked.add(copy, place, held=held)

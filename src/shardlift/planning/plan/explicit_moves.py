@@ -6,17 +6,17 @@ from collections.abc import Collection
 from dataclasses import dataclass
 
 from shardlift.model import EngineKind, Finding, Move
-from shardlift.planning.advice.blocked_copies import held_findings
-from shardlift.planning.allocation.chooser import Chooser
-from shardlift.planning.allocation.evacuation import drain
-from shardlift.planning.allocation.state import Copy, build_state
+from shardlift.planning.advice.blocked_copies import report_blocked_copies
+from shardlift.planning.allocation.evacuation import simulate_evacuation
+from shardlift.planning.allocation.node_selector import NodeSelector
+from shardlift.planning.allocation.state import AllocationCopy, build_allocation_state
 from shardlift.planning.rules.rule_input import RuleInput
 
 Group = tuple[str, int]
 
 
 @dataclass(frozen=True, slots=True)
-class Departures:
+class EvacuationPlan:
     """The relocations that evacuate a node.
 
     `moves`: the relocations, in the order in which they should start.
@@ -29,7 +29,7 @@ class Departures:
     stuck: tuple[Finding, ...]
 
 
-def departures(
+def plan_evacuation(
     rule_input: RuleInput,
     source: str,
     groups: Collection[Group],
@@ -37,7 +37,7 @@ def departures(
     preferred: Collection[str],
     first: Collection[str] = (),
     closed: Collection[str] = (),
-) -> Departures:
+) -> EvacuationPlan:
     """Plan the moves that take the copies of the given shards off `source`.
 
     Targets are chosen from `first`, then from `preferred`, the upgraded nodes, so that nothing moves twice. Nodes in
@@ -45,31 +45,33 @@ def departures(
     primary moves after its replicas, because an older node may be unable to read a newer node's segments.
     """
     release = rule_input.image.engine is EngineKind.OPENSEARCH, rule_input.image.version
-    state = build_state(rule_input.seen, rule_input.cluster.nodes, release)
+    state = build_allocation_state(rule_input.seen, rule_input.cluster.nodes, release)
     place = state.places.get(source)
     if place is None:
-        return Departures((), (), ())
+        return EvacuationPlan((), (), ())
     place.open = False
     for name in closed:
         if name in state.places:
             state.places[name].open = False
     wanted = frozenset(groups)
-    chooser = Chooser(state)
+    selector = NodeSelector(state)
     tiers = [[state.places[name] for name in names if name in state.places] for names in (first, preferred)]
-    moved = drain(state, chooser, place, lambda copy: _group(copy) in wanted and copy.started, tiers=tiers).moved
-    order = sorted(moved, key=_order)
-    left = [copy for copy in place.copies if _group(copy) in wanted]
-    return Departures(
-        moves=tuple(Move(*_group(copy), source, moved[copy].name) for copy in order),
+    moved = simulate_evacuation(
+        state, selector, place, lambda copy: _get_shard_key(copy) in wanted and copy.started, tiers=tiers
+    ).moved
+    order = sorted(moved, key=_rank_move)
+    left = [copy for copy in place.copies if _get_shard_key(copy) in wanted]
+    return EvacuationPlan(
+        moves=tuple(Move(*_get_shard_key(copy), source, moved[copy].name) for copy in order),
         sizes_bytes=tuple(copy.size_bytes for copy in order),
-        stuck=held_findings(rule_input, state, place, left),
+        stuck=report_blocked_copies(rule_input, state, place, left),
     )
 
 
-def _order(copy: Copy) -> tuple[bool, int, str, int]:
+def _rank_move(copy: AllocationCopy) -> tuple[bool, int, str, int]:
     index = copy.group.index
-    return index.segment and copy.primary, -copy.size_bytes, index.name, copy.group.shard
+    return index.segment and copy.is_primary, -copy.size_bytes, index.name, copy.group.shard
 
 
-def _group(copy: Copy) -> Group:
+def _get_shard_key(copy: AllocationCopy) -> Group:
     return copy.group.index.name, copy.group.shard

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from shardlift.model import Finding, Node, NodePlan, NodeSeen, Plan, Severity, Strategy
+from shardlift.model import Finding, Node, NodePlan, ObservedNode, Plan, Severity, Strategy
 from shardlift.model.finding import FindingTag
 from shardlift.planning.plan.batches import make_batches
-from shardlift.planning.plan.canary import canary_warnings
-from shardlift.planning.plan.downtime import downtime_plan
-from shardlift.planning.plan.spare_nodes import with_spares
-from shardlift.planning.plan.temporary_master import with_temporary_master
-from shardlift.planning.roles import holds_data
-from shardlift.planning.rules.lists import check_batches, check_plan
+from shardlift.planning.plan.canary import list_canary_warnings
+from shardlift.planning.plan.full_restart import plan_full_restart
+from shardlift.planning.plan.spare_nodes import assign_spare_nodes
+from shardlift.planning.plan.temporary_master import add_temporary_master
+from shardlift.planning.roles import is_data_node
+from shardlift.planning.rules.registry import check_batches, check_plan
 from shardlift.planning.rules.rule_input import RuleInput
-from shardlift.planning.rules.zones import forced_zones, turns_aware
+from shardlift.planning.rules.zones import plan_forced_zones, should_enable_awareness
 
 
 def plan_upgrade(rule_input: RuleInput) -> tuple[Plan | None, tuple[Finding, ...]]:
@@ -23,7 +23,7 @@ def plan_upgrade(rule_input: RuleInput) -> tuple[Plan | None, tuple[Finding, ...
     Nodes that already run the image are skipped. Each batch has one node, unless the request allows more.
     """
     findings = check_plan(rule_input)
-    plan = draft_plan(rule_input)
+    plan = build_draft_plan(rule_input)
     nodes = {node.name: node for node in rule_input.cluster.nodes}
     batches = tuple(tuple(nodes[one.name] for one in batch) for batch in plan.batches)
     findings += check_batches(replace(rule_input, budget=max(map(len, batches), default=1)), batches)
@@ -38,10 +38,10 @@ def _mark_unrestorable(plan: Plan, findings: tuple[Finding, ...]) -> Plan:
     return replace(plan, batches=tuple(marked)) if lacking else plan
 
 
-def draft_plan(rule_input: RuleInput) -> Plan:
+def build_draft_plan(rule_input: RuleInput) -> Plan:
     """Build the plan without checking whether it is allowed, because the dry run needs a plan either way."""
     if rule_input.downtime:
-        return downtime_plan(rule_input)
+        return plan_full_restart(rule_input)
     members = rule_input.seen.members
     batches = make_batches(rule_input)
     # A node under repair cannot be the canary, because a task should not wait while a node is missing.
@@ -52,34 +52,34 @@ def draft_plan(rule_input: RuleInput) -> Plan:
         strategy=rule_input.strategy,
         image_id=rule_input.image.id,
         batches=tuple(
-            tuple(_node_plan(node, members.get(node.name), rule_input, canary=node.name == first) for node in batch)
+            tuple(_plan_node(node, members.get(node.name), rule_input, canary=node.name == first) for node in batch)
             for batch in batches
         ),
-        forced=forced_zones(rule_input),
-        aware=turns_aware(rule_input),
+        forced=plan_forced_zones(rule_input),
+        aware=should_enable_awareness(rule_input),
         zone_attribute=rule_input.zone_attribute,
-        warnings=canary_warnings(first, rule_input),
+        warnings=list_canary_warnings(first, rule_input),
     )
-    return with_temporary_master(
-        with_spares(plan, rule_input) if rule_input.strategy is Strategy.SURGE else plan, rule_input
+    return add_temporary_master(
+        assign_spare_nodes(plan, rule_input) if rule_input.strategy is Strategy.SURGE else plan, rule_input
     )
 
 
-def _node_plan(node: Node, member: NodeSeen | None, rule_input: RuleInput, *, canary: bool) -> NodePlan:
+def _plan_node(node: Node, member: ObservedNode | None, rule_input: RuleInput, *, canary: bool) -> NodePlan:
     # A node without data has nothing to drain, and its data path holds the cluster state that lets it vote.
-    with_data = holds_data(node, member)
-    drains = rule_input.strategy.empties and with_data
+    with_data = is_data_node(node, member)
+    drains = rule_input.strategy.needs_evacuation and with_data
     # A canary is always evacuated, so that nothing is missing while it waits for an approval.
     drained = member is not None and (drains or (canary and with_data))
     # OpenSearch mounts indices from snapshots on nodes without a data role.
-    has_copies = member is not None and (with_data or bool(rule_input.seen.copies_on(node.name)))
+    has_copies = member is not None and (with_data or bool(rule_input.seen.get_node_copies(node.name)))
     return NodePlan(
         node_id=node.id,
         name=node.name,
         from_version="" if member is None else str(member.version),
-        fresh_data=with_data and rule_input.wipes,
+        fresh_data=with_data and rule_input.should_wipe_data,
         drained=drained,
-        moves_last_copies=rule_input.moves_last_copies and has_copies and not drained,
+        moves_last_copies=rule_input.should_move_last_copies and has_copies and not drained,
         repair=member is None,
         canary=canary,
         to_zone=rule_input.to_zones.get(node.name),

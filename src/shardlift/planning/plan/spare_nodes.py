@@ -5,15 +5,15 @@ from __future__ import annotations
 from dataclasses import replace
 from itertools import groupby
 
-from shardlift.model import AWARE_OF, Node, NodePlan, Plan
-from shardlift.planning.roles import expected_masters, tier
-from shardlift.planning.rules.rule_input import RuleInput, spare_prefix
+from shardlift.model import AWARENESS_ATTRIBUTES, Node, NodePlan, Plan
+from shardlift.planning.roles import get_expected_masters, get_tier_rank
+from shardlift.planning.rules.rule_input import RuleInput, get_spare_prefix
 from shardlift.planning.safety import MASTERS_MIN
 
 _MASTERS = frozenset({"master", "cluster_manager"})
 
 
-def with_spares(plan: Plan, rule_input: RuleInput) -> Plan:
+def assign_spare_nodes(plan: Plan, rule_input: RuleInput) -> Plan:
     """Add a spare node to the plan for each sequence of evacuated nodes in one tier (and one zone, with awareness).
 
     The first node's copies move to the spare node, and the next node's copies move to the first, which is upgraded by
@@ -24,15 +24,15 @@ def with_spares(plan: Plan, rule_input: RuleInput) -> Plan:
     relocated.
     """
     nodes = {node.name: node for node in rule_input.cluster.nodes}
-    aware = bool(rule_input.seen.settings.effective(AWARE_OF))
+    aware = bool(rule_input.seen.settings.get_effective_value(AWARENESS_ATTRIBUTES))
     copied = bool(rule_input.seen.shards) and all(len(copies) > 1 for copies in rule_input.seen.groups.values())
-    takes_over = copied and not needs_master(rule_input)
+    takes_over = copied and not needs_master_eligible_spare(rule_input)
 
-    def run(node: NodePlan) -> str | None:
-        return _spare_of(nodes[node.name], rule_input, aware=aware) if node.drained else None
+    def find_spare_name(node: NodePlan) -> str | None:
+        return _make_spare_name(nodes[node.name], rule_input, aware=aware) if node.drained else None
 
     batches: list[tuple[NodePlan, ...]] = []
-    for spare, found in groupby(plan.nodes, key=run):
+    for spare, found in groupby(plan.nodes, key=find_spare_name):
         members = list(found)
         for before, node in zip((None, *members), members, strict=False):
             last = spare is not None and node is members[-1]
@@ -44,34 +44,34 @@ def with_spares(plan: Plan, rule_input: RuleInput) -> Plan:
     return replace(plan, batches=tuple(batches))
 
 
-def needs_master(rule_input: RuleInput) -> bool:
+def needs_master_eligible_spare(rule_input: RuleInput) -> bool:
     """Return whether the spare node must be master-eligible, because the cluster has too few such nodes."""
-    masters = expected_masters(rule_input) - rule_input.spares
-    return 1 < len(masters) < MASTERS_MIN and any(node.name in masters for node in rule_input.to_stop)
+    masters = get_expected_masters(rule_input) - rule_input.spare_names
+    return 1 < len(masters) < MASTERS_MIN and any(node.name in masters for node in rule_input.nodes_to_stop)
 
 
-def spare_roles(first: Node, *, votes: bool) -> tuple[str, ...]:
+def choose_spare_roles(first: Node, *, votes: bool) -> tuple[str, ...]:
     """Return the roles for a spare node: those of `first`, without the master role unless `votes` is set."""
     if votes:
         return first.roles
     return tuple(role for role in first.roles if role not in _MASTERS) or ("data", "ingest")
 
 
-def spare_nodes(plan: Plan, rule_input: RuleInput) -> tuple[Node, ...]:
+def build_spare_nodes(plan: Plan, rule_input: RuleInput) -> tuple[Node, ...]:
     """Return the spare nodes that take copies, for the dry run. They have no address yet."""
     nodes = {node.name: node for node in rule_input.cluster.nodes}
     found: dict[str, Node] = {}
     for planned in plan.nodes:
         if planned.spare is not None and planned.spare not in found and not planned.has_temporary_master:
             first = nodes[planned.name]
-            roles = spare_roles(first, votes=needs_master(rule_input))
+            roles = choose_spare_roles(first, votes=needs_master_eligible_spare(rule_input))
             found[planned.spare] = replace(first, id="", name=planned.spare, roles=roles, address="")
     return tuple(found.values())
 
 
-def _spare_of(node: Node, rule_input: RuleInput, *, aware: bool) -> str:
+def _make_spare_name(node: Node, rule_input: RuleInput, *, aware: bool) -> str:
     """Return a deterministic spare node name, so that a later task can find a spare that an earlier one left behind."""
-    member = rule_input.seen.node(node.name)
-    level = tier(node, member)
+    member = rule_input.seen.find_node(node.name)
+    level = get_tier_rank(node, member)
     zones = f"-{node.zone}" if aware else ""
-    return f"{spare_prefix(rule_input.cluster)}{level}{zones}"
+    return f"{get_spare_prefix(rule_input.cluster)}{level}{zones}"

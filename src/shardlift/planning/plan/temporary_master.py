@@ -4,30 +4,30 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from shardlift.model import Node, NodePlan, NodeSeen, Plan
-from shardlift.planning.plan.votes import moved_masters, temporary_master_problem
-from shardlift.planning.roles import roles
-from shardlift.planning.rules.rule_input import RuleInput, spare_prefix
+from shardlift.model import Node, NodePlan, ObservedNode, Plan
+from shardlift.planning.plan.votes import find_relocating_masters, find_temporary_master_problem
+from shardlift.planning.roles import get_node_roles
+from shardlift.planning.rules.rule_input import RuleInput, get_spare_prefix
 
 _MASTERS = ("cluster_manager", "master")
 
 
-def with_temporary_master(plan: Plan, rule_input: RuleInput) -> Plan:
+def add_temporary_master(plan: Plan, rule_input: RuleInput) -> Plan:
     """Add a temporary master to the plan if masters change zones, and give each of those masters its own batch.
 
     While one of three masters is down, another failure would stop all writes. With a fourth, three can always vote. The
-    temporary master starts in the first master's new zone. The plan is unchanged if `temporary_master_problem` reports
-    a problem.
+    temporary master starts in the first master's new zone. The plan is unchanged if `find_temporary_master_problem`
+    reports a problem.
     """
-    moved = moved_masters(rule_input)
+    moved = find_relocating_masters(rule_input)
     order = [node.name for node in plan.nodes if node.name in moved]
-    if not order or temporary_master_problem(rule_input) is not None:
+    if not order or find_temporary_master_problem(rule_input) is not None:
         return plan
     # Every task uses this name, so that it can find a temporary master that an earlier task left behind.
-    name = f"{spare_prefix(rule_input.cluster)}master"
+    name = f"{get_spare_prefix(rule_input.cluster)}master"
     zone = rule_input.to_zones[order[0]]
 
-    def replaced(node: NodePlan) -> NodePlan:
+    def attach_temporary_master(node: NodePlan) -> NodePlan:
         first, last = node.name == order[0], node.name == order[-1]
         return replace(node, spare=name, spare_zone=zone, fills=name if first else None, empties_spare=last)
 
@@ -35,11 +35,11 @@ def with_temporary_master(plan: Plan, rule_input: RuleInput) -> Plan:
     for batch in plan.batches:
         others = tuple(node for node in batch if node.name not in moved)
         batches += [others] if others else []
-        batches += [(replaced(node),) for node in batch if node.name in moved]
+        batches += [(attach_temporary_master(node),) for node in batch if node.name in moved]
     return replace(plan, batches=tuple(batches))
 
 
-def temporary_master_roles(node: Node, member: NodeSeen | None) -> tuple[str, ...]:
+def get_temporary_master_roles(node: Node, member: ObservedNode | None) -> tuple[str, ...]:
     """Return only the master role, under the name that the node's engine uses for it."""
-    known = roles(node, member)
+    known = get_node_roles(node, member)
     return tuple(role for role in _MASTERS if role in known)[:1]

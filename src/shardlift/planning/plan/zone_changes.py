@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from shardlift.model import InstanceType, Node
 
 
-def spread(nodes: Iterable[Node], zones: Sequence[str]) -> Mapping[str, str]:
+def plan_zone_changes(nodes: Iterable[Node], zones: Sequence[str]) -> Mapping[str, str]:
     """Return the new zone of each node that must move to spread every node type evenly over `zones`.
 
     As few nodes as possible move. If the numbers do not divide evenly, the fullest zones keep one extra node. A moving
@@ -18,11 +18,11 @@ def spread(nodes: Iterable[Node], zones: Sequence[str]) -> Mapping[str, str]:
     return {
         name: zone
         for instance_type in InstanceType
-        for name, zone in _spread([node for node in nodes if node.instance_type is instance_type], zones).items()
+        for name, zone in _spread_nodes([node for node in nodes if node.instance_type is instance_type], zones).items()
     }
 
 
-def _spread(nodes: Sequence[Node], zones: Sequence[str]) -> dict[str, str]:
+def _spread_nodes(nodes: Sequence[Node], zones: Sequence[str]) -> dict[str, str]:
     least, odd = divmod(len(nodes), len(zones))
     now = Counter(node.zone for node in nodes)
     fullest = sorted(zones, key=lambda zone: (-now[zone], zones.index(zone)))

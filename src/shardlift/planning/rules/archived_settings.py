@@ -6,12 +6,12 @@ import re
 from collections.abc import Iterator
 
 from shardlift.model import ClusterSettings, EngineKind, Finding, Version
-from shardlift.planning.rules.leftovers import removal
+from shardlift.planning.rules.leftovers import format_settings_removal
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import RuleStage, rule
-from shardlift.releases.removed_settings import RemovedSetting, removed_in
-from shardlift.text.printed import request
-from shardlift.text.readable import release_name, some
+from shardlift.releases.removed_settings import RemovedSetting, find_removed_setting
+from shardlift.text.formatting import format_names, format_release
+from shardlift.text.quoting import request
 from shardlift.text.remedy import advise
 
 ARCHIVED = "archived."
@@ -27,13 +27,13 @@ def no_archived_settings(rule_input: RuleInput) -> Iterator[Finding]:
     advance about those that you set. It blocks if a setting is already archived, unless the target version is known to
     have removed it.
     """
-    settings, target = rule_input.seen.settings, release_name(rule_input.image.reference)
-    dropped = dropped_settings(rule_input)
-    if not dropped.keys() >= {*settings.archived}:
+    settings, target = rule_input.seen.settings, format_release(rule_input.image.reference)
+    dropped = find_dropped_settings(rule_input)
+    if not dropped.keys() >= {*settings.archived_keys}:
         yield blocks(
             reason="the cluster has archived settings, and rejects every settings update until you remove them",
-            evidence=some([f"{key}={settings.effective(key)}" for key in settings.archived]),
-            remedy=archived_removal(settings),
+            evidence=format_names([f"{key}={settings.get_effective_value(key)}" for key in settings.archived_keys]),
+            remedy=advise_removing_archived_settings(settings),
         )
     if rule_input.node is not None:
         return
@@ -41,57 +41,62 @@ def no_archived_settings(rule_input: RuleInput) -> Iterator[Finding]:
         yield warns(
             reason=f"{target} does not support these cluster settings"
             + (", so Shardlift will remove them and record their values" if rule_input.cluster.id else ""),
-            evidence=_describe_all(rule_input, own),
-            remedy=advise("before the upgrade, {}", removal(settings, own)),
+            evidence=_describe_settings(rule_input, own),
+            remedy=advise("before the upgrade, {}", format_settings_removal(settings, own)),
         )
     # Without an id, the cluster was checked by URL, and may be upgraded without Shardlift.
     if not rule_input.cluster.id and (others := [key for key in dropped if key not in own]):
         yield warns(
             reason=f"{target} archives these cluster settings, and then rejects every settings update",
-            evidence=_describe_all(rule_input, others),
+            evidence=_describe_settings(rule_input, others),
             remedy=advise(
-                "Shardlift removes them; if you upgrade without it, send {} afterwards", remove_all_archived()
+                "Shardlift removes them; if you upgrade without it, send {} afterwards",
+                format_archived_settings_removal(),
             ),
         )
 
 
-def dropped_settings(rule_input: RuleInput) -> dict[str, RemovedSetting]:
+def find_dropped_settings(rule_input: RuleInput) -> dict[str, RemovedSetting]:
     """Return the cluster settings, archived or not, that the target version is known to have removed."""
     settings, target = rule_input.seen.settings, rule_input.image
     return {
         key: entry
         for key in sorted({*settings.persistent, *settings.transient})
-        if (entry := removed_in(key.removeprefix(ARCHIVED), target.engine, target.version))
+        if (entry := find_removed_setting(key.removeprefix(ARCHIVED), target.engine, target.version))
     }
 
 
-def removable_settings(rule_input: RuleInput) -> tuple[str, ...]:
+def list_removable_settings(rule_input: RuleInput) -> tuple[str, ...]:
     """Return the settings whose archived form an upgrade may remove."""
     settings = rule_input.seen.settings
     current = {key for key in {*settings.persistent, *settings.transient} if not key.startswith(ARCHIVED)}
-    return tuple(sorted(current | {key.removeprefix(ARCHIVED) for key in dropped_settings(rule_input)}))
+    return tuple(sorted(current | {key.removeprefix(ARCHIVED) for key in find_dropped_settings(rule_input)}))
 
 
 def describe_setting(key: str, value: str | None, engine: EngineKind, version: Version) -> str:
     """Return `key=value`, with the setting's new name if it has one. Passwords are masked."""
-    entry = removed_in(key, engine, version)
-    successor = f" (after the upgrade, set it as {entry.renamed(key)})" if entry and entry.new else ""
+    entry = find_removed_setting(key, engine, version)
+    successor = f" (after the upgrade, set it as {entry.rename_key(key)})" if entry and entry.new else ""
     return f"{key}={'***' if _SECRET.search(key.rpartition('.')[2]) else value}{successor}"
 
 
-def _describe_all(rule_input: RuleInput, keys: list[str]) -> str:
+def _describe_settings(rule_input: RuleInput, keys: list[str]) -> str:
     settings, target = rule_input.seen.settings, rule_input.image
-    return some([describe_setting(key, settings.effective(key), target.engine, target.version) for key in keys])
+    return format_names(
+        [describe_setting(key, settings.get_effective_value(key), target.engine, target.version) for key in keys]
+    )
 
 
-def remove_all_archived(layers: tuple[str, ...] = ("persistent", "transient")) -> str:
+def format_archived_settings_removal(layers: tuple[str, ...] = ("persistent", "transient")) -> str:
     """Return the request that removes all archived settings."""
     return request("PUT _cluster/settings", body={name: {f"{ARCHIVED}*": None} for name in layers})
 
 
-def archived_removal(settings: ClusterSettings) -> str:
+def advise_removing_archived_settings(settings: ClusterSettings) -> str:
     """Return the remedy for a cluster that has archived settings."""
     layers = tuple(
-        name for name in ("persistent", "transient") if not settings.layer(name).keys().isdisjoint(settings.archived)
+        name
+        for name in ("persistent", "transient")
+        if not settings.get_layer(name).keys().isdisjoint(settings.archived_keys)
     )
-    return advise("note their values (GET _cluster/settings), then {}", remove_all_archived(layers))
+    return advise("note their values (GET _cluster/settings), then {}", format_archived_settings_removal(layers))

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from shardlift.model import Finding
-from shardlift.planning.rules.readiness import find_known_faults, is_release_change
+from shardlift.planning.rules.readiness import find_known_issues, is_release_change
 from shardlift.planning.rules.rule_input import RuleInput, warns
 from shardlift.planning.rules.scope import UPGRADES, RuleStage, rule
-from shardlift.text.printed import named
+from shardlift.text.quoting import quote_name
 
 UNTESTED = "untested authentication methods: "
 _SECURITY_CONFIG = "/_security/api/securityconfig"
@@ -34,27 +34,27 @@ def logins_tested(rule_input: RuleInput) -> Iterator[Finding]:
     if external := [method for method in ready.authentication or () if not method.internal]:
         yield warns(
             reason="Shardlift cannot test whether users can still log in after the upgrade",
-            evidence=UNTESTED + ", ".join(f"{named(method.name)} ({method.type})" for method in external),
-            remedy=_advise_test(rule_input),
+            evidence=UNTESTED + ", ".join(f"{quote_name(method.name)} ({method.type})" for method in external),
+            remedy=_advise_login_test(rule_input),
         )
     for problem in (problem for path, problem in ready.unread.items() if path.endswith(_SECURITY_CONFIG)):
         issues = [
             f"{rule_input.image.reference} has a known issue: {fault.what} ({fault.source})"
-            for fault in find_known_faults(rule_input, assume_authentication=True)
+            for fault in find_known_issues(rule_input, assume_authentication=True)
             if fault.authentication is not None
         ]
         yield warns(
             reason="Shardlift cannot read which authentication methods are configured, and cannot test them",
             evidence="; ".join((problem, *issues[:1])),
             remedy="check again with an account whose role is in plugins.security.restapi.roles_enabled; or "
-            + _advise_test(rule_input),
+            + _advise_login_test(rule_input),
         )
 
 
-def _advise_test(rule_input: RuleInput) -> str:
+def _advise_login_test(rule_input: RuleInput) -> str:
     if rule_input.canary:
         when = "on the canary, before you approve it"
-    elif rule_input.keeps:
+    elif rule_input.can_save_rollback_data:
         when = "before you finalize the upgrade"
     elif rule_input.downtime:
         when = "as soon as the cluster is back"

@@ -4,26 +4,26 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from shardlift.model import Finding, IndexSeen, Strategy, TaskKind
-from shardlift.planning.advice.changes import change_indices
-from shardlift.planning.plan.votes import expected_electorate, moved_masters, temporary_master_problem
-from shardlift.planning.roles import expected_data, expected_masters
-from shardlift.planning.rules.leftovers import foreign_excludes
-from shardlift.planning.rules.placement import evacuation_room
+from shardlift.model import Finding, ObservedIndex, Strategy, TaskKind
+from shardlift.planning.advice.remedy_requests import format_index_update
+from shardlift.planning.plan.votes import find_relocating_masters, find_temporary_master_problem, predict_electorate
+from shardlift.planning.roles import get_expected_data_nodes, get_expected_masters
+from shardlift.planning.rules.leftovers import iter_foreign_exclusions
+from shardlift.planning.rules.placement import count_evacuation_targets
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import RestartMode, RuleStage, rule
-from shardlift.planning.rules.unassigned import left_behind
+from shardlift.planning.rules.unassigned import is_replica_awaiting_rejoin
 from shardlift.planning.safety import (
     MASTERS_MIN,
     MINIMUM_MASTERS,
     Shard,
-    electorate,
-    lacks_voting,
-    last_copies,
-    shard_names,
+    build_electorate,
+    find_last_copies,
+    format_shard_names,
+    has_legacy_discovery,
 )
-from shardlift.text.printed import named, request
-from shardlift.text.readable import counted, some
+from shardlift.text.formatting import format_names, pluralize
+from shardlift.text.quoting import quote_name, request
 from shardlift.text.remedy import advise, join_remedies
 
 # The CSS API evacuates each node, so it rejects upgrades with fewer data nodes than this (CSS.0074).
@@ -38,8 +38,10 @@ def nodes_present(rule_input: RuleInput) -> Iterator[Finding]:
     A missing node that is part of the task is only a warning, because an upgrade often repairs a node that cannot join.
     No healthy node is stopped while another one is missing.
     """
-    repaired = {node.name for node in (rule_input.out if rule_input.repairing else rule_input.repairs)}
-    for node in rule_input.out:
+    repaired = {
+        node.name for node in (rule_input.missing_nodes if rule_input.is_repair else rule_input.nodes_to_repair)
+    }
+    for node in rule_input.missing_nodes:
         if rule_input.node is not None and node.name in {rule_input.node.name, *rule_input.mates}:
             continue
         if node.name not in repaired:
@@ -53,7 +55,7 @@ def nodes_present(rule_input: RuleInput) -> Iterator[Finding]:
         yield report(
             node.name,
             reason=f"the node is not in the cluster; {then}",
-            evidence=f"current nodes: {some(sorted(rule_input.seen.members)) or 'none'}",
+            evidence=f"current nodes: {format_names(sorted(rule_input.seen.members)) or 'none'}",
             remedy=remedy,
         )
 
@@ -65,7 +67,7 @@ def members_known(rule_input: RuleInput) -> Iterator[Finding]:
     The cluster may reject that node at its next restart. Adopt the cluster again, stop the node, or upgrade it manually
     before the master-eligible nodes.
     """
-    known = {node.name for node in rule_input.cluster.nodes} | rule_input.spares
+    known = {node.name for node in rule_input.cluster.nodes} | rule_input.spare_names
     upgrades = rule_input.kind is TaskKind.UPGRADING
     action = "upgrade it manually, before the master-eligible nodes" if upgrades else "adopt the cluster again"
     for member in rule_input.seen.nodes:
@@ -87,7 +89,7 @@ def canary_name_clear(rule_input: RuleInput) -> Iterator[Finding]:
     `--no-canary`.
     """
     without = "use --no-canary" if rule_input.kind is TaskKind.UPGRADING else "omit --canary"
-    for node in rule_input.to_stop if rule_input.canary else ():
+    for node in rule_input.nodes_to_stop if rule_input.canary else ():
         if "," in node.name or "*" in node.name:
             yield blocks(
                 node.name,
@@ -95,11 +97,13 @@ def canary_name_clear(rule_input: RuleInput) -> Iterator[Finding]:
                 evidence="the name contains a comma or an asterisk",
                 remedy=f"{without}, or change node.name",
             )
-        elif (member := rule_input.seen.node(node.name)) and (member.named_by_container or member.reported_name):
+        elif (member := rule_input.seen.find_node(node.name)) and (
+            member.is_named_after_container or member.reported_name
+        ):
             yield blocks(
                 node.name,
                 reason="the node has no stable name, so it cannot be excluded from allocation as a canary",
-                evidence=f"it reports the name {named(member.reported_name or member.name)}",
+                evidence=f"it reports the name {quote_name(member.reported_name or member.name)}",
                 remedy=f"{without}; or set node.name, restart the node and adopt the cluster again",
             )
 
@@ -110,7 +114,7 @@ def not_leaving(rule_input: RuleInput) -> Iterator[Finding]:
 
     Two operations on one node would wait for each other, or one would start what the other has stopped.
     """
-    for node in rule_input.to_stop:
+    for node in rule_input.nodes_to_stop:
         if node.name in rule_input.seen.leaving and node.name in rule_input.seen.members:
             ended = request("DELETE _nodes/{}/shutdown", rule_input.seen.members[node.name].id)
             yield blocks(
@@ -119,15 +123,15 @@ def not_leaving(rule_input: RuleInput) -> Iterator[Finding]:
                 evidence="GET _nodes/shutdown lists it",
                 remedy=advise("wait for that operation to finish, then {}, and try again", ended),
             )
-    member = None if rule_input.node is None else rule_input.seen.node(rule_input.node.name)
+    member = None if rule_input.node is None else rule_input.seen.find_node(rule_input.node.name)
     if member is None:
         return
-    for exclude in foreign_excludes(rule_input):
+    for exclude in iter_foreign_exclusions(rule_input):
         if member.name in exclude.hit:
             yield blocks(
                 member.name,
                 reason="another operation is evacuating the node",
-                evidence=f"{exclude.key} contains {some(exclude.words)}",
+                evidence=f"{exclude.key} contains {format_names(exclude.words)}",
                 remedy=advise("wait for the operation that set it, or {}", exclude.removal),
             )
 
@@ -142,22 +146,22 @@ def data_nodes_minimum(rule_input: RuleInput) -> Iterator[Finding]:
     """
     if rule_input.strategy is Strategy.SURGE:
         return  # the spare node joins first; copies_fit and the dry run check where the copies go
-    names = sorted(expected_data(rule_input))
+    names = sorted(get_expected_data_nodes(rule_input))
     upgrades = rule_input.kind is TaskKind.UPGRADING
     if upgrades and len(rule_input.cluster.nodes) == 1:
         yield blocks(
             reason="a single-node cluster cannot do a rolling upgrade",
-            evidence=f"the only node is {some(names) or 'unknown'}",
+            evidence=f"the only node is {format_names(names) or 'unknown'}",
             remedy="add two nodes first",
         )
         return
-    stays = rule_input.strategy.keeps_data and upgrades
+    stays = rule_input.strategy.should_keep_data and upgrades
     least = _DATA_NODES_MIN - 1 if stays else _DATA_NODES_MIN
     if len(names) < least:
         yield blocks(
             reason=f"{'a rolling upgrade' if upgrades else 'a zone change'} requires at least {least} data nodes",
-            evidence=f"found {len(names)}: {some(names) or 'none'}",
-            remedy=f"add {counted(least - len(names), 'data node')} first"
+            evidence=f"found {len(names)}: {format_names(names) or 'none'}",
+            remedy=f"add {pluralize(least - len(names), 'data node')} first"
             + (", or use --strategy in_place" if upgrades and len(names) == _DATA_NODES_MIN - 1 else ""),
         )
 
@@ -177,19 +181,19 @@ def master_quorum(rule_input: RuleInput) -> Iterator[Finding]:
             evidence="the cluster state lists none",
             remedy="wait for an election; if GET _cat/master shows no master after a minute, check the node logs",
         )
-    masters = expected_masters(rule_input)
-    if masters.isdisjoint(node.name for node in rule_input.to_stop):
+    masters = get_expected_masters(rule_input)
+    if masters.isdisjoint(node.name for node in rule_input.nodes_to_stop):
         return
     if rule_input.strategy is Strategy.SURGE and rule_input.node is None and len(masters) == MASTERS_MIN - 1:
         return  # the spare node will be the third; the same rule checks that once it has joined
     if len(masters) < MASTERS_MIN:
         yield blocks(
             reason=f"the cluster has fewer than {MASTERS_MIN} master-eligible nodes, so stopping one can halt it",
-            evidence=f"master-eligible nodes: {some(sorted(masters)) or 'none'}",
-            remedy=f"add {counted(MASTERS_MIN - len(masters), 'master-eligible node')}, then try again",
+            evidence=f"master-eligible nodes: {format_names(sorted(masters)) or 'none'}",
+            remedy=f"add {pluralize(MASTERS_MIN - len(masters), 'master-eligible node')}, then try again",
         )
         return
-    problem = _election_problem(rule_input, masters)
+    problem = _find_quorum_problem(rule_input, masters)
     if problem is not None:
         yield blocks(
             rule_input.cluster.name if rule_input.node is None else rule_input.node.name,
@@ -197,7 +201,11 @@ def master_quorum(rule_input: RuleInput) -> Iterator[Finding]:
             evidence=problem,
             remedy="start the master-eligible nodes that are down, or add more, then try again",
         )
-    problem = temporary_master_problem(rule_input) if rule_input.node is None and moved_masters(rule_input) else None
+    problem = (
+        find_temporary_master_problem(rule_input)
+        if rule_input.node is None and find_relocating_masters(rule_input)
+        else None
+    )
     if problem is not None:
         yield warns(
             reason="adding a temporary master before the masters change zones could cause a split brain",
@@ -206,23 +214,25 @@ def master_quorum(rule_input: RuleInput) -> Iterator[Finding]:
         )
 
 
-def _election_problem(rule_input: RuleInput, masters: frozenset[str]) -> str | None:
+def _find_quorum_problem(rule_input: RuleInput, masters: frozenset[str]) -> str | None:
     """Return why the remaining nodes could not elect a master, or None if they could.
 
     For a single node this checks the current state, and for a plan it checks every stop. Repairing a missing node costs
     no vote, and a plan repairs such nodes first.
     """
     seen = rule_input.seen
-    if rule_input.repairing:
+    if rule_input.is_repair:
         return None
     if rule_input.node is not None:
-        minimum = seen.settings.effective(MINIMUM_MASTERS)
-        return electorate(seen.nodes, seen.voting, minimum).problem(rule_input.mates | {rule_input.node.name})
+        minimum = seen.settings.get_effective_value(MINIMUM_MASTERS)
+        return build_electorate(seen.nodes, seen.voting, minimum).find_quorum_problem(
+            rule_input.mates | {rule_input.node.name}
+        )
     # A temporary master is in the cluster while any of these is down.
-    replaced = frozenset() if lacks_voting(seen.nodes) else moved_masters(rule_input)
-    expected = expected_electorate(rule_input)
-    going = [node.name for node in rule_input.to_stop if node.name in masters - replaced]
-    return next(filter(None, (expected.problem({name}) for name in going)), None)
+    replaced = frozenset() if has_legacy_discovery(seen.nodes) else find_relocating_masters(rule_input)
+    expected = predict_electorate(rule_input)
+    stopping = [node.name for node in rule_input.nodes_to_stop if node.name in masters - replaced]
+    return next(filter(None, (expected.find_quorum_problem({name}) for name in stopping)), None)
 
 
 @rule(RuleStage.PLAN | RuleStage.NODE, mode=RestartMode.ROLLING)
@@ -233,22 +243,22 @@ def last_started_copy(rule_input: RuleInput) -> Iterator[Finding]:
     it is waiting for a node under repair. With every strategy, it is checked again before each stop. Add a replica, or
     use `auto` or `drain`. Like `auto`, a restart relocates such copies first.
     """
-    if not rule_input.keeps_copies and rule_input.node is None:
+    if not rule_input.should_keep_all_copies and rule_input.node is None:
         return
-    other = ", or omit --no-migrate-data" if rule_input.unsaved else rule_input.or_strategy(Strategy.AUTO)
-    for node in rule_input.to_stop:
-        if alone := single_copies(rule_input, node.name):
-            yield only_copies(node.name, shard_names(alone), rule_input.seen.indices, other)
+    other = ", or omit --no-migrate-data" if rule_input.unsaved else rule_input.suggest_strategy(Strategy.AUTO)
+    for node in rule_input.nodes_to_stop:
+        if alone := find_single_copy_shards(rule_input, node.name):
+            yield report_last_started_copies(node.name, format_shard_names(alone), rule_input.seen.indices, other)
 
 
-def single_copies(rule_input: RuleInput, node: str) -> frozenset[Shard]:
+def find_single_copy_shards(rule_input: RuleInput, node: str) -> frozenset[Shard]:
     """Return the shards that would have no started copy if this node stopped, once planned repairs are done."""
     groups = rule_input.seen.groups
-    shards = {copy.group for copy in rule_input.seen.copies_on(node)}
+    shards = {copy.group for copy in rule_input.seen.get_node_copies(node)}
     copies = [copy for shard in shards for copy in groups[shard]]
-    alone = last_copies(copies, rule_input.mates | {node})
-    if rule_input.node is None and rule_input.repairs:
-        alone -= {copy.group for copy in copies if left_behind(copy, groups[copy.group])}
+    alone = find_last_copies(copies, rule_input.mates | {node})
+    if rule_input.node is None and rule_input.nodes_to_repair:
+        alone -= {copy.group for copy in copies if is_replica_awaiting_rejoin(copy, groups[copy.group])}
     return alone
 
 
@@ -259,7 +269,7 @@ def writes_go_on(rule_input: RuleInput) -> Iterator[Finding]:
     Writes to that index would wait for the node, and fail after a minute. Remove the setting during the task. An
     evacuated node counts only if no other node can hold its copy.
     """
-    room = evacuation_room(rule_input) if rule_input.strategy.empties else 0
+    room = count_evacuation_targets(rule_input) if rule_input.strategy.needs_evacuation else 0
     waiting = []
     for index in rule_input.seen.indices:
         wanted, copies = index.settings.get(_ACTIVE, "1"), index.replicas + 1
@@ -267,14 +277,16 @@ def writes_go_on(rule_input: RuleInput) -> Iterator[Finding]:
             waiting.append(index.name)
     if waiting:
         yield warns(
-            some(waiting),
+            format_names(waiting),
             reason="writes to these indices wait for all copies, so they fail while a node is down",
             evidence=f"{_ACTIVE} of {waiting[0]} requires every copy",
-            remedy=advise("{} until the task has finished", change_indices(waiting, {_ACTIVE: None})),
+            remedy=advise("{} until the task has finished", format_index_update(waiting, {_ACTIVE: None})),
         )
 
 
-def only_copies(node: str, alone: list[str], indices: Iterable[IndexSeen] = (), other: str = "") -> Finding:
+def report_last_started_copies(
+    node: str, alone: list[str], indices: Iterable[ObservedIndex] = (), other: str = ""
+) -> Finding:
     """Build the `last_started_copy` finding for shards (`index[number]`) whose only started copy is on this node.
 
     `indices` are the indices known to exist. No request is suggested for one that already has replicas configured,
@@ -282,15 +294,17 @@ def only_copies(node: str, alone: list[str], indices: Iterable[IndexSeen] = (), 
     """
     names = {shard.rpartition("[")[0] for shard in alone}
     bare = sorted((one for one in indices if one.name in names and not one.replicas), key=lambda one: one.name)
-    fixed, expanding = ([one.name for one in bare if one.expands is expands] for expands in (False, True))
+    fixed, expanding = (
+        [one.name for one in bare if one.has_auto_expand_replicas is expands] for expands in (False, True)
+    )
     requests = [
-        *([change_indices(fixed, {"index.number_of_replicas": 1})] if fixed else []),
-        *([change_indices(expanding, {"index.auto_expand_replicas": "1-1"})] if expanding else []),
+        *([format_index_update(fixed, {"index.number_of_replicas": 1})] if fixed else []),
+        *([format_index_update(expanding, {"index.auto_expand_replicas": "1-1"})] if expanding else []),
     ]
     return blocks(
         node,
-        reason=f"{counted(len(alone), 'shard has', 'shards have')} no other started copy",
-        evidence=some(alone),
+        reason=f"{pluralize(len(alone), 'shard has', 'shards have')} no other started copy",
+        evidence=format_names(alone),
         remedy=advise(
             "{}, and wait for green", join_remedies(" and ", requests) or "give each of them a replica on another node"
         )

@@ -6,14 +6,14 @@ from collections import Counter
 from collections.abc import Iterator
 from datetime import timedelta
 
-from shardlift.model import ADOPTED, SSH, EngineKind, Finding, Observation, RepositorySeen, TaskKind, Version
-from shardlift.model.backups import own_repository
+from shardlift.model import ADOPTED, SSH, EngineKind, Finding, Observation, ObservedRepository, TaskKind, Version
+from shardlift.model.backups import choose_default_repository
 from shardlift.model.cluster import COMPOSE, COMPOSE_SSH, HERE
 from shardlift.model.finding import FindingTag
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import RuleStage, rule
-from shardlift.text.printed import named, request
-from shardlift.text.readable import counted, some
+from shardlift.text.formatting import format_names, pluralize
+from shardlift.text.quoting import quote_name, request
 from shardlift.text.remedy import advise
 
 _BACKUP_AGE_MAX = timedelta(days=2)
@@ -38,12 +38,12 @@ def indices_backed_up(rule_input: RuleInput) -> Iterator[Finding]:
     without = "set indices_backup_check to false"
     if rule_input.kind is TaskKind.UPGRADING:  # the other commands lack that option
         without = "omit --backup-check (in the CSS API, set indices_backup_check to false)"
-    if rule_input.downtime and rule_input.kind is TaskKind.UPGRADING and not rule_input.keeps:
-        without = snapshot_option(rule_input)  # `way_back_exists` also requires a snapshot
-    yield from snapshot_needed(rule_input, without)
+    if rule_input.downtime and rule_input.kind is TaskKind.UPGRADING and not rule_input.can_save_rollback_data:
+        without = suggest_snapshot_option(rule_input)  # `way_back_exists` also requires a snapshot
+    yield from check_snapshot_coverage(rule_input, without)
 
 
-def snapshot_needed(rule_input: RuleInput, without: str) -> Iterator[Finding]:
+def check_snapshot_coverage(rule_input: RuleInput, alternative: str) -> Iterator[Finding]:
     """Yield findings about anything that prevents restoring every index from a snapshot.
 
     The second argument is an alternative remedy to offer, or an empty string.
@@ -54,16 +54,16 @@ def snapshot_needed(rule_input: RuleInput, without: str) -> Iterator[Finding]:
             reason="Shardlift cannot determine whether the indices are in a snapshot",
             evidence="GET _snapshot/_all failed",
             remedy="make sure that GET _snapshot/_all succeeds for this account, then try "
-            f"again{without and f'; or {without}'}",
+            f"again{alternative and f'; or {alternative}'}",
         )
         return
     missing = sorted(index.name for index in seen.indices if index.name not in seen.snapshotted)
     if missing:
         yield blocks(
-            some(missing),
-            reason=f"{counted(len(missing), 'index is', 'indices are')} not in any successful snapshot",
-            evidence=_why_missing(seen, missing),
-            remedy=advise("{}{}", _take(rule_input), without and f", or {without}"),
+            format_names(missing),
+            reason=f"{pluralize(len(missing), 'index is', 'indices are')} not in any successful snapshot",
+            evidence=_explain_missing_backups(seen, missing),
+            remedy=advise("{}{}", _advise_taking_snapshot(rule_input), alternative and f", or {alternative}"),
             tag=FindingTag.SNAPSHOT_POSSIBLE if _has_own_repository(rule_input) else None,
         )
     stale = {
@@ -74,34 +74,37 @@ def snapshot_needed(rule_input: RuleInput, without: str) -> Iterator[Finding]:
     }
     if stale:
         yield warns(
-            some(list(stale)),
-            reason=f"the latest snapshot of {counted(len(stale), 'index', 'indices')} is old or incomplete",
-            evidence=some(list(stale.values())),
-            remedy=_take(rule_input),
+            format_names(list(stale)),
+            reason=f"the latest snapshot of {pluralize(len(stale), 'index', 'indices')} is old or incomplete",
+            evidence=format_names(list(stale.values())),
+            remedy=_advise_taking_snapshot(rule_input),
         )
     for one in seen.repositories:
-        yield from _verification_warnings(rule_input, one)
+        yield from _check_repository_verification(rule_input, one)
         if one.unsafe:
             yield warns(
-                reason=f"new snapshots in repository {named(one.name)} do not count as backups",
+                reason=f"new snapshots in repository {quote_name(one.name)} do not count as backups",
                 evidence="they may reuse files from a rolled-back upgrade, and then fail to restore",
-                remedy=rotation_remedy(rule_input.cluster.name),
+                remedy=advise_repository_rotation(rule_input.cluster.name),
             )
         if one.problem:
             yield warns(
-                reason=f"repository {named(one.name)} is broken or slow, so snapshots that it cannot list do not count",
+                reason=(
+                    f"repository {quote_name(one.name)} is broken or slow, "
+                    "so snapshots that it cannot list do not count"
+                ),
                 evidence=one.problem,
                 remedy="repair its storage; if the engine has disabled the repository, register it again",
             )
 
 
-def _verification_warnings(rule_input: RuleInput, repository: RepositorySeen) -> Iterator[Finding]:
-    result, name = repository.verification, named(repository.name)
+def _check_repository_verification(rule_input: RuleInput, repository: ObservedRepository) -> Iterator[Finding]:
+    result, name = repository.verification, quote_name(repository.name)
     if result and result.failure:
         yield warns(
             reason=f"repository {name} failed verification, so its snapshots do not count",
             evidence=f"{result.failure}{result.skipped and f'; the latest attempt could not run: {result.skipped}'}",
-            remedy=_repair(rule_input, repository),
+            remedy=_advise_repair(rule_input, repository),
         )
     elif repository.unverified and result and result.skipped:
         yield warns(
@@ -121,7 +124,7 @@ def _verification_warnings(rule_input: RuleInput, repository: RepositorySeen) ->
         )
 
 
-def repair_remedy(cluster: str) -> str:
+def advise_repository_repair(cluster: str) -> str:
     """Return the remedy for a cluster whose own snapshot repository failed verification."""
     return advise(
         "give all nodes write access to the same storage; if snapshots were taken without it, register the repository "
@@ -130,18 +133,18 @@ def repair_remedy(cluster: str) -> str:
     )
 
 
-def _repair(rule_input: RuleInput, repository: RepositorySeen) -> str:
+def _advise_repair(rule_input: RuleInput, repository: ObservedRepository) -> str:
     if rule_input.cluster.id and repository == _find_own_repository(rule_input):
-        return repair_remedy(rule_input.cluster.name)
+        return advise_repository_repair(rule_input.cluster.name)
     return "register the repository at an empty location that all nodes can write to, and take a new snapshot"
 
 
-def rotation_remedy(cluster: str) -> str:
+def advise_repository_rotation(cluster: str) -> str:
     """Return instructions for getting a restorable snapshot after a rollback."""
     return advise("run `shardlift snapshot rotate {}`, then take a new snapshot", cluster)
 
 
-def snapshot_option(rule_input: RuleInput) -> str:
+def suggest_snapshot_option(rule_input: RuleInput) -> str:
     """Suggest the `--snapshot` option, or return an empty string if Shardlift cannot take a snapshot."""
     return "add --snapshot to take one first" if _has_own_repository(rule_input) else ""
 
@@ -157,57 +160,59 @@ def way_back_permitted(rule_input: RuleInput) -> Iterator[Finding]:
     if lacking := rule_input.seen.lacking:
         yield warns(
             reason="the account lacks the permissions for restores and rollbacks",
-            evidence=f"missing: {some(lacking)}",
+            evidence=f"missing: {format_names(lacking)}",
             remedy=advise(
                 "grant it the roles that `shardlift cluster role {} --upgrade` prints", rule_input.cluster.engine
             ),
         )
 
 
-def _why_missing(seen: Observation, missing: list[str]) -> str:
-    said = [
-        f"{counted(len(seen.snapshotted), 'index is', 'indices are')} in a snapshot"
+def _explain_missing_backups(seen: Observation, missing: list[str]) -> str:
+    parts = [
+        f"{pluralize(len(seen.snapshotted), 'index is', 'indices are')} in a snapshot"
         if seen.snapshotted
         else "no index is in a snapshot"
     ]
     if uncounted := list(dict.fromkeys(seen.uncounted[name] for name in missing if name in seen.uncounted)):
-        said.append(some(uncounted))
-    failures = (one.verification.failure for one in seen.repositories if one.verification and one.failed)
+        parts.append(format_names(uncounted))
+    failures = (
+        one.verification.failure for one in seen.repositories if one.verification and one.has_failed_verification
+    )
     if failure := next(failures, ""):  # warnings are not shown when a request is rejected
-        said.append(failure)
+        parts.append(failure)
     if read_only := [one.name for one in seen.repositories if one.read_only]:
-        said.append(f"read-only repositories do not count: {some(read_only)}")
-    return "; ".join(said)
+        parts.append(f"read-only repositories do not count: {format_names(read_only)}")
+    return "; ".join(parts)
 
 
 def _has_own_repository(rule_input: RuleInput) -> bool:
     """Return whether Shardlift can take a snapshot itself. A cluster without an ID is not registered."""
     cluster, own = rule_input.cluster, _find_own_repository(rule_input)
     if not cluster.id or cluster.driver not in _ADOPTED_DRIVERS:
-        return bool(cluster.id) and not (own and (own.unsafe or own.failed))
-    return own is not None and _works(own)
+        return bool(cluster.id) and not (own and (own.unsafe or own.has_failed_verification))
+    return own is not None and _is_usable(own)
 
 
-def _find_own_repository(rule_input: RuleInput) -> RepositorySeen | None:
+def _find_own_repository(rule_input: RuleInput) -> ObservedRepository | None:
     cluster = rule_input.cluster
     bucket = cluster.snapshots.bucket if cluster.driver in _ADOPTED_DRIVERS else ""
-    return own_repository(rule_input.seen.repositories, bucket)
+    return choose_default_repository(rule_input.seen.repositories, bucket)
 
 
-def _works(repository: RepositorySeen) -> bool:
-    return not (repository.read_only or repository.problem or repository.unsafe or repository.failed)
+def _is_usable(repository: ObservedRepository) -> bool:
+    return not (repository.read_only or repository.problem or repository.unsafe or repository.has_failed_verification)
 
 
-def _take(rule_input: RuleInput) -> str:
+def _advise_taking_snapshot(rule_input: RuleInput) -> str:
     """Return instructions for taking a snapshot of all indices in a working repository."""
     cluster, seen = rule_input.cluster, rule_input.seen
-    working = [one for one in seen.repositories if _works(one)]
+    working = [one for one in seen.repositories if _is_usable(one)]
     if _has_own_repository(rule_input):
         return advise("run `shardlift snapshot create {}`", cluster.name)
     if not working and any(one.unsafe for one in seen.repositories):
-        return rotation_remedy(cluster.name)
-    if not working and (failed := next((one for one in seen.repositories if one.failed), None)):
-        return _repair(rule_input, failed)
+        return advise_repository_rotation(cluster.name)
+    if not working and (failed := next((one for one in seen.repositories if one.has_failed_verification), None)):
+        return _advise_repair(rule_input, failed)
     if not working:
         return advise("register a working repository (`shardlift docs snapshots`), and take a snapshot")
     used = Counter(one.repository for one in seen.backups.values())

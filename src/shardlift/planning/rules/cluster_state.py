@@ -4,14 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from shardlift.model import ALLOCATION_ENABLE, Finding, Health, NodeSeen, Observation
+from shardlift.model import ALLOCATION_ENABLE, Finding, Health, Observation, ObservedNode
 from shardlift.model.finding import FindingTag
-from shardlift.planning.advice.changes import keep_replicas
+from shardlift.planning.advice.remedy_requests import format_replica_update
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import RuleStage, rule
-from shardlift.planning.rules.unassigned import left_behind, unexplained_unassigned, waits_for_node
-from shardlift.text.printed import request
-from shardlift.text.readable import some
+from shardlift.planning.rules.unassigned import (
+    find_unexpected_unassigned,
+    is_replica_awaiting_rejoin,
+    is_waiting_for_node,
+)
+from shardlift.text.formatting import format_names
+from shardlift.text.quoting import request
 from shardlift.text.remedy import advise
 
 # The limits of the CSS load check, from its user guide.
@@ -35,10 +39,10 @@ def cluster_healthy(rule_input: RuleInput) -> Iterator[Finding]:
     """
     health = rule_input.seen.health
     if health.status is Health.RED:
-        lost = sorted({f"{c.index}[{c.shard}]" for c in rule_input.seen.shards if c.primary and not c.serving})
+        lost = sorted({f"{c.index}[{c.shard}]" for c in rule_input.seen.shards if c.primary and not c.is_serving})
         yield blocks(
             reason="the cluster is red: primary shards are missing",
-            evidence=some(lost) or "cluster health is red",
+            evidence=format_names(lost) or "cluster health is red",
             remedy="start the nodes that hold them, then try again; or, if their disks are lost, restore these "
             "indices from a snapshot, which deletes everything written to them since",
         )
@@ -46,44 +50,46 @@ def cluster_healthy(rule_input: RuleInput) -> Iterator[Finding]:
     if rule_input.downtime:
         return
     moving = health.initializing or (health.relocating and rule_input.node is None)
-    if moving and not rule_input.repairing:
-        report = warns if rule_input.repairs else blocks
+    if moving and not rule_input.is_repair:
+        report = warns if rule_input.nodes_to_repair else blocks
         yield report(
             reason="shards are initializing or relocating",
             evidence=f"{health.initializing} initializing, {health.relocating} relocating",
             remedy="wait until GET _cluster/health shows no relocating or initializing shards, then try again",
             tag=FindingTag.PASSES_BY_ITSELF,
         )
-    unexplained = unexplained_unassigned(rule_input.seen)
-    if rule_input.repairs:
-        unexplained = tuple(copy for copy in unexplained if not left_behind(copy, rule_input.seen.groups[copy.group]))
+    unexplained = find_unexpected_unassigned(rule_input.seen)
+    if rule_input.nodes_to_repair:
+        unexplained = tuple(
+            copy for copy in unexplained if not is_replica_awaiting_rejoin(copy, rule_input.seen.groups[copy.group])
+        )
     if unexplained:
         shown = [f"{c.index}[{c.shard}] {c.unassigned_reason or ''}".strip() for c in unexplained]
         one = unexplained[0]
         copy = {"index": one.index, "shard": one.shard, "primary": one.primary}
         explain = f"find the cause with {request('GET _cluster/allocation/explain', body=copy)}, and fix it"
-        enable = rule_input.seen.settings.effective(ALLOCATION_ENABLE) or "all"
+        enable = rule_input.seen.settings.get_effective_value(ALLOCATION_ENABLE) or "all"
         restricted = rule_input.node is None and enable.lower() != "all"
         yield blocks(
             reason=f"{len(unexplained)} shard copies are unassigned, and not because of mixed node versions",
-            evidence=some(shown),
+            evidence=format_names(shown),
             remedy=f"{ALLOCATION_ENABLE} is {enable}: enable shard allocation first, and wait for the replicas"
             if restricted
-            else explain + _surplus_replicas(rule_input.seen, one.index),
+            else explain + _suggest_fewer_replicas(rule_input.seen, one.index),
         )
 
 
-def _surplus_replicas(seen: Observation, name: str) -> str:
+def _suggest_fewer_replicas(seen: Observation, name: str) -> str:
     """Return a remedy clause that drops the index's unassigned replicas, unless that would delete other copies."""
     index = next((one for one in seen.indices if one.name == name), None)
     groups = [copies for (owner, _), copies in seen.groups.items() if owner == name]
     placed = {sum(copy.node is not None and not copy.search_only for copy in copies) - 1 for copies in groups}
-    if index is None or len(placed) > 1 or any(waits_for_node(copy) for copies in groups for copy in copies):
+    if index is None or len(placed) > 1 or any(is_waiting_for_node(copy) for copies in groups for copy in copies):
         return ""
     (replicas,) = placed
     if not 0 <= replicas < index.replicas:
         return ""
-    return advise(", or {}, which keeps every started copy", keep_replicas(index, replicas))
+    return advise(", or {}, which keeps every started copy", format_replica_update(index, replicas))
 
 
 @rule(RuleStage.PLAN | RuleStage.NODE)
@@ -137,7 +143,7 @@ def no_running_work(rule_input: RuleInput) -> Iterator[Finding]:
     elif work:
         yield blocks(
             reason="a restart would interrupt a running operation",
-            evidence=some(list(work)),
+            evidence=format_names(list(work)),
             remedy="wait until GET _tasks no longer lists it, then try again",
         )
 
@@ -151,11 +157,11 @@ def no_open_searches(rule_input: RuleInput) -> Iterator[Finding]:
     """
     ready = rule_input.seen.readiness
     held = {} if ready is None else ready.open_searches
-    names = [node.name for node in rule_input.to_stop if node.name in held]
+    names = [node.name for node in rule_input.nodes_to_stop if node.name in held]
     if names:
         yield warns(
             reason="scrolls or points in time are open; a node stop ends them, so an export can miss documents",
-            evidence=f"open search contexts: {some([f'{held[name]} on {name}' for name in names])}",
+            evidence=f"open search contexts: {format_names([f'{held[name]} on {name}' for name in names])}",
             remedy="let exports finish first; afterwards, repeat any export that does not check `_shards.failed`",
         )
 
@@ -170,17 +176,19 @@ def load_low(rule_input: RuleInput) -> Iterator[Finding]:
     if not rule_input.load_check:
         return
     for node in rule_input.seen.nodes:
-        for what, value, limit in load_figures(node):
+        for metric, value, limit in list_load_metrics(node):
             if value is None or value >= limit:
                 yield blocks(
                     node.name,
                     reason="the node is too busy, or its load is unknown",
-                    evidence=f"{what} is unknown" if value is None else f"{what} is {value:.2f}, the limit is {limit}",
+                    evidence=f"{metric} is unknown"
+                    if value is None
+                    else f"{metric} is {value:.2f}, the limit is {limit}",
                     remedy="wait until GET _cat/nodes shows a lower load, or set cluster_load_check to false",
                 )
 
 
-def load_figures(node: NodeSeen) -> tuple[tuple[str, float | None, float], ...]:
+def list_load_metrics(node: ObservedNode) -> tuple[tuple[str, float | None, float], ...]:
     """Return the name, value and limit of each of the node's load metrics. An unknown value is None."""
     load = None if node.load_1m is None or not node.processors else node.load_1m / node.processors
     return (

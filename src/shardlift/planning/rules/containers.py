@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from shardlift.model import Finding, NodeSeen, TaskKind
+from shardlift.model import Finding, ObservedNode, TaskKind
 from shardlift.model.containers import advise_mount
 from shardlift.model.readiness import DataMount
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
@@ -30,14 +30,14 @@ def data_outlives_container(rule_input: RuleInput) -> Iterator[Finding]:
     ready = rule_input.seen.readiness
     if ready is None or not rule_input.operated or rule_input.hosts or rule_input.hosts_later:
         return  # Shardlift inspects these hosts itself
-    for node in rule_input.to_stop:
-        member = rule_input.seen.node(node.name)
+    for node in rule_input.nodes_to_stop:
+        member = rule_input.seen.find_node(node.name)
         if member is not None and node.name in ready.containers:
             for mount in ready.data_mounts.get(node.name, ()):
                 yield from _check_mount(rule_input, member, mount)
 
 
-def _check_mount(rule_input: RuleInput, member: NodeSeen, mount: DataMount) -> Iterator[Finding]:
+def _check_mount(rule_input: RuleInput, member: ObservedNode, mount: DataMount) -> Iterator[Finding]:
     if mount.file_system in _IN_MEMORY:
         yield blocks(
             member.name,
@@ -47,8 +47,8 @@ def _check_mount(rule_input: RuleInput, member: NodeSeen, mount: DataMount) -> I
         )
     elif mount.mount_point == "/":
         directory = mount.path.removesuffix("/nodes/0")
-        container = member.reported_name or member.name if member.named_by_container else "CONTAINER"
-        yield (blocks if not member.from_package and rule_input.kind is TaskKind.UPGRADING else warns)(
+        container = member.reported_name or member.name if member.is_named_after_container else "CONTAINER"
+        yield (blocks if not member.is_package_install and rule_input.kind is TaskKind.UPGRADING else warns)(
             member.name,
             reason="the node's data is inside its container, and recreating the container deletes it",
             evidence=f"{directory} is on the root file system ({mount.file_system})",
@@ -94,7 +94,7 @@ def compose_project_ready(rule_input: RuleInput) -> Iterator[Finding]:
     if not rule_input.downtime:
         yield from (finding for host in rule_input.hosts.values() for finding in host.rolling_findings)
     published = [name for name, host in rule_input.hosts.items() if host.publishes_port]
-    stopping = {node.name for node in rule_input.to_stop}
+    stopping = {node.name for node in rule_input.nodes_to_stop}
     if len(published) == 1 < len(rule_input.hosts) and published[0] in stopping and not rule_input.downtime:
         yield warns(
             published[0],

@@ -11,24 +11,24 @@ from shardlift.model import (
     CopyState,
     EngineKind,
     Finding,
-    NodeSeen,
     Observation,
+    ObservedNode,
     Severity,
     ShardCopy,
     Strategy,
     Version,
-    forced_setting,
-    free_at_low,
-    thresholds_enabled,
-    watermark_low,
+    get_forced_awareness_key,
+    get_low_watermark,
+    get_low_watermark_headroom,
+    is_disk_threshold_enabled,
 )
-from shardlift.model.disk import free_at_flood_stage, free_at_high
-from shardlift.planning.allocation.limits import words
-from shardlift.planning.roles import expected_data
+from shardlift.model.disk import get_flood_stage_headroom, get_high_watermark_headroom
+from shardlift.planning.allocation.limits import parse_list_setting
+from shardlift.planning.roles import get_expected_data_nodes
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import RestartMode, RuleStage, rule
-from shardlift.planning.rules.zones import held_settings
-from shardlift.text.readable import counted, size
+from shardlift.planning.rules.zones import get_settings_during_move
+from shardlift.text.formatting import format_size, pluralize
 
 # CSS requires 20% of the disk to stay free while the other nodes hold one node's data. This is also below the engines'
 # low watermark of 85%.
@@ -45,7 +45,7 @@ _Watermark = Callable[[ClusterSettings, int], int | None]
 
 
 @dataclass(slots=True)
-class _Pool:
+class _DiskPool:
     """The combined disk space, in bytes, of nodes that can exchange data.
 
     `roomiest` lists the two nodes with the most free space.
@@ -55,7 +55,7 @@ class _Pool:
     used: int = 0
     roomiest: tuple[tuple[int, str], ...] = ()
 
-    def add(self, node: NodeSeen) -> None:
+    def add(self, node: ObservedNode) -> None:
         self.total += node.disk_total_bytes or 0
         self.used += node.disk_used_bytes or 0
         self.roomiest = tuple(sorted((*self.roomiest, (node.disk_available_bytes or 0, node.name)), reverse=True)[:2])
@@ -75,9 +75,9 @@ def empty_disk_room(rule_input: RuleInput) -> Iterator[Finding]:
     if not (rule_input.unsaved or rule_input.new_hosts):
         return
     members = rule_input.seen.members
-    for node in rule_input.to_stop:
+    for node in rule_input.nodes_to_stop:
         host, member = rule_input.new_hosts.get(node.name), members.get(node.name)
-        needed = sum(copy.size_bytes or 0 for copy in rule_input.seen.copies_on(node.name))
+        needed = sum(copy.size_bytes or 0 for copy in rule_input.seen.get_node_copies(node.name))
         free = host.free_bytes if host is not None else member.disk_available_bytes if member is not None else None
         if free is None or free >= needed:
             continue
@@ -86,7 +86,10 @@ def empty_disk_room(rule_input: RuleInput) -> Iterator[Finding]:
             reason="there is not enough disk space for this node's shard copies"
             if host is not None
             else "there is not enough disk space for both this node's old data and its new shard copies",
-            evidence=f"{size(needed)} are needed, and {size(free)} are free on {host.name if host else 'its disk'}",
+            evidence=(
+                f"{format_size(needed)} are needed, "
+                f"and {format_size(free)} are free on {host.name if host else 'its disk'}"
+            ),
             remedy="choose a host with a larger disk" if host else "evacuate it first: omit --no-migrate-data",
         )
 
@@ -97,12 +100,12 @@ def dead_node_is_down(rule_input: RuleInput) -> Iterator[Finding]:
 
     The node rejoins empty, and its shards have one copy fewer until the engine has rebuilt them.
     """
-    for node in rule_input.to_stop if rule_input.unsaved else ():
-        if copies := sum(copy.serving for copy in rule_input.seen.copies_on(node.name)):
+    for node in rule_input.nodes_to_stop if rule_input.unsaved else ():
+        if copies := sum(copy.is_serving for copy in rule_input.seen.get_node_copies(node.name)):
             yield warns(
                 node.name,
                 reason="the node is still in the cluster, and would rejoin without its data",
-                evidence=f"it holds {counted(copies, 'shard copy', 'shard copies')}, which would be rebuilt from "
+                evidence=f"it holds {pluralize(copies, 'shard copy', 'shard copies')}, which would be rebuilt from "
                 "other nodes",
                 remedy="evacuate it first: omit --no-migrate-data",
             )
@@ -119,7 +122,7 @@ def disk_room(rule_input: RuleInput) -> Iterator[Finding]:
     if rule_input.strategy is Strategy.SURGE:
         return
     report = blocks if rule_input.strategy is Strategy.DRAIN else warns
-    data = [node for node in rule_input.seen.nodes if node.holds_data and not node.only_caches]
+    data = [node for node in rule_input.seen.nodes if node.is_data_node and not node.is_dedicated_frozen_node]
     unknown = next((node for node in data if node.disk_used_bytes is None), None)
     if unknown is not None:
         yield report(
@@ -129,35 +132,35 @@ def disk_room(rule_input: RuleInput) -> Iterator[Finding]:
             remedy="check its log and make its data path readable, so that GET _cat/allocation shows its disk",
         )
         return
-    settings = held_settings(rule_input)
+    settings = get_settings_during_move(rule_input)
     attribute = rule_input.zone_attribute
-    forced = words(settings.effective(forced_setting(attribute)))
-    pools: dict[object, _Pool] = {}
+    forced = parse_list_setting(settings.get_effective_value(get_forced_awareness_key(attribute)))
+    pools: dict[object, _DiskPool] = {}
     for node in data:
-        for pool in {_pool(node, attribute, forced), _pool(node, attribute, ())}:
-            pools.setdefault(pool, _Pool()).add(node)
-    stopping = {node.name for node in rule_input.to_stop}
+        for pool in {_get_pool_key(node, attribute, forced), _get_pool_key(node, attribute, ())}:
+            pools.setdefault(pool, _DiskPool()).add(node)
+    stopping = {node.name for node in rule_input.nodes_to_stop}
     for node in data:
         if node.name not in stopping:
             continue
-        problem = _too_full(rule_input, node, pools[_pool(node, attribute, forced)])
+        problem = _find_space_problem(rule_input, node, pools[_get_pool_key(node, attribute, forced)])
         if problem is not None:
             yield report(
                 node.name,
                 reason="the other nodes do not have enough disk space for this node's data",
                 evidence=problem,
-                remedy=f"add a data node{rule_input.or_strategy(Strategy.IN_PLACE)}, or delete unneeded indices",
+                remedy=f"add a data node{rule_input.suggest_strategy(Strategy.IN_PLACE)}, or delete unneeded indices",
             )
 
 
-def _pool(node: NodeSeen, attribute: str, forced: Collection[str]) -> object:
+def _get_pool_key(node: ObservedNode, attribute: str, forced: Collection[str]) -> object:
     tiers = frozenset(role for role in node.roles if role == "data" or role.startswith("data_"))
     zone = node.attributes.get(attribute)
     return tiers, zone if zone in forced else None
 
 
-def _too_full(rule_input: RuleInput, node: NodeSeen, pool: _Pool) -> str | None:
-    sizes = [_size(rule_input.seen, copy) for copy in rule_input.seen.copies_on(node.name)]
+def _find_space_problem(rule_input: RuleInput, node: ObservedNode, pool: _DiskPool) -> str | None:
+    sizes = [_estimate_copy_bytes(rule_input.seen, copy) for copy in rule_input.seen.get_node_copies(node.name)]
     known = [one for one in sizes if one is not None]
     # If a copy's size is unknown, use the node's disk usage as an upper bound.
     need = sum(known) if len(known) == len(sizes) else max(node.disk_used_bytes or 0, sum(known))
@@ -166,15 +169,15 @@ def _too_full(rule_input: RuleInput, node: NodeSeen, pool: _Pool) -> str | None:
     if not total:
         return None  # the dry run finds out whether the only node of a tier can be evacuated
     if used / total > _DISK_USED_MAX:
-        return f"{used / total:.0%} of {size(total)} would be used, the limit is {_DISK_USED_MAX:.0%}"
+        return f"{used / total:.0%} of {format_size(total)} would be used, the limit is {_DISK_USED_MAX:.0%}"
     largest = max(known, default=0)
     room = next((free for free, name in pool.roomiest if name != node.name), 0)
     if largest <= room:
         return None
-    return f"its largest shard is {size(largest)}, and no other node has more than {size(room)} free"
+    return f"its largest shard is {format_size(largest)}, and no other node has more than {format_size(room)} free"
 
 
-def _size(seen: Observation, copy: ShardCopy) -> int | None:
+def _estimate_copy_bytes(seen: Observation, copy: ShardCopy) -> int | None:
     """Return the copy's size in bytes. An initializing copy reports none, so use the shard's largest other copy."""
     if copy.size_bytes is None and copy.state is CopyState.INITIALIZING:
         return max(
@@ -197,84 +200,98 @@ def disk_watermarks(rule_input: RuleInput) -> Iterator[Finding]:
     """
     settings = rule_input.seen.settings
     settings = replace(settings, transient={}) if rule_input.downtime else settings
-    if not thresholds_enabled(settings):
+    if not is_disk_threshold_enabled(settings):
         return
     for node in rule_input.seen.nodes:
-        if not node.holds_data or node.only_caches:
+        if not node.is_data_node or node.is_dedicated_frozen_node:
             continue
         free, total = node.disk_available_bytes, node.disk_total_bytes
-        needed = None if total is None else free_at_low(settings, total)
+        needed = None if total is None else get_low_watermark_headroom(settings, total)
         if free is not None and needed is not None and free > needed:
             continue
         existing = _find_existing_problem(rule_input, node, settings)
         if existing is not None:
             yield existing
         if rule_input.downtime:
-            after = _full_after_restart(rule_input, node, settings)
+            after = _check_disk_after_restart(rule_input, node, settings)
             yield from (one for one in after if existing is None or one.severity is Severity.BLOCK)
             continue
-        returns = rule_input.node is None or (rule_input.node.name == node.name and rule_input.strategy.keeps_data)
+        returns = rule_input.node is None or (
+            rule_input.node.name == node.name and rule_input.strategy.should_keep_data
+        )
         yield (blocks if returns else warns)(
             node.name,
             reason="the disk is above the low watermark, so the node accepts no replicas"
             if free is not None and needed is not None
             else "the disk usage is unknown, so the node may not accept replicas",
-            evidence=f"{_room(free, total)}, {WATERMARK_LOW} is {watermark_low(settings)}",
+            evidence=f"{_format_free_space(free, total)}, {WATERMARK_LOW} is {get_low_watermark(settings)}",
             remedy=f"add a data node; or, if the disk is large enough, raise {WATERMARK_LOW} and the higher "
             "watermarks; or delete unneeded indices",
         )
 
 
-def _is_above(node: NodeSeen, watermark: _Watermark, settings: ClusterSettings) -> bool:
+def _is_above_watermark(node: ObservedNode, watermark: _Watermark, settings: ClusterSettings) -> bool:
     free, total = node.disk_available_bytes, node.disk_total_bytes
-    needed = watermark(settings, total) if total and thresholds_enabled(settings) else None
+    needed = watermark(settings, total) if total and is_disk_threshold_enabled(settings) else None
     return free is not None and needed is not None and free <= needed
 
 
-def _find_existing_problem(rule_input: RuleInput, node: NodeSeen, after: ClusterSettings) -> Finding | None:
+def _find_existing_problem(rule_input: RuleInput, node: ObservedNode, after: ClusterSettings) -> Finding | None:
     """Return a warning if the disk prevents writes or new indices, both now and with the settings `after` the task."""
 
-    def stays_above(one: NodeSeen, watermark: _Watermark) -> bool:
-        return _is_above(one, watermark, rule_input.seen.settings) and _is_above(one, watermark, after)
+    def is_persistently_above(one: ObservedNode, watermark: _Watermark) -> bool:
+        return _is_above_watermark(one, watermark, rule_input.seen.settings) and _is_above_watermark(
+            one, watermark, after
+        )
 
-    def prevents_new_indices() -> bool:
-        data = [one for one in rule_input.seen.nodes if one.holds_data and not one.only_caches]
+    def is_index_creation_blocked() -> bool:
+        data = [one for one in rule_input.seen.nodes if one.is_data_node and not one.is_dedicated_frozen_node]
         enforced = len(data) > 1 or node.version >= _FIRST_ENFORCED_ALONE[node.engine]
-        return enforced and all(stays_above(one, free_at_high) for one in data)
+        return enforced and all(is_persistently_above(one, get_high_watermark_headroom) for one in data)
 
     if rule_input.node is not None:
         return None
-    if stays_above(node, free_at_flood_stage):
+    if is_persistently_above(node, get_flood_stage_headroom):
         reason = "the disk is above the flood stage, so the indices on this node reject writes"
-    elif stays_above(node, free_at_high) and prevents_new_indices():
+    elif is_persistently_above(node, get_high_watermark_headroom) and is_index_creation_blocked():
         reason = "all data nodes are above the high watermark, so no index can be created"
     else:
         return None
     return warns(
         node.name,
         reason=f"{reason}; applications such as Kibana and Dashboards may fail to start",
-        evidence=_room(node.disk_available_bytes, node.disk_total_bytes),
+        evidence=_format_free_space(node.disk_available_bytes, node.disk_total_bytes),
         remedy=_MAKE_ROOM,
     )
 
 
-def _full_after_restart(rule_input: RuleInput, node: NodeSeen, settings: ClusterSettings) -> Iterator[Finding]:
+def _check_disk_after_restart(
+    rule_input: RuleInput, node: ObservedNode, settings: ClusterSettings
+) -> Iterator[Finding]:
     """Yield findings about a full-cluster restart of a node whose disk usage is unknown or above the low watermark."""
     seen, free, total = rule_input.seen, node.disk_available_bytes, node.disk_total_bytes
-    alone = len(expected_data(rule_input)) == 1
+    alone = len(get_expected_data_nodes(rule_input)) == 1
 
     def is_above(watermark: _Watermark, in_force: ClusterSettings = settings) -> bool:
-        return _is_above(node, watermark, in_force)
+        return _is_above_watermark(node, watermark, in_force)
 
-    replicated = any(sum(other.serving for other in seen.groups[copy.group]) > 1 for copy in seen.copies_on(node.name))
-    if is_above(free_at_flood_stage) and not is_above(free_at_flood_stage, seen.settings):
+    replicated = any(
+        sum(other.is_serving for other in seen.groups[copy.group]) > 1 for copy in seen.get_node_copies(node.name)
+    )
+    if is_above(get_flood_stage_headroom) and not is_above(get_flood_stage_headroom, seen.settings):
         report, reason = blocks, "after the restart, the disk would be above the flood stage, which blocks all writes"
-    elif is_above(free_at_low) and replicated:
+    elif is_above(get_low_watermark_headroom) and replicated:
         report, reason = blocks, "the disk is above the low watermark, so the node's replicas would stay unassigned"
     elif alone and free is not None and total is not None:
         target = rule_input.image
-        already = node.version >= _FIRST_ENFORCED_ALONE[node.engine] and is_above(free_at_high, seen.settings)
-        if already or target.version < _FIRST_ENFORCED_ALONE[target.engine] or not is_above(free_at_high):
+        already = node.version >= _FIRST_ENFORCED_ALONE[node.engine] and is_above(
+            get_high_watermark_headroom, seen.settings
+        )
+        if (
+            already
+            or target.version < _FIRST_ENFORCED_ALONE[target.engine]
+            or not is_above(get_high_watermark_headroom)
+        ):
             return
         report, reason = blocks, "the disk is above the high watermark, so after the restart no index can be created"
     else:
@@ -287,13 +304,15 @@ def _full_after_restart(rule_input: RuleInput, node: NodeSeen, settings: Cluster
     yield report(
         node.name,
         reason=reason,
-        evidence=f"{_room(free, total)}, {WATERMARK_LOW} is {watermark_low(settings)}"
+        evidence=f"{_format_free_space(free, total)}, {WATERMARK_LOW} is {get_low_watermark(settings)}"
         + (" without the transient settings, which the restart clears" if transient else ""),
         remedy=_MAKE_ROOM,
     )
 
 
-def _room(free: int | None, total: int | None) -> str:
+def _format_free_space(free: int | None, total: int | None) -> str:
     return (
-        "the node reports no disk usage" if free is None or total is None else f"{size(free)} of {size(total)} are free"
+        "the node reports no disk usage"
+        if free is None or total is None
+        else f"{format_size(free)} of {format_size(total)} are free"
     )

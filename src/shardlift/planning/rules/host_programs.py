@@ -9,7 +9,7 @@ from shardlift.model import Finding, HostReport, TaskKind
 from shardlift.model.host_programs import MissingPrograms, Purpose
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import RuleStage, rule
-from shardlift.text.readable import some
+from shardlift.text.formatting import format_names
 
 
 def _has_host_installations(rule_input: RuleInput) -> bool:
@@ -24,14 +24,14 @@ def host_programs_installed(rule_input: RuleInput) -> Iterator[Finding]:
     rehearsal needs. See `shardlift docs hosts#required-programs`.
     """
     nodes = defaultdict[tuple[MissingPrograms, Purpose], list[str]](list)
-    for node in rule_input.to_stop:
+    for node in rule_input.nodes_to_stop:
         if (host := rule_input.hosts.get(node.name)) is not None:
-            nodes[host.missing_programs, _find_purposes(rule_input, host)].append(node.name)
+            nodes[host.missing_programs, _get_program_purposes(rule_input, host)].append(node.name)
     for (missing, purposes), names in nodes.items():
         required = missing.select(purposes)
         if required:
             yield blocks(
-                some(names),
+                format_names(names),
                 reason="the host is missing programs that this task needs",
                 evidence=", ".join(required),
                 remedy=missing.advise_installation(required),
@@ -39,14 +39,14 @@ def host_programs_installed(rule_input: RuleInput) -> Iterator[Finding]:
         optional = [name for name in missing.select(Purpose.REHEARSAL) if name not in required]
         if optional and rule_input.kind is TaskKind.UPGRADING:
             yield warns(
-                some(names),
+                format_names(names),
                 reason="the host is missing programs that the rehearsal needs",
                 evidence=", ".join(optional),
                 remedy=missing.advise_installation(optional),
             )
 
 
-def _find_purposes(rule_input: RuleInput, host: HostReport) -> Purpose:
+def _get_program_purposes(rule_input: RuleInput, host: HostReport) -> Purpose:
     purposes = Purpose.SCRIPT if host.scripted else Purpose.BASIC
     if rule_input.kind is not TaskKind.REBOOTING:
         purposes |= Purpose.BACKUP

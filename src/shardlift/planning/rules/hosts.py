@@ -5,21 +5,21 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator
 
-from shardlift.model import EngineKind, Finding, HostReport, Image, IndexSeen, PluginSeen, Rehearsal, Version
+from shardlift.model import EngineKind, Finding, HostReport, Image, ObservedIndex, ObservedPlugin, Rehearsal, Version
 from shardlift.model.finding import FindingTag
-from shardlift.planning.advice.changes import delete_index
-from shardlift.planning.advice.system_indices import disposable, is_system, rebuild_by_engine
-from shardlift.planning.paths.versions import cannot_open, hop_allowed, opens_read_only
-from shardlift.planning.rules.next_start import host_quiet
+from shardlift.planning.advice.remedy_requests import format_index_deletion
+from shardlift.planning.advice.system_indices import describe_system_index_rebuild, is_disposable_index, is_system_index
+from shardlift.planning.paths.versions import can_open_read_only, find_index_incompatibility, find_upgrade_problem
+from shardlift.planning.rules.next_start import check_host_environment
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import UPGRADES, RuleStage, has_host_reports, rule
-from shardlift.releases.built_in import is_built_in
-from shardlift.releases.dates import releases
-from shardlift.text.printed import request
-from shardlift.text.readable import release_name, some
+from shardlift.releases.built_in_plugins import is_built_in_plugin
+from shardlift.releases.dates import list_known_releases
+from shardlift.text.formatting import format_names, format_release
+from shardlift.text.quoting import request
 from shardlift.text.remedy import advise
 
-_REHEARSED = {  # the finding constructor, reason and remedy for each rehearsal result
+_REHEARSAL_FINDINGS = {  # the finding constructor, reason and remedy for each rehearsal result
     "fails": (
         blocks,
         "the node failed to start with {image} in the rehearsal",
@@ -62,10 +62,10 @@ def target_differs(rule_input: RuleInput) -> Iterator[Finding]:
 
     Otherwise an empty task would look like a successful upgrade.
     """
-    if not rule_input.waiting:
+    if not rule_input.pending_nodes:
         yield blocks(
             reason="all nodes already run the target image",
-            evidence=f"they run {release_name(rule_input.image.reference)}",
+            evidence=f"they run {format_release(rule_input.image.reference)}",
             remedy=advise("choose a different image (`shardlift image list`)"),
         )
 
@@ -80,16 +80,16 @@ def version_hop_allowed(rule_input: RuleInput) -> Iterator[Finding]:
     """
     seen = {(node.engine, node.version) for node in rule_input.seen.nodes}
     for engine, version in sorted(seen):
-        reason = hop_allowed(engine, version, rule_input.image.engine, rule_input.image.version)
+        reason = find_upgrade_problem(engine, version, rule_input.image.engine, rule_input.image.version)
         if reason is not None:
             back = engine is rule_input.image.engine and rule_input.image.version < version
             yield blocks(
-                reason=f"{release_name(f'{engine}:{version}')} cannot be upgraded to "
-                f"{release_name(rule_input.image.reference)} in one "
+                reason=f"{format_release(f'{engine}:{version}')} cannot be upgraded to "
+                f"{format_release(rule_input.image.reference)} in one "
                 f"{'step' if rule_input.downtime else 'rolling upgrade'}",
                 evidence=reason,
                 remedy=advise(
-                    "choose a newer version (`shardlift image list`); to downgrade, {}", _way_back(rule_input)
+                    "choose a newer version (`shardlift image list`); to downgrade, {}", _advise_downgrade(rule_input)
                 )
                 if back
                 else advise(
@@ -98,48 +98,52 @@ def version_hop_allowed(rule_input: RuleInput) -> Iterator[Finding]:
                 ),
             )
 
-    yield from _unknown_release(rule_input)
+    yield from _check_release_known(rule_input)
     candidates = [node.name for node in rule_input.seen.nodes if node.unfinished]
     if candidates:
         yield blocks(
-            some(candidates),
+            format_names(candidates),
             reason="these nodes run a release candidate, which cannot be upgraded",
             evidence="GET _nodes shows a version such as 9.0.0-rc1",
             remedy="create a new cluster with a final release, and copy the indices with the reindex API",
         )
-    yield from _third_version(rule_input, {version for engine, version in seen if engine is EngineKind.ELASTICSEARCH})
+    yield from _check_mixed_versions(
+        rule_input, {version for engine, version in seen if engine is EngineKind.ELASTICSEARCH}
+    )
     # The default distribution of Elasticsearch has X-Pack, and each of its nodes has this attribute.
     licensed = [node.name for node in rule_input.seen.nodes if node.attributes.get("xpack.installed") == "true"]
     if licensed and rule_input.image.engine is EngineKind.OPENSEARCH:
         yield blocks(
             reason="a rolling upgrade from Elasticsearch with X-Pack to OpenSearch is not possible",
-            evidence=f"OpenSearch cannot read the license in the cluster state; nodes with X-Pack: {some(licensed)}",
+            evidence=(
+                f"OpenSearch cannot read the license in the cluster state; nodes with X-Pack: {format_names(licensed)}"
+            ),
             remedy="create a new OpenSearch cluster and restore a snapshot into it, or reindex from the old cluster",
         )
 
 
-def _unknown_release(rule_input: RuleInput) -> Iterator[Finding]:
+def _check_release_known(rule_input: RuleInput) -> Iterator[Finding]:
     """Warn about an unknown release, because a mistyped version would otherwise fail only after a node has stopped."""
-    image, known = rule_input.image, releases(rule_input.image.engine)
+    image, known = rule_input.image, list_known_releases(rule_input.image.engine)
     offered = any(str(image.version) in host.offered for host in rule_input.hosts.values())
-    if image.sha256 or image.version in known or offered or not rule_input.waiting:
+    if image.sha256 or image.version in known or offered or not rule_input.pending_nodes:
         return
     nearest = max((one for one in known if one < image.version), default=min(known))
     yield warns(
-        reason=f"{release_name(image.reference)} is not a known release",
+        reason=f"{format_release(image.reference)} is not a known release",
         evidence=f"the closest known release is {nearest}, and the latest is {max(known)}",
         remedy="check the version for a typo; if the release is newer than Shardlift, read its breaking changes",
     )
 
 
-def _way_back(rule_input: RuleInput) -> str:
+def _advise_downgrade(rule_input: RuleInput) -> str:
     cluster = rule_input.cluster
     if cluster.kept is None:
         return "restore an earlier snapshot into a new cluster"
     return advise("run `shardlift task rollback {}`, which deletes all writes since the upgrade", cluster.name)
 
 
-def _third_version(rule_input: RuleInput, running: set[Version]) -> Iterator[Finding]:
+def _check_mixed_versions(rule_input: RuleInput, running: set[Version]) -> Iterator[Finding]:
     """Block an upgrade that adds a third version. Elastic supports at most two in a cluster, even briefly."""
     image = rule_input.image
     if len(running) > 1 and image.engine is EngineKind.ELASTICSEARCH and image.version not in running:
@@ -160,31 +164,31 @@ def index_compatible(rule_input: RuleInput) -> Iterator[Finding]:
     `shardlift docs paths#old-indices` for the remedies.
     """
     for index in rule_input.seen.indices:
-        reason = cannot_open(rule_input.image, index)
+        reason = find_index_incompatibility(rule_input.image, index)
         if reason is not None:
             yield blocks(
                 index.name,
-                reason=f"these indices are too old for {release_name(rule_input.image.reference)}",
+                reason=f"these indices are too old for {format_release(rule_input.image.reference)}",
                 evidence=reason,
-                remedy=_rebuild(rule_input, index),
+                remedy=_advise_index_rebuild(rule_input, index),
             )
 
 
-def _rebuild(rule_input: RuleInput, index: IndexSeen) -> str:
+def _advise_index_rebuild(rule_input: RuleInput, index: ObservedIndex) -> str:
     """Return the remedy for an index that is too old. Shardlift can rebuild indices only in registered clusters."""
     cluster, name = rule_input.cluster, index.name
-    if is_system(index) and not (cluster.id and disposable(index)):
-        return rebuild_by_engine(index, rule_input.seen)
-    ways = (
+    if is_system_index(index) and not (cluster.id and is_disposable_index(index)):
+        return describe_system_index_rebuild(index, rule_input.seen)
+    options = (
         advise("rebuild all old indices with `shardlift reindex {} --for {}`", cluster.name, rule_input.image.reference)
         if cluster.id
         else advise("reindex it into a new index; Shardlift can do that after `shardlift cluster adopt NAME URL`")
     )
-    if is_system(index):
-        return ways
-    if opens_read_only(rule_input.image, index):
-        ways += advise("; or {}, if it no longer receives writes", request("PUT {}/_block/write", name))
-    return advise("{}; or {}", ways, delete_index(name))
+    if is_system_index(index):
+        return options
+    if can_open_read_only(rule_input.image, index):
+        options += advise("; or {}, if it no longer receives writes", request("PUT {}/_block/write", name))
+    return advise("{}; or {}", options, format_index_deletion(name))
 
 
 @rule(RuleStage.PLAN, verified_if=lambda rule_input: not rule_input.operated)
@@ -214,7 +218,7 @@ def plugins_available(rule_input: RuleInput) -> Iterator[Finding]:
     offered = {plugin.name for plugin in rule_input.image_plugins}
     for node in rule_input.seen.nodes:
         missing = sorted(
-            {plugin.name for plugin in node.plugins if not is_built_in(plugin.name, rule_input.image)} - offered
+            {plugin.name for plugin in node.plugins if not is_built_in_plugin(plugin.name, rule_input.image)} - offered
         )
         if missing:
             yield blocks(
@@ -238,15 +242,15 @@ def hosts_ready(rule_input: RuleInput) -> Iterator[Finding]:
     within 14 days; if the clock is off by more than a minute; if one of several package repositories is broken; or if
     another package manager is running.
     """
-    nodes = {node.name for node in rule_input.to_stop}
-    yield from _engines_apart(rule_input)
+    nodes = {node.name for node in rule_input.nodes_to_stop}
+    yield from _check_separate_installations(rule_input)
     for name, host in rule_input.hosts.items():
         if name in nodes and host.installed.kind != "compose":  # see `compose_project_ready`
-            member = rule_input.seen.node(name)
+            member = rule_input.seen.find_node(name)
             running = str(member.version) if member else host.installed.version
-            yield from _package_obtainable(name, host, rule_input.image, running)
-            yield from _plugins_obtainable(name, host, rule_input.image)
-            yield from host_quiet(name, host, rule_input)
+            yield from _check_package_available(name, host, rule_input.image, running)
+            yield from _check_plugins_available(name, host, rule_input.image)
+            yield from check_host_environment(name, host, rule_input)
             if host.package_lock:
                 yield warns(
                     name,
@@ -268,27 +272,27 @@ def target_starts(rule_input: RuleInput) -> Iterator[Finding]:
     the rehearsal, or only without the metadata; if the start takes longer than the unit allows; and about each
     configuration line that Shardlift will change. See `shardlift docs hosts#rehearsal`.
     """
-    waiting = {node.name for node in rule_input.to_stop}
+    waiting = {node.name for node in rule_input.nodes_to_stop}
     nodes: defaultdict[tuple[str, str], list[str]] = defaultdict(list)  # node names by rehearsal result
     for name, host in rule_input.hosts.items():
         # Without its plugins, the rehearsal cannot succeed. `hosts_ready` reports them.
-        if host.rehearsal is not None and name in waiting and not _missing_plugins(host, rule_input.image):
-            for answer in _answers(host.rehearsal, host.installed.version):
-                nodes[answer].append(name)
+        if host.rehearsal is not None and name in waiting and not _list_missing_plugins(host, rule_input.image):
+            for result in _iter_rehearsal_results(host.rehearsal, host.installed.version):
+                nodes[result].append(name)
     image = rule_input.image.reference
     for (kind, evidence), names in nodes.items():
-        report, reason, remedy = _REHEARSED[kind]
+        report, reason, remedy = _REHEARSAL_FINDINGS[kind]
         yield report(
-            some(names), reason=reason.format(image=image), evidence=evidence, remedy=remedy.format(image=image)
+            format_names(names), reason=reason.format(image=image), evidence=evidence, remedy=remedy.format(image=image)
         )
 
 
-def _answers(rehearsal: Rehearsal, present: str) -> Iterator[tuple[str, str]]:
-    """Yield each rehearsal result as a key of `_REHEARSED` and its evidence."""
+def _iter_rehearsal_results(rehearsal: Rehearsal, current: str) -> Iterator[tuple[str, str]]:
+    """Yield each rehearsal result as a key of `_REHEARSAL_FINDINGS` and its evidence."""
     if rehearsal.starts is None:
         yield "unknown", rehearsal.cause
     elif not rehearsal.starts:
-        now = "" if rehearsal.restarts is not False else f"; a restart with {present} would also fail"
+        now = "" if rehearsal.restarts is not False else f"; a restart with {current} would also fail"
         yield "refuses" if rehearsal.refuses_metadata else "fails", f"{rehearsal.cause}{now}"
     if rehearsal.unchecked and rehearsal.starts is not False:
         yield "unchecked", rehearsal.unchecked
@@ -299,7 +303,7 @@ def _answers(rehearsal: Rehearsal, present: str) -> Iterator[tuple[str, str]]:
         yield "changes", change
 
 
-def _engines_apart(rule_input: RuleInput) -> Iterator[Finding]:
+def _check_separate_installations(rule_input: RuleInput) -> Iterator[Finding]:
     """Block nodes that share an installation directory, because one cannot be upgraded while the other runs."""
     sharing: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
     for node in rule_input.cluster.nodes:
@@ -308,14 +312,14 @@ def _engines_apart(rule_input: RuleInput) -> Iterator[Finding]:
     for (address, home), names in sharing.items():
         if len(names) > 1:
             yield blocks(
-                some(names),
+                format_names(names),
                 reason="these nodes share one installation, so they cannot be upgraded separately",
                 evidence=f"all run from {home} on {address}",
                 remedy="upgrade with --by-hand and restart them together; or give each node its own installation",
             )
 
 
-def _package_obtainable(name: str, host: HostReport, image: Image, running: str) -> Iterator[Finding]:
+def _check_package_available(name: str, host: HostReport, image: Image, running: str) -> Iterator[Finding]:
     kind, version = host.installed.kind, str(image.version)
     offered = {*host.offered, *(number for number, file in host.sendable if file == kind)}
     if kind == "archive":
@@ -333,7 +337,7 @@ def _package_obtainable(name: str, host: HostReport, image: Image, running: str)
         )
         return
     if version not in offered:
-        yield _unobtainable(name, host, image)
+        yield _report_unavailable_package(name, host, image)
         return
     if host.source_problem and (version, kind) not in host.sendable:
         yield warns(
@@ -355,7 +359,7 @@ def _package_obtainable(name: str, host: HostReport, image: Image, running: str)
         )
 
 
-def _unobtainable(name: str, host: HostReport, image: Image) -> Finding:
+def _report_unavailable_package(name: str, host: HostReport, image: Image) -> Finding:
     if host.source_problem:
         return blocks(
             name,
@@ -374,9 +378,9 @@ def _unobtainable(name: str, host: HostReport, image: Image) -> Finding:
     )
 
 
-def _plugins_obtainable(name: str, host: HostReport, image: Image) -> Iterator[Finding]:
+def _check_plugins_available(name: str, host: HostReport, image: Image) -> Iterator[Finding]:
     """Report plugins whose target version is provided by neither the package nor Shardlift."""
-    if missing := _missing_plugins(host, image):
+    if missing := _list_missing_plugins(host, image):
         yield blocks(
             name,
             reason="the node has additional plugins, which must match the new version",
@@ -385,9 +389,9 @@ def _plugins_obtainable(name: str, host: HostReport, image: Image) -> Iterator[F
         )
 
 
-def _missing_plugins(host: HostReport, image: Image) -> list[PluginSeen]:
+def _list_missing_plugins(host: HostReport, image: Image) -> list[ObservedPlugin]:
     return [
         plugin
         for plugin in (host.extra_plugins if host.installed.package == image.engine else ())
-        if not is_built_in(plugin.name, image) and (str(image.version), plugin.name) not in host.sendable
+        if not is_built_in_plugin(plugin.name, image) and (str(image.version), plugin.name) not in host.sendable
     ]

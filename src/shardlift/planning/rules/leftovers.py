@@ -7,13 +7,19 @@ from dataclasses import dataclass, replace
 
 from shardlift.model import ALLOCATION_ENABLE, ClusterSettings, Finding, TaskKind
 from shardlift.model.finding import FindingTag
-from shardlift.planning.advice.changes import change_indices, change_settings, lift_settings
-from shardlift.planning.allocation.filters import matches
-from shardlift.planning.allocation.limits import words
-from shardlift.planning.rules.rule_input import RuleInput, blocks, put_index, put_settings, warns
+from shardlift.planning.advice.remedy_requests import format_index_update, format_settings_reset, format_settings_update
+from shardlift.planning.allocation.filters import is_filter_match
+from shardlift.planning.allocation.limits import parse_list_setting
+from shardlift.planning.rules.rule_input import (
+    RuleInput,
+    blocks,
+    format_cluster_setting_request,
+    format_index_setting_request,
+    warns,
+)
 from shardlift.planning.rules.scope import RuleStage, rule
-from shardlift.text.printed import request
-from shardlift.text.readable import some
+from shardlift.text.formatting import format_names
+from shardlift.text.quoting import request
 from shardlift.text.remedy import advise, join_remedies
 
 _INDEX_ENABLE = "index.routing.allocation.enable"
@@ -28,7 +34,7 @@ _EXCLUDE = "cluster.routing.allocation.exclude."
 
 
 @dataclass(frozen=True, slots=True)
-class ForeignExclude:
+class ForeignExclusion:
     """An allocation exclusion set by another client, with its values, matching nodes and removal request."""
 
     key: str
@@ -37,23 +43,27 @@ class ForeignExclude:
     removal: str
 
 
-def foreign_excludes(rule_input: RuleInput) -> Iterator[ForeignExclude]:
+def iter_foreign_exclusions(rule_input: RuleInput) -> Iterator[ForeignExclusion]:
     """Yield every `cluster.routing.allocation.exclude.*` setting that matches a node and was not set by this task."""
     settings = rule_input.seen.settings
     for key in sorted({*settings.persistent, *settings.transient, *settings.defaults}):
         if not key.startswith(_EXCLUDE):
             continue
-        attribute, excluded = key.removeprefix(_EXCLUDE), words(settings.effective(key))
+        attribute, excluded = key.removeprefix(_EXCLUDE), parse_list_setting(settings.get_effective_value(key))
         foreign = {
             word: hit
             for word in excluded
             if word not in rule_input.own_tokens
-            and (hit := {node.name for node in rule_input.seen.nodes if matches(node, attribute, (word,), "exclude")})
+            and (
+                hit := {
+                    node.name for node in rule_input.seen.nodes if is_filter_match(node, attribute, (word,), "exclude")
+                }
+            )
         }
         if foreign:
             left = ",".join(word for word in excluded if word not in foreign)
-            undo = change_settings(settings, {key: left}) if left else lift_settings(settings, {key: ""})
-            yield ForeignExclude(key, list(foreign), frozenset().union(*foreign.values()), undo)
+            undo = format_settings_update(settings, {key: left}) if left else format_settings_reset(settings, {key: ""})
+            yield ForeignExclusion(key, list(foreign), frozenset().union(*foreign.values()), undo)
 
 
 @rule(RuleStage.PLAN)
@@ -62,10 +72,10 @@ def no_leftover_excludes(rule_input: RuleInput) -> Iterator[Finding]:
 
     Two concurrent evacuations can leave shards unassigned. Shardlift never removes exclusions that it did not set.
     """
-    for exclude in foreign_excludes(rule_input):
+    for exclude in iter_foreign_exclusions(rule_input):
         yield blocks(
             reason="another operation has excluded nodes from shard allocation",
-            evidence=f"{exclude.key} contains {some(exclude.words)}",
+            evidence=f"{exclude.key} contains {format_names(exclude.words)}",
             remedy=advise("when the operation that set it has finished, {}", exclude.removal),
         )
 
@@ -80,7 +90,7 @@ def voting_exclusions_clean(rule_input: RuleInput) -> Iterator[Finding]:
     if voting is not None and voting.excluded_names - rule_input.own_tokens:
         yield blocks(
             reason="another operation has excluded nodes from voting",
-            evidence=f"excluded: {some(sorted(voting.excluded_names - rule_input.own_tokens))}",
+            evidence=f"excluded: {format_names(sorted(voting.excluded_names - rule_input.own_tokens))}",
             remedy=advise(
                 "when that operation has finished, {}",
                 request("DELETE _cluster/voting_config_exclusions?wait_for_removal=false"),
@@ -105,7 +115,7 @@ def bootstrap_over(rule_input: RuleInput) -> Iterator[Finding]:
             "each container's environment or configuration file" if in_container else "each node's configuration file"
         )
         yield warns(
-            some(list(found)),
+            format_names(list(found)),
             reason=f"{min(found.values())} is still set",
             evidence="a node that loses its data directory would form a separate cluster",
             remedy=f"remove the setting from {place}; it is only needed to bootstrap a new cluster",
@@ -120,12 +130,12 @@ def allocation_enabled(rule_input: RuleInput) -> Iterator[Finding]:
     setting behind.
     """
     settings = rule_input.seen.settings
-    value = settings.effective(ALLOCATION_ENABLE)
+    value = settings.get_effective_value(ALLOCATION_ENABLE)
     if value is not None and value.lower() != "all":
         yield blocks(
             reason="shard allocation is restricted",
             evidence=f"{ALLOCATION_ENABLE} is {value!r}",
-            remedy=lift_settings(settings, {ALLOCATION_ENABLE: "all"}),
+            remedy=format_settings_reset(settings, {ALLOCATION_ENABLE: "all"}),
             tag=FindingTag.ALLOCATION_CAN_BE_ENABLED,
         )
     for index in rule_input.seen.indices:
@@ -135,7 +145,7 @@ def allocation_enabled(rule_input: RuleInput) -> Iterator[Finding]:
                 index.name,
                 reason="shard allocation is restricted for this index, so a restart would leave its copies unassigned",
                 evidence=f"{_INDEX_ENABLE} is {own!r}",
-                remedy=put_index(index.name, _INDEX_ENABLE, None),
+                remedy=format_index_setting_request(index.name, _INDEX_ENABLE, None),
             )
 
 
@@ -150,44 +160,48 @@ def cluster_writable(rule_input: RuleInput) -> Iterator[Finding]:
     settings = rule_input.seen.settings
     yield from _find_write_blocks(rule_input)
     for key in READ_ONLY:
-        if settings.effective(key) == "true":
+        if settings.get_effective_value(key) == "true":
             # With a block, the engine accepts only a request that has exactly one setting.
-            layers = [name for name in ("transient", "persistent") if key in settings.layer(name)]
+            layers = [name for name in ("transient", "persistent") if key in settings.get_layer(name)]
             yield blocks(
                 reason="the cluster is read-only, and rejects all settings updates",
                 evidence=f"{key} is true",
-                remedy=join_remedies(" and ", (put_settings(name, key, None) for name in layers or ["persistent"])),
+                remedy=join_remedies(
+                    " and ", (format_cluster_setting_request(name, key, None) for name in layers or ["persistent"])
+                ),
             )
-    if settings.effective(_STORE_MODE) == "mixed" and rule_input.kind is TaskKind.UPGRADING:
+    if settings.get_effective_value(_STORE_MODE) == "mixed" and rule_input.kind is TaskKind.UPGRADING:
         yield blocks(
             reason="indices are migrating to a remote store, so the cluster does not accept nodes of a newer version",
             evidence=f"{_STORE_MODE} is mixed",
-            remedy=advise("finish the migration, then {}", change_settings(settings, {_STORE_MODE: "strict"})),
+            remedy=advise("finish the migration, then {}", format_settings_update(settings, {_STORE_MODE: "strict"})),
         )
 
 
 def _find_write_blocks(rule_input: RuleInput) -> Iterator[Finding]:
     settings, indices = rule_input.seen.settings, rule_input.seen.indices
     after = replace(settings, transient={}) if rule_input.downtime else settings
-    if after.effective(_CREATE_INDEX_BLOCK) == "true":
+    if after.get_effective_value(_CREATE_INDEX_BLOCK) == "true":
         yield warns(
             reason="the cluster rejects new indices, so Dashboards cannot migrate its saved objects",
             evidence=f"{_CREATE_INDEX_BLOCK} is true",
-            remedy=advise("{}{}", _FREE_DISK, lift_settings(settings, {_CREATE_INDEX_BLOCK: "false"})),
+            remedy=advise("{}{}", _FREE_DISK, format_settings_reset(settings, {_CREATE_INDEX_BLOCK: "false"})),
         )
     # A plain write block is no problem: Kibana sets it on the indices of its earlier versions.
     needed = [index for index in indices if index.name.startswith(_NEEDED_TO_START)]
     for key, candidates, first in ((_FLOOD_BLOCK, indices, _FREE_DISK), (_READ_ONLY_BLOCK, needed, "")):
         if names := [index.name for index in candidates if index.settings.get(key) == "true" and not index.closed]:
             yield warns(
-                some(names),
+                format_names(names),
                 reason="these indices reject writes, so an application that writes to them at startup will fail",
                 evidence=f"{key} is true",
-                remedy=advise("{}{}", first, change_indices(names, {key: None})),
+                remedy=advise("{}{}", first, format_index_update(names, {key: None})),
             )
 
 
-def removal(settings: ClusterSettings, keys: Iterable[str]) -> str:
+def format_settings_removal(settings: ClusterSettings, keys: Iterable[str]) -> str:
     """Format a request that removes the given cluster settings, whether persistent or transient."""
-    layers = {name: {key: None for key in keys if key in settings.layer(name)} for name in ("persistent", "transient")}
+    layers = {
+        name: {key: None for key in keys if key in settings.get_layer(name)} for name in ("persistent", "transient")
+    }
     return request("PUT _cluster/settings", body={name: found for name, found in layers.items() if found})

@@ -8,8 +8,8 @@ from shardlift.model import EngineKind, Finding, HostReport, TaskKind
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import RuleStage, has_host_reports, rule
 from shardlift.planning.rules.versions import check_installed_version
-from shardlift.text.printed import command
-from shardlift.text.readable import some
+from shardlift.text.formatting import format_names
+from shardlift.text.quoting import command
 from shardlift.text.remedy import advise
 
 _CERTIFICATE_S = 14 * 86_400
@@ -33,11 +33,11 @@ def node_can_start(rule_input: RuleInput) -> Iterator[Finding]:
     upgrading it. An upgrade gets a warning, and a second one if the running version could not be restored. See
     `shardlift docs hosts#installed-and-running-versions`.
     """
-    stopping = {node.name for node in rule_input.to_stop}
+    stopping = {node.name for node in rule_input.nodes_to_stop}
     for name, host in rule_input.hosts.items():
         if name not in stopping:
             continue
-        yield from _check_emptying(name, host, rule_input)
+        yield from _check_data_path_can_be_emptied(name, host, rule_input)
         if host.unasked:
             yield warns(
                 name,
@@ -47,30 +47,30 @@ def node_can_start(rule_input: RuleInput) -> Iterator[Finding]:
             )
             continue
         yield from check_installed_version(name, host, rule_input)
-        yield from _password_found(name, host, rule_input)
+        yield from _check_keystore_password(name, host, rule_input)
         if rule_input.kind is TaskKind.UPGRADING:  # covered by `hosts_ready` and the rehearsal
             continue
-        yield from host_quiet(name, host, rule_input)
+        yield from check_host_environment(name, host, rule_input)
         if host.untried:
             yield warns(
                 name,
                 reason="configuration files have changed since the node last started",
-                evidence=some(host.untried),
+                evidence=format_names(host.untried),
                 remedy="check them first: if one is invalid, the node stays down until you fix it",
             )
 
 
-def _check_emptying(name: str, host: HostReport, rule_input: RuleInput) -> Iterator[Finding]:
+def _check_data_path_can_be_emptied(name: str, host: HostReport, rule_input: RuleInput) -> Iterator[Finding]:
     if host.cannot_empty is None or rule_input.downtime:
         return
     cause, remedy = host.cannot_empty
-    if rule_input.wipes:
+    if rule_input.should_wipe_data:
         yield blocks(name, reason="the node's data path cannot be emptied safely", evidence=cause, remedy=remedy)
     elif rule_input.canary and rule_input.kind is TaskKind.UPGRADING:
         yield warns(name, reason="a canary on this host could not be rejected", evidence=cause, remedy=remedy)
 
 
-def _password_found(name: str, host: HostReport, rule_input: RuleInput) -> Iterator[Finding]:
+def _check_keystore_password(name: str, host: HostReport, rule_input: RuleInput) -> Iterator[Finding]:
     """Yield findings if the systemd unit could not read the keystore password at the next start.
 
     The vendors' units open the password file even if the keystore does not need it.
@@ -114,7 +114,7 @@ def _password_found(name: str, host: HostReport, rule_input: RuleInput) -> Itera
         )
 
 
-def host_quiet(name: str, host: HostReport, rule_input: RuleInput) -> Iterator[Finding]:
+def check_host_environment(name: str, host: HostReport, rule_input: RuleInput) -> Iterator[Finding]:
     """Yield findings about the host's unit, other programs, clock and certificates that could prevent a rejoin."""
     now_s, upgrades = rule_input.seen.at.timestamp(), rule_input.kind is TaskKind.UPGRADING
     unit = host.unit or "UNIT"

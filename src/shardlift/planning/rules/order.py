@@ -10,12 +10,12 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from shardlift.model import EngineKind, Finding, Node
-from shardlift.planning.plan.votes import masters_at_once
-from shardlift.planning.roles import TIERS, eligible, expected_masters, tier
+from shardlift.planning.plan.votes import count_stoppable_masters
+from shardlift.planning.roles import TIERS, get_expected_masters, get_tier_rank, is_master_eligible
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import RestartMode, RuleStage, rule
-from shardlift.planning.safety import last_copies
-from shardlift.text.readable import counted, some
+from shardlift.planning.safety import find_last_copies
+from shardlift.text.formatting import format_names, pluralize
 
 _TIER_NAMES = (*TIERS, "data", "without data", "dedicated masters")
 
@@ -32,20 +32,20 @@ class _Batch:
         return frozenset(node.name for node in self.nodes)
 
     @property
-    def healthy(self) -> tuple[Node, ...]:
+    def healthy_nodes(self) -> tuple[Node, ...]:
         return tuple(node for node in self.nodes if node.name not in self.away)
 
     def __str__(self) -> str:
-        return some([node.name for node in self.nodes])
+        return format_names([node.name for node in self.nodes])
 
 
-def _walk(rule_input: RuleInput) -> Iterator[_Batch]:
-    away = {node.name for node in rule_input.out}
+def _iter_batches(rule_input: RuleInput) -> Iterator[_Batch]:
+    missing = {node.name for node in rule_input.missing_nodes}
     mates = (node for node in rule_input.cluster.nodes if node.name in rule_input.mates)
     together = () if rule_input.node is None else (rule_input.node, *mates)
     for nodes in rule_input.batches or ((together,) if together else ()):
-        yield _Batch(nodes, frozenset(away))
-        away -= {node.name for node in nodes}
+        yield _Batch(nodes, frozenset(missing))
+        missing -= {node.name for node in nodes}
 
 
 @rule(RuleStage.PLAN | RuleStage.BATCHES | RuleStage.NODE, mode=RestartMode.ROLLING)
@@ -55,21 +55,21 @@ def unavailable_budget(rule_input: RuleInput) -> Iterator[Finding]:
     A task does not start with more than one missing node, because that indicates another problem. Repairing a missing
     node is always allowed.
     """
-    out = [node.name for node in rule_input.out]
+    out = [node.name for node in rule_input.missing_nodes]
     if not rule_input.batches and rule_input.node is None and len(out) > rule_input.budget:
-        yield _too_many(rule_input, rule_input.cluster.name, f"not in the cluster: {some(out)}")
-    for batch in _walk(rule_input):
+        yield _report_too_many_down(rule_input, rule_input.cluster.name, f"not in the cluster: {format_names(out)}")
+    for batch in _iter_batches(rule_input):
         others = sorted(batch.away - batch.names)
-        if batch.healthy and len(others) + len(batch.nodes) > rule_input.budget:
-            seen = f"{len(batch.nodes)} would stop together; not in the cluster: {some(others) or 'none'}"
-            yield _too_many(rule_input, str(batch), seen)
+        if batch.healthy_nodes and len(others) + len(batch.nodes) > rule_input.budget:
+            seen = f"{len(batch.nodes)} would stop together; not in the cluster: {format_names(others) or 'none'}"
+            yield _report_too_many_down(rule_input, str(batch), seen)
 
 
-def _too_many(rule_input: RuleInput, whom: str, evidence: str) -> Finding:
+def _report_too_many_down(rule_input: RuleInput, subject: str, evidence: str) -> Finding:
     smaller = ", or use smaller batches" if rule_input.budget > 1 else ""
     return blocks(
-        whom,
-        reason=f"more than {counted(rule_input.budget, 'node')} would be down at the same time",
+        subject,
+        reason=f"more than {pluralize(rule_input.budget, 'node')} would be down at the same time",
         evidence=evidence,
         remedy=f"start the missing nodes and wait until GET _cat/nodes lists them{smaller}; then try again",
     )
@@ -85,15 +85,15 @@ def tier_order(rule_input: RuleInput) -> Iterator[Finding]:
     """
     seen = rule_input.seen
     placed = {
-        node.name: (eligible(node, member), tier(node, member))
-        for node in rule_input.waiting
-        if (member := seen.node(node.name)) is not None and node.name != seen.elected
+        node.name: (is_master_eligible(node, member), get_tier_rank(node, member))
+        for node in rule_input.pending_nodes
+        if (member := seen.find_node(node.name)) is not None and node.name != seen.elected
     }
     left = Counter(placed.values())
-    for batch in _walk(rule_input):
-        mine = [placed[node.name] for node in batch.nodes if node.name in placed]
-        left.subtract(mine)
-        for can_lead, at in sorted(set(mine)):
+    for batch in _iter_batches(rule_input):
+        in_batch = [placed[node.name] for node in batch.nodes if node.name in placed]
+        left.subtract(in_batch)
+        for can_lead, at in sorted(set(in_batch)):
             colder = [one for (leads, one), count in left.items() if leads is can_lead and one < at and count > 0]
             if colder:
                 yield blocks(
@@ -112,20 +112,21 @@ def one_master_at_a_time(rule_input: RuleInput) -> Iterator[Finding]:
     configuration must shrink automatically, no node may run Elasticsearch 6, and `cluster.max_voting_config_exclusions`
     must be high enough.
     """
-    masters = expected_masters(rule_input)
-    most = masters_at_once(rule_input, masters)
-    for batch in _walk(rule_input):
-        mine = [node.name for node in batch.nodes if node.name in masters]
+    masters = get_expected_masters(rule_input)
+    limit = count_stoppable_masters(rule_input, masters)
+    for batch in _iter_batches(rule_input):
+        in_batch = [node.name for node in batch.nodes if node.name in masters]
         missing = sorted((batch.away & masters) - batch.names)
-        too_many = len(mine) > (1 if missing else most)
-        if too_many or (missing and any(node.name in masters for node in batch.healthy)):
+        too_many = len(in_batch) > (1 if missing else limit)
+        if too_many or (missing and any(node.name in masters for node in batch.healthy_nodes)):
             yield blocks(
                 str(batch),
                 reason="too many master-eligible nodes would be down at the same time",
-                evidence=f"{some(mine)} would stop; already down: {some(missing) or 'none'}; at most "
-                f"{1 if missing else most} of {len(masters)} may be down",
+                evidence=f"{format_names(in_batch)} would stop; already down: "
+                f"{format_names(missing) or 'none'}; at most "
+                f"{1 if missing else limit} of {len(masters)} may be down",
                 remedy="start the nodes that are down"
-                + (", or put fewer master-eligible nodes into a batch" if len(mine) > 1 else ""),
+                + (", or put fewer master-eligible nodes into a batch" if len(in_batch) > 1 else ""),
             )
 
 
@@ -138,15 +139,15 @@ def last_old_master(rule_input: RuleInput) -> Iterator[Finding]:
     members = rule_input.seen.members
     target = rule_input.image.engine is EngineKind.OPENSEARCH, rule_input.image.version
     old = {
-        node.name: eligible(node, members.get(node.name))
-        for node in rule_input.waiting
+        node.name: is_master_eligible(node, members.get(node.name))
+        for node in rule_input.pending_nodes
         if node.name not in members or members[node.name].release < target
     }
     masters, others = sum(old.values()), len(old) - sum(old.values())
-    for batch in _walk(rule_input):
-        mine = [old[name] for name in batch.names if name in old]
-        masters, others = masters - sum(mine), others - (len(mine) - sum(mine))
-        if any(mine) and not masters and others:
+    for batch in _iter_batches(rule_input):
+        in_batch = [old[name] for name in batch.names if name in old]
+        masters, others = masters - sum(in_batch), others - (len(in_batch) - sum(in_batch))
+        if any(in_batch) and not masters and others:
             yield blocks(
                 str(batch),
                 reason="the last old master-eligible node must come after all other old nodes",
@@ -161,20 +162,20 @@ def no_shared_shards(rule_input: RuleInput) -> Iterator[Finding]:
 
     A shard with a copy on every data node needs a started copy outside the batch instead.
     """
-    everywhere = {index.name for index in rule_input.seen.indices if index.expands_to_all}
-    for batch in _walk(rule_input):
+    everywhere = {index.name for index in rule_input.seen.indices if index.is_auto_expanded_to_all}
+    for batch in _iter_batches(rule_input):
         if len(batch.nodes) < 2:  # noqa: PLR2004  # sharing takes two
             continue
-        count = Counter(copy.group for node in batch.nodes for copy in rule_input.seen.copies_on(node.name))
+        count = Counter(copy.group for node in batch.nodes for copy in rule_input.seen.get_node_copies(node.name))
         twice = [group for group, number in count.items() if number > 1]
         copies = [copy for group in twice if group[0] in everywhere for copy in rule_input.seen.groups[group]]
-        lost = last_copies(copies, batch.names)
+        lost = find_last_copies(copies, batch.names)
         shared = [group for group in twice if group[0] not in everywhere or group in lost]
         if shared:
             yield blocks(
                 str(batch),
-                reason=f"{counted(len(shared), 'shard has', 'shards have')} copies on more than one of these nodes",
-                evidence=some([f"{index}[{shard}]" for index, shard in sorted(shared)]),
+                reason=f"{pluralize(len(shared), 'shard has', 'shards have')} copies on more than one of these nodes",
+                evidence=format_names([f"{index}[{shard}]" for index, shard in sorted(shared)]),
                 remedy="put these nodes into different batches",
             )
 
@@ -192,15 +193,15 @@ def tier_stays(rule_input: RuleInput) -> Iterator[Finding]:
         for role in member.roles:
             if role == "data" or role.startswith("data_"):
                 held.setdefault(role, set()).add(member.name)
-    for batch in _walk(rule_input):
-        roles = {role for node in batch.healthy if node.name in members for role in members[node.name].roles}
+    for batch in _iter_batches(rule_input):
+        roles = {role for node in batch.healthy_nodes if node.name in members for role in members[node.name].roles}
         for role in sorted(roles & held.keys()):
             if held[role] <= batch.names:
                 report = warns if len(batch.nodes) == 1 else blocks
                 yield report(
                     str(batch),
                     reason=f"no node with the role {role} would be running at that point",
-                    evidence=f"nodes with this role: {some(sorted(held[role]))}",
+                    evidence=f"nodes with this role: {format_names(sorted(held[role]))}",
                     remedy=f"add a node with the role {role}"
                     + (", or put these nodes into different batches" if len(batch.nodes) > 1 else ""),
                 )

@@ -5,14 +5,28 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
-from shardlift.model import AWARE_OF, EngineKind, Finding, IndexSeen, Strategy, TaskKind, Version, forced_setting
-from shardlift.planning.advice.changes import change_settings, delete_index, drop_replicas, lift_settings
-from shardlift.planning.allocation.limits import words
-from shardlift.planning.roles import expected_data
+from shardlift.model import (
+    AWARENESS_ATTRIBUTES,
+    EngineKind,
+    Finding,
+    ObservedIndex,
+    Strategy,
+    TaskKind,
+    Version,
+    get_forced_awareness_key,
+)
+from shardlift.planning.advice.remedy_requests import (
+    format_index_deletion,
+    format_replica_removal,
+    format_settings_reset,
+    format_settings_update,
+)
+from shardlift.planning.allocation.limits import parse_list_setting
+from shardlift.planning.roles import get_expected_data_nodes
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import RestartMode, RuleStage, rule
-from shardlift.text.printed import request
-from shardlift.text.readable import counted, some
+from shardlift.text.formatting import format_names, pluralize
+from shardlift.text.quoting import request
 from shardlift.text.remedy import advise
 
 _SHARDS_MAX = "cluster.max_shards_per_node"
@@ -36,35 +50,41 @@ def copies_fit(rule_input: RuleInput) -> Iterator[Finding]:
     Replacements and zone changes have no other strategy, so two copies on the other nodes are enough for them. The
     engine rebuilds the rest when the node rejoins.
     """
-    room = evacuation_room(rule_input)
-    for index in unfitting(rule_input):
-        copies = replicas_needed(index) + 1
+    room = count_evacuation_targets(rule_input)
+    for index in list_overreplicated_indices(rule_input):
+        copies = get_min_replicas(index) + 1
         yield blocks(
             index.name,
-            reason=f"during an evacuation, only {counted(room, 'node is', 'nodes are')} left for "
+            reason=f"during an evacuation, only {pluralize(room, 'node is', 'nodes are')} left for "
             f"{copies} copies of each shard",
-            evidence=f"number_of_replicas is {index.replicas}, with {len(expected_data(rule_input))} data nodes",
-            remedy=f"add a data node{rule_input.or_strategy(Strategy.IN_PLACE)}"
-            + (advise(", or {}", drop_replicas(index, room - 1)) if room > 0 else ""),
+            evidence=(
+                f"number_of_replicas is {index.replicas}, with {len(get_expected_data_nodes(rule_input))} data nodes"
+            ),
+            remedy=f"add a data node{rule_input.suggest_strategy(Strategy.IN_PLACE)}"
+            + (advise(", or {}", format_replica_removal(index, room - 1)) if room > 0 else ""),
         )
 
 
-def unfitting(rule_input: RuleInput) -> list[IndexSeen]:
+def list_overreplicated_indices(rule_input: RuleInput) -> list[ObservedIndex]:
     """Return the indices with more copies than the remaining nodes can hold, which `copies_fit` blocks."""
-    room = evacuation_room(rule_input)
-    if not rule_input.strategy.empties or (rule_input.kind is not TaskKind.UPGRADING and room >= _COPIES_LEFT_MIN):
+    room = count_evacuation_targets(rule_input)
+    if not rule_input.strategy.needs_evacuation or (
+        rule_input.kind is not TaskKind.UPGRADING and room >= _COPIES_LEFT_MIN
+    ):
         return []
-    return [index for index in rule_input.seen.indices if index.primaries and replicas_needed(index) + 1 > room]
+    return [index for index in rule_input.seen.indices if index.primaries and get_min_replicas(index) + 1 > room]
 
 
-def evacuation_room(rule_input: RuleInput) -> int:
+def count_evacuation_targets(rule_input: RuleInput) -> int:
     """Return the number of data nodes that can hold shard copies while one node is down."""
-    return len(expected_data(rule_input) - rule_input.spares) - (rule_input.strategy is not Strategy.SURGE)
+    return len(get_expected_data_nodes(rule_input) - rule_input.spare_names) - (
+        rule_input.strategy is not Strategy.SURGE
+    )
 
 
-def replicas_needed(index: IndexSeen) -> int:
+def get_min_replicas(index: ObservedIndex) -> int:
     """Return the index's minimum number of replicas, which is the lower bound of `auto_expand_replicas` if set."""
-    if not index.expands:
+    if not index.has_auto_expand_replicas:
         return index.replicas
     low = index.settings["index.auto_expand_replicas"].partition("-")[0]
     return int(low) if low.isdecimal() else index.replicas
@@ -78,31 +98,33 @@ def zones_present(rule_input: RuleInput) -> Iterator[Finding]:
     and causes a warning.
     """
     settings = rule_input.seen.settings
-    data = [node for node in rule_input.seen.nodes if node.holds_data]
+    data = [node for node in rule_input.seen.nodes if node.is_data_node]
     names = {node.name for node in data}
-    for attribute in words(settings.effective(AWARE_OF)):
-        key = forced_setting(attribute)
+    for attribute in parse_list_setting(settings.get_effective_value(AWARENESS_ATTRIBUTES)):
+        key = get_forced_awareness_key(attribute)
         here = {node.attributes[attribute] for node in data if attribute in node.attributes}
         if attribute == rule_input.zone_attribute:
-            here |= {node.zone for node in rule_input.repairs}
+            here |= {node.zone for node in rule_input.nodes_to_repair}
             # The list may already name a zone that nodes are about to move to.
             here |= {zone for name, zone in rule_input.to_zones.items() if name in names}
-        forced = words(settings.effective(key))
+        forced = parse_list_setting(settings.get_effective_value(key))
         missing = [value for value in forced if value not in here]
         if missing:
             left = ",".join(value for value in forced if value in here)
-            shorter = change_settings(settings, {key: left}) if left else lift_settings(settings, {key: ""})
+            shorter = (
+                format_settings_update(settings, {key: left}) if left else format_settings_reset(settings, {key: ""})
+            )
             yield blocks(
                 reason=f"forced awareness reserves shard copies for a {attribute} that has no data node",
-                evidence=f"{key} is {','.join(forced)}; data nodes are in {some(sorted(here)) or 'none'}",
-                remedy=advise("start a data node in {}, or {}", some(missing), shorter),
+                evidence=f"{key} is {','.join(forced)}; data nodes are in {format_names(sorted(here)) or 'none'}",
+                remedy=advise("start a data node in {}, or {}", format_names(missing), shorter),
             )
         without = [node.name for node in data if attribute not in node.attributes]
         if without:
             yield warns(
-                some(without),
+                format_names(without),
                 reason=f"these data nodes receive no shards, because they lack the awareness attribute {attribute}",
-                evidence=f"{AWARE_OF} is {settings.effective(AWARE_OF)}",
+                evidence=f"{AWARENESS_ATTRIBUTES} is {settings.get_effective_value(AWARENESS_ATTRIBUTES)}",
                 remedy=f"set node.attr.{attribute} in their configuration and restart them",
             )
 
@@ -115,7 +137,7 @@ def closed_indices_replicated(rule_input: RuleInput) -> Iterator[Finding]:
     emptied. Open the index during the task, or upgrade with `in_place`.
     """
     closed = [index for index in rule_input.seen.indices if index.closed and index.primaries]
-    if not (rule_input.strategy.empties or rule_input.unsaved) or not closed:
+    if not (rule_input.strategy.needs_evacuation or rule_input.unsaved) or not closed:
         return
     routed = {copy.index for copy in rule_input.seen.shards}
     for index in closed:
@@ -127,8 +149,8 @@ def closed_indices_replicated(rule_input: RuleInput) -> Iterator[Finding]:
                 remedy=advise(
                     "{} and wait for green{}, or {}",
                     request("POST {}/_open", index.name),
-                    rule_input.or_strategy(Strategy.IN_PLACE),
-                    delete_index(index.name),
+                    rule_input.suggest_strategy(Strategy.IN_PLACE),
+                    format_index_deletion(index.name),
                 ),
             )
 
@@ -142,11 +164,11 @@ def shard_limit_room(rule_input: RuleInput) -> Iterator[Finding]:
     nodes count. The rule also warns if the limit leaves no room for a new index after the task, or fewer than 10 shards
     for the migration of Kibana or Dashboards.
     """
-    settings, target, all_nodes = rule_input.seen.settings, rule_input.image, len(expected_data(rule_input))
-    nodes = all_nodes if rule_input.downtime else evacuation_room(rule_input)
+    settings, target, all_nodes = rule_input.seen.settings, rule_input.image, len(get_expected_data_nodes(rule_input))
+    nodes = all_nodes if rule_input.downtime else count_evacuation_targets(rule_input)
     if nodes < 1:
         return  # reported by data_nodes_minimum
-    value = settings.effective(_SHARDS_MAX) or str(_SHARDS_MAX_DEFAULT)
+    value = settings.get_effective_value(_SHARDS_MAX) or str(_SHARDS_MAX_DEFAULT)
     shards = sum(
         index.primaries * (index.replicas + 1)
         for index in rule_input.seen.indices
@@ -161,7 +183,7 @@ def shard_limit_room(rule_input: RuleInput) -> Iterator[Finding]:
     lasting = not value.isdecimal() or int(value) * all_nodes < shards
     enforced |= lasting and (target.engine is EngineKind.OPENSEARCH or target.version >= _FIRST_SHARDS_MAX)
     report = blocks if enforced else warns
-    enough = change_settings(settings, {_SHARDS_MAX: _suggest_limit(shards, nodes)})
+    enough = format_settings_update(settings, {_SHARDS_MAX: _suggest_limit(shards, nodes)})
     yield report(
         reason=f"{'after the restart' if rule_input.downtime else 'while a node is down'}, the cluster exceeds its "
         "shard limit, and no index can be created",
@@ -184,10 +206,10 @@ def _find_exhausted_limit(rule_input: RuleInput, shards: int) -> Iterator[Findin
         return
     after = replace(seen.settings, transient={}) if rule_input.downtime else seen.settings
     values = {
-        _SHARDS_MAX: after.effective(_SHARDS_MAX) or str(_SHARDS_MAX_DEFAULT),
-        _CLUSTER_SHARDS_MAX: after.effective(_CLUSTER_SHARDS_MAX) or "-1",
+        _SHARDS_MAX: after.get_effective_value(_SHARDS_MAX) or str(_SHARDS_MAX_DEFAULT),
+        _CLUSTER_SHARDS_MAX: after.get_effective_value(_CLUSTER_SHARDS_MAX) or "-1",
     }
-    nodes = {_SHARDS_MAX: len(expected_data(rule_input)), _CLUSTER_SHARDS_MAX: 1}
+    nodes = {_SHARDS_MAX: len(get_expected_data_nodes(rule_input)), _CLUSTER_SHARDS_MAX: 1}
     totals = {key: int(value) * nodes[key] for key, value in values.items() if value.isdecimal()}
     needed = _MIGRATION_SHARDS if any(index.name.startswith(".kibana") for index in seen.indices) else _INDEX_SHARDS
     if not totals or min(totals.values()) >= shards + needed:
@@ -200,7 +222,7 @@ def _find_exhausted_limit(rule_input: RuleInput, shards: int) -> Iterator[Findin
         reason="the shard limit leaves too little room for new indices; applications such as Kibana and Dashboards "
         "may fail to start",
         evidence=f"{shards} of {totals[key]} shards are in use, {key} is {values[key]}{cleared}",
-        remedy=advise("{}; or delete unneeded indices", change_settings(after, raised)),
+        remedy=advise("{}; or delete unneeded indices", format_settings_update(after, raised)),
     )
 
 
@@ -212,12 +234,12 @@ def searchable_snapshots(rule_input: RuleInput) -> Iterator[Finding]:
     `search` with other roles, and dedicated `search` nodes while such indices exist. Upgrade those manually, with the
     role `warm`.
     """
-    found = [index.name for index in rule_input.seen.indices if index.searchable_snapshot]
-    yield from _search_nodes(rule_input, mounted=bool(found))
+    found = [index.name for index in rule_input.seen.indices if index.is_searchable_snapshot]
+    yield from _check_search_role(rule_input, mounted=bool(found))
     if found:
         yield warns(
-            some(found),
-            reason=f"{counted(len(found), 'index is', 'indices are')} mounted from snapshots, so each relocation "
+            format_names(found),
+            reason=f"{pluralize(len(found), 'index is', 'indices are')} mounted from snapshots, so each relocation "
             "reads from the repository",
             evidence="index.store.type is snapshot or remote_snapshot",
             remedy=advise(
@@ -226,7 +248,7 @@ def searchable_snapshots(rule_input: RuleInput) -> Iterator[Finding]:
         )
 
 
-def _search_nodes(rule_input: RuleInput, *, mounted: bool) -> Iterator[Finding]:
+def _check_search_role(rule_input: RuleInput, *, mounted: bool) -> Iterator[Finding]:
     if rule_input.image.engine is not EngineKind.OPENSEARCH or rule_input.image.version < _WARM:
         return
     for node in rule_input.seen.nodes:
@@ -266,8 +288,8 @@ def dangling_indices(rule_input: RuleInput) -> Iterator[Finding]:
         )
     elif found:
         yield warns(
-            some(list(found)),
-            reason=f"{counted(len(found), 'index is', 'indices are')} dangling, and would be lost in an evacuation",
+            format_names(list(found)),
+            reason=f"{pluralize(len(found), 'index is', 'indices are')} dangling, and would be lost in an evacuation",
             evidence="GET _dangling lists them",
             remedy=advise(
                 "for each index_uuid in GET _dangling, import the index with {}; or {}, which deletes all its "

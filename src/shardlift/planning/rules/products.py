@@ -9,8 +9,8 @@ from shardlift.model import EngineKind, Finding, Image, Version
 from shardlift.planning.rules.readiness import is_release_change
 from shardlift.planning.rules.rule_input import RuleInput, warns
 from shardlift.planning.rules.scope import UPGRADES, RuleStage, has_readiness_data, rule
-from shardlift.releases.packages import DATA_NODE, WAZUH, Product, product_at
-from shardlift.text.readable import some
+from shardlift.releases.packages import DATA_NODE, WAZUH, Product, detect_product
+from shardlift.text.formatting import format_names
 
 _OPENSEARCH_3 = Version(3, 0, 0)
 _WAZUH_INDEX = "wazuh-alerts-"
@@ -31,21 +31,21 @@ def wazuh_supported(rule_input: RuleInput) -> Iterator[Finding]:
     clusters#wazuh-and-graylog`.
     """
     seen, target = rule_input.seen, rule_input.image
-    indexers = [node for node in seen.nodes if product_at(node.home) is WAZUH]
+    indexers = [node for node in seen.nodes if detect_product(node.home) is WAZUH]
     alerts = [index.name for index in seen.indices if index.name.startswith(_WAZUH_INDEX)]
     if any(node.version < _OPENSEARCH_3 <= target.version for node in indexers):
         yield warns(
             reason=f"Wazuh has no upgrade to {target.reference}: the Wazuh 5 package cannot replace Wazuh 4",
-            evidence=f"{some([node.name for node in indexers])} run from {indexers[0].home}",
+            evidence=f"{format_names([node.name for node in indexers])} run from {indexers[0].home}",
             remedy="choose the OpenSearch version of a newer Wazuh 4 release, or install Wazuh 5 as a new cluster: "
             f"{_WAZUH_VERSIONS}",
         )
     elif indexers:
-        yield _only_as_a_whole(rule_input, WAZUH, "server and dashboard")
+        yield _warn_about_bundled_engine(rule_input, WAZUH, "server and dashboard")
     elif alerts and any((one.engine, one.version.major) != (target.engine, target.version.major) for one in seen.nodes):
         yield warns(
             reason="Wazuh uses this cluster, and officially supports only its own indexer",
-            evidence=some(alerts),
+            evidence=format_names(alerts),
             remedy=f"first test the Wazuh server, Filebeat and the dashboard with {target.reference}: "
             f"{_WAZUH_VERSIONS}",
         )
@@ -60,8 +60,8 @@ def graylog_supported(rule_input: RuleInput) -> Iterator[Finding]:
     never blocks.
     """
     seen, target = rule_input.seen, rule_input.image
-    if any(product_at(node.home) is DATA_NODE for node in seen.nodes):
-        yield _only_as_a_whole(rule_input, DATA_NODE, "servers")
+    if any(detect_product(node.home) is DATA_NODE for node in seen.nodes):
+        yield _warn_about_bundled_engine(rule_input, DATA_NODE, "servers")
         return
     templates = () if seen.readiness is None else seen.readiness.templates
     signs = [one.path for one in templates if one.path == _GRAYLOG_TEMPLATE]
@@ -69,13 +69,13 @@ def graylog_supported(rule_input: RuleInput) -> Iterator[Finding]:
     line = target.engine, target.version.major, target.version.minor
     if signs and any((node.engine, node.version.major, node.version.minor) != line for node in seen.nodes):
         yield warns(
-            reason=f"Graylog uses this cluster, and {_graylog_says(target)}",
-            evidence=some(signs),
+            reason=f"Graylog uses this cluster, and {_describe_graylog_support(target)}",
+            evidence=format_names(signs),
             remedy=f"choose a version that the compatibility matrix lists for your Graylog: {_GRAYLOG_VERSIONS}",
         )
 
 
-def _graylog_says(target: Image) -> str:
+def _describe_graylog_support(target: Image) -> str:
     """Describe Graylog's support for the target version, based on its `ElasticsearchVersionValidator`."""
     if target.engine is EngineKind.ELASTICSEARCH and target.version > _GRAYLOG_ELASTICSEARCH:
         return f"it supports no Elasticsearch after {_GRAYLOG_ELASTICSEARCH}"
@@ -84,11 +84,11 @@ def _graylog_says(target: Image) -> str:
     return f"only some of its releases support {target.reference}"
 
 
-def _only_as_a_whole(rule_input: RuleInput, product: Product, others: str) -> Finding:
-    nodes = [node for node in rule_input.seen.nodes if product_at(node.home) is product]
+def _warn_about_bundled_engine(rule_input: RuleInput, product: Product, others: str) -> Finding:
+    nodes = [node for node in rule_input.seen.nodes if detect_product(node.home) is product]
     return warns(
         reason=f"the engine is part of {product.name}, and {product.maker} supports only the bundled version",
-        evidence=f"{some([node.name for node in nodes])} run from {nodes[0].home}",
+        evidence=f"{format_names([node.name for node in nodes])} run from {nodes[0].home}",
         remedy=f"make sure that your next {product.package} release contains {rule_input.image.reference}, and "
         f"upgrade the {product.maker} {others} to the same version: {product.guide}",
     )

@@ -6,19 +6,19 @@ import re
 from collections.abc import Iterator
 from datetime import timedelta
 
-from shardlift.model import Deprecation, EngineKind, Finding, HostSeen, Image, TaskKind, Version
+from shardlift.model import Deprecation, EngineKind, Finding, Image, ObservedHost, TaskKind, Version
 from shardlift.model.cluster import COMPOSE, COMPOSE_SSH
 from shardlift.model.finding import FindingTag
-from shardlift.planning.advice.changes import change_indices
-from shardlift.planning.paths.versions import cannot_open
-from shardlift.planning.rules.leftovers import removal
+from shardlift.planning.advice.remedy_requests import format_index_update
+from shardlift.planning.paths.versions import find_index_incompatibility
+from shardlift.planning.rules.leftovers import format_settings_removal
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import UPGRADES, RuleStage, has_readiness_data, rule
-from shardlift.releases.jvm_options import refused_options
-from shardlift.releases.known_faults import KnownFault, faults_of
-from shardlift.releases.removed_settings import removed_in
-from shardlift.text.printed import request
-from shardlift.text.readable import release_name, some
+from shardlift.releases.jvm_options import list_incompatible_jvm_options
+from shardlift.releases.known_issues import KnownIssue, list_release_issues
+from shardlift.releases.removed_settings import find_removed_setting
+from shardlift.text.formatting import format_names, format_release
+from shardlift.text.quoting import request
 from shardlift.text.remedy import advise, join_remedies
 
 OVERRIDE = "compatibility.override_main_response_version"
@@ -41,7 +41,7 @@ def known_faults(rule_input: RuleInput) -> Iterator[Finding]:
     """
     ready = rule_input.seen.readiness
     unknown = ready is None or ready.authentication is None
-    for fault in find_known_faults(rule_input, assume_authentication=unknown):
+    for fault in find_known_issues(rule_input, assume_authentication=unknown):
         if unknown and fault.authentication is not None and fault.blocks:
             continue  # an assumption must not block; `logins_tested` reports the issue
         report = blocks if fault.blocks else warns
@@ -52,31 +52,31 @@ def known_faults(rule_input: RuleInput) -> Iterator[Finding]:
         )
 
 
-def find_known_faults(rule_input: RuleInput, *, assume_authentication: bool) -> list[KnownFault]:
+def find_known_issues(rule_input: RuleInput, *, assume_authentication: bool) -> list[KnownIssue]:
     """Return the known issues that affect this upgrade.
 
     With `assume_authentication`, include the issues of every authentication method.
     """
     image, seen, ready = rule_input.image, rule_input.seen, rule_input.seen.readiness
-    faults = faults_of(image.engine, image.version)
-    has = {plugin.name for node in seen.nodes for plugin in node.plugins} | {one.name for one in seen.indices}
+    faults = list_release_issues(image.engine, image.version)
+    features = {plugin.name for node in seen.nodes for plugin in node.plugins} | {one.name for one in seen.indices}
     for setting in {fault.setting for fault in faults if fault.setting is not None}:
         key, _, value = setting.partition("=")
-        if _in_force(rule_input, key, value) or any(one.settings.get(key) == value for one in seen.indices):
-            has.add(setting)
+        if _is_setting_in_effect(rule_input, key, value) or any(one.settings.get(key) == value for one in seen.indices):
+            features.add(setting)
     if ready is not None:
-        has |= {"type=nested"} if ready.nested_documents else set()
-        has |= {trait for method in ready.authentication or () for trait in method.traits}
+        features |= {"type=nested"} if ready.nested_documents else set()
+        features |= {trait for method in ready.authentication or () for trait in method.traits}
     if assume_authentication:
-        has |= {fault.authentication for fault in faults if fault.authentication is not None}
-    return [fault for fault in faults if fault.concerns(find_old_releases(rule_input), has)]
+        features |= {fault.authentication for fault in faults if fault.authentication is not None}
+    return [fault for fault in faults if fault.is_applicable(find_old_releases(rule_input), features)]
 
 
 def find_old_releases(rule_input: RuleInput) -> set[tuple[EngineKind, Version]]:
     """Return the releases that the upgrade replaces. A node that is down is assumed to have the recorded release."""
     cluster, target = rule_input.cluster, rule_input.image
     releases = {(node.engine, node.version) for node in rule_input.seen.nodes}
-    releases |= {(cluster.engine, cluster.version)} if rule_input.repairs else set()
+    releases |= {(cluster.engine, cluster.version)} if rule_input.nodes_to_repair else set()
     return releases - {(target.engine, target.version)}
 
 
@@ -85,18 +85,18 @@ def is_release_change(rule_input: RuleInput) -> bool:
     return bool(find_old_releases(rule_input))
 
 
-def _in_files(rule_input: RuleInput, key: str, value: str) -> list[str]:
+def _list_nodes_with_setting(rule_input: RuleInput, key: str, value: str) -> list[str]:
     """Return the nodes whose configuration file sets `key` to `value`."""
     ready = rule_input.seen.readiness
     return [] if ready is None else [host.node for host in ready.hosts if host.settings.get(key) == value]
 
 
-def _in_force(rule_input: RuleInput, key: str, value: str) -> bool:
+def _is_setting_in_effect(rule_input: RuleInput, key: str, value: str) -> bool:
     """Return whether the setting has this value on any node. A cluster setting overrides the configuration files."""
     settings = rule_input.seen.settings
     if key in settings.transient or key in settings.persistent:
-        return settings.effective(key) == value
-    return settings.effective(key) == value or bool(_in_files(rule_input, key, value))
+        return settings.get_effective_value(key) == value
+    return settings.get_effective_value(key) == value or bool(_list_nodes_with_setting(rule_input, key, value))
 
 
 @rule(RuleStage.PLAN, kinds=UPGRADES, verified_if=has_readiness_data)
@@ -124,7 +124,7 @@ def deprecations_resolved(rule_input: RuleInput) -> Iterator[Finding]:
         )
         return
     groups: dict[tuple[str, str, bool], list[Deprecation]] = {}
-    too_old = {index.name for index in rule_input.seen.indices if cannot_open(target, index)}
+    too_old = {index.name for index in rule_input.seen.indices if find_index_incompatibility(target, index)}
     for one in ready.deprecations:
         # `index_compatible` reports old indices. Shardlift translates the files of its own nodes.
         is_old = one.rebuild or (one.group == "index_settings" and one.subject in too_old)
@@ -134,29 +134,30 @@ def deprecations_resolved(rule_input: RuleInput) -> Iterator[Finding]:
         subjects = [one.subject for one in found if one.subject]
         report = blocks if forbids else warns
         yield report(
-            some(subjects),
+            format_names(subjects),
             reason=message,
-            evidence=found[0].details or f"{group} of {_listing(rule_input)}",
-            remedy=_resolution(rule_input, found),
+            evidence=found[0].details or f"{group} of {_format_deprecations_request(rule_input)}",
+            remedy=_advise_deprecation_fix(rule_input, found),
         )
 
 
-def _resolution(rule_input: RuleInput, found: list[Deprecation]) -> str:
+def _advise_deprecation_fix(rule_input: RuleInput, found: list[Deprecation]) -> str:
     """Return a request that resolves a group of identical deprecations, or a pointer to their documentation."""
     settings, one = rule_input.seen.settings, found[0]
     # The engine also reports cluster settings under `node_settings`.
     if not one.subject and {*settings.persistent, *settings.transient}.intersection(one.settings):
-        return removal(settings, one.settings)
+        return format_settings_removal(settings, one.settings)
     if one.settings and one.group == "index_settings":
         alike = [other.subject for other in found if other.settings == one.settings]
-        return change_indices(alike, dict.fromkeys(one.settings))
+        return format_index_update(alike, dict.fromkeys(one.settings))
     return (
-        f"follow {one.url or 'the breaking changes of the target version'}, and verify that {_listing(rule_input)} "
+        f"follow {one.url or 'the breaking changes of the target version'}, "
+        f"and verify that {_format_deprecations_request(rule_input)} "
         "no longer lists it"
     )
 
 
-def _listing(rule_input: RuleInput) -> str:
+def _format_deprecations_request(rule_input: RuleInput) -> str:
     from_6 = rule_input.image.version.major == _FIRST_AFTER_XPACK_PREFIX
     return request("GET /_xpack/migration/deprecations" if from_6 else "GET /_migration/deprecations")
 
@@ -224,15 +225,17 @@ def clients_supported(rule_input: RuleInput) -> Iterator[Finding]:
     that are two major versions older. It sees only the recent clients of the node that it queries.
     """
     ready, target, settings = rule_input.seen.readiness, rule_input.image, rule_input.seen.settings
-    if removed_in(OVERRIDE, target.engine, target.version) and _in_force(rule_input, OVERRIDE, "true"):
-        nodes = _in_files(rule_input, OVERRIDE, "true")
+    if find_removed_setting(OVERRIDE, target.engine, target.version) and _is_setting_in_effect(
+        rule_input, OVERRIDE, "true"
+    ):
+        nodes = _list_nodes_with_setting(rule_input, OVERRIDE, "true")
         stored = OVERRIDE in settings.transient or OVERRIDE in settings.persistent
-        steps = [removal(settings, [OVERRIDE])] if stored else []
+        steps = [format_settings_removal(settings, [OVERRIDE])] if stored else []
         if nodes or not stored:
             steps.append(_advise_removal_from_files(rule_input, OVERRIDE))
         yield blocks(
             reason="old clients may require version 7.10.2, which the target version no longer reports",
-            evidence=f"{OVERRIDE} is true" + (f" in the configuration of {some(nodes)}" if nodes else ""),
+            evidence=f"{OVERRIDE} is true" + (f" in the configuration of {format_names(nodes)}" if nodes else ""),
             remedy=advise(
                 "replace Beats, Logstash and clients that are built for Elasticsearch; then {} and check that they "
                 "all still work",
@@ -249,7 +252,7 @@ def clients_supported(rule_input: RuleInput) -> Iterator[Finding]:
     if old:
         yield warns(
             reason=f"some clients are too old for Elasticsearch {target.version.major}",
-            evidence=some(old),
+            evidence=format_names(old),
             remedy=f"upgrade them to the latest {target.version.major - 1}.x release first; GET _nodes/stats/http "
             "lists each node's clients",
         )
@@ -277,21 +280,21 @@ def own_java_fits(rule_input: RuleInput) -> Iterator[Finding]:
         variable = "OPENSEARCH_JAVA_HOME" if target.engine is EngineKind.OPENSEARCH else "ES_JAVA_HOME"
         yield warns(
             reason=f"{target.reference} requires Java {target.java}, and these nodes do not use the bundled JVM",
-            evidence=some(nodes),
+            evidence=format_names(nodes),
             remedy=f"before you start the new version on them, remove {variable} and JAVA_HOME from the service's "
             "environment, or point them to a supported JVM",
             tag=FindingTag.NODE_WOULD_NOT_START,
         )
 
 
-def _needs_other_java(host: HostSeen, target: Image) -> bool:
+def _needs_other_java(host: ObservedHost, target: Image) -> bool:
     return host.own_java and host.java is not None and not target.java_min <= host.java <= target.java_max
 
 
 @rule(
     RuleStage.PLAN,
     kinds=UPGRADES,
-    verified_if=lambda rule_input: has_readiness_data(rule_input) and not rule_input.translates,
+    verified_if=lambda rule_input: has_readiness_data(rule_input) and not rule_input.can_translate_config,
 )
 def jvm_options_fit(rule_input: RuleInput) -> Iterator[Finding]:
     """Warns if the target version does not start with an old `jvm.options`, on hosts that Shardlift does not modify.
@@ -302,9 +305,9 @@ def jvm_options_fit(rule_input: RuleInput) -> Iterator[Finding]:
     affected if you mount the file.
     """
     ready, target, members = rule_input.seen.readiness, rule_input.image, rule_input.seen.members
-    if ready is None or rule_input.translates:
+    if ready is None or rule_input.can_translate_config:
         return
-    for old in refused_options(target.engine, target.version):
+    for old in list_incompatible_jvm_options(target.engine, target.version):
         first = target.engine is EngineKind.OPENSEARCH, old.refused[target.engine]
         nodes = [
             host.node
@@ -316,8 +319,10 @@ def jvm_options_fit(rule_input: RuleInput) -> Iterator[Finding]:
         ]
         if nodes:
             yield warns(
-                some(nodes),
-                reason=f"{release_name(target.reference)} will not start with these nodes' old jvm.options: {old.what}",
+                format_names(nodes),
+                reason=(
+                    f"{format_release(target.reference)} will not start with these nodes' old jvm.options: {old.what}"
+                ),
                 evidence=old.source,
                 remedy="move your own lines, such as -Xms and -Xmx, to a file in jvm.options.d, and use the new "
                 "version's jvm.options. With SSH access, Shardlift updates the file for you",
@@ -350,7 +355,7 @@ def certificates_valid(rule_input: RuleInput) -> Iterator[Finding]:
         yield warns(
             reason="a certificate is about to expire; clients and Shardlift will then reject it, and a node that "
             "uses it cannot rejoin",
-            evidence=f"the certificate at {some(urls)} is valid until {end:%Y-%m-%d %H:%M} UTC",
+            evidence=f"the certificate at {format_names(urls)} is valid until {end:%Y-%m-%d %H:%M} UTC",
             remedy="renew it first, and also check the transport certificates",
         )
 
@@ -371,31 +376,31 @@ def others_in_order(rule_input: RuleInput) -> Iterator[Finding]:
     ):
         yield warns(
             reason="Kibana or OpenSearch Dashboards uses this cluster, and running two versions of it loses changes",
-            evidence=some(dashboards),
+            evidence=format_names(dashboards),
             remedy="stop all its instances before the upgrade; after the last node, start only the new version",
         )
     files = (key for host in seen.readiness.hosts for key in host.settings)
     keys = {*seen.settings.persistent, *seen.settings.transient, *files}
-    if any(map(_is_monitored, keys)):
+    if any(map(_is_monitoring_exporter_setting, keys)):
         yield warns(
             reason="the cluster sends metrics to a monitoring cluster, which must not run an older version",
-            evidence=min(filter(_is_monitored, keys)),
+            evidence=min(filter(_is_monitoring_exporter_setting, keys)),
             remedy="upgrade the monitoring cluster first",
         )
-    remotes = {key.split(".")[2] for key in keys if _is_remote(key)}
+    remotes = {key.split(".")[2] for key in keys if _is_remote_cluster_setting(key)}
     line = target.engine, target.version.major, target.version.minor
     if remotes and any((node.engine, node.version.major, node.version.minor) != line for node in seen.nodes):
         yield warns(
             reason="the cluster has remote clusters, so the upgrade order matters",
-            evidence=some(sorted(remotes)),
+            evidence=format_names(sorted(remotes)),
             remedy="for cross-cluster search, upgrade the remote clusters first; for replication, upgrade the "
             "follower first; GET _remote/info lists them",
         )
 
 
-def _is_monitored(key: str) -> bool:
+def _is_monitoring_exporter_setting(key: str) -> bool:
     return key.startswith("xpack.monitoring.exporters.") and key.endswith(".host")
 
 
-def _is_remote(key: str) -> bool:
+def _is_remote_cluster_setting(key: str) -> bool:
     return key.startswith("cluster.remote.") and key.endswith((".seeds", ".proxy_address"))

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 
-from shardlift.model import EngineKind, Finding, IndexSeen, Readiness
+from shardlift.model import EngineKind, Finding, ObservedIndex, Readiness
 from shardlift.model.finding import FindingTag
-from shardlift.planning.advice.changes import change_indices, delete_index
-from shardlift.planning.paths.reindexing import survives_rebuild
-from shardlift.planning.paths.versions import cannot_open
+from shardlift.planning.advice.remedy_requests import format_index_deletion, format_index_update
+from shardlift.planning.paths.reindexing import is_copied_on_rebuild
+from shardlift.planning.paths.versions import find_index_incompatibility
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.scope import UPGRADES, RuleStage, has_readiness_data, rule
-from shardlift.releases.removed_settings import RemovedSetting, removed_in
-from shardlift.text.printed import request
-from shardlift.text.readable import some
+from shardlift.releases.removed_settings import RemovedSetting, find_removed_setting
+from shardlift.text.formatting import format_names
+from shardlift.text.quoting import request
 from shardlift.text.remedy import advise
 
 _ARCHIVED = "archived."
@@ -32,33 +32,41 @@ def no_removed_settings(rule_input: RuleInput) -> Iterator[Finding]:
     ready = rule_input.seen.readiness
     if ready is None:
         return
-    templates = _users((template.path, _with_values(template.settings)) for template in ready.templates)
-    for key, paths, removed in _removed(rule_input, templates):
+    templates = _group_by_setting(
+        (template.path, _list_keys_and_pairs(template.settings)) for template in ready.templates
+    )
+    for key, paths, removed in _iter_removed_settings(rule_input, templates):
         report = warns if removed.usual else blocks
         yield report(
             reason=f"{rule_input.image.reference} cannot create indices from templates with an unsupported setting",
-            evidence=f"{key} is in {some(paths)}",
+            evidence=f"{key} is in {format_names(paths)}",
             remedy=f"{request('GET {}/{}', *paths[0].split('/', 1))}, and store the returned template again without "
-            f"the setting{_instead(key, removed)}",
+            f"the setting{_describe_replacement(key, removed)}",
         )
-    indices = _users((index.name, _lasting_settings(rule_input, index)) for index in rule_input.seen.indices)
-    yield from _archived(rule_input, indices)
+    indices = _group_by_setting(
+        (index.name, _get_retained_settings(rule_input, index)) for index in rule_input.seen.indices
+    )
+    yield from _check_archived_settings(rule_input, indices)
     # Elasticsearch tolerates such settings on old indices. Its deprecation API reports them, and those in files too.
     if rule_input.image.engine is EngineKind.OPENSEARCH:
-        yield from _removed_from_indices(rule_input, indices)
-    yield from _removed_from_files(rule_input, ready)
+        yield from _check_index_settings(rule_input, indices)
+    yield from _check_node_settings(rule_input, ready)
 
 
-def _lasting_settings(rule_input: RuleInput, index: IndexSeen) -> Iterable[str]:
+def _get_retained_settings(rule_input: RuleInput, index: ObservedIndex) -> Iterable[str]:
     """Return the index settings that reach the target version. An index that is too old loses some in its rebuild."""
-    return filter(survives_rebuild, index.settings) if cannot_open(rule_input.image, index) else index.settings
+    return (
+        filter(is_copied_on_rebuild, index.settings)
+        if find_index_incompatibility(rule_input.image, index)
+        else index.settings
+    )
 
 
-def _with_values(settings: Mapping[str, str]) -> list[str]:
+def _list_keys_and_pairs(settings: Mapping[str, str]) -> list[str]:
     return [*settings, *(f"{key}: {value}" for key, value in settings.items())]
 
 
-def _users(found: Iterable[tuple[str, Iterable[str]]]) -> dict[str, list[str]]:
+def _group_by_setting(found: Iterable[tuple[str, Iterable[str]]]) -> dict[str, list[str]]:
     """Map each setting to the objects that use it, because there are far fewer settings than indices."""
     users: dict[str, list[str]] = {}
     for name, settings in found:
@@ -67,33 +75,35 @@ def _users(found: Iterable[tuple[str, Iterable[str]]]) -> dict[str, list[str]]:
     return users
 
 
-def _removed(rule_input: RuleInput, users: Mapping[str, list[str]]) -> Iterator[tuple[str, list[str], RemovedSetting]]:
+def _iter_removed_settings(
+    rule_input: RuleInput, users: Mapping[str, list[str]]
+) -> Iterator[tuple[str, list[str], RemovedSetting]]:
     """Yield the settings that the oldest node supports and the target version does not."""
     oldest = min(rule_input.seen.nodes, key=lambda node: node.release)
     found = {
         key: removed
         for key in users
-        if (removed := removed_in(key, rule_input.image.engine, rule_input.image.version)) is not None
-        and removed_in(key, oldest.engine, oldest.version) is None
+        if (removed := find_removed_setting(key, rule_input.image.engine, rule_input.image.version)) is not None
+        and find_removed_setting(key, oldest.engine, oldest.version) is None
     }
     with_value = {key.partition(": ")[0] for key in found if ": " in key}
     for key in sorted(found.keys() - with_value):
         yield key, users[key], found[key]
 
 
-def _instead(key: str, removed: RemovedSetting) -> str:
+def _describe_replacement(key: str, removed: RemovedSetting) -> str:
     if removed.new is not None:
-        return f"; its new name is {removed.renamed(key)}"
+        return f"; its new name is {removed.rename_key(key)}"
     return "" if removed.instead is None else f"; {removed.instead}"
 
 
-def _while_closed(rule_input: RuleInput, names: list[str], key: str) -> str:
+def _advise_static_setting_removal(rule_input: RuleInput, names: list[str], key: str) -> str:
     """Return the requests that remove a static setting, which requires closing the index.
 
     Indices are closed one at a time, so that only one is unavailable.
     """
     index = next(index for index in rule_input.seen.indices if index.name == names[0])
-    remove = change_indices([index.name], {key: None})
+    remove = format_index_update([index.name], {key: None})
     others = "; then repeat this for the other indices" if len(names) > 1 else ""
     if index.closed:
         return remove + others
@@ -106,7 +116,7 @@ def _while_closed(rule_input: RuleInput, names: list[str], key: str) -> str:
     )
 
 
-def _archived(rule_input: RuleInput, indices: Mapping[str, list[str]]) -> Iterator[Finding]:
+def _check_archived_settings(rule_input: RuleInput, indices: Mapping[str, list[str]]) -> Iterator[Finding]:
     # OpenSearch's `MetadataUpdateSettingsService` treats archived settings as static.
     static = any(
         one.engine is EngineKind.OPENSEARCH and one.version.major >= _OPENSEARCH_2 for one in rule_input.seen.nodes
@@ -115,15 +125,17 @@ def _archived(rule_input: RuleInput, indices: Mapping[str, list[str]]) -> Iterat
         if key.startswith(_ARCHIVED):
             names, every = indices[key], f"{_ARCHIVED}*"
             yield warns(
-                some(names),
+                format_names(names),
                 reason="an earlier upgrade archived a setting of these indices",
                 evidence=key,
-                remedy=_while_closed(rule_input, names, every) if static else change_indices(names, {every: None}),
+                remedy=_advise_static_setting_removal(rule_input, names, every)
+                if static
+                else format_index_update(names, {every: None}),
             )
 
 
-def _removed_from_indices(rule_input: RuleInput, indices: Mapping[str, list[str]]) -> Iterator[Finding]:
-    found = list(_removed(rule_input, indices))
+def _check_index_settings(rule_input: RuleInput, indices: Mapping[str, list[str]]) -> Iterator[Finding]:
+    found = list(_iter_removed_settings(rule_input, indices))
     reported: set[tuple[str, ...]] = set()
     for key, names, removed in found:
         if removed.harm is not None:
@@ -133,34 +145,34 @@ def _removed_from_indices(rule_input: RuleInput, indices: Mapping[str, list[str]
                 continue
             reported.add(alike)
             yield blocks(
-                some(names),
+                format_names(names),
                 reason=f"the target version does not support a setting of these indices: {removed.harm}",
                 evidence=", ".join(alike),
                 remedy=advise(
                     "create a new index without the setting{}. Copy the documents, and switch the clients to the new "
                     "index. Only then {}",
-                    _instead(key, removed),
-                    delete_index(names[0]),
+                    _describe_replacement(key, removed),
+                    format_index_deletion(names[0]),
                 ),
             )
         else:
             yield blocks(
-                some(names),
+                format_names(names),
                 reason="these indices have an unsupported setting, so upgraded nodes reject their shards",
                 evidence=key,
-                remedy=_while_closed(rule_input, names, key),
+                remedy=_advise_static_setting_removal(rule_input, names, key),
             )
 
 
-def _removed_from_files(rule_input: RuleInput, ready: Readiness) -> Iterator[Finding]:
+def _check_node_settings(rule_input: RuleInput, ready: Readiness) -> Iterator[Finding]:
     """Yield findings about removed settings in the nodes' configuration files.
 
     The settings that a node reports also include those that it added itself.
     """
-    file, translated = f"{rule_input.image.engine}.yml", rule_input.translates
-    files = _users((host.node, _with_values(host.settings)) for host in ready.hosts)
+    file, translated = f"{rule_input.image.engine}.yml", rule_input.can_translate_config
+    files = _group_by_setting((host.node, _list_keys_and_pairs(host.settings)) for host in ready.hosts)
     plugins = {node.name: {plugin.name for plugin in node.plugins} for node in rule_input.seen.nodes}
-    for key, listing, removed in _removed(rule_input, files):
+    for key, listing, removed in _iter_removed_settings(rule_input, files):
         nodes = [name for name in listing if removed.added_by not in plugins.get(name, ())]
         stops = removed.decide and translated
         # Where Shardlift edits the file, it reads the file itself, and the rehearsal reports each change.
@@ -169,11 +181,11 @@ def _removed_from_files(rule_input: RuleInput, ready: Readiness) -> Iterator[Fin
         if stops:
             remedy = str(removed.instead)
         elif removed.new is not None:
-            remedy = f"rename it to {removed.renamed(key)} in {file} before you start the new version"
+            remedy = f"rename it to {removed.rename_key(key)} in {file} before you start the new version"
         else:
-            remedy = f"remove it from {file} before you start the new version{_instead(key, removed)}"
+            remedy = f"remove it from {file} before you start the new version{_describe_replacement(key, removed)}"
         yield (blocks if stops else warns)(
-            some(nodes),
+            format_names(nodes),
             reason=f"these nodes have a setting that prevents {rule_input.image.reference} from starting",
             evidence=f"{key}: {removed.why}" if removed.new is None else key,
             remedy=remedy,

@@ -8,47 +8,54 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from shardlift.model import (
-    AWARE_OF,
+    AWARENESS_ATTRIBUTES,
     BALANCE,
     ClusterSettings,
     Finding,
     ForcedZones,
-    IndexSeen,
     Observation,
-    forced_setting,
+    ObservedIndex,
+    get_forced_awareness_key,
 )
-from shardlift.planning.advice.changes import change_settings
-from shardlift.planning.allocation.limits import words
+from shardlift.planning.advice.remedy_requests import format_settings_update
+from shardlift.planning.allocation.limits import parse_list_setting
 from shardlift.planning.rules.rule_input import blocks, warns
-from shardlift.text.readable import some
+from shardlift.text.formatting import format_names
 from shardlift.text.remedy import advise
 
 
-def balanced(settings: ClusterSettings) -> bool:
+def is_replica_balance_enforced(settings: ClusterSettings) -> bool:
     """Return whether the engine rejects new indices whose copies do not divide evenly among the forced zones."""
-    return settings.effective(BALANCE) == "true"
+    return settings.get_effective_value(BALANCE) == "true"
 
 
-def balance_findings(seen: Observation, change: ForcedZones, final: Sequence[str]) -> Iterator[Finding]:
+def check_replica_balance(seen: Observation, change: ForcedZones, final: Sequence[str]) -> Iterator[Finding]:
     """Yield findings about how a change of the forced zones affects new indices.
 
     `final` lists the forced zones after the change. The existing indices serve as examples of those that clients and
     rollovers will create.
     """
     settings = seen.settings
-    if not balanced(settings):
+    if not is_replica_balance_enforced(settings):
         return
-    sizes = {name: len(words(settings.effective(forced_setting(name)))) for name in words(settings.effective(AWARE_OF))}
+    sizes = {
+        name: len(parse_list_setting(settings.get_effective_value(get_forced_awareness_key(name))))
+        for name in parse_list_setting(settings.get_effective_value(AWARENESS_ATTRIBUTES))
+    }
     before, after = max(sizes.values()), max((sizes | {change.attribute: len(final)}).values())
     if before % after:
-        unfit = [index.name for index in seen.indices if _fits(index, before) and not _fits(index, after)]
+        unfit = [
+            index.name
+            for index in seen.indices
+            if _is_replica_count_allowed(index, before) and not _is_replica_count_allowed(index, after)
+        ]
         yield (blocks if unfit else warns)(
-            some(unfit),
+            format_names(unfit),
             reason=f"after the move, the engine rejects new indices whose copy count is not a multiple of {after}",
             evidence=f"{BALANCE} is true, and the number of forced values changes from {before} to {after}",
             remedy=advise(
                 "{}; after the move, change number_of_replicas in the index templates, and enable the setting again",
-                change_settings(settings, {BALANCE: "false"}),
+                format_settings_update(settings, {BALANCE: "false"}),
             ),
         )
     elif change.emptied:
@@ -59,7 +66,11 @@ def balance_findings(seen: Observation, change: ForcedZones, final: Sequence[str
         )
 
 
-def _fits(index: IndexSeen, zones: int) -> bool:
+def _is_replica_count_allowed(index: ObservedIndex, zones: int) -> bool:
     """Return whether the engine would create an index like this. `auto_expand_replicas` counts with its upper bound."""
-    most = index.settings["index.auto_expand_replicas"].partition("-")[2] if index.expands else str(index.replicas)
+    most = (
+        index.settings["index.auto_expand_replicas"].partition("-")[2]
+        if index.has_auto_expand_replicas
+        else str(index.replicas)
+    )
     return index.name.startswith(".") or not most.isdecimal() or (int(most) + 1) % zones == 0

@@ -14,7 +14,7 @@ from shardlift.model import (
     Node,
     NodePlan,
     Observation,
-    PluginSeen,
+    ObservedPlugin,
     Severity,
     Strategy,
     TaskKind,
@@ -22,7 +22,7 @@ from shardlift.model import (
 from shardlift.model.finding import FindingTag
 from shardlift.model.requests import RuleOptions
 from shardlift.planning.allocation import limits
-from shardlift.text.printed import request
+from shardlift.text.quoting import request
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +67,7 @@ class RuleInput(RuleOptions):
     image: Image
     strategy: Strategy
     node: Node | None = None
-    image_plugins: tuple[PluginSeen, ...] | None = None
+    image_plugins: tuple[ObservedPlugin, ...] | None = None
     java_problem: str | None = None
     own_tokens: frozenset[str] = frozenset()
     canary: bool = False
@@ -92,81 +92,81 @@ class RuleInput(RuleOptions):
     node_s: float | None = None
 
     @property
-    def keeps(self) -> bool:
+    def can_save_rollback_data(self) -> bool:
         """Whether the hosts will save everything needed to roll back the upgrade."""
         able = self.downtime and self.kind is TaskKind.UPGRADING and self.keep_problems == {}
         return able and len({node.image_id for node in self.cluster.nodes}) == 1
 
     @property
-    def translates(self) -> bool:
+    def can_translate_config(self) -> bool:
         """Whether Shardlift adapts the configuration files to the target version itself."""
         return not self.operated or bool(self.hosts) or self.hosts_later
 
     @property
     def zone_attribute(self) -> str:
         """The name of the node attribute that holds the zone."""
-        return limits.zone_attribute(self.seen.settings, self.seen.nodes, self.cluster.nodes)
+        return limits.detect_zone_attribute(self.seen.settings, self.seen.nodes, self.cluster.nodes)
 
     @property
-    def spares(self) -> frozenset[str]:
+    def spare_names(self) -> frozenset[str]:
         """Names of the spare nodes that Shardlift has added."""
         known = {node.name for node in self.cluster.nodes}
-        prefix = spare_prefix(self.cluster)
+        prefix = get_spare_prefix(self.cluster)
         return frozenset(name for name in self.seen.members if name.startswith(prefix) and name not in known)
 
     @property
-    def to_stop(self) -> tuple[Node, ...]:
+    def nodes_to_stop(self) -> tuple[Node, ...]:
         """The nodes to stop: all in a full-cluster restart, otherwise `node` if set, or else all pending nodes."""
         if self.downtime:
             return self.cluster.nodes
-        return self.waiting if self.node is None else (self.node,)
+        return self.pending_nodes if self.node is None else (self.node,)
 
     @property
-    def waiting(self) -> tuple[Node, ...]:
+    def pending_nodes(self) -> tuple[Node, ...]:
         """The selected nodes, or else all nodes that do not run the image yet, regardless of `node`."""
         if self.chosen is not None:
             return tuple(node for node in self.cluster.nodes if node.name in self.chosen)
         return tuple(node for node in self.cluster.nodes if node.image_id != self.image.id)
 
     @property
-    def moves_last_copies(self) -> bool:
+    def should_move_last_copies(self) -> bool:
         """Whether a node's unreplicated shards are relocated before it stops, while its other copies stay."""
         return self.strategy is Strategy.AUTO or self.kind is TaskKind.REBOOTING
 
     @property
-    def keeps_copies(self) -> bool:
+    def should_keep_all_copies(self) -> bool:
         """Whether a node stops without any of its shard copies being relocated."""
-        return (self.strategy is Strategy.IN_PLACE and not self.moves_last_copies) or self.unsaved
+        return (self.strategy is Strategy.IN_PLACE and not self.should_move_last_copies) or self.unsaved
 
     @property
-    def wipes(self) -> bool:
+    def should_wipe_data(self) -> bool:
         """Whether data nodes rejoin with an empty disk."""
         keeps_disk = self.operated and self.kind is TaskKind.UPGRADING
-        return not keeps_disk and (self.strategy.empties or self.unsaved)
+        return not keeps_disk and (self.strategy.needs_evacuation or self.unsaved)
 
-    def or_strategy(self, other: Strategy) -> str:
+    def suggest_strategy(self, other: Strategy) -> str:
         """Return a remedy clause that suggests another strategy. Only an upgrade that has not started can switch."""
         chooses = self.kind is TaskKind.UPGRADING and self.node is None and other is not self.strategy
         return f", or use the {other} strategy" if chooses else ""
 
     @property
-    def out(self) -> tuple[Node, ...]:
+    def missing_nodes(self) -> tuple[Node, ...]:
         """The nodes that should be in the cluster and are not."""
         return tuple(node for node in self.cluster.nodes if node.name not in self.seen.members)
 
     @property
-    def repairs(self) -> tuple[Node, ...]:
+    def nodes_to_repair(self) -> tuple[Node, ...]:
         """The missing nodes that the task repairs before it stops any other node."""
-        names = {node.name for node in self.to_stop}
-        return tuple(node for node in self.out if node.name in names)
+        names = {node.name for node in self.nodes_to_stop}
+        return tuple(node for node in self.missing_nodes if node.name in names)
 
     @property
-    def repairing(self) -> bool:
+    def is_repair(self) -> bool:
         """Whether `node` is already missing from the cluster, so that working on it does not reduce availability."""
         return self.node is not None and self.node.name not in self.seen.members
 
 
-def spare_prefix(cluster: Cluster) -> str:
+def get_spare_prefix(cluster: Cluster) -> str:
     """Return the name prefix of the cluster's spare nodes."""
     return f"{cluster.name}-spare-"
 
@@ -189,11 +189,11 @@ def warns(
     return Finding(rule, Severity.WARN, subject, reason, evidence, remedy, tag)
 
 
-def put_settings(layer: str, key: str, value: str | int | None) -> str:
+def format_cluster_setting_request(layer: str, key: str, value: str | int | None) -> str:
     """Format a REST request that sets one cluster setting. None removes the setting."""
     return request("PUT _cluster/settings", body={layer: {key: value}})
 
 
-def put_index(index: str, key: str, value: str | int | None) -> str:
+def format_index_setting_request(index: str, key: str, value: str | int | None) -> str:
     """Format a REST request that sets one index setting. None removes the setting."""
     return request("PUT {}/_settings", index, body={key: value})

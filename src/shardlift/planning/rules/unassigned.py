@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from shardlift.model import CopyState, Observation, ShardCopy
-from shardlift.planning.allocation.deciders import awareness, node_version, same_shard, suits
-from shardlift.planning.allocation.state import Group, State, build_state
+from shardlift.planning.allocation.deciders import awareness, is_eligible_node, node_version, same_shard
+from shardlift.planning.allocation.state import AllocationState, ReplicationGroup, build_allocation_state
 
 _LEFT = "NODE_LEFT"
 
 
-def unexplained_unassigned(seen: Observation) -> tuple[ShardCopy, ...]:
+def find_unexpected_unassigned(seen: Observation) -> tuple[ShardCopy, ...]:
     """Return the unassigned copies that neither mixed node versions nor `auto_expand_replicas` explain.
 
     A replica is never allocated to an older node than its primary (NodeVersionAllocationDecider). If the primary is on
@@ -19,18 +19,20 @@ def unexplained_unassigned(seen: Observation) -> tuple[ShardCopy, ...]:
     """
     waiting = tuple(copy for copy in seen.shards if copy.state is CopyState.UNASSIGNED)
     releases = {node.release for node in seen.nodes}
-    expanding = {index.name for index in seen.indices if index.expands}
+    expanding = {index.name for index in seen.indices if index.has_auto_expand_replicas}
     groups = {copy.group for copy in waiting if len(releases) > 1 or copy.index in expanding}
     if not groups or not releases:
         return waiting
-    state = build_state(seen, (), max(releases))
+    state = build_allocation_state(seen, (), max(releases))
     explained = {
-        key for key in groups if _waits_for_upgrade(state, state.groups[key]) or _surplus(state, state.groups[key])
+        key
+        for key in groups
+        if _is_waiting_for_upgrade(state, state.groups[key]) or _is_over_expanded(state, state.groups[key])
     }
     return tuple(copy for copy in waiting if copy.primary or copy.group not in explained)
 
 
-def _waits_for_upgrade(state: State, group: Group) -> bool:
+def _is_waiting_for_upgrade(state: AllocationState, group: ReplicationGroup) -> bool:
     """Return whether a replica is unassigned because all suitable nodes run an older version.
 
     An upgraded node in the wrong zone or tier is not suitable. One that is merely full is, because an operator can fix
@@ -39,15 +41,15 @@ def _waits_for_upgrade(state: State, group: Group) -> bool:
     replica = next((copy for copy in group.copies if copy.place is None and copy is not group.primary), None)
     if replica is None:
         return False
-    free = [place for place in state.places.values() if place.holds_data and same_shard(state, replica, place) is None]
-    new_enough = [place for place in free if node_version(state, replica, place) is None]
+    free = [node for node in state.places.values() if node.holds_data and same_shard(state, replica, node) is None]
+    new_enough = [node for node in free if node_version(state, replica, node) is None]
     return len(new_enough) < len(free) and not any(
-        suits(state, group.index.constraints, place) and awareness(state, replica, place) is None
-        for place in new_enough
+        is_eligible_node(state, group.index.constraints, node) and awareness(state, replica, node) is None
+        for node in new_enough
     )
 
 
-def _surplus(state: State, group: Group) -> bool:
+def _is_over_expanded(state: AllocationState, group: ReplicationGroup) -> bool:
     """Return whether the index has auto-expanded to more copies than allocation awareness allows.
 
     Auto-expansion counts nodes rather than zones, so OpenSearch's security index is yellow while zones differ in size.
@@ -55,18 +57,20 @@ def _surplus(state: State, group: Group) -> bool:
     replica = next((copy for copy in group.copies if copy.place is None), None)
     if replica is None or group.index.expands is None:
         return False
-    free = [place for place in state.places.values() if same_shard(state, replica, place) is None]
-    suited = [place for place in free if suits(state, group.index.constraints, place)]
-    return bool(suited) and all(awareness(state, replica, place) is not None for place in suited)
+    free = [node for node in state.places.values() if same_shard(state, replica, node) is None]
+    suited = [node for node in free if is_eligible_node(state, group.index.constraints, node)]
+    return bool(suited) and all(awareness(state, replica, node) is not None for node in suited)
 
 
-def waits_for_node(copy: ShardCopy) -> bool:
+def is_waiting_for_node(copy: ShardCopy) -> bool:
     """Return whether the copy is unassigned because its node is down. Its files are probably still on that node."""
     return copy.node is None and copy.unassigned_reason in {_LEFT, "NODE_RESTARTING"}
 
 
-def left_behind(copy: ShardCopy, group: Iterable[ShardCopy]) -> bool:
+def is_replica_awaiting_rejoin(copy: ShardCopy, group: Iterable[ShardCopy]) -> bool:
     """Return whether the copy is a replica whose node has left the cluster and whose primary is started."""
     return (
-        not copy.primary and copy.unassigned_reason == _LEFT and any(other.primary and other.serving for other in group)
+        not copy.primary
+        and copy.unassigned_reason == _LEFT
+        and any(other.primary and other.is_serving for other in group)
     )

@@ -13,8 +13,8 @@ from shardlift.text.remedy import advise
 
 def check_installed_version(name: str, host: HostReport, rule_input: RuleInput) -> Iterator[Finding]:
     """Yield findings if the node would run a different version after its next start."""
-    image, member = rule_input.image, rule_input.seen.node(name)
-    installs = rule_input.kind is TaskKind.UPGRADING and any(node.name == name for node in rule_input.waiting)
+    image, member = rule_input.image, rule_input.seen.find_node(name)
+    installs = rule_input.kind is TaskKind.UPGRADING and any(node.name == name for node in rule_input.pending_nodes)
     engine, running = (member.engine, member.version) if member else (image.engine, image.version)
     installed = host.installed.find_next_version(engine)
     if installs and (member is None or running != image.version):
@@ -25,7 +25,7 @@ def check_installed_version(name: str, host: HostReport, rule_input: RuleInput) 
                 evidence=f"it runs {running}, and {installed} is installed",
                 remedy="do not restart the node or its host outside Shardlift until the upgrade has finished",
             )
-        yield from _check_restore(name, host, rule_input)
+        yield from _check_version_restorable(name, host, rule_input)
     elif installed is None and host.installed.kind not in {"", "compose"}:
         yield warns(
             name,
@@ -44,7 +44,7 @@ def check_installed_version(name: str, host: HostReport, rule_input: RuleInput) 
         )
 
 
-def _check_restore(name: str, host: HostReport, rule_input: RuleInput) -> Iterator[Finding]:
+def _check_version_restorable(name: str, host: HostReport, rule_input: RuleInput) -> Iterator[Finding]:
     if host.cannot_restore is None or rule_input.downtime:  # `way_back_exists` reports it for a rollback
         return
     cause, remedy = host.cannot_restore

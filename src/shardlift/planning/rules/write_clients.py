@@ -9,8 +9,8 @@ from shardlift.model import EngineKind, Finding
 from shardlift.planning.rules.readiness import OVERRIDE
 from shardlift.planning.rules.rule_input import RuleInput, warns
 from shardlift.planning.rules.scope import UPGRADES, RuleStage, has_readiness_data, rule
-from shardlift.text.printed import named, request
-from shardlift.text.readable import release_name, some
+from shardlift.text.formatting import format_names, format_release
+from shardlift.text.quoting import quote_name, request
 
 _SHIPPERS = ("filebeat", "metricbeat", "auditbeat", "packetbeat", "winlogbeat", "heartbeat", "logstash", "fluent")
 _FIRST_WITHOUT_TYPES = {EngineKind.OPENSEARCH: 2, EngineKind.ELASTICSEARCH: 8}
@@ -34,14 +34,16 @@ def write_clients_supported(rule_input: RuleInput) -> Iterator[Finding]:
     signs = [name for name in names if name.rpartition("/")[2].startswith(_SHIPPERS)]
     if not signs and not rule_input.operated:
         return
-    evidence = f"shippers use {some(signs)}" if signs else "Shardlift cannot see what your clients send"
+    evidence = f"shippers use {format_names(signs)}" if signs else "Shardlift cannot see what your clients send"
     oldest, opensearch = min(seen.nodes, key=lambda node: node.release), target.engine is EngineKind.OPENSEARCH
     beats = f"for Beats 7.12 or older, set the cluster setting {OVERRIDE} to true"
     if oldest.version.major < _FIRST_WITHOUT_TYPES[oldest.engine] and (
         target.version.major >= _FIRST_WITHOUT_TYPES[target.engine]
     ):
         yield warns(
-            reason=f"{release_name(target.reference)} rejects bulk requests with _type, which log shippers often send",
+            reason=(
+                f"{format_release(target.reference)} rejects bulk requests with _type, which log shippers often send"
+            ),
             evidence=evidence,
             remedy=f"before the upgrade, {_SWITCHES}, and remove document_type from Logstash outputs"
             + (f"; {beats}" if opensearch else ""),
@@ -70,17 +72,17 @@ def date_formats_compatible(rule_input: RuleInput) -> Iterator[Finding]:
     if ready is None or not from_6 or target.version.major == _LAST_WITH_JODA:
         return
     for template, formats in ready.date_formats.items():
-        if changed := [one for one in formats if _changes_meaning(one) and not template.startswith(".")]:
+        if changed := [one for one in formats if _has_incompatible_date_pattern(one) and not template.startswith(".")]:
             yield warns(
-                named(template),
+                quote_name(template),
                 reason="a date pattern in this template changes its meaning, so its next index may reject documents",
-                evidence=some([*map(named, changed)]),
+                evidence=format_names([*map(quote_name, changed)]),
                 remedy=f"{request('GET _template/{}', template)}, and store it again with java.time patterns, prefixed "
                 "with 8: for example, 8uuuu-MM-dd'T'HH:mm:ssXXX for YYYY-MM-dd'T'HH:mm:ssZ",
             )
 
 
-def _changes_meaning(formats: str) -> bool:
+def _has_incompatible_date_pattern(formats: str) -> bool:
     """Return whether a date format has a different meaning in java.time than in Joda.
 
     A leading 8 already selects java.time. Text in single quotes is literal.

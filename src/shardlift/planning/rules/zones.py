@@ -6,29 +6,41 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 
-from shardlift.model import AWARE_OF, ClusterSettings, Finding, ForcedZones, IndexSeen, NodeSeen, forced_setting
-from shardlift.planning.advice.changes import drop_replicas
-from shardlift.planning.allocation.limits import words
-from shardlift.planning.roles import expected_data
-from shardlift.planning.rules.placement import replicas_needed
-from shardlift.planning.rules.replica_balance import balance_findings
-from shardlift.planning.rules.rule_input import RuleInput, blocks, put_settings, warns
+from shardlift.model import (
+    AWARENESS_ATTRIBUTES,
+    ClusterSettings,
+    Finding,
+    ForcedZones,
+    ObservedIndex,
+    ObservedNode,
+    get_forced_awareness_key,
+)
+from shardlift.planning.advice.remedy_requests import format_replica_removal
+from shardlift.planning.allocation.limits import parse_list_setting
+from shardlift.planning.roles import get_expected_data_nodes
+from shardlift.planning.rules.placement import get_min_replicas
+from shardlift.planning.rules.replica_balance import check_replica_balance
+from shardlift.planning.rules.rule_input import RuleInput, blocks, format_cluster_setting_request, warns
 from shardlift.planning.rules.scope import RestartMode, RuleStage, rule
-from shardlift.text.readable import some
+from shardlift.text.formatting import format_names
 from shardlift.text.remedy import advise
 
 
-def forced_zones(rule_input: RuleInput) -> ForcedZones | None:
+def plan_forced_zones(rule_input: RuleInput) -> ForcedZones | None:
     """Return the task's change to the list of forced zones, or None if there is none.
 
     All data nodes count, including those that do not move and those that Shardlift does not manage.
     """
     settings, attribute = rule_input.seen.settings, rule_input.zone_attribute
-    key = forced_setting(attribute)
-    forced = words(settings.effective(key))
-    if not rule_input.to_zones or not forced or attribute not in words(settings.effective(AWARE_OF)):
+    key = get_forced_awareness_key(attribute)
+    forced = parse_list_setting(settings.get_effective_value(key))
+    if (
+        not rule_input.to_zones
+        or not forced
+        or attribute not in parse_list_setting(settings.get_effective_value(AWARENESS_ATTRIBUTES))
+    ):
         return None
-    before, after = _nodes_by_zone(rule_input, {}), _nodes_by_zone(rule_input, rule_input.to_zones)
+    before, after = _count_nodes_by_zone(rule_input, {}), _count_nodes_by_zone(rule_input, rule_input.to_zones)
     emptied = tuple(zone for zone in forced if zone in before and zone not in after)
     filled = tuple(zone for zone in sorted(after) if zone not in before and zone not in forced)
     set_by_request = key in settings.persistent or key in settings.transient
@@ -37,44 +49,51 @@ def forced_zones(rule_input: RuleInput) -> ForcedZones | None:
     return ForcedZones(emptied, filled, () if set_by_request else forced, attribute)
 
 
-def held_settings(rule_input: RuleInput) -> ClusterSettings:
+def get_settings_during_move(rule_input: RuleInput) -> ClusterSettings:
     """Return the cluster settings that apply while nodes change zones."""
     settings = rule_input.seen.settings
-    change = forced_zones(rule_input)
+    change = plan_forced_zones(rule_input)
     if change is None:
         return settings
-    held = ",".join(change.during(words(settings.effective(change.setting))))
+    held = ",".join(change.get_interim_zones(parse_list_setting(settings.get_effective_value(change.setting))))
     layer = "transient" if change.setting in settings.transient else "persistent"
-    return replace(settings, **{layer: {**settings.layer(layer), change.setting: held}})
+    return replace(settings, **{layer: {**settings.get_layer(layer), change.setting: held}})
 
 
-def turns_aware(rule_input: RuleInput) -> bool:
+def should_enable_awareness(rule_input: RuleInput) -> bool:
     """Return whether the task enables zone awareness when it finishes.
 
     It does so if no awareness is configured and every copy can then be allocated. If it were enabled earlier, the first
     node in a second zone would receive half of all copies.
     """
-    return _may_turn(rule_input) and _find_awareness_problem(rule_input) is None
+    return _can_enable_awareness(rule_input) and _find_awareness_problem(rule_input) is None
 
 
-def not_apart(nodes: Iterable[NodeSeen], indices: Iterable[IndexSeen], attribute: str) -> str | None:
+def find_zone_spread_problem(
+    nodes: Iterable[ObservedNode], indices: Iterable[ObservedIndex], attribute: str
+) -> str | None:
     """Return why the engine cannot spread shard copies over the nodes' zones, or None if it can."""
-    data = [node for node in nodes if node.holds_data]
+    data = [node for node in nodes if node.is_data_node]
     zones = Counter(node.attributes[attribute] for node in data if attribute in node.attributes)
     if len(zones) <= 1:
-        return f"data nodes are only in {some(sorted(zones)) or 'no zone'}"
+        return f"data nodes are only in {format_names(sorted(zones)) or 'no zone'}"
     without = [node.name for node in data if attribute not in node.attributes]
     if without:
-        return f"{some(without)} would receive no shards without a zone"
+        return f"{format_names(without)} would receive no shards without a zone"
     for index in indices:
-        copies = replicas_needed(index) + 1
-        if index.primaries and _room(copies, zones, ()) < min(copies, len(data)):
-            return f"only {_room(copies, zones, ())} of {copies} copies of each shard of {index.name} can be allocated"
+        copies = get_min_replicas(index) + 1
+        if index.primaries and _count_allocatable_copies(copies, zones, ()) < min(copies, len(data)):
+            return (
+                f"only {_count_allocatable_copies(copies, zones, ())} of {copies} copies "
+                f"of each shard of {index.name} can be allocated"
+            )
     return None
 
 
-def _may_turn(rule_input: RuleInput) -> bool:
-    return rule_input.spreads and not words(rule_input.seen.settings.effective(AWARE_OF))
+def _can_enable_awareness(rule_input: RuleInput) -> bool:
+    return rule_input.spreads and not parse_list_setting(
+        rule_input.seen.settings.get_effective_value(AWARENESS_ATTRIBUTES)
+    )
 
 
 def _find_awareness_problem(rule_input: RuleInput) -> str | None:
@@ -84,20 +103,23 @@ def _find_awareness_problem(rule_input: RuleInput) -> str | None:
         replace(node, attributes={**node.attributes, attribute: zones[node.name]}) if node.name in zones else node
         for node in rule_input.seen.nodes
     )
-    return not_apart(later, rule_input.seen.indices, attribute)
+    return find_zone_spread_problem(later, rule_input.seen.indices, attribute)
 
 
-def _awareness_finding(rule_input: RuleInput) -> Finding:
+def _warn_about_awareness(rule_input: RuleInput) -> Finding:
     problem = _find_awareness_problem(rule_input)
-    turn_on = put_settings("persistent", AWARE_OF, rule_input.zone_attribute)
+    turn_on = format_cluster_setting_request("persistent", AWARENESS_ATTRIBUTES, rule_input.zone_attribute)
     return warns(
         reason=f"the engine will not spread shard copies across the zones: {problem}"
         if problem
         else "after the move, the engine will spread shard copies across the zones, which relocates some again",
-        evidence=f"{AWARE_OF} is not set",
+        evidence=f"{AWARENESS_ATTRIBUTES} is not set",
         remedy=advise("to enable it, fix the cause, and after the move send {}", turn_on)
         if problem
-        else advise("to disable it, after the move send {}", put_settings("persistent", AWARE_OF, None)),
+        else advise(
+            "to disable it, after the move send {}",
+            format_cluster_setting_request("persistent", AWARENESS_ATTRIBUTES, None),
+        ),
     )
 
 
@@ -115,78 +137,85 @@ def zone_ceiling(rule_input: RuleInput) -> Iterator[Finding]:
     settings, attribute = rule_input.seen.settings, rule_input.zone_attribute
     if not rule_input.to_zones:
         return
-    if _may_turn(rule_input):
-        yield _awareness_finding(rule_input)
-    yield from _other_attributes(rule_input)
-    if attribute not in words(settings.effective(AWARE_OF)):
+    if _can_enable_awareness(rule_input):
+        yield _warn_about_awareness(rule_input)
+    yield from _check_other_awareness_attributes(rule_input)
+    if attribute not in parse_list_setting(settings.get_effective_value(AWARENESS_ATTRIBUTES)):
         return
-    forced = words(settings.effective(forced_setting(attribute)))
-    before, after = _nodes_by_zone(rule_input, {}), _nodes_by_zone(rule_input, rule_input.to_zones)
-    change = forced_zones(rule_input)
-    final = forced if change is None else change.after(forced, after)
+    forced = parse_list_setting(settings.get_effective_value(get_forced_awareness_key(attribute)))
+    before, after = _count_nodes_by_zone(rule_input, {}), _count_nodes_by_zone(rule_input, rule_input.to_zones)
+    change = plan_forced_zones(rule_input)
+    final = forced if change is None else change.get_final_zones(forced, after)
     for index in rule_input.seen.indices:
-        copies = replicas_needed(index) + 1
-        room = _room(copies, after, final)
-        if not index.primaries or room >= min(copies, _room(copies, before, forced)):
+        copies = get_min_replicas(index) + 1
+        room = _count_allocatable_copies(copies, after, final)
+        if not index.primaries or room >= min(copies, _count_allocatable_copies(copies, before, forced)):
             continue
         zones = len(after.keys() | {*final})
         yield blocks(
             index.name,
             reason=f"after the move, only {room} of {copies} copies of each shard can be allocated",
             evidence=f"each of {zones} zones (including forced ones) holds {-(-copies // zones)} of {copies} copies; "
-            f"data nodes will be in {some(sorted(after))}",
-            remedy=advise("move to a zone with enough nodes, or {}", drop_replicas(index, max(room - 1, 0))),
+            f"data nodes will be in {format_names(sorted(after))}",
+            remedy=advise("move to a zone with enough nodes, or {}", format_replica_removal(index, max(room - 1, 0))),
         )
-    yield from _expanded(rule_input, after, final)
+    yield from _check_auto_expanded_indices(rule_input, after, final)
     if change is not None:
         in_files = " in the node configuration, which a persistent setting will override" if change.configured else ""
         yield warns(
-            reason=f"the forced zones will be {','.join(change.during(forced)) or 'none'} during the move and "
-            f"{','.join(final)} after it",
-            evidence=f"{change.setting} is {','.join(forced)}{in_files}; data nodes will be in {some(sorted(after))}",
+            reason=f"the forced zones will be {','.join(change.get_interim_zones(forced)) or 'none'} "
+            f"during the move and {','.join(final)} after it",
+            evidence=(
+                f"{change.setting} is {','.join(forced)}{in_files}; data nodes will be in {format_names(sorted(after))}"
+            ),
             remedy="if another tool manages this list, update it after the move; if the task fails or is aborted, "
             "Shardlift restores the old list",
         )
-        yield from balance_findings(rule_input.seen, change, final)
+        yield from check_replica_balance(rule_input.seen, change, final)
 
 
-def _expanded(rule_input: RuleInput, nodes: Counter[str], forced: Iterable[str]) -> Iterator[Finding]:
+def _check_auto_expanded_indices(
+    rule_input: RuleInput, nodes: Counter[str], forced: Iterable[str]
+) -> Iterator[Finding]:
     """Warn if indices with a copy on every node would stay yellow.
 
     `nodes` counts data nodes per zone after the move.
     """
-    names = [index.name for index in rule_input.seen.indices if index.expands_to_all]
-    room = _room(nodes.total(), nodes, forced)
-    if names and room < nodes.total() and not all(node.exempts_expanded for node in rule_input.seen.nodes):
+    names = [index.name for index in rule_input.seen.indices if index.is_auto_expanded_to_all]
+    room = _count_allocatable_copies(nodes.total(), nodes, forced)
+    if names and room < nodes.total() and not all(node.has_auto_expand_exemption for node in rule_input.seen.nodes):
         yield warns(
-            some(names),
+            format_names(names),
             reason=f"the cluster will stay yellow: only {room} of {nodes.total()} copies can be allocated",
             evidence="auto_expand_replicas requests a copy per data node, and this version applies awareness to them",
             remedy="give each zone the same number of data nodes, or accept it: no data is at risk",
         )
 
 
-def _other_attributes(rule_input: RuleInput) -> Iterator[Finding]:
-    attribute, aware = rule_input.zone_attribute, words(rule_input.seen.settings.effective(AWARE_OF))
+def _check_other_awareness_attributes(rule_input: RuleInput) -> Iterator[Finding]:
+    attribute, aware = (
+        rule_input.zone_attribute,
+        parse_list_setting(rule_input.seen.settings.get_effective_value(AWARENESS_ATTRIBUTES)),
+    )
     for other in aware:
         if other != attribute:
             yield warns(
-                some(sorted(rule_input.to_zones)),
+                format_names(sorted(rule_input.to_zones)),
                 reason=f"these nodes get a new {attribute} but keep their {other}, another awareness attribute",
-                evidence=f"{AWARE_OF} is {','.join(aware)}",
+                evidence=f"{AWARENESS_ATTRIBUTES} is {','.join(aware)}",
                 remedy=f"if that is incorrect in the new location, change node.attr.{other} and restart them",
             )
 
 
-def _nodes_by_zone(rule_input: RuleInput, to_zones: Mapping[str, str]) -> Counter[str]:
+def _count_nodes_by_zone(rule_input: RuleInput, to_zones: Mapping[str, str]) -> Counter[str]:
     """Count the data nodes in each zone. A missing node is counted in its last known zone."""
     zone = {node.name: node.zone for node in rule_input.cluster.nodes}
     attribute = rule_input.zone_attribute
     zone |= {node.name: node.attributes[attribute] for node in rule_input.seen.nodes if node.attributes.get(attribute)}
-    return Counter(to_zones.get(name, zone[name]) for name in expected_data(rule_input) if name in zone)
+    return Counter(to_zones.get(name, zone[name]) for name in get_expected_data_nodes(rule_input) if name in zone)
 
 
-def _room(copies: int, nodes: Mapping[str, int], forced: Iterable[str]) -> int:
+def _count_allocatable_copies(copies: int, nodes: Mapping[str, int], forced: Iterable[str]) -> int:
     """Return how many copies of one shard can be allocated under zone awareness."""
     ceiling = -(-copies // max(len(nodes.keys() | {*forced}), 1))
     return sum(min(count, ceiling) for count in nodes.values())

@@ -15,12 +15,19 @@ import structlog
 from fastapi import Depends, Path, Request, Security
 from fastapi.security import APIKeyHeader
 
-from shardlift.access.audit import SIGN_IN, current_act
-from shardlift.access.rights import Level, identify, require, right_of
+from shardlift.access.audit import SIGN_IN, get_audit_entry
+from shardlift.access.permissions import AccessLevel, get_required_permission, require_permission, set_access_level
 from shardlift.errors import NotFoundError
 from shardlift.model import Cluster
-from shardlift.server.auth.limits import Limits, ThrottledError
-from shardlift.server.auth.signing import Claim, SignatureError, WireRequest, check_date, parse_authorization, verify
+from shardlift.server.auth.limits import RateLimits, ThrottledError
+from shardlift.server.auth.signing import (
+    Claim,
+    SignatureError,
+    WireRequest,
+    parse_authorization,
+    validate_request_date,
+    verify_signature,
+)
 from shardlift.server.errors import (
     BAD_PARAMETER,
     BODY_TOO_LARGE,
@@ -29,9 +36,9 @@ from shardlift.server.errors import (
     NOT_PERMITTED,
     UNAUTHENTICATED,
     ApiError,
-    sentence,
+    add_final_period,
 )
-from shardlift.server.names import is_uuid, site_of
+from shardlift.server.names import is_uuid, normalize_client_address
 from shardlift.store.keys import Key
 from shardlift.system.clock import Clock
 
@@ -43,7 +50,7 @@ _OWNER_BODY_MAX_BYTES = 8 << 20  # escaping can make a query file six times as l
 _SMALL_BODY_BYTES = 64 * 1024
 _TOKEN_MAX = 4096
 _BODY_HEADERS = {b"content-length", b"transfer-encoding"}  # without them, a request has no body (RFC 9112)
-_SHOWN_OF_UNKNOWN = 6
+_UNKNOWN_AK_PREFIX_LENGTH = 6
 _USER_HEADER = "x-shardlift-user"
 _USER_MAX = 64
 
@@ -78,17 +85,17 @@ class Caller:
     project_id: str
     body: bytes
     scope: str | None = field(kw_only=True)
-    level: Level = field(kw_only=True)
+    level: AccessLevel = field(kw_only=True)
     token: str = field(default="", kw_only=True)
     ak: str = field(default="", kw_only=True)
 
-    def at(self, cluster: Cluster) -> Located:
+    def bind_cluster(self, cluster: Cluster) -> ClusterCaller:
         """Return a copy of the caller that includes the cluster from the request path."""
-        return Located(**{one.name: getattr(self, one.name) for one in fields(Caller)}, cluster=cluster)
+        return ClusterCaller(**{one.name: getattr(self, one.name) for one in fields(Caller)}, cluster=cluster)
 
 
 @dataclass(frozen=True, slots=True)
-class Located(Caller):
+class ClusterCaller(Caller):
     """An authenticated caller together with the cluster specified in the request path."""
 
     cluster: Cluster
@@ -103,25 +110,25 @@ async def authenticate(
     service = cast("Service", request.app.state.service)
     body = None
     if signature is not None:
-        key, body = await _by_signature(service, request, signature)
-    elif token is not None and _is_owner(request, token):
-        return await _owner(service, request)
+        key, body = await _authenticate_signature(service, request, signature)
+    elif token is not None and _is_owner_token(request, token):
+        return await _authenticate_owner(service, request)
     elif token is not None:
-        key = await key_of_token(service, request, token)
+        key = await authenticate_token(service, request, token)
     else:
         # Browsers and probes send no credentials. They are not guessing keys, so this is not a failed sign-in.
         raise ApiError(UNAUTHENTICATED, "Neither Authorization nor X-Auth-Token was sent.")
-    act, level = current_act(), level_of(key)
-    identify(level)
-    if act is not None:
-        act.actor, act.project_id = key.ak, key.project_id
-    wait_s = limits_of(request).keys.take(key.ak)
+    entry, level = get_audit_entry(), get_access_level(key)
+    set_access_level(level)
+    if entry is not None:
+        entry.actor, entry.project_id = key.ak, key.project_id
+    wait_s = get_rate_limits(request).keys.take_token(key.ak)
     if wait_s:
         raise ThrottledError(wait_s, "This key has exceeded its rate limit.")
-    service.keys.used(key.ak)
+    service.keys.record_usage(key.ak)
     structlog.contextvars.bind_contextvars(project_id=key.project_id)
-    if level is Level.VIEWER and "endpoint" in request.scope:  # authorize before reading the body
-        permit_route(request)
+    if level is AccessLevel.VIEWER and "endpoint" in request.scope:  # authorize before reading the body
+        authorize_route(request)
     if body is None:
         body = await read_body(request)
     clock = cast("Clock", request.app.state.clock)
@@ -130,30 +137,30 @@ async def authenticate(
     )
 
 
-def permit_route(request: Request) -> None:
+def authorize_route(request: Request) -> None:
     """Raise NotPermittedError unless the caller has the permission that the route requires."""
-    require(right_of(request.scope["endpoint"]))
+    require_permission(get_required_permission(request.scope["endpoint"]))
 
 
-def level_of(key: Key) -> Level:
-    return Level.VIEWER if key.viewer else Level.ADMINISTRATOR if key.administrator else Level.PROJECT
+def get_access_level(key: Key) -> AccessLevel:
+    return AccessLevel.VIEWER if key.viewer else AccessLevel.ADMINISTRATOR if key.administrator else AccessLevel.PROJECT
 
 
-def _is_owner(request: Request, token: str) -> bool:
+def _is_owner_token(request: Request, token: str) -> bool:
     return secrets.compare_digest(token.encode(), str(request.app.state.owner_token).encode())
 
 
-async def _owner(service: Service, request: Request) -> Caller:
+async def _authenticate_owner(service: Service, request: Request) -> Caller:
     """Return a caller for the owner of the state directory, audited by user name like a CLI command."""
-    act = current_act()
-    if act is not None:
-        act.door, act.actor = "command", f"user:{request.headers.get(_USER_HEADER, '')[:_USER_MAX]}"
-    identify(Level.OWNER)
+    entry = get_audit_entry()
+    if entry is not None:
+        entry.door, entry.actor = "command", f"user:{request.headers.get(_USER_HEADER, '')[:_USER_MAX]}"
+    set_access_level(AccessLevel.OWNER)
     clock = cast("Clock", request.app.state.clock)
-    return Caller(service, clock, "", await read_body(request, owner=True), scope=None, level=Level.OWNER)
+    return Caller(service, clock, "", await read_body(request, owner=True), scope=None, level=AccessLevel.OWNER)
 
 
-async def css_caller(
+async def authorize_css_caller(
     request: Request,
     project_id: Annotated[str, Path(description="Project ID, as `shardlift credentials` shows it.")],
     caller: Annotated[Caller, Depends(authenticate)],
@@ -161,31 +168,31 @@ async def css_caller(
     """Return the caller after checking that they own the project in the path and can use the route."""
     if not secrets.compare_digest(project_id.encode(), caller.project_id.encode()):
         raise ApiError(NOT_PERMITTED)
-    permit_route(request)
+    authorize_route(request)
     return caller
 
 
-async def css_cluster(
+async def resolve_css_cluster(
     cluster_id: Annotated[str, Path(description="ID of the cluster, a UUID.")],
-    caller: Annotated[Caller, Depends(css_caller)],
-) -> Located:
+    caller: Annotated[Caller, Depends(authorize_css_caller)],
+) -> ClusterCaller:
     """Look up the cluster in the request path. Another project's cluster gets the same response as a missing one."""
     if not is_uuid(cluster_id):
         # Some clients try a cluster name here, and need a 404 to fall back to listing clusters.
         raise ApiError(NOT_FOUND)
     try:
-        cluster = await caller.service.cluster(cluster_id.lower(), caller.project_id)
+        cluster = await caller.service.load_cluster(cluster_id.lower(), caller.project_id)
     except NotFoundError:
         raise ApiError(NO_ACCESS) from None
     if cluster.id != cluster_id.lower():  # matched a cluster whose name is this ID
         raise ApiError(NO_ACCESS)
-    return caller.at(cluster)
+    return caller.bind_cluster(cluster)
 
 
-CssCluster = Annotated[Located, Depends(css_cluster)]
+CssCluster = Annotated[ClusterCaller, Depends(resolve_css_cluster)]
 
 
-async def _by_signature(service: Service, request: Request, header: str) -> tuple[Key, bytes]:
+async def _authenticate_signature(service: Service, request: Request, header: str) -> tuple[Key, bytes]:
     """Verify the request signature, and return the signing key and the body.
 
     The signature covers the body, so the body must be read first. Everything except the key is checked before that;
@@ -197,68 +204,68 @@ async def _by_signature(service: Service, request: Request, header: str) -> tupl
         claim = parse_authorization(header)
         ak = claim.ak
         try:
-            check_date(_wire(request, b""), claim, clock.now())
+            validate_request_date(_build_wire_request(request, b""), claim, clock.now())
         except SignatureError:
             owner = await service.keys.find(ak, fresh=True)  # for the audit log
             project_id = owner.project_id if owner else ""
             raise
         body = await read_body(request)
-        wire = _wire(request, body)
+        wire = _build_wire_request(request, body)
         key = await service.keys.find(ak)
         try:
-            return _verified(wire, claim, key, clock), body
+            return _verify_with_key(wire, claim, key, clock), body
         except SignatureError:
             # Retry with the key reloaded from the database, so that an invalid secret takes as long as an unknown AK:
             # one read and two signatures. Otherwise, timing would reveal which keys exist.
             key = await service.keys.find(ak, fresh=True) if key else None
             project_id = key.project_id if key else ""
-            return _verified(wire, claim, key, clock), body
+            return _verify_with_key(wire, claim, key, clock), body
     except SignatureError as error:
-        raise _refused(request, str(error), ak, project_id) from None
+        raise _reject_sign_in(request, str(error), ak, project_id) from None
 
 
-def _verified(wire: WireRequest, claim: Claim, key: Key | None, clock: Clock) -> Key:
+def _verify_with_key(wire: WireRequest, claim: Claim, key: Key | None, clock: Clock) -> Key:
     """Return the key if it signed the request. An unknown AK raises the same error as an invalid SK."""
     now = clock.now()
     checked = key or Key(claim.ak, project_id="", sk=secrets.token_hex())
-    if verify(wire, claim, checked.sks(now), now) == checked.sk:
+    if verify_signature(wire, claim, checked.get_valid_secrets(now), now) == checked.sk:
         return checked
     return replace(checked, token_sha256=checked.previous_token_sha256 or "")
 
 
-async def key_of_token(service: Service, request: Request, token: str) -> Key:
+async def authenticate_token(service: Service, request: Request, token: str) -> Key:
     """Return the key for a token. Raises a 401 error, or 429 after too many failures from the same address."""
     usable = 0 < len(token) <= _TOKEN_MAX and token.isascii() and token.isprintable()
-    key = await service.keys.find_token(token) if usable else None
+    key = await service.keys.find_by_token(token) if usable else None
     if key is None:
-        raise _refused(request, "Unknown token", "", "")
+        raise _reject_sign_in(request, "Unknown token", "", "")
     return key
 
 
-def _refused(request: Request, reason: str, ak: str, project_id: str) -> ApiError:
+def _reject_sign_in(request: Request, reason: str, ak: str, project_id: str) -> ApiError:
     """Record a failed sign-in and return a 401 error, or 429 after too many failures from the address.
 
     Requests with a valid key are never blocked by this limit.
     """
-    limits = limits_of(request)
-    address = site_of(request.client.host if request.client else "")
-    wait_s = limits.refused.take(address)
+    limits = get_rate_limits(request)
+    address = normalize_client_address(request.client.host if request.client else "")
+    wait_s = limits.refused.take_token(address)
     if wait_s:
         return ThrottledError(wait_s, "Too many failed sign-ins from this address.")
     _log.info("sign_in_refused", reason=reason, address=address)
-    act = current_act()
-    if act is not None and not limits.records.take(""):
+    entry = get_audit_entry()
+    if entry is not None and not limits.records.take_token(""):
         # An unknown AK may be a secret that someone pasted into the wrong field.
-        act.action, act.project_id = SIGN_IN, project_id
-        act.actor = ak if project_id else f"{ak[:_SHOWN_OF_UNKNOWN]}..." if ak else "token or header"
-    return ApiError(UNAUTHENTICATED, sentence(reason))
+        entry.action, entry.project_id = SIGN_IN, project_id
+        entry.actor = ak if project_id else f"{ak[:_UNKNOWN_AK_PREFIX_LENGTH]}..." if ak else "token or header"
+    return ApiError(UNAUTHENTICATED, add_final_period(reason))
 
 
-def limits_of(request: Request) -> Limits:
-    return cast("Limits", request.app.state.limits)
+def get_rate_limits(request: Request) -> RateLimits:
+    return cast("RateLimits", request.app.state.limits)
 
 
-def _wire(request: Request, body: bytes) -> WireRequest:
+def _build_wire_request(request: Request, body: bytes) -> WireRequest:
     return WireRequest(
         method=request.method,
         path=request.scope["raw_path"],
@@ -278,16 +285,16 @@ async def read_body(request: Request, *, owner: bool = False) -> bytes:
         return b""
     limit_bytes = _OWNER_BODY_MAX_BYTES if owner else BODY_MAX_BYTES
     too_large = ApiError(BODY_TOO_LARGE, f"The body is larger than {limit_bytes} bytes.")
-    announced = request.headers.get("content-length", "")
-    if announced.isdecimal() and float(announced) > limit_bytes:  # `int` rejects very long numbers
+    content_length = request.headers.get("content-length", "")
+    if content_length.isdecimal() and float(content_length) > limit_bytes:  # `int` rejects very long numbers
         raise too_large
     timeout_s = cast("Service", request.app.state.service).settings.request_timeout_s
     body = bytearray()
     try:
-        async with asyncio.timeout(timeout_s), AsyncExitStack() as turn:
+        async with asyncio.timeout(timeout_s), AsyncExitStack() as stack:
             async for chunk in request.stream():
                 if len(body) <= _SMALL_BODY_BYTES < len(body) + len(chunk):
-                    await turn.enter_async_context(limits_of(request).large_bodies)
+                    await stack.enter_async_context(get_rate_limits(request).large_bodies)
                 body += chunk
                 if len(body) > limit_bytes:
                     raise too_large

@@ -10,10 +10,10 @@ from dataclasses import dataclass
 from fastapi.responses import JSONResponse
 
 from shardlift.config.settings import Settings
-from shardlift.server.errors import ApiError, Row
+from shardlift.server.errors import ApiError, ErrorSpec
 from shardlift.system.cache import Cache
 
-THROTTLED = Row(429, "APIGW.0308", "The throttling threshold has been reached.")
+THROTTLED = ErrorSpec(429, "APIGW.0308", "The throttling threshold has been reached.")
 
 _ENTRIES_MAX = 4096
 _LARGE_BODIES_MAX = 32
@@ -26,13 +26,13 @@ class ThrottledError(ApiError):
         self.retry_after_s = max(math.ceil(wait_s), 1)
         super().__init__(THROTTLED, f"{what} Retry after {self.retry_after_s} s.")
 
-    def response(self) -> JSONResponse:
-        response = super().response()
+    def to_response(self) -> JSONResponse:
+        response = super().to_response()
         response.headers["Retry-After"] = str(self.retry_after_s)
         return response
 
 
-class Buckets:
+class TokenBuckets:
     """A token bucket for each name, refilled at `rate_per_s` up to `burst`.
 
     The least recently used buckets are evicted when there are too many. An evicted name starts over with a full bucket.
@@ -46,7 +46,7 @@ class Buckets:
         self._elapsed_s = elapsed_s
         self._levels: Cache[str, tuple[float, float]] = Cache(entries_max)
 
-    def take(self, name: str) -> float:
+    def take_token(self, name: str) -> float:
         """Take a token and return 0, or return the seconds until one is available. A rate of 0 means no limit."""
         if self._rate_per_s == 0:
             return 0
@@ -62,7 +62,7 @@ class Buckets:
 
 
 @dataclass(frozen=True, slots=True)
-class Limits:
+class RateLimits:
     """The server's rate and concurrency limits.
 
     `keys`: requests per access key.
@@ -71,17 +71,17 @@ class Limits:
     `large_bodies`: large request bodies being read concurrently.
     """
 
-    keys: Buckets
-    refused: Buckets
-    records: Buckets
+    keys: TokenBuckets
+    refused: TokenBuckets
+    records: TokenBuckets
     large_bodies: asyncio.Semaphore
 
 
-def make_limits(settings: Settings, elapsed_s: Callable[[], float]) -> Limits:
-    return Limits(
-        Buckets(settings.key_rate_per_s, settings.key_rate_burst, elapsed_s),
-        Buckets(settings.refused_rate_per_s, settings.refused_rate_burst, elapsed_s),
+def create_rate_limits(settings: Settings, elapsed_s: Callable[[], float]) -> RateLimits:
+    return RateLimits(
+        TokenBuckets(settings.key_rate_per_s, settings.key_rate_burst, elapsed_s),
+        TokenBuckets(settings.refused_rate_per_s, settings.refused_rate_burst, elapsed_s),
         # Shared by all addresses, so that an attacker with many addresses cannot keep the disk busy.
-        Buckets(10, 200, elapsed_s),
+        TokenBuckets(10, 200, elapsed_s),
         asyncio.Semaphore(_LARGE_BODIES_MAX),
     )

@@ -36,8 +36,8 @@ _DATE = re.compile(r"[0-9]{8}T[0-9]{6}Z")
 _SIGNATURE = re.compile(r"[0-9a-f]{64}")
 _EMPTY_SHA256 = hashlib.sha256(b"").hexdigest().encode()
 # Clients repeatedly send the same path and header prefix. The caches are bounded and contain no secrets.
-_CACHED = 1024
-_CACHED_CHARS = 512
+_CACHE_SIZE = 1024
+_CACHE_KEY_MAX_CHARS = 512
 
 
 class SignatureError(Exception):
@@ -54,7 +54,7 @@ class WireRequest:
     headers: tuple[tuple[bytes, bytes], ...]
     body: bytes
 
-    def header(self, name: str) -> bytes | None:
+    def get_header(self, name: str) -> bytes | None:
         """Return the value of the header, or None. Raises SignatureError if the header was sent twice."""
         wanted = name.encode()
         values = [value for key, value in self.headers if key == wanted]
@@ -76,15 +76,15 @@ class Claim:
 
 def parse_authorization(text: str) -> Claim:
     """Parse an Authorization header. Raises SignatureError if its format is not supported."""
-    before, name, signature = text.rpartition("Signature=")
-    if name and len(before) <= _CACHED_CHARS and _SIGNATURE.fullmatch(signature):
+    prefix, name, signature = text.rpartition("Signature=")
+    if name and len(prefix) <= _CACHE_KEY_MAX_CHARS and _SIGNATURE.fullmatch(signature):
         # Only the signature differs between a client's requests, so the rest is cached.
-        known = _claim_of(before + _NO_SIGNATURE)
-        return Claim(known.algorithm, known.ak, known.scope, known.signed_headers, signature)
-    return _parse(text)
+        cached = _parse_header_cached(prefix + _NO_SIGNATURE)
+        return Claim(cached.algorithm, cached.ak, cached.scope, cached.signed_headers, signature)
+    return _parse_header(text)
 
 
-def _parse(text: str) -> Claim:
+def _parse_header(text: str) -> Claim:
     algorithm, _, rest = text.strip().partition(" ")
     if algorithm not in (SDK, V11):
         raise SignatureError(f"the algorithm must be {SDK} or {V11}")
@@ -92,7 +92,7 @@ def _parse(text: str) -> Claim:
     for part in rest.split(","):
         key, _, value = part.strip().partition("=")
         fields[key] = value
-    ak, scope = _owner(algorithm, fields)
+    ak, scope = _parse_credential(algorithm, fields)
     signed = tuple(fields.get("SignedHeaders", "").lower().split(";"))
     if len(signed) > _SIGNED_HEADERS_MAX or not all(_HEADER_NAME.fullmatch(name) for name in signed):
         raise SignatureError(f"SignedHeaders must list 1 to {_SIGNED_HEADERS_MAX} headers, separated by semicolons")
@@ -105,10 +105,10 @@ def _parse(text: str) -> Claim:
 
 
 _NO_SIGNATURE = f"Signature={'0' * 64}"
-_claim_of = lru_cache(_CACHED)(_parse)
+_parse_header_cached = lru_cache(_CACHE_SIZE)(_parse_header)
 
 
-def _owner(algorithm: str, fields: Mapping[str, str]) -> tuple[str, str]:
+def _parse_credential(algorithm: str, fields: Mapping[str, str]) -> tuple[str, str]:
     """Extract the access key and scope from the `Access` or `Credential` field."""
     if algorithm == SDK and "Access" in fields:
         ak, scope = fields["Access"], ""
@@ -123,21 +123,21 @@ def _owner(algorithm: str, fields: Mapping[str, str]) -> tuple[str, str]:
     return ak, scope
 
 
-def canonical_path(path: bytes) -> bytes:
+def canonicalize_path(path: bytes) -> bytes:
     """Return the path with each segment decoded and re-encoded, and with a trailing slash."""
-    return _cached_path(path) if len(path) <= _CACHED_CHARS else _path(path)
+    return _cached_path(path) if len(path) <= _CACHE_KEY_MAX_CHARS else _reencode_path(path)
 
 
-def _path(path: bytes) -> bytes:
+def _reencode_path(path: bytes) -> bytes:
     segments = unquote_to_bytes(path).split(b"/")
-    encoded = "/".join(_encode(segment) for segment in segments).encode()
+    encoded = "/".join(_percent_encode(segment) for segment in segments).encode()
     return encoded if encoded.endswith(b"/") else encoded + b"/"
 
 
-_cached_path = lru_cache(_CACHED)(_path)
+_cached_path = lru_cache(_CACHE_SIZE)(_reencode_path)
 
 
-def canonical_query(query: bytes) -> bytes:
+def canonicalize_query(query: bytes) -> bytes:
     """Decode, sort and re-encode the query parameters. `+` is a space, and an empty value stays `name=`."""
     if not query:
         return b""
@@ -146,59 +146,63 @@ def canonical_query(query: bytes) -> bytes:
         if part:
             name, _, value = part.partition(b"=")
             pairs.append((unquote_to_bytes(name), unquote_to_bytes(value)))
-    return "&".join(f"{_encode(name)}={_encode(value)}" for name, value in sorted(pairs)).encode()
+    return "&".join(f"{_percent_encode(name)}={_percent_encode(value)}" for name, value in sorted(pairs)).encode()
 
 
-def canonical_request(request: WireRequest, signed_headers: Sequence[str]) -> bytes:
+def build_canonical_request(request: WireRequest, signed_headers: Sequence[str]) -> bytes:
     """Return the text to hash and sign. Raises SignatureError if a signed header is missing or was sent twice."""
-    look = _lookup(request)
-    lines = [request.method.upper().encode(), canonical_path(request.path), canonical_query(request.query)]
+    get_header = _make_header_getter(request)
+    lines = [request.method.upper().encode(), canonicalize_path(request.path), canonicalize_query(request.query)]
     for name in signed_headers:
-        value = look(name.encode())
+        value = get_header(name.encode())
         if value is None:
             raise SignatureError(f"header {name} is signed but was not sent")
         lines.append(name.encode() + b":" + value.strip())
-    lines += [b"", ";".join(signed_headers).encode(), _sha256(request.body)]
+    lines += [b"", ";".join(signed_headers).encode(), _hash_body(request.body)]
     return b"\n".join(lines)
 
 
-def _lookup(request: WireRequest) -> Callable[[bytes], bytes | None]:
+def _make_header_getter(request: WireRequest) -> Callable[[bytes], bytes | None]:
     """Return a function that finds headers by name. It raises SignatureError for a header that was sent twice."""
     sent = dict(request.headers)
     if len(sent) == len(request.headers):
         return sent.get
-    return lambda name: request.header(name.decode())
+    return lambda name: request.get_header(name.decode())
 
 
-def _sha256(body: bytes) -> bytes:
+def _hash_body(body: bytes) -> bytes:
     return hashlib.sha256(body).hexdigest().encode() if body else _EMPTY_SHA256
 
 
-def check_date(request: WireRequest, claim: Claim, now: datetime) -> str:
+def validate_request_date(request: WireRequest, claim: Claim, now: datetime) -> str:
     """Validate and return the X-Sdk-Date header, without needing the body. Raises SignatureError."""
-    date = _date_of(_lookup(request)(_DATE_HEADER), now)
+    date = _validate_date_header(_make_header_getter(request)(_DATE_HEADER), now)
     if claim.scope and claim.scope.split("/")[0] != date[:8]:
         raise SignatureError("the date in Credential does not match X-Sdk-Date")
     return date
 
 
-def verify(request: WireRequest, claim: Claim, sk: str | Sequence[str], now: datetime) -> str:
+def verify_signature(request: WireRequest, claim: Claim, sk: str | Sequence[str], now: datetime) -> str:
     """Verify a request's signature and return the secret that produced it.
 
     Raises SignatureError if no secret matches or the date is more than 15 minutes from `now`. A key can have an old and
     a new secret; both are always tried, so that timing does not reveal which one matches.
     """
-    date = check_date(request, claim, now)
-    _check_content_header(_lookup(request)(_CONTENT_HEADER), request.body)
-    canonical = canonical_request(request, claim.signed_headers)
+    date = validate_request_date(request, claim, now)
+    _check_content_header(_make_header_getter(request)(_CONTENT_HEADER), request.body)
+    canonical = build_canonical_request(request, claim.signed_headers)
     sks = (sk,) if isinstance(sk, str) else sk
-    fitting = [one for one in sks if hmac.compare_digest(_signature(canonical, claim, one, date), claim.signature)]
-    if not fitting:
+    matching = [
+        secret
+        for secret in sks
+        if hmac.compare_digest(_compute_signature(canonical, claim, secret, date), claim.signature)
+    ]
+    if not matching:
         raise SignatureError("the signature does not match")
-    return fitting[0]
+    return matching[0]
 
 
-def sign(
+def sign_request(
     method: str,
     url: str,
     *,
@@ -219,14 +223,14 @@ def sign(
     request = WireRequest(method, parts.path.encode() or b"/", parts.query.encode(), wire, body)
     signed = tuple(sorted(name.lower() for name in out))
     claim = Claim(SDK, ak, "", signed, "")
-    signature = _signature(canonical_request(request, signed), claim, sk, date)
+    signature = _compute_signature(build_canonical_request(request, signed), claim, sk, date)
     out["Authorization"] = f"{SDK} Access={ak}, SignedHeaders={';'.join(signed)}, Signature={signature}"
     return out
 
 
-def _date_of(raw: bytes | None, now: datetime) -> str:
+def _validate_date_header(raw: bytes | None, now: datetime) -> str:
     text = raw.strip().decode("latin-1") if raw is not None else ""
-    at = _time_of(text)
+    at = _parse_date(text)
     if at is None:
         raise SignatureError("X-Sdk-Date must look like 20230105T022339Z")
     if abs(now - at) > SKEW_ALLOWED:
@@ -234,43 +238,43 @@ def _date_of(raw: bytes | None, now: datetime) -> str:
     return text
 
 
-def _time_of(date: str) -> datetime | None:
+def _parse_date(date: str) -> datetime | None:
     try:
         return datetime.fromisoformat(date) if _DATE.fullmatch(date) else None  # it also accepts other formats
     except ValueError:  # such as February 30
         return None
 
 
-def _check_content_header(stated: bytes | None, body: bytes) -> None:
+def _check_content_header(declared: bytes | None, body: bytes) -> None:
     """Verify the body digest header, if present. `UNSIGNED-PAYLOAD` is rejected because it allows tampering."""
-    if stated is not None and stated.strip().lower() != _sha256(body):
+    if declared is not None and declared.strip().lower() != _hash_body(body):
         raise SignatureError("X-Sdk-Content-Sha256 must be the digest of the body; UNSIGNED-PAYLOAD is not accepted")
 
 
-def _signature(canonical: bytes, claim: Claim, sk: str, date: str) -> str:
+def _compute_signature(canonical: bytes, claim: Claim, sk: str, date: str) -> str:
     lines = [claim.algorithm, date]
     if claim.scope:
         lines.append(claim.scope)
     lines.append(hashlib.sha256(canonical).hexdigest())
-    return _hmac(_signing_key(claim, sk), "\n".join(lines).encode()).hex()
+    return _compute_hmac(_derive_signing_key(claim, sk), "\n".join(lines).encode()).hex()
 
 
-def _signing_key(claim: Claim, sk: str) -> bytes:
+def _derive_signing_key(claim: Claim, sk: str) -> bytes:
     if claim.algorithm == V11:
         # HKDF (RFC 5869) with the AK as salt and the scope as info; one block is enough for 32 bytes.
-        extracted = _hmac(claim.ak.encode(), sk.encode())
-        return _hmac(extracted, claim.scope.encode() + b"\x01").hex().encode()
+        extracted = _compute_hmac(claim.ak.encode(), sk.encode())
+        return _compute_hmac(extracted, claim.scope.encode() + b"\x01").hex().encode()
     if not claim.scope:
         return sk.encode()
     key = b"SDK" + sk.encode()
     for part in claim.scope.split("/"):
-        key = _hmac(key, part.encode())
+        key = _compute_hmac(key, part.encode())
     return key
 
 
-def _hmac(key: bytes, data: bytes) -> bytes:
+def _compute_hmac(key: bytes, data: bytes) -> bytes:
     return hmac.digest(key, data, "sha256")
 
 
-def _encode(data: bytes) -> str:
+def _percent_encode(data: bytes) -> str:
     return quote(data, safe="-_.~")

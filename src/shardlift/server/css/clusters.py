@@ -9,18 +9,18 @@ from typing import TYPE_CHECKING, Annotated
 from fastapi import APIRouter, Depends
 from pydantic import Field
 
-from shardlift.access.rights import Right, serves
-from shardlift.hosts.at_once import on_each
-from shardlift.hosts.kinds import kind_of
+from shardlift.access.permissions import Permission, authorize_as
+from shardlift.hosts.concurrency import map_concurrently
+from shardlift.hosts.kinds import get_cluster_type
 from shardlift.model import Cluster, ClusterStatus, Image, Node, StepStatus, SubStep, Task, TaskKind, TaskStatus
-from shardlift.model.task import NEW_IMAGE
-from shardlift.server.auth.callers import Caller, CssCluster, css_caller
-from shardlift.server.css.documents import CssDocument, css_time
-from shardlift.server.css.pages import image_of
+from shardlift.model.task import IMAGE_CHANGING_KINDS
+from shardlift.monitoring.membership import ClusterMembership
+from shardlift.server.auth.callers import Caller, CssCluster, authorize_css_caller
+from shardlift.server.css.documents import CssDocument, format_css_time
+from shardlift.server.css.pages import find_catalog_image
 from shardlift.server.css.schemas import Limit, Offset, Start
 from shardlift.server.errors import SERVER_ERROR
-from shardlift.text.readable import some
-from shardlift.watching.presence import Presence
+from shardlift.text.formatting import format_names
 
 if TYPE_CHECKING:
     from shardlift.service.service import Service
@@ -28,8 +28,8 @@ if TYPE_CHECKING:
 router = APIRouter(prefix="/v1.0/{project_id}", tags=["CSS"])
 
 _FAILED = (TaskStatus.FAILED, TaskStatus.PARTIAL_FAILED)
-_FAILURES = {TaskKind.REBOOTING: "CSS.6002", TaskKind.REPLACING: "CSS.6004"}  # CSS has no code for other kinds
-_INSTANCES_KEPT = 4096
+_FAILURE_CODES = {TaskKind.REBOOTING: "CSS.6002", TaskKind.REPLACING: "CSS.6004"}  # CSS has no code for other kinds
+_INSTANCE_CACHE_SIZE = 4096
 
 
 class Datastore(CssDocument):
@@ -99,93 +99,98 @@ class ClusterList(CssDocument):
 
 
 @router.get("/clusters", summary="ListClusters: the project's clusters")
-@serves(Right.READ)
+@authorize_as(Permission.READ)
 async def list_clusters(
-    caller: Annotated[Caller, Depends(css_caller)], start: Start = None, offset: Offset = None, limit: Limit = 10
+    caller: Annotated[Caller, Depends(authorize_css_caller)],
+    start: Start = None,
+    offset: Offset = None,
+    limit: Limit = 10,
 ) -> ClusterList:
     """Returns one page of the clusters in the project."""
-    page = await caller.service.clusters(caller.project_id, start=start or offset or 1, limit=limit)
-    return ClusterList(total_size=page.total, clusters=await _details(caller.service, page.items))
+    page = await caller.service.list_clusters(caller.project_id, start=start or offset or 1, limit=limit)
+    return ClusterList(total_size=page.total, clusters=await _fetch_cluster_details(caller.service, page.items))
 
 
 @router.get("/clusters/{cluster_id}", summary="ShowCluster: one cluster")
-@serves(Right.READ)
+@authorize_as(Permission.READ)
 async def show_cluster(found: CssCluster) -> ClusterDetail:
     """A cluster with its nodes. It is idle when `actions` is empty and `actionProgress` is `{}`."""
-    return (await _details(found.service, (found.cluster,)))[0]
+    return (await _fetch_cluster_details(found.service, (found.cluster,)))[0]
 
 
-async def _details(service: Service, clusters: Sequence[Cluster]) -> list[ClusterDetail]:
+async def _fetch_cluster_details(service: Service, clusters: Sequence[Cluster]) -> list[ClusterDetail]:
     """Return the CSS API documents for the given clusters.
 
     Tasks are read after the clusters, so that a busy cluster always has a task.
     """
-    newest = await service.store.newest_tasks([one.id for one in clusters], brief=True)
+    newest = await service.store.load_latest_tasks([one.id for one in clusters], brief=True)
 
-    async def detail(cluster: Cluster) -> ClusterDetail:
+    async def fetch_detail(cluster: Cluster) -> ClusterDetail:
         task = newest.get(cluster.id)
-        seen = await service.presences.of(cluster, task)
-        cluster = service.adoption.as_it_runs(cluster, seen.members)
-        image = image_of(service, cluster.image_id)
-        return cluster_detail(cluster, image, task, seen, logs_in=service.adoption.logs_in(cluster))
+        presence = await service.presences.fetch_membership(cluster, task)
+        cluster = service.adoption.apply_observed_versions(cluster, presence.members)
+        image = find_catalog_image(service, cluster.image_id)
+        return build_cluster_detail(cluster, image, task, presence, logs_in=service.adoption.has_credentials(cluster))
 
-    return await on_each(clusters, detail)
+    return await map_concurrently(clusters, fetch_detail)
 
 
-def cluster_detail(
-    cluster: Cluster, image: Image | None, task: Task | None, seen: Presence, *, logs_in: bool = False
+def build_cluster_detail(
+    cluster: Cluster, image: Image | None, task: Task | None, presence: ClusterMembership, *, logs_in: bool = False
 ) -> ClusterDetail:
     """Build the CSS API document for a cluster, given its most recent task."""
     busy, subversion = cluster.busy_with, image.display_name if image else ""
-    busy = TaskKind.UPGRADING if busy in NEW_IMAGE else busy  # CSS has no action for undoing an upgrade
+    busy = TaskKind.UPGRADING if busy in IMAGE_CHANGING_KINDS else busy  # CSS has no action for undoing an upgrade
     urls = [node.url for node in cluster.nodes]
     return ClusterDetail(
         id=cluster.id,
         name=cluster.name,
-        status=ClusterStatus.UNAVAILABLE if seen.problem else cluster.status,
+        status=ClusterStatus.UNAVAILABLE if presence.problem else cluster.status,
         actions=[busy] if busy else [],
-        action_progress={busy: f"{_percent(task)}%"} if busy else {},  # clients compare it with `{}`
-        failed_reason=_failed_reason(cluster, task, seen),
+        action_progress={busy: f"{_get_progress_percent(task)}%"} if busy else {},  # clients compare it with `{}`
+        failed_reason=_get_failure_reason(cluster, task, presence),
         datastore=Datastore(type=cluster.engine, version=str(cluster.version), sub_version=subversion),
-        instances=_instances(cluster, task, seen),
+        instances=_build_instances(cluster, task, presence),
         endpoint=",".join(url.partition("://")[2] for url in urls),
-        created=css_time(cluster.created_at),
-        updated=css_time(cluster.updated_at),
+        created=format_css_time(cluster.created_at),
+        updated=format_css_time(cluster.updated_at),
         https_enable=any(url.startswith("https:") for url in urls),
         authority_enable=logs_in,
         backup_available=cluster.snapshots.enabled,
     )
 
 
-def _failed_reason(cluster: Cluster, task: Task | None, seen: Presence) -> FailedReason | None:
+def _get_failure_reason(cluster: Cluster, task: Task | None, presence: ClusterMembership) -> FailedReason | None:
     """Return the reason why a cluster is unhealthy, or None.
 
     A failed task is reported until it is aborted, and after that for as long as a node is missing.
     """
     if cluster.failed_reason:
         return FailedReason(error_msg=cluster.failed_reason)
-    if seen.problem:
-        return FailedReason(error_msg=f"the cluster is not responding: {seen.problem}")
+    if presence.problem:
+        return FailedReason(error_msg=f"the cluster is not responding: {presence.problem}")
     if cluster.busy_with:
         return None
-    missing = [node.name for node in cluster.nodes if seen.there is not None and node.name not in seen.there]
-    lacks = [f"out of the cluster: {some(missing)}"] if missing else []
+    missing = [node.name for node in cluster.nodes if presence.there is not None and node.name not in presence.there]
+    problems = [f"out of the cluster: {format_names(missing)}"] if missing else []
     if task is not None and task.status in _FAILED and (missing or not task.aborting):
-        text = "; ".join([*lacks, f"task {task.id} is {task.status}: {task.fail_message}"])
-        return FailedReason(error_code=_FAILURES.get(task.kind, SERVER_ERROR.code), error_msg=text)
-    return FailedReason(error_msg=lacks[0]) if lacks else None
+        text = "; ".join([*problems, f"task {task.id} is {task.status}: {task.fail_message}"])
+        return FailedReason(error_code=_FAILURE_CODES.get(task.kind, SERVER_ERROR.code), error_msg=text)
+    return FailedReason(error_msg=problems[0]) if problems else None
 
 
-def _instances(cluster: Cluster, task: Task | None, seen: Presence) -> list[Instance]:
-    made = f"heap-{cluster.heap_mib}m" if kind_of(cluster.driver).created else "adopted"
+def _build_instances(cluster: Cluster, task: Task | None, presence: ClusterMembership) -> list[Instance]:
+    spec = f"heap-{cluster.heap_mib}m" if get_cluster_type(cluster.driver).created else "adopted"
     return [
-        _instance(node, _instance_status(cluster, node, task, seen), made, seen.disk_bytes.get(node.name, 0))
+        _build_instance(
+            node, _get_instance_status(cluster, node, task, presence), spec, presence.disk_bytes.get(node.name, 0)
+        )
         for node in cluster.nodes
     ]
 
 
-@lru_cache(maxsize=_INSTANCES_KEPT)
-def _instance(node: Node, status: ClusterStatus, made: str, size_bytes: int) -> Instance:
+@lru_cache(maxsize=_INSTANCE_CACHE_SIZE)
+def _build_instance(node: Node, status: ClusterStatus, spec: str, size_bytes: int) -> Instance:
     """Build the CSS API document for a node.
 
     The result is cached and shared by responses, because few nodes of a large cluster change between polls.
@@ -197,27 +202,27 @@ def _instance(node: Node, status: ClusterStatus, made: str, size_bytes: int) -> 
         status=status,
         az_code=node.zone,
         ip=node.address,
-        spec_code=f"{node.instance_type}.{made}",
+        spec_code=f"{node.instance_type}.{spec}",
         # If type and size are empty, Terraform keeps its known values.
         volume=Volume(type="LOCAL" if size_bytes else "", size=size_bytes >> 30),
     )
 
 
-def _instance_status(cluster: Cluster, node: Node, task: Task | None, seen: Presence) -> ClusterStatus:
+def _get_instance_status(cluster: Cluster, node: Node, task: Task | None, presence: ClusterMembership) -> ClusterStatus:
     """Return a node's status. Without live data, it is unavailable from its shutdown until it rejoins."""
-    if seen.there is not None:
-        return ClusterStatus.AVAILABLE if node.name in seen.there else ClusterStatus.UNAVAILABLE
+    if presence.there is not None:
+        return ClusterStatus.AVAILABLE if node.name in presence.there else ClusterStatus.UNAVAILABLE
     if task is None or cluster.status is not ClusterStatus.AVAILABLE:
         return cluster.status
-    rows = {row.order: row.status for row in task.steps_of(node.name)}
-    away = rows.get(SubStep.NODE_SHUTDOWN, StepStatus.WAITING) is not StepStatus.WAITING
-    back = rows.get(SubStep.CLUSTER_REJOIN) is StepStatus.SUCCESS
-    return ClusterStatus.UNAVAILABLE if away and not back else ClusterStatus.AVAILABLE
+    rows = {row.order: row.status for row in task.get_node_steps(node.name)}
+    stopped = rows.get(SubStep.NODE_SHUTDOWN, StepStatus.WAITING) is not StepStatus.WAITING
+    rejoined = rows.get(SubStep.CLUSTER_REJOIN) is StepStatus.SUCCESS
+    return ClusterStatus.UNAVAILABLE if stopped and not rejoined else ClusterStatus.AVAILABLE
 
 
-def _percent(task: Task | None) -> int:
+def _get_progress_percent(task: Task | None) -> int:
     if task is None or not task.total:
         return 0
     if task.status is TaskStatus.SUCCESS:  # it has just finished
         return 100
-    return 100 * len(task.succeeded) // (len(SubStep) * len(task.total))
+    return 100 * len(task.successful_steps) // (len(SubStep) * len(task.total))

@@ -18,16 +18,16 @@ _TAIL_LINES = 5
 _DISTINCT_CHARS = 8
 
 
-def css_time(at: datetime | None) -> str:
+def format_css_time(at: datetime | None) -> str:
     """Format a time in UTC without an offset, such as `2023-01-05T02:23:39`. None becomes an empty string."""
     return at.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%S") if at else ""
 
 
-def _largest(batches: Sequence[Sequence[NodePlan]]) -> int:
+def _get_max_batch_size(batches: Sequence[Sequence[NodePlan]]) -> int:
     return max((len(batch) for batch in batches), default=0)
 
 
-Time = Annotated[str, BeforeValidator(css_time)]
+Time = Annotated[str, BeforeValidator(format_css_time)]
 Text = Annotated[str, BeforeValidator(str)]
 Names = Annotated[str, BeforeValidator(",".join)]
 
@@ -76,7 +76,7 @@ class NodeStep(CssDocument):
     end_time: Time = Field(validation_alias="end", description="UTC; empty until it ends")
 
     @classmethod
-    def of(cls, task: Task, row: StepRow, waits: Wait | None) -> Self:
+    def from_row(cls, task: Task, row: StepRow, waits: Wait | None) -> Self:
         """Build the document for a sub-step.
 
         Some clients show only the steps, so the description includes the reason for a wait or a failure.
@@ -89,13 +89,13 @@ class NodeStep(CssDocument):
             return cls.model_validate(replace(row, desc=desc, begin=begin, end=None))
         if row.status is StepStatus.SUCCESS:
             return cls.model_validate(row)
-        evidence = evidence_text(row.evidence, row.desc)
+        evidence = format_evidence_line(row.evidence, row.desc)
         if not evidence and "error" not in row.evidence and task.fail_message and task.fail_message not in row.desc:
             evidence = task.fail_message
         return cls.model_validate(replace(row, desc=f"{row.desc.rstrip('.')}. {evidence}" if evidence else row.desc))
 
 
-def _sometimes_missing(schema: dict[str, Any]) -> None:
+def _mark_optional_fields(schema: dict[str, Any]) -> None:
     """Mark the fields that a response can omit as optional in the OpenAPI schema."""
     missing = {"imageInfo", "migrateParam", "finalAzInfoMap", "failMessage"}
     schema["required"] = [name for name in schema["required"] if name not in missing]
@@ -104,7 +104,7 @@ def _sometimes_missing(schema: dict[str, Any]) -> None:
 class UpgradeDetailInfo(CssDocument):
     """GetUpgradeDetailInfo: one task, with the sub-steps of the node being upgraded. Null fields are omitted."""
 
-    model_config = ConfigDict(json_schema_extra=_sometimes_missing)
+    model_config = ConfigDict(json_schema_extra=_mark_optional_fields)
 
     id: str = Field(description="Task ID; the `action_id` of a retry")
     start_time: Time = Field(validation_alias="created_at", description="Start time of the upgrade, UTC")
@@ -123,42 +123,42 @@ class UpgradeDetailInfo(CssDocument):
     migrate_param: str | None = Field(default=None, description="JSON in a string; only for a zone change")
     final_az_info_map: str | None = Field(default=None, description="JSON in a string; only for a zone change")
     current_node_detail: list[NodeStep] = Field(default=[], description="The 13 sub-steps of the node being upgraded")
-    batch_size: Annotated[int, BeforeValidator(_largest)] = Field(
+    batch_size: Annotated[int, BeforeValidator(_get_max_batch_size)] = Field(
         validation_alias=AliasPath("plan", "batches"), description="Number of nodes that are upgraded at the same time"
     )
     current_batch_nodes: str = Field(default="", description="Names of the nodes of the running batch")
     fail_message: str | None = Field(description="Cause of the failure; only for a failed task")
 
     @classmethod
-    def of(cls, task: Task, image: Image | None) -> Self:
+    def from_task(cls, task: Task, image: Image | None) -> Self:
         """Build the document for a task. If `image` is None (no longer in the catalog), only its ID is shown."""
-        made, change = cls.model_validate(task), task.plan.zones
+        detail, change = cls.model_validate(task), task.plan.zones
         failed = task.status in (TaskStatus.FAILED, TaskStatus.PARTIAL_FAILED)
-        made.fail_message = task.fail_message or "" if failed else None
+        detail.fail_message = task.fail_message or "" if failed else None
         if task.kind is TaskKind.UPGRADING:
             unknown = dict.fromkeys(ImageInfo.model_fields, "") | {"id": task.image_id, "priority": 0}
-            made.image_info = ImageInfo.model_validate(image or unknown)
+            detail.image_info = ImageInfo.model_validate(image or unknown)
         if change is not None:
-            asked = {"instType": change.inst_type, "migrateType": change.migrate_type}
-            made.migrate_param = _json({**asked, "sourceAz": change.source, "targetAz": change.target})
+            params = {"instType": change.inst_type, "migrateType": change.migrate_type}
+            detail.migrate_param = _dump_compact_json({**params, "sourceAz": change.source, "targetAz": change.target})
             # The nodes in each zone after the change. Nodes that move are listed in `totalNodes` order.
-            places = {name: at for at, name in enumerate(task.total)}
-            final = {zone: sorted(names, key=lambda name: places.get(name, -1)) for zone, names in change.final}
-            made.final_az_info_map = _json({zone: ",".join(names) for zone, names in final.items()})
-        made._show_node(task)  # noqa: SLF001  (same class)
-        return made
+            positions = {name: index for index, name in enumerate(task.total)}
+            final = {zone: sorted(names, key=lambda name: positions.get(name, -1)) for zone, names in change.final}
+            detail.final_az_info_map = _dump_compact_json({zone: ",".join(names) for zone, names in final.items()})
+        detail._set_current_node(task)  # noqa: SLF001  (same class)
+        return detail
 
-    def _show_node(self, task: Task) -> None:
+    def _set_current_node(self, task: Task) -> None:
         """Fill in the fields for the task's current node. A running task always has one, even while waiting.
 
         Between two nodes, the previous node is reported: its last sub-step ends when "another node starts to be
         replaced".
         """
-        node, current, rows = task.shown_node, task.current, steps_shown(task, task.shown_node)
+        node, current, rows = task.displayed_node, task.current, list_node_steps(task, task.displayed_node)
         between = task.status is TaskStatus.RUNNING and not current
         if between and task.completed and not any(row.attempts for row in rows if node not in task.completed):
-            node = max(reversed(task.completed), key=lambda name: task.steps_of(name)[-1].revision)
-            *rows_before, last = steps_shown(task, node)
+            node = max(reversed(task.completed), key=lambda name: task.get_node_steps(name)[-1].revision)
+            *rows_before, last = list_node_steps(task, node)
             current, rows = (node,), (*rows_before, replace(last, status=StepStatus.RUNNING, progress={}))
             self.completed_nodes = ",".join(name for name in task.completed if name != node)
         batch = next((batch for batch in task.plan.batches if any(one.name == node for one in batch)), ())
@@ -166,7 +166,9 @@ class UpgradeDetailInfo(CssDocument):
         current = current or (names if between else ())
         self.current_node_name, self.current_batch_nodes = ",".join(current), ",".join(names if current else ())
         next_up = next((row for row in rows if row.status is not StepStatus.SUCCESS), None)
-        self.current_node_detail = [NodeStep.of(task, row, task.waits if row is next_up else None) for row in rows]
+        self.current_node_detail = [
+            NodeStep.from_row(task, row, task.waits if row is next_up else None) for row in rows
+        ]
 
 
 class UpgradeDetailPage(CssDocument):
@@ -176,43 +178,43 @@ class UpgradeDetailPage(CssDocument):
     detail_list: list[UpgradeDetailInfo] = Field(description="The tasks on this page")
 
 
-def _json(value: Mapping[str, str]) -> str:
+def _dump_compact_json(value: Mapping[str, str]) -> str:
     return json.dumps(value, separators=(",", ":"))
 
 
-def steps_shown(task: Task, node: str | None) -> tuple[StepRow, ...]:
+def list_node_steps(task: Task, node: str | None) -> tuple[StepRow, ...]:
     """Return the 13 sub-steps of one node, in order. A sub-step without a journal row is WAITING."""
     if node is None:
         return ()
-    rows = {row.order: row for row in task.steps_of(node)}
+    rows = {row.order: row for row in task.get_node_steps(node)}
     return tuple(
         rows.get(step) or StepRow(task.id, node, step.value, step.title, StepStatus.WAITING, step.desc, 0)
         for step in SubStep
     )
 
 
-def evidence_text(evidence: Mapping[str, object], said: str = "") -> str:
+def format_evidence_line(evidence: Mapping[str, object], description: str = "") -> str:
     """Format evidence as a single truncated line, omitting anything already in the given description.
 
     Only the last few items of a list are included.
     """
     parts = []
     for key, value in evidence.items():
-        text = _flat(value)
+        text = _flatten_value(value)
         part = f"{key}: {text}"
         # The description may contain a short value, such as 1, by coincidence.
-        if text and part not in said and (len(text) < _DISTINCT_CHARS or text not in said):
+        if text and part not in description and (len(text) < _DISTINCT_CHARS or text not in description):
             parts.append(part)
     line = "; ".join(parts)
     return line if len(line) <= _EVIDENCE_MAX_CHARS else line[:_EVIDENCE_MAX_CHARS] + "..."
 
 
-def _flat(value: object) -> str:
+def _flatten_value(value: object) -> str:
     if value is None:
         return ""
     if isinstance(value, Mapping):
-        return ", ".join(f"{key}: {_flat(item)}" for key, item in value.items())
+        return ", ".join(f"{key}: {_flatten_value(item)}" for key, item in value.items())
     if isinstance(value, Iterable) and not isinstance(value, str):
-        return " | ".join(_flat(item) for item in list(value)[-_TAIL_LINES:])
+        return " | ".join(_flatten_value(item) for item in list(value)[-_TAIL_LINES:])
     lines = str(value).strip().splitlines()
     return " | ".join(line.strip() for line in lines[-_TAIL_LINES:])

@@ -6,16 +6,16 @@ from typing import Annotated, Literal
 
 from fastapi import APIRouter, Path, Query, Request, Response
 
-from shardlift.access.rights import serves
+from shardlift.access.permissions import authorize_as
 from shardlift.errors import BusyError, DriverError, NotFoundError, UsageError
 from shardlift.model import InstanceType, TaskKind, TaskStatus
 from shardlift.model.requests import MigrateRequest, ReplaceRequest, RestartRequest
-from shardlift.server.auth.callers import CssCluster, Located
-from shardlift.server.bodies import css_parsed
+from shardlift.server.auth.callers import ClusterCaller, CssCluster
+from shardlift.server.bodies import parse_css_body
 from shardlift.server.css import schemas, strict
-from shardlift.server.css.earlier import agency_of
-from shardlift.server.css.patience import patience_of
-from shardlift.server.docs import body_of
+from shardlift.server.css.compat import resolve_agency
+from shardlift.server.css.deadline import create_request_deadline
+from shardlift.server.docs import build_body_spec
 from shardlift.server.errors import (
     BAD_AZ,
     BAD_NODE_TYPE,
@@ -24,50 +24,50 @@ from shardlift.server.errors import (
     UNKNOWN_AZ,
     UNSUPPORTED,
     ApiError,
-    css_error,
+    to_css_error,
 )
 from shardlift.service.service import Service
 
 router = APIRouter(tags=["CSS"])
 
-_FIELDS = {"inst_type": BAD_NODE_TYPE, "source_az": BAD_AZ, "target_az": BAD_AZ, "cluster": UNSUPPORTED}
+_ERROR_BY_FIELD = {"inst_type": BAD_NODE_TYPE, "source_az": BAD_AZ, "target_az": BAD_AZ, "cluster": UNSUPPORTED}
 
 
 @router.post(
     "/v1.0/{project_id}/clusters/{cluster_id}/inst-type/{inst_type}/azmigrate",
     summary="UpdateAzByInstanceType: changing the zones of nodes",
     response_class=Response,
-    openapi_extra=body_of(schemas.AzMigrateBody),
+    openapi_extra=build_body_spec(schemas.AzMigrateBody),
 )
-@serves(Service.move)
+@authorize_as(Service.start_move)
 async def update_az(
     http: Request,
     found: CssCluster,
     inst_type: Annotated[str, Path(description="all, ess, ess-cold, ess-client or ess-master")],
 ) -> None:
     """Runs all checks first. When the empty 200 response is sent, the task exists and is RUNNING."""
-    asked = css_parsed(schemas.AzMigrateBody, found.body)
-    agency = agency_of(http, asked.agency)
+    body = parse_css_body(schemas.AzMigrateBody, found.body)
+    agency = resolve_agency(http, body.agency)
     if inst_type in {*InstanceType} and all(node.instance_type != inst_type for node in found.cluster.nodes):
         raise ApiError(UNSUPPORTED, f"It has no nodes of type {inst_type}.")
     request = MigrateRequest(
         cluster_id=found.cluster.id,
-        source=asked.source_az,
-        target=asked.target_az,
+        source=body.source_az,
+        target=body.target_az,
         inst_type=inst_type,
-        migrate_type=asked.migrate_type,
+        migrate_type=body.migrate_type,
         agency=agency,
-        backup_check=asked.indices_backup_check,
+        backup_check=body.indices_backup_check,
     )
     if strict.is_strict(http):
         strict.check_zones(found.cluster, request)
-    await found.service.agencies.permit(found.project_id, agency, TaskKind.AZ_MIGRATION)
+    await found.service.agencies.authorize_task(found.project_id, agency, TaskKind.AZ_MIGRATION)
     try:
-        await found.service.move(request, found.project_id, patience=patience_of(http))
+        await found.service.start_move(request, found.project_id, patience=create_request_deadline(http))
     except DriverError as error:
-        raise ApiError(UNSUPPORTED, css_error(error).detail) from None
+        raise ApiError(UNSUPPORTED, to_css_error(error).detail) from None
     except UsageError as error:
-        raise ApiError(_FIELDS.get(error.field or "", BAD_PARAMETER), css_error(error).detail) from None
+        raise ApiError(_ERROR_BY_FIELD.get(error.field or "", BAD_PARAMETER), to_css_error(error).detail) from None
     except NotFoundError as error:
         if error.field != "target_az":
             raise
@@ -79,7 +79,7 @@ async def update_az(
     summary="ReplaceNode: replacing a node",
     response_class=Response,
 )
-@serves(Service.move)
+@authorize_as(Service.start_move)
 async def replace_node(
     http: Request,
     found: CssCluster,
@@ -98,37 +98,37 @@ async def replace_node(
         raise ApiError(NO_NODE)
     if strict.is_strict(http):
         strict.check_replacement(found.cluster, node)
-    await found.service.agencies.permit(found.project_id, agency or "", TaskKind.REPLACING)
+    await found.service.agencies.authorize_task(found.project_id, agency or "", TaskKind.REPLACING)
     request = ReplaceRequest(found.cluster.id, node.id, migrate_data=migrate_data == "true", agency=agency or "")
     try:
-        await _move(http, found, request)
+        await _start_task(http, found, request)
     except BusyError:
-        if not await _under_way(found, node.name):
+        if not await _is_replacing_node(found, node.name):
             raise
 
 
-async def _move(http: Request, found: Located, request: ReplaceRequest | RestartRequest) -> None:
+async def _start_task(http: Request, found: ClusterCaller, request: ReplaceRequest | RestartRequest) -> None:
     """Start a replacement or restart task. Raises CSS.5140 if the cluster does not support it."""
     try:
-        await found.service.move(request, found.project_id, patience=patience_of(http))
+        await found.service.start_move(request, found.project_id, patience=create_request_deadline(http))
     except (UsageError, DriverError) as error:
         if isinstance(error, UsageError) and error.field != "cluster":
             raise
-        raise ApiError(UNSUPPORTED, css_error(error).detail) from None
+        raise ApiError(UNSUPPORTED, to_css_error(error).detail) from None
 
 
-async def _under_way(found: Located, node: str) -> bool:
+async def _is_replacing_node(found: ClusterCaller, node: str) -> bool:
     """Return whether the running task is already replacing this node, which indicates a repeated request."""
-    newest = (await found.service.tasks(found.cluster.id, kind=TaskKind.REPLACING, limit=1)).items
+    newest = (await found.service.list_tasks(found.cluster.id, kind=TaskKind.REPLACING, limit=1)).items
     return bool(newest) and newest[0].status is TaskStatus.RUNNING and newest[0].total == (node,)
 
 
-@serves(Service.move)
+@authorize_as(Service.start_move)
 async def _restart(http: Request, found: CssCluster) -> None:
     """Restarts all nodes, or the given ones, one by one. Refused if a shard would have no started copy meanwhile."""
-    asked = css_parsed(schemas.RestartBody, found.body, required=False)
-    request = RestartRequest(found.cluster.id, by=asked.type, value=asked.value)
-    await _move(http, found, request)
+    body = parse_css_body(schemas.RestartBody, found.body, required=False)
+    request = RestartRequest(found.cluster.id, by=body.type, value=body.value)
+    await _start_task(http, found, request)
 
 
 # Clients use both API versions and all of these spellings. Each one performs a rolling restart.
@@ -141,5 +141,5 @@ for _version in ("v1.0", "v2.0"):
             name=f"{_word.replace('-', '_dash_')}_{_version.replace('.', '_')}",
             summary=f"RestartCluster: restarting nodes one at a time ({_version}, {_word})",
             response_class=Response,
-            openapi_extra=body_of(schemas.RestartBody),
+            openapi_extra=build_body_spec(schemas.RestartBody),
         )

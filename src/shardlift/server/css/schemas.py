@@ -8,14 +8,16 @@ from typing import Annotated, Literal
 from fastapi import Query
 from pydantic import AliasChoices, BaseModel, BeforeValidator, Field
 
-from shardlift.server.names import Counted, Place, Whole
+from shardlift.server.names import IntegerValidator, PageSize, StartIndex
 
 _AGENCY = re.compile(r"[A-Za-z0-9_-]{1,64}")
 IMAGE_REF = r"^[A-Za-z0-9._:-]{1,128}$"
 
-Start = Annotated[Place | None, Whole, Query(description="1-based index of the first item; 1 by default")]
-Offset = Annotated[Place | None, Whole, Query(description="Alias of `start`")]
-Limit = Annotated[Counted, Whole, Query(description="Items per page")]
+Start = Annotated[
+    StartIndex | None, IntegerValidator, Query(description="1-based index of the first item; 1 by default")
+]
+Offset = Annotated[StartIndex | None, IntegerValidator, Query(description="Alias of `start`")]
+Limit = Annotated[PageSize, IntegerValidator, Query(description="Items per page")]
 
 
 class ErrorBody(BaseModel):
@@ -29,7 +31,7 @@ class ErrorBody(BaseModel):
     externalMessage: str = Field(description="`error_code : error_msg`")  # noqa: N815  # name in the CSS API
 
 
-def _truth(value: object) -> object:
+def _parse_bool(value: object) -> object:
     """Accept JSON booleans, and the strings `true` and `false` that some clients send."""
     if isinstance(value, bool):
         return value
@@ -38,18 +40,18 @@ def _truth(value: object) -> object:
     raise ValueError("must be true or false")
 
 
-def _agency(value: object) -> object:
+def _validate_agency_name(value: object) -> object:
     if isinstance(value, str) and _AGENCY.fullmatch(value):
         return value
     raise ValueError("must be 1 to 64 letters, digits, _ or -")
 
 
-_AGENCY_TEXT = (
+_AGENCY_DESCRIPTION = (
     "Agency name: at most 64 letters, digits, _ and -; must be one of the project's agencies, if it has any. CSS and "
     "the emulator require it"
 )
-Truth = Annotated[bool, BeforeValidator(_truth, json_schema_input_type=bool)]
-Agency = Annotated[str, BeforeValidator(_agency, json_schema_input_type=str)]
+LenientBool = Annotated[bool, BeforeValidator(_parse_bool, json_schema_input_type=bool)]
+Agency = Annotated[str, BeforeValidator(_validate_agency_name, json_schema_input_type=str)]
 
 
 class UpgradeCoreBody(BaseModel):
@@ -60,11 +62,11 @@ class UpgradeCoreBody(BaseModel):
         description="same: a newer image of the same version; cross: a different version of the same engine; "
         "cross-engine: from Elasticsearch to OpenSearch"
     )
-    indices_backup_check: Truth = Field(
+    indices_backup_check: LenientBool = Field(
         default=True, description="Refuse unless every index is in a successful snapshot"
     )
-    agency: Agency | None = Field(default=None, description=_AGENCY_TEXT)
-    cluster_load_check: Truth = Field(
+    agency: Agency | None = Field(default=None, description=_AGENCY_DESCRIPTION)
+    cluster_load_check: LenientBool = Field(
         default=False,
         validation_alias=AliasChoices("cluster_load_check", "check_load"),
         description="Refuse while the nodes are under load. Older clients call it `check_load`.",
@@ -90,8 +92,8 @@ class AzMigrateBody(BaseModel):
     migrate_type: Literal["az_migrate", "multi_az_change"] = Field(
         description="az_migrate: from one zone to another; multi_az_change: spread evenly across several zones"
     )
-    agency: Agency | None = Field(default=None, description=_AGENCY_TEXT)
-    indices_backup_check: Truth = Field(
+    agency: Agency | None = Field(default=None, description=_AGENCY_DESCRIPTION)
+    indices_backup_check: LenientBool = Field(
         default=True, description="Refuse unless every index is in a successful snapshot"
     )
 

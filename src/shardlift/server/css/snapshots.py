@@ -12,18 +12,18 @@ import structlog
 from fastapi import APIRouter, Path, Request, Response
 from pydantic import AliasChoices, BaseModel, BeforeValidator, Field
 
-from shardlift.access.rights import Right, may, serves
-from shardlift.errors import EngineError, NotFoundError, RefusedError, wrong_value
+from shardlift.access.permissions import Permission, authorize_as, has_permission
+from shardlift.errors import EngineError, NotFoundError, RefusedError, make_usage_error
 from shardlift.model import Cluster, EngineKind, Snapshot, SnapshotSettings, SnapshotState
 from shardlift.model.restore import RestoreOptions
-from shardlift.model.values import WrongValueError
-from shardlift.model.values.renaming import Renaming
-from shardlift.server.auth.callers import CssCluster, Located
-from shardlift.server.bodies import css_parsed
-from shardlift.server.css.documents import CssDocument, css_time
-from shardlift.server.css.patience import patience_of
-from shardlift.server.css.schemas import CreateSnapshotBody, Truth
-from shardlift.server.docs import body_of
+from shardlift.model.values import InvalidValueError
+from shardlift.model.values.renaming import RenamePattern
+from shardlift.server.auth.callers import ClusterCaller, CssCluster
+from shardlift.server.bodies import parse_css_body
+from shardlift.server.css.deadline import create_request_deadline
+from shardlift.server.css.documents import CssDocument, format_css_time
+from shardlift.server.css.schemas import CreateSnapshotBody, LenientBool
+from shardlift.server.docs import build_body_spec
 from shardlift.server.errors import (
     BAD_PARAMETER,
     NO_VPC_ENDPOINT,
@@ -31,17 +31,17 @@ from shardlift.server.errors import (
     NOT_RETRYABLE,
     UNSUPPORTED,
     ApiError,
-    css_error,
+    to_css_error,
 )
-from shardlift.summary.of_restore import restore_notes
-from shardlift.work.restores import Restores, RestoreStatus
-from shardlift.work.snapshots import Snapshots
+from shardlift.summary.restore_summary import iter_restore_problems
+from shardlift.work.restores import RestoreService, RestoreStatus
+from shardlift.work.snapshots import SnapshotService
 
 router = APIRouter(prefix="/v1.0/{project_id}/clusters/{cluster_id}", tags=["CSS"])
 
 
 _STATUS = {SnapshotState.RUNNING: "BUILDING", SnapshotState.SUCCESS: "COMPLETED"}
-_RESTORED = {RestoreStatus.RUNNING: "restoring", RestoreStatus.SUCCESS: "success", RestoreStatus.FAILED: "failed"}
+_RESTORE_STATUS = {RestoreStatus.RUNNING: "restoring", RestoreStatus.SUCCESS: "success", RestoreStatus.FAILED: "failed"}
 _MANUAL, _AUTOMATIC = ("1", "manual"), ("0", "auto")
 
 _log = structlog.get_logger(__name__)
@@ -118,7 +118,7 @@ class RestoreSnapshotBody(BaseModel):
         validation_alias=AliasChoices("rename_replacement", "renameReplacement"),
         description="The replacement, such as `restored-$1`",
     )
-    replace_exist_indices: Truth = Field(
+    replace_exist_indices: LenientBool = Field(
         default=False, description="Overwrite existing indices, after a safety snapshot. Only for administrators"
     )
 
@@ -131,7 +131,7 @@ class _Policy(BaseModel):
     period: str | None = Field(default=None, description="A full hour with a time zone, such as `02:00 GMT+08:00`")
     keepday: int | None = Field(default=None, description="Retention in days, 1 to 90")
     frequency: str = Field(default="DAY", description="DAY, or a day of the week such as SUN")
-    delete_auto: Truth = Field(
+    delete_auto: LenientBool = Field(
         default=False,
         validation_alias=AliasChoices("delete_auto", "deleteAuto"),
         description="With `enable` false: delete all automatic snapshots",
@@ -141,13 +141,13 @@ class _Policy(BaseModel):
 class PolicyBody(_Policy):
     """When snapshots are taken automatically. With `enable` false, only `delete_auto` counts."""
 
-    enable: Truth = Field(description="Whether snapshots are taken automatically")
+    enable: LenientBool = Field(description="Whether snapshots are taken automatically")
 
 
 class SettingBody(_Policy):
     """Settings of the snapshot function, with the policy of automatic snapshots if `enable` is given."""
 
-    enable: Truth | None = Field(default=None, description="Whether snapshots are taken automatically")
+    enable: LenientBool | None = Field(default=None, description="Whether snapshots are taken automatically")
     bucket: str = Field(
         default="",
         pattern=r"^[A-Za-z0-9._-]{0,63}$",
@@ -190,30 +190,32 @@ class PolicyAnswer(CssDocument):
     "/index_snapshot",
     summary="CreateSnapshot: taking a snapshot",
     status_code=201,
-    openapi_extra=body_of(CreateSnapshotBody),
+    openapi_extra=build_body_spec(CreateSnapshotBody),
 )
-@serves(Snapshots.create)
+@authorize_as(SnapshotService.create)
 async def create_snapshot(found: CssCluster) -> SnapshotAnswer:
     """The snapshot is running when the response is sent. The snapshot list shows when it is COMPLETED."""
-    asked = css_parsed(CreateSnapshotBody, found.body)
-    with _css_errors():
-        made = await found.service.snapshots.create(
-            found.cluster, asked.name, description=asked.description, indices=asked.indices
+    body = parse_css_body(CreateSnapshotBody, found.body)
+    with _translate_errors():
+        snapshot = await found.service.snapshots.create(
+            found.cluster, body.name, description=body.description, indices=body.indices
         )
-    return SnapshotAnswer(backup=CreatedSnapshot(id=made.id, name=made.seen.name))
+    return SnapshotAnswer(backup=CreatedSnapshot(id=snapshot.id, name=snapshot.seen.name))
 
 
 @router.get("/index_snapshots", summary="ListSnapshots: the cluster's snapshots")
-@serves(Right.READ)
+@authorize_as(Permission.READ)
 async def list_snapshots(found: CssCluster) -> SnapshotList:
     """All snapshots in the cluster's repository, newest first."""
-    with _css_errors():
-        listed = await found.service.snapshots.list(found.cluster)
+    with _translate_errors():
+        snapshots = await found.service.snapshots.list(found.cluster)
     restored = {}
     with suppress(EngineError):  # the list is still useful without restore statuses
-        restores = (await found.service.restores.standings(found.cluster)).restores if listed else ()
-        restored = {one.snapshot: _RESTORED[one.status] for one in restores}
-    return SnapshotList(backups=[_detail(found.cluster, one, restored.get(one.seen.name, "")) for one in listed])
+        restores = (await found.service.restores.list_restores(found.cluster)).restores if snapshots else ()
+        restored = {one.snapshot: _RESTORE_STATUS[one.status] for one in restores}
+    return SnapshotList(
+        backups=[_build_snapshot_detail(found.cluster, one, restored.get(one.seen.name, "")) for one in snapshots]
+    )
 
 
 @router.post(
@@ -221,54 +223,54 @@ async def list_snapshots(found: CssCluster) -> SnapshotList:
     summary="RestoreSnapshot: restoring a snapshot",
     status_code=201,
     response_class=Response,
-    openapi_extra=body_of(RestoreSnapshotBody),
+    openapi_extra=build_body_spec(RestoreSnapshotBody),
 )
-@serves(Restores.begin)
+@authorize_as(RestoreService.start_restore)
 async def restore_snapshot(
     found: CssCluster, snapshot_id: Annotated[str, Path(description="Snapshot ID")], request: Request
 ) -> None:
     """The restore is running when the response is sent. It also recreates missing templates, pipelines and aliases."""
-    asked = css_parsed(RestoreSnapshotBody, found.body)
-    if asked.replace_exist_indices and not may(Right.OVERWRITE):
+    body = parse_css_body(RestoreSnapshotBody, found.body)
+    if body.replace_exist_indices and not has_permission(Permission.OVERWRITE):
         raise ApiError(
             UNSUPPORTED, "Only an administrator key can replace indices. Rename the restored indices instead."
         )
-    options = RestoreOptions(replace=True, confirm=asked.target_cluster) if asked.replace_exist_indices else None
+    options = RestoreOptions(replace=True, confirm=body.target_cluster) if body.replace_exist_indices else None
     try:
-        renaming = Renaming.of_java(asked.rename_pattern, asked.rename_replacement)
-        with _css_errors():
-            begun = await found.service.restores.begin(
+        renaming = RenamePattern.from_java_regex(body.rename_pattern, body.rename_replacement)
+        with _translate_errors():
+            started = await found.service.restores.start_restore(
                 found.cluster,
                 snapshot_id,
-                into=asked.target_cluster,
-                indices=asked.indices,
+                into=body.target_cluster,
+                indices=body.indices,
                 renaming=renaming,
                 options=options,
-                patience=patience_of(request),
+                patience=create_request_deadline(request),
             )
-    except WrongValueError as error:
-        raise wrong_value(error, "rename_pattern", asked.rename_pattern) from None
+    except InvalidValueError as error:
+        raise make_usage_error(error, "rename_pattern", body.rename_pattern) from None
     except NotFoundError as error:
         if error.field != "snapshot":
             raise
         raise ApiError(NOT_FOUND) from None
-    for problem, remedy in restore_notes(asdict(begun.report)):  # the response has no body
-        _log.warning("restore needs attention", cluster=begun.target.name, problem=problem, remedy=remedy)
+    for problem, remedy in iter_restore_problems(asdict(started.report)):  # the response has no body
+        _log.warning("restore needs attention", cluster=started.target.name, problem=problem, remedy=remedy)
 
 
 @router.delete("/index_snapshot/{snapshot_id}", summary="DeleteSnapshot: deleting a snapshot", response_class=Response)
-@serves(Snapshots.delete)
+@authorize_as(SnapshotService.delete)
 async def delete_snapshot(found: CssCluster, snapshot_id: Annotated[str, Path(description="Snapshot ID")]) -> None:
     """A running snapshot is stopped first."""
     try:
-        with _css_errors():
+        with _translate_errors():
             await found.service.snapshots.delete(found.cluster, snapshot_id)
     except NotFoundError:
         raise ApiError(NOT_FOUND) from None
 
 
 @router.get("/index_snapshot/policy", summary="ShowAutoCreatePolicy: the policy of automatic snapshots")
-@serves(Right.READ)
+@authorize_as(Permission.READ)
 async def show_auto_create_policy(found: CssCluster) -> PolicyAnswer:
     """Includes the snapshot settings."""
     return PolicyAnswer.model_validate(found.cluster.snapshots)
@@ -278,36 +280,38 @@ async def show_auto_create_policy(found: CssCluster) -> PolicyAnswer:
     "/index_snapshot/policy",
     summary="CreateAutoCreatePolicy: setting the policy of automatic snapshots",
     response_class=Response,
-    openapi_extra=body_of(PolicyBody),
+    openapi_extra=build_body_spec(PolicyBody),
 )
-@serves(Snapshots.configure)
+@authorize_as(SnapshotService.configure)
 async def create_auto_create_policy(found: CssCluster) -> None:
     """Shardlift takes automatic snapshots while `shardlift serve` is running."""
-    asked = css_parsed(PolicyBody, found.body)
-    await _configure(found, _with_policy(found.cluster.snapshots, asked), delete=not asked.enable and asked.delete_auto)
+    body = parse_css_body(PolicyBody, found.body)
+    await _configure_snapshots(
+        found, _apply_policy(found.cluster.snapshots, body), delete=not body.enable and body.delete_auto
+    )
 
 
 @router.post(
     "/index_snapshot/setting",
     summary="UpdateSnapshotSetting: settings of the snapshot function",
     response_class=Response,
-    openapi_extra=body_of(SettingBody),
+    openapi_extra=build_body_spec(SettingBody),
 )
-@serves(Snapshots.configure)
+@authorize_as(SnapshotService.configure)
 async def update_snapshot_setting(found: CssCluster) -> None:
     """Also enables snapshots."""
-    asked = css_parsed(SettingBody, found.body)
+    body = parse_css_body(SettingBody, found.body)
     settings = replace(
         found.cluster.snapshots,
         enabled=True,
-        bucket=asked.bucket,
-        base_path=asked.base_path,
-        agency=asked.agency,
-        max_snapshot_rate=asked.max_snapshot_bytes_per_seconds,
-        max_restore_rate=asked.max_restore_bytes_per_seconds,
+        bucket=body.bucket,
+        base_path=body.base_path,
+        agency=body.agency,
+        max_snapshot_rate=body.max_snapshot_bytes_per_seconds,
+        max_restore_rate=body.max_restore_bytes_per_seconds,
     )
-    settings = settings if asked.enable is None else _with_policy(settings, asked)
-    await _configure(found, settings, delete=asked.enable is False and asked.delete_auto)
+    settings = settings if body.enable is None else _apply_policy(settings, body)
+    await _configure_snapshots(found, settings, delete=body.enable is False and body.delete_auto)
 
 
 @router.post(
@@ -315,87 +319,87 @@ async def update_snapshot_setting(found: CssCluster) -> None:
     summary="StartAutoSetting: turning the snapshot function on",
     response_class=Response,
 )
-@serves(Snapshots.configure)
+@authorize_as(SnapshotService.configure)
 async def start_auto_setting(found: CssCluster) -> None:
     """Optional, because the first snapshot also enables snapshots."""
-    await _configure(found, replace(found.cluster.snapshots, enabled=True))
+    await _configure_snapshots(found, replace(found.cluster.snapshots, enabled=True))
 
 
 @router.delete("/index_snapshots", summary="StopSnapshot: turning the snapshot function off", response_class=Response)
-@serves(Snapshots.configure)
+@authorize_as(SnapshotService.configure)
 async def stop_snapshot(found: CssCluster) -> None:
     """Stops automatic snapshots. Existing snapshots are kept."""
-    await _configure(found, replace(found.cluster.snapshots, enabled=False, automatic=False))
+    await _configure_snapshots(found, replace(found.cluster.snapshots, enabled=False, automatic=False))
 
 
 @router.get(
     "/vpcepservice/connections", summary="ShowVpcepConnection: always reports that the VPC endpoint service is disabled"
 )
-@serves(Right.READ)
+@authorize_as(Permission.READ)
 async def show_vpcep_connection(found: CssCluster) -> Response:
     """Terraform sends this request whenever it reads a cluster, and expects this error if there is no endpoint."""
     del found
     raise ApiError(NO_VPC_ENDPOINT)
 
 
-async def _configure(found: Located, settings: SnapshotSettings, *, delete: bool = False) -> None:
-    with _css_errors():
+async def _configure_snapshots(found: ClusterCaller, settings: SnapshotSettings, *, delete: bool = False) -> None:
+    with _translate_errors():
         await found.service.snapshots.configure(found.cluster, settings, delete_automatic=delete)
 
 
-def _with_policy(settings: SnapshotSettings, asked: PolicyBody | SettingBody) -> SnapshotSettings:
-    if not asked.enable:
+def _apply_policy(settings: SnapshotSettings, body: PolicyBody | SettingBody) -> SnapshotSettings:
+    if not body.enable:
         return replace(settings, automatic=False)
     for name in ("prefix", "period", "keepday"):
-        if getattr(asked, name) is None:
+        if getattr(body, name) is None:
             raise ApiError(BAD_PARAMETER, f"{name} is required when enable is true.")
     return replace(
         settings,
         enabled=True,
         automatic=True,
-        indices=asked.indices or "*",
-        prefix=asked.prefix or "",
-        period=asked.period or "",
-        keep_days=asked.keepday or 0,
-        frequency=asked.frequency,
+        indices=body.indices or "*",
+        prefix=body.prefix or "",
+        period=body.period or "",
+        keep_days=body.keepday or 0,
+        frequency=body.frequency,
     )
 
 
 @contextmanager
-def _css_errors() -> Iterator[None]:
+def _translate_errors() -> Iterator[None]:
     """Translate exceptions to the error codes that CSS uses for snapshot operations."""
     try:
         yield
     except RefusedError as error:
-        raise ApiError(UNSUPPORTED, css_error(error).detail) from None
+        raise ApiError(UNSUPPORTED, to_css_error(error).detail) from None
     except EngineError as error:
-        raise ApiError(NOT_RETRYABLE, css_error(error).detail) from None
+        raise ApiError(NOT_RETRYABLE, to_css_error(error).detail) from None
 
 
-def _detail(cluster: Cluster, snapshot: Snapshot, restore_status: str) -> SnapshotDetail:
-    seen = snapshot.seen
+def _build_snapshot_detail(cluster: Cluster, snapshot: Snapshot, restore_status: str) -> SnapshotDetail:
+    info = snapshot.seen
     backup_type, method = _AUTOMATIC if snapshot.automatic else _MANUAL
-    begun, ended = (int(at.timestamp() * 1000) if at else 0 for at in (seen.started_at, seen.ended_at))
-    version = seen.version.partition("-")[0] or str(cluster.version)
+    started, ended = (int(at.timestamp() * 1000) if at else 0 for at in (info.started_at, info.ended_at))
+    version = info.version.partition("-")[0] or str(cluster.version)
     before_opensearch = cluster.engine is EngineKind.OPENSEARCH and version.startswith(("6.", "7."))
     engine = EngineKind.ELASTICSEARCH if before_opensearch else cluster.engine
     return SnapshotDetail(
         id=snapshot.id,
-        name=seen.name,
+        name=info.name,
         description=snapshot.description,
-        status=_STATUS.get(seen.state, "FAILED"),
+        status=_STATUS.get(info.state, "FAILED"),
         cluster_id=cluster.id,
         cluster_name=cluster.name,
         datastore=SnapshotDatastore(type=str(engine), version=version),
         version=version,
         backup_type=backup_type,
         backup_method=method,
-        indices=",".join(seen.indices),
-        total_shards=seen.shards,
-        failed_shards=seen.failed_shards,
-        created=css_time(seen.started_at),
-        updated=css_time(seen.ended_at or seen.started_at),
-        start_time=begun,
+        indices=",".join(info.indices),
+        total_shards=info.shards,
+        failed_shards=info.failed_shards,
+        created=format_css_time(info.started_at),
+        updated=format_css_time(info.ended_at or info.started_at),
+        start_time=started,
         end_time=ended,
         bucket_name=cluster.snapshots.bucket,
         restore_status=restore_status,

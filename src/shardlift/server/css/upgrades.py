@@ -9,19 +9,19 @@ import structlog
 from fastapi import APIRouter, Depends, Path, Query, Request, Response
 from pydantic import Field
 
-from shardlift.access.rights import Right, serves
+from shardlift.access.permissions import Permission, authorize_as
 from shardlift.errors import NotFoundError, RefusedError, UsageError
 from shardlift.model import Strategy, Task, TaskKind
 from shardlift.model.requests import UpgradeRequest
-from shardlift.server.auth.callers import Caller, CssCluster, Located, css_caller
-from shardlift.server.bodies import css_parsed
+from shardlift.server.auth.callers import Caller, ClusterCaller, CssCluster, authorize_css_caller
+from shardlift.server.bodies import parse_css_body
 from shardlift.server.css import schemas, strict
+from shardlift.server.css.compat import resolve_agency, resolve_upgrade_type
+from shardlift.server.css.deadline import create_request_deadline
 from shardlift.server.css.documents import ImageInfo, ImageList, UpgradeDetailPage
-from shardlift.server.css.earlier import agency_of, type_of
-from shardlift.server.css.pages import DetailPages, image_of
-from shardlift.server.css.patience import patience_of
+from shardlift.server.css.pages import UpgradeDetailCache, find_catalog_image
 from shardlift.server.css.schemas import Limit, Offset, Start
-from shardlift.server.docs import body_of
+from shardlift.server.docs import build_body_spec
 from shardlift.server.errors import (
     BAD_NODE_TYPE,
     BAD_PARAMETER,
@@ -30,9 +30,9 @@ from shardlift.server.errors import (
     NOT_FOUND,
     NOT_RETRYABLE,
     ApiError,
-    css_error,
+    to_css_error,
 )
-from shardlift.server.names import UPGRADE_TYPES, Counted, Whole, is_name, is_uuid
+from shardlift.server.names import UPGRADE_TYPES, IntegerValidator, PageSize, is_uuid, is_valid_ref
 from shardlift.service.service import Service
 
 router = APIRouter(prefix="/v1.0/{project_id}", tags=["CSS"])
@@ -47,11 +47,11 @@ _log = structlog.get_logger(__name__)
     summary="UpgradeDetail: obtaining upgrade details",
     response_model=UpgradeDetailPage,
 )
-@serves(Right.READ)
+@authorize_as(Permission.READ)
 async def upgrade_detail(
     request: Request,
     cluster_id: Annotated[str, Path(description="ID of the cluster, a UUID.")],
-    caller: Annotated[Caller, Depends(css_caller)],
+    caller: Annotated[Caller, Depends(authorize_css_caller)],
     *,
     start: Start = None,
     offset: Offset = None,
@@ -65,11 +65,11 @@ async def upgrade_detail(
     if not is_uuid(cluster_id):
         raise ApiError(NOT_FOUND)
     if strict.is_strict(request):
-        strict.check_kind(TaskKind(action_mode))
-    pages: DetailPages = request.app.state.detail_pages
+        strict.check_task_kind(TaskKind(action_mode))
+    pages: UpgradeDetailCache = request.app.state.detail_pages
     try:
-        # This does its own lookup. `css_cluster` would load the whole cluster from the database on every poll.
-        page = await pages.page(
+        # This does its own lookup. `resolve_css_cluster` would load the whole cluster from the database on every poll.
+        page = await pages.render_page(
             caller.project_id, cluster_id.lower(), TaskKind(action_mode), start or offset or 1, limit
         )
     except NotFoundError:
@@ -81,20 +81,22 @@ async def upgrade_detail(
     "/clusters/{cluster_id}/target/{upgrade_type}/images",
     summary="ListImages: images that the cluster can be upgraded to",
 )
-@serves(Right.READ)
+@authorize_as(Permission.READ)
 async def list_images(
     request: Request,
     found: CssCluster,
     upgrade_type: Annotated[str, Path(description="same, cross or cross-engine (also crossEngine)")],
-    offset: Annotated[Annotated[int, Field(ge=0)], Whole, Query(description="0-based index of the first image")] = 0,
-    limit: Annotated[Counted, Whole, Query(description="Images per page")] = _PAGE_MAX,
+    offset: Annotated[
+        Annotated[int, Field(ge=0)], IntegerValidator, Query(description="0-based index of the first image")
+    ] = 0,
+    limit: Annotated[PageSize, IntegerValidator, Query(description="Images per page")] = _PAGE_MAX,
 ) -> ImageList:
     """Most recommended first. By default, all are on one page, because Terraform reads only the first."""
     if upgrade_type not in UPGRADE_TYPES:
         raise ApiError(BAD_PARAMETER, f"upgrade_type: must be one of {', '.join(UPGRADE_TYPES)}.")
     if upgrade_type == "same" and request.app.state.emulation is not None:
-        await request.app.state.emulation.offer_patch(found.cluster)
-    images = await found.service.targets(found.cluster.id, UPGRADE_TYPES[upgrade_type], found.project_id)
+        await request.app.state.emulation.ensure_patch_image(found.cluster)
+    images = await found.service.list_targets(found.cluster.id, UPGRADE_TYPES[upgrade_type], found.project_id)
     listed = [ImageInfo.model_validate(image) for image in images[offset : offset + limit]]
     return ImageList(image_info_list=listed, total_size=len(images))
 
@@ -103,9 +105,9 @@ async def list_images(
     "/clusters/{cluster_id}/inst-type/{inst_type}/image/upgrade",
     summary="UpgradeCore: upgrading the engine",
     response_class=Response,
-    openapi_extra=body_of(schemas.UpgradeCoreBody),
+    openapi_extra=build_body_spec(schemas.UpgradeCoreBody),
 )
-@serves(Service.upgrade)
+@authorize_as(Service.upgrade)
 async def upgrade_core(
     request: Request,
     found: CssCluster,
@@ -116,18 +118,18 @@ async def upgrade_core(
     """
     if inst_type != "all":
         raise ApiError(BAD_NODE_TYPE, "inst_type must be all: an upgrade covers every node.")
-    asked = css_parsed(schemas.UpgradeCoreBody, found.body)
+    body = parse_css_body(schemas.UpgradeCoreBody, found.body)
     try:
-        image = found.service.backend.target(found.cluster, asked.target_image_id)
+        image = found.service.backend.get_target_image(found.cluster, body.target_image_id)
     except NotFoundError as error:
         raise ApiError(BAD_PARAMETER, f"target_image_id: {error.message.rstrip('.')}.") from None
-    agency = agency_of(request, asked.agency)
-    await found.service.agencies.permit(found.project_id, agency, TaskKind.UPGRADING)
-    load_check = asked.cluster_load_check
+    agency = resolve_agency(request, body.agency)
+    await found.service.agencies.authorize_task(found.project_id, agency, TaskKind.UPGRADING)
+    load_check = body.cluster_load_check
     if strict.is_strict(request):
         strict.check_upgrade(found.cluster)
-        load_check = load_check or "cluster_load_check" not in asked.model_fields_set
-    await _begin(
+        load_check = load_check or "cluster_load_check" not in body.model_fields_set
+    await _start_upgrade(
         request,
         found,
         UpgradeRequest(
@@ -136,11 +138,11 @@ async def upgrade_core(
             # CSS clients expect `drain`, unless the cluster has its own strategy.
             strategy=Strategy.DRAIN if found.cluster.strategy is Strategy.AUTO else found.cluster.strategy,
             agency=agency,
-            upgrade_type=type_of(request, UPGRADE_TYPES[asked.upgrade_type], found.cluster, image),
-            backup_check=asked.indices_backup_check,
+            upgrade_type=resolve_upgrade_type(request, UPGRADE_TYPES[body.upgrade_type], found.cluster, image),
+            backup_check=body.indices_backup_check,
             load_check=load_check,
         ),
-        asked.batch_size,
+        body.batch_size,
     )
 
 
@@ -148,9 +150,9 @@ async def upgrade_core(
     "/clusters/{cluster_id}/upgrade/{action_id}/retry",
     summary="RetryUpgradeTask: retrying a failed task, or aborting it",
     response_class=Response,
-    openapi_extra=body_of(schemas.RetryBody),
+    openapi_extra=build_body_spec(schemas.RetryBody),
 )
-@serves(Service.retry)
+@authorize_as(Service.retry)
 async def retry_upgrade_task(
     request: Request,
     found: CssCluster,
@@ -160,31 +162,31 @@ async def retry_upgrade_task(
     ] = None,
 ) -> None:
     """The task continues at the first sub-step that has not succeeded. You can safely send this request twice."""
-    task = await _task(found, action_id)
-    aborts = "abort" in (retry_mode, css_parsed(schemas.RetryBody, found.body, required=False).retry_mode)
+    task = await _load_cluster_task(found, action_id)
+    aborts = "abort" in (retry_mode, parse_css_body(schemas.RetryBody, found.body, required=False).retry_mode)
     if strict.is_strict(request):
         strict.check_retry(task)
         if aborts:
-            strict.check_abort(task, found.cluster, image_of(found.service, task.image_id))
+            strict.check_abort(task, found.cluster, find_catalog_image(found.service, task.image_id))
     try:
         if aborts:
             await found.service.abort(task.id, found.project_id)
         else:
-            await found.service.agencies.permit(found.project_id, task.agency, task.kind)
+            await found.service.agencies.authorize_task(found.project_id, task.agency, task.kind)
             await found.service.retry(task.id, found.project_id)
     except RefusedError as error:
-        raise ApiError(NOT_RETRYABLE, css_error(error).detail) from None
+        raise ApiError(NOT_RETRYABLE, to_css_error(error).detail) from None
 
 
-async def _begin(request: Request, found: Located, one_by_one: UpgradeRequest, batch_size: int) -> None:
+async def _start_upgrade(request: Request, found: ClusterCaller, sequential: UpgradeRequest, batch_size: int) -> None:
     """Start the upgrade in batches if possible. Otherwise, upgrade one node at a time and log the reason."""
-    strategy, reason, patience = found.cluster.strategy, "", patience_of(request)
+    strategy, reason, deadline = found.cluster.strategy, "", create_request_deadline(request)
     if strategy is Strategy.DRAIN and request.app.state.emulation is not None:
         strategy = Strategy.AUTO  # in the emulator, `drain` is just the default
-    if batch_size > 1 and strategy.keeps_data:
-        in_batches = replace(one_by_one, strategy=strategy, batch_size=batch_size, needs_batches=True)
+    if batch_size > 1 and strategy.should_keep_data:
+        batched = replace(sequential, strategy=strategy, batch_size=batch_size, needs_batches=True)
         try:
-            await found.service.upgrade(in_batches, found.project_id, patience=patience)
+            await found.service.upgrade(batched, found.project_id, patience=deadline)
         except UsageError as error:
             if error.field != "batch_size":
                 raise
@@ -193,17 +195,17 @@ async def _begin(request: Request, found: Located, one_by_one: UpgradeRequest, b
             return
     elif batch_size > 1:
         reason = f"batch_size is {batch_size}, but the cluster's strategy {strategy} stops one node at a time"
-    await found.service.upgrade(one_by_one, found.project_id, patience=patience)
+    await found.service.upgrade(sequential, found.project_id, patience=deadline)
     if reason:
         remedy = "see `shardlift docs strategies#batches` for when nodes can form a batch"
         _log.warning("no_batches", cluster=found.cluster.name, reason=reason, remedy=remedy)
 
 
-async def _task(found: Located, action_id: str) -> Task:
-    if not is_name(action_id):
+async def _load_cluster_task(found: ClusterCaller, action_id: str) -> Task:
+    if not is_valid_ref(action_id):
         raise ApiError(NO_TASK)
     try:
-        task = await found.service.task(action_id, found.project_id)
+        task = await found.service.load_task(action_id, found.project_id)
     except NotFoundError:
         raise ApiError(NO_TASK) from None
     if task.cluster_id != found.cluster.id:

@@ -1,11 +1,11 @@
 """Shardlift's native API, served under /api/v1."""
 
 # A CLI command imports these modules in order until it finds its route, so the most used ones come first.
-PARTS = tuple(
+ROUTE_MODULES = tuple(
     f"{__name__}.{name}"
     for name in (
         "tasks", "status", "upgrades", "upgrade_paths", "images", "clusters", "operations", "existing", "moves",
-        "reindexing", "snapshots", "projects", "keys", "page_links", "nodes", "events", "groups", "reports",
-        "way_back", "comparisons",
+        "reindexing", "snapshots", "projects", "keys", "sign_in_links", "nodes", "events", "groups", "reports",
+        "rollback", "comparisons",
     )
 )  # fmt: skip

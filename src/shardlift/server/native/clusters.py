@@ -7,29 +7,37 @@ from typing import Annotated
 from fastapi import APIRouter
 from pydantic import BeforeValidator, Field
 
-from shardlift.access.rights import serves
+from shardlift.access.permissions import authorize_as
 from shardlift.errors import UsageError
-from shardlift.model import USUAL_TYPES, HookKind, InstanceType, Leftovers, Simulation, Strategy, TrafficHook
-from shardlift.model.requests import CreateCluster, NodeGroup
-from shardlift.model.values import listed, spelled
-from shardlift.model.values.numbers import duration, size
-from shardlift.server.bodies import native_parsed
-from shardlift.server.docs import body_of
-from shardlift.server.native.access import OfCluster, SignedIn, one_project
+from shardlift.model import (
+    DEFAULT_HOOK_TYPES,
+    HookKind,
+    InstanceType,
+    Leftovers,
+    Simulation,
+    Strategy,
+    TrafficHook,
+)
+from shardlift.model.requests import CreateClusterRequest, NodeGroup
+from shardlift.model.values import normalize_keyword, parse_comma_list
+from shardlift.model.values.numbers import parse_duration, parse_size
+from shardlift.server.bodies import parse_native_body
+from shardlift.server.docs import build_body_spec
+from shardlift.server.native.access import CallerDep, ClusterDep, resolve_target_project
 from shardlift.server.native.operations import OperationDocument
-from shardlift.server.native.schemas.base import Body, Document, ImageRef, read_from
+from shardlift.server.native.schemas.base import Document, ImageRef, RequestBody, make_nested_field
 from shardlift.server.native.schemas.clusters import TrafficHookDocument
 from shardlift.service.service import Service
 
 router = APIRouter(prefix="/api/v1/clusters", tags=["native"])
 
-Seconds = Annotated[float, BeforeValidator(duration)]
+Seconds = Annotated[float, BeforeValidator(parse_duration)]
 
 
-class SimulationBody(Body):
+class SimulationBody(RequestBody):
     """Data size and speed of a simulated cluster."""
 
-    data_bytes: Annotated[int, BeforeValidator(size)] = Field(
+    data_bytes: Annotated[int, BeforeValidator(parse_size)] = Field(
         default=2**30, ge=0, le=2**60, description="Size of all primaries"
     )
     indices: int = Field(default=5, ge=0, le=100_000, description="Number of indices")
@@ -37,7 +45,7 @@ class SimulationBody(Body):
     speed: float = Field(default=60, description="Simulated seconds per real second")
 
 
-class CreateBody(Body):
+class CreateBody(RequestBody):
     """A new cluster."""
 
     name: str = Field(description="4 to 32 letters, digits, - or _, starting with a letter")
@@ -47,20 +55,20 @@ class CreateBody(Body):
         description="Number of nodes of each type",
         examples=[{"ess": 3, "ess-master": 3}],
     )
-    zones: Annotated[tuple[str, ...], BeforeValidator(listed)] = Field(
+    zones: Annotated[tuple[str, ...], BeforeValidator(parse_comma_list)] = Field(
         default=("zone-a",), description="Zones, assigned to the nodes in turn"
     )
-    driver: Annotated[str, BeforeValidator(spelled)] = Field(
+    driver: Annotated[str, BeforeValidator(normalize_keyword)] = Field(
         default="local", description="`local` for real nodes on the server's machine, or `sim`"
     )
     strategy: Strategy = Field(default=Strategy.AUTO, description="Default upgrade strategy")
-    heap_mib: Annotated[int, BeforeValidator(lambda value: size(value, "mib"))] | None = Field(
+    heap_mib: Annotated[int, BeforeValidator(lambda value: parse_size(value, "mib"))] | None = Field(
         default=None, ge=1, le=2**20, description="Heap size of each node; null for the default"
     )
     simulation: SimulationBody | None = Field(default=None, description="Only for `sim`; null for the defaults")
 
 
-class HookBody(Body):
+class HookBody(RequestBody):
     """How to remove a node from the load balancer before it stops. Each kind has its own fields."""
 
     kind: HookKind = Field(description="Type of hook")
@@ -70,7 +78,9 @@ class HookBody(Body):
     headers: list[str] = Field(default=[], description="Headers for http, each as `Name: value`")
     socket: str = Field(default="", description="Runtime socket of HAProxy: its path, or HOST:PORT")
     backends: tuple[str, ...] = Field(default=(), description="Backends of HAProxy")
-    types: tuple[InstanceType, ...] = Field(default=USUAL_TYPES, description="Node types that receive client traffic")
+    types: tuple[InstanceType, ...] = Field(
+        default=DEFAULT_HOOK_TYPES, description="Node types that receive client traffic"
+    )
     timeout_s: Seconds = Field(default=10, description="Timeout for each call, in seconds")
     in_flight_timeout_s: Seconds = Field(default=60, description="Timeout for in-flight requests, in seconds")
     leftovers: Leftovers = Field(
@@ -81,9 +91,9 @@ class HookBody(Body):
 class HookAnswer(Document):
     """The cluster's current hook."""
 
-    cluster_id: str = read_from("cluster.id", "Cluster ID")
-    name: str = read_from("cluster.name", "Cluster name")
-    traffic_hook: TrafficHookDocument | None = read_from(
+    cluster_id: str = make_nested_field("cluster.id", "Cluster ID")
+    name: str = make_nested_field("cluster.name", "Cluster name")
+    traffic_hook: TrafficHookDocument | None = make_nested_field(
         "cluster.traffic_hook", "The hook, without secrets; null for none"
     )
     left_out: list[str] = Field(
@@ -92,43 +102,45 @@ class HookAnswer(Document):
     tried: bool = Field(description="Whether the load balancer has confirmed every node")
 
 
-@router.post("", summary="Creates a cluster", status_code=202, openapi_extra=body_of(CreateBody))
-@serves(Service.begin_create)
-async def create_cluster(caller: SignedIn) -> OperationDocument:
+@router.post("", summary="Creates a cluster", status_code=202, openapi_extra=build_body_spec(CreateBody))
+@authorize_as(Service.start_cluster_creation)
+async def create_cluster(caller: CallerDep) -> OperationDocument:
     """Only for administrators. The operation ends when all nodes have joined and the cluster is green."""
-    body = native_parsed(CreateBody, caller.body)
+    body = parse_native_body(CreateBody, caller.body)
     groups = tuple(NodeGroup(instance_type, count) for instance_type, count in body.nodes.items())
     simulation = None if body.simulation is None else Simulation(**body.simulation.model_dump())
-    given = body.model_dump(exclude={"nodes", "simulation"})
-    request = CreateCluster(project_id=await one_project(caller), groups=groups, simulation=simulation, **given)
-    return OperationDocument.model_validate(caller.service.begin_create(request))
+    values = body.model_dump(exclude={"nodes", "simulation"})
+    request = CreateClusterRequest(
+        project_id=await resolve_target_project(caller), groups=groups, simulation=simulation, **values
+    )
+    return OperationDocument.model_validate(caller.service.start_cluster_creation(request))
 
 
 @router.delete("/{cluster}", summary="Deletes a cluster", status_code=202)
-@serves(Service.begin_delete)
-async def delete_cluster(found: OfCluster) -> OperationDocument:
+@authorize_as(Service.start_cluster_deletion)
+async def delete_cluster(found: ClusterDep) -> OperationDocument:
     """Only for administrators. Stops all nodes and deletes their data. Refused while a task is running."""
-    return OperationDocument.model_validate(await found.service.begin_delete(found.cluster))
+    return OperationDocument.model_validate(await found.service.start_cluster_deletion(found.cluster))
 
 
-@router.put("/{cluster}/hook", summary="Sets the traffic hook of a cluster", openapi_extra=body_of(HookBody))
-@serves(Service.set_hook)
-async def set_hook(found: OfCluster) -> HookAnswer:
+@router.put("/{cluster}/hook", summary="Sets the traffic hook of a cluster", openapi_extra=build_body_spec(HookBody))
+@authorize_as(Service.set_hook)
+async def set_hook(found: ClusterDep) -> HookAnswer:
     """Only for the owner of the state directory, because the server runs this program or calls this URL."""
-    body = native_parsed(HookBody, found.body)
-    given = body.model_dump(exclude={"command"}) | {"headers": tuple(_header(one) for one in body.headers)}
-    hook = TrafficHook(argv=body.command, **given)
+    body = parse_native_body(HookBody, found.body)
+    values = body.model_dump(exclude={"command"}) | {"headers": tuple(_parse_header(header) for header in body.headers)}
+    hook = TrafficHook(argv=body.command, **values)
     return HookAnswer.model_validate(await found.service.set_hook(found.cluster.id, hook))
 
 
 @router.delete("/{cluster}/hook", summary="Removes the traffic hook of a cluster")
-@serves(Service.set_hook)
-async def remove_hook(found: OfCluster) -> HookAnswer:
+@authorize_as(Service.set_hook)
+async def remove_hook(found: ClusterDep) -> HookAnswer:
     """Only for the owner of the state directory. Nodes are no longer removed from the load balancer."""
     return HookAnswer.model_validate(await found.service.set_hook(found.cluster.id, None))
 
 
-def _header(text: str) -> tuple[str, str]:
+def _parse_header(text: str) -> tuple[str, str]:
     name, colon, value = text.partition(":")
     if not colon:  # the text may be a secret, so keep it out of the error
         raise UsageError("a header has no colon", field="headers", remedy="specify it as `Name: value`")

@@ -9,22 +9,22 @@ from typing import Annotated, Literal
 from fastapi import APIRouter, Path, Query
 from pydantic import BaseModel, Field, PositiveInt
 
-from shardlift.access.rights import Right, require, serves
-from shardlift.comparing.gate import gate_failures
-from shardlift.comparing.reading.entries import Skip
-from shardlift.model.comparison import Change, Example, Omitted, Origin, Outcome, Source
+from shardlift.access.permissions import Permission, authorize_as, require_permission
+from shardlift.comparison.gate import list_gate_failures
+from shardlift.comparison.parsers.entries import Skip
+from shardlift.model.comparison import Change, Example, Omission, Origin, Outcome, Source
 from shardlift.model.job import Job
-from shardlift.model.values import listed
-from shardlift.server.auth.callers import Located
-from shardlift.server.bodies import native_parsed
-from shardlift.server.docs import body_of
-from shardlift.server.native.access import OfCluster
+from shardlift.model.values import parse_comma_list
+from shardlift.server.auth.callers import ClusterCaller
+from shardlift.server.bodies import parse_native_body
+from shardlift.server.docs import build_body_spec
+from shardlift.server.native.access import ClusterDep
 from shardlift.server.native.operations import OperationDocument
-from shardlift.server.native.schemas.base import Body, Document, ImageRef, Text
+from shardlift.server.native.schemas.base import Document, ImageRef, RequestBody, Text
 from shardlift.server.native.schemas.summaries import SummaryDocument
-from shardlift.service.operations import operation_of
+from shardlift.service.operations import convert_job_to_operation
 from shardlift.service.tasks.comparisons import CompareRequest, Comparisons
-from shardlift.summary.of_comparison import comparison_summary, places
+from shardlift.summary.comparison_summary import describe_difference_locations, summarize_comparison_result
 
 router = APIRouter(prefix="/api/v1/clusters/{cluster}/comparisons", tags=["native"])
 
@@ -51,7 +51,7 @@ class SamplingBody(BaseModel):
     skipped: list[SkippedLines] = Field(default=[], max_length=len(Skip), description="Grouped by reason")
 
 
-class CompareBody(Body):
+class CompareBody(RequestBody):
     """What to compare."""
 
     image: ImageRef = Field(description="The version to compare with")
@@ -170,65 +170,78 @@ class ComparisonReport(Document):
     html: str = Field(description="A self-contained HTML file")
 
 
-def _document(found: Located, job: Job, examples: Sequence[Example] | None = None) -> ComparisonDocument:
-    order, name = job.comparison, found.cluster.name
-    assert order is not None, "each job of this kind has one"
-    outcome, operation = order.outcome or Outcome(queries_left_out=order.unread), operation_of(job, name)
+def _serialize_comparison(
+    found: ClusterCaller, job: Job, examples: Sequence[Example] | None = None
+) -> ComparisonDocument:
+    comparison, name = job.comparison, found.cluster.name
+    assert comparison is not None, "each job of this kind has one"
+    outcome, operation = (
+        comparison.outcome or Outcome(queries_left_out=comparison.unread),
+        convert_job_to_operation(job, name),
+    )
     differences = [
-        asdict(one)
-        | {"breaks": one.change.breaks, "places": places(one), "example": examples and examples[at]}
-        | {"application": one.affects_application, "alters_results": one.alters_results}
-        for at, one in enumerate(outcome.differences)
+        asdict(diff)
+        | {
+            "breaks": diff.change.breaks,
+            "places": describe_difference_locations(diff),
+            "example": examples and examples[index],
+        }
+        | {"application": diff.affects_application, "alters_results": diff.alters_results}
+        for index, diff in enumerate(outcome.differences)
     ]
-    verdict = order.outcome and comparison_summary(name, order, outcome)
-    failures = gate_failures(order.fail_on, outcome)
-    gate = {"fail_on": order.fail_on, "passed": not failures, "failures": failures} if order.fail_on else None
+    summary = comparison.outcome and summarize_comparison_result(name, comparison, outcome)
+    failures = list_gate_failures(comparison.fail_on, outcome)
+    gate = {"fail_on": comparison.fail_on, "passed": not failures, "failures": failures} if comparison.fail_on else None
     return ComparisonDocument.model_validate(
-        asdict(order)
+        asdict(comparison)
         | asdict(outcome)
         | {"comparison_id": job.id, "cluster_id": job.cluster_id, "status": operation.status, "operation": operation}
-        | {"ok": order.outcome and outcome.ok, "gate": order.outcome and gate}
-        | {"summary": verdict, "differences": differences}
+        | {"ok": comparison.outcome and outcome.ok, "gate": comparison.outcome and gate}
+        | {"summary": summary, "differences": differences}
     )
 
 
-@router.post("", summary="Compares results with a new version", status_code=202, openapi_extra=body_of(CompareBody))
-@serves(Comparisons.begin)
-async def begin_comparison(found: OfCluster) -> ComparisonDocument:
+@router.post(
+    "", summary="Compares results with a new version", status_code=202, openapi_extra=build_body_spec(CompareBody)
+)
+@authorize_as(Comparisons.start)
+async def begin_comparison(found: ClusterDep) -> ComparisonDocument:
     """Only for the owner of the state directory. The cluster is only read. Follow or abort it as an operation."""
-    body = native_parsed(CompareBody, found.body)
+    body = parse_native_body(CompareBody, found.body)
     request = CompareRequest(
         body.image,
-        listed(body.indices),
+        parse_comma_list(body.indices),
         body.on,
         body.listen_s,
         body.queries,
         body.values,
-        fail_on=listed(body.fail_on),
+        fail_on=parse_comma_list(body.fail_on),
         gaps=dict(body.sampling.gaps),
-        skipped=tuple(Omitted(str(one.reason), one.count, tuple(one.names)) for one in body.sampling.skipped),
+        skipped=tuple(Omission(str(one.reason), one.count, tuple(one.names)) for one in body.sampling.skipped),
     )
-    return _document(found, await found.service.comparisons.begin(found.cluster, request))
+    return _serialize_comparison(found, await found.service.comparisons.start(found.cluster, request))
 
 
 @router.get("/{comparison}", summary="A comparison and its result")
-@serves(Comparisons.find)
-async def show_comparison(found: OfCluster, comparison: Ref, values: WithValues = False) -> ComparisonDocument:
+@authorize_as(Comparisons.find)
+async def show_comparison(found: ClusterDep, comparison: Ref, values: WithValues = False) -> ComparisonDocument:
     """Includes document and query values only if both this request and the one that started it ask for them."""
-    return _document(found, *await _found(found, comparison, values=values))
+    return _serialize_comparison(found, *await _load_comparison(found, comparison, values=values))
 
 
 @router.get("/{comparison}/report", summary="The report for a comparison")
-@serves(Comparisons.find)
-async def show_comparison_report(found: OfCluster, comparison: Ref, values: WithValues = False) -> ComparisonReport:
+@authorize_as(Comparisons.find)
+async def show_comparison_report(found: ClusterDep, comparison: Ref, values: WithValues = False) -> ComparisonReport:
     """The result page, as a file."""
-    from shardlift.server.web.reports import comparison_report  # noqa: PLC0415 - slow to import, and rarely needed
+    from shardlift.server.web.reports import render_comparison_report  # noqa: PLC0415 - slow to import, and rarely needed
 
-    return ComparisonReport(html=comparison_report(found.cluster, *await _found(found, comparison, values=values)))
+    return ComparisonReport(
+        html=render_comparison_report(found.cluster, *await _load_comparison(found, comparison, values=values))
+    )
 
 
-async def _found(found: Located, ref: str, *, values: bool) -> tuple[Job, Sequence[Example] | None]:
+async def _load_comparison(found: ClusterCaller, ref: str, *, values: bool) -> tuple[Job, Sequence[Example] | None]:
     if values:
-        require(Right.COMPARE)  # before any 404
+        require_permission(Permission.COMPARE)  # before any 404
     job = await found.service.comparisons.find(found.cluster, ref)
-    return job, found.service.comparisons.examples(job) if values else None
+    return job, found.service.comparisons.get_examples(job) if values else None

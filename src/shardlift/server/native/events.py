@@ -18,15 +18,15 @@ from fastapi.sse import ServerSentEvent, format_sse_event
 from pydantic import BaseModel
 from starlette.responses import StreamingResponse
 
-from shardlift.access.rights import Right, serves
+from shardlift.access.permissions import Permission, authorize_as
 from shardlift.errors import NotFoundError, UsageError
 from shardlift.model import Task, TaskStatus
-from shardlift.server.auth.callers import Caller, Located
-from shardlift.server.native.access import OfCluster, OfTask, SignedIn
+from shardlift.monitoring.database_changes import SignedOutError
+from shardlift.server.auth.callers import Caller, ClusterCaller
+from shardlift.server.long_requests import get_stream_limiter
+from shardlift.server.native.access import CallerDep, ClusterDep, TaskDep
 from shardlift.server.native.schemas.clusters import ClusterDocument
 from shardlift.server.native.schemas.tasks import StepDocument, TaskHead
-from shardlift.server.waiting import waiting_of
-from shardlift.watching.database_changes import SignedOutError
 
 router = APIRouter(prefix="/api/v1", tags=["native"])
 
@@ -34,10 +34,10 @@ router = APIRouter(prefix="/api/v1", tags=["native"])
 STREAM_MAX_S = 3600.0
 HEARTBEAT_S = 15.0
 _RETRY_MS = 2000
-_FRESH = -1
-_BEAT = ServerSentEvent(comment="ping")
+_NO_REVISION = -1
+_HEARTBEAT = ServerSentEvent(comment="ping")
 # The schema of a single event: OpenAPI tools treat a stream's schema as the schema of its items.
-_EVENT = {
+_EVENT_SCHEMA = {
     "type": "object",
     "properties": {
         "event": {"type": "string", "enum": ["cluster", "step", "task", "end"], "description": "Event type"},
@@ -49,10 +49,10 @@ _EVENT = {
         "retry": {"type": "integer", "description": "Milliseconds to wait before reconnecting"},
     },
 }
-_STREAM: dict[int | str, dict[str, Any]] = {
+_STREAM_RESPONSES: dict[int | str, dict[str, Any]] = {
     200: {
         "description": "Events, until the task ends or the client disconnects",
-        "content": {"text/event-stream": {"schema": _EVENT}},
+        "content": {"text/event-stream": {"schema": _EVENT_SCHEMA}},
     }
 }
 
@@ -71,9 +71,9 @@ class EventStream(StreamingResponse):
         super().__init__(content, status_code, headers, media_type="text/event-stream")
 
 
-async def _slot(request: Request, caller: SignedIn) -> AsyncIterator[None]:
+async def _reserve_stream_slot(request: Request, caller: CallerDep) -> AsyncIterator[None]:
     """Count the stream against the project's limit on open requests until the response ends for any reason."""
-    with waiting_of(request).slot(caller.project_id):
+    with get_stream_limiter(request).reserve_slot(caller.project_id):
         yield
 
 
@@ -83,10 +83,10 @@ LastEvent = Annotated[
 ]
 
 
-async def _revision(last_event_id: LastEvent = None) -> int:
-    """Parse the client's last revision from the Last-Event-ID header, or return `_FRESH` if it is absent."""
+async def _parse_last_revision(last_event_id: LastEvent = None) -> int:
+    """Parse the client's last revision from the Last-Event-ID header, or return `_NO_REVISION` if it is absent."""
     if last_event_id is None:
-        return _FRESH
+        return _NO_REVISION
     if not (last_event_id.isascii() and last_event_id.isdigit() and len(last_event_id) <= 18):  # noqa: PLR2004  (int64)
         raise UsageError(
             "Last-Event-ID does not belong to this stream",
@@ -97,51 +97,53 @@ async def _revision(last_event_id: LastEvent = None) -> int:
     return int(last_event_id)
 
 
-async def _task_and_revision(last_event_id: LastEvent = None) -> tuple[str, int]:
+async def _parse_last_event_id(last_event_id: LastEvent = None) -> tuple[str, int]:
     """Parse the Last-Event-ID header of a cluster stream into a task ID and a revision."""
     if last_event_id is None:
-        return "", _FRESH
+        return "", _NO_REVISION
     task_id, _, revision = last_event_id.partition(":")
-    return task_id, await _revision(revision)
+    return task_id, await _parse_last_revision(revision)
 
 
 @router.get(
     "/tasks/{task_id}/events",
     summary="The changes of a task, as server-sent events",
     response_class=EventStream,
-    dependencies=[Depends(_slot)],
-    responses=_STREAM,
+    dependencies=[Depends(_reserve_stream_slot)],
+    responses=_STREAM_RESPONSES,
 )
-@serves(Right.READ)
-async def task_events(caller: SignedIn, task: OfTask, seen: Annotated[int, Depends(_revision)]) -> EventStream:
+@authorize_as(Permission.READ)
+async def task_events(
+    caller: CallerDep, task: TaskDep, seen: Annotated[int, Depends(_parse_last_revision)]
+) -> EventStream:
     """Sends `step` for each changed sub-step, then `task` with the ID, and `end` once the task is no longer RUNNING.
 
     After 15 seconds without a change, the server sends a comment. A client that reconnects with `Last-Event-ID`
     receives each sub-step that has changed since, once. After an hour, the stream closes without `end`.
     """
-    return EventStream(_encoded(_task_events(caller, task, seen)))
+    return EventStream(_encode_events(_iter_task_events(caller, task, seen)))
 
 
-async def _task_events(caller: Caller, task: Task, seen: int) -> AsyncIterator[ServerSentEvent]:
-    end_s = caller.clock.elapsed_s() + STREAM_MAX_S
-    seen = seen if seen <= task.revision else _FRESH
+async def _iter_task_events(caller: Caller, task: Task, seen: int) -> AsyncIterator[ServerSentEvent]:
+    deadline_s = caller.clock.elapsed_s() + STREAM_MAX_S
+    seen = seen if seen <= task.revision else _NO_REVISION
     yield ServerSentEvent(comment="events of a task", retry=_RETRY_MS)
     while True:  # until the deadline or the end of the task
         if task.revision > seen:
-            for event in _changes(task, seen, caller.clock.now(), str(task.revision)):
+            for event in _build_task_events(task, seen, caller.clock.now(), str(task.revision)):
                 yield event
             seen = task.revision
         if task.status is not TaskStatus.RUNNING:
             yield ServerSentEvent(event="end", data={"task_id": task.id, "status": str(task.status)}, id=str(seen))
             return
-        if caller.clock.elapsed_s() >= end_s:
+        if caller.clock.elapsed_s() >= deadline_s:
             return
         try:
-            changed = await caller.service.follower.past(task.id, seen, HEARTBEAT_S, caller.token)
+            changed = await caller.service.follower.wait_for_task_change(task.id, seen, HEARTBEAT_S, caller.token)
         except (NotFoundError, SignedOutError):
             return  # the cluster was deleted or the key was revoked
         if changed is None:
-            yield _BEAT
+            yield _HEARTBEAT
         task = changed or task
 
 
@@ -149,74 +151,79 @@ async def _task_events(caller: Caller, task: Task, seen: int) -> AsyncIterator[S
     "/clusters/{cluster}/events",
     summary="The changes of a cluster, as server-sent events",
     response_class=EventStream,
-    dependencies=[Depends(_slot)],
-    responses=_STREAM,
+    dependencies=[Depends(_reserve_stream_slot)],
+    responses=_STREAM_RESPONSES,
 )
-@serves(Right.READ)
+@authorize_as(Permission.READ)
 async def cluster_events(
-    found: OfCluster, last: Annotated[tuple[str, int], Depends(_task_and_revision)]
+    found: ClusterDep, last: Annotated[tuple[str, int], Depends(_parse_last_event_id)]
 ) -> EventStream:
     """Sends `cluster` first and whenever a task starts or ends, and the `step` and `task` events of its tasks.
 
     The stream starts with the latest task and continues with later ones. It closes after an hour: reconnect with
     `Last-Event-ID`.
     """
-    return EventStream(_encoded(_cluster_events(found, last)))
+    return EventStream(_encode_events(_iter_cluster_events(found, last)))
 
 
-async def _cluster_events(found: Located, last: tuple[str, int]) -> AsyncIterator[ServerSentEvent]:
-    end_s = found.clock.elapsed_s() + STREAM_MAX_S
+async def _iter_cluster_events(found: ClusterCaller, last: tuple[str, int]) -> AsyncIterator[ServerSentEvent]:
+    deadline_s = found.clock.elapsed_s() + STREAM_MAX_S
     yield ServerSentEvent(comment="events of a cluster", retry=_RETRY_MS)
-    yield _cluster(found)
-    busy, pages = found.cluster.busy_with, None
-    have: dict[str, int] | None = None
+    yield _build_cluster_event(found)
+    busy, revisions = found.cluster.busy_with, None
+    sent: dict[str, int] | None = None
     follower = found.service.follower
     try:
-        while found.clock.elapsed_s() < end_s:
-            before, pages = pages, await follower.tasks_of(found.cluster.id, pages, HEARTBEAT_S, found.token)
-            if pages == before:
-                yield _BEAT
-            have = _had(pages, last) if have is None else have
-            for task_id, revision in pages:
-                if revision <= have.get(task_id, _FRESH):
+        while found.clock.elapsed_s() < deadline_s:
+            before, revisions = (
+                revisions,
+                await follower.wait_for_cluster_tasks(found.cluster.id, revisions, HEARTBEAT_S, found.token),
+            )
+            if revisions == before:
+                yield _HEARTBEAT
+            sent = _get_seen_revisions(revisions, last) if sent is None else sent
+            for task_id, revision in revisions:
+                if revision <= sent.get(task_id, _NO_REVISION):
                     continue
-                task = await follower.task_at(task_id, revision)
-                for event in _changes(task, have.get(task_id, _FRESH), found.clock.now(), f"{task.id}:{task.revision}"):
+                task = await follower.load_task(task_id, revision)
+                for event in _build_task_events(
+                    task, sent.get(task_id, _NO_REVISION), found.clock.now(), f"{task.id}:{task.revision}"
+                ):
                     yield event
-                have[task_id] = task.revision
-            now = await follower.cluster_at(found.cluster.id, pages)
+                sent[task_id] = task.revision
+            now = await follower.load_cluster(found.cluster.id, revisions)
             if now.busy_with != busy:
                 busy = now.busy_with
-                yield _cluster(replace(found, cluster=now))
+                yield _build_cluster_event(replace(found, cluster=now))
     except (NotFoundError, SignedOutError):
         return  # the cluster was deleted or the key was revoked
 
 
-def _had(pages: tuple[tuple[str, int], ...], last: tuple[str, int]) -> dict[str, int]:
+def _get_seen_revisions(revisions: tuple[tuple[str, int], ...], last: tuple[str, int]) -> dict[str, int]:
     """Return the revision that the client has already seen for each task.
 
     Tasks older than the client's last one are treated as fully seen.
     """
-    ids = [task_id for task_id, _ in pages]
+    ids = [task_id for task_id, _ in revisions]
     known = last[0] in ids
-    older = pages[: ids.index(last[0]) if known else max(len(ids) - 1, 0)]
+    older = revisions[: ids.index(last[0]) if known else max(len(ids) - 1, 0)]
     return dict(older) | (dict([last]) if known else {})
 
 
-async def _encoded(events: AsyncIterator[ServerSentEvent]) -> AsyncIterator[bytes]:
-    async for one in events:
-        plain = one.data.model_dump(mode="json") if isinstance(one.data, BaseModel) else one.data
+async def _encode_events(events: AsyncIterator[ServerSentEvent]) -> AsyncIterator[bytes]:
+    async for event in events:
+        plain = event.data.model_dump(mode="json") if isinstance(event.data, BaseModel) else event.data
         data = None if plain is None else json.dumps(plain, separators=(",", ":"))
-        yield format_sse_event(data_str=data, event=one.event, id=one.id, retry=one.retry, comment=one.comment)
+        yield format_sse_event(data_str=data, event=event.event, id=event.id, retry=event.retry, comment=event.comment)
 
 
-def _changes(task: Task, seen: int, now: datetime, event_id: str) -> list[ServerSentEvent]:
+def _build_task_events(task: Task, seen: int, now: datetime, event_id: str) -> list[ServerSentEvent]:
     """Return events for the task's changes since revision `seen`. Only the last event carries the ID."""
-    rows = [row for row in task.steps if row.revision > seen and (row.begin or seen != _FRESH)]
+    rows = [row for row in task.steps if row.revision > seen and (row.begin or seen != _NO_REVISION)]
     rows.sort(key=lambda row: row.revision)  # stable sort: simultaneous changes stay in plan order
     steps = [ServerSentEvent(event="step", data=StepDocument.model_validate(row)) for row in rows]
-    return [*steps, ServerSentEvent(event="task", data=TaskHead.of(task, now), id=event_id)]
+    return [*steps, ServerSentEvent(event="task", data=TaskHead.from_task(task, now), id=event_id)]
 
 
-def _cluster(found: Located) -> ServerSentEvent:
-    return ServerSentEvent(event="cluster", data=ClusterDocument.of(found.cluster))
+def _build_cluster_event(found: ClusterCaller) -> ServerSentEvent:
+    return ServerSentEvent(event="cluster", data=ClusterDocument.from_cluster(found.cluster))

@@ -8,48 +8,48 @@ from typing import Annotated
 from fastapi import APIRouter, Path, Query
 from pydantic import BeforeValidator, Field, field_validator
 
-from shardlift.access.rights import Right, serves
-from shardlift.model import Access, Policy, SshLogin, Strategy
+from shardlift.access.permissions import Permission, authorize_as
+from shardlift.model import Access, Policy, SshAccess, Strategy
 from shardlift.model.access import ComposeProject
 from shardlift.model.values import addresses
-from shardlift.server.bodies import native_parsed
-from shardlift.server.docs import body_of
-from shardlift.server.native.access import OfCluster, SignedIn, one_project
-from shardlift.server.native.schemas.base import Body, Document, ImageRef, read_from
+from shardlift.server.bodies import parse_native_body
+from shardlift.server.docs import build_body_spec
+from shardlift.server.native.access import CallerDep, ClusterDep, resolve_target_project
+from shardlift.server.native.schemas.base import Document, ImageRef, RequestBody, make_nested_field
 from shardlift.server.native.schemas.checks import CheckAnswer, UpgradePathReportDocument
 from shardlift.server.native.schemas.clusters import ClusterDocument
 from shardlift.server.native.schemas.requests import RuleOptionsBody, Via
-from shardlift.server.native.summaries import with_verdict
-from shardlift.service.clusters.discovered import with_hosts
-from shardlift.service.clusters.existing import ExistingReport, check_existing, restart_under_way
+from shardlift.server.native.summaries import attach_summary
+from shardlift.service.clusters.discovery import add_host_access
 from shardlift.service.clusters.spare_hosts import SpareHosts
+from shardlift.service.clusters.url_check import UrlCheckReport, check_cluster_by_url, detect_ongoing_restart
 from shardlift.service.service import Service
-from shardlift.summary.of_check import existing_verdict, path_verdict
+from shardlift.summary.check_summary import build_url_check_verdict, build_url_path_verdict
 
 router = APIRouter(prefix="/api/v1", tags=["native"])
 
 
-class AccessBody(Body):
+class AccessBody(RequestBody):
     """How to reach and authenticate to a cluster's REST API."""
 
-    urls: Annotated[list[str], BeforeValidator(addresses.cluster_urls)] = Field(
+    urls: Annotated[list[str], BeforeValidator(addresses.parse_cluster_urls)] = Field(
         min_length=1, max_length=100, description="URLs of nodes or a proxy; any of them may be used"
     )
     authorization: str | None = Field(default=None, description="The Authorization header; null for no authentication")
     client_pem: str | None = Field(default=None, description="Client certificate and private key, as PEM")
     ca_pem: str | None = Field(default=None, description="CA certificates to trust, as PEM")
-    fingerprint: Annotated[str, BeforeValidator(addresses.fingerprint)] | None = Field(
+    fingerprint: Annotated[str, BeforeValidator(addresses.parse_fingerprint)] | None = Field(
         default=None, description="SHA-256 fingerprint of the certificate to trust"
     )
     unverified: bool = Field(default=False, description="Whether to accept any certificate")
 
-    def access(self) -> Access:
+    def to_access(self) -> Access:
         return Access(
             tuple(self.urls), self.authorization, self.client_pem, self.ca_pem, self.fingerprint, self.unverified
         )
 
 
-class SpareHostBody(Body):
+class SpareHostBody(RequestBody):
     """A host to which nodes may move."""
 
     zone: str = Field(min_length=1, max_length=64, description="Zone of the host")
@@ -94,12 +94,14 @@ class ExistingAnswer(CheckAnswer):
     )
 
     @classmethod
-    def about(cls, report: ExistingReport) -> ExistingAnswer:
+    def from_report(cls, report: UrlCheckReport) -> ExistingAnswer:
         seen, image, check = report.seen, report.image, CheckAnswer.model_validate(report.check)
         running = sorted({(node.release, f"{node.engine}:{node.version}") for node in seen.nodes})
         route = None
         if report.path is not None:
-            route = with_verdict(UpgradePathReportDocument.model_validate(report.path), path_verdict(report))
+            route = attach_summary(
+                UpgradePathReportDocument.model_validate(report.path), build_url_path_verdict(report)
+            )
         return cls.model_construct(
             **dict(check),
             cluster=report.cluster.name,
@@ -107,7 +109,7 @@ class ExistingAnswer(CheckAnswer):
             target=image.reference,
             nodes=len(seen.nodes),
             upgraded=sum((node.engine, node.version) == (image.engine, image.version) for node in seen.nodes),
-            restarting=restart_under_way(seen),
+            restarting=detect_ongoing_restart(seen),
             refused=list(report.refused),
             indices=len(seen.indices),
             shards=len(seen.shards),
@@ -119,7 +121,7 @@ class ExistingAnswer(CheckAnswer):
         )
 
 
-class SshBody(Body):
+class SshBody(RequestBody):
     """How to log in on the cluster's hosts. Keys come from the SSH configuration of the server's user."""
 
     user: str | None = Field(
@@ -128,7 +130,7 @@ class SshBody(Body):
     sudo_password: str | None = Field(default=None, description="Only for hosts where sudo requires a password")
 
 
-class ComposeBody(Body):
+class ComposeBody(RequestBody):
     """A running Docker Compose project."""
 
     directory: str = Field(min_length=1, max_length=4096, description="Directory of the Compose file")
@@ -146,7 +148,7 @@ class AdoptBody(AccessBody):
 
     name: str = Field(description="1 to 32 letters, digits, - . or _, starting with a letter")
     ssh: SshBody | None = Field(default=None, description="SSH access to the hosts; null for no host access")
-    urls: Annotated[list[str], BeforeValidator(addresses.cluster_urls)] = Field(
+    urls: Annotated[list[str], BeforeValidator(addresses.parse_cluster_urls)] = Field(
         default=[], max_length=100, description="URLs of nodes or of a proxy; optional only with `compose`"
     )
     here: bool = Field(
@@ -157,10 +159,10 @@ class AdoptBody(AccessBody):
         default=False, description="If another cluster has this name, forget that cluster with its tasks and settings"
     )
 
-    def access(self) -> Access:
-        login = None if self.ssh is None else SshLogin(self.ssh.user, self.ssh.sudo_password)
+    def to_access(self) -> Access:
+        login = None if self.ssh is None else SshAccess(self.ssh.user, self.ssh.sudo_password)
         project = self.compose.build_project() if self.compose else None
-        return with_hosts(super().access(), login, here=self.here, project=project)
+        return add_host_access(super().to_access(), login, here=self.here, project=project)
 
 
 class PlaceDocument(Document):
@@ -184,10 +186,10 @@ class AdoptedAnswer(Document):
 class HostDocument(Document):
     """The host of one node: how the engine is installed, and what could affect an upgrade."""
 
-    kind: str = read_from("installed.kind", "deb, rpm, archive or compose")
-    package: str = read_from("installed.package", "Name of the package")
-    version: str = read_from("installed.version", "Package version")
-    state: str = read_from("installed.state", "Package status in dpkg, usually installed")
+    kind: str = make_nested_field("installed.kind", "deb, rpm, archive or compose")
+    package: str = make_nested_field("installed.package", "Name of the package")
+    version: str = make_nested_field("installed.version", "Package version")
+    state: str = make_nested_field("installed.state", "Package status in dpkg, usually installed")
     held: bool = Field(description="Whether the package is on hold")
     offered: list[str] = Field(description="Versions in the host's package repository, oldest first")
     source_problem: str = Field(description="Why the package repository is unavailable; empty if it is available")
@@ -209,74 +211,80 @@ class HostDocument(Document):
     keystore: str = Field(description="none, plain, password or unknown")
     interferes: list[str] = Field(description="Units and cron files that could change the host during an upgrade")
     ahead_s: int = Field(description="Seconds by which the host's clock is ahead of Shardlift's")
-    missing_programs: list[str] = read_from("missing_programs.names", "Programs that tasks need and the host lacks")
+    missing_programs: list[str] = make_nested_field(
+        "missing_programs.names", "Programs that tasks need and the host lacks"
+    )
 
     @field_validator("extra_plugins", mode="before")
     @classmethod
-    def _versions(cls, value: object) -> object:
+    def _extract_plugin_versions(cls, value: object) -> object:
         return {plugin.name: str(plugin.version) for plugin in value} if isinstance(value, tuple) else value
 
 
-@router.post("/checks", summary="Checks an existing cluster, by its URL", openapi_extra=body_of(ExistingBody))
-@serves(check_existing)
-async def check_existing_cluster(caller: SignedIn) -> ExistingAnswer:
+@router.post("/checks", summary="Checks an existing cluster, by its URL", openapi_extra=build_body_spec(ExistingBody))
+@authorize_as(check_cluster_by_url)
+async def check_existing_cluster(caller: CallerDep) -> ExistingAnswer:
     """Only for the owner of the state directory, because the server connects to this URL. Stores nothing."""
-    body = native_parsed(ExistingBody, caller.body)
+    body = parse_native_body(ExistingBody, caller.body)
     request = replace(body.build_request(""), policy=Policy(canary=body.canary, downtime=body.downtime))
-    report = await check_existing(caller.service.backend, body.access(), request)
-    report = report if body.image else replace(report, check=report.check.unless_up_to_date())
-    return with_verdict(ExistingAnswer.about(report), existing_verdict(report, named=bool(body.image)))
+    report = await check_cluster_by_url(caller.service.backend, body.to_access(), request)
+    report = report if body.image else replace(report, check=report.check.clear_findings_if_up_to_date())
+    return attach_summary(ExistingAnswer.from_report(report), build_url_check_verdict(report, named=bool(body.image)))
 
 
-@router.post("/adoptions", summary="Adopts an existing cluster", openapi_extra=body_of(AdoptBody))
-@serves(Service.adopt)
-async def adopt_cluster(caller: SignedIn) -> AdoptedAnswer:
+@router.post("/adoptions", summary="Adopts an existing cluster", openapi_extra=build_body_spec(AdoptBody))
+@authorize_as(Service.adopt)
+async def adopt_cluster(caller: CallerDep) -> AdoptedAnswer:
     """Only for the owner of the state directory, because the server connects to this URL. Refreshes a cluster that is
     already adopted.
     """
-    body = native_parsed(AdoptBody, caller.body)
-    adopted = await caller.service.adopt(await one_project(caller), body.name, body.access(), replaces=body.replace)
+    body = parse_native_body(AdoptBody, caller.body)
+    adopted = await caller.service.adopt(
+        await resolve_target_project(caller), body.name, body.to_access(), replaces=body.replace
+    )
     return AdoptedAnswer.model_validate(adopted)
 
 
 @router.get("/clusters/{cluster}/hosts", summary="Inspects the hosts of an adopted cluster")
-@serves(Service.inspect)
-async def inspect_hosts(found: OfCluster) -> dict[str, HostDocument]:
+@authorize_as(Service.inspect_hosts)
+async def inspect_hosts(found: ClusterDep) -> dict[str, HostDocument]:
     """Only for the owner of the state directory. Keyed by node name. Only refreshes the hosts' package indexes."""
-    reports = await found.service.inspect(found.cluster)
+    reports = await found.service.inspect_hosts(found.cluster)
     return {name: HostDocument.model_validate(report) for name, report in reports.items()}
 
 
 @router.get("/clusters/{cluster}/spare-hosts", summary="Hosts to which nodes of an adopted cluster may move")
-@serves(Right.READ)
-async def list_spare_hosts(found: OfCluster) -> dict[str, str]:
+@authorize_as(Permission.READ)
+async def list_spare_hosts(found: ClusterDep) -> dict[str, str]:
     """The zone of each host."""
-    return dict(found.service.spare_hosts.of(found.cluster))
+    return dict(found.service.spare_hosts.get_host_zones(found.cluster))
 
 
 @router.put(
-    "/clusters/{cluster}/spare-hosts/{host}", summary="Registers a spare host", openapi_extra=body_of(SpareHostBody)
+    "/clusters/{cluster}/spare-hosts/{host}",
+    summary="Registers a spare host",
+    openapi_extra=build_body_spec(SpareHostBody),
 )
-@serves(SpareHosts.add)
-async def add_spare_host(found: OfCluster, host: Host) -> dict[str, str]:
+@authorize_as(SpareHosts.add)
+async def add_spare_host(found: ClusterDep, host: Host) -> dict[str, str]:
     """Only for the owner of the state directory. Returns all of the cluster's spare hosts. Does not change the host."""
-    zone = native_parsed(SpareHostBody, found.body).zone
+    zone = parse_native_body(SpareHostBody, found.body).zone
     return dict(await found.service.spare_hosts.add(found.cluster, host, zone))
 
 
 @router.delete("/clusters/{cluster}/spare-hosts/{host}", summary="Forgets a spare host")
-@serves(SpareHosts.remove)
-async def remove_spare_host(found: OfCluster, host: Host) -> dict[str, str]:
+@authorize_as(SpareHosts.remove)
+async def remove_spare_host(found: ClusterDep, host: Host) -> dict[str, str]:
     """Only for the owner of the state directory. Returns the remaining spare hosts."""
     return dict(await found.service.spare_hosts.remove(found.cluster, host))
 
 
 @router.delete("/adoptions/{cluster}", summary="Forgets an adopted cluster")
-@serves(Service.forget)
+@authorize_as(Service.forget)
 async def forget_cluster(
-    found: OfCluster,
+    found: ClusterDep,
     force: Annotated[bool, Query(description="Proceed even if settings have not been restored yet")] = False,
 ) -> ClusterDocument:
     """Only for the owner of the state directory. The cluster keeps running. Refused while a task is running."""
     await found.service.forget(found.cluster, force=force)
-    return ClusterDocument.of(found.cluster)
+    return ClusterDocument.from_cluster(found.cluster)

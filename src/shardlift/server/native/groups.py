@@ -8,26 +8,26 @@ from typing import Annotated
 from fastapi import APIRouter, Path
 from pydantic import BaseModel, Field
 
-from shardlift.access.rights import Right, may, serves
+from shardlift.access.permissions import Permission, authorize_as, has_permission
 from shardlift.errors import NotFoundError
 from shardlift.model.requests import UpgradeRequest
 from shardlift.server.auth.callers import Caller
-from shardlift.server.bodies import native_parsed
-from shardlift.server.docs import body_of
-from shardlift.server.names import is_name
-from shardlift.server.native.access import SignedIn, located
+from shardlift.server.bodies import parse_native_body
+from shardlift.server.docs import build_body_spec
+from shardlift.server.names import is_valid_ref
+from shardlift.server.native.access import CallerDep, resolve_caller_cluster
 from shardlift.server.native.schemas.base import Document, Text
 from shardlift.server.native.schemas.checks import FindingDocument, HopReportDocument
 from shardlift.server.native.schemas.requests import StartResponse, UpgradePathBody, UpgradeResponse
 from shardlift.server.native.schemas.summaries import StateName, SummaryDocument
 from shardlift.server.native.schemas.tasks import UpgradePathDocument
-from shardlift.server.native.upgrade_paths import path_document
-from shardlift.server.native.upgrades import upgrade_request_of
-from shardlift.service.tasks.upgrade_resolution import require_group
+from shardlift.server.native.upgrade_paths import build_upgrade_path_document
+from shardlift.server.native.upgrades import build_upgrade_request
+from shardlift.service.tasks.upgrade_resolution import validate_group
 from shardlift.service.tasks.upgrades import Upgrades
-from shardlift.summary import of_group
-from shardlift.summary.of_group import Line
-from shardlift.summary.way_back import warn_of_missing_snapshots
+from shardlift.summary import group_summary
+from shardlift.summary.group_summary import GroupMemberLine
+from shardlift.summary.recovery_options import list_snapshot_warnings
 
 router = APIRouter(prefix="/api/v1/groups", tags=["native"])
 
@@ -42,14 +42,14 @@ class GroupBody(UpgradePathBody):
     )
 
 
-class _OfCluster(Document):
+class _ClusterFields(Document):
     cluster_id: str = Field(description="Cluster ID")
     name: str = Field(description="Name")
     state: StateName
     text: Text = Field(description="Human-readable status line")
 
 
-class CheckedClusterDocument(_OfCluster):
+class CheckedClusterDocument(_ClusterFields):
     """One cluster of a possible group."""
 
     ok: bool = Field(description="Whether it could start now")
@@ -64,7 +64,7 @@ class GroupCheckDocument(UpgradeResponse):
     clusters: list[CheckedClusterDocument] = Field(description="In order")
 
 
-class MemberDocument(_OfCluster):
+class MemberDocument(_ClusterFields):
     """One cluster of a group."""
 
     route: UpgradePathDocument = Field(description="Its upgrade path")
@@ -87,60 +87,70 @@ class StartedGroupDocument(GroupDocument, StartResponse):
     findings: list[FindingDocument] = Field(description="The warnings of its initial check")
 
 
-@router.post("/checks", summary="Checks the upgrade of several clusters", openapi_extra=body_of(GroupBody))
-@serves(Upgrades.check_group)
-async def check_group(caller: SignedIn) -> GroupCheckDocument:
+@router.post("/checks", summary="Checks the upgrade of several clusters", openapi_extra=build_body_spec(GroupBody))
+@authorize_as(Upgrades.check_group)
+async def check_group(caller: CallerDep) -> GroupCheckDocument:
     """Makes no changes."""
-    body, requests = await _requests(caller)
-    found = await caller.service.upgrades.check_group(requests)
+    body, requests = await _parse_requests(caller)
+    checks = await caller.service.upgrades.check_group(requests)
     clusters = [
-        _fields(of_group.checked_line(one, snapshot=body.snapshot)) | {"ok": one.ready, "hops": one.hops}
-        for one in found
+        _build_cluster_fields(group_summary.describe_member_check(check, snapshot=body.snapshot))
+        | {"ok": check.is_ready, "hops": check.hops}
+        for check in checks
     ]
-    verdict = of_group.verdict(found, snapshot=body.snapshot)
-    result = {"ok": all(one.ready for one in found), "summary": verdict, "clusters": clusters}
-    return body.annotate(GroupCheckDocument.model_validate(result))
+    summary = group_summary.build_group_verdict(checks, snapshot=body.snapshot)
+    result = {"ok": all(check.is_ready for check in checks), "summary": summary, "clusters": clusters}
+    return body.add_ignored_fields(GroupCheckDocument.model_validate(result))
 
 
-@router.post("", summary="Upgrades several clusters in sequence", status_code=202, openapi_extra=body_of(GroupBody))
-@serves(Upgrades.start_group)
-async def begin_group(caller: SignedIn) -> StartedGroupDocument:
+@router.post(
+    "", summary="Upgrades several clusters in sequence", status_code=202, openapi_extra=build_body_spec(GroupBody)
+)
+@authorize_as(Upgrades.start_group)
+async def begin_group(caller: CallerDep) -> StartedGroupDocument:
     """Checks all clusters, and starts none if one is blocked. Each starts after the previous one has succeeded."""
-    body, requests = await _requests(caller)
+    body, requests = await _parse_requests(caller)
     started = await caller.service.upgrades.start_group(requests)
     assert started.group_id is not None, "it is a group"
     document = StartedGroupDocument.model_validate(
-        await _describe(caller, started.group_id) | {"findings": started.warnings}
+        await _load_group_fields(caller, started.group_id) | {"findings": started.warnings}
     )
-    document.snapshot_warnings = warn_of_missing_snapshots(started.checks, snapshot=body.snapshot)
-    return body.annotate(document)
+    document.snapshot_warnings = list_snapshot_warnings(started.checks, snapshot=body.snapshot)
+    return body.add_ignored_fields(document)
 
 
 @router.get("/{group_id}", summary="A group and the progress of its clusters")
-@serves(Right.READ)
-async def show_group(group_id: Annotated[str, Path(description="ID of the group")], caller: SignedIn) -> GroupDocument:
+@authorize_as(Permission.READ)
+async def show_group(group_id: Annotated[str, Path(description="ID of the group")], caller: CallerDep) -> GroupDocument:
     """To change it, use the upgrade paths and tasks of its clusters."""
-    if not is_name(group_id):
+    if not is_valid_ref(group_id):
         raise NotFoundError("group not found")
-    return GroupDocument.model_validate(await _describe(caller, group_id))
+    return GroupDocument.model_validate(await _load_group_fields(caller, group_id))
 
 
-async def _requests(caller: Caller) -> tuple[GroupBody, Sequence[UpgradeRequest]]:
-    body = native_parsed(GroupBody, caller.body)
-    found = {ref: await located(ref, caller) for ref in dict.fromkeys(body.clusters)}
-    require_group([found[ref].cluster for ref in body.clusters])
-    return body, [upgrade_request_of(one, body) for one in found.values()]
+async def _parse_requests(caller: Caller) -> tuple[GroupBody, Sequence[UpgradeRequest]]:
+    body = parse_native_body(GroupBody, caller.body)
+    found = {ref: await resolve_caller_cluster(ref, caller) for ref in dict.fromkeys(body.clusters)}
+    validate_group([found[ref].cluster for ref in body.clusters])
+    return body, [build_upgrade_request(one, body) for one in found.values()]
 
 
-def _fields(line: Line) -> dict[str, object]:
+def _build_cluster_fields(line: GroupMemberLine) -> dict[str, object]:
     return {"cluster_id": line.cluster.id, "name": line.cluster.name, "state": line.state, "text": line.text}
 
 
-async def _describe(caller: Caller, group_id: str) -> dict[str, object]:
-    members = await caller.service.groups.members(group_id, caller.scope)
-    summary, lines = await of_group.progress(caller.service, members, may_act=may(Right.RUN_TASKS))
+async def _load_group_fields(caller: Caller, group_id: str) -> dict[str, object]:
+    members = await caller.service.groups.list_members(group_id, caller.scope)
+    summary, lines = await group_summary.summarize_group_progress(
+        caller.service, members, may_act=has_permission(Permission.RUN_TASKS)
+    )
     clusters = [
-        _fields(line) | {"route": await path_document(caller.service, one.path)}
-        for one, line in zip(members, lines, strict=True)
+        _build_cluster_fields(line) | {"route": await build_upgrade_path_document(caller.service, member.path)}
+        for member, line in zip(members, lines, strict=True)
     ]
-    return {"group_id": group_id, "status": of_group.status_of(members), "summary": summary, "clusters": clusters}
+    return {
+        "group_id": group_id,
+        "status": group_summary.get_group_status(members),
+        "summary": summary,
+        "clusters": clusters,
+    }

@@ -8,14 +8,14 @@ from typing import Annotated
 from fastapi import APIRouter, Path
 from pydantic import BaseModel, Field
 
-from shardlift.access.rights import Right, serves
+from shardlift.access.permissions import Permission, authorize_as
 from shardlift.model import Image
 from shardlift.server.auth.callers import Caller
-from shardlift.server.bodies import native_parsed
-from shardlift.server.docs import body_of
-from shardlift.server.native.access import SignedIn
+from shardlift.server.bodies import parse_native_body
+from shardlift.server.docs import build_body_spec
+from shardlift.server.native.access import CallerDep
 from shardlift.server.native.operations import OperationDocument
-from shardlift.server.native.schemas.base import Body, ImageDocument
+from shardlift.server.native.schemas.base import ImageDocument, RequestBody
 from shardlift.service.home.images import ImageFiles
 from shardlift.service.service import Service
 
@@ -44,7 +44,7 @@ class NewReleases(BaseModel):
     releases: list[str] = Field(description="Such as `opensearch:3.8.0`, the newest of each engine first")
 
 
-class AddImageBody(Body):
+class AddImageBody(RequestBody):
     """A custom image."""
 
     file: str = Field(
@@ -57,48 +57,53 @@ class AddImageBody(Body):
 
 
 @router.get("", summary="Engine images in the catalog")
-@serves(Right.READ)
-async def list_images(caller: SignedIn) -> StoredImagePage:
+@authorize_as(Permission.READ)
+async def list_images(caller: CallerDep) -> StoredImagePage:
     """All images, the most recommended first."""
-    images = await _stored(caller, caller.service.backend.images())
+    images = await _build_image_documents(caller, caller.service.backend.list_images())
     return StoredImagePage(total=len(images), images=images)
 
 
 @router.get("/{image}", summary="An engine image")
-@serves(Right.READ)
-async def show_image(caller: SignedIn, image: ImageRef) -> StoredImageDocument:
+@authorize_as(Permission.READ)
+async def show_image(caller: CallerDep, image: ImageRef) -> StoredImageDocument:
     """404 if it is not in the catalog."""
-    return (await _stored(caller, [caller.service.backend.image(image)]))[0]
+    return (await _build_image_documents(caller, [caller.service.backend.get_image(image)]))[0]
 
 
-@router.post("", summary="Adds an image to the catalog", status_code=201, openapi_extra=body_of(AddImageBody))
-@serves(ImageFiles.add)
-async def add_image(caller: SignedIn) -> StoredImageDocument:
+@router.post("", summary="Adds an image to the catalog", status_code=201, openapi_extra=build_body_spec(AddImageBody))
+@authorize_as(ImageFiles.add)
+async def add_image(caller: CallerDep) -> StoredImageDocument:
     """Only for the owner of the state directory, because the server reads this file with its own permissions, and nodes
     run its contents.
     """
-    body = native_parsed(AddImageBody, caller.body)
-    return (await _stored(caller, [await caller.service.image_files.add(body.file, body.description)]))[0]
+    body = parse_native_body(AddImageBody, caller.body)
+    return (await _build_image_documents(caller, [await caller.service.image_files.add(body.file, body.description)]))[
+        0
+    ]
 
 
 @router.post("/refresh", summary="Checks for new releases")
-@serves(ImageFiles.newer)
-async def refresh_images(caller: SignedIn) -> NewReleases:
+@authorize_as(ImageFiles.fetch_newer_releases)
+async def refresh_images(caller: CallerDep) -> NewReleases:
     """Only for administrators. Queries the Maven repository, and makes no changes. 502 if it does not respond."""
-    return NewReleases(releases=list(await caller.service.image_files.newer(caller.service.backend.images())))
+    return NewReleases(
+        releases=list(await caller.service.image_files.fetch_newer_releases(caller.service.backend.list_images()))
+    )
 
 
 @router.post("/{image}/pull", summary="Downloads an image", status_code=202)
-@serves(Service.begin_pull)
-async def pull_image(caller: SignedIn, image: ImageRef) -> OperationDocument:
+@authorize_as(Service.start_image_pull)
+async def pull_image(caller: CallerDep, image: ImageRef) -> OperationDocument:
     """Only for administrators. The operation reports its progress, verifies the digest and unpacks the engine."""
-    return OperationDocument.model_validate(caller.service.begin_pull(image))
+    return OperationDocument.model_validate(caller.service.start_image_pull(image))
 
 
-async def _stored(caller: Caller, images: Sequence[Image]) -> list[StoredImageDocument]:
+async def _build_image_documents(caller: Caller, images: Sequence[Image]) -> list[StoredImageDocument]:
     files = caller.service.image_files
-    pulled, extras = await files.pulled(images), await files.extras(images)
-    shown = [StoredImageDocument.of(image) for image in images]
+    pulled, extras = await files.list_pulled_ids(images), await files.list_extras(images)
+    documents = [StoredImageDocument.from_image(image) for image in images]
     return [
-        one.model_copy(update={"pulled": one.image_id in pulled, "extras": list(extras[one.image_id])}) for one in shown
+        doc.model_copy(update={"pulled": doc.image_id in pulled, "extras": list(extras[doc.image_id])})
+        for doc in documents
     ]

@@ -11,23 +11,23 @@ from typing import Annotated
 from fastapi import APIRouter, Path, Query, Request, Response
 from pydantic import Field
 
-from shardlift.access.agencies import Agencies
-from shardlift.access.audit import Audit
-from shardlift.access.keys import OVERLAP_DEFAULT_S, Keys
-from shardlift.access.rights import Right, serves
+from shardlift.access.agencies import AgencyService
+from shardlift.access.audit import AuditLog
+from shardlift.access.keys import OVERLAP_DEFAULT_S, KeyService
+from shardlift.access.permissions import Permission, authorize_as
 from shardlift.server.auth.callers import Caller
-from shardlift.server.bodies import native_parsed
-from shardlift.server.docs import body_of
-from shardlift.server.native.access import Limit, SignedIn, Start, one_project
-from shardlift.server.native.projects import CredentialsDocument, shown_once
-from shardlift.server.native.schemas.base import Body, Document
+from shardlift.server.bodies import parse_native_body
+from shardlift.server.docs import build_body_spec
+from shardlift.server.native.access import CallerDep, Limit, Start, resolve_target_project
+from shardlift.server.native.projects import CredentialsDocument, build_credentials_response
+from shardlift.server.native.schemas.base import Document, RequestBody
 
 router = APIRouter(prefix="/api/v1", tags=["native"])
 
 Ak = Annotated[str, Path(description="The access key's ID")]
 
 
-class KeyBody(Body):
+class KeyBody(RequestBody):
     """A new key of a project."""
 
     name: str = Field(default="", description="Purpose of the key; at most 64 printable characters")
@@ -35,7 +35,7 @@ class KeyBody(Body):
     viewer: bool = Field(default=False, strict=True, description="Whether it is read-only")
 
 
-class RotateBody(Body):
+class RotateBody(RequestBody):
     """A new secret and token for a key."""
 
     overlap_s: int = Field(
@@ -45,7 +45,7 @@ class RotateBody(Body):
     )
 
 
-class AgencyBody(Body):
+class AgencyBody(RequestBody):
     """A new agency."""
 
     name: str = Field(description="1 to 64 letters, digits, - or _")
@@ -128,35 +128,37 @@ class AuditPage(Document):
 
 
 @router.get("/keys", summary="The project's keys, without secrets")
-@serves(Right.READ)
-async def list_keys(caller: SignedIn) -> KeyList:
+@authorize_as(Permission.READ)
+async def list_keys(caller: CallerDep) -> KeyList:
     """Oldest first."""
     keys = await caller.service.keys.list(caller.scope)
     return KeyList(total=len(keys), keys=keys)
 
 
-@router.post("/keys", summary="Creates a key", status_code=201, openapi_extra=body_of(KeyBody))
-@serves(Keys.create)
-async def create_key(request: Request, response: Response, caller: SignedIn) -> CredentialsDocument:
+@router.post("/keys", summary="Creates a key", status_code=201, openapi_extra=build_body_spec(KeyBody))
+@authorize_as(KeyService.create)
+async def create_key(request: Request, response: Response, caller: CallerDep) -> CredentialsDocument:
     """Only for administrators. The secrets are returned only once."""
-    body = native_parsed(KeyBody, caller.body)
-    made = await caller.service.keys.create(await one_project(caller), **body.model_dump())
-    return await shown_once(request, response, caller, made)
+    body = parse_native_body(KeyBody, caller.body)
+    credentials = await caller.service.keys.create(await resolve_target_project(caller), **body.model_dump())
+    return await build_credentials_response(request, response, caller, credentials)
 
 
-@router.post("/keys/{ak}/rotate", summary="Rotates the secret and token of a key", openapi_extra=body_of(RotateBody))
-@serves(Keys.rotate)
-async def rotate_key(request: Request, response: Response, caller: SignedIn, ak: Ak) -> CredentialsDocument:
+@router.post(
+    "/keys/{ak}/rotate", summary="Rotates the secret and token of a key", openapi_extra=build_body_spec(RotateBody)
+)
+@authorize_as(KeyService.rotate)
+async def rotate_key(request: Request, response: Response, caller: CallerDep, ak: Ak) -> CredentialsDocument:
     """Only for administrators. Secrets from before the previous rotation are revoked immediately."""
-    body = native_parsed(RotateBody, caller.body)
-    made = await caller.service.keys.rotate(ak, body.overlap_s, caller.scope)
-    return await shown_once(request, response, caller, made)
+    body = parse_native_body(RotateBody, caller.body)
+    credentials = await caller.service.keys.rotate(ak, body.overlap_s, caller.scope)
+    return await build_credentials_response(request, response, caller, credentials)
 
 
 @router.delete("/keys/{ak}", summary="Revokes a key")
-@serves(Keys.revoke)
+@authorize_as(KeyService.revoke)
 async def revoke_key(
-    caller: SignedIn,
+    caller: CallerDep,
     ak: Ak,
     last: Annotated[bool, Query(description="Revoke it even if it is the project's last key")] = False,
 ) -> KeyDocument:
@@ -165,46 +167,48 @@ async def revoke_key(
 
 
 @router.get("/agencies", summary="The project's agencies")
-@serves(Right.READ)
-async def list_agencies(caller: SignedIn) -> AgencyList:
+@authorize_as(Permission.READ)
+async def list_agencies(caller: CallerDep) -> AgencyList:
     """Sorted by name."""
-    return await _agencies(caller, await one_project(caller))
+    return await _load_agency_list(caller, await resolve_target_project(caller))
 
 
-@router.post("/agencies", summary="Creates an agency", status_code=201, openapi_extra=body_of(AgencyBody))
-@serves(Agencies.create)
-async def create_agency(caller: SignedIn) -> AgencyList:
+@router.post("/agencies", summary="Creates an agency", status_code=201, openapi_extra=build_body_spec(AgencyBody))
+@authorize_as(AgencyService.create)
+async def create_agency(caller: CallerDep) -> AgencyList:
     """Only for administrators. Once an agency exists, CSS requests must specify one. Returns all agencies."""
-    body = native_parsed(AgencyBody, caller.body)
-    project_id = await one_project(caller)
+    body = parse_native_body(AgencyBody, caller.body)
+    project_id = await resolve_target_project(caller)
     await caller.service.agencies.create(project_id, body.name, tuple(body.actions))
-    return await _agencies(caller, project_id)
+    return await _load_agency_list(caller, project_id)
 
 
 @router.delete("/agencies/{agency}", summary="Deletes an agency")
-@serves(Agencies.delete)
-async def delete_agency(caller: SignedIn, agency: Annotated[str, Path(description="Name of the agency")]) -> AgencyList:
+@authorize_as(AgencyService.delete)
+async def delete_agency(
+    caller: CallerDep, agency: Annotated[str, Path(description="Name of the agency")]
+) -> AgencyList:
     """Only for administrators. Returns the remaining agencies. If there are none, CSS requests can specify any name."""
-    project_id = await one_project(caller)
+    project_id = await resolve_target_project(caller)
     await caller.service.agencies.delete(project_id, agency)
-    return await _agencies(caller, project_id)
+    return await _load_agency_list(caller, project_id)
 
 
 @router.get("/audit", summary="The project's audit log")
-@serves(Right.READ)
-async def list_audit(caller: SignedIn, start: Start = 1, limit: Limit = 100) -> AuditPage:
+@authorize_as(Permission.READ)
+async def list_audit(caller: CallerDep, start: Start = 1, limit: Limit = 100) -> AuditPage:
     """Accepted and rejected changes and failed sign-ins, newest first."""
     page = await caller.service.audit.list(caller.scope, start=start, limit=limit)
     return AuditPage(total=page.total, records=page.items)
 
 
 @router.get("/audit/verification", summary="Verifies the audit log")
-@serves(Audit.verify)
-async def verify_audit(caller: SignedIn) -> VerifiedDocument:
+@authorize_as(AuditLog.verify)
+async def verify_audit(caller: CallerDep) -> VerifiedDocument:
     """Only for administrators. Compares all records of all projects with their digests."""
     return VerifiedDocument.model_validate(await caller.service.audit.verify())
 
 
-async def _agencies(caller: Caller, project_id: str) -> AgencyList:
+async def _load_agency_list(caller: Caller, project_id: str) -> AgencyList:
     agencies = await caller.service.agencies.list(project_id)
     return AgencyList(total=len(agencies), agencies=agencies)

@@ -7,21 +7,21 @@ from typing import Annotated, Literal
 from fastapi import APIRouter
 from pydantic import BeforeValidator, Field
 
-from shardlift.access.rights import serves
+from shardlift.access.permissions import authorize_as
 from shardlift.model import InstanceType, Policy
 from shardlift.model.requests import MigrateRequest, Move, ReplaceRequest, RestartRequest
-from shardlift.model.values import match_keyword, spelled
-from shardlift.server.auth.callers import Located
-from shardlift.server.bodies import native_parsed
-from shardlift.server.css.schemas import Truth
-from shardlift.server.docs import body_of
-from shardlift.server.native.access import OfCluster
-from shardlift.server.native.policies import with_policy
-from shardlift.server.native.schemas.base import Body
+from shardlift.model.values import match_keyword, normalize_keyword
+from shardlift.server.auth.callers import ClusterCaller
+from shardlift.server.bodies import parse_native_body
+from shardlift.server.css.schemas import LenientBool
+from shardlift.server.docs import build_body_spec
+from shardlift.server.native.access import ClusterDep
+from shardlift.server.native.policies import apply_request_policy
+from shardlift.server.native.schemas.base import RequestBody
 from shardlift.server.native.schemas.checks import CheckAnswer
 from shardlift.server.native.schemas.requests import PolicyBody
 from shardlift.server.native.schemas.tasks import TaskDocument
-from shardlift.server.native.summaries import refused_as_checked, with_verdict
+from shardlift.server.native.summaries import attach_summary, summarize_refusal
 from shardlift.service.service import Service
 from shardlift.summary import summaries
 
@@ -29,7 +29,7 @@ router = APIRouter(prefix="/api/v1/clusters/{cluster}", tags=["native"])
 _AS_NODE_TYPE = BeforeValidator(lambda word: str(match_keyword(word, InstanceType)))
 
 
-class MigrateBody(Body):
+class MigrateBody(RequestBody):
     """A zone change."""
 
     source: str = Field(min_length=1, max_length=1024, description="Current zone of the nodes")
@@ -45,7 +45,7 @@ class MigrateBody(Body):
     policy: PolicyBody = Field(default_factory=PolicyBody, description="Gates, windows, and who does the work")
 
 
-class ReplaceBody(Body):
+class ReplaceBody(RequestBody):
     """The replacement of a node."""
 
     node: str = Field(min_length=1, max_length=128, description="Name or ID of the node")
@@ -60,10 +60,10 @@ class ReplaceBody(Body):
     policy: PolicyBody = Field(default_factory=PolicyBody, description="Gates, windows, and who does the work")
 
 
-class RestartBody(Body):
+class RestartBody(RequestBody):
     """The nodes to restart; without a body, all of them."""
 
-    by: Annotated[Literal["role", "node", "az"], BeforeValidator(spelled)] = Field(
+    by: Annotated[Literal["role", "node", "az"], BeforeValidator(normalize_keyword)] = Field(
         default="role", description="The type of selector in `value`"
     )
     value: str = Field(
@@ -76,81 +76,83 @@ class RestartBody(Body):
         description="Script on the server that each host runs while its node is stopped; only for the owner of the "
         "state directory",
     )
-    reboot: Truth = Field(default=False, description="Reboot each host while its node is stopped")
+    reboot: LenientBool = Field(default=False, description="Reboot each host while its node is stopped")
 
 
-@router.post("/migrate", summary="Starts a zone change", status_code=202, openapi_extra=body_of(MigrateBody))
-@serves(Service.move)
-async def migrate(found: OfCluster) -> TaskDocument:
+@router.post("/migrate", summary="Starts a zone change", status_code=202, openapi_extra=build_body_spec(MigrateBody))
+@authorize_as(Service.start_move)
+async def migrate(found: ClusterDep) -> TaskDocument:
     """Responds after all checks, with the RUNNING task."""
-    return await _begin(found, _migration(found))
+    return await _start_task(found, _parse_migrate_request(found))
 
 
 @router.post(
-    "/replace", summary="Starts the replacement of a node", status_code=202, openapi_extra=body_of(ReplaceBody)
+    "/replace", summary="Starts the replacement of a node", status_code=202, openapi_extra=build_body_spec(ReplaceBody)
 )
-@serves(Service.move)
-async def replace(found: OfCluster) -> TaskDocument:
+@authorize_as(Service.start_move)
+async def replace(found: ClusterDep) -> TaskDocument:
     """The new node has the same ID, name and address as the old one."""
-    return await _begin(found, _replacement(found))
+    return await _start_task(found, _parse_replace_request(found))
 
 
-@router.post("/restart", summary="Starts a rolling restart", status_code=202, openapi_extra=body_of(RestartBody))
-@serves(Service.move)
-async def restart(found: OfCluster) -> TaskDocument:
+@router.post(
+    "/restart", summary="Starts a rolling restart", status_code=202, openapi_extra=build_body_spec(RestartBody)
+)
+@authorize_as(Service.start_move)
+async def restart(found: ClusterDep) -> TaskDocument:
     """Refused if a shard would lose its last started copy during the restart."""
-    return await _begin(found, _restart(found))
+    return await _start_task(found, _parse_restart_request(found))
 
 
 @router.post(
-    "/migrate/checks", summary="All checks and the dry run of a zone change", openapi_extra=body_of(MigrateBody)
+    "/migrate/checks", summary="All checks and the dry run of a zone change", openapi_extra=build_body_spec(MigrateBody)
 )
-@serves(Service.check_move)
-async def check_migrate(found: OfCluster) -> CheckAnswer:
+@authorize_as(Service.check_move)
+async def check_migrate(found: ClusterDep) -> CheckAnswer:
     """Makes no changes."""
-    return await _check(found, _migration(found))
+    return await _run_checks(found, _parse_migrate_request(found))
 
 
 @router.post(
-    "/replace/checks", summary="All checks and the dry run of a replacement", openapi_extra=body_of(ReplaceBody)
+    "/replace/checks", summary="All checks and the dry run of a replacement", openapi_extra=build_body_spec(ReplaceBody)
 )
-@serves(Service.check_move)
-async def check_replace(found: OfCluster) -> CheckAnswer:
+@authorize_as(Service.check_move)
+async def check_replace(found: ClusterDep) -> CheckAnswer:
     """Makes no changes."""
-    return await _check(found, _replacement(found))
+    return await _run_checks(found, _parse_replace_request(found))
 
 
-@router.post("/restart/checks", summary="All checks of a restart", openapi_extra=body_of(RestartBody))
-@serves(Service.check_move)
-async def check_restart(found: OfCluster) -> CheckAnswer:
+@router.post("/restart/checks", summary="All checks of a restart", openapi_extra=build_body_spec(RestartBody))
+@authorize_as(Service.check_move)
+async def check_restart(found: ClusterDep) -> CheckAnswer:
     """Makes no changes."""
-    return await _check(found, _restart(found))
+    return await _run_checks(found, _parse_restart_request(found))
 
 
-def _migration(found: Located) -> MigrateRequest:
-    body = native_parsed(MigrateBody, found.body)
+def _parse_migrate_request(found: ClusterCaller) -> MigrateRequest:
+    body = parse_native_body(MigrateBody, found.body)
     request = MigrateRequest(found.cluster.id, body.source, body.target, body.inst_type, backup_check=body.backup_check)
-    return with_policy(found, request, body.policy)
+    return apply_request_policy(found, request, body.policy)
 
 
-def _replacement(found: Located) -> ReplaceRequest:
-    body = native_parsed(ReplaceBody, found.body)
+def _parse_replace_request(found: ClusterCaller) -> ReplaceRequest:
+    body = parse_native_body(ReplaceBody, found.body)
     request = ReplaceRequest(found.cluster.id, body.node, migrate_data=body.migrate_data, host=body.host)
-    return with_policy(found, request, body.policy)
+    return apply_request_policy(found, request, body.policy)
 
 
-def _restart(found: Located) -> RestartRequest:
-    body = native_parsed(RestartBody, found.body)
+def _parse_restart_request(found: ClusterCaller) -> RestartRequest:
+    body = parse_native_body(RestartBody, found.body)
     request = RestartRequest(found.cluster.id, body.by, body.value, Policy(script=body.script, reboot=body.reboot))
-    return with_policy(found, request, body.policy)
+    return apply_request_policy(found, request, body.policy)
 
 
-async def _begin(found: Located, request: Move) -> TaskDocument:
-    with refused_as_checked(found, request):
-        return TaskDocument.of(await found.service.move(request, found.scope), found.clock.now())
+async def _start_task(found: ClusterCaller, request: Move) -> TaskDocument:
+    with summarize_refusal(found, request):
+        return TaskDocument.from_task(await found.service.start_move(request, found.scope), found.clock.now())
 
 
-async def _check(found: Located, request: Move) -> CheckAnswer:
+async def _run_checks(found: ClusterCaller, request: Move) -> CheckAnswer:
     report = await found.service.check_move(request, found.scope)
-    verdict = await summaries.of_move_check(found.service, found.cluster, request, report)
-    return with_verdict(CheckAnswer.model_validate(report), verdict)
+    summary = await summaries.summarize_move_check(found.service, found.cluster, request, report)
+    return attach_summary(CheckAnswer.model_validate(report), summary)

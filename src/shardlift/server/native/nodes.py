@@ -6,17 +6,17 @@ from typing import Annotated
 
 from fastapi import APIRouter, Path
 
-from shardlift.access.rights import Right, serves
+from shardlift.access.permissions import Permission, authorize_as
 from shardlift.errors import NotFoundError, RefusedError
-from shardlift.model.cluster import present_name
-from shardlift.server.bodies import native_parsed
-from shardlift.server.docs import body_of
-from shardlift.server.names import is_name
-from shardlift.server.native.access import Limit, OfTask, Start, ToCheck
+from shardlift.model.cluster import normalize_node_name
+from shardlift.server.bodies import parse_native_body
+from shardlift.server.docs import build_body_spec
+from shardlift.server.names import is_valid_ref
+from shardlift.server.native.access import CheckClusterDep, Limit, Start, TaskDep
 from shardlift.server.native.schemas.checks import PlanDocument
 from shardlift.server.native.schemas.requests import UpgradeBody, UpgradeResponse
 from shardlift.server.native.schemas.tasks import TaskNodeDocument, TaskNodePage
-from shardlift.server.native.upgrades import upgrade_request_of
+from shardlift.server.native.upgrades import build_upgrade_request
 from shardlift.service.service import Service
 
 router = APIRouter(prefix="/api/v1", tags=["native"])
@@ -26,41 +26,41 @@ class ProposedPlanDocument(PlanDocument, UpgradeResponse):
     """The plan of an upgrade that has not started."""
 
 
-@router.post("/clusters/{cluster}/plan", summary="The plan of an upgrade", openapi_extra=body_of(UpgradeBody))
-@serves(Service.check)
-async def plan(found: ToCheck) -> ProposedPlanDocument:
+@router.post("/clusters/{cluster}/plan", summary="The plan of an upgrade", openapi_extra=build_body_spec(UpgradeBody))
+@authorize_as(Service.check)
+async def plan(found: CheckClusterDep) -> ProposedPlanDocument:
     """Makes no changes. Refused with the findings if one blocks; `checks` shows more, and never refuses."""
-    body = native_parsed(UpgradeBody, found.body)
-    report = await found.service.check(upgrade_request_of(found, body))
+    body = parse_native_body(UpgradeBody, found.body)
+    report = await found.service.check(build_upgrade_request(found, body))
     if report.plan is None:
         remedy = "send the same body to `checks` to see the whole dry run"
         raise RefusedError(
             f"cluster {found.cluster.name} cannot be upgraded to this image now", report.blocking, remedy=remedy
         )
-    return body.annotate(ProposedPlanDocument.model_validate(report.plan))
+    return body.add_ignored_fields(ProposedPlanDocument.model_validate(report.plan))
 
 
 @router.get("/tasks/{task_id}/plan", summary="The plan of a task")
-@serves(Right.READ)
-async def task_plan(task: OfTask) -> PlanDocument:
+@authorize_as(Permission.READ)
+async def task_plan(task: TaskDep) -> PlanDocument:
     """The plan is created with the task, and never changes."""
     return PlanDocument.model_validate(task.plan)
 
 
 @router.get("/tasks/{task_id}/nodes", summary="A task's nodes and their sub-steps")
-@serves(Right.READ)
-async def task_nodes(task: OfTask, start: Start = 1, limit: Limit = 10) -> TaskNodePage:
+@authorize_as(Permission.READ)
+async def task_nodes(task: TaskDep, start: Start = 1, limit: Limit = 10) -> TaskNodePage:
     """In plan order, each with its 13 sub-steps, their evidence and their progress."""
     names = task.total[start - 1 : start - 1 + limit]
-    return TaskNodePage(total=len(task.total), nodes=TaskNodeDocument.all_of(task, names))
+    return TaskNodePage(total=len(task.total), nodes=TaskNodeDocument.build_for_nodes(task, names))
 
 
 @router.get("/tasks/{task_id}/nodes/{node}", summary="One node of a task")
-@serves(Right.READ)
-async def task_node(task: OfTask, node: Annotated[str, Path(description="Name of the node")]) -> TaskNodeDocument:
+@authorize_as(Permission.READ)
+async def task_node(task: TaskDep, node: Annotated[str, Path(description="Name of the node")]) -> TaskNodeDocument:
     """With its 13 sub-steps, their evidence and their progress."""
-    node = node if node in task.total else present_name(node)
-    if not is_name(node) or node not in task.total:
+    node = node if node in task.total else normalize_node_name(node)
+    if not is_valid_ref(node) or node not in task.total:
         remedy = "GET /api/v1/tasks/{task_id}/nodes lists them"
         raise NotFoundError("node not found in this task", remedy=remedy)
-    return TaskNodeDocument.all_of(task, [node])[0]
+    return TaskNodeDocument.build_for_nodes(task, [node])[0]

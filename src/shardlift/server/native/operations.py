@@ -7,18 +7,18 @@ from typing import Annotated, Any, Literal
 from fastapi import APIRouter, Path, Query, Request
 from pydantic import BeforeValidator, Field
 
-from shardlift.access.rights import serves
+from shardlift.access.permissions import authorize_as
 from shardlift.errors import ShardliftError
-from shardlift.server.names import Whole
-from shardlift.server.native.access import SignedIn
-from shardlift.server.native.schemas.base import Document, Moment
-from shardlift.server.waiting import unless_gone, waiting_of
+from shardlift.server.long_requests import get_stream_limiter, run_until_disconnect
+from shardlift.server.names import IntegerValidator
+from shardlift.server.native.access import CallerDep
+from shardlift.server.native.schemas.base import Document, Timestamp
 from shardlift.service.operations import Operations
 
 router = APIRouter(prefix="/api/v1/operations", tags=["native"])
 
 
-def _error_document(error: ShardliftError | None) -> dict[str, object] | None:
+def _serialize_error(error: ShardliftError | None) -> dict[str, object] | None:
     return None if error is None else error.as_dict()
 
 
@@ -37,36 +37,36 @@ class OperationDocument(Document):
     done_queries: int | None = Field(description="Queries completed on one version; null unless it is a comparison")
     total_queries: int | None = Field(description="Total number of queries")
     cluster_id: str | None = Field(description="ID of the new cluster, once it is complete")
-    begun_at: Moment = Field(description="ISO 8601, UTC")
-    ended_at: Moment | None = Field(description="ISO 8601, UTC; null while it is running")
-    error: Annotated[dict[str, Any] | None, BeforeValidator(_error_document)] = Field(
+    begun_at: Timestamp = Field(description="ISO 8601, UTC")
+    ended_at: Timestamp | None = Field(description="ISO 8601, UTC; null while it is running")
+    error: Annotated[dict[str, Any] | None, BeforeValidator(_serialize_error)] = Field(
         description="Why it failed, with the keys `error`, `message`, `field`, `value`, `remedy` and `findings`"
     )
 
 
 @router.get("/{operation_id}", summary="An operation, immediately or when it ends")
-@serves(Operations.show)
+@authorize_as(Operations.show)
 async def show_operation(
     request: Request,
-    caller: SignedIn,
+    caller: CallerDep,
     operation_id: Annotated[str, Path(description="ID of the operation")],
     wait_s: Annotated[
-        Annotated[int, Field(ge=0, le=60)], Whole, Query(description="Seconds to wait for it to end")
+        Annotated[int, Field(ge=0, le=60)], IntegerValidator, Query(description="Seconds to wait for it to end")
     ] = 0,
 ) -> OperationDocument:
     """Only for administrators. Except for rebuilds and comparisons, only the server that runs it can show it."""
     operations = caller.service.operations
-    found = await operations.show(operation_id)
-    if wait_s > 0 and found.ended_at is None:
-        with waiting_of(request).slot(caller.project_id):
-            found = await unless_gone(request, operations.show(operation_id, wait_s), otherwise=found)
-    return OperationDocument.model_validate(found)
+    operation = await operations.show(operation_id)
+    if wait_s > 0 and operation.ended_at is None:
+        with get_stream_limiter(request).reserve_slot(caller.project_id):
+            operation = await run_until_disconnect(request, operations.show(operation_id, wait_s), otherwise=operation)
+    return OperationDocument.model_validate(operation)
 
 
 @router.delete("/{operation_id}", summary="Aborts an operation")
-@serves(Operations.abort)
+@authorize_as(Operations.abort)
 async def abort_operation(
-    caller: SignedIn, operation_id: Annotated[str, Path(description="ID of the operation")]
+    caller: CallerDep, operation_id: Annotated[str, Path(description="ID of the operation")]
 ) -> OperationDocument:
     """Only for administrators. Responds when the operation has cleaned up. Has no effect on a finished operation."""
     return OperationDocument.model_validate(await caller.service.operations.abort(operation_id))

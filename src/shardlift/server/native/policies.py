@@ -6,17 +6,17 @@ from dataclasses import replace
 from typing import TypeVar
 
 from shardlift.model.requests import MigrateRequest, ReplaceRequest, RestartRequest, UpgradeRequest
-from shardlift.server.auth.callers import Located
+from shardlift.server.auth.callers import ClusterCaller
 from shardlift.server.native.schemas.requests import PolicyBody
-from shardlift.service.rights import permit_values
+from shardlift.service.permissions import authorize_request_values
 
 Asked = TypeVar("Asked", UpgradeRequest, MigrateRequest, ReplaceRequest, RestartRequest)
 
 
-def with_policy(found: Located, request: Asked, body: PolicyBody, *, canary: bool = False) -> Asked:
+def apply_request_policy(found: ClusterCaller, request: Asked, body: PolicyBody, *, canary: bool = False) -> Asked:
     """Return the request with the body's policy applied. `canary` is the default if the body omits it."""
     policy = replace(request.policy, by_hand=body.by_hand, host_command=body.host_command, downtime=body.downtime)
     # Authorize first, so that a 403 takes precedence over a 400 for an invalid gate or window.
-    permit_values(found.service.spare_hosts, found.cluster, replace(request, policy=policy))
+    authorize_request_values(found.service.spare_hosts, found.cluster, replace(request, policy=policy))
     canary = canary and not body.downtime if body.canary is None else body.canary
     return replace(request, policy=replace(policy, canary=canary, gates=body.limits.gates, windows=body.limits.windows))

@@ -7,21 +7,21 @@ from dataclasses import replace
 from fastapi import APIRouter, Request, Response
 from pydantic import BaseModel, Field
 
-from shardlift.access.keys import Keys
-from shardlift.access.rights import Level, serves
+from shardlift.access.keys import KeyService
+from shardlift.access.permissions import AccessLevel, authorize_as
 from shardlift.model.requests import Credentials
 from shardlift.server.auth.callers import Caller
-from shardlift.server.bodies import native_parsed
-from shardlift.server.docs import body_of
-from shardlift.server.native.access import SignedIn
-from shardlift.server.native.schemas.base import Body, Document
-from shardlift.service.home.profile import keep_profile
+from shardlift.server.bodies import parse_native_body
+from shardlift.server.docs import build_body_spec
+from shardlift.server.native.access import CallerDep
+from shardlift.server.native.schemas.base import Document, RequestBody
+from shardlift.service.home.profile import save_profile_secrets
 from shardlift.service.service import Service
 
 router = APIRouter(prefix="/api/v1", tags=["native"])
 
 
-class ProjectBody(Body):
+class ProjectBody(RequestBody):
     """A new project."""
 
     name: str = Field(description="1 to 64 printable characters")
@@ -69,45 +69,51 @@ class RotatedDocument(BaseModel):
     secrets: int = Field(description="Number of access keys that it encrypted")
 
 
-async def shown_once(request: Request, response: Response, caller: Caller, made: Credentials) -> CredentialsDocument:
+async def build_credentials_response(
+    request: Request, response: Response, caller: Caller, credentials: Credentials
+) -> CredentialsDocument:
     """Build an uncacheable response with new credentials, and update the local profile if they belong in it."""
     response.headers["Cache-Control"] = "no-store"
-    shown = replace(made, url=str(request.base_url).rstrip("/"))
-    key = await caller.service.keys.find(made.ak)
-    await keep_profile(caller.service, shown, first=caller.level is Level.OWNER and not (key and key.viewer))
-    return CredentialsDocument.model_validate(shown)
+    with_url = replace(credentials, url=str(request.base_url).rstrip("/"))
+    key = await caller.service.keys.find(credentials.ak)
+    await save_profile_secrets(
+        caller.service, with_url, first=caller.level is AccessLevel.OWNER and not (key and key.viewer)
+    )
+    return CredentialsDocument.model_validate(with_url)
 
 
 @router.get("/projects", summary="All projects")
-@serves(Service.projects)
-async def list_projects(caller: SignedIn) -> ProjectList:
+@authorize_as(Service.list_projects)
+async def list_projects(caller: CallerDep) -> ProjectList:
     """Only for administrators."""
-    found = await caller.service.projects()
-    return ProjectList(total=len(found), projects=found)
+    projects = await caller.service.list_projects()
+    return ProjectList(total=len(projects), projects=projects)
 
 
-@router.post("/projects", summary="Creates a project with one key", status_code=201, openapi_extra=body_of(ProjectBody))
-@serves(Service.create_project)
-async def create_project(request: Request, response: Response, caller: SignedIn) -> CredentialsDocument:
+@router.post(
+    "/projects", summary="Creates a project with one key", status_code=201, openapi_extra=build_body_spec(ProjectBody)
+)
+@authorize_as(Service.create_project)
+async def create_project(request: Request, response: Response, caller: CallerDep) -> CredentialsDocument:
     """Only for administrators. The key is a regular key of the new project."""
-    body = native_parsed(ProjectBody, caller.body)
-    return await shown_once(request, response, caller, await caller.service.create_project(body.name))
+    body = parse_native_body(ProjectBody, caller.body)
+    return await build_credentials_response(request, response, caller, await caller.service.create_project(body.name))
 
 
 @router.get("/masterkey", summary="The master key's file and IDs")
-@serves(Keys.check)
-async def show_master_key(caller: SignedIn) -> MasterKeyDocument:
+@authorize_as(KeyService.verify_master_key)
+async def show_master_key(caller: CallerDep) -> MasterKeyDocument:
     """Only for the owner of the state directory. Decrypts every secret, and fails if one cannot be decrypted."""
     keys = caller.service.keys
-    secrets = await keys.check()
+    secrets = await keys.verify_master_key()
     file = str(caller.service.settings.master_key_path)
-    return MasterKeyDocument(file=file, key_ids=list(keys.master_ids()), secrets=secrets)
+    return MasterKeyDocument(file=file, key_ids=list(keys.list_master_key_ids()), secrets=secrets)
 
 
 @router.post("/masterkey/rotate", summary="Creates a new master key")
-@serves(Keys.rotate_master)
-async def rotate_master_key(caller: SignedIn) -> RotatedDocument:
+@authorize_as(KeyService.rotate_master_key)
+async def rotate_master_key(caller: CallerDep) -> RotatedDocument:
     """Only for the owner of the state directory. Encrypts every secret with the new key."""
-    old, new, count = await caller.service.keys.rotate_master()
+    old, new, count = await caller.service.keys.rotate_master_key()
     file = str(caller.service.settings.master_key_path)
     return RotatedDocument(file=file, old_id=old, new_id=new, secrets=count)

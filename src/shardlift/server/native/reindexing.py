@@ -5,19 +5,19 @@ from __future__ import annotations
 from fastapi import APIRouter
 from pydantic import Field
 
-from shardlift.access.rights import serves
-from shardlift.server.bodies import native_parsed
-from shardlift.server.docs import body_of
-from shardlift.server.native.access import OfCluster
+from shardlift.access.permissions import authorize_as
+from shardlift.server.bodies import parse_native_body
+from shardlift.server.docs import build_body_spec
+from shardlift.server.native.access import ClusterDep
 from shardlift.server.native.operations import OperationDocument
-from shardlift.server.native.schemas.base import Body, Document, ImageRef
+from shardlift.server.native.schemas.base import Document, ImageRef, RequestBody
 from shardlift.server.native.schemas.checks import FindingDocument
 from shardlift.service.tasks.reindexing import IndexRebuilder
 
 router = APIRouter(prefix="/api/v1/clusters/{cluster}/reindex", tags=["native"])
 
 
-class ReindexBody(Body):
+class ReindexBody(RequestBody):
     """The image to rebuild indices for."""
 
     image: ImageRef = Field(description="Image that must be able to open all indices")
@@ -43,17 +43,19 @@ class ReindexPlanDocument(Document):
     )
 
 
-@router.post("/checks", summary="Lists the indices that an image cannot open", openapi_extra=body_of(ReindexBody))
-@serves(IndexRebuilder.begin)
-async def check_reindex(found: OfCluster) -> ReindexPlanDocument:
+@router.post(
+    "/checks", summary="Lists the indices that an image cannot open", openapi_extra=build_body_spec(ReindexBody)
+)
+@authorize_as(IndexRebuilder.start)
+async def check_reindex(found: ClusterDep) -> ReindexPlanDocument:
     """Only for administrators. Makes no changes."""
-    image = found.service.backend.target(found.cluster, native_parsed(ReindexBody, found.body).image)
+    image = found.service.backend.get_target_image(found.cluster, parse_native_body(ReindexBody, found.body).image)
     return ReindexPlanDocument.model_validate(await found.service.rebuilder.plan(found.cluster, image))
 
 
-@router.post("", summary="Rebuilds these indices", status_code=202, openapi_extra=body_of(ReindexBody))
-@serves(IndexRebuilder.begin)
-async def begin_reindex(found: OfCluster) -> OperationDocument:
+@router.post("", summary="Rebuilds these indices", status_code=202, openapi_extra=build_body_spec(ReindexBody))
+@authorize_as(IndexRebuilder.start)
+async def begin_reindex(found: ClusterDep) -> OperationDocument:
     """Only for administrators. Deletes each old index once the new one is verified to be complete."""
-    image = found.service.backend.target(found.cluster, native_parsed(ReindexBody, found.body).image)
-    return OperationDocument.model_validate(await found.service.rebuilder.begin(found.cluster, image))
+    image = found.service.backend.get_target_image(found.cluster, parse_native_body(ReindexBody, found.body).image)
+    return OperationDocument.model_validate(await found.service.rebuilder.start(found.cluster, image))

@@ -5,9 +5,9 @@ from __future__ import annotations
 from fastapi import APIRouter
 from pydantic import Field
 
-from shardlift.access.rights import Right, serves
-from shardlift.server.native.access import OfTask, SignedIn
-from shardlift.server.native.schemas.base import Document, Moment
+from shardlift.access.permissions import Permission, authorize_as
+from shardlift.server.native.access import CallerDep, TaskDep
+from shardlift.server.native.schemas.base import Document, Timestamp
 
 router = APIRouter(prefix="/api/v1", tags=["native"])
 
@@ -17,8 +17,8 @@ class InterruptionDocument(Document):
 
     kind: str = Field(description="failure, pause, window or gates")
     reason: str = Field(description="The cause of the failure, or what the task waited for")
-    at: Moment = Field(description="ISO 8601, UTC")
-    until: Moment | None = Field(description="ISO 8601, UTC; when the task continued, otherwise null")
+    at: Timestamp = Field(description="ISO 8601, UTC")
+    until: Timestamp | None = Field(description="ISO 8601, UTC; when the task continued, otherwise null")
     node: str | None = Field(description="The node that failed; null for a wait")
     order: int | None = Field(description="The sub-step that failed; null for a wait")
 
@@ -32,12 +32,12 @@ class ReportDocument(Document):
 
 
 @router.get("/tasks/{task_id}/report", summary="The report for a task")
-@serves(Right.READ)
-async def show_report(caller: SignedIn, task: OfTask) -> ReportDocument:
+@authorize_as(Permission.READ)
+async def show_report(caller: CallerDep, task: TaskDep) -> ReportDocument:
     """What has happened so far, who requested it, and the cause of each failed attempt."""
-    from shardlift.server.web.reports import report_of  # noqa: PLC0415 - slow to import, and rarely needed
+    from shardlift.server.web.reports import build_task_report  # noqa: PLC0415 - slow to import, and rarely needed
 
-    report = await report_of(caller.service, task)
+    report = await build_task_report(caller.service, task)
     return ReportDocument.model_validate(
         {"task_id": task.id, "interruptions": report.interruptions, "html": report.html}
     )

@@ -7,17 +7,17 @@ from typing import Annotated, Literal
 from fastapi import APIRouter, Path
 from pydantic import BaseModel, ConfigDict, Field
 
-from shardlift.access.rights import Right, serves
+from shardlift.access.permissions import Permission, authorize_as
 from shardlift.model.restore import RestoreOptions
-from shardlift.model.values import listed
-from shardlift.server.bodies import native_parsed
-from shardlift.server.css.schemas import CreateSnapshotBody, Truth
-from shardlift.server.docs import body_of
-from shardlift.server.native.access import OfCluster
-from shardlift.server.native.schemas.base import Body, Document, Moment, read_from
+from shardlift.model.values import parse_comma_list
+from shardlift.server.bodies import parse_native_body
+from shardlift.server.css.schemas import CreateSnapshotBody, LenientBool
+from shardlift.server.docs import build_body_spec
+from shardlift.server.native.access import ClusterDep
+from shardlift.server.native.schemas.base import Document, RequestBody, Timestamp, make_nested_field
 from shardlift.server.native.schemas.clusters import SnapshotDocument
-from shardlift.work.restores import Restores, renaming_of
-from shardlift.work.snapshots import Snapshots
+from shardlift.work.restores import RestoreService, parse_rename_template
+from shardlift.work.snapshots import SnapshotService
 
 router = APIRouter(prefix="/api/v1/clusters/{cluster}", tags=["native"])
 
@@ -49,14 +49,14 @@ class RotationPage(BaseModel):
     rotated: list[RotationDocument] = Field(description="Empty if no repository needed rotation")
 
 
-class RestoreBody(Body):
+class RestoreBody(RequestBody):
     """What to restore, where, and under which names."""
 
     into: str = Field(default="", description="Name or ID of another cluster of the project that has the repository")
     indices: str = Field(default="", description="Names and patterns, separated by commas, such as `*,-logs-*`")
     rename: str = Field(default="", description="The new names, such as `restored-*`, where `*` is the old name")
-    replace: Truth = Field(default=False, description="Overwrite existing indices, after a safety snapshot")
-    global_state: Truth = Field(
+    replace: LenientBool = Field(default=False, description="Overwrite existing indices, after a safety snapshot")
+    global_state: LenientBool = Field(
         default=False, description="Replace the global state, and all feature states except `security`"
     )
     feature_states: str = Field(default="", description="Elasticsearch feature states to replace, separated by commas")
@@ -89,25 +89,27 @@ class BegunDocument(Document):
     """A restore that the engine has accepted."""
 
     snapshot: str = Field(description="Name of the snapshot")
-    cluster_id: str = read_from("target.id", "The cluster that restores it")
-    cluster: str = read_from("target.name", "Name")
-    indices: dict[str, str] = read_from("plan.indices", "The new name of each index, by its old one")
+    cluster_id: str = make_nested_field("target.id", "The cluster that restores it")
+    cluster: str = make_nested_field("target.name", "Name")
+    indices: dict[str, str] = make_nested_field("plan.indices", "The new name of each index, by its old one")
     aliases: bool = Field(validation_alias="has_aliases", description="Whether they get their aliases")
-    total_bytes: int | None = read_from("plan.bytes", "Size of their primaries; null if unknown")
-    left_out: list[str] = read_from("plan.left_out", "System indices that the request matches")
-    replaced: list[str] = read_from("plan.replaced", "Existing indices that it overwrites")
-    global_state: bool = read_from("plan.global_state", "Whether it replaced the global state")
-    feature_states: list[str] = read_from("plan.feature_states", "Feature states that it replaces")
+    total_bytes: int | None = make_nested_field("plan.bytes", "Size of their primaries; null if unknown")
+    left_out: list[str] = make_nested_field("plan.left_out", "System indices that the request matches")
+    replaced: list[str] = make_nested_field("plan.replaced", "Existing indices that it overwrites")
+    global_state: bool = make_nested_field("plan.global_state", "Whether it replaced the global state")
+    feature_states: list[str] = make_nested_field("plan.feature_states", "Feature states that it replaces")
     safety_snapshot: str | None = Field(description="The snapshot of what it replaces; null if there is none")
     unsaved: list[str] = Field(description="Replaced indices that cannot be restored from the safety snapshot")
-    created: list[ObjectDocument] = read_from(
+    created: list[ObjectDocument] = make_nested_field(
         "report.created", "Objects that were missing in the target, and were created"
     )
-    missing: list[MissingDocument] = read_from("report.missing", "What the application may still be missing")
-    not_needed: list[ObjectDocument] = read_from("report.not_needed", "Saved objects that these indices do not need")
-    suspended: list[SuspensionDocument] = read_from("report.suspended", "Lifecycle policies that it suspended")
-    warnings: list[str] = read_from("report.warnings", "What it skipped or could not check")
-    commands: list[str] = read_from("report.commands", "The commands and requests in its remedies and warnings")
+    missing: list[MissingDocument] = make_nested_field("report.missing", "What the application may still be missing")
+    not_needed: list[ObjectDocument] = make_nested_field(
+        "report.not_needed", "Saved objects that these indices do not need"
+    )
+    suspended: list[SuspensionDocument] = make_nested_field("report.suspended", "Lifecycle policies that it suspended")
+    warnings: list[str] = make_nested_field("report.warnings", "What it skipped or could not check")
+    commands: list[str] = make_nested_field("report.commands", "The commands and requests in its remedies and warnings")
 
 
 class RestoredIndex(Document):
@@ -126,7 +128,7 @@ class RestoreDocument(Document):
 
     snapshot: str = Field(description="Name of the snapshot")
     status: Literal["RUNNING", "SUCCESS", "FAILED"] = Field(description="FAILED: only failed shards are left")
-    started_at: Moment | None = Field(
+    started_at: Timestamp | None = Field(
         description="Start of the latest index; ISO 8601, UTC; null until one has started"
     )
     indices: list[RestoredIndex] = Field(
@@ -144,35 +146,35 @@ class RestorePage(Document):
 
 
 @router.get("/snapshots", summary="The cluster's snapshots")
-@serves(Right.READ)
-async def list_snapshots(found: OfCluster) -> SnapshotPage:
+@authorize_as(Permission.READ)
+async def list_snapshots(found: ClusterDep) -> SnapshotPage:
     """All snapshots in Shardlift's repository, newest first."""
     snapshots = await found.service.snapshots.list(found.cluster)
     return SnapshotPage(total=len(snapshots), snapshots=snapshots)
 
 
-@router.post("/snapshots", summary="Takes a snapshot", status_code=202, openapi_extra=body_of(SnapshotBody))
-@serves(Snapshots.create)
-async def take_snapshot(found: OfCluster) -> SnapshotDocument:
+@router.post("/snapshots", summary="Takes a snapshot", status_code=202, openapi_extra=build_body_spec(SnapshotBody))
+@authorize_as(SnapshotService.create)
+async def take_snapshot(found: ClusterDep) -> SnapshotDocument:
     """Responds while the snapshot is running; the snapshot list shows when it has finished."""
-    body = native_parsed(SnapshotBody, found.body)
-    made = await found.service.snapshots.create(
+    body = parse_native_body(SnapshotBody, found.body)
+    snapshot = await found.service.snapshots.create(
         found.cluster, body.name, description=body.description, indices=body.indices
     )
-    return SnapshotDocument.model_validate(made)
+    return SnapshotDocument.model_validate(snapshot)
 
 
 @router.post("/repositories/rotate", summary="Rotates snapshot repositories after a rollback")
-@serves(Snapshots.rotate)
-async def rotate_repositories(found: OfCluster) -> RotationPage:
+@authorize_as(SnapshotService.rotate)
+async def rotate_repositories(found: ClusterDep) -> RotationPage:
     """Points each affected repository at an empty subdirectory. Deletes no snapshot."""
     return RotationPage(rotated=await found.service.snapshots.rotate(found.cluster))
 
 
 @router.delete("/snapshots/{snapshot}", summary="Deletes a snapshot")
-@serves(Snapshots.delete)
+@authorize_as(SnapshotService.delete)
 async def remove_snapshot(
-    found: OfCluster, snapshot: Annotated[str, Path(description="ID of the snapshot, or its name")]
+    found: ClusterDep, snapshot: Annotated[str, Path(description="ID of the snapshot, or its name")]
 ) -> SnapshotPage:
     """Also stops a running snapshot. Returns the remaining snapshots."""
     await found.service.snapshots.delete(found.cluster, snapshot)
@@ -180,27 +182,32 @@ async def remove_snapshot(
 
 
 @router.post(
-    "/snapshots/{snapshot}/restore", summary="Restores a snapshot", status_code=202, openapi_extra=body_of(RestoreBody)
+    "/snapshots/{snapshot}/restore",
+    summary="Restores a snapshot",
+    status_code=202,
+    openapi_extra=build_body_spec(RestoreBody),
 )
-@serves(Restores.begin)
+@authorize_as(RestoreService.start_restore)
 async def restore_snapshot(
-    found: OfCluster, snapshot: Annotated[str, Path(description="ID of the snapshot, or its name")]
+    found: ClusterDep, snapshot: Annotated[str, Path(description="ID of the snapshot, or its name")]
 ) -> BegunDocument:
     """Recreates missing templates, pipelines, scripts, policies and aliases. Only administrators may replace anything.
 
     Responds while the engine copies the shards; the target's restores show the end.
     """
-    body = native_parsed(RestoreBody, found.body)
-    options = RestoreOptions(body.replace, body.global_state, tuple(listed(body.feature_states)), body.confirm)
-    renaming = renaming_of(body.rename)
-    begun = await found.service.restores.begin(
+    body = parse_native_body(RestoreBody, found.body)
+    options = RestoreOptions(
+        body.replace, body.global_state, tuple(parse_comma_list(body.feature_states)), body.confirm
+    )
+    renaming = parse_rename_template(body.rename)
+    started = await found.service.restores.start_restore(
         found.cluster, snapshot, into=body.into, indices=body.indices, renaming=renaming, options=options
     )
-    return BegunDocument.model_validate(begun)
+    return BegunDocument.model_validate(started)
 
 
 @router.get("/restores", summary="Status of the restores into the cluster")
-@serves(Restores.standings)
-async def list_restores(found: OfCluster) -> RestorePage:
+@authorize_as(RestoreService.list_restores)
+async def list_restores(found: ClusterDep) -> RestorePage:
     """As currently reported by the engine, regardless of who started them."""
-    return RestorePage.model_validate(await found.service.restores.standings(found.cluster))
+    return RestorePage.model_validate(await found.service.restores.list_restores(found.cluster))

@@ -7,24 +7,30 @@ from typing import Annotated
 from fastapi import APIRouter, Query
 from pydantic import Field
 
-from shardlift.access.rights import Right, may, serves
+from shardlift.access.permissions import Permission, authorize_as, has_permission
+from shardlift.monitoring.monitor import STALE_S
 from shardlift.server.auth.callers import Caller
-from shardlift.server.native.access import OfCluster, OfTask, SignedIn, ref_of
+from shardlift.server.native.access import CallerDep, ClusterDep, TaskDep, get_task_ref
 from shardlift.server.native.schemas.base import Document, Text
-from shardlift.server.native.schemas.summaries import INTERRUPTED, FactDocument, NowDocument, StateName, SummaryDocument
-from shardlift.server.native.summaries import now_of
-from shardlift.summary import standings, summaries
-from shardlift.summary.of_all import counted, headline, needs_nothing
-from shardlift.summary.of_comparison import running_comparison
-from shardlift.summary.standing import Standing
-from shardlift.summary.status import facts, node_lines
-from shardlift.watching.monitor import OLD_S
+from shardlift.server.native.schemas.summaries import (
+    INTERRUPTED_DESCRIPTION,
+    FactDocument,
+    NowDocument,
+    StateName,
+    SummaryDocument,
+)
+from shardlift.server.native.summaries import build_status_line
+from shardlift.summary import state_loader, summaries
+from shardlift.summary.cluster_state import ClusterState
+from shardlift.summary.comparison_summary import describe_running_comparisons
+from shardlift.summary.overview import describe_healthy_clusters, format_overview_headline, needs_no_attention
+from shardlift.summary.status import build_node_lines, iter_status_facts
 
 router = APIRouter(prefix="/api/v1", tags=["native"])
 
-_NAMED_MAX = 5  # more healthy clusters are collapsed into one line
+_HEALTHY_LISTED_MAX = 5  # more healthy clusters are collapsed into one line
 # A few clusters are queried on each request. With many, the server's once-a-minute readings are reused.
-_FRESH_EACH_S, _FRESH_MAX_S, _FRESH_S = 0.3, OLD_S - 3, 1.0
+_AGE_PER_CLUSTER_S, _LIST_MAX_AGE_S, _MAX_AGE_S = 0.3, STALE_S - 3, 1.0
 
 
 class ClusterLine(Document):
@@ -72,78 +78,87 @@ class Status(Document):
     summary: SummaryDocument = Field(description="The result, and the next steps")
     facts: list[FactDocument] = Field(description="Health, clients and task, if known")
     nodes: list[NodeLineDocument] = Field(description="The cluster's nodes, and then its other members")
-    interrupted: bool = Field(default=False, description=INTERRUPTED)
+    interrupted: bool = Field(default=False, description=INTERRUPTED_DESCRIPTION)
 
 
 @router.get("/status", summary="Status of all clusters")
-@serves(Right.READ)
+@authorize_as(Permission.READ)
 async def status_of_all(
-    caller: SignedIn,
+    caller: CallerDep,
     *,
     everything: Annotated[
         bool, Query(alias="all", description="Whether to list all healthy clusters individually")
     ] = True,
 ) -> AllStatus:
     """A reading is at most 0.3 seconds old for each cluster in the list, and never older than a minute."""
-    clusters = (await caller.service.clusters(caller.scope)).items
-    found = await standings.of_clusters(caller.service, clusters, min(_FRESH_EACH_S * len(clusters), _FRESH_MAX_S))
-    quiet = [] if everything else [one for one in found if needs_nothing(one)]
-    folds = len(quiet) > _NAMED_MAX
-    named = [one for one in found if not (folds and needs_nothing(one))]
-    named.sort(key=lambda one: (needs_nothing(one), one.urgency, one.cluster.name))
+    clusters = (await caller.service.list_clusters(caller.scope)).items
+    states = await state_loader.load_cluster_states(
+        caller.service, clusters, min(_AGE_PER_CLUSTER_S * len(clusters), _LIST_MAX_AGE_S)
+    )
+    healthy = [] if everything else [state for state in states if needs_no_attention(state)]
+    collapse = len(healthy) > _HEALTHY_LISTED_MAX
+    listed = [state for state in states if not (collapse and needs_no_attention(state))]
+    listed.sort(key=lambda state: (needs_no_attention(state), state.urgency, state.cluster.name))
     return AllStatus(
-        sentence=headline(found, may_act=may(Right.RUN_TASKS)),
-        total=len(found),
-        clusters=list(map(_line, named)),
-        others=counted(quiet, more=bool(named)) if folds else "",
+        sentence=format_overview_headline(states, may_act=has_permission(Permission.RUN_TASKS)),
+        total=len(states),
+        clusters=list(map(_build_cluster_line, listed)),
+        others=describe_healthy_clusters(healthy, more=bool(listed)) if collapse else "",
     )
 
 
-def _line(one: Standing) -> ClusterLine:
+def _build_cluster_line(one: ClusterState) -> ClusterLine:
     cluster = one.cluster
     return ClusterLine(
         cluster_id=cluster.id,
         project_id=cluster.project_id,
         name=cluster.name,
-        needs_nothing=needs_nothing(one),
-        now=now_of(one),
+        needs_nothing=needs_no_attention(one),
+        now=build_status_line(one),
     )
 
 
 @router.get("/clusters/{cluster}/status", summary="Status of a cluster and its nodes")
-@serves(Right.READ)
-async def status_of_cluster(found: OfCluster) -> Status:
+@authorize_as(Permission.READ)
+async def status_of_cluster(found: ClusterDep) -> Status:
     """Queries only the cluster, not its hosts."""
-    standing = await standings.of_cluster(found.service, found.cluster, fresh_s=_FRESH_S)
-    return await _status(found, standing, of_task=False)
+    state = await state_loader.load_cluster_state(found.service, found.cluster, fresh_s=_MAX_AGE_S)
+    return await _build_status(found, state, of_task=False)
 
 
 @router.get("/tasks/{task_id}/status", summary="Status of a task and its cluster's nodes")
-@serves(Right.READ)
-async def status_of_task(caller: SignedIn, task: OfTask) -> Status:
+@authorize_as(Permission.READ)
+async def status_of_task(caller: CallerDep, task: TaskDep) -> Status:
     """Also works for a task that has ended."""
-    cluster = await caller.service.cluster(task.cluster_id)
-    return await _status(caller, await standings.of_cluster(caller.service, cluster, task, _FRESH_S), of_task=True)
+    cluster = await caller.service.load_cluster(task.cluster_id)
+    return await _build_status(
+        caller, await state_loader.load_cluster_state(caller.service, cluster, task, _MAX_AGE_S), of_task=True
+    )
 
 
-async def _status(caller: Caller, standing: Standing, *, of_task: bool) -> Status:
-    service, cluster, task = caller.service, standing.cluster, standing.task
-    may_act, may_rebuild = may(Right.RUN_TASKS), may(Right.REBUILD_INDICES)
-    if of_task or not standing.is_idle:
-        records = [] if task is None else await summaries.records_of(service, task)
-        summary = await summaries.of_work(service, standing, may_act=may_act, may_rebuild=may_rebuild, records=records)
+async def _build_status(caller: Caller, state: ClusterState, *, of_task: bool) -> Status:
+    service, cluster, task = caller.service, state.cluster, state.task
+    may_act, may_rebuild = has_permission(Permission.RUN_TASKS), has_permission(Permission.REBUILD_INDICES)
+    if of_task or not state.is_idle:
+        records = [] if task is None else await summaries.load_task_audit_records(service, task)
+        summary = await summaries.summarize_task_or_path(
+            service, state, may_act=may_act, may_rebuild=may_rebuild, records=records
+        )
     else:
-        records, summary = [], await summaries.of_cluster(service, standing, may_act=may_act, may_rebuild=may_rebuild)
-    nodes = node_lines(standing, await standings.elected(service, standing))
-    compares = running_comparison(await service.comparisons.latest(cluster, 1), standing.now)
-    known = (*facts(standing, records, of_task=of_task), *compares)
+        records, summary = (
+            [],
+            await summaries.summarize_cluster(service, state, may_act=may_act, may_rebuild=may_rebuild),
+        )
+    nodes = build_node_lines(state, await state_loader.fetch_elected_master(service, state))
+    comparison = describe_running_comparisons(await service.comparisons.list_recent(cluster, 1), state.now)
+    all_facts = (*iter_status_facts(state, records, of_task=of_task), *comparison)
     return Status(
         cluster_id=cluster.id,
         name=cluster.name,
         task_id=None if task is None else task.id,
-        ref=None if task is None else await ref_of(caller, task, cluster.name),
+        ref=None if task is None else await get_task_ref(caller, task, cluster.name),
         summary=SummaryDocument.model_validate(summary),
-        facts=[FactDocument.model_validate(one) for one in known],
+        facts=[FactDocument.model_validate(one) for one in all_facts],
         nodes=[NodeLineDocument.model_validate(one) for one in nodes],
-        interrupted=standing.is_interrupted,
+        interrupted=state.is_interrupted,
     )

@@ -6,60 +6,68 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TypeVar
 
-from shardlift.access.rights import Right, may
+from shardlift.access.permissions import Permission, has_permission
 from shardlift.errors import RefusedError
 from shardlift.model.requests import Move, UpgradeRequest
-from shardlift.server.auth.callers import Located
+from shardlift.server.auth.callers import ClusterCaller
 from shardlift.server.native.schemas.checks import CheckAnswer, UpgradePathReportDocument
 from shardlift.server.native.schemas.summaries import LiveDocument, NowDocument, SummaryDocument
 from shardlift.service.service import Service
-from shardlift.summary import of_check, summaries
-from shardlift.summary.brief import brief
+from shardlift.summary import check_summary, summaries
+from shardlift.summary.cluster_state import ClusterState
 from shardlift.summary.data import Summary
-from shardlift.summary.live import live
-from shardlift.summary.standing import Standing
-from shardlift.summary.wording import joined
+from shardlift.summary.live_status import build_live_status
+from shardlift.summary.status_line import format_status_line
+from shardlift.summary.wording import join_text
 
 Checked = TypeVar("Checked", bound=CheckAnswer | UpgradePathReportDocument)
 
 
-def now_of(standing: Standing) -> NowDocument:
+def build_status_line(state: ClusterState) -> NowDocument:
     return NowDocument(
-        state=standing.state,
-        urgency=standing.urgency,
-        phase=standing.phase,
-        text=joined(brief(standing, may_act=may(Right.RUN_TASKS))),
-        away_nodes=sorted(standing.away),
-        down_nodes=list(standing.down),
-        interrupted=standing.is_interrupted,
+        state=state.state,
+        urgency=state.urgency,
+        phase=state.phase,
+        text=join_text(format_status_line(state, may_act=has_permission(Permission.RUN_TASKS))),
+        away_nodes=sorted(state.expected_down_nodes),
+        down_nodes=list(state.down_nodes),
+        interrupted=state.is_interrupted,
     )
 
 
-async def summary_of_cluster(service: Service, standing: Standing) -> SummaryDocument:
+async def build_cluster_summary_document(service: Service, state: ClusterState) -> SummaryDocument:
     return SummaryDocument.model_validate(
-        await summaries.of_cluster(
-            service, standing, may_act=may(Right.RUN_TASKS), may_rebuild=may(Right.REBUILD_INDICES)
+        await summaries.summarize_cluster(
+            service,
+            state,
+            may_act=has_permission(Permission.RUN_TASKS),
+            may_rebuild=has_permission(Permission.REBUILD_INDICES),
         )
     )
 
 
-async def summary_of_task(service: Service, standing: Standing) -> SummaryDocument:
+async def build_task_summary_document(service: Service, state: ClusterState) -> SummaryDocument:
     return SummaryDocument.model_validate(
-        await summaries.of_work(service, standing, may_act=may(Right.RUN_TASKS), may_rebuild=may(Right.REBUILD_INDICES))
+        await summaries.summarize_task_or_path(
+            service,
+            state,
+            may_act=has_permission(Permission.RUN_TASKS),
+            may_rebuild=has_permission(Permission.REBUILD_INDICES),
+        )
     )
 
 
-def live_of(standing: Standing) -> LiveDocument:
-    return LiveDocument.model_validate(live(standing))
+def build_live_document(state: ClusterState) -> LiveDocument:
+    return LiveDocument.model_validate(build_live_status(state))
 
 
-def with_verdict(answer: Checked, verdict: Summary) -> Checked:
-    answer.summary = SummaryDocument.model_validate(verdict)
-    return answer
+def attach_summary(response: Checked, summary: Summary) -> Checked:
+    response.summary = SummaryDocument.model_validate(summary)
+    return response
 
 
 @contextmanager
-def refused_as_checked(found: Located, request: UpgradeRequest | Move) -> Iterator[None]:
+def summarize_refusal(found: ClusterCaller, request: UpgradeRequest | Move) -> Iterator[None]:
     """Replace the message of a RefusedError that has findings with the headline that a check would report."""
     try:
         yield
@@ -67,9 +75,9 @@ def refused_as_checked(found: Located, request: UpgradeRequest | Move) -> Iterat
         if error.findings:
             cluster = found.cluster
             if isinstance(request, UpgradeRequest):
-                goal = found.service.backend.target(cluster, request.image)
-                wish = of_check.upgrade_wish(goal, downtime=request.policy.downtime)
+                target = found.service.backend.get_target_image(cluster, request.image)
+                intent = check_summary.describe_upgrade_request(target, downtime=request.policy.downtime)
             else:
-                wish = of_check.move_wish(cluster, request)
-            error.message = str(of_check.verdict(cluster, wish, error.findings, ()).sentence)
+                intent = check_summary.describe_move_request(cluster, request)
+            error.message = str(check_summary.build_check_verdict(cluster, intent, error.findings, ()).sentence)
         raise

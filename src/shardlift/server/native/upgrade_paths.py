@@ -6,22 +6,22 @@ from typing import Annotated, TypeVar
 
 from fastapi import APIRouter, Query
 
-from shardlift.access.rights import Right, serves
+from shardlift.access.permissions import Permission, authorize_as
 from shardlift.model import UpgradePath
 from shardlift.model.requests import UpgradeKind
-from shardlift.server.bodies import native_parsed
-from shardlift.server.docs import body_of
-from shardlift.server.native.access import OfCluster, ToCheck
+from shardlift.server.bodies import parse_native_body
+from shardlift.server.docs import build_body_spec
+from shardlift.server.native.access import CheckClusterDep, ClusterDep
 from shardlift.server.native.schemas.checks import UpgradePathReportDocument
 from shardlift.server.native.schemas.requests import StartResponse, UpgradePathBody
 from shardlift.server.native.schemas.tasks import UpgradePathDocument
-from shardlift.server.native.summaries import live_of, summary_of_cluster, with_verdict
-from shardlift.server.native.upgrades import upgrade_request_of
+from shardlift.server.native.summaries import attach_summary, build_cluster_summary_document, build_live_document
+from shardlift.server.native.upgrades import build_upgrade_request
 from shardlift.service.service import Service
 from shardlift.service.tasks.upgrade_paths import UpgradePaths
 from shardlift.service.tasks.upgrades import Upgrades
-from shardlift.summary import standings, summaries
-from shardlift.summary.way_back import warn_of_missing_snapshots
+from shardlift.summary import state_loader, summaries
+from shardlift.summary.recovery_options import list_snapshot_warnings
 
 router = APIRouter(prefix="/api/v1/clusters/{cluster}/route", tags=["native"])
 
@@ -33,64 +33,71 @@ class StartedPathDocument(UpgradePathDocument, StartResponse):
 
 
 @router.get("", summary="The cluster's upgrade path")
-@serves(Right.READ)
+@authorize_as(Permission.READ)
 async def show_route(
-    found: OfCluster,
+    found: ClusterDep,
     *,
     summary: Annotated[bool, Query(description="Whether to query the cluster, for `summary`")] = False,
 ) -> UpgradePathDocument:
     """The latest one, even if it has ended; 404 if there is none."""
-    made = await path_document(found.service, await found.service.upgrade_paths.newest(found.cluster))
+    document = await build_upgrade_path_document(
+        found.service, await found.service.upgrade_paths.load_latest(found.cluster)
+    )
     if summary:
-        standing = await standings.of_cluster(found.service, found.cluster)
-        made.summary, made.live = await summary_of_cluster(found.service, standing), live_of(standing)
-    return made
+        state = await state_loader.load_cluster_state(found.service, found.cluster)
+        document.summary, document.live = (
+            await build_cluster_summary_document(found.service, state),
+            build_live_document(state),
+        )
+    return document
 
 
-@router.post("/checks", summary="Finds and checks an upgrade path", openapi_extra=body_of(UpgradePathBody))
-@serves(Upgrades.check)
-async def check_route(found: ToCheck) -> UpgradePathReportDocument:
+@router.post("/checks", summary="Finds and checks an upgrade path", openapi_extra=build_body_spec(UpgradePathBody))
+@authorize_as(Upgrades.check)
+async def check_route(found: CheckClusterDep) -> UpgradePathReportDocument:
     """Makes no changes. Returns a single hop if that is enough."""
-    body = native_parsed(UpgradePathBody, found.body)
-    report = await found.service.upgrades.check(upgrade_request_of(found, body), kind=UpgradeKind.PATH)
+    body = parse_native_body(UpgradePathBody, found.body)
+    report = await found.service.upgrades.check(build_upgrade_request(found, body), kind=UpgradeKind.PATH)
     checks = [hop.check for hop in report.hops]
-    verdict = await summaries.of_upgrade_check(found.service, found.cluster, checks, snapshot=body.snapshot)
-    return body.annotate(with_verdict(UpgradePathReportDocument.model_validate(report), verdict))
+    summary = await summaries.summarize_upgrade_check(found.service, found.cluster, checks, snapshot=body.snapshot)
+    return body.add_ignored_fields(attach_summary(UpgradePathReportDocument.model_validate(report), summary))
 
 
-@router.post("", summary="Starts an upgrade path", status_code=202, openapi_extra=body_of(UpgradePathBody))
-@serves(Upgrades.start)
-async def begin_route(found: OfCluster) -> StartedPathDocument:
+@router.post("", summary="Starts an upgrade path", status_code=202, openapi_extra=build_body_spec(UpgradePathBody))
+@authorize_as(Upgrades.start)
+async def begin_route(found: ClusterDep) -> StartedPathDocument:
     """Responds after all checks, while the task of the first hop is RUNNING. The other hops follow automatically.
 
     With `snapshot`, that task starts only after the snapshot has completed.
     """
-    service, body = found.service, native_parsed(UpgradePathBody, found.body)
-    started = await service.upgrades.start(upgrade_request_of(found, body), kind=UpgradeKind.PATH)
-    document = await _describe(StartedPathDocument, service, await service.upgrade_paths.newest(found.cluster))
-    document.snapshot_warnings = warn_of_missing_snapshots(started.checks, snapshot=body.snapshot)
-    return body.annotate(document)
+    service, body = found.service, parse_native_body(UpgradePathBody, found.body)
+    started = await service.upgrades.start(build_upgrade_request(found, body), kind=UpgradeKind.PATH)
+    document = await _build_document(
+        StartedPathDocument, service, await service.upgrade_paths.load_latest(found.cluster)
+    )
+    document.snapshot_warnings = list_snapshot_warnings(started.checks, snapshot=body.snapshot)
+    return body.add_ignored_fields(document)
 
 
 @router.post("/resume", summary="Tries the next hop now")
-@serves(UpgradePaths.resume)
-async def resume_route(found: OfCluster) -> UpgradePathDocument:
+@authorize_as(UpgradePaths.resume)
+async def resume_route(found: ClusterDep) -> UpgradePathDocument:
     """Otherwise Shardlift retries every 30 seconds."""
-    return await path_document(found.service, await found.service.upgrade_paths.resume(found.cluster))
+    return await build_upgrade_path_document(found.service, await found.service.upgrade_paths.resume(found.cluster))
 
 
 @router.post("/abort", summary="Aborts an upgrade path")
-@serves(UpgradePaths.abort)
-async def abort_route(found: OfCluster) -> UpgradePathDocument:
+@authorize_as(UpgradePaths.abort)
+async def abort_route(found: ClusterDep) -> UpgradePathDocument:
     """Aborts the current task, and starts no further hops."""
-    return await path_document(found.service, await found.service.upgrade_paths.abort(found.cluster))
+    return await build_upgrade_path_document(found.service, await found.service.upgrade_paths.abort(found.cluster))
 
 
-async def path_document(service: Service, upgrade_path: UpgradePath) -> UpgradePathDocument:
-    return await _describe(UpgradePathDocument, service, upgrade_path)
+async def build_upgrade_path_document(service: Service, upgrade_path: UpgradePath) -> UpgradePathDocument:
+    return await _build_document(UpgradePathDocument, service, upgrade_path)
 
 
-async def _describe(document: type[_Document], service: Service, upgrade_path: UpgradePath) -> _Document:
-    images = {image.id: image for image in service.backend.images()}
-    task = None if upgrade_path.task_id is None else await service.task(upgrade_path.task_id)
-    return document.of(upgrade_path, images, task)
+async def _build_document(document: type[_Document], service: Service, upgrade_path: UpgradePath) -> _Document:
+    images = {image.id: image for image in service.backend.list_images()}
+    task = None if upgrade_path.task_id is None else await service.load_task(upgrade_path.task_id)
+    return document.from_upgrade_path(upgrade_path, images, task)

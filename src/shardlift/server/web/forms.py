@@ -9,14 +9,14 @@ from starlette.responses import HTMLResponse
 
 from shardlift.errors import RefusedError, ShardliftError, UsageError
 from shardlift.model import Finding, Policy
-from shardlift.server.audit import CODE
-from shardlift.server.errors import native_error
-from shardlift.server.web.render import page, shown
+from shardlift.server.audit import ERROR_CODE_KEY
+from shardlift.server.errors import to_native_error
+from shardlift.server.web.rendering import render_content, render_full_page
 from shardlift.server.web.views.history import LIMITS
-from shardlift.server.web.views.markup import rich
+from shardlift.server.web.views.markup import render_message_html
 from shardlift.server.web.visitors import Visitor
-from shardlift.service.tasks.policies import policy_of
-from shardlift.summary.wording import sentence
+from shardlift.service.tasks.policies import parse_policy
+from shardlift.summary.wording import to_sentence
 
 
 @dataclass(slots=True)
@@ -36,35 +36,35 @@ class Form:
     def __getitem__(self, name: str) -> str:
         return self.values.get(name, "").strip()
 
-    def refuse(self, visit: Visitor, error: ShardliftError, *names: str, **other: str) -> None:
+    def add_error(self, visit: Visitor, error: ShardliftError, *names: str, **other: str) -> None:
         """Attach an error to its field if that field is in `names`, or else to the form as a whole.
 
         Keyword arguments map the service's field names to the form's.
         """
-        answer, theirs = native_error(error), (error.field or "").lstrip("-").replace("-", "_").lower()
-        self.status, visit.request.scope[CODE] = answer.row.status, answer.row.code
+        api_error, field_name = to_native_error(error), (error.field or "").lstrip("-").replace("-", "_").lower()
+        self.status, visit.request.scope[ERROR_CODE_KEY] = api_error.row.status, api_error.row.code
         self.findings = error.findings if isinstance(error, RefusedError) else ()
-        message, remedy = str(answer.extra["message"]), "" if self.findings else answer.extra.get("remedy")
-        name = other.get(theirs, theirs if theirs in names else "")
+        message, remedy = str(api_error.extra["message"]), "" if self.findings else api_error.extra.get("remedy")
+        name = other.get(field_name, field_name if field_name in names else "")
         message = message.removeprefix(f"{error.field}: ") if name else message
         if name and message.startswith(f"{error.field} "):
             message = f"it{message.removeprefix(str(error.field))}"
-        words = rich(f"{sentence(message)} {sentence(str(remedy)) if remedy else ''}".strip())
+        markup = render_message_html(f"{to_sentence(message)} {to_sentence(str(remedy)) if remedy else ''}".strip())
         if name:
-            self.errors[name] = words
+            self.errors[name] = markup
         else:
-            self.problem = words
+            self.problem = markup
 
     def render_page(self, visit: Visitor, template: str, **values: object) -> HTMLResponse:
         """Render a template with this form, using the form's HTTP status for the response."""
-        return page(visit, shown(template, form=self, **values), status=self.status)
+        return render_full_page(visit, render_content(template, form=self, **values), status=self.status)
 
-    def require_name(self, name: str) -> None:
+    def require_typed_name(self, name: str) -> None:
         """Raise UsageError unless the user typed the given name as confirmation."""
         if self["confirm"] != name:
             raise UsageError(f"the cluster's name is {name}", field="confirm", remedy="type this name to confirm")
 
-    def require_sure(self) -> None:
+    def require_confirmation(self) -> None:
         """Raise UsageError unless the user selected the confirmation checkbox."""
         if self["sure"] != "yes":
             raise UsageError("this overrides your own policy", field="sure", remedy="select the checkbox to confirm")
@@ -77,6 +77,6 @@ class Form:
     def gates(self) -> dict[str, str]:
         return {name: self[name] for name in LIMITS if self[name]}
 
-    def policy(self) -> Policy:
+    def parse_policy(self) -> Policy:
         """Build a task policy from the canary, maintenance window and gate fields. Raises UsageError."""
-        return policy_of(self["canary"] == "yes", self.gates, self.windows)
+        return parse_policy(self["canary"] == "yes", self.gates, self.windows)

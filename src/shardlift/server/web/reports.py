@@ -6,28 +6,28 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from shardlift.hosts.kinds import kind_of
+from shardlift.hosts.kinds import get_cluster_type
 from shardlift.model import Cluster, Task
 from shardlift.model.comparison import Example
 from shardlift.model.interruption import Interruption
 from shardlift.model.job import Job
-from shardlift.planning.estimates.first_estimate import batches_s
-from shardlift.server.web.render import Shown, as_file, shown
+from shardlift.planning.estimates.initial_estimate import estimate_batch_durations_s
+from shardlift.server.web.rendering import PageContent, render_content, render_standalone_html
 from shardlift.server.web.views import history
-from shardlift.server.web.views.nodes import picture
-from shardlift.service.operations import operation_of
+from shardlift.server.web.views.nodes import build_task_chart
+from shardlift.service.operations import convert_job_to_operation
 from shardlift.service.service import Service
-from shardlift.store.journal import changes_of
-from shardlift.summary import standings, summaries
-from shardlift.summary.interruptions import interruptions_of, parts_by_node
-from shardlift.summary.of_comparison import places, standing_of
+from shardlift.store.journal import load_undo_log
+from shardlift.summary import state_loader, summaries
+from shardlift.summary.cluster_state import ClusterState
+from shardlift.summary.comparison_summary import describe_difference_locations, summarize_comparison_job
+from shardlift.summary.interruptions import build_interruption_segments, list_task_interruptions
 from shardlift.summary.phase import Phase
-from shardlift.summary.standing import Standing
-from shardlift.work.checking.earlier_tasks import usual_node_s
+from shardlift.work.checks.task_history import estimate_node_duration_s
 
 
 @dataclass(frozen=True, slots=True)
-class Report:
+class TaskReport:
     """A self-contained HTML report for a task. `name` is the file name without its extension."""
 
     name: str
@@ -35,47 +35,61 @@ class Report:
     interruptions: Sequence[Interruption]
 
 
-async def account(
-    service: Service, standing: Standing, task: Task, *, may_act: bool = False, may_rebuild: bool = False
+async def build_task_context(
+    service: Service, state: ClusterState, task: Task, *, may_act: bool = False, may_rebuild: bool = False
 ) -> dict[str, Any]:
     """Build the template context shared by a task's page, history and report."""
-    records, changes = await summaries.records_of(service, task), await changes_of(service.store.database, task.id)
-    interruptions = await interruptions_of(service, task)
-    guess_s: tuple[float, ...] = ()
-    if standing.phase is Phase.WINDOW and task.begun_at is None:
-        node_s = await usual_node_s(service.store, standing.cluster)
-        guess_s = batches_s(task.plan, node_s) if node_s is not None or kind_of(standing.cluster.driver).real else ()
+    records, changes = (
+        await summaries.load_task_audit_records(service, task),
+        await load_undo_log(service.store.database, task.id),
+    )
+    interruptions = await list_task_interruptions(service, task)
+    estimates_s: tuple[float, ...] = ()
+    if state.phase is Phase.WINDOW and task.begun_at is None:
+        node_s = await estimate_node_duration_s(service.store, state.cluster)
+        estimates_s = (
+            estimate_batch_durations_s(task.plan, node_s)
+            if node_s is not None or get_cluster_type(state.cluster.driver).real
+            else ()
+        )
     return {
-        "standing": standing,
+        "standing": state,
         "task": task,
         "may_act": may_act,
-        "summary": await summaries.of_work(
-            service, standing, may_act=may_act, may_rebuild=may_rebuild, records=records
+        "summary": await summaries.summarize_task_or_path(
+            service, state, may_act=may_act, may_rebuild=may_rebuild, records=records
         ),
-        "picture": picture(standing, task, guess_s, over=parts_by_node(task, interruptions, standing.now)),
+        "picture": build_task_chart(
+            state, task, estimates_s, over=build_interruption_segments(task, interruptions, state.now)
+        ),
         "interruptions": interruptions,
-        "moments": history.moments(standing, task, records, interruptions),
-        "rules": list(history.rules(task)),
+        "moments": history.build_timeline(state, task, records, interruptions),
+        "rules": list(history.describe_task_options(task)),
         "changes": changes,
-        "settings": history.settings_now(task, changes),
-        "diffs": history.diffs(task),
+        "settings": history.describe_setting_changes(task, changes),
+        "diffs": history.group_config_diffs(task),
     }
 
 
-async def report_of(service: Service, task: Task) -> Report:
+async def build_task_report(service: Service, task: Task) -> TaskReport:
     """Build a report of the task's current state."""
-    standing = await standings.of_cluster(service, await service.cluster(task.cluster_id), task)
-    values = await account(service, standing, standing.task or task)
-    html = as_file(shown("history.html", **values, report=True))
-    return Report(f"{standing.cluster.name}-{task.created_at:%Y-%m-%d}", html, values["interruptions"])
+    state = await state_loader.load_cluster_state(service, await service.load_cluster(task.cluster_id), task)
+    values = await build_task_context(service, state, state.task or task)
+    html = render_standalone_html(render_content("history.html", **values, report=True))
+    return TaskReport(f"{state.cluster.name}-{task.created_at:%Y-%m-%d}", html, values["interruptions"])
 
 
-def comparison_page(cluster: Cluster, job: Job, examples: Sequence[Example] | None, **more: object) -> Shown:
+def render_comparison(cluster: Cluster, job: Job, examples: Sequence[Example] | None, **more: object) -> PageContent:
     """Render the progress or result of a comparison."""
-    operation = operation_of(job, cluster.name)
-    values = {"operation": operation, "summary": standing_of(job, operation), "examples": examples, "places": places}
-    return shown("comparison.html", cluster=cluster, job=job, **values, **more)
+    operation = convert_job_to_operation(job, cluster.name)
+    values = {
+        "operation": operation,
+        "summary": summarize_comparison_job(job, operation),
+        "examples": examples,
+        "places": describe_difference_locations,
+    }
+    return render_content("comparison.html", cluster=cluster, job=job, **values, **more)
 
 
-def comparison_report(cluster: Cluster, job: Job, examples: Sequence[Example] | None) -> str:
-    return as_file(comparison_page(cluster, job, examples, may_act=False, report=True))
+def render_comparison_report(cluster: Cluster, job: Job, examples: Sequence[Example] | None) -> str:
+    return render_standalone_html(render_comparison(cluster, job, examples, may_act=False, report=True))

@@ -15,12 +15,12 @@ from urllib.parse import parse_qsl, urlsplit
 from fastapi import Depends, Request
 from starlette.responses import RedirectResponse, Response
 
-from shardlift.access.audit import current_act
-from shardlift.access.rights import Level, Right, identify
-from shardlift.access.sessions import Person
+from shardlift.access.audit import get_audit_entry
+from shardlift.access.permissions import AccessLevel, Permission, set_access_level
+from shardlift.access.sessions import SessionUser
 from shardlift.errors import NotPermittedError, ShardliftError, UsageError
 from shardlift.model import Cluster, Task
-from shardlift.server.auth.callers import limits_of, read_body
+from shardlift.server.auth.callers import get_rate_limits, read_body
 from shardlift.server.auth.limits import ThrottledError
 from shardlift.text.remedy import advise
 
@@ -54,46 +54,46 @@ class Visitor:
 
     request: Request
     service: Service
-    person: Person
+    person: SessionUser
     csrf: str
     form: Mapping[str, str]
 
-    def may(self, right: Right) -> bool:
+    def has_permission(self, right: Permission) -> bool:
         """Return whether the user has the permission, which determines the controls that a page shows."""
-        return self.person.level.has(right)
+        return self.person.level.has_permission(right)
 
     @property
     def token(self) -> str:
         """The session token from the request's cookie."""
-        return self.request.cookies[cookie_name(self.request)]
+        return self.request.cookies[get_cookie_name(self.request)]
 
     @property
-    def acts(self) -> bool:
+    def can_run_tasks(self) -> bool:
         """Whether the user has more than read-only access."""
-        return self.may(Right.RUN_TASKS)
+        return self.has_permission(Permission.RUN_TASKS)
 
     @property
-    def shares(self) -> bool:
+    def can_share(self) -> bool:
         """Whether the user can create shared links. A read-only key can, but a guest cannot."""
-        return self.may(Right.SHARE)
+        return self.has_permission(Permission.SHARE)
 
-    async def cluster(self, ref: str) -> Cluster:
+    async def load_cluster(self, ref: str) -> Cluster:
         """Load a cluster that is visible to the user. Raises NotFoundError."""
-        return await self.service.cluster(ref, self.person.project_id)
+        return await self.service.load_cluster(ref, self.person.project_id)
 
-    async def projects(self) -> Mapping[str, str]:
+    async def load_project_names(self) -> Mapping[str, str]:
         """Return project names by ID, or an empty mapping unless the user can see several projects."""
-        found = {} if self.person.project_id else dict(await self.service.store.projects())
-        return found if len(found) > 1 else {}
+        names = {} if self.person.project_id else dict(await self.service.store.list_projects())
+        return names if len(names) > 1 else {}
 
-    async def project_of(self, cluster: Cluster) -> str:
-        return (await self.projects()).get(cluster.project_id, "")
+    async def load_project_name(self, cluster: Cluster) -> str:
+        return (await self.load_project_names()).get(cluster.project_id, "")
 
-    async def task(self, task_id: str) -> Task:
-        return await self.service.task(task_id, self.person.project_id)
+    async def load_task(self, task_id: str) -> Task:
+        return await self.service.load_task(task_id, self.person.project_id)
 
 
-def cookie_name(request: Request) -> str:
+def get_cookie_name(request: Request) -> str:
     """Return the name of the session cookie.
 
     It includes the port, because browsers send cookies to all ports of a host, and each may run its own Shardlift.
@@ -101,25 +101,25 @@ def cookie_name(request: Request) -> str:
     return f"shardlift-{request.url.port or request.url.scheme}"
 
 
-def set_cookie(request: Request, answer: Response, token: str, *, lasts: bool = False) -> None:
+def set_session_cookie(request: Request, response: Response, token: str, *, lasts: bool = False) -> None:
     """Set the session cookie, which expires when the browser closes unless `lasts` is set."""
     secure, age_s = request.url.scheme == "https", _YEAR_S if lasts else None
-    answer.set_cookie(cookie_name(request), token, age_s, httponly=True, samesite="lax", secure=secure, path="/")
+    response.set_cookie(get_cookie_name(request), token, age_s, httponly=True, samesite="lax", secure=secure, path="/")
 
 
-def local(path: str) -> str:
+def sanitize_redirect_path(path: str) -> str:
     """Return the path if it is local to this server, or else `/`, to prevent redirects to look-alike sites."""
     usable = path.startswith("/") and not path.startswith(("//", "/\\")) and path.isprintable()  # browsers strip tabs
     return path if usable else "/"
 
 
-def done(visit: Visitor, there: str) -> Response:
+def redirect_after_change(visit: Visitor, url: str) -> Response:
     """Invalidate cached pages and redirect, so that the user sees the change they just made."""
-    visit.request.app.state.renderings.changed()
-    return RedirectResponse(there, 303)
+    visit.request.app.state.renderings.invalidate()
+    return RedirectResponse(url, 303)
 
 
-def require_host(request: Request) -> None:
+def require_allowed_host(request: Request) -> None:
     """Raise ForbiddenError if the request's host name is not allowed.
 
     This prevents DNS rebinding, in which another site points its own name at this server to read the responses. The
@@ -130,9 +130,9 @@ def require_host(request: Request) -> None:
         name = (request.url.hostname or "").lower()
         ipaddress.ip_address(name)
     except ValueError:  # not an IP address, or malformed
-        settings = service_of(request).settings
-        given = {settings.host.lower(), urlsplit(settings.page_url).hostname or "localhost"}
-        if name not in _own_names() | given | settings.names_in("page_hosts"):
+        settings = get_app_service(request).settings
+        configured = {settings.host.lower(), urlsplit(settings.page_url).hostname or "localhost"}
+        if name not in _get_local_hostnames() | configured | settings.get_names("page_hosts"):
             raise ForbiddenError(
                 f"the host name {name!r} is not allowed on this server",
                 remedy="add it to SHARDLIFT_PAGE_HOSTS, or use the server's address",
@@ -140,38 +140,38 @@ def require_host(request: Request) -> None:
 
 
 @cache
-def _own_names() -> frozenset[str]:
-    own = socket.gethostname().lower()
-    return frozenset({"localhost", own, own.partition(".")[0], socket.getfqdn().lower()})
+def _get_local_hostnames() -> frozenset[str]:
+    hostname = socket.gethostname().lower()
+    return frozenset({"localhost", hostname, hostname.partition(".")[0], socket.getfqdn().lower()})
 
 
-def service_of(request: Request) -> Service:
+def get_app_service(request: Request) -> Service:
     return cast("Service", request.app.state.service)
 
 
-async def visitor(request: Request) -> Visitor:
+async def authenticate_visitor(request: Request) -> Visitor:
     """Return the signed-in visitor. Raises SignInNeededError, or ForbiddenError for an invalid CSRF token."""
-    require_host(request)
-    service = service_of(request)
-    token = request.cookies.get(cookie_name(request), "")
-    person = await service.sessions.find(token) if token else None
-    if person is None:
+    require_allowed_host(request)
+    service = get_app_service(request)
+    token = request.cookies.get(get_cookie_name(request), "")
+    user = await service.sessions.find_user(token) if token else None
+    if user is None:
         raise SignInNeededError("you are not signed in", remedy=advise("run `shardlift open`, or paste a token"))
-    wait_s = limits_of(request).keys.take(person.counted)
+    wait_s = get_rate_limits(request).keys.take_token(user.rate_limit_key)
     if wait_s:
         raise ThrottledError(wait_s, "You have exceeded the rate limit.")
-    act = current_act()
-    if act is not None:
-        act.door, act.actor, act.project_id = "page", f"person:{person.name}", person.project_id or ""
-    identify(person.level)
-    csrf = csrf_of(token)
-    form = await read_form(request, owner=person.level is Level.OWNER) if request.method == "POST" else {}
+    entry = get_audit_entry()
+    if entry is not None:
+        entry.door, entry.actor, entry.project_id = "page", f"person:{user.name}", user.project_id or ""
+    set_access_level(user.level)
+    csrf = derive_csrf_token(token)
+    form = await read_form(request, owner=user.level is AccessLevel.OWNER) if request.method == "POST" else {}
     if request.method == "POST" and not secrets.compare_digest(form.get("csrf", "").encode(), csrf.encode()):
         raise ForbiddenError("this form has expired", remedy="go back, reload the page, and submit it again")
-    return Visitor(request, service, person, csrf, form)
+    return Visitor(request, service, user, csrf, form)
 
 
-def csrf_of(token: str) -> str:
+def derive_csrf_token(token: str) -> str:
     """Return the CSRF token that every form in this session must submit."""
     return hashlib.sha256(f"form {token}".encode()).hexdigest()
 
@@ -185,4 +185,4 @@ async def read_form(request: Request, *, owner: bool = False) -> dict[str, str]:
         raise UsageError(f"the form has more than {_FIELDS_MAX} fields", remedy="choose fewer clusters") from None
 
 
-Visit = Annotated[Visitor, Depends(visitor)]
+VisitorDep = Annotated[Visitor, Depends(authenticate_visitor)]

@@ -9,37 +9,37 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
-from shardlift.access.rights import Right, guarded, needs
-from shardlift.config.home import home_id
+from shardlift.access.permissions import Permission, deny_by_default, needs_permission
 from shardlift.config.settings import Settings
+from shardlift.config.state_dir import load_state_dir_id
 from shardlift.errors import BusyError, EngineError, NotFoundError, RefusedError, ShardliftError, UsageError
-from shardlift.execution.backend import Backend
-from shardlift.hosts.kinds import kind_of, select_driver
-from shardlift.model import SSH, Access, Cluster, Node, NodeSeen, SshLogin, Task, TaskStatus
+from shardlift.execution.backend import ClusterBackend
+from shardlift.hosts.kinds import get_cluster_type, select_driver
+from shardlift.model import SSH, Access, Cluster, Node, ObservedNode, SshAccess, Task, TaskStatus
 from shardlift.model.access import ComposeProject
 from shardlift.model.cluster import HERE
-from shardlift.planning.allocation.limits import zone_attribute
-from shardlift.service.clusters.creation import check_own_name
-from shardlift.service.clusters.discovered import DiscoveredCluster
-from shardlift.service.clusters.existing import cluster_of
-from shardlift.store.encryption import Encryption, key_ids
-from shardlift.store.hooks import access_of, seal_access
+from shardlift.planning.allocation.limits import detect_zone_attribute
+from shardlift.service.clusters.creation import validate_adopted_name
+from shardlift.service.clusters.discovery import DiscoveredCluster
+from shardlift.service.clusters.url_check import build_observed_cluster
+from shardlift.store.encryption import Encryption, load_used_key_ids
+from shardlift.store.hooks import decrypt_access, encrypt_access
 from shardlift.store.journal import Journal
-from shardlift.store.leases import Held, Lease, despite_late_renewals
+from shardlift.store.leases import Lease, LeaseAcquirer, retry_on_late_renewal
 from shardlift.store.store import Store, require_idle
 from shardlift.system.clock import Clock
-from shardlift.text.printed import named
-from shardlift.text.readable import some
+from shardlift.text.formatting import format_names
+from shardlift.text.quoting import quote_name
 from shardlift.text.remedy import advise
 
 if TYPE_CHECKING:  # slow to import
-    from shardlift.hosts.agent.systemd import EngineFound
+    from shardlift.hosts.agent.systemd import DiscoveredEngine
 
-_STEM_MAX = 27  # Leaves room for a suffix: cluster names are limited to 32 characters.
+_NAME_PREFIX_MAX = 27  # Leaves room for a suffix: cluster names are limited to 32 characters.
 
 
 @dataclass(frozen=True, slots=True)
-class NodePlace:
+class NodeInstallation:
     """A node's installation type (such as `deb`, `rpm`, `docker` or `tar`) and its home, data and log directories."""
 
     installed_as: str
@@ -47,7 +47,7 @@ class NodePlace:
 
 
 @dataclass(frozen=True, slots=True)
-class Adopted:
+class AdoptionResult:
     """The result of adopting a cluster.
 
     `places`: the installation details, by node name.
@@ -56,12 +56,12 @@ class Adopted:
     """
 
     cluster: Cluster
-    places: Mapping[str, NodePlace]
+    places: Mapping[str, NodeInstallation]
     silent: tuple[str, ...]
     reached: int
 
 
-class OtherClusterError(UsageError):
+class ClusterNameConflictError(UsageError):
     """Raised when a different cluster is already registered under the name. `free` is an unused name."""
 
     def __init__(self, name: str, free: str, evidence: str) -> None:
@@ -75,13 +75,13 @@ class OtherClusterError(UsageError):
         self.free = free
 
 
-@guarded
+@deny_by_default
 class Adoption:
     """The service that adopts and unregisters clusters. `held` acquires a cluster's lease."""
 
     def __init__(
-        self, store: Store, backend: Backend, encryption: Encryption, clock: Clock, settings: Settings, *,
-        held: Held,
+        self, store: Store, backend: ClusterBackend, encryption: Encryption, clock: Clock, settings: Settings, *,
+        held: LeaseAcquirer,
     ) -> None:  # fmt: skip
         self._held = held
         self._store = store
@@ -90,20 +90,20 @@ class Adoption:
         self._clock = clock
         self._settings = settings
 
-    @needs(Right.ADOPT)
-    async def adopt(self, project_id: str, name: str, access: Access, *, replaces: bool = False) -> Adopted:
+    @needs_permission(Permission.ADOPT)
+    async def adopt(self, project_id: str, name: str, access: Access, *, replaces: bool = False) -> AdoptionResult:
         """Discover a cluster and store its nodes and credentials, or update them if it is already registered.
 
         With SSH credentials, also detect how each node is installed. Raises UsageError if there is no usable response,
         EngineError if the cluster rejects the credentials, and DriverError if a host rejects them.
 
-        Raises `OtherClusterError` if the name belongs to a different cluster. With `replaces`, that cluster is removed
-        from the database instead, so that the new one inherits nothing from it.
+        Raises `ClusterNameConflictError` if the name belongs to a different cluster. With `replaces`, that cluster is
+        removed from the database instead, so that the new one inherits nothing from it.
         """
-        check_own_name(name)
-        before = await self._known(project_id, name)
+        validate_adopted_name(name)
+        before = await self._find_adopted_cluster(project_id, name)
         if access.compose is None:
-            found = await self._discover(access)
+            found = await self._discover_cluster(access)
         else:
             from shardlift.service.clusters.compose_adoption import discover_compose_cluster  # noqa: PLC0415  (slow)
 
@@ -111,56 +111,56 @@ class Adoption:
         members, urls = found.members, found.urls
         known = replace(found.access, node_ids={member.name: member.id for member in members})
         other = None
-        if before is not None and (evidence := self._difference(before, known.cluster_uuid, urls)):
+        if before is not None and (evidence := self._describe_mismatch(before, known.cluster_uuid, urls)):
             if not replaces:
-                raise OtherClusterError(name, await self.free_name(project_id, name), evidence)
+                raise ClusterNameConflictError(name, await self.suggest_unused_name(project_id, name), evidence)
             other, before = before, None
-        attribute = zone_attribute(found.settings, members, before.nodes if before else ())
+        attribute = detect_zone_attribute(found.settings, members, before.nodes if before else ())
         driver, site = select_driver(known), self._settings.site
-        if kind_of(driver).bound:  # Bound to this state directory, like a cluster created here.
-            site = home_id(self._settings.home) if self._store.database.shared else ""
-        cluster = cluster_of(name, members, attribute, self._clock.now(), self._image_id)
-        cluster = _with_ids(replace(cluster, project_id=project_id, site=site), urls, before)
+        if get_cluster_type(driver).bound:  # Bound to this state directory, like a cluster created here.
+            site = load_state_dir_id(self._settings.home) if self._store.database.shared else ""
+        cluster = build_observed_cluster(name, members, attribute, self._clock.now(), self._resolve_image_id)
+        cluster = _assign_ids(replace(cluster, project_id=project_id, site=site), urls, before)
         if before is not None:
-            cluster, known = await self._with_unfinished(cluster, known, before)
-            known = replace(known, spare_hosts=self._still_spare(before, cluster))
+            cluster, known = await self._retain_down_nodes(cluster, known, before)
+            known = replace(known, spare_hosts=self._get_unused_spare_hosts(before, cluster))
         async with self._store.database.read() as connection:
-            self._encryption.prepare(await connection.run_sync(key_ids))
-        cluster = replace(cluster, access=seal_access(self._encryption, cluster, known), driver=driver)
+            self._encryption.prepare(await connection.run_sync(load_used_key_ids))
+        cluster = replace(cluster, access=encrypt_access(self._encryption, cluster, known), driver=driver)
         if other is not None:
             await require_idle(self._store.database, other)  # Fail early instead of waiting for a task's lease.
-            await despite_late_renewals(lambda: self._supplant(other, cluster))
+            await retry_on_late_renewal(lambda: self._replace_cluster(other, cluster))
         elif before is None:
             await self._store.add_cluster(cluster)
         else:
             await self._store.replace_cluster(cluster)
-        return Adopted(
-            await self._store.cluster(cluster.id),
-            {node: NodePlace(kind, found.folders[node]) for node, kind in found.kinds.items()},
+        return AdoptionResult(
+            await self._store.load_cluster(cluster.id),
+            {node: NodeInstallation(kind, found.folders[node]) for node, kind in found.kinds.items()},
             found.silent,
             found.reached,
         )
 
-    async def _discover(self, access: Access) -> DiscoveredCluster:
+    async def _discover_cluster(self, access: Access) -> DiscoveredCluster:
         """Discover a cluster through its URLs. With host credentials, also find its systemd units."""
-        from shardlift.engine.access import with_pinned  # noqa: PLC0415  (slow to import)
-        from shardlift.engine.rest import enter, reachable  # noqa: PLC0415
+        from shardlift.engine.access import resolve_pinned_certificate  # noqa: PLC0415  (slow to import)
+        from shardlift.engine.rest import connect_to_cluster, find_reachable_nodes  # noqa: PLC0415
 
-        access = await asyncio.to_thread(with_pinned, access)
-        engine, _ = await enter(access)
+        access = await asyncio.to_thread(resolve_pinned_certificate, access)
+        engine, _ = await connect_to_cluster(access)
         async with engine:
-            access = replace(access, cluster_uuid=await engine.cluster_uuid())
-            members, places = await engine.nodes(), await engine.places()
-            settings = await engine.settings(defaults=True)
+            access = replace(access, cluster_uuid=await engine.fetch_cluster_uuid())
+            members, places = await engine.fetch_nodes(), await engine.fetch_node_locations()
+            settings = await engine.fetch_settings(defaults=True)
         scheme = "https" if access.urls[0].startswith("https:") else "http"
-        if closed := [member.name for member in members if not places.get(member.name, ("",))[0]]:
+        if without_http := [member.name for member in members if not places.get(member.name, ("",))[0]]:
             raise UsageError(
-                f"Shardlift cannot query each node directly: no HTTP address for {some(closed)}",
+                f"Shardlift cannot query each node directly: no HTTP address for {format_names(without_http)}",
                 remedy="remove `http.enabled: false` from their settings, restart them, then try again",
             )
         urls = {member.name: f"{scheme}://{places[member.name][0]}" for member in members}
-        answering, given = await reachable(access, urls)
-        direct = tuple(urls[name] for name in sorted(answering))
+        responding, given = await find_reachable_nodes(access, urls)
+        direct = tuple(urls[name] for name in sorted(responding))
         access = replace(access, urls=(*direct, *(url for url in access.urls if url not in direct)))
         kinds = {member.name: member.installed_as for member in members}
         if access.ssh is not None:
@@ -168,168 +168,177 @@ class Adoption:
             found = await self._find_engines(access.ssh, urls, pids)
             kinds = {node: engine.kind for node, engine in found.items()}
             access = replace(access, ssh=replace(access.ssh, units={node: one.unit for node, one in found.items()}))
-        folders = {name: place[2] for name, place in places.items()}
-        silent = tuple(name for name in sorted(urls) if name not in answering)
-        return DiscoveredCluster(access, members, settings, urls, folders, kinds, silent, len(answering | given))
+        directories = {name: place[2] for name, place in places.items()}
+        unreachable = tuple(name for name in sorted(urls) if name not in responding)
+        return DiscoveredCluster(
+            access, members, settings, urls, directories, kinds, unreachable, len(responding | given)
+        )
 
-    @needs(Right.ADOPT)
-    async def free_name(self, project_id: str | None, name: str, cluster_uuid: str | None = None) -> str:
+    @needs_permission(Permission.ADOPT)
+    async def suggest_unused_name(self, project_id: str | None, name: str, cluster_uuid: str | None = None) -> str:
         """Return `name`, with a numeric suffix if a different cluster already uses it.
 
         A name that belongs to the cluster with `cluster_uuid` counts as unused.
         """
-        _, known = await self._store.clusters(project_id)
+        _, known = await self._store.list_clusters(project_id)
         by_name = {one.name: one for one in known}
-        like = itertools.chain([name], (f"{name[:_STEM_MAX]}-{at}" for at in itertools.count(2)))
+        candidates = itertools.chain([name], (f"{name[:_NAME_PREFIX_MAX]}-{at}" for at in itertools.count(2)))
         return next(
-            one for one in like if one not in by_name or (cluster_uuid and cluster_uuid == self._uuid(by_name[one]))
+            one
+            for one in candidates
+            if one not in by_name or (cluster_uuid and cluster_uuid == self._find_cluster_uuid(by_name[one]))
         )
 
-    def _uuid(self, cluster: Cluster) -> str | None:
+    def _find_cluster_uuid(self, cluster: Cluster) -> str | None:
         """Return the stored cluster UUID, or None if an early release did not store it or the master key is lost."""
         try:
-            return access_of(self._encryption, cluster).cluster_uuid
+            return decrypt_access(self._encryption, cluster).cluster_uuid
         except ShardliftError:
             return None
 
-    def _difference(self, known: Cluster, cluster_uuid: str | None, urls: Mapping[str, str]) -> str:
+    def _describe_mismatch(self, known: Cluster, cluster_uuid: str | None, urls: Mapping[str, str]) -> str:
         """Explain why the discovered cluster is not the registered one. Return an empty string if they match."""
-        known_uuid = self._uuid(known)
+        known_uuid = self._find_cluster_uuid(known)
         if known_uuid is not None and cluster_uuid is not None:
             same = known_uuid == cluster_uuid
             return (
                 ""
                 if same
-                else f"the registered cluster_uuid is {named(known_uuid)}, but this one is {named(cluster_uuid)}"
+                else (
+                    f"the registered cluster_uuid is {quote_name(known_uuid)}, "
+                    f"but this one is {quote_name(cluster_uuid)}"
+                )
             )
         nodes = {(node.name, (node.address, node.http_port)) for node in known.nodes}
-        shared = any((name, _address(url)) in nodes for name, url in urls.items())
+        shared = any((name, _parse_host_and_port(url)) in nodes for name, url in urls.items())
         return "" if shared else "no node matches the name and address of a registered node"
 
-    async def _supplant(self, other: Cluster, cluster: Cluster) -> None:
+    async def _replace_cluster(self, other: Cluster, cluster: Cluster) -> None:
         async with self._held(other.id) as lease:
-            await self._require_restored(other, lease, advise("run `shardlift cluster forget {} --force`", other.name))
+            await self._require_changes_restored(
+                other, lease, advise("run `shardlift cluster forget {} --force`", other.name)
+            )
             lease.over = True  # The lease is deleted with the cluster's row.
             await self._store.add_cluster(cluster, instead_of=other)
 
-    @needs(Right.SEE)
-    async def refreshed(self, cluster: Cluster, *, keep: bool = True) -> Cluster:
+    @needs_permission(Permission.SEE)
+    async def refresh_versions(self, cluster: Cluster, *, keep: bool = True) -> Cluster:
         """Return an adopted cluster with its current node versions, since operators can upgrade nodes manually.
 
         With `keep`, also store the versions. The cluster is returned unchanged if it is unreachable or a task is
         running.
         """
-        if kind_of(cluster.driver).created or cluster.busy_with is not None:
+        if get_cluster_type(cluster.driver).created or cluster.busy_with is not None:
             return cluster
         try:
-            async with self._backend.engine(cluster) as engine:
-                members = await engine.nodes()
+            async with self._backend.open_engine(cluster) as engine:
+                members = await engine.fetch_nodes()
         except EngineError:  # The pre-upgrade check reports this error.
             return cluster
-        found = self._with_node_ids(self.as_it_runs(cluster, members), members)
+        found = self._update_node_ids(self.apply_observed_versions(cluster, members), members)
         if keep and found is not cluster:
-            _, newest = await self._store.tasks(cluster.id, limit=1)
-            if not any(map(_may_be_retried, newest)):  # A retry needs the nodes' previous versions.
+            _, newest = await self._store.list_tasks(cluster.id, limit=1)
+            if not any(map(_is_retryable, newest)):  # A retry needs the nodes' previous versions.
                 await self._store.replace_cluster(found)
         return found
 
-    def _with_node_ids(self, cluster: Cluster, members: Sequence[NodeSeen]) -> Cluster:
+    def _update_node_ids(self, cluster: Cluster, members: Sequence[ObservedNode]) -> Cluster:
         """Return the cluster with its current node IDs. A node gets a new ID when its data is wiped."""
         if cluster.access is None:
             return cluster
-        access, names = access_of(self._encryption, cluster), {node.name for node in cluster.nodes}
+        access, names = decrypt_access(self._encryption, cluster), {node.name for node in cluster.nodes}
         ids = {**access.node_ids, **{member.name: member.id for member in members if member.name in names}}
         if ids == access.node_ids:
             return cluster
-        return replace(cluster, access=seal_access(self._encryption, cluster, replace(access, node_ids=ids)))
+        return replace(cluster, access=encrypt_access(self._encryption, cluster, replace(access, node_ids=ids)))
 
-    @needs(Right.SEE)
-    def as_it_runs(self, cluster: Cluster, members: Sequence[NodeSeen]) -> Cluster:
+    @needs_permission(Permission.SEE)
+    def apply_observed_versions(self, cluster: Cluster, members: Sequence[ObservedNode]) -> Cluster:
         """Return the cluster with the versions that `members` report. Only idle, adopted clusters are updated."""
-        if kind_of(cluster.driver).created or cluster.busy_with is not None:
+        if get_cluster_type(cluster.driver).created or cluster.busy_with is not None:
             return cluster
         by_name = {member.name: member for member in members}
-        nodes = tuple(self._running(cluster, node, by_name.get(node.name)) for node in cluster.nodes)
+        nodes = tuple(self._update_node_image(cluster, node, by_name.get(node.name)) for node in cluster.nodes)
         if nodes == cluster.nodes:
             return cluster
         oldest = min(members, key=lambda member: member.release)
         return replace(
-            cluster, nodes=nodes, engine=oldest.engine, version=oldest.version, image_id=self._image_id(oldest)
+            cluster, nodes=nodes, engine=oldest.engine, version=oldest.version, image_id=self._resolve_image_id(oldest)
         )
 
-    @needs(Right.SEE)
-    def logs_in(self, cluster: Cluster) -> bool:
+    @needs_permission(Permission.SEE)
+    def has_credentials(self, cluster: Cluster) -> bool:
         """Return whether Shardlift sends a password, a key or a certificate to the cluster."""
         if cluster.access is None:
             return False
-        access = access_of(self._encryption, cluster)
+        access = decrypt_access(self._encryption, cluster)
         return bool(access.authorization or access.client_pem)
 
-    @needs(Right.SEE)
-    def units(self, cluster: Cluster) -> Mapping[str, str]:
+    @needs_permission(Permission.SEE)
+    def get_systemd_units(self, cluster: Cluster) -> Mapping[str, str]:
         """Return the systemd units by node name. The result is empty unless they were discovered on the hosts."""
-        login = access_of(self._encryption, cluster).ssh if cluster.driver in {SSH, HERE} else None
+        login = decrypt_access(self._encryption, cluster).ssh if cluster.driver in {SSH, HERE} else None
         return {} if login is None else login.units
 
-    @needs(Right.ADOPT)
-    def without_secrets(self, cluster: Cluster) -> Access:
+    @needs_permission(Permission.ADOPT)
+    def get_access_without_secrets(self, cluster: Cluster) -> Access:
         """Return the cluster's connection settings without secrets, as a basis for new credentials.
 
         Raises EngineError if the cluster is not adopted.
         """
-        known = access_of(self._encryption, cluster)
-        ssh = None if known.ssh is None else SshLogin(known.ssh.user, machine=known.ssh.machine)
+        known = decrypt_access(self._encryption, cluster)
+        ssh = None if known.ssh is None else SshAccess(known.ssh.user, machine=known.ssh.machine)
         compose = ComposeProject(known.compose.directory, known.compose.host) if known.compose else None
         return Access(known.urls, ca_pem=known.ca_pem, fingerprint=known.fingerprint, ssh=ssh, compose=compose)
 
-    @needs(Right.ADOPT)
-    async def keep_variables(self, project_id: str, name: str, access: Access) -> Access:
+    @needs_permission(Permission.ADOPT)
+    async def merge_stored_variables(self, project_id: str, name: str, access: Access) -> Access:
         """Add the stored variables of the same Compose project, for a client that cannot provide them."""
-        before, requested = await self._known(project_id, name), access.compose
+        before, requested = await self._find_adopted_cluster(project_id, name), access.compose
         if before is None or requested is None:
             return access
         try:
-            known = access_of(self._encryption, before).compose
+            known = decrypt_access(self._encryption, before).compose
         except ShardliftError:  # A lost master key must not prevent adopting the cluster again.
             return access
         if known is None or (known.directory, known.host) != (requested.directory, requested.host):
             return access
         return replace(access, compose=replace(requested, variables=known.variables))
 
-    def _running(self, cluster: Cluster, node: Node, member: NodeSeen | None) -> Node:
+    def _update_node_image(self, cluster: Cluster, node: Node, member: ObservedNode | None) -> Node:
         if member is None:
             return node
         try:
-            known = self._backend.target(cluster, node.image_id)
+            known = self._backend.get_target_image(cluster, node.image_id)
         except (NotFoundError, UsageError):
-            return replace(node, image_id=self._image_id(member))
+            return replace(node, image_id=self._resolve_image_id(member))
         same = (known.engine, known.version) == (member.engine, member.version)
-        return node if same else replace(node, image_id=self._image_id(member))
+        return node if same else replace(node, image_id=self._resolve_image_id(member))
 
-    def _still_spare(self, before: Cluster, cluster: Cluster) -> Mapping[str, str]:
+    def _get_unused_spare_hosts(self, before: Cluster, cluster: Cluster) -> Mapping[str, str]:
         """Return the spare hosts that do not run a node.
 
         If the master key is lost, return none instead of failing, so that new credentials can still be stored.
         """
         taken = {node.address for node in cluster.nodes}
         try:
-            hosts = access_of(self._encryption, before).spare_hosts
+            hosts = decrypt_access(self._encryption, before).spare_hosts
         except ShardliftError:
             return {}
         return {host: zone for host, zone in hosts.items() if host not in taken}
 
-    async def _with_unfinished(self, cluster: Cluster, access: Access, before: Cluster) -> tuple[Cluster, Access]:
+    async def _retain_down_nodes(self, cluster: Cluster, access: Access, before: Cluster) -> tuple[Cluster, Access]:
         """Keep nodes that are down in the cluster record if a retry or rollback of an upgrade needs them."""
         present = {node.name for node in cluster.nodes}
         taken = {(node.address, node.http_port) for node in cluster.nodes}
-        _, newest = await self._store.tasks(before.id, limit=1)
-        planned = {node.name for task in newest if _may_be_retried(task) for node in task.plan.nodes}
+        _, newest = await self._store.list_tasks(before.id, limit=1)
+        planned = {node.name for task in newest if _is_retryable(task) for node in task.plan.nodes}
         if before.kept is not None:
-            planned |= {*(await self._store.task(before.kept.task_id)).total}
+            planned |= {*(await self._store.load_task(before.kept.task_id)).total}
         missing = [node for node in before.nodes if node.name in planned - present]
         down = tuple(node for node in missing if (node.address, node.http_port) not in taken)
         if down and (login := access.ssh) is not None and before.access is not None:
-            earlier = access_of(self._encryption, before)
+            earlier = decrypt_access(self._encryption, before)
             if access.compose is not None and earlier.compose is not None:
                 services = {name: one for name, one in earlier.compose.nodes.items() if name in planned - present}
                 access = replace(
@@ -343,45 +352,47 @@ class Adoption:
             access = replace(access, ssh=replace(login, units={**units, **login.units}))
         return replace(cluster, nodes=(*cluster.nodes, *down)), access
 
-    @needs(Right.ADOPT)
+    @needs_permission(Permission.ADOPT)
     async def forget(self, cluster: Cluster, lease: Lease, *, force: bool) -> None:
         """Remove the cluster from the database.
 
         Unless `force` is set, raises BusyError if Shardlift has not yet restored the settings that it changed.
         """
         if not force:
-            await self._require_restored(cluster, lease, "use --force")
+            await self._require_changes_restored(cluster, lease, "use --force")
         lease.over = True  # The lease is deleted with the cluster's row.
         await self._store.remove_cluster(cluster.id)
 
-    async def _require_restored(self, cluster: Cluster, lease: Lease, by_force: str) -> None:
+    async def _require_changes_restored(self, cluster: Cluster, lease: Lease, force_hint: str) -> None:
         if cluster.kept is not None:
             raise RefusedError(
                 f"the hosts of {cluster.name} have rollback data for {cluster.kept.release}, which only Shardlift "
                 "can delete",
                 remedy=advise(
-                    "run `shardlift task finalize {}`; if the hosts no longer exist, {}", cluster.name, by_force
+                    "run `shardlift task finalize {}`; if the hosts no longer exist, {}", cluster.name, force_hint
                 ),
             )
-        if changes := await Journal(self._store.database, lease).open_changes():
+        if changes := await Journal(self._store.database, lease).list_unrestored_changes():
             keys = ", ".join(sorted({change.key or "files on its hosts" for change in changes}))
             raise BusyError(
                 f"Shardlift has not yet restored its changes to {cluster.name}: {keys}",
                 field="cluster",
                 value=cluster.name,
                 remedy="start the cluster so that Shardlift can restore them; or restore them manually, and "
-                f"{by_force}",
+                f"{force_hint}",
             )
 
     async def _find_engines(
-        self, login: SshLogin, urls: Mapping[str, str], pids: Mapping[str, int]
-    ) -> Mapping[str, EngineFound]:
+        self, login: SshAccess, urls: Mapping[str, str], pids: Mapping[str, int]
+    ) -> Mapping[str, DiscoveredEngine]:
         """Return how each node is installed on its host. Raises UsageError if Shardlift cannot upgrade a node."""
         from shardlift.hosts.ssh.agents import HostAgents  # noqa: PLC0415  (slow to import)
 
         hosts = HostAgents(login, self._settings)
         try:
-            found = await hosts.find_engines({name: (_address(url)[0], pids[name]) for name, url in urls.items()})
+            found = await hosts.find_engines(
+                {name: (_parse_host_and_port(url)[0], pids[name]) for name, url in urls.items()}
+            )
         finally:
             await hosts.close()
         for name, engine in found.items():
@@ -396,12 +407,12 @@ class Adoption:
                 )
         return found
 
-    async def _known(self, project_id: str, name: str) -> Cluster | None:
+    async def _find_adopted_cluster(self, project_id: str, name: str) -> Cluster | None:
         try:
-            known = await self._store.cluster(name, project_id)
+            known = await self._store.load_cluster(name, project_id)
         except NotFoundError:
             return None
-        if kind_of(known.driver).created:
+        if get_cluster_type(known.driver).created:
             raise UsageError(
                 f"the cluster {name} was created by Shardlift",
                 field="name",
@@ -410,30 +421,30 @@ class Adoption:
             )
         return known
 
-    def _image_id(self, member: NodeSeen) -> str:
+    def _resolve_image_id(self, member: ObservedNode) -> str:
         """Return the image ID for a node's release, or `engine:version` if the release is not in the catalog."""
         reference = f"{member.engine}:{member.version}"
         try:
-            return self._backend.image(reference).id
+            return self._backend.get_image(reference).id
         except NotFoundError:
             return reference
 
 
-def _with_ids(cluster: Cluster, urls: Mapping[str, str], before: Cluster | None) -> Cluster:
+def _assign_ids(cluster: Cluster, urls: Mapping[str, str], before: Cluster | None) -> Cluster:
     """Return the cluster with IDs and node URLs filled in, reusing the IDs from `before` where possible."""
     known = before or replace(cluster, id=str(uuid.uuid4()), nodes=())
     ids, nodes = {node.name: node.id for node in known.nodes}, []
     for node in cluster.nodes:
         url, node_id = urls[node.name], ids.get(node.name) or str(uuid.uuid4())
-        address, port = _address(url)
+        address, port = _parse_host_and_port(url)
         nodes.append(replace(node, id=node_id, cluster_id=known.id, address=address, http_port=port, rest_url=url))
     return replace(cluster, id=known.id, created_at=known.created_at, nodes=tuple(nodes))
 
 
-def _may_be_retried(task: Task) -> bool:
+def _is_retryable(task: Task) -> bool:
     return task.status is TaskStatus.FAILED and not task.aborting
 
 
-def _address(url: str) -> tuple[str, int]:
+def _parse_host_and_port(url: str) -> tuple[str, int]:
     host, _, port = url.partition("://")[2].rpartition(":")
     return host.strip("[]"), int(port)

@@ -7,15 +7,15 @@ from dataclasses import replace
 from urllib.parse import urlsplit
 
 from shardlift.config.settings import Settings
-from shardlift.engine.rest import enter, identify_nodes
+from shardlift.engine.rest import connect_to_cluster, identify_nodes
 from shardlift.errors import UsageError
 from shardlift.hosts.compose.connection import ComposeConnection
 from shardlift.hosts.compose.discovery import detect_scheme, discover_project
 from shardlift.hosts.compose.docker import Docker
-from shardlift.model import Access, NodeSeen
+from shardlift.model import Access, ObservedNode
 from shardlift.model.access import ComposeProject
-from shardlift.service.clusters.discovered import DiscoveredCluster
-from shardlift.text.readable import some
+from shardlift.service.clusters.discovery import DiscoveredCluster
+from shardlift.text.formatting import format_names
 
 
 async def discover_compose_cluster(access: Access, settings: Settings) -> DiscoveredCluster:
@@ -46,17 +46,17 @@ async def discover_compose_cluster(access: Access, settings: Settings) -> Discov
                 remedy="check that the image has bash, and that the node listens on loopback or its own host name",
             ) from None
         access = replace(access, urls=tuple(urls[one] for one in selected), unverified=access.ca_pem is None)
-        engine, _ = await enter(access, docker.connect)
+        engine, _ = await connect_to_cluster(access, docker.connect)
         async with engine:
-            access = replace(access, cluster_uuid=await engine.cluster_uuid())
-            members, places = await engine.nodes(), await engine.places()
-            cluster_settings = await engine.settings(defaults=True)
+            access = replace(access, cluster_uuid=await engine.fetch_cluster_uuid())
+            members, places = await engine.fetch_nodes(), await engine.fetch_node_locations()
+            cluster_settings = await engine.fetch_settings(defaults=True)
         services = await identify_nodes(access, urls, docker.connect)
     finally:
         await connection.close()
-    _require_all_inside(members, services)
+    _require_nodes_in_project(members, services)
     # Do not name a node after its container ID, which changes when the container is recreated.
-    names = {one.id: services[one.name] if one.named_by_container else one.name for one in members}
+    names = {one.id: services[one.name] if one.is_named_after_container else one.name for one in members}
     nodes = {names[one.id]: project.nodes[services[one.name]] for one in members}
     node_urls = {name: urls[node.service] for name, node in nodes.items()}
     return DiscoveredCluster(
@@ -84,10 +84,10 @@ def _select_services(access: Access, project: ComposeProject) -> list[str]:
     return [by_host[host] for host in named] or list(project.nodes)
 
 
-def _require_all_inside(members: Sequence[NodeSeen], services: Mapping[str, str]) -> None:
+def _require_nodes_in_project(members: Sequence[ObservedNode], services: Mapping[str, str]) -> None:
     if outside := [member.name for member in members if member.name not in services]:
         raise UsageError(
-            f"the cluster has nodes outside this Compose project: {some(outside)}",
+            f"the cluster has nodes outside this Compose project: {format_names(outside)}",
             field="--compose",
             remedy="adopt the cluster by its URL without --compose, and upgrade it with --by-hand or --host-command",
         )

@@ -12,18 +12,18 @@ import structlog
 from shardlift.config.settings import Settings
 from shardlift.engine.protocol import Engine
 from shardlift.errors import DriverError, EngineError, NotFoundError, ShardliftError, UsageError
-from shardlift.execution.backend import Backend
-from shardlift.hosts.kinds import kind_of
-from shardlift.hosts.protocol import Provisioner, able
+from shardlift.execution.backend import ClusterBackend
+from shardlift.hosts.kinds import get_cluster_type
+from shardlift.hosts.protocol import Provisioner, require_capability
 from shardlift.model import Cluster, ClusterStatus, EngineKind, Health, Image, InstanceType, Node, Simulation
-from shardlift.model.requests import CreateCluster
+from shardlift.model.requests import CreateClusterRequest
 from shardlift.service.tasks.moves import ZONE
-from shardlift.simulator.clusters import layout
-from shardlift.store.codec import spare_from
+from shardlift.simulator.clusters import plan_data_layout
+from shardlift.store.codec import decode_spare_node
 from shardlift.store.journal import Journal
-from shardlift.store.leases import Lease, Leases, despite_late_renewals
-from shardlift.store.store import Store, begin_removal, require_available, require_idle, set_created
-from shardlift.store.turns import SPARE
+from shardlift.store.leases import Lease, Leases, retry_on_late_renewal
+from shardlift.store.scheduling import SPARE
+from shardlift.store.store import Store, mark_cluster_available, require_available, require_idle, start_cluster_removal
 from shardlift.system.clock import Clock
 from shardlift.system.deadlines import Deadline
 from shardlift.text.remedy import advise
@@ -31,11 +31,11 @@ from shardlift.text.remedy import advise
 _log = structlog.get_logger(__name__)
 
 _NAME = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,31}")
-_OWN_NAME = re.compile(r"[A-Za-z][A-Za-z0-9_.-]{0,31}")
-_SHORTEST = 4  # The same minimum that CSS applies to new clusters.
-_WITH_DATA = {InstanceType.ESS, InstanceType.COLD}
+_ADOPTED_NAME = re.compile(r"[A-Za-z][A-Za-z0-9_.-]{0,31}")
+_NAME_LENGTH_MIN = 4  # The same minimum that CSS applies to new clusters.
+_DATA_NODE_TYPES = {InstanceType.ESS, InstanceType.COLD}
 _JOIN_POLL_S = 5.0
-_ROUND_S = 0.3
+_POLL_INTERVAL_S = 0.3
 # The node name patterns of CSS. The pattern for client nodes is not publicly documented.
 _NODE_NAMES = {
     InstanceType.ESS: "{}-ess-esn-{}-1",
@@ -45,34 +45,36 @@ _NODE_NAMES = {
 }
 
 
-def check_name(name: str) -> None:
+def validate_cluster_name(name: str) -> None:
     """Raise UsageError if the name is not valid for a cluster that Shardlift creates."""
-    if len(name) < _SHORTEST or not _NAME.fullmatch(name):
-        raise _bad_name(name, f"use {_SHORTEST} to 32 letters, digits, - or _, starting with a letter")
+    if len(name) < _NAME_LENGTH_MIN or not _NAME.fullmatch(name):
+        raise _make_name_error(name, f"use {_NAME_LENGTH_MIN} to 32 letters, digits, - or _, starting with a letter")
 
 
-def check_own_name(name: str) -> None:
+def validate_adopted_name(name: str) -> None:
     """Raise UsageError if the name is not valid for an adopted cluster. `dev` and `search.prod` are both valid."""
-    if not _OWN_NAME.fullmatch(name):
-        raise _bad_name(name, "use 1 to 32 letters, digits, - . or _, starting with a letter")
+    if not _ADOPTED_NAME.fullmatch(name):
+        raise _make_name_error(name, "use 1 to 32 letters, digits, - . or _, starting with a letter")
 
 
-def _bad_name(name: str, remedy: str) -> UsageError:
+def _make_name_error(name: str, remedy: str) -> UsageError:
     return UsageError(f"{name!r} is not a valid cluster name", field="name", value=name, remedy=remedy)
 
 
-def validate(request: CreateCluster) -> None:
+def validate_create_request(request: CreateClusterRequest) -> None:
     """Validate a request to create a cluster. Raises UsageError for the first invalid field."""
-    check_name(request.name)
+    validate_cluster_name(request.name)
     total = sum(group.count for group in request.groups)
-    kind = kind_of(request.driver)
-    if not (most := kind.nodes_max):
+    kind = get_cluster_type(request.driver)
+    if not (nodes_max := kind.nodes_max):
         remedy = advise("create it manually, then run `shardlift cluster adopt NAME URL`")
         raise UsageError(
             "Shardlift cannot create this kind of cluster", field="driver", value=request.driver, remedy=remedy
         )
-    if total < 1 or total > most or any(group.count < 1 for group in request.groups):
-        raise UsageError(f"a cluster needs 1 to {most} nodes", field="nodes", value=total, remedy="change the number")
+    if total < 1 or total > nodes_max or any(group.count < 1 for group in request.groups):
+        raise UsageError(
+            f"a cluster needs 1 to {nodes_max} nodes", field="nodes", value=total, remedy="change the number"
+        )
     kinds = {group.instance_type for group in request.groups}
     if not kinds & {InstanceType.ESS, InstanceType.MASTER}:
         raise UsageError(
@@ -100,15 +102,15 @@ def validate(request: CreateCluster) -> None:
             remedy="use the sim driver, or omit these options",
         )
     if not kind.real:
-        data_nodes = sum(group.count for group in request.groups if group.instance_type in _WITH_DATA)
-        layout(data_nodes, request.simulation or Simulation())
+        data_nodes = sum(group.count for group in request.groups if group.instance_type in _DATA_NODE_TYPES)
+        plan_data_layout(data_nodes, request.simulation or Simulation())
 
 
-class ClusterMaker:
+class ClusterLifecycle:
     """The service that creates and deletes clusters on this machine. New clusters are assigned to `site`."""
 
     def __init__(
-        self, store: Store, leases: Leases, backend: Backend, settings: Settings, clock: Clock, *, site: str
+        self, store: Store, leases: Leases, backend: ClusterBackend, settings: Settings, clock: Clock, *, site: str
     ) -> None:
         self._store = store
         self._leases = leases
@@ -117,87 +119,87 @@ class ClusterMaker:
         self._clock = clock
         self._site = site
 
-    async def create(self, request: CreateCluster) -> Cluster:
+    async def create(self, request: CreateClusterRequest) -> Cluster:
         """Start all nodes, and wait until they have joined and the cluster is green.
 
         If creation fails, the new cluster is removed. If an earlier call for the same name was killed, this call
         resumes it. In that case a failure removes nothing, because clients may have used the nodes in the meantime.
         """
-        return await despite_late_renewals(lambda: self._create(request))
+        return await retry_on_late_renewal(lambda: self._create(request))
 
-    async def _create(self, request: CreateCluster) -> Cluster:
-        validate(request)
-        driver = self._backend.driver(request.driver)
-        image = self._backend.image(request.image)
-        await driver.prepare(image)
-        cluster = await self._interrupted(request, image)
+    async def _create(self, request: CreateClusterRequest) -> Cluster:
+        validate_create_request(request)
+        driver = self._backend.get_driver(request.driver)
+        image = self._backend.get_image(request.image)
+        await driver.prepare_image(image)
+        cluster = await self._find_incomplete_cluster(request, image)
         continued = cluster is not None
         if cluster is None:
-            cluster = await self._lay_out(request, image, driver)
+            cluster = await self._build_cluster_record(request, image, driver)
             await self._store.add_cluster(cluster)
-        async with self._leases.held(cluster.id) as lease:
+        async with self._leases.hold(cluster.id) as lease:
             try:
-                status = (await self._store.cluster(cluster.id)).status
+                status = (await self._store.load_cluster(cluster.id)).status
                 if status is ClusterStatus.CREATING:
                     self._backend.register_cluster(cluster, request.simulation)
-                    await self._boot(cluster, image, driver)
-                    await set_created(self._store.database, cluster.id, self._clock.now())
+                    await self._start_nodes(cluster, image, driver)
+                    await mark_cluster_available(self._store.database, cluster.id, self._clock.now())
                 else:  # Another process finished first while this one waited for the lease.
                     require_available(cluster.name, status)
             except (ShardliftError, asyncio.CancelledError):
-                if not continued and lease.certain():
-                    await asyncio.shield(self._undo(cluster, driver, lease))
+                if not continued and lease.is_held():
+                    await asyncio.shield(self._undo_creation(cluster, driver, lease))
                 raise
-        return await self._store.cluster(cluster.id)
+        return await self._store.load_cluster(cluster.id)
 
     async def delete(self, cluster: Cluster) -> None:
         """Stop all nodes and delete the cluster's files and database rows. Safe to repeat after an interruption.
 
         Raises BusyError while a task is running. The lease is held throughout, so no task can start in the meantime.
         """
-        await despite_late_renewals(lambda: self._delete(cluster))
+        await retry_on_late_renewal(lambda: self._delete(cluster))
 
     async def _delete(self, cluster: Cluster) -> None:
         await require_idle(self._store.database, cluster)  # Fail early instead of waiting for a task's lease.
-        driver = able(self._backend.hosts(cluster), Provisioner, "delete nodes")
-        async with self._leases.held(cluster.id) as lease:
-            await begin_removal(self._store.database, cluster, self._clock.now())
-            changes = await Journal(self._store.database, lease).open_changes()
-            spares = [spare_from(change.ours) for change in changes if change.kind == SPARE]
+        driver = require_capability(self._backend.get_cluster_driver(cluster), Provisioner, "delete nodes")
+        async with self._leases.hold(cluster.id) as lease:
+            await start_cluster_removal(self._store.database, cluster, self._clock.now())
+            changes = await Journal(self._store.database, lease).list_unrestored_changes()
+            spares = [decode_spare_node(change.ours) for change in changes if change.kind == SPARE]
             nodes = (*spares, *cluster.nodes)
-            ends = await asyncio.gather(*(driver.delete(node) for node in nodes), return_exceptions=True)
-            for failure in filter(None, ends):  # Raise only now, so that the lease covers all deletions.
+            results = await asyncio.gather(*(driver.delete_node(node) for node in nodes), return_exceptions=True)
+            for failure in filter(None, results):  # Raise only now, so that the lease covers all deletions.
                 raise failure
             lease.over = True  # The lease is deleted with the cluster's row.
             await self._store.remove_cluster(cluster.id)
 
-    async def _undo(self, cluster: Cluster, driver: Provisioner, lease: Lease) -> None:
+    async def _undo_creation(self, cluster: Cluster, driver: Provisioner, lease: Lease) -> None:
         """Remove a partly created cluster. On failure, keep its row so that `cluster delete` can finish the cleanup."""
-        left = False
+        has_leftovers = False
         for node in cluster.nodes:
             try:
-                await driver.delete(node)
+                await driver.delete_node(node)
             except ShardliftError as error:
-                left = True
+                has_leftovers = True
                 remedy = advise("run `shardlift cluster delete {}`", cluster.name)
                 _log.warning("node_not_removed", node=node.name, error=error.message, remedy=remedy)
-        if not left:
+        if not has_leftovers:
             lease.over = True  # The lease is deleted with the cluster's row.
             await self._store.remove_cluster(cluster.id)
 
-    async def _interrupted(self, request: CreateCluster, image: Image) -> Cluster | None:
+    async def _find_incomplete_cluster(self, request: CreateClusterRequest, image: Image) -> Cluster | None:
         """Return the partly created cluster with the requested name, if any.
 
         Raises UsageError if its options differ.
         """
         try:
-            known = await self._store.cluster(request.name, request.project_id)
+            known = await self._store.load_cluster(request.name, request.project_id)
         except NotFoundError:
             return None
         if known.status is not ClusterStatus.CREATING:
             return None
         same = (
-            [(node.instance_type, node.zone) for node in known.nodes] == [one[1:] for one in _planned(request)]
+            [(node.instance_type, node.zone) for node in known.nodes] == [one[1:] for one in _plan_nodes(request)]
             and (known.image_id, known.driver, known.strategy) == (image.id, request.driver, request.strategy)
             and request.heap_mib in {None, known.heap_mib}
         )
@@ -212,9 +214,9 @@ class ClusterMaker:
             )
         return known
 
-    async def _lay_out(self, request: CreateCluster, image: Image, driver: Provisioner) -> Cluster:
-        planned = _planned(request)
-        places = await driver.allocate(len(planned), await self._store.addresses())
+    async def _build_cluster_record(self, request: CreateClusterRequest, image: Image, driver: Provisioner) -> Cluster:
+        planned = _plan_nodes(request)
+        addresses = await driver.allocate_endpoints(len(planned), await self._store.load_node_addresses())
         dedicated = any(group.instance_type is InstanceType.MASTER for group in request.groups)
         cluster_id = str(uuid.uuid4())
         nodes = tuple(
@@ -223,14 +225,16 @@ class ClusterMaker:
                 cluster_id=cluster_id,
                 name=name,
                 instance_type=instance_type,
-                roles=_roles(instance_type, image, dedicated=dedicated),
+                roles=_get_node_roles(instance_type, image, dedicated=dedicated),
                 zone=zone,
                 address=address,
                 http_port=http_port,
                 transport_port=transport_port,
                 image_id=image.id,
             )
-            for (name, instance_type, zone), (address, http_port, transport_port) in zip(planned, places, strict=True)
+            for (name, instance_type, zone), (address, http_port, transport_port) in zip(
+                planned, addresses, strict=True
+            )
         )
         now = self._clock.now()
         return Cluster(
@@ -250,49 +254,49 @@ class ClusterMaker:
             site=self._site,
         )
 
-    async def _boot(self, cluster: Cluster, image: Image, driver: Provisioner) -> None:
+    async def _start_nodes(self, cluster: Cluster, image: Image, driver: Provisioner) -> None:
         masters = tuple(
             node.name for node in cluster.nodes if not node.roles or {"master", "cluster_manager"} & {*node.roles}
         )
-        async with self._backend.engine(cluster) as engine:
+        async with self._backend.open_engine(cluster) as engine:
             for node in cluster.nodes:
-                await driver.create(node, image, seeds=cluster.nodes, heap_mib=cluster.heap_mib)
+                await driver.create_node(node, image, seeds=cluster.nodes, heap_mib=cluster.heap_mib)
                 await asyncio.sleep(0)  # Yield to other coroutines, such as lease renewal.
             for node in cluster.nodes:
                 await driver.start(node, bootstrap=masters)
                 await asyncio.sleep(0)
-            await self._joined(cluster, driver, engine)
+            await self._wait_for_green_cluster(cluster, driver, engine)
 
-    async def _joined(self, cluster: Cluster, driver: Provisioner, engine: Engine) -> None:
+    async def _wait_for_green_cluster(self, cluster: Cluster, driver: Provisioner, engine: Engine) -> None:
         expected = {node.name for node in cluster.nodes}
-        clock = self._backend.clock(cluster, self._clock)
-        bound_s = self._settings.boot_timeout_s
-        deadline = Deadline(bound_s, clock.elapsed_s)
+        clock = self._backend.get_clock(cluster, self._clock)
+        timeout_s = self._settings.boot_timeout_s
+        deadline = Deadline(timeout_s, clock.elapsed_s)
         while True:
             for node in cluster.nodes:
                 await asyncio.sleep(0)
-                if await driver.process(node) is None:
-                    tail = "\n".join(await driver.log_tail(node))
+                if await driver.find_process(node) is None:
+                    tail = "\n".join(await driver.read_log_tail(node))
                     cause = await driver.explain_exit(node)
                     raise DriverError(
                         f"{node.name} exited during startup: {cause}\n{tail}", remedy="check its log above"
                     )
             with suppress(EngineError):
-                if {member.name for member in await engine.nodes()} == expected:
-                    health = await engine.health(wait_status=Health.GREEN, timeout_s=_JOIN_POLL_S)
+                if {member.name for member in await engine.fetch_nodes()} == expected:
+                    health = await engine.fetch_health(wait_status=Health.GREEN, timeout_s=_JOIN_POLL_S)
                     if health.status is Health.GREEN:
                         return
-            if deadline.missed():
+            if deadline.has_expired():
                 break
-            await clock.sleep(_ROUND_S)
-        tails = "\n".join([line for node in cluster.nodes for line in await driver.log_tail(node, 10)])
+            await clock.sleep(_POLL_INTERVAL_S)
+        tails = "\n".join([line for node in cluster.nodes for line in await driver.read_log_tail(node, 10)])
         raise DriverError(
-            f"the nodes did not form a green cluster within {bound_s:.0f} s:\n{tails}",
+            f"the nodes did not form a green cluster within {timeout_s:.0f} s:\n{tails}",
             remedy="check the node logs above, or increase SHARDLIFT_BOOT_TIMEOUT_S",
         )
 
 
-def _planned(request: CreateCluster) -> list[tuple[str, InstanceType, str]]:
+def _plan_nodes(request: CreateClusterRequest) -> list[tuple[str, InstanceType, str]]:
     """Return the name, type and zone of each node to create."""
     return [
         (
@@ -305,7 +309,7 @@ def _planned(request: CreateCluster) -> list[tuple[str, InstanceType, str]]:
     ]
 
 
-def _roles(instance_type: InstanceType, image: Image, *, dedicated: bool) -> tuple[str, ...]:
+def _get_node_roles(instance_type: InstanceType, image: Image, *, dedicated: bool) -> tuple[str, ...]:
     """Return the engine roles for a node type. An empty tuple means the default: data, ingest and master-eligible."""
     opensearch_2 = image.engine is EngineKind.OPENSEARCH and image.version.major > 1
     if instance_type is InstanceType.MASTER:

@@ -10,9 +10,9 @@ from urllib.parse import urlsplit
 
 from shardlift.config.settings import Settings
 from shardlift.errors import UsageError
-from shardlift.execution.backend import Backend
+from shardlift.execution.backend import ClusterBackend
 from shardlift.model import PLACEHOLDERS, Cluster, HookKind, TrafficHook
-from shardlift.model.values.addresses import socket_address
+from shardlift.model.values.addresses import parse_socket_address
 from shardlift.store.hooks import HookStore
 from shardlift.store.store import Store
 
@@ -28,7 +28,7 @@ _PLACEHOLDER = re.compile(r"\{([^{}]*)\}")
 
 
 @dataclass(frozen=True, slots=True)
-class HookSet:
+class HookUpdate:
     """The result of setting a cluster's traffic hook.
 
     `out`: the nodes that a previous hook removed from the load balancer and did not add back.
@@ -40,27 +40,27 @@ class HookSet:
     tried: bool
 
 
-class Hooks:
+class HookService:
     """The service that configures the traffic hooks of clusters."""
 
-    def __init__(self, hooks: HookStore, store: Store, backend: Backend, settings: Settings) -> None:
+    def __init__(self, hooks: HookStore, store: Store, backend: ClusterBackend, settings: Settings) -> None:
         self._hooks = hooks
         self._store = store
         self._backend = backend
         self._settings = settings
 
-    async def set(self, cluster: Cluster, hook: TrafficHook | None) -> HookSet:
+    async def set(self, cluster: Cluster, hook: TrafficHook | None) -> HookUpdate:
         """Validate and store the hook. Raises UsageError if it is invalid, and HookError if HAProxy lacks a node."""
         tried = False
         if hook is not None:
-            hook = validated(hook)
-            tried = await self._try(cluster, hook)
+            hook = validate_hook(hook)
+            tried = await self._probe_load_balancer(cluster, hook)
         out = await self._hooks.write(cluster.id, hook)
-        return HookSet(await self._store.cluster(cluster.id), out, tried)
+        return HookUpdate(await self._store.load_cluster(cluster.id), out, tried)
 
-    async def _try(self, cluster: Cluster, hook: TrafficHook) -> bool:
+    async def _probe_load_balancer(self, cluster: Cluster, hook: TrafficHook) -> bool:
         """Query the load balancer for every node. Return False if this type of hook does not support queries."""
-        nodes = [node for node in cluster.nodes if hook.leads_to(node)]
+        nodes = [node for node in cluster.nodes if hook.is_enabled_for(node)]
         if not nodes:
             raise UsageError(
                 f"cluster {cluster.name} has no nodes of these types",
@@ -68,20 +68,20 @@ class Hooks:
                 value=",".join(hook.types),
                 remedy="specify node types that the cluster has",
             )
-        load_balancer = self._backend.load_balancer(cluster, hook, self._settings)
-        return None not in [await load_balancer.pools(node) for node in nodes]
+        load_balancer = self._backend.get_load_balancer(cluster, hook, self._settings)
+        return None not in [await load_balancer.list_pools(node) for node in nodes]
 
 
-def validated(hook: TrafficHook) -> TrafficHook:
+def validate_hook(hook: TrafficHook) -> TrafficHook:
     """Validate a hook and return it with an absolute program path. Raises UsageError for an invalid field."""
-    _within("timeout", hook.timeout_s, _TIMEOUT_MAX_S)
-    _within("in-flight-timeout", hook.in_flight_timeout_s, _IN_FLIGHT_MAX_S)
+    _validate_timeout("timeout", hook.timeout_s, _TIMEOUT_MAX_S)
+    _validate_timeout("in-flight-timeout", hook.in_flight_timeout_s, _IN_FLIGHT_MAX_S)
     if hook.kind is HookKind.COMMAND:
-        return _command(hook)
-    return _http(hook) if hook.kind is HookKind.HTTP else _haproxy(hook)
+        return _validate_command_hook(hook)
+    return _validate_http_hook(hook) if hook.kind is HookKind.HTTP else _validate_haproxy_hook(hook)
 
 
-def _command(hook: TrafficHook) -> TrafficHook:
+def _validate_command_hook(hook: TrafficHook) -> TrafficHook:
     line = " ".join(hook.argv)
     if not hook.argv or len(hook.argv) > _PARTS_MAX or len(line) > _TEXT_MAX or "\0" in line:
         raise UsageError(
@@ -90,7 +90,7 @@ def _command(hook: TrafficHook) -> TrafficHook:
             value=line[:100],
             remedy="move a longer command into a script",
         )
-    names = _placeholders(line, "command", line)
+    names = _parse_placeholders(line, "command", line)
     if "action" not in names or not names & {"node", "address"}:
         raise UsageError(
             "the command must include the action and the node",
@@ -109,7 +109,7 @@ def _command(hook: TrafficHook) -> TrafficHook:
     return replace(hook, argv=(os.path.abspath(program), *hook.argv[1:]))  # noqa: PTH100  (preserves symlinks)
 
 
-def _http(hook: TrafficHook) -> TrafficHook:
+def _validate_http_hook(hook: TrafficHook) -> TrafficHook:
     shown = f"{hook.url.partition('?')[0][:16]}..."
     try:
         parts = urlsplit(hook.url)
@@ -130,7 +130,7 @@ def _http(hook: TrafficHook) -> TrafficHook:
             value=shown,
             remedy="put it in the path or query string",
         )
-    _placeholders(hook.url, "url", shown)
+    _parse_placeholders(hook.url, "url", shown)
     if hook.method not in _METHODS:
         known = ", ".join(_METHODS)
         raise UsageError(
@@ -151,8 +151,8 @@ def _http(hook: TrafficHook) -> TrafficHook:
     return hook
 
 
-def _haproxy(hook: TrafficHook) -> TrafficHook:
-    hook = replace(hook, socket=socket_address(hook.socket))
+def _validate_haproxy_hook(hook: TrafficHook) -> TrafficHook:
+    hook = replace(hook, socket=parse_socket_address(hook.socket))
     host, _, port = hook.socket.rpartition(":")
     tcp = bool(host) and port.isascii() and port.isdecimal() and 0 < int(port[:6]) <= _PORT_MAX
     if not (hook.socket.startswith("/") or tcp) or len(hook.socket) > _TEXT_MAX or not hook.socket.isprintable():
@@ -162,8 +162,8 @@ def _haproxy(hook: TrafficHook) -> TrafficHook:
             value=hook.socket[:100],
             remedy="specify its absolute path or HOST:PORT, as in HAProxy's `stats socket`",
         )
-    named = 0 < len(hook.backends) <= _PARTS_MAX and all(_BACKEND.fullmatch(one) for one in hook.backends)
-    if not named:
+    valid_names = 0 < len(hook.backends) <= _PARTS_MAX and all(_BACKEND.fullmatch(name) for name in hook.backends)
+    if not valid_names:
         raise UsageError(
             "these are not valid HAProxy backend names",
             field="backend",
@@ -173,7 +173,7 @@ def _haproxy(hook: TrafficHook) -> TrafficHook:
     return hook
 
 
-def _placeholders(text: str, field: str, shown: str) -> set[str]:
+def _parse_placeholders(text: str, field: str, shown: str) -> set[str]:
     names = set(_PLACEHOLDER.findall(text))
     unknown = sorted(names - set(PLACEHOLDERS))
     if unknown:
@@ -182,10 +182,10 @@ def _placeholders(text: str, field: str, shown: str) -> set[str]:
     return names
 
 
-def _within(field: str, value_s: float, most_s: float) -> None:
-    if not 0 < value_s <= most_s:  # Also rejects NaN.
+def _validate_timeout(field: str, value_s: float, max_s: float) -> None:
+    if not 0 < value_s <= max_s:  # Also rejects NaN.
         raise UsageError(
-            f"this must be greater than 0 and at most {most_s:.0f} seconds",
+            f"this must be greater than 0 and at most {max_s:.0f} seconds",
             field=field,
             value=value_s,
             remedy="specify a value in that range",

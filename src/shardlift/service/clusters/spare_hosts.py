@@ -5,41 +5,41 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 
-from shardlift.access.audit import note
-from shardlift.access.rights import Right, guarded, needs
+from shardlift.access.audit import set_audit_action
+from shardlift.access.permissions import Permission, deny_by_default, needs_permission
 from shardlift.errors import NotFoundError, UsageError
-from shardlift.execution.backend import Backend
+from shardlift.execution.backend import ClusterBackend
 from shardlift.hosts.protocol import Provisioner
 from shardlift.model import Cluster
-from shardlift.model.values.names import did_you_mean
+from shardlift.model.values.names import format_name_suggestion
 from shardlift.service.tasks.moves import ZONE
 from shardlift.store.encryption import Encryption
-from shardlift.store.hooks import access_of, seal_access
-from shardlift.store.leases import Held, despite_late_renewals
+from shardlift.store.hooks import decrypt_access, encrypt_access
+from shardlift.store.leases import LeaseAcquirer, retry_on_late_renewal
 from shardlift.store.store import Store, set_access
-from shardlift.text.readable import some
+from shardlift.text.formatting import format_names
 
 
-@guarded
+@deny_by_default
 @dataclass(frozen=True)
 class SpareHosts:
     """The registry of spare hosts. `_held` acquires the cluster lease, because node moves modify the same data."""
 
     _store: Store
-    _backend: Backend
+    _backend: ClusterBackend
     _encryption: Encryption
-    _held: Held
+    _held: LeaseAcquirer
 
-    @needs(Right.READ)
-    def of(self, cluster: Cluster) -> Mapping[str, str]:
+    @needs_permission(Permission.READ)
+    def get_host_zones(self, cluster: Cluster) -> Mapping[str, str]:
         """Return the zone of each spare host."""
-        return access_of(self._encryption, cluster).spare_hosts if cluster.access else {}
+        return decrypt_access(self._encryption, cluster).spare_hosts if cluster.access else {}
 
-    @needs(Right.NAME_PROGRAMS)
+    @needs_permission(Permission.NAME_PROGRAMS)
     async def add(self, cluster: Cluster, host: str, zone: str) -> Mapping[str, str]:
         """Register a spare host or change its zone. Raises DriverError if the host cannot run a node."""
-        note("host.add", project_id=cluster.project_id, cluster_id=cluster.id, subject=host)
-        hosts = self._backend.hosts(cluster)
+        set_audit_action("host.add", project_id=cluster.project_id, cluster_id=cluster.id, subject=host)
+        hosts = self._backend.get_cluster_driver(cluster)
         if isinstance(hosts, Provisioner):
             raise UsageError(
                 f"the nodes of {cluster.name} run on this machine, so they cannot use spare hosts",
@@ -54,39 +54,42 @@ class SpareHosts:
                 value=zone,
                 remedy="choose a different name",
             )
-        found = await hosts.survey(cluster.nodes[0], host)
+        found = await hosts.inspect_new_host(cluster.nodes[0], host)
         taken = next((node for node in cluster.nodes if node.address in {host, found.address}), None)
         if taken is not None:
             raise UsageError(
                 f"{host} is the host of {taken.name}", field="host", value=host, remedy="register a host without a node"
             )
-        return await despite_late_renewals(lambda: self._change(cluster, lambda known: {**known, host: zone}))
+        return await retry_on_late_renewal(lambda: self._update_hosts(cluster, lambda known: {**known, host: zone}))
 
-    @needs(Right.NAME_PROGRAMS)
+    @needs_permission(Permission.NAME_PROGRAMS)
     async def remove(self, cluster: Cluster, host: str) -> Mapping[str, str]:
         """Unregister a spare host without modifying the host itself."""
-        note("host.remove", project_id=cluster.project_id, cluster_id=cluster.id, subject=host)
+        set_audit_action("host.remove", project_id=cluster.project_id, cluster_id=cluster.id, subject=host)
 
-        def others(known: Mapping[str, str]) -> Mapping[str, str]:
+        def remove_host(known: Mapping[str, str]) -> Mapping[str, str]:
             if host not in known:
                 raise NotFoundError(
                     f"{cluster.name} has no spare host {host}",
                     field="host",
                     value=host,
-                    remedy=f"{did_you_mean(host, sorted(known))}its spare hosts are {some(sorted(known))}"
+                    remedy=(
+                        f"{format_name_suggestion(host, sorted(known))}its spare "
+                        f"hosts are {format_names(sorted(known))}"
+                    )
                     if known
                     else "it has none",
                 )
-            return {one: zone for one, zone in known.items() if one != host}
+            return {name: zone for name, zone in known.items() if name != host}
 
-        return await self._change(cluster, others)
+        return await self._update_hosts(cluster, remove_host)
 
-    async def _change(
+    async def _update_hosts(
         self, cluster: Cluster, change: Callable[[Mapping[str, str]], Mapping[str, str]]
     ) -> Mapping[str, str]:
         async with self._held(cluster.id):
-            present = await self._store.cluster(cluster.id)
-            hosts = change(self.of(present))
-            access = replace(access_of(self._encryption, present), spare_hosts=dict(hosts))
-            await set_access(self._store.database, cluster.id, seal_access(self._encryption, present, access))
+            current = await self._store.load_cluster(cluster.id)
+            hosts = change(self.get_host_zones(current))
+            access = replace(decrypt_access(self._encryption, current), spare_hosts=dict(hosts))
+            await set_access(self._store.database, cluster.id, encrypt_access(self._encryption, current, access))
         return hosts

@@ -7,15 +7,15 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from shardlift.access.audit import note
-from shardlift.access.rights import Right, guarded, needs
-from shardlift.config.home import prepare_home
+from shardlift.access.audit import set_audit_action
+from shardlift.access.permissions import Permission, deny_by_default, needs_permission
 from shardlift.config.settings import Settings
+from shardlift.config.state_dir import prepare_state_dir
 from shardlift.errors import UsageError
-from shardlift.images.catalogue import Catalogue
-from shardlift.images.extras import Extras, read_extra
+from shardlift.images.catalog import ImageCatalog
+from shardlift.images.extras import Extras, identify_extra_file
 from shardlift.model import EngineKind, Image
-from shardlift.releases.plain import host_release
+from shardlift.releases.references import resolve_release_reference
 from shardlift.service.operations import Progress
 
 if TYPE_CHECKING:
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 _PULLS_MAX = 2
 
 
-@guarded
+@deny_by_default
 class ImageFiles:
     """The image archives and unpacked engines in the state directory."""
 
@@ -33,43 +33,45 @@ class ImageFiles:
         self._settings = settings
         self._pulls = asyncio.Semaphore(_PULLS_MAX)
 
-    @needs(Right.READ)
-    async def pulled(self, images: Iterable[Image]) -> frozenset[str]:
+    @needs_permission(Permission.READ)
+    async def list_pulled_ids(self, images: Iterable[Image]) -> frozenset[str]:
         """Return the IDs of the images that are available locally, as a verified archive or an unpacked engine."""
 
         def read() -> frozenset[str]:
-            store = self._store()
+            store = self._open_image_store()
             return frozenset(image.id for image in images if store.is_pulled(image))
 
         return await asyncio.to_thread(read)
 
-    @needs(Right.PULL_IMAGES)
+    @needs_permission(Permission.PULL_IMAGES)
     async def pull(self, image: Image, report: Progress) -> None:
         """Download, verify and unpack the image if it is not available locally. Raises DriverError."""
-        report.stage("waiting for other downloads")
+        report.set_stage("waiting for other downloads")
         async with self._pulls:
-            report.stage(f"pulling {image.reference}")
-            store = await asyncio.to_thread(self._store)
-            await asyncio.to_thread(store.pull, image, report.downloaded)
-            report.stage(f"unpacking {image.reference}")
+            report.set_stage(f"pulling {image.reference}")
+            store = await asyncio.to_thread(self._open_image_store)
+            await asyncio.to_thread(store.pull, image, report.report_download)
+            report.set_stage(f"unpacking {image.reference}")
             await asyncio.to_thread(store.unpack, image)
 
-    @needs(Right.PULL_IMAGES)
-    async def newer(self, images: Iterable[Image]) -> tuple[str, ...]:
+    @needs_permission(Permission.PULL_IMAGES)
+    async def fetch_newer_releases(self, images: Iterable[Image]) -> tuple[str, ...]:
         """Return the newer releases in the repository that are not among `images`, such as `opensearch:3.8.0`."""
 
         def read() -> tuple[str, ...]:
-            from shardlift.images.releases import listed_releases, newer_releases  # noqa: PLC0415  (slow import)
+            from shardlift.images.releases import fetch_published_releases, select_newer_releases  # noqa: PLC0415  (slow import)
 
             found = []
             for engine in EngineKind:
                 known = [image.version for image in images if image.engine is engine]
-                found += [f"{engine}:{release}" for release in newer_releases(listed_releases(engine), known)]
+                found += [
+                    f"{engine}:{release}" for release in select_newer_releases(fetch_published_releases(engine), known)
+                ]
             return tuple(found)
 
         return await asyncio.to_thread(read)
 
-    @needs(Right.ADD_IMAGES)
+    @needs_permission(Permission.ADD_IMAGES)
     async def add(self, file: str, description: str | None) -> Image:
         """Add an archive, or an image described by a TOML file, to the catalog. Raises UsageError.
 
@@ -78,14 +80,14 @@ class ImageFiles:
         Only the owner of the state directory may do this, because Shardlift reads the file with its own permissions and
         engines will execute its contents.
         """
-        note("image.add", subject=file[-128:])
+        set_audit_action("image.add", subject=file[-128:])
         if not Path(file).is_absolute():
             raise UsageError("the path is not absolute", field="file", value=file, remedy="start it with /")
 
         def add() -> Image:
-            prepare_home(self._settings.home)
+            prepare_state_dir(self._settings.home)
             try:
-                return self._add(Path(file), description)
+                return self._add_file(Path(file), description)
             except OSError as error:
                 raise UsageError(
                     f"the server cannot use the file {file}: {error.strerror or error}",
@@ -96,30 +98,32 @@ class ImageFiles:
 
         return await asyncio.to_thread(add)
 
-    def _add(self, file: Path, description: str | None) -> Image:
-        catalogue = Catalogue(self._settings.images_path)
-        extra = read_extra(file) if file.is_file() else None
+    def _add_file(self, file: Path, description: str | None) -> Image:
+        catalog = ImageCatalog(self._settings.images_path)
+        extra = identify_extra_file(file) if file.is_file() else None
         if extra is None:
-            return catalogue.add(file, description=description)
+            return catalog.add(file, description=description)
         # A package needs no archive.
-        image = host_release(extra.reference, catalogue.all()) or catalogue.find(extra.reference)
-        Extras(self._settings.images_path).keep(extra, file)
+        image = resolve_release_reference(extra.reference, catalog.list_images()) or catalog.find(extra.reference)
+        Extras(self._settings.images_path).store_file(extra, file)
         return image
 
-    @needs(Right.READ)
-    async def extras(self, images: Iterable[Image]) -> Mapping[str, tuple[str, ...]]:
+    @needs_permission(Permission.READ)
+    async def list_extras(self, images: Iterable[Image]) -> Mapping[str, tuple[str, ...]]:
         """Return the packages and plugins that Shardlift can send to hosts, by image ID."""
 
         def read() -> Mapping[str, tuple[str, ...]]:
-            there = {str(engine): Extras(self._settings.images_path).all(str(engine)) for engine in EngineKind}
+            available = {
+                str(engine): Extras(self._settings.images_path).list_files(str(engine)) for engine in EngineKind
+            }
             return {
-                image.id: tuple(name for version, name in there[str(image.engine)] if version == str(image.version))
+                image.id: tuple(name for version, name in available[str(image.engine)] if version == str(image.version))
                 for image in images
             }
 
         return await asyncio.to_thread(read)
 
-    def _store(self) -> ImageStore:
+    def _open_image_store(self) -> ImageStore:
         from shardlift.images.store import ImageStore  # noqa: PLC0415  (slow to import, and commands rarely need it)
 
         return ImageStore(self._settings.images_path)

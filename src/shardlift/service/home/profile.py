@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 
 import structlog
 
-from shardlift.config.home import write_file
-from shardlift.config.reading import toml_of
+from shardlift.config.state_dir import write_private_file
+from shardlift.config.text_files import parse_toml
 from shardlift.errors import UsageError
 from shardlift.model.requests import Credentials
 from shardlift.model.values.addresses import build_url
@@ -27,10 +27,10 @@ _log = structlog.get_logger(__name__)
 
 def read_credentials(path: Path) -> Credentials:
     """Read a profile. Raises OSError if it is missing, and ValueError, KeyError or TypeError if it is corrupt."""
-    return Credentials(**toml_of(path.read_bytes())["default"])
+    return Credentials(**parse_toml(path.read_bytes())["default"])
 
 
-def profile_of(path: Path) -> Credentials | None:
+def load_profile(path: Path) -> Credentials | None:
     """Return the profile, or None if it does not exist. Raises UsageError if the file is unreadable or invalid."""
     try:
         return read_credentials(path)
@@ -51,10 +51,10 @@ def profile_of(path: Path) -> Credentials | None:
 def write_credentials(path: Path, credentials: Credentials) -> None:
     """Write the profile atomically, readable only by its owner."""
     lines = [f"{key} = {json.dumps(value, ensure_ascii=False)}" for key, value in asdict(credentials).items()]
-    write_file(path, "\n".join(["[default]", *lines, ""]))
+    write_private_file(path, "\n".join(["[default]", *lines, ""]))
 
 
-async def first_project(service: Service, url: str) -> None:
+async def ensure_first_project(service: Service, url: str) -> None:
     """Create the default project and a profile with its keys, unless a project already exists.
 
     Several processes can call this concurrently, and can be killed at any point. The keys are written to a staging file
@@ -62,15 +62,17 @@ async def first_project(service: Service, url: str) -> None:
     """
     path = service.settings.credentials_path
     staged = path.with_name(f"{path.name}.first")
-    if not await service.projects():
+    if not await service.list_projects():
         await service.keys.create_first_project(
-            _FIRST_PROJECT, lambda made: write_credentials(staged, replace(made, url=url))
+            _FIRST_PROJECT, lambda credentials: write_credentials(staged, replace(credentials, url=url))
         )
     if staged.exists():
-        await asyncio.to_thread(_adopt, staged, path, {project.id for project in await service.projects()})
+        await asyncio.to_thread(
+            _install_staged_profile, staged, path, {project.id for project in await service.list_projects()}
+        )
 
 
-def _adopt(staged: Path, path: Path, projects: set[str]) -> None:
+def _install_staged_profile(staged: Path, path: Path, projects: set[str]) -> None:
     with suppress(FileNotFoundError):  # Another process got there first.
         # If its project does not exist, the file was left by a process that was killed before it stored the keys.
         if path.exists() or read_credentials(staged).project_id not in projects:
@@ -79,28 +81,28 @@ def _adopt(staged: Path, path: Path, projects: set[str]) -> None:
             staged.replace(path)
 
 
-async def keep_profile(service: Service, made: Credentials, *, first: bool) -> None:
+async def save_profile_secrets(service: Service, credentials: Credentials, *, first: bool) -> None:
     """Update the profile if the new secrets belong to its access key. With `first`, create a missing profile."""
     path = service.settings.credentials_path
-    known = _usable(path)
+    known = _try_load_profile(path)
     if first and not path.exists():
         with suppress(FileExistsError):  # Another process is creating the profile right now.
-            await asyncio.to_thread(write_credentials, path, made)
-    elif known is not None and known.ak == made.ak:
-        await asyncio.to_thread(write_credentials, path, replace(made, url=known.url))
+            await asyncio.to_thread(write_credentials, path, credentials)
+    elif known is not None and known.ak == credentials.ak:
+        await asyncio.to_thread(write_credentials, path, replace(credentials, url=known.url))
 
 
-async def default_project(service: Service) -> str:
+async def resolve_default_project(service: Service) -> str:
     """Return the ID of the profile's project, or of the only project. Create a project if there is none.
 
     Raises UsageError if there are several projects and no profile.
     """
     settings = service.settings
-    profile = profile_of(settings.credentials_path)
+    profile = load_profile(settings.credentials_path)
     if profile is not None:
         return profile.project_id
-    await first_project(service, build_url(settings.host, settings.port))
-    projects = await service.projects()
+    await ensure_first_project(service, build_url(settings.host, settings.port))
+    projects = await service.list_projects()
     if len(projects) > 1:
         raise UsageError(
             "there are several projects, and this state directory has no profile that selects one",
@@ -110,21 +112,21 @@ async def default_project(service: Service) -> str:
     return projects[0].id
 
 
-async def follow_server(service: Service, url: str) -> None:
+async def update_profile_url(service: Service, url: str) -> None:
     """Write the server's URL into the profile."""
     path = service.settings.credentials_path
-    known = _usable(path)
+    known = _try_load_profile(path)
     if known is not None and known.url != url:
         await asyncio.to_thread(write_credentials, path, replace(known, url=url))
 
 
-def _usable(path: Path) -> Credentials | None:
+def _try_load_profile(path: Path) -> Credentials | None:
     """Return the profile, or None if it is missing or corrupt.
 
     The server works without it, so errors are only logged.
     """
     try:
-        return profile_of(path)
+        return load_profile(path)
     except UsageError as error:
         _log.warning("profile_unusable", file=str(path), error=error.message)
         return None

@@ -10,35 +10,35 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from http import HTTPStatus
 
-from shardlift.access.audit import note
-from shardlift.access.rights import Right, guarded, needs
-from shardlift.comparing import choice
-from shardlift.comparing.gate import parse_selectors
-from shardlift.comparing.reading.entries import FILE_BYTES_MAX
-from shardlift.comparing.reading.query_file import QueryFile
-from shardlift.comparing.reading.sampling import SAMPLE_BYTES_MAX
-from shardlift.engine.protocol import Samples
+from shardlift.access.audit import set_audit_action
+from shardlift.access.permissions import Permission, deny_by_default, needs_permission
+from shardlift.comparison import index_selection
+from shardlift.comparison.gate import parse_selectors
+from shardlift.comparison.parsers.entries import FILE_BYTES_MAX
+from shardlift.comparison.parsers.query_file import QueryFile
+from shardlift.comparison.parsers.sampling import SAMPLE_BYTES_MAX
+from shardlift.engine.protocol import SamplesApi
 from shardlift.errors import DriverError, EngineError, NotFoundError, RefusedError, UsageError
-from shardlift.execution.backend import Backend
-from shardlift.hosts.at_once import on_each
-from shardlift.model import Cluster, EngineKind, Image, Node, NodeSeen, Observation, Wait, WaitKind
-from shardlift.model.comparison import Comparison, Example, Omitted, Room
+from shardlift.execution.backend import ClusterBackend
+from shardlift.hosts.concurrency import map_concurrently
+from shardlift.model import Cluster, EngineKind, Image, Node, Observation, ObservedNode, Wait, WaitKind
+from shardlift.model.comparison import Comparison, Example, Omission, SandboxCapacity
 from shardlift.model.job import Job, JobKind
-from shardlift.model.values import spelled
-from shardlift.model.values.names import did_you_mean
-from shardlift.planning.paths.versions import hop_allowed
+from shardlift.model.values import normalize_keyword
+from shardlift.model.values.names import format_name_suggestion
+from shardlift.planning.paths.versions import find_upgrade_problem
 from shardlift.service.clusters.adoption import Adoption
 from shardlift.service.operations import build_job
-from shardlift.store.jobs import JobStore, occupied
-from shardlift.store.store import Store, require_free, require_idle
+from shardlift.store.jobs import JobStore, make_job_conflict_error
+from shardlift.store.store import Store, require_idle, require_not_busy
 from shardlift.system.clock import Clock
-from shardlift.text.readable import release_name, size, some
+from shardlift.text.formatting import format_names, format_release, format_size
 from shardlift.text.remedy import advise
-from shardlift.work.comparison.private import Private, Values
+from shardlift.work.comparison.sensitive_values import SensitiveValueCache, SensitiveValues
 
 LISTEN_MAX_S = 4 * 3600
-_OURS_S = 30.0  # Reserves a new job for this process, which alone has its queries and may keep its values.
-_HOSTS_ASKED = 5
+_RESERVATION_S = 30.0  # Reserves a new job for this process, which alone has its queries and may keep its values.
+_CANDIDATE_HOSTS_MAX = 5
 _FIRST_WITHOUT_TYPES = 7
 
 
@@ -60,10 +60,10 @@ class CompareRequest:
     values: bool = False
     fail_on: tuple[str, ...] = ()
     gaps: Mapping[int, int] = field(default_factory=dict)
-    skipped: tuple[Omitted, ...] = ()
+    skipped: tuple[Omission, ...] = ()
 
 
-@guarded
+@deny_by_default
 @dataclass(frozen=True)
 class Comparisons:
     """The service that starts and lists comparisons, which clients track as operations.
@@ -72,18 +72,20 @@ class Comparisons:
     """
 
     _store: Store
-    _backend: Backend
+    _backend: ClusterBackend
     _clock: Clock
     _adoption: Adoption
     _worker: str
-    private: Private = field(default_factory=Private)
+    private: SensitiveValueCache = field(default_factory=SensitiveValueCache)
 
-    @needs(Right.COMPARE)  # The sandbox has no authentication.
-    async def begin(self, cluster: Cluster, request: CompareRequest) -> Job:
+    @needs_permission(Permission.COMPARE)  # The sandbox has no authentication.
+    async def start(self, cluster: Cluster, request: CompareRequest) -> Job:
         """Choose a host with enough resources and store the job. Return the existing job if it is already running."""
-        note("cluster.compare", project_id=cluster.project_id, cluster_id=cluster.id, subject=request.image[:64])
+        set_audit_action(
+            "cluster.compare", project_id=cluster.project_id, cluster_id=cluster.id, subject=request.image[:64]
+        )
         fail_on = parse_selectors(request.fail_on)
-        if not self._backend.hosts(cluster).inspects:
+        if not self._backend.get_cluster_driver(cluster).inspects:
             raise UsageError(
                 f"a comparison needs a sandbox on a host, and Shardlift has no access to the hosts of {cluster.name}",
                 field="cluster",
@@ -95,96 +97,113 @@ class Comparisons:
             raise UsageError(
                 "the capture duration is out of range", field="listen", value=request.listen_s, remedy=remedy
             )
-        require_free(cluster)
+        require_not_busy(cluster)
         await require_idle(self._store.database, cluster)
-        image = self._backend.target(cluster, request.image)
-        file, unread = await asyncio.to_thread(_read, request)
+        image = self._backend.get_target_image(cluster, request.image)
+        file, unread = await asyncio.to_thread(_parse_queries, request)
         digest = "" if request.queries is None else hashlib.sha256(request.queries.encode()).hexdigest()
-        order = Comparison("", image.reference, "", request.indices, request.listen_s, digest, unread, fail_on=fail_on)
-        job = await self._same(cluster, order, request.on)
+        comparison = Comparison(
+            "", image.reference, "", request.indices, request.listen_s, digest, unread, fail_on=fail_on
+        )
+        job = await self._find_identical_job(cluster, comparison, request.on)
         if job is None:
-            cluster = await self._adoption.refreshed(cluster)
-            job = self._job(cluster, image, await self._placed(cluster, image, order, request))
-            self.private.begun(job.id, file.queries, wanted=request.values)  # Before a runner sees the job.
+            cluster = await self._adoption.refresh_versions(cluster)
+            job = self._build_job(cluster, image, await self._assign_host(cluster, image, comparison, request))
+            self.private.register_job(job.id, file.queries, wanted=request.values)  # Before a runner sees the job.
             await JobStore(self._store.database).add(job)
         else:
-            self.private.begun(job.id, file.queries, wanted=request.values)
+            self.private.register_job(job.id, file.queries, wanted=request.values)
         return job
 
-    async def _same(self, cluster: Cluster, order: Comparison, on: str) -> Job | None:
+    async def _find_identical_job(self, cluster: Cluster, comparison: Comparison, on: str) -> Job | None:
         """Return the running comparison job if it matches the request.
 
         A different comparison is aborted if no process is working on it. Any other active job raises BusyError.
         """
         jobs, now = JobStore(self._store.database), self._clock.now()
-        for job in await jobs.active_on(cluster.id):
+        for job in await jobs.list_active_for_cluster(cluster.id):
             running = job.comparison
             if running is None:
-                raise occupied(job.kind, cluster.id, cluster.name)
-            if replace(running, source="", node="") == order and (not on or _node(cluster, on).name == running.node):
+                raise make_job_conflict_error(job.kind, cluster.id, cluster.name)
+            if replace(running, source="", node="") == comparison and (
+                not on or _resolve_node(cluster, on).name == running.node
+            ):
                 return job
-            is_new = now < job.created_at + timedelta(seconds=_OURS_S)
+            is_new = now < job.created_at + timedelta(seconds=_RESERVATION_S)
             if is_new or await self._store.is_leased(cluster.id, now):
-                raise occupied(job.kind, cluster.id, cluster.name)
+                raise make_job_conflict_error(job.kind, cluster.id, cluster.name)
             await jobs.abort(job.id, now)
         return None
 
-    async def _placed(self, cluster: Cluster, image: Image, order: Comparison, request: CompareRequest) -> Comparison:
+    async def _assign_host(
+        self, cluster: Cluster, image: Image, comparison: Comparison, request: CompareRequest
+    ) -> Comparison:
         """Return the comparison with a host assigned. Fail early on any problem that would stop the job later."""
-        nodes = [_node(cluster, request.on)] if request.on else list(cluster.nodes)
-        async with self._backend.engine(cluster) as engine:
+        nodes = [_resolve_node(cluster, request.on)] if request.on else list(cluster.nodes)
+        async with self._backend.open_engine(cluster) as engine:
             seen = await engine.observe(backups=True, abandoned=cluster.abandoned)
             members = {node: seen.members[node.name] for node in nodes if node.name in seen.members}
             if not members:
-                names = some([node.name for node in nodes])
+                names = format_names([node.name for node in nodes])
                 raise RefusedError(f"{names} is not currently in the cluster", remedy="choose another host with --on")
-            oldest = min(members.values(), key=lambda one: one.release)
+            oldest = min(members.values(), key=lambda member: member.release)
             _require_comparable(cluster, oldest, image)
             assert engine.samples is not None, "a cluster with SSH is real"
-            await _require_data(cluster, seen, engine.samples, request.indices)
+            await _require_readable_indices(cluster, seen, engine.samples, request.indices)
         source = f"{oldest.engine}:{oldest.version}"
-        fitting = [node for node, one in members.items() if one.release == oldest.release]
-        fitting.sort(key=lambda node: (not members[node].holds_data, node.name == seen.elected))
-        return replace(order, source=source, node=await self._with_room(cluster, fitting[:_HOSTS_ASKED], seen, source))
+        candidates = [node for node, member in members.items() if member.release == oldest.release]
+        candidates.sort(key=lambda node: (not members[node].is_data_node, node.name == seen.elected))
+        return replace(
+            comparison,
+            source=source,
+            node=await self._choose_sandbox_node(cluster, candidates[:_CANDIDATE_HOSTS_MAX], seen, source),
+        )
 
-    async def _with_room(self, cluster: Cluster, nodes: Sequence[Node], seen: Observation, source: str) -> str:
+    async def _choose_sandbox_node(
+        self, cluster: Cluster, nodes: Sequence[Node], seen: Observation, source: str
+    ) -> str:
         """Return the first node whose host has enough resources, preferring hosts with the snapshot repositories."""
-        hosts = self._backend.hosts(cluster)
+        hosts = self._backend.get_cluster_driver(cluster)
 
-        async def room_of(node: Node) -> Room:
+        async def fetch_resources(node: Node) -> SandboxCapacity:
             try:
-                room = await hosts.sandbox(node, key="no-task").room()
+                room = await hosts.get_sandbox(node, key="no-task").fetch_capacity()
             except DriverError as error:
-                return Room(error.message)
+                return SandboxCapacity(error.message)
             other = f"it has the package {room.installed}, and the node runs {source}" * (room.installed != source)
             return replace(room, problem=room.problem or other)
 
-        rooms = dict(zip((node.name for node in nodes), await on_each(nodes, room_of), strict=True))
-        lacks = {name: choice.lack_of(room, seen.settings) for name, room in rooms.items()}
-        if good := [name for name in rooms if not lacks[name]]:
-            return min(good, key=lambda name: not rooms[name].repositories)
+        rooms = dict(zip((node.name for node in nodes), await map_concurrently(nodes, fetch_resources), strict=True))
+        shortages = {
+            name: index_selection.describe_capacity_problem(room, seen.settings) for name, room in rooms.items()
+        }
+        if suitable := [name for name in rooms if not shortages[name]]:
+            return min(suitable, key=lambda name: not rooms[name].repositories)
         raise RefusedError(
             "; ".join(
-                f"the host of {name} has insufficient resources for a sandbox: {lack}" for name, lack in lacks.items()
+                f"the host of {name} has insufficient resources for a sandbox: {shortage}"
+                for name, shortage in shortages.items()
             ),
             remedy="free up resources on it, or choose a different host with --on",
         )
 
-    def _job(self, cluster: Cluster, image: Image, order: Comparison) -> Job:
+    def _build_job(self, cluster: Cluster, image: Image, comparison: Comparison) -> Job:
         job = build_job(cluster, JobKind.COMPARE, image.id, self._clock.now())
-        waits = Wait(WaitKind.OTHER, str(job.progress["stage"]), until=job.created_at + timedelta(seconds=_OURS_S))
-        return replace(job, waits=waits, comparison=order, worker=self._worker)
+        waits = Wait(
+            WaitKind.OTHER, str(job.progress["stage"]), until=job.created_at + timedelta(seconds=_RESERVATION_S)
+        )
+        return replace(job, waits=waits, comparison=comparison, worker=self._worker)
 
-    @needs(Right.SEE)  # A check reports the result of the latest comparison.
-    async def latest(self, cluster: Cluster, limit: int = 20) -> tuple[Job, ...]:
+    @needs_permission(Permission.SEE)  # A check reports the result of the latest comparison.
+    async def list_recent(self, cluster: Cluster, limit: int = 20) -> tuple[Job, ...]:
         """Return the cluster's most recent comparisons, newest first."""
-        return await JobStore(self._store.database).of_cluster(cluster.id, JobKind.COMPARE, limit)
+        return await JobStore(self._store.database).list_for_cluster(cluster.id, JobKind.COMPARE, limit)
 
-    @needs(Right.READ)
+    @needs_permission(Permission.READ)
     async def find(self, cluster: Cluster, ref: str) -> Job:
         """Return a comparison by ID, or the cluster's latest one if `ref` is `last`. Raises NotFoundError."""
-        newest = await self.latest(cluster, 1) if ref == "last" else ()
-        job = newest[0] if newest else await JobStore(self._store.database).get(spelled(ref))
+        newest = await self.list_recent(cluster, 1) if ref == "last" else ()
+        job = newest[0] if newest else await JobStore(self._store.database).get(normalize_keyword(ref))
         if job is None or job.cluster_id != cluster.id or job.comparison is None:
             raise NotFoundError(
                 f"cluster {cluster.name} has no such comparison",
@@ -192,23 +211,23 @@ class Comparisons:
             )
         return job
 
-    @needs(Right.COMPARE)
-    def examples(self, job: Job) -> tuple[Example, ...] | None:
+    @needs_permission(Permission.COMPARE)
+    def get_examples(self, job: Job) -> tuple[Example, ...] | None:
         """Return an example with values for each difference, or None if this process does not hold any.
 
         Examples are kept only on request, and only briefly.
         """
-        return self.private.of_job.get(job.id, Values()).examples
+        return self.private.of_job.get(job.id, SensitiveValues()).examples
 
 
-def _read(request: CompareRequest) -> tuple[QueryFile, tuple[Omitted, ...]]:
+def _parse_queries(request: CompareRequest) -> tuple[QueryFile, tuple[Omission, ...]]:
     if len(request.queries or "") > FILE_BYTES_MAX + SAMPLE_BYTES_MAX:
         remedy = advise("keep a few searches of each kind, or pass a slow log to `shardlift compare --queries`")
-        raise UsageError(f"the queries are larger than {size(FILE_BYTES_MAX)}", field="queries", remedy=remedy)
-    file = QueryFile.of(request.queries or "", request.gaps)
-    unread = (*request.skipped, *choice.omitted(file.skipped))
+        raise UsageError(f"the queries are larger than {format_size(FILE_BYTES_MAX)}", field="queries", remedy=remedy)
+    file = QueryFile.from_text(request.queries or "", request.gaps)
+    unread = (*request.skipped, *index_selection.group_omissions(file.skipped))
     if request.queries is not None and not file.queries:
-        lines = "".join(f"; line {some(one.names, one.count)}: {one.reason}" for one in unread)
+        lines = "".join(f"; line {format_names(one.names, one.count)}: {one.reason}" for one in unread)
         raise UsageError(
             f"the queries contain no search that Shardlift can read{lines}",
             field="queries",
@@ -217,7 +236,7 @@ def _read(request: CompareRequest) -> tuple[QueryFile, tuple[Omitted, ...]]:
     return file, unread
 
 
-def _node(cluster: Cluster, on: str) -> Node:
+def _resolve_node(cluster: Cluster, on: str) -> Node:
     if found := next((node for node in cluster.nodes if on in {node.name, node.address, node.id}), None):
         return found
     names = [node.name for node in cluster.nodes]
@@ -225,21 +244,25 @@ def _node(cluster: Cluster, on: str) -> Node:
         f"no node of {cluster.name} has this name or address",
         field="on",
         value=on,
-        remedy=f"{did_you_mean(on, names)}the sandbox needs a node's installation: {some(names)}",
+        remedy=f"{format_name_suggestion(on, names)}the sandbox needs a node's installation: {format_names(names)}",
     )
 
 
-def _require_comparable(cluster: Cluster, node: NodeSeen, image: Image) -> None:
-    here, there = release_name(f"{node.engine}:{node.version}"), release_name(image.reference)
+def _require_comparable(cluster: Cluster, node: ObservedNode, image: Image) -> None:
+    source, target = format_release(f"{node.engine}:{node.version}"), format_release(image.reference)
     if node.engine is EngineKind.ELASTICSEARCH and node.version.major < _FIRST_WITHOUT_TYPES:
         raise RefusedError(
-            f"Shardlift cannot compare {here}, because its indices have mapping types",
+            f"Shardlift cannot compare {source}, because its indices have mapping types",
             remedy="use compare with version 7 or later",
         )
-    why = None if node.version == image.version else hop_allowed(node.engine, node.version, image.engine, image.version)
-    if node.engine is not image.engine or why:
+    reason = (
+        None
+        if node.version == image.version
+        else find_upgrade_problem(node.engine, node.version, image.engine, image.version)
+    )
+    if node.engine is not image.engine or reason:
         raise RefusedError(
-            f"{there} cannot start with the data of {here}: {why or 'it is a different package'}",
+            f"{target} cannot start with the data of {source}: {reason or 'it is a different package'}",
             remedy=advise(
                 "compare one hop of one engine at a time; `shardlift check {} --to {}` shows the hops",
                 cluster.name,
@@ -248,33 +271,44 @@ def _require_comparable(cluster: Cluster, node: NodeSeen, image: Image) -> None:
         )
 
 
-async def _require_data(cluster: Cluster, seen: Observation, samples: Samples, patterns: Sequence[str]) -> None:
+async def _require_readable_indices(
+    cluster: Cluster, seen: Observation, samples: SamplesApi, patterns: Sequence[str]
+) -> None:
     """Raise an error if a pattern matches no index, or if the data can be neither restored nor sampled.
 
     Only the first index is tested for read access.
     """
-    catalogue, usable = choice.Catalogue(), [one.name for one in seen.indices if not choice.unusable(one, patterns)]
-    async for index in samples.described(usable if patterns else ()):
-        catalogue.add(index)
-    for pattern in (one for one in patterns if not one.startswith("-") and not catalogue.meant([one])):
-        why = next((choice.unusable(one) for one in seen.indices if one.name == pattern), "there is no such index")
-        remedy = f"{did_you_mean(pattern, usable)}specify open indices, aliases or data streams, with * as a wildcard"
-        raise UsageError(f"{pattern} cannot be compared: {why}", field="indices", value=pattern, remedy=remedy)
-    meant = sorted(catalogue.meant(patterns)) if patterns else usable
-    if not meant:
+    catalog, usable = (
+        index_selection.IndexCatalog(),
+        [one.name for one in seen.indices if not index_selection.describe_index_exclusion(one, patterns)],
+    )
+    async for index in samples.iter_index_metadata(usable if patterns else ()):
+        catalog.add(index)
+    for pattern in (one for one in patterns if not one.startswith("-") and not catalog.resolve_patterns([one])):
+        reason = next(
+            (index_selection.describe_index_exclusion(one) for one in seen.indices if one.name == pattern),
+            "there is no such index",
+        )
+        remedy = (
+            f"{format_name_suggestion(pattern, usable)}specify open indices, "
+            "aliases or data streams, with * as a wildcard"
+        )
+        raise UsageError(f"{pattern} cannot be compared: {reason}", field="indices", value=pattern, remedy=remedy)
+    matched = sorted(catalog.resolve_patterns(patterns)) if patterns else usable
+    if not matched:
         raise RefusedError(
             f"cluster {cluster.name} has no index to compare",
             remedy="create an index first; system indices are not compared",
         )
-    if seen.backups.keys().isdisjoint(meant):
+    if seen.backups.keys().isdisjoint(matched):
         try:
-            async with aclosing(samples.documents(meant[0])) as pages:
+            async with aclosing(samples.scroll_documents(matched[0])) as pages:
                 await anext(pages, None)
         except EngineError as error:
             if error.status == HTTPStatus.FORBIDDEN:
                 raise RefusedError(
                     f"no snapshot contains the indices of {cluster.name}, and the account cannot read a sample of "
-                    f"{meant[0]}",
+                    f"{matched[0]}",
                     remedy=advise(
                         "take a snapshot, or grant the account the additional role that "
                         "`shardlift cluster role {} --compare` prints",

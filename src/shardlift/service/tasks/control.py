@@ -10,18 +10,18 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
-from shardlift.access.rights import Right, require
+from shardlift.access.permissions import Permission, require_permission
 from shardlift.errors import NotFoundError, RefusedError, UsageError
-from shardlift.model import Image, Task, TaskKind, TaskStatus, Wait, WaitKind, partial_account
+from shardlift.model import Image, Task, TaskKind, TaskStatus, Wait, WaitKind, describe_partial_progress
 from shardlift.model.requests import PolicyChange
-from shardlift.service.tasks.policies import changed_policy
+from shardlift.service.tasks.policies import apply_policy_change
 from shardlift.store.store import Store, set_policy
 from shardlift.system.clock import Clock
-from shardlift.text.readable import counted
+from shardlift.text.formatting import pluralize
 from shardlift.text.remedy import advise
 
-_ANEW = "start a new upgrade for the remaining nodes"
-_NO_RETRY = {TaskStatus.RUNNING: "wait for it to finish", TaskStatus.SUCCESS: "no action is needed"}
+_NEW_UPGRADE_REMEDY = "start a new upgrade for the remaining nodes"
+_NO_RETRY_REMEDIES = {TaskStatus.RUNNING: "wait for it to finish", TaskStatus.SUCCESS: "no action is needed"}
 
 
 class TaskControl:
@@ -38,40 +38,40 @@ class TaskControl:
 
     async def pause(self, task: Task) -> None:
         """Pause a RUNNING task before its next node, or immediately if its canary is waiting for approval."""
-        in_progress(task, "paused")
+        require_task_in_progress(task, "paused")
         if not task.paused:
-            await self._store.request(task.id, paused=True)
+            await self._store.set_task_flags(task.id, paused=True)
 
     async def resume(self, task: Task) -> None:
         """Resume a paused task. It continues when it reaches the front of the queue."""
         if not task.rejected or task.aborting:  # Restoring a backup also pauses tasks with a pending rejection.
-            in_progress(task, "resumed")
+            require_task_in_progress(task, "resumed")
         if task.paused:
-            await self._store.request(task.id, paused=False)
+            await self._store.set_task_flags(task.id, paused=False)
 
     async def approve(self, task: Task) -> None:
         """Approve the canary, so that it receives shards and the task continues.
 
         The canary need not have rejoined yet.
         """
-        in_progress(task, "approved")
+        require_task_in_progress(task, "approved")
         if not any(node.canary for node in task.plan.nodes):
             raise RefusedError(
                 f"task {task.id} has no canary to approve",
                 remedy=advise("no approval is needed; `shardlift upgrade --canary` makes the first node a canary"),
             )
         if not task.approved:
-            await self._store.request(task.id, approved=True)
-            _require_not_rejected(await self._store.task(task.id), "approved")  # The first decision wins.
+            await self._store.set_task_flags(task.id, approved=True)
+            _require_not_rejected(await self._store.load_task(task.id), "approved")  # The first decision wins.
 
     async def set_policy(self, task: Task, change: PolicyChange) -> None:
         """Change a task's policy, effective from the next node or, for a FAILED task, from its retry.
 
         A paused task stays paused.
         """
-        policy = changed_policy(task.policy, change)
+        policy = apply_policy_change(task.policy, change)
         if task.status is not TaskStatus.FAILED or task.aborting:
-            in_progress(task, "given a different policy")
+            require_task_in_progress(task, "given a different policy")
         if change.canary and not task.policy.canary:
             raise UsageError(
                 f"task {task.id} was planned without a canary",
@@ -82,7 +82,7 @@ class TaskControl:
             )
         if policy == task.policy:
             return
-        changed = partial(changed_policy, change=change)
+        changed = partial(apply_policy_change, change=change)
         if not await set_policy(self._store.database, task.id, changed, approved=change.canary is False):
             raise RefusedError(
                 f"task {task.id} has already ended", remedy="start a new upgrade for any remaining nodes"
@@ -91,7 +91,7 @@ class TaskControl:
     async def retry(self, task: Task) -> None:
         """Continue a FAILED task from its failed sub-step, even if it was paused."""
         if task.kind is TaskKind.ROLLING_BACK and not task.plan.automatic:  # Also discards writes since the failure.
-            require(Right.ROLL_BACK)
+            require_permission(Permission.ROLL_BACK)
         if task.status is TaskStatus.FAILED and not task.aborting:
             await self._store.request_retry(task.id)
             return
@@ -100,7 +100,7 @@ class TaskControl:
             raise RefusedError(
                 f"task {task.id} is {task.status}{' and was aborted' if task.aborting else ''}; only a FAILED task "
                 "that was not aborted can be retried",
-                remedy=(not task.aborting and _NO_RETRY.get(task.status)) or _ANEW,
+                remedy=(not task.aborting and _NO_RETRY_REMEDIES.get(task.status)) or _NEW_UPGRADE_REMEDY,
             )
 
     async def abort(self, task: Task) -> None:
@@ -109,7 +109,7 @@ class TaskControl:
         The runner restores all settings.
         """
         if task.kind is TaskKind.ROLLING_BACK and not task.plan.automatic:
-            require(Right.ROLL_BACK, "abort a rollback that an administrator started")
+            require_permission(Permission.ROLL_BACK, "abort a rollback that an administrator started")
         if task.aborting:
             return
         if task.status in {TaskStatus.SUCCESS, TaskStatus.PARTIAL_FAILED}:
@@ -118,37 +118,37 @@ class TaskControl:
         status = TaskStatus.PARTIAL_FAILED if task.completed else TaskStatus.FAILED
         with suppress(NotFoundError):
             image = self._image(task.image_id)
-        account = partial_account(task, task.completed, image)
+        account = describe_partial_progress(task, task.completed, image)
         await self._store.request_abort(task.id, status, f"aborted on request: {account} or as the failure left them")
 
-    async def with_turns(self, tasks: tuple[Task, ...]) -> tuple[Task, ...]:
+    async def add_queue_positions(self, tasks: tuple[Task, ...]) -> tuple[Task, ...]:
         """Return the tasks with the queue position set on those that are queued."""
         projects = {task.project_id for task in tasks if task.status is TaskStatus.RUNNING and task.at_rest}
-        places = await self._store.places(projects, self._clock.now()) if projects else {}
-        return tuple(self._queued(task, places.get(task.id, 0) - self._project_max) for task in tasks)
+        positions = await self._store.load_queue_positions(projects, self._clock.now()) if projects else {}
+        return tuple(self._set_queue_position(task, positions.get(task.id, 0) - self._project_max) for task in tasks)
 
-    def _queued(self, task: Task, position: int) -> Task:
+    def _set_queue_position(self, task: Task, position: int) -> Task:
         if position < 1 or task.status is not TaskStatus.RUNNING:
             return task
         reason = (
             f"its turn: {position} task{'s' * (position > 1)} ahead in the queue, because at most "
-            f"{counted(self._project_max, 'task')} per project can run at a time; abort or pause another task, "
+            f"{pluralize(self._project_max, 'task')} per project can run at a time; abort or pause another task, "
             "or increase SHARDLIFT_PROJECT_CLUSTERS_MAX"
         )
         return replace(task, queue_position=position, between_nodes=Wait(WaitKind.QUEUE, reason))
 
 
-def _require_not_rejected(task: Task, what: str) -> None:
+def _require_not_rejected(task: Task, action: str) -> None:
     if task.rejected:
         raise RefusedError(
-            f"task {task.id} cannot be {what}: an operator rejected its canary",
+            f"task {task.id} cannot be {action}: an operator rejected its canary",
             remedy="start a new upgrade when the canary is running its old version again",
         )
 
 
-def in_progress(task: Task, what: str) -> None:
+def require_task_in_progress(task: Task, action: str) -> None:
     """Raise RefusedError if the task has ended or is about to end."""
-    _require_not_rejected(task, what)
+    _require_not_rejected(task, action)
     if task.status is TaskStatus.RUNNING and not task.aborting:
         return
     if task.status is TaskStatus.RUNNING:
@@ -158,4 +158,4 @@ def in_progress(task: Task, what: str) -> None:
     else:
         remedy = "start a new upgrade for any remaining nodes"
     state = "being aborted" if task.aborting and task.status is TaskStatus.RUNNING else str(task.status)
-    raise RefusedError(f"task {task.id} cannot be {what}: it is {state}", remedy=remedy)
+    raise RefusedError(f"task {task.id} cannot be {action}: it is {state}", remedy=remedy)

@@ -8,17 +8,17 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from shardlift.access.rights import Right, guarded, needs
+from shardlift.access.permissions import Permission, deny_by_default, needs_permission
 from shardlift.errors import NotFoundError, RefusedError, ShardliftError
 from shardlift.model import Cluster, Finding, Severity, UpgradePath
 from shardlift.store.jobs import JobStore
 from shardlift.store.store import Store
 from shardlift.text.remedy import advise
-from shardlift.work.checking.reports import HopReport
+from shardlift.work.checks.reports import HopReport
 
 
 @dataclass(frozen=True, slots=True)
-class Checked:
+class GroupMemberCheck:
     """The check result for one cluster of a planned group.
 
     If the check could not run, `error` is set instead of `hops`.
@@ -35,19 +35,19 @@ class Checked:
         return found or tuple(one for hop in self.hops for one in hop.blocking)
 
     @property
-    def ready(self) -> bool:
+    def is_ready(self) -> bool:
         return self.error is None and not self.blocking
 
 
 @dataclass(frozen=True, slots=True)
-class Member:
+class GroupMember:
     """A cluster in a started upgrade group, with its upgrade path."""
 
     cluster: Cluster
     path: UpgradePath
 
 
-@guarded
+@deny_by_default
 @dataclass(frozen=True)
 class Groups:
     """Read access to the upgrade groups that have started."""
@@ -55,36 +55,38 @@ class Groups:
     _store: Store
     _jobs: JobStore
 
-    @needs(Right.SEE)
-    async def members(self, group_id: str, project_id: str | None = None) -> tuple[Member, ...]:
+    @needs_permission(Permission.SEE)
+    async def list_members(self, group_id: str, project_id: str | None = None) -> tuple[GroupMember, ...]:
         """Return the group's clusters in upgrade order. Raises NotFoundError if it is unknown or in another project."""
-        jobs = [one for one in await self._jobs.of_group(group_id) if project_id in {None, one.project_id}]
+        jobs = [one for one in await self._jobs.list_for_group(group_id) if project_id in {None, one.project_id}]
         if not jobs:
             raise NotFoundError("group not found", remedy=advise("`shardlift route show CLUSTER --json` shows its ID"))
-        clusters = {one.id: one for one in (await self._store.clusters(jobs[0].project_id, 1, None))[1]}
-        return tuple(Member(clusters[one.cluster_id], one.as_path()) for one in jobs if one.cluster_id in clusters)
+        clusters = {one.id: one for one in (await self._store.list_clusters(jobs[0].project_id, 1, None))[1]}
+        return tuple(GroupMember(clusters[one.cluster_id], one.as_path()) for one in jobs if one.cluster_id in clusters)
 
 
-def list_warnings(found: Sequence[Checked]) -> tuple[Finding, ...]:
+def list_warnings(checks: Sequence[GroupMemberCheck]) -> tuple[Finding, ...]:
     """Return the warnings of all hops. If there are several clusters, each warning includes its cluster name."""
     return tuple(
-        finding if len(found) == 1 else _of(one.cluster, finding)
-        for one in found
-        for hop in one.hops
+        finding if len(checks) == 1 else _add_cluster_name(check.cluster, finding)
+        for check in checks
+        for hop in check.hops
         for finding in hop.check.findings
         if finding.severity is Severity.WARN
     )
 
 
-def make_refusal(stuck: Sequence[Checked], *, alone: bool) -> ShardliftError:
+def make_group_error(blocked: Sequence[GroupMemberCheck], *, alone: bool) -> ShardliftError:
     """Build the error that explains why a group cannot start. Unless `alone`, messages include cluster names."""
-    for one in stuck:
+    for one in blocked:
         if one.error is not None and not one.blocking:
             if not alone:
                 one.error.message = f"no upgrade was started, because of {one.cluster.name}: {one.error.message}"
             return one.error
-    findings = tuple(found if alone else _of(one.cluster, found) for one in stuck for found in one.blocking)
-    names = ", ".join(one.cluster.name for one in stuck)
+    findings = tuple(
+        finding if alone else _add_cluster_name(one.cluster, finding) for one in blocked for finding in one.blocking
+    )
+    names = ", ".join(one.cluster.name for one in blocked)
     return RefusedError(
         f"cluster {names} cannot be upgraded now"
         if alone
@@ -94,5 +96,7 @@ def make_refusal(stuck: Sequence[Checked], *, alone: bool) -> ShardliftError:
     )
 
 
-def _of(cluster: Cluster, found: Finding) -> Finding:
-    return found if found.subject == cluster.name else replace(found, subject=f"{found.subject} of {cluster.name}")
+def _add_cluster_name(cluster: Cluster, finding: Finding) -> Finding:
+    return (
+        finding if finding.subject == cluster.name else replace(finding, subject=f"{finding.subject} of {cluster.name}")
+    )

@@ -12,7 +12,7 @@ from dataclasses import replace
 
 from shardlift.errors import NotFoundError, RefusedError, UsageError
 from shardlift.model import (
-    AWARE_OF,
+    AWARENESS_ATTRIBUTES,
     AZ_MIGRATE,
     MULTI_AZ_CHANGE,
     Cluster,
@@ -26,12 +26,12 @@ from shardlift.model import (
 )
 from shardlift.model.finding import NAMES_KNOWN
 from shardlift.model.requests import Intent, MigrateRequest, Move, ReplaceRequest, RestartRequest
-from shardlift.model.values import listed, spelled
-from shardlift.model.values.names import did_you_mean
-from shardlift.planning.downtime_request import require_fitting
-from shardlift.planning.plan.zone_changes import spread
-from shardlift.service.tasks.chosen_nodes import named_nodes, nodes_in, one_node
-from shardlift.text.readable import some
+from shardlift.model.values import normalize_keyword, parse_comma_list
+from shardlift.model.values.names import format_name_suggestion
+from shardlift.planning.full_restart_options import validate_full_restart_options
+from shardlift.planning.plan.zone_changes import plan_zone_changes
+from shardlift.service.tasks.node_selection import resolve_node, select_nodes_by_name, select_nodes_by_zone
+from shardlift.text.formatting import format_names
 from shardlift.text.remedy import advise
 
 ALL = "all"
@@ -40,7 +40,7 @@ ZONE = re.compile(r"[A-Za-z0-9_.-]{1,64}")
 ZONE_KNOWN = "zone_known"
 
 
-def intent_of(cluster: Cluster, request: Move, spare_hosts: Mapping[str, str] | None) -> Intent:
+def build_move_intent(cluster: Cluster, request: Move, spare_hosts: Mapping[str, str] | None) -> Intent:
     """Determine which nodes a request affects, and how. A zone migration must have passed `check_migration`.
 
     `spare_hosts`: the zone of each host that nodes can move to, or None if nodes stay on their hosts.
@@ -49,13 +49,13 @@ def intent_of(cluster: Cluster, request: Move, spare_hosts: Mapping[str, str] | 
         reason = "only upgrades and restarts support --downtime"
         raise UsageError(reason, field="downtime", value="true", remedy="omit it")
     if isinstance(request, MigrateRequest):
-        intent = _migration(cluster, request)
+        intent = _build_migration_intent(cluster, request)
         if spare_hosts is not None:
-            intent = replace(intent, hosts=_dealt(cluster, intent.to_zones, spare_hosts))
+            intent = replace(intent, hosts=_assign_spare_hosts(cluster, intent.to_zones, spare_hosts))
         return intent
     if isinstance(request, ReplaceRequest):
-        return _replacement(cluster, request, spare_hosts or {})
-    return _restart(cluster, request)
+        return _build_replacement_intent(cluster, request, spare_hosts or {})
+    return _build_restart_intent(cluster, request)
 
 
 def check_migration(
@@ -67,24 +67,24 @@ def check_migration(
     Such a zone raises NotFoundError instead if `closed` is set, or if it differs from a known zone only in case. Raises
     UsageError for an invalid `inst_type`, `source_az` or `target_az`.
     """
-    of_type(cluster, request.inst_type, "inst_type")
-    source, target = _zones(request.source, "source_az"), _zones(request.target, "target_az")
-    if _migrate_type(request, target) == AZ_MIGRATE:
-        _check_single(source, target)
+    select_nodes_by_type(cluster, request.inst_type, "inst_type")
+    source, target = _parse_zones(request.source, "source_az"), _parse_zones(request.target, "target_az")
+    if _get_migration_type(request, target) == AZ_MIGRATE:
+        _require_single_zones(source, target)
     if not known_zones & {*source}:
-        raise _none_there(request, known_zones)
+        raise _make_empty_zone_error(request, known_zones)
     unknown = [zone for zone in target if zone not in known_zones]
-    by_letters = {zone.lower(): zone for zone in sorted(known_zones)}
-    if mistyped := next((zone for zone in unknown if zone.lower() in by_letters), None):
-        meant = by_letters[mistyped.lower()]
+    by_lowercase = {zone.lower(): zone for zone in sorted(known_zones)}
+    if mistyped := next((zone for zone in unknown if zone.lower() in by_lowercase), None):
+        intended = by_lowercase[mistyped.lower()]
         raise NotFoundError(
-            f"there is no zone {mistyped}, but there is a zone {meant}",
+            f"there is no zone {mistyped}, but there is a zone {intended}",
             field="target_az",
             value=mistyped,
-            remedy=f"use {meant}; if you mean a new zone, add {mistyped} to SHARDLIFT_ZONES",
+            remedy=f"use {intended}; if you mean a new zone, add {mistyped} to SHARDLIFT_ZONES",
         )
     if unknown and closed:
-        hint = did_you_mean(unknown[0], sorted(known_zones))
+        hint = format_name_suggestion(unknown[0], sorted(known_zones))
         if others := sorted(known_zones - {*source}):
             hint += f"choose from {', '.join(others)}, or "
         raise NotFoundError(
@@ -99,28 +99,28 @@ def check_migration(
             Severity.WARN,
             zone,
             "this zone is new: the project has no nodes in it",
-            f"the known zones are {some(sorted(known_zones - {''}))}",
+            f"the known zones are {format_names(sorted(known_zones - {''}))}",
             "check the spelling; if you list your zones in SHARDLIFT_ZONES, Shardlift rejects all others",
         )
         for zone in unknown
     )
 
 
-def _migration(cluster: Cluster, request: MigrateRequest) -> Intent:
+def _build_migration_intent(cluster: Cluster, request: MigrateRequest) -> Intent:
     """Assign nodes to target zones, either from one zone to another or evenly across several.
 
     The request must have passed `check_migration`. Raises UsageError if no node has to move.
     """
-    nodes = of_type(cluster, request.inst_type, "inst_type")
-    source, target = _zones(request.source, "source_az"), _zones(request.target, "target_az")
-    here = frozenset(node.zone for node in nodes)
-    if not here & {*source}:
-        raise _none_there(request, here)
-    migrate_type = _migrate_type(request, target)
+    nodes = select_nodes_by_type(cluster, request.inst_type, "inst_type")
+    source, target = _parse_zones(request.source, "source_az"), _parse_zones(request.target, "target_az")
+    current_zones = frozenset(node.zone for node in nodes)
+    if not current_zones & {*source}:
+        raise _make_empty_zone_error(request, current_zones)
+    migrate_type = _get_migration_type(request, target)
     if migrate_type == AZ_MIGRATE:
         moves: Mapping[str, str] = {node.name: target[0] for node in nodes if node.zone == source[0]}
     else:
-        moves = spread(nodes, target)
+        moves = plan_zone_changes(nodes, target)
     if not moves:
         raise UsageError(
             f"the {request.inst_type} nodes are already in {request.target}",
@@ -133,23 +133,27 @@ def _migration(cluster: Cluster, request: MigrateRequest) -> Intent:
         strategy=Strategy.DRAIN,
         chosen=frozenset(moves),
         to_zones=moves,
-        zones=ZoneChange(request.inst_type, migrate_type, request.source, request.target, _final(nodes, moves)),
+        zones=ZoneChange(
+            request.inst_type, migrate_type, request.source, request.target, _group_by_final_zone(nodes, moves)
+        ),
         agency=request.agency,
         backup_check=request.backup_check,
         policy=request.policy,
     )
 
 
-def _dealt(cluster: Cluster, to_zones: Mapping[str, str], spare_hosts: Mapping[str, str]) -> Mapping[str, str]:
+def _assign_spare_hosts(
+    cluster: Cluster, to_zones: Mapping[str, str], spare_hosts: Mapping[str, str]
+) -> Mapping[str, str]:
     """Assign each node a spare host in its new zone. Raises UsageError if there are not enough."""
     free = sorted(spare_hosts)
     hosts: dict[str, str] = {}
     for name, zone in to_zones.items():
         host = next((one for one in free if spare_hosts[one] == zone), None)
         if host is None:
-            needed, there = sum(one == zone for one in to_zones.values()), [*spare_hosts.values()].count(zone)
+            needed, available = sum(one == zone for one in to_zones.values()), [*spare_hosts.values()].count(zone)
             raise UsageError(
-                f"{needed} nodes of {cluster.name} would move to {zone}, which has {there} spare hosts",
+                f"{needed} nodes of {cluster.name} would move to {zone}, which has {available} spare hosts",
                 field="cluster",
                 value=zone,
                 remedy=advise("register more: `shardlift host add {} HOST --zone {}`", cluster.name, zone),
@@ -159,9 +163,9 @@ def _dealt(cluster: Cluster, to_zones: Mapping[str, str], spare_hosts: Mapping[s
     return hosts
 
 
-def _replacement(cluster: Cluster, request: ReplaceRequest, spare_hosts: Mapping[str, str]) -> Intent:
+def _build_replacement_intent(cluster: Cluster, request: ReplaceRequest, spare_hosts: Mapping[str, str]) -> Intent:
     """Build the intent to replace one node, keeping its ID, name and zone. Raises NotFoundError for an unknown node."""
-    node = one_node(cluster, request.node, "node")
+    node = resolve_node(cluster, request.node, "node")
     if node.zone and (zone := spare_hosts.get(request.host, node.zone)) != node.zone:
         reason = f"{request.host} is in zone {zone}, but {node.name} is in {node.zone}"  # The engine cannot tell.
         raise UsageError(reason, field="host", value=request.host, remedy="choose a host in the node's zone")
@@ -176,16 +180,16 @@ def _replacement(cluster: Cluster, request: ReplaceRequest, spare_hosts: Mapping
     )
 
 
-def _restart(cluster: Cluster, request: RestartRequest) -> Intent:
+def _build_restart_intent(cluster: Cluster, request: RestartRequest) -> Intent:
     """Build the intent to restart nodes in place. Only unreplicated shards are moved off them. Raises UsageError."""
-    require_fitting(request.policy)
-    names, mistakes = _matching(cluster, request.by, request.value)
+    validate_full_restart_options(request.policy)
+    names, errors = _select_node_names(cluster, request.by, request.value)
     if not names:
         raise UsageError(
             f"no node of cluster {cluster.name} matches {request.by} {request.value!r}",
             field="value",
             value=request.value,
-            remedy=f"its nodes are of the types {some(sorted({node.instance_type for node in cluster.nodes}))}"
+            remedy=f"its nodes are of the types {format_names(sorted({node.instance_type for node in cluster.nodes}))}"
             if request.by == "role"
             else "specify nodes or zones, separated by commas",
         )
@@ -198,14 +202,19 @@ def _restart(cluster: Cluster, request: RestartRequest) -> Intent:
         )
     skipped = tuple(
         Finding(
-            NAMES_KNOWN, Severity.WARN, str(one.value), f"{one.message}, so the restart skips it", "", one.remedy or ""
+            NAMES_KNOWN,
+            Severity.WARN,
+            str(error.value),
+            f"{error.message}, so the restart skips it",
+            "",
+            error.remedy or "",
         )
-        for one in mistakes
+        for error in errors
     )
     return Intent(TaskKind.REBOOTING, Strategy.IN_PLACE, chosen=names, skipped=skipped, policy=request.policy)
 
 
-def one_image(cluster: Cluster, chosen: Iterable[str]) -> str:
+def require_common_image(cluster: Cluster, chosen: Iterable[str]) -> str:
     """Return the ID of the image that the nodes run. Raises RefusedError if a partial upgrade left them on several."""
     names = {*chosen}
     images = sorted({node.image_id for node in cluster.nodes if node.name in names})
@@ -217,7 +226,7 @@ def one_image(cluster: Cluster, chosen: Iterable[str]) -> str:
     return images[0]
 
 
-def of_type(cluster: Cluster, inst_type: str, field: str) -> tuple[Node, ...]:
+def select_nodes_by_type(cluster: Cluster, inst_type: str, field: str) -> tuple[Node, ...]:
     """Return the nodes of a CSS instance type, or all nodes for `all`. Raises UsageError for an unknown type."""
     if inst_type == ALL:
         return cluster.nodes
@@ -231,19 +240,23 @@ def of_type(cluster: Cluster, inst_type: str, field: str) -> tuple[Node, ...]:
     return tuple(node for node in cluster.nodes if node.instance_type == inst_type)
 
 
-def _matching(cluster: Cluster, by: str, value: str) -> tuple[frozenset[str], list[UsageError]]:
-    words = sorted({part.strip() for part in value.split(",") if part.strip()})
+def _select_node_names(cluster: Cluster, by: str, value: str) -> tuple[frozenset[str], list[UsageError]]:
+    selectors = sorted({part.strip() for part in value.split(",") if part.strip()})
     if by == "role":
-        return frozenset(node.name for word in words for node in of_type(cluster, spelled(word), "value")), []
-    nodes, mistakes = (named_nodes if by == "node" else nodes_in)(cluster, words, "value")
-    return frozenset(node.name for node in nodes), mistakes
+        return frozenset(
+            node.name
+            for selector in selectors
+            for node in select_nodes_by_type(cluster, normalize_keyword(selector), "value")
+        ), []
+    nodes, errors = (select_nodes_by_name if by == "node" else select_nodes_by_zone)(cluster, selectors, "value")
+    return frozenset(node.name for node in nodes), errors
 
 
-def _migrate_type(request: MigrateRequest, target: Sequence[str]) -> str:
+def _get_migration_type(request: MigrateRequest, target: Sequence[str]) -> str:
     return request.migrate_type or (AZ_MIGRATE if len(target) == 1 else MULTI_AZ_CHANGE)
 
 
-def _check_single(source: Sequence[str], target: Sequence[str]) -> None:
+def _require_single_zones(source: Sequence[str], target: Sequence[str]) -> None:
     """Raise UsageError unless there is exactly one source zone and one different target zone."""
     for field, zones in (("source_az", source), ("target_az", target)):
         if len(zones) != 1:
@@ -259,33 +272,36 @@ def _check_single(source: Sequence[str], target: Sequence[str]) -> None:
         )
 
 
-def _none_there(request: MigrateRequest, zones: frozenset[str]) -> UsageError:
+def _make_empty_zone_error(request: MigrateRequest, zones: frozenset[str]) -> UsageError:
     node = "node" if request.inst_type == ALL else f"{request.inst_type} node"
     return UsageError(
         f"no {node} is in zone {request.source}",
         field="source_az",
         value=request.source,
-        remedy=did_you_mean(request.source, sorted(zones)) + _source_remedy(zones),
+        remedy=format_name_suggestion(request.source, sorted(zones)) + _suggest_source_zones(zones),
     )
 
 
-def _source_remedy(zones: frozenset[str]) -> str:
+def _suggest_source_zones(zones: frozenset[str]) -> str:
     if named := sorted(zones - {""}):
         return f"choose from {', '.join(named)}"
     if zones:
-        return f"the zones of these nodes are unknown: add their attribute to {AWARE_OF}, and adopt the cluster again"
+        return (
+            f"the zones of these nodes are unknown: add their attribute to {AWARENESS_ATTRIBUTES}, "
+            "and adopt the cluster again"
+        )
     return "the cluster has no such nodes"
 
 
-def _final(nodes: Iterable[Node], moves: Mapping[str, str]) -> tuple[tuple[str, tuple[str, ...]], ...]:
+def _group_by_final_zone(nodes: Iterable[Node], moves: Mapping[str, str]) -> tuple[tuple[str, tuple[str, ...]], ...]:
     final: dict[str, list[str]] = defaultdict(list)
     for node in nodes:
         final[moves.get(node.name, node.zone)].append(node.name)
     return tuple((zone, tuple(names)) for zone, names in sorted(final.items()))
 
 
-def _zones(text: str, field: str) -> tuple[str, ...]:
-    zones = tuple(dict.fromkeys(listed(text)))
+def _parse_zones(text: str, field: str) -> tuple[str, ...]:
+    zones = tuple(dict.fromkeys(parse_comma_list(text)))
     if not zones or not all(ZONE.fullmatch(zone) for zone in zones):
         raise UsageError(
             f"{text!r} is not a list of zones",

@@ -3,45 +3,48 @@
 from __future__ import annotations
 
 from shardlift.errors import DriverError, RefusedError
-from shardlift.hosts.at_once import on_each
-from shardlift.hosts.protocol import Keeper
-from shardlift.model import Cluster, Kept, Node, Rehearsal
+from shardlift.hosts.concurrency import map_concurrently
+from shardlift.hosts.protocol import RollbackDriver
+from shardlift.model import Cluster, Node, Rehearsal, RollbackData
 from shardlift.system.deadlines import Stopwatch, active_timeout
-from shardlift.text.readable import some
+from shardlift.text.formatting import format_names
 from shardlift.text.remedy import advise
 
 _CAUSES_MAX = 3
 
 
-async def rehearse_rollback(keeper: Keeper, cluster: Cluster, kept: Kept, timeout_s: float) -> tuple[str, ...]:
+async def rehearse_rollback(
+    driver: RollbackDriver, cluster: Cluster, kept: RollbackData, timeout_s: float
+) -> tuple[str, ...]:
     """Test that the old version starts on every host, and return a warning if any result is inconclusive.
 
     Raises RefusedError only for a definite failure.
     """
     stopwatch = Stopwatch()
 
-    async def may_be_running(node: Node) -> bool:
+    async def is_possibly_running(node: Node) -> bool:
         try:
-            return await keeper.process(node) is not None
+            return await driver.find_process(node) is not None
         except DriverError:
             return True
 
-    async def rehearse(node: Node) -> tuple[str, Rehearsal]:
+    async def rehearse_node(node: Node) -> tuple[str, Rehearsal]:
         try:
             async with active_timeout(timeout_s - stopwatch.elapsed_s()):
-                return node.name, await keeper.rehearse_rollback(node, key=kept.task_id)
+                return node.name, await driver.rehearse_rollback(node, key=kept.task_id)
         except DriverError as error:
             return node.name, Rehearsal(starts=None, cause=error.message)
         except TimeoutError:
             return node.name, Rehearsal(starts=None, cause="the rehearsal timed out")
 
     with stopwatch:
-        if not any(await on_each(cluster.nodes, may_be_running)):
+        if not any(await map_concurrently(cluster.nodes, is_possibly_running)):
             return ()
-        results = await on_each(cluster.nodes, rehearse)
+        results = await map_concurrently(cluster.nodes, rehearse_node)
     if failed := {name: result.cause for name, result in results if result.starts is False}:
         raise RefusedError(
-            f"cluster {cluster.name} cannot be rolled back: {kept.release} failed its rehearsal on {_describe(failed)}",
+            f"cluster {cluster.name} cannot be rolled back: "
+            f"{kept.release} failed its rehearsal on {_format_causes(failed)}",
             remedy=advise(
                 "no node was stopped; fix the cause and try again, or skip the rehearsal with "
                 "`shardlift task rollback {} --no-rehearse`",
@@ -49,13 +52,13 @@ async def rehearse_rollback(keeper: Keeper, cluster: Cluster, kept: Kept, timeou
             ),
         )
     unknown = {name: result.cause for name, result in results if result.starts is None}
-    return (f"Shardlift could not verify that {kept.release} starts on {_describe(unknown)}.",) if unknown else ()
+    return (f"Shardlift could not verify that {kept.release} starts on {_format_causes(unknown)}.",) if unknown else ()
 
 
-def _describe(causes: dict[str, str]) -> str:
+def _format_causes(causes: dict[str, str]) -> str:
     """Format the failure causes, grouping nodes that have the same cause."""
     nodes: dict[str, list[str]] = {}
     for name, cause in causes.items():
         nodes.setdefault(cause, []).append(name)
-    parts = [f"{some(names)} ({cause})" for cause, names in nodes.items()]
+    parts = [f"{format_names(names)} ({cause})" for cause, names in nodes.items()]
     return "; ".join(parts[:_CAUSES_MAX]) + ("; and other nodes" if parts[_CAUSES_MAX:] else "")

@@ -10,14 +10,14 @@ from dataclasses import dataclass, field, replace
 from enum import StrEnum, auto
 
 from shardlift.errors import EngineError, ShardliftError
-from shardlift.execution.backend import Backend
-from shardlift.hosts.kinds import kind_of
-from shardlift.model import Cluster, Image, NodeSeen, TaskKind, TaskStatus
+from shardlift.execution.backend import ClusterBackend
+from shardlift.hosts.kinds import get_cluster_type
+from shardlift.model import Cluster, Image, ObservedNode, TaskKind, TaskStatus
 from shardlift.model.job import Job, JobKind, JobStatus
 from shardlift.store.jobs import JobStore
 from shardlift.store.store import Store
 from shardlift.store.upgrade_history import UpgradeRecord, list_upgrades
-from shardlift.text.readable import some
+from shardlift.text.formatting import format_names
 from shardlift.text.remedy import Remedy, advise
 
 
@@ -50,16 +50,16 @@ class TargetState:
     remedy: Remedy = field(default_factory=lambda: Remedy(""))
 
 
-async def read_target_state(store: Store, backend: Backend, cluster: Cluster, target: Image) -> TargetState:
+async def read_target_state(store: Store, backend: ClusterBackend, cluster: Cluster, target: Image) -> TargetState:
     """Determine whether the cluster needs the upgrade, from its history and the versions that its nodes report."""
-    jobs = await JobStore(store.database).of_cluster(cluster.id, JobKind.UPGRADE)
+    jobs = await JobStore(store.database).list_for_cluster(cluster.id, JobKind.UPGRADE)
     upgrades = await list_upgrades(store.database, cluster.id)
-    reader = _Reader(backend, TargetState(cluster, target))
+    evaluator = _TargetEvaluator(backend, TargetState(cluster, target))
     if job := next(filter(_is_unfinished, jobs), None):
-        return reader.judge_path(job, upgrades)
+        return evaluator.evaluate_path(job, upgrades)
     if upgrades and upgrades[0].is_unfinished:
-        return await reader.judge_unfinished(upgrades[0])
-    return await reader.judge_nodes() or reader.judge_history(jobs, upgrades)
+        return await evaluator.evaluate_unfinished_upgrade(upgrades[0])
+    return await evaluator.evaluate_nodes() or evaluator.evaluate_history(jobs, upgrades)
 
 
 def _is_unfinished(job: Job) -> bool:
@@ -81,11 +81,11 @@ def _describe_early_end(upgrade: UpgradeRecord) -> str:
 
 
 @dataclass(frozen=True)
-class _Reader:
-    _backend: Backend
+class _TargetEvaluator:
+    _backend: ClusterBackend
     _needed: TargetState
 
-    def judge_path(self, job: Job, upgrades: Sequence[UpgradeRecord]) -> TargetState:
+    def evaluate_path(self, job: Job, upgrades: Sequence[UpgradeRecord]) -> TargetState:
         """Return the target state while an upgrade path is running.
 
         If the path has a different target, the state is NEEDED, and a start request will report that the cluster is
@@ -95,47 +95,53 @@ class _Reader:
             return self._needed
         hop = next((one for one in upgrades if one.task_id == job.task_id), None)
         if hop is not None and _describe_early_end(hop):
-            return replace(self._refuse_repetition(hop), route_id=job.id)
+            return replace(self._refuse_repeated_upgrade(hop), route_id=job.id)
         return replace(self._needed, state=TargetStatus.RUNNING, task_id=job.task_id, route_id=job.id)
 
-    async def judge_unfinished(self, upgrade: UpgradeRecord) -> TargetState:
+    async def evaluate_unfinished_upgrade(self, upgrade: UpgradeRecord) -> TargetState:
         if self._is_target(upgrade.image_id):
             if _describe_early_end(upgrade):
-                return self._refuse_repetition(upgrade)
+                return self._refuse_repeated_upgrade(upgrade)
             return replace(self._needed, state=TargetStatus.RUNNING, task_id=upgrade.task_id)
         cluster = self._needed.cluster
-        if cluster.busy_with is not None or await self.judge_nodes() is None:
+        if cluster.busy_with is not None or await self.evaluate_nodes() is None:
             return self._needed
         remedy = advise("retry or abort it; `shardlift status {}` shows it", cluster.name)
-        return self._refuse(f"{cluster.name} has an unfinished upgrade to a different target", remedy, upgrade.task_id)
+        return self._make_refused_state(
+            f"{cluster.name} has an unfinished upgrade to a different target", remedy, upgrade.task_id
+        )
 
-    async def judge_nodes(self) -> TargetState | None:
+    async def evaluate_nodes(self) -> TargetState | None:
         """Return the target state based on node versions, or None if any node needs the upgrade.
 
         The recorded image is used for nodes that do not respond.
         """
         cluster, target = self._needed.cluster, self._needed.target
-        members: dict[str, NodeSeen] = {}
+        members: dict[str, ObservedNode] = {}
         try:
-            async with self._backend.engine(cluster) as engine:
-                members = {one.name: one for one in await engine.nodes()}
+            async with self._backend.open_engine(cluster) as engine:
+                members = {one.name: one for one in await engine.fetch_nodes()}
         except EngineError as error:
             problem = f"the cluster is not responding: {error.message}"
         else:
             missing = [node.name for node in cluster.nodes if node.name not in members]
-            problem = f"{some(missing)} {'is' if len(missing) == 1 else 'are'} not in the cluster" if missing else ""
+            problem = (
+                f"{format_names(missing)} {'is' if len(missing) == 1 else 'are'} not in the cluster" if missing else ""
+            )
         for node in cluster.nodes:
             member = members.get(node.name)
             if member is not None and (member.engine, member.version) != (target.engine, target.version):
                 return None
-            if (member is None or kind_of(cluster.driver).created) and not self._is_target(node.image_id):
+            if (member is None or get_cluster_type(cluster.driver).created) and not self._is_target(node.image_id):
                 return None
         if not problem:
-            return replace(self._needed, state=TargetStatus.REACHED, reason=self._describe_skipped(members.values()))
+            return replace(
+                self._needed, state=TargetStatus.REACHED, reason=self._describe_skipped_nodes(members.values())
+            )
         reason = f"Shardlift cannot verify that all nodes of {cluster.name} run {target.reference}, because {problem}"
-        return self._refuse(reason, advise("run `shardlift status {}`, and fix the problem", cluster.name))
+        return self._make_refused_state(reason, advise("run `shardlift status {}`, and fix the problem", cluster.name))
 
-    def _describe_skipped(self, members: Iterable[NodeSeen]) -> str:
+    def _describe_skipped_nodes(self, members: Iterable[ObservedNode]) -> str:
         """Describe the unmanaged nodes that do not run the target, given that all managed nodes do.
 
         Upgrades skip unmanaged nodes, with a warning from the `members_known` rule.
@@ -144,9 +150,11 @@ class _Reader:
         names = [one.name for one in members if (one.engine, one.version) != (target.engine, target.version)]
         if not names:
             return ""
-        return f"{cluster.name} has nodes that Shardlift does not manage, with a different version: {some(names)}"
+        return (
+            f"{cluster.name} has nodes that Shardlift does not manage, with a different version: {format_names(names)}"
+        )
 
-    def judge_history(self, jobs: Sequence[Job], upgrades: Sequence[UpgradeRecord]) -> TargetState:
+    def evaluate_history(self, jobs: Sequence[Job], upgrades: Sequence[UpgradeRecord]) -> TargetState:
         """Return REFUSED if the last upgrade to this target ended early, and NEEDED otherwise.
 
         Jobs are checked too, because an upgrade path can be aborted before its last hop has a task.
@@ -154,31 +162,36 @@ class _Reader:
         upgrade = next((one for one in upgrades if self._is_target(one.image_id)), None)
         job = next((one for one in jobs if self._is_target(one.images[-1])), None)
         if job and len(job.task_ids) < len(job.images) and (upgrade is None or upgrade.created_at < job.created_at):
-            return replace(self._refuse(self._describe_last("was aborted"), self._advise_new_start()), route_id=job.id)
-        return self._refuse_repetition(upgrade) if upgrade and _describe_early_end(upgrade) else self._needed
+            return replace(
+                self._make_refused_state(self._describe_last_upgrade("was aborted"), self._suggest_new_upgrade()),
+                route_id=job.id,
+            )
+        return self._refuse_repeated_upgrade(upgrade) if upgrade and _describe_early_end(upgrade) else self._needed
 
-    def _refuse_repetition(self, upgrade: UpgradeRecord) -> TargetState:
+    def _refuse_repeated_upgrade(self, upgrade: UpgradeRecord) -> TargetState:
         can_retry = upgrade.is_unfinished and upgrade.status is TaskStatus.FAILED and upgrade.recovery is None
         retry = advise("fix the cause, then run `shardlift task retry {}`", upgrade.task_id)
-        remedy = retry if can_retry else self._advise_new_start()
-        return self._refuse(self._describe_last(_describe_early_end(upgrade)), remedy, upgrade.task_id)
+        remedy = retry if can_retry else self._suggest_new_upgrade()
+        return self._make_refused_state(
+            self._describe_last_upgrade(_describe_early_end(upgrade)), remedy, upgrade.task_id
+        )
 
-    def _describe_last(self, end: str) -> str:
+    def _describe_last_upgrade(self, end: str) -> str:
         return f"the last upgrade of {self._needed.cluster.name} to {self._needed.target.reference} {end}"
 
-    def _advise_new_start(self) -> Remedy:
+    def _suggest_new_upgrade(self) -> Remedy:
         name = self._needed.cluster.name
         return advise("review `shardlift task list {}`. To try again, start the upgrade without --if-needed", name)
 
-    def _refuse(self, reason: str, remedy: Remedy, task_id: str | None = None) -> TargetState:
+    def _make_refused_state(self, reason: str, remedy: Remedy, task_id: str | None = None) -> TargetState:
         return replace(self._needed, state=TargetStatus.REFUSED, task_id=task_id, reason=reason, remedy=remedy)
 
     def _is_target(self, image_id: str) -> bool:
         """Return whether an image is the target. For an adopted cluster, any image of the same release matches."""
         cluster, target = self._needed.cluster, self._needed.target
-        if image_id == target.id or kind_of(cluster.driver).created:
+        if image_id == target.id or get_cluster_type(cluster.driver).created:
             return image_id == target.id
         try:
-            return self._backend.target(cluster, image_id).reference == target.reference
+            return self._backend.get_target_image(cluster, image_id).reference == target.reference
         except ShardliftError:  # The image is no longer in the catalog.
             return False

@@ -6,17 +6,17 @@ from dataclasses import dataclass, replace
 
 from shardlift.errors import UsageError
 from shardlift.model import Cluster, Finding, Image, PlannedHop, TaskKind
-from shardlift.model.requests import Intent, upgrade_intent
-from shardlift.planning.advice.runbook import Action, runbook
+from shardlift.model.requests import Intent, build_upgrade_intent
+from shardlift.planning.advice.runbook import RunbookAction, build_runbook
 from shardlift.planning.rules.rule_input import blocks
 from shardlift.service.tasks.upgrade_resolution import ResolvedUpgrade
-from shardlift.work.admission import Admission, required_plan
-from shardlift.work.checking.check import check_intent, check_rules, require_checkable
-from shardlift.work.checking.earlier_tasks import with_usual_time
-from shardlift.work.checking.path_check import check_hops
-from shardlift.work.checking.reports import CheckReport, HopReport
-from shardlift.work.checking.threads import in_thread_if_large
-from shardlift.work.snapshots import Snapshots
+from shardlift.work.admission import Admission, require_plan
+from shardlift.work.checks.check import check_intent, check_rules, require_checkable
+from shardlift.work.checks.path_check import check_hops
+from shardlift.work.checks.reports import CheckReport, HopReport
+from shardlift.work.checks.task_history import add_node_duration_estimate
+from shardlift.work.checks.threads import run_in_thread_if_large
+from shardlift.work.snapshots import SnapshotService
 
 
 @dataclass(frozen=True)
@@ -27,7 +27,7 @@ class UpgradeChecker:
     """
 
     _admission: Admission
-    _snapshots: Snapshots
+    _snapshots: SnapshotService
 
     async def check(self, upgrade: ResolvedUpgrade, *, as_path: bool) -> tuple[HopReport, ...]:
         """Return a report for each hop. Without `as_path`, a single hop leads straight to the target.
@@ -37,9 +37,9 @@ class UpgradeChecker:
         cluster, request, admission = upgrade.cluster, upgrade.request, self._admission
         images = upgrade.require_hops() if as_path else (upgrade.target,)
         require_checkable(cluster)
-        hosts = admission.backend.hosts(cluster)
-        intent = upgrade_intent(cluster, request, snapshot_first=request.snapshot)
-        intent = await with_usual_time(admission.store, cluster, replace(intent, rehearse=False))
+        hosts = admission.backend.get_cluster_driver(cluster)
+        intent = build_upgrade_intent(cluster, request, snapshot_first=request.snapshot)
+        intent = await add_node_duration_estimate(admission.store, cluster, replace(intent, rehearse=False))
         # A task that needs several hops is refused, so its rehearsal would only delay the check of the path.
         rehearses = bool(request.rehearse) and hosts.inspects and (as_path or len(upgrade.hops) <= 1)
         if not as_path:
@@ -54,38 +54,40 @@ class UpgradeChecker:
     async def _check_first_hop(self, cluster: Cluster, image: Image, intent: Intent) -> CheckReport:
         admission = self._admission
         if intent.rehearse:
-            return await admission.rehearse(cluster, image, intent)
-        with admission.activities.recording(cluster.id):
+            return await admission.check_with_rehearsal(cluster, image, intent)
+        with admission.activities.record(cluster.id):
             return await check_intent(admission.backend, admission.clock, cluster, image, intent)
 
     async def _add_snapshot_findings(self, upgrade: ResolvedUpgrade, check: CheckReport) -> CheckReport:
-        found = await self.find_snapshot_obstacles(upgrade)
+        found = await self.find_snapshot_blockers(upgrade)
         if not found:
             return check
-        restart = check.with_downtime and _block(check.with_downtime, found)
-        return replace(_block(check, found), with_downtime=restart)
+        restart = check.with_downtime and _add_blocking_findings(check.with_downtime, found)
+        return replace(_add_blocking_findings(check, found), with_downtime=restart)
 
-    async def find_snapshot_obstacles(self, upgrade: ResolvedUpgrade) -> tuple[Finding, ...]:
+    async def find_snapshot_blockers(self, upgrade: ResolvedUpgrade) -> tuple[Finding, ...]:
         """Return the findings that would prevent the requested snapshot.
 
         They are checked in advance, because the snapshot may start later, while no operator is watching.
         """
-        error = await self._snapshots.obstacle(upgrade.cluster) if upgrade.request.snapshot else None
+        error = await self._snapshots.find_snapshot_blocker(upgrade.cluster) if upgrade.request.snapshot else None
         if error is None:
             return ()
         reason, remedy = "the pre-upgrade snapshot cannot start", error.remedy or "repair the repository"
         name = upgrade.cluster.name
         return (blocks(name, reason=reason, evidence=error.message, remedy=remedy, rule="snapshot_possible"),)
 
-    async def write_runbook(self, upgrade: ResolvedUpgrade) -> tuple[Action, ...]:
+    async def build_runbook(self, upgrade: ResolvedUpgrade) -> tuple[RunbookAction, ...]:
         """Return the requests and commands for performing the upgrade manually.
 
         Raises RefusedError if it is blocked.
         """
         cluster, request, admission = upgrade.cluster, upgrade.request, self._admission
-        intent = upgrade_intent(cluster, request, snapshot_first=request.policy.downtime)  # The first runbook step.
+        intent = build_upgrade_intent(
+            cluster, request, snapshot_first=request.policy.downtime
+        )  # The first runbook step.
         report, rule_input = await check_rules(admission.backend, admission.clock, cluster, upgrade.target, intent)
-        plan = required_plan(cluster, upgrade.target, report, TaskKind.UPGRADING)
+        plan = require_plan(cluster, upgrade.target, report, TaskKind.UPGRADING)
         if any(node.spare for node in plan.nodes):
             raise UsageError(
                 "a runbook cannot use spare nodes, because only Shardlift can add them",
@@ -93,8 +95,8 @@ class UpgradeChecker:
                 value=str(plan.strategy),
                 remedy="choose the strategy in_place or drain",
             )
-        return await in_thread_if_large(rule_input.seen, runbook, rule_input, plan)
+        return await run_in_thread_if_large(rule_input.seen, build_runbook, rule_input, plan)
 
 
-def _block(check: CheckReport, findings: tuple[Finding, ...]) -> CheckReport:
+def _add_blocking_findings(check: CheckReport, findings: tuple[Finding, ...]) -> CheckReport:
     return replace(check, findings=(*check.findings, *findings), plan=None)

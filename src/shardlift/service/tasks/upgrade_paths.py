@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from shardlift.access.audit import note
-from shardlift.access.rights import Right, guarded, needs
+from shardlift.access.audit import set_audit_action
+from shardlift.access.permissions import Permission, deny_by_default, needs_permission
 from shardlift.errors import NotFoundError, RefusedError
 from shardlift.model import Cluster, TaskStatus, UpgradePath, UpgradePathStatus
 from shardlift.model.job import JobKind
@@ -16,7 +16,7 @@ from shardlift.system.clock import Clock
 from shardlift.text.remedy import advise
 
 
-@guarded
+@deny_by_default
 @dataclass(frozen=True)
 class UpgradePaths:
     """The upgrade paths of all clusters."""
@@ -26,21 +26,21 @@ class UpgradePaths:
     _clock: Clock
     _control: TaskControl
 
-    @needs(Right.REBUILD_INDICES)
+    @needs_permission(Permission.REBUILD_INDICES)
     async def allow_rebuilds(self, cluster: Cluster) -> None:
         """Allow the running upgrade path to rebuild the indices that its next hop cannot open, and resume it."""
-        note("route.reindex", project_id=cluster.project_id, cluster_id=cluster.id)
-        await self._jobs.resume((await self._running(cluster)).id, reindex=True)
+        set_audit_action("route.reindex", project_id=cluster.project_id, cluster_id=cluster.id)
+        await self._jobs.resume((await self._require_running_path(cluster)).id, reindex=True)
 
-    @needs(Right.SEE)
-    async def running(self) -> dict[str, UpgradePath]:
+    @needs_permission(Permission.SEE)
+    async def list_running(self) -> dict[str, UpgradePath]:
         """Return the running upgrade paths, by cluster ID."""
-        return {one.cluster_id: one.as_path() for one in await self._jobs.active(JobKind.UPGRADE)}
+        return {job.cluster_id: job.as_path() for job in await self._jobs.list_active(JobKind.UPGRADE)}
 
-    @needs(Right.SEE)
-    async def newest(self, cluster: Cluster) -> UpgradePath:
+    @needs_permission(Permission.SEE)
+    async def load_latest(self, cluster: Cluster) -> UpgradePath:
         """Return the cluster's latest upgrade path. Raises NotFoundError if it has none."""
-        upgrade_paths = await self._jobs.of_cluster(cluster.id, JobKind.UPGRADE, limit=1)
+        upgrade_paths = await self._jobs.list_for_cluster(cluster.id, JobKind.UPGRADE, limit=1)
         if not upgrade_paths:
             raise NotFoundError(
                 f"cluster {cluster.name} has no upgrade path",
@@ -50,34 +50,34 @@ class UpgradePaths:
             )
         return upgrade_paths[0].as_path()
 
-    @needs(Right.SEE)
-    async def of_cluster(self, cluster: Cluster) -> tuple[UpgradePath, ...]:
+    @needs_permission(Permission.SEE)
+    async def list_for_cluster(self, cluster: Cluster) -> tuple[UpgradePath, ...]:
         """Return the upgrade paths of the cluster, newest first."""
-        return tuple(one.as_path() for one in await self._jobs.of_cluster(cluster.id, JobKind.UPGRADE))
+        return tuple(job.as_path() for job in await self._jobs.list_for_cluster(cluster.id, JobKind.UPGRADE))
 
-    @needs(Right.RUN_TASKS)
+    @needs_permission(Permission.RUN_TASKS)
     async def resume(self, cluster: Cluster) -> UpgradePath:
         """Try to start the next hop immediately, instead of 30 seconds after the last attempt."""
-        note("route.resume", project_id=cluster.project_id, cluster_id=cluster.id)
-        await self._jobs.resume((await self._running(cluster)).id)
-        return await self.newest(cluster)
+        set_audit_action("route.resume", project_id=cluster.project_id, cluster_id=cluster.id)
+        await self._jobs.resume((await self._require_running_path(cluster)).id)
+        return await self.load_latest(cluster)
 
-    @needs(Right.RUN_TASKS)
+    @needs_permission(Permission.RUN_TASKS)
     async def abort(self, cluster: Cluster) -> UpgradePath:
         """Abort the upgrade path and the task of its current hop."""
-        note("route.abort", project_id=cluster.project_id, cluster_id=cluster.id)
-        upgrade_path = await self._running(cluster)
+        set_audit_action("route.abort", project_id=cluster.project_id, cluster_id=cluster.id)
+        upgrade_path = await self._require_running_path(cluster)
         await self._jobs.abort(upgrade_path.id, self._clock.now())
         # Reload the job: a hop may have started just before the abort. None can start after it.
         job = await self._jobs.get(upgrade_path.id)
         if job is not None and job.task_id is not None:
-            task = await self._store.task(job.task_id)
+            task = await self._store.load_task(job.task_id)
             if task.status in {TaskStatus.RUNNING, TaskStatus.FAILED} and not task.aborting:
                 await self._control.abort(task)
-        return await self.newest(cluster)
+        return await self.load_latest(cluster)
 
-    async def _running(self, cluster: Cluster) -> UpgradePath:
-        upgrade_path = await self.newest(cluster)
+    async def _require_running_path(self, cluster: Cluster) -> UpgradePath:
+        upgrade_path = await self.load_latest(cluster)
         if upgrade_path.status is not UpgradePathStatus.RUNNING:
             raise RefusedError(
                 f"the upgrade path of cluster {cluster.name} has ended: {upgrade_path.status}",

@@ -6,11 +6,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from shardlift.errors import UsageError
-from shardlift.execution.backend import Backend
+from shardlift.execution.backend import ClusterBackend
 from shardlift.model import Cluster, Image
 from shardlift.model.requests import UpgradeKind, UpgradeRequest, choose_upgrade_kind
-from shardlift.service.tasks.upgrade_types import require_type, usual_target
-from shardlift.work.checking.path_check import find_hops, make_no_path_error
+from shardlift.service.tasks.upgrade_types import choose_default_target, require_upgrade_type
+from shardlift.work.checks.path_check import find_hops, make_no_path_error
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,32 +44,34 @@ class ResolvedUpgrade:
         return self.hops
 
 
-def resolve_images(backend: Backend, cluster: Cluster, request: UpgradeRequest) -> ResolvedUpgrade:
+def resolve_images(backend: ClusterBackend, cluster: Cluster, request: UpgradeRequest) -> ResolvedUpgrade:
     """Find the target and the hops for the cluster's versions. Raises NotFoundError and UsageError.
 
     A request without an image selects the latest version within one hop.
     """
-    catalog = backend.images()
-    target = backend.target(cluster, request.image or usual_target(cluster, catalog))
+    catalog = backend.list_images()
+    target = backend.get_target_image(cluster, request.image or choose_default_target(cluster, catalog))
     if request.upgrade_type is not None:
-        require_type(cluster, target, request.upgrade_type, catalog)
-    via = [backend.target(cluster, ref) for ref in request.via]
+        require_upgrade_type(cluster, target, request.upgrade_type, catalog)
+    via = [backend.get_target_image(cluster, ref) for ref in request.via]
     return ResolvedUpgrade(request, cluster, target, find_hops(cluster, target, via, catalog))
 
 
-def require_group(clusters: Sequence[Cluster]) -> None:
+def validate_group(clusters: Sequence[Cluster]) -> None:
     """Raise UsageError unless the clusters are distinct and belong to the same project.
 
     A group cannot span projects, because each cluster's status shows the name of the preceding cluster.
     """
     seen: set[str] = set()
-    for one in clusters:
-        if one.id in seen:
-            raise UsageError(f"cluster {one.name} is listed twice", field="clusters", remedy="list each cluster once")
-        if one.project_id != clusters[0].project_id:
+    for cluster in clusters:
+        if cluster.id in seen:
             raise UsageError(
-                f"the clusters {clusters[0].name} and {one.name} are in different projects",
+                f"cluster {cluster.name} is listed twice", field="clusters", remedy="list each cluster once"
+            )
+        if cluster.project_id != clusters[0].project_id:
+            raise UsageError(
+                f"the clusters {clusters[0].name} and {cluster.name} are in different projects",
                 field="clusters",
                 remedy="upgrade each project's clusters as a separate group",
             )
-        seen.add(one.id)
+        seen.add(cluster.id)

@@ -10,48 +10,48 @@ from collections.abc import Sequence
 from shardlift.errors import UsageError
 from shardlift.hosts.protocol import Driver, Hosts, Provisioner
 from shardlift.model import Cluster, EngineKind, Image, Policy, Strategy, Version
-from shardlift.planning.paths.upgrade_path import next_release
-from shardlift.planning.paths.versions import hop_allowed
-from shardlift.releases.plain import plain_release
+from shardlift.planning.paths.upgrade_path import choose_next_release
+from shardlift.planning.paths.versions import find_upgrade_problem
+from shardlift.releases.references import parse_release_reference
 from shardlift.text.remedy import advise
 
 
-class UnreachedError(UsageError):
+class NoHostAccessError(UsageError):
     """Raised when Shardlift has no host access and the request specifies no other way to perform the host steps."""
 
 
-def upgrade_type_of(cluster: Cluster, image: Image) -> str:
+def get_upgrade_type(cluster: Cluster, image: Image) -> str:
     """Return the CSS upgrade type for a target image: `same`, `cross` or `cross-engine`."""
     if cluster.engine is not image.engine:
         return "cross-engine"
     return "same" if cluster.version == image.version else "cross"
 
 
-def targets(cluster: Cluster, upgrade_type: str, images: Sequence[Image]) -> tuple[Image, ...]:
+def filter_upgrade_targets(cluster: Cluster, upgrade_type: str, images: Sequence[Image]) -> tuple[Image, ...]:
     """Return the catalog images that are valid targets for the upgrade type, in catalog order."""
-    releases = _releases(cluster, images)
+    releases = _get_node_releases(cluster, images)
     return tuple(
         image
         for image in images
-        if upgrade_type_of(cluster, image) == upgrade_type
+        if get_upgrade_type(cluster, image) == upgrade_type
         and any(node.image_id != image.id for node in cluster.nodes)
         and (upgrade_type != "same" or _is_newer(image, cluster, images))
-        and all(hop_allowed(*release, image.engine, image.version) is None for release in releases)
+        and all(find_upgrade_problem(*release, image.engine, image.version) is None for release in releases)
     )
 
 
-def usual_target(cluster: Cluster, images: Sequence[Image]) -> str:
+def choose_default_target(cluster: Cluster, images: Sequence[Image]) -> str:
     """Return the release to use when a request does not specify a target."""
-    return "{}:{}".format(*next_release(_releases(cluster, images), images))
+    return "{}:{}".format(*choose_next_release(_get_node_releases(cluster, images), images))
 
 
-def require_type(cluster: Cluster, image: Image, upgrade_type: str, images: Sequence[Image]) -> None:
+def require_upgrade_type(cluster: Cluster, image: Image, upgrade_type: str, images: Sequence[Image]) -> None:
     """Raise UsageError unless the upgrade has the given type.
 
     The type `same` also requires an image newer than the current one. Otherwise, a script that regularly installs the
     first listed image would alternate between two images.
     """
-    actual = upgrade_type_of(cluster, image)
+    actual = get_upgrade_type(cluster, image)
     if actual != upgrade_type:
         raise UsageError(
             f"an upgrade from {cluster.engine}:{cluster.version} to {image.reference} has the type {actual}, not "
@@ -83,20 +83,20 @@ def _is_newer(image: Image, cluster: Cluster, images: Sequence[Image]) -> bool:
     return cluster.image_id not in order or order.index(image.id) < order.index(cluster.image_id)
 
 
-def _releases(cluster: Cluster, images: Sequence[Image]) -> set[tuple[EngineKind, Version]]:
+def _get_node_releases(cluster: Cluster, images: Sequence[Image]) -> set[tuple[EngineKind, Version]]:
     """Return the releases that the nodes run. There are two after a partial upgrade."""
-    plain = filter(None, map(plain_release, {node.image_id for node in cluster.nodes}))
+    plain = filter(None, map(parse_release_reference, {node.image_id for node in cluster.nodes}))
     known = {image.id: (image.engine, image.version) for image in (*plain, *images)}
     return {known.get(node.image_id, (cluster.engine, cluster.version)) for node in cluster.nodes}
 
 
-def require_hands(cluster: Cluster, hosts: Hosts, policy: Policy, strategy: Strategy) -> None:
+def validate_host_options(cluster: Cluster, hosts: Hosts, policy: Policy, strategy: Strategy) -> None:
     """Raise UsageError if the policy or strategy is incompatible with Shardlift's access to the hosts.
 
     Without host access, the request must specify manual steps or a host command.
     """
-    if not isinstance(hosts, Driver) and not policy.operated:
-        raise UnreachedError(
+    if not isinstance(hosts, Driver) and not policy.is_operator_managed:
+        raise NoHostAccessError(
             f"Shardlift has no access to the hosts of {cluster.name}",
             field="cluster",
             value=cluster.name,

@@ -11,26 +11,26 @@ import uuid
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from shardlift.access.audit import ACCEPTED, Audit, current_act, note
-from shardlift.access.rights import Right, guarded, needs, require
+from shardlift.access.audit import ACCEPTED, AuditLog, get_audit_entry, set_audit_action
+from shardlift.access.permissions import Permission, deny_by_default, needs_permission, require_permission
 from shardlift.errors import RefusedError, ShardliftError, UsageError
 from shardlift.model import Cluster, Finding, Task
 from shardlift.model.job import Job, JobKind
-from shardlift.model.requests import UpgradeKind, UpgradeRequest, upgrade_intent
-from shardlift.planning.advice.runbook import Action
-from shardlift.planning.downtime_request import require_fitting
+from shardlift.model.requests import UpgradeKind, UpgradeRequest, build_upgrade_intent
+from shardlift.planning.advice.runbook import RunbookAction
+from shardlift.planning.full_restart_options import validate_full_restart_options
 from shardlift.service.clusters.adoption import Adoption
-from shardlift.service.rights import permit_check, permit_policy
-from shardlift.service.tasks.groups import Checked, list_warnings, make_refusal
+from shardlift.service.permissions import authorize_check, authorize_policy
+from shardlift.service.tasks.groups import GroupMemberCheck, list_warnings, make_group_error
 from shardlift.service.tasks.target_state import TargetState, read_target_state
 from shardlift.service.tasks.upgrade_checks import UpgradeChecker
-from shardlift.service.tasks.upgrade_resolution import ResolvedUpgrade, require_group, resolve_images
-from shardlift.service.tasks.upgrade_types import require_hands, require_host_access
-from shardlift.store.jobs import JobStore, occupied
-from shardlift.store.store import require_free
-from shardlift.work.admission import Admission, Patience
-from shardlift.work.checking.reports import CheckReport, UpgradePathReport
-from shardlift.work.stages import queued_after
+from shardlift.service.tasks.upgrade_resolution import ResolvedUpgrade, resolve_images, validate_group
+from shardlift.service.tasks.upgrade_types import require_host_access, validate_host_options
+from shardlift.store.jobs import JobStore, make_job_conflict_error
+from shardlift.store.store import require_not_busy
+from shardlift.work.admission import Admission, RequestDeadline
+from shardlift.work.checks.reports import CheckReport, UpgradePathReport
+from shardlift.work.stages import make_queued_status
 
 _CONCURRENT_CHECKS = 4
 
@@ -49,7 +49,7 @@ class StartedUpgrade:
     checks: Mapping[str, CheckReport] = field(default_factory=dict)
 
 
-@guarded
+@deny_by_default
 @dataclass(frozen=True)
 class Upgrades:
     """The service that checks and starts upgrades."""
@@ -58,48 +58,52 @@ class Upgrades:
     _adoption: Adoption
     _checker: UpgradeChecker
     _jobs: JobStore
-    _audit: Audit
+    _audit: AuditLog
 
-    @needs(Right.CHECK)
+    @needs_permission(Permission.CHECK)
     async def resolve(self, request: UpgradeRequest, project_id: str | None = None) -> ResolvedUpgrade:
         """Resolve a request's target and hops against the cluster's current versions. Changes nothing."""
-        return await self._resolve(await self._admission.store.cluster(request.cluster_id, project_id), request)
+        return await self._resolve(await self._admission.store.load_cluster(request.cluster_id, project_id), request)
 
     async def _resolve(self, cluster: Cluster, request: UpgradeRequest, *, store: bool = False) -> ResolvedUpgrade:
         """Authorize, validate and resolve an upgrade request.
 
         With `store`, also record the current versions, because operators can upgrade nodes without Shardlift.
         """
-        permit_policy(request.policy)
-        require_fitting(request.policy, request.strategy, request.batch_size)
-        return resolve_images(self._admission.backend, await self._adoption.refreshed(cluster, keep=store), request)
+        authorize_policy(request.policy)
+        validate_full_restart_options(request.policy, request.strategy, request.batch_size)
+        return resolve_images(
+            self._admission.backend, await self._adoption.refresh_versions(cluster, keep=store), request
+        )
 
-    @needs(Right.READ)
+    @needs_permission(Permission.READ)
     async def read_state(self, cluster: Cluster, image: str) -> TargetState:
         """Return whether the cluster still needs the upgrade to this image. Changes nothing."""
         backend = self._admission.backend
-        return await read_target_state(self._admission.store, backend, cluster, backend.target(cluster, image))
+        return await read_target_state(
+            self._admission.store, backend, cluster, backend.get_target_image(cluster, image)
+        )
 
     # Checking upgrades
 
-    @needs(Right.CHECK)
+    @needs_permission(Permission.CHECK)
     async def check(
         self, request: UpgradeRequest, project_id: str | None = None, *, kind: UpgradeKind | None = None
     ) -> UpgradePathReport:
         """Apply every rule to a fresh observation, and plan each hop. Changes nothing."""
         backend = self._admission.backend
-        cluster = await self._admission.store.cluster(request.cluster_id, project_id)
-        permit_check(backend, cluster)
+        cluster = await self._admission.store.load_cluster(request.cluster_id, project_id)
+        authorize_check(backend, cluster)
         upgrade = await self._resolve(cluster, request)
         if kind is UpgradeKind.TASK and request.rehearse and cluster.busy_with is None:
-            require_host_access(cluster, backend.hosts(cluster))
+            require_host_access(cluster, backend.get_cluster_driver(cluster))
         as_path = upgrade.needs_path if kind is None else kind is not UpgradeKind.TASK
         return UpgradePathReport(cluster.id, await self._checker.check(upgrade, as_path=as_path))
 
-    @needs(Right.RUN_TASKS)
+    @needs_permission(Permission.RUN_TASKS)
     async def check_group(
         self, requests: Sequence[UpgradeRequest], report_progress: Callable[[int], None] = lambda _done: None
-    ) -> tuple[Checked, ...]:
+    ) -> tuple[GroupMemberCheck, ...]:
         """Check several clusters concurrently, without changing them.
 
         `report_progress` receives the completed count.
@@ -108,19 +112,21 @@ class Upgrades:
 
     async def _check_group(
         self, requests: Sequence[UpgradeRequest], report_progress: Callable[[int], None], *, starting: bool
-    ) -> tuple[Checked, ...]:
-        clusters = await self._find_group(requests)
+    ) -> tuple[GroupMemberCheck, ...]:
+        clusters = await self._load_group_clusters(requests)
         slots, done = asyncio.Semaphore(_CONCURRENT_CHECKS), list[str]()
 
-        async def check_member(cluster: Cluster, request: UpgradeRequest) -> Checked:
+        async def check_member(cluster: Cluster, request: UpgradeRequest) -> GroupMemberCheck:
             async with slots:
                 try:
-                    await self._require_no_path(cluster)
+                    await self._require_no_active_path(cluster)
                     upgrade = await self._resolve(cluster, request)
                     upgrade = await self._prepare_start_check(upgrade) if starting else upgrade
-                    result = Checked(upgrade.cluster, await self._checker.check(upgrade, as_path=upgrade.needs_path))
+                    result = GroupMemberCheck(
+                        upgrade.cluster, await self._checker.check(upgrade, as_path=upgrade.needs_path)
+                    )
                 except ShardliftError as error:
-                    result = Checked(cluster, error=error)
+                    result = GroupMemberCheck(cluster, error=error)
             done.append(cluster.id)
             report_progress(len(done))
             return result
@@ -129,26 +135,26 @@ class Upgrades:
 
     async def _prepare_start_check(self, upgrade: ResolvedUpgrade) -> ResolvedUpgrade:
         """Verify the snapshot repositories that the upgrade needs, and defer the rehearsal to the start of each hop."""
-        intent = upgrade_intent(upgrade.cluster, upgrade.request, snapshot_first=upgrade.request.snapshot)
+        intent = build_upgrade_intent(upgrade.cluster, upgrade.request, snapshot_first=upgrade.request.snapshot)
         cluster = await self._admission.verify_backups(upgrade.cluster, intent)
         return replace(upgrade, cluster=cluster, request=replace(upgrade.request, rehearse=False))
 
-    @needs(Right.RUN_TASKS)
-    async def runbook(self, request: UpgradeRequest) -> tuple[Action, ...]:
+    @needs_permission(Permission.RUN_TASKS)
+    async def build_runbook(self, request: UpgradeRequest) -> tuple[RunbookAction, ...]:
         """Return the requests and commands for performing a single-hop upgrade manually. Changes nothing."""
         _require_single_task(request)
-        return await self._checker.write_runbook(await self.resolve(request))
+        return await self._checker.build_runbook(await self.resolve(request))
 
     # Starting upgrades
 
-    @needs(Right.RUN_TASKS)
+    @needs_permission(Permission.RUN_TASKS)
     async def start(
         self,
         request: UpgradeRequest,
         project_id: str | None = None,
         *,
         kind: UpgradeKind | None = None,
-        patience: Patience | None = None,
+        patience: RequestDeadline | None = None,
     ) -> StartedUpgrade:
         """Check and start the upgrade of one cluster. Raises RefusedError, or BusyError if other work is running.
 
@@ -157,12 +163,12 @@ class Upgrades:
         """
         if kind is UpgradeKind.TASK:
             _require_single_task(request)
-        cluster = await self._admission.store.cluster(request.cluster_id, project_id)
-        _note_start(cluster, kind or UpgradeKind.TASK)
-        _permit_job(request)
+        cluster = await self._admission.store.load_cluster(request.cluster_id, project_id)
+        _audit_start(cluster, kind or UpgradeKind.TASK)
+        _authorize_job(request)
         upgrade = await self._resolve(cluster, request, store=True)
         kind = upgrade.kind if kind is None or request.snapshot else kind
-        _note_start(cluster, kind)
+        _audit_start(cluster, kind)
         if kind is UpgradeKind.GROUP:
             return await self.start_group([request])
         await self._require_startable(upgrade)
@@ -173,15 +179,15 @@ class Upgrades:
             assert job is not None, "only an upgrade path is stored this way"
             await self._jobs.add(replace(job, task_ids=(task.id,)), first=task)
 
-        task = await self._admission.admit(
+        task = await self._admission.admit_task(
             upgrade.cluster,
             upgrade.target if job is None else upgrade.hops[0],
-            upgrade_intent(upgrade.cluster, request),
+            build_upgrade_intent(upgrade.cluster, request),
             keep=None if job is None else store_path,
             patience=patience,
             on_check=lambda check: checks.update({cluster.name: check}),
         )
-        note(_get_action(kind), task_id=task.id)
+        set_audit_action(_get_audit_action(kind), task_id=task.id)
         return StartedUpgrade(task, checks=checks)
 
     async def _plan_job(self, upgrade: ResolvedUpgrade) -> Job:
@@ -195,60 +201,62 @@ class Upgrades:
             )
         return self._make_job(upgrade)
 
-    @needs(Right.RUN_TASKS)
+    @needs_permission(Permission.RUN_TASKS)
     async def start_group(self, requests: Sequence[UpgradeRequest]) -> StartedUpgrade:
         """Check all clusters, then queue their upgrades in the given order.
 
         If any cluster cannot start now, store nothing and raise its error, or a RefusedError with all findings.
         """
         for request in requests:
-            _permit_job(request)
-        found = await self._check_group(requests, lambda _done: None, starting=True)
-        if blocked := [one for one in found if not one.ready]:
-            _note_start(blocked[0].cluster, UpgradeKind.GROUP)
-            raise make_refusal(blocked, alone=len(found) == 1)
-        checks = {one.cluster.name: one.hops[0].check for one in found}
-        return StartedUpgrade(None, await self.queue(requests), list_warnings(found), checks)
+            _authorize_job(request)
+        results = await self._check_group(requests, lambda _done: None, starting=True)
+        if blocked := [result for result in results if not result.is_ready]:
+            _audit_start(blocked[0].cluster, UpgradeKind.GROUP)
+            raise make_group_error(blocked, alone=len(results) == 1)
+        checks = {result.cluster.name: result.hops[0].check for result in results}
+        return StartedUpgrade(None, await self.enqueue(requests), list_warnings(results), checks)
 
-    @needs(Right.RUN_TASKS)
-    async def queue(self, requests: Sequence[UpgradeRequest], *, group_id: str | None = None) -> str:
+    @needs_permission(Permission.RUN_TASKS)
+    async def enqueue(self, requests: Sequence[UpgradeRequest], *, group_id: str | None = None) -> str:
         """Store one job per request, atomically. Each job is checked and started after the previous one succeeds.
 
         Returns the group ID, which defaults to the ID of the first job. Each cluster gets an audit record.
         """
-        clusters, jobs = await self._find_group(requests), list[Job]()
-        for at, (cluster, request) in enumerate(zip(clusters, requests, strict=True)):
-            _note_start(cluster, UpgradeKind.GROUP)
-            _permit_job(request)
+        clusters, jobs = await self._load_group_clusters(requests), list[Job]()
+        for index, (cluster, request) in enumerate(zip(clusters, requests, strict=True)):
+            _audit_start(cluster, UpgradeKind.GROUP)
+            _authorize_job(request)
             upgrade = await self._resolve(cluster, request, store=True)
             await self._require_startable(upgrade)
-            require_free(upgrade.cluster)
-            if findings := await self._checker.find_snapshot_obstacles(upgrade):
+            require_not_busy(upgrade.cluster)
+            if findings := await self._checker.find_snapshot_blockers(upgrade):
                 raise RefusedError(f"cluster {cluster.name} cannot take its snapshot", findings)
             job = self._make_job(upgrade)
             group_id = group_id or job.id
             job = replace(job, group_id=group_id)
-            jobs.append(replace(job, after=jobs[-1].id, waits=queued_after(clusters[at - 1])) if at else job)
+            jobs.append(
+                replace(job, after=jobs[-1].id, waits=make_queued_status(clusters[index - 1])) if index else job
+            )
         await self._jobs.add(*jobs)
-        if (act := current_act()) is not None:
+        if (act := get_audit_entry()) is not None:
             for one in clusters[:-1]:  # The request's own audit record covers the last cluster.
                 await self._audit.record(replace(act, cluster_id=one.id), ACCEPTED)
         return group_id or jobs[0].id
 
-    async def _find_group(self, requests: Sequence[UpgradeRequest]) -> list[Cluster]:
-        clusters = [await self._admission.store.cluster(one.cluster_id) for one in requests]
-        require_group(clusters)
+    async def _load_group_clusters(self, requests: Sequence[UpgradeRequest]) -> list[Cluster]:
+        clusters = [await self._admission.store.load_cluster(one.cluster_id) for one in requests]
+        validate_group(clusters)
         return clusters
 
     async def _require_startable(self, upgrade: ResolvedUpgrade) -> None:
         cluster, request = upgrade.cluster, upgrade.request
-        hosts = self._admission.backend.hosts(cluster)
-        require_hands(cluster, hosts, request.policy, request.strategy or cluster.strategy)
-        await self._require_no_path(cluster)
+        hosts = self._admission.backend.get_cluster_driver(cluster)
+        validate_host_options(cluster, hosts, request.policy, request.strategy or cluster.strategy)
+        await self._require_no_active_path(cluster)
 
-    async def _require_no_path(self, cluster: Cluster) -> None:
-        if await self._jobs.active(JobKind.UPGRADE, cluster.id):
-            raise occupied(JobKind.UPGRADE, cluster.id, cluster.name)
+    async def _require_no_active_path(self, cluster: Cluster) -> None:
+        if await self._jobs.list_active(JobKind.UPGRADE, cluster.id):
+            raise make_job_conflict_error(JobKind.UPGRADE, cluster.id, cluster.name)
 
     def _make_job(self, upgrade: ResolvedUpgrade) -> Job:
         cluster, now = upgrade.cluster, self._admission.clock.now()
@@ -258,19 +266,19 @@ class Upgrades:
         )
 
 
-def _get_action(kind: UpgradeKind) -> str:
+def _get_audit_action(kind: UpgradeKind) -> str:
     return "upgrade" if kind is UpgradeKind.TASK else "route.begin"
 
 
-def _note_start(cluster: Cluster, kind: UpgradeKind) -> None:
-    note(_get_action(kind), project_id=cluster.project_id, cluster_id=cluster.id)
+def _audit_start(cluster: Cluster, kind: UpgradeKind) -> None:
+    set_audit_action(_get_audit_action(kind), project_id=cluster.project_id, cluster_id=cluster.id)
 
 
-def _permit_job(request: UpgradeRequest) -> None:
+def _authorize_job(request: UpgradeRequest) -> None:
     """Raise NotPermittedError unless the caller may perform every action of the job. The runner does not recheck."""
-    permit_policy(request.policy)
+    authorize_policy(request.policy)
     if request.reindex:
-        require(Right.REBUILD_INDICES)
+        require_permission(Permission.REBUILD_INDICES)
 
 
 def _require_single_task(request: UpgradeRequest) -> None:

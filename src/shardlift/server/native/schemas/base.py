@@ -9,28 +9,28 @@ from typing import Annotated, Any, Literal, Self
 from pydantic import AliasPath, BaseModel, BeforeValidator, ConfigDict, Field, PlainSerializer
 
 from shardlift.model import Image
-from shardlift.model.values import WrongValueError, short
-from shardlift.model.values.releases import release
-from shardlift.releases.dates import released
+from shardlift.model.values import InvalidValueError, require_short_input
+from shardlift.model.values.releases import normalize_release
+from shardlift.releases.dates import find_release_date
 from shardlift.server.css.schemas import IMAGE_REF
-from shardlift.server.names import upgrade_type_named
+from shardlift.server.names import normalize_upgrade_type
 
 
-def iso_time(at: datetime | None) -> str | None:
+def format_iso_time(at: datetime | None) -> str | None:
     """Format a time as ISO 8601 in UTC with milliseconds, such as `2023-01-05T02:23:39.120Z`."""
     return at.astimezone(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z") if at else None
 
 
-Moment = Annotated[datetime, PlainSerializer(iso_time, return_type=str)]
+Timestamp = Annotated[datetime, PlainSerializer(format_iso_time, return_type=str)]
 
 
-class Body(BaseModel):
+class RequestBody(BaseModel):
     """Base class for request bodies that reject unknown fields."""
 
     model_config = ConfigDict(extra="forbid")
 
 
-def read_from(path: str, description: str, **options: Any) -> Any:
+def make_nested_field(path: str, description: str, **options: Any) -> Any:
     """Return a field whose value is a nested attribute, such as `check.plan`."""
     return Field(validation_alias=AliasPath(*path.split(".")), description=description, **options)
 
@@ -41,23 +41,27 @@ class Document(BaseModel):
     model_config = ConfigDict(from_attributes=True, json_schema_serialization_defaults_required=True, defer_build=True)
 
 
-def _read_release(value: object) -> object:
+def _parse_image_ref(value: object) -> object:
     """Normalize an image reference.
 
     A value that could be an image name is left for the catalog to resolve, which prefers names to releases.
     """
     if not isinstance(value, str):
         return value
-    for text in (short(value), release(value)):
+    for text in (require_short_input(value), normalize_release(value)):
         if re.fullmatch(IMAGE_REF, text):
             return text
-    raise WrongValueError(f"{short(value)!r} is not a release", "write it as 3.4, opensearch:3.4.0 or latest")
+    raise InvalidValueError(
+        f"{require_short_input(value)!r} is not a release", "write it as 3.4, opensearch:3.4.0 or latest"
+    )
 
 
 # An image as users specify it: `OpenSearch 3.4.0`, a display name or an ID.
-ImageRef = Annotated[str, BeforeValidator(_read_release), Field(pattern=IMAGE_REF)]
+ImageRef = Annotated[str, BeforeValidator(_parse_image_ref), Field(pattern=IMAGE_REF)]
 # `Text` converts a value such as a version to a string. `Count` converts a collection to its length.
-UpgradeType = Annotated[Literal["same", "cross", "cross-engine", "crossEngine"], BeforeValidator(upgrade_type_named)]
+UpgradeType = Annotated[
+    Literal["same", "cross", "cross-engine", "crossEngine"], BeforeValidator(normalize_upgrade_type)
+]
 Text = Annotated[str, BeforeValidator(str)]
 Count = Annotated[int, BeforeValidator(len)]
 
@@ -77,11 +81,11 @@ class ImageDocument(Document):
     released: date | None = Field(default=None, description="When the vendor built this release; null if unknown")
 
     @classmethod
-    def of(cls, image: Image) -> Self:
-        made = cls.model_validate(image)
-        made.released = released(image.engine, image.version)
-        made.java = f"{image.java_min}-{image.java_max}"
-        return made
+    def from_image(cls, image: Image) -> Self:
+        document = cls.model_validate(image)
+        document.released = find_release_date(image.engine, image.version)
+        document.java = f"{image.java_min}-{image.java_max}"
+        return document
 
 
 class ImagePage(BaseModel):

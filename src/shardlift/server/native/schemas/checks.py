@@ -10,7 +10,7 @@ from pydantic import BeforeValidator, Field
 
 from shardlift.model import Finding, NodePlan, Plan
 from shardlift.server.css.schemas import ErrorBody
-from shardlift.server.native.schemas.base import Document, Moment, read_from
+from shardlift.server.native.schemas.base import Document, Timestamp, make_nested_field
 from shardlift.server.native.schemas.requests import UpgradeResponse
 from shardlift.server.native.schemas.summaries import SummaryDocument
 
@@ -179,11 +179,11 @@ class LastSnapshotsDocument(Document):
     indices: int = Field(description="Number of indices in the cluster")
     missing: list[str] | None = Field(description="Indices without a complete snapshot; null if unknown")
     oldest: str | None = Field(description="The index whose newest snapshot is the oldest; null if unknown")
-    oldest_at: Moment | None = Field(description="ISO 8601, UTC; when that snapshot ended")
-    failed_repositories: list[str] = read_from(
+    oldest_at: Timestamp | None = Field(description="ISO 8601, UTC; when that snapshot ended")
+    failed_repositories: list[str] = make_nested_field(
         "failed", "Repositories that failed their latest verification; their snapshots do not count"
     )
-    unverified_repositories: list[str] = read_from(
+    unverified_repositories: list[str] = make_nested_field(
         "unverified", "Repositories with snapshots that count, but that no verification has covered"
     )
 
@@ -202,7 +202,7 @@ class CheckAnswer(Document):
     forecast: ForecastDocument | None = Field(
         description="The dry run of the plan, also when something blocks; null when there is nothing to do"
     )
-    downtime_forecast: ForecastDocument | None = read_from(
+    downtime_forecast: ForecastDocument | None = make_nested_field(
         "with_downtime.forecast",
         "The dry run of a full-cluster restart, if the cluster is too small for a rolling upgrade",
         default=None,
@@ -223,41 +223,45 @@ class CheckAnswer(Document):
 
 
 def _list_commands(findings: Sequence[Finding]) -> list[str]:
-    return list(dict.fromkeys(line for one in findings for line in one.commands))
+    return list(dict.fromkeys(line for finding in findings for line in finding.commands))
 
 
-def _node_count(plan: Plan | None) -> int | None:
+def _count_nodes(plan: Plan | None) -> int | None:
     return None if plan is None else len(plan.nodes)
 
 
 class HopReportDocument(Document):
     """One hop of a possible upgrade path."""
 
-    source: str = read_from("hop.source", "Version before the hop, as engine:version", serialization_alias="from")
-    to: str = read_from("hop.image.reference", "Version after the hop, as engine:version")
-    image_id: str = read_from("hop.image.id", "Target image")
-    strategy: str = read_from("check.strategy", "The strategy for its nodes")
-    nodes: Annotated[int | None, BeforeValidator(_node_count)] = read_from(
+    source: str = make_nested_field(
+        "hop.source", "Version before the hop, as engine:version", serialization_alias="from"
+    )
+    to: str = make_nested_field("hop.image.reference", "Version after the hop, as engine:version")
+    image_id: str = make_nested_field("hop.image.id", "Target image")
+    strategy: str = make_nested_field("check.strategy", "The strategy for its nodes")
+    nodes: Annotated[int | None, BeforeValidator(_count_nodes)] = make_nested_field(
         "check.plan", "How many nodes it upgrades; null if a finding blocks"
     )
-    bytes_to_copy: int | None = read_from(
+    bytes_to_copy: int | None = make_nested_field(
         "check.forecast.size_bytes", "Shard data to be sent between nodes; null if there is nothing to do", default=None
     )
     download_bytes: int = Field(description="Size of its image; 0 if the server has it")
-    rebuild_first: list[str] = read_from("hop.rebuild", "Indices that you must reindex first, because they are too old")
+    rebuild_first: list[str] = make_nested_field(
+        "hop.rebuild", "Indices that you must reindex first, because they are too old"
+    )
     not_in_snapshot: list[str] | None = Field(
         default=None, description="Those of them that are in no snapshot; null if that is unknown"
     )
-    findings: list[BareFindingDocument] = read_from("check.findings", "Findings that no earlier hop has")
-    commands: Annotated[list[str], BeforeValidator(_list_commands)] = read_from(
+    findings: list[BareFindingDocument] = make_nested_field("check.findings", "Findings that no earlier hop has")
+    commands: Annotated[list[str], BeforeValidator(_list_commands)] = make_nested_field(
         "check.findings", "The commands and requests in their remedies"
     )
-    plan: PlanDocument | None = read_from("check.plan", "The plan; null if a finding blocks")
-    forecast: ForecastDocument | None = read_from("check.forecast", "Its dry run", default=None)
-    read_first: str | None = read_from("check.read_first", "As in a check", default=None)
-    rules_held: list[str] = read_from("check.rules_held", "As in a check", default=[])
-    elected_master: str | None = read_from("check.elected_master", "As in a check, today", default=None)
-    downtime: bool = read_from("check.downtime", "As in a check", default=False)
+    plan: PlanDocument | None = make_nested_field("check.plan", "The plan; null if a finding blocks")
+    forecast: ForecastDocument | None = make_nested_field("check.forecast", "Its dry run", default=None)
+    read_first: str | None = make_nested_field("check.read_first", "As in a check", default=None)
+    rules_held: list[str] = make_nested_field("check.rules_held", "As in a check", default=[])
+    elected_master: str | None = make_nested_field("check.elected_master", "As in a check, today", default=None)
+    downtime: bool = make_nested_field("check.downtime", "As in a check", default=False)
 
 
 class UpgradePathReportDocument(Document, UpgradeResponse):

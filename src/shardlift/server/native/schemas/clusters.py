@@ -9,7 +9,7 @@ from pydantic import BaseModel, Field
 
 from shardlift.model import Cluster, Node
 from shardlift.model.requests import NodeState
-from shardlift.server.native.schemas.base import Document, Moment, Text, read_from
+from shardlift.server.native.schemas.base import Document, Text, Timestamp, make_nested_field
 from shardlift.server.native.schemas.summaries import NowDocument, SummaryDocument
 
 
@@ -28,12 +28,12 @@ class NodeDocument(Document):
     answers: bool | None = Field(default=None, description="Whether its REST API responds; null in lists")
 
     @classmethod
-    def of(cls, node: Node, states: Mapping[str, NodeState] | None) -> Self:
+    def from_node(cls, node: Node, states: Mapping[str, NodeState] | None) -> Self:
         """Build the document for a node, including its live state if known."""
-        made, state = cls.model_validate(node), (states or {}).get(node.name)
+        document, state = cls.model_validate(node), (states or {}).get(node.name)
         if state is not None:
-            made.version, made.pid, made.answers = state.version, state.pid, state.answers
-        return made
+            document.version, document.pid, document.answers = state.version, state.pid, state.answers
+        return document
 
 
 class TrafficHookDocument(Document):
@@ -57,7 +57,7 @@ class KeptDocument(Document):
     task_id: str = Field(description="The upgrade task")
     image_id: str = Field(description="Image that a rollback restores")
     release: str = Field(description="The same as engine:version")
-    since: Moment = Field(description="ISO 8601, UTC; a rollback loses all writes after this")
+    since: Timestamp = Field(description="ISO 8601, UTC; a rollback loses all writes after this")
     size_bytes: int = Field(
         description="Size of the rollback data on all nodes; it only takes space as the engine merges segments"
     )
@@ -79,8 +79,8 @@ class ClusterDocument(Document):
     failed_reason: str | None = Field(description="Why it is not available")
     kept: KeptDocument | None = Field(default=None, description="Rollback data; null if no rollback is possible")
     traffic_hook: TrafficHookDocument | None = Field(description="The traffic hook; null for none")
-    created_at: Moment = Field(description="ISO 8601, UTC")
-    updated_at: Moment = Field(description="ISO 8601, UTC")
+    created_at: Timestamp = Field(description="ISO 8601, UTC")
+    updated_at: Timestamp = Field(description="ISO 8601, UTC")
     nodes: list[NodeDocument] = Field(description="Its nodes")
     spares: list[NodeDocument] | None = Field(
         default=None, description="Spare nodes and temporary masters; null in lists"
@@ -94,17 +94,17 @@ class ClusterDocument(Document):
     )
 
     @classmethod
-    def of(
+    def from_cluster(
         cls, cluster: Cluster, states: Mapping[str, NodeState] | None = None, spares: Sequence[Node] | None = None
     ) -> Self:
         """Build the document for a cluster.
 
         Without `states`, each node's `version`, `pid` and `answers` are null. `spares` is also null unless given.
         """
-        made = cls.model_validate(cluster)
-        made.nodes = [NodeDocument.of(node, states) for node in cluster.nodes]
-        made.spares = None if spares is None else [NodeDocument.of(node, states) for node in spares]
-        return made
+        document = cls.model_validate(cluster)
+        document.nodes = [NodeDocument.from_node(node, states) for node in cluster.nodes]
+        document.spares = None if spares is None else [NodeDocument.from_node(node, states) for node in spares]
+        return document
 
 
 class ClusterPage(BaseModel):
@@ -116,8 +116,8 @@ class SnapshotDocument(Document):
     """One snapshot."""
 
     snapshot_id: str = Field(validation_alias="id", description="Snapshot ID, the same as in the CSS API")
-    name: str = read_from("seen.name", "Its name, also in the engine's repository `shardlift`")
-    state: str = read_from("seen.state", "IN_PROGRESS, SUCCESS, PARTIAL (shards are missing) or FAILED")
+    name: str = make_nested_field("seen.name", "Its name, also in the engine's repository `shardlift`")
+    state: str = make_nested_field("seen.state", "IN_PROGRESS, SUCCESS, PARTIAL (shards are missing) or FAILED")
     description: str = Field(description="Description from the request")
     automatic: bool = Field(description="Whether a policy took it")
     skipped: list[str] = Field(
@@ -125,19 +125,21 @@ class SnapshotDocument(Document):
         exclude_if=lambda names: not names,
         description="Only in the response that starts it: objects that Shardlift could not save for a later restore",
     )
-    unsafe: bool = read_from(
+    unsafe: bool = make_nested_field(
         "seen.unsafe", "Whether it may contain files from a rolled-back upgrade, and so does not count as a backup"
     )
-    verification: str = read_from(
+    verification: str = make_nested_field(
         "seen.verification",
         "Its repository's verification: `passed`, `unverified`, or `failed`, which does not count as a backup",
     )
     verification_error: str = Field(
         description="Why the repository's latest verification failed or could not run; otherwise empty"
     )
-    version: str = read_from("seen.version", "Engine version that took it, or a range of versions; empty if unknown")
-    indices: list[str] = read_from("seen.indices", "Names of the indices in it")
-    shards: int = read_from("seen.shards", "Total number of shards")
-    failed_shards: int = read_from("seen.failed_shards", "Number of missing shards")
-    started_at: Moment | None = read_from("seen.started_at", "ISO 8601, UTC")
-    ended_at: Moment | None = read_from("seen.ended_at", "ISO 8601, UTC; null while it is running")
+    version: str = make_nested_field(
+        "seen.version", "Engine version that took it, or a range of versions; empty if unknown"
+    )
+    indices: list[str] = make_nested_field("seen.indices", "Names of the indices in it")
+    shards: int = make_nested_field("seen.shards", "Total number of shards")
+    failed_shards: int = make_nested_field("seen.failed_shards", "Number of missing shards")
+    started_at: Timestamp | None = make_nested_field("seen.started_at", "ISO 8601, UTC")
+    ended_at: Timestamp | None = make_nested_field("seen.ended_at", "ISO 8601, UTC; null while it is running")

@@ -10,23 +10,23 @@ from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, model_valida
 
 from shardlift.model import Policy, Strategy
 from shardlift.model.requests import UpgradeRequest
-from shardlift.model.values.gates import gate_name
-from shardlift.server.css.schemas import Truth
+from shardlift.model.values.gates import normalize_gate_name
+from shardlift.server.css.schemas import LenientBool
 from shardlift.server.names import UPGRADE_TYPES
-from shardlift.server.native.schemas.base import Body, ImageRef, UpgradeType
-from shardlift.server.native.unknown_fields import reject_misplaced
-from shardlift.service.tasks.policies import policy_of
+from shardlift.server.native.schemas.base import ImageRef, RequestBody, UpgradeType
+from shardlift.server.native.unknown_fields import reject_misplaced_fields
+from shardlift.service.tasks.policies import parse_policy
 
 
-def _read_gates(value: object) -> object:
+def _parse_gates(value: object) -> object:
     """Parse gate limits with units, such as `85%`. Raises UsageError for an invalid limit."""
     if not isinstance(value, dict) or not value:
         return value
-    gates = policy_of(False, value, ()).gates
-    return {name: getattr(gates, name) for name in map(gate_name, value)}
+    gates = parse_policy(False, value, ()).gates
+    return {name: getattr(gates, name) for name in map(normalize_gate_name, value)}
 
 
-class GatesBody(Body):
+class GatesBody(RequestBody):
     """Limits that every node must meet before Shardlift starts on the next one. A missing limit is not checked."""
 
     search_latency_ms: float | None = Field(default=None, ge=0, description="Mean query time per shard")
@@ -40,10 +40,10 @@ class GatesBody(Body):
     wait_timeout_s: float = Field(default=600, ge=0, description="How long `wait` waits before it pauses the task")
 
 
-CheckedGates = Annotated[GatesBody, BeforeValidator(_read_gates)]
+CheckedGates = Annotated[GatesBody, BeforeValidator(_parse_gates)]
 
 
-def given_gates(body: GatesBody | None) -> dict[str, object]:
+def dump_gates(body: GatesBody | None) -> dict[str, object]:
     """Return only the gate fields that the request set.
 
     An empty object removes all gates, whereas one that has options but no limits is an error.
@@ -53,10 +53,10 @@ def given_gates(body: GatesBody | None) -> dict[str, object]:
     return {name: f"{limit}%" if name.endswith("_percent") else limit for name, limit in given.items()}
 
 
-class PolicyBody(Body):
+class PolicyBody(RequestBody):
     """How a task proceeds from node to node."""
 
-    canary: Truth | None = Field(
+    canary: LenientBool | None = Field(
         default=None,
         description="The first node rejoins without shards and waits for approval; default for adopted clusters",
     )
@@ -66,7 +66,7 @@ class PolicyBody(Body):
         max_length=50,
         description="When a node may start, such as `mon-fri 01:00-05:00 Europe/Berlin`; empty for any time",
     )
-    by_hand: Truth = Field(
+    by_hand: LenientBool = Field(
         default=False, description="An operator does the work on the hosts, and Shardlift does the rest"
     )
     host_command: tuple[str, ...] = Field(
@@ -75,20 +75,20 @@ class PolicyBody(Body):
         description="Script and arguments that do the work on the hosts instead; only for the owner of the state "
         "directory",
     )
-    downtime: Truth = Field(
+    downtime: LenientBool = Field(
         default=False, description="Do a full-cluster restart, without a canary; only for an upgrade or a restart"
     )
 
     @cached_property
     def limits(self) -> Policy:
         """The parsed gates and windows. Parsing is slow, and a group uses them for each cluster. Raises UsageError."""
-        return policy_of(False, given_gates(self.gates), self.windows)
+        return parse_policy(False, dump_gates(self.gates), self.windows)
 
 
-class PolicyChangeBody(Body):
+class PolicyChangeBody(RequestBody):
     """A change to a task's policy. Missing and null fields are unchanged."""
 
-    canary: Truth | None = Field(
+    canary: LenientBool | None = Field(
         default=None, description="false approves the canary in advance; true is only possible at the start"
     )
     gates: CheckedGates | None = Field(default=None, description="Replaces all gates; `{}` removes them")
@@ -127,8 +127,10 @@ Via = Annotated[
 class RuleOptionsBody(BaseModel):
     """The `RuleOptions`, which every check and every upgrade accepts."""
 
-    backup_check: Truth = Field(default=False, description="Refuse unless every index is in a successful snapshot")
-    load_check: Truth = Field(default=False, description="Refuse while the nodes are under load")
+    backup_check: LenientBool = Field(
+        default=False, description="Refuse unless every index is in a successful snapshot"
+    )
+    load_check: LenientBool = Field(default=False, description="Refuse while the nodes are under load")
     batch_size: int = Field(
         default=1, ge=1, le=1000, strict=True, description="Nodes that Shardlift upgrades at the same time"
     )
@@ -152,25 +154,29 @@ class UpgradeBody(RuleOptionsBody):
     upgrade_type: UpgradeType | None = Field(
         default=None, description="Refuse an image that is a different upgrade type"
     )
-    snapshot: Truth = Field(default=False, description="Take a snapshot first; only supported by `route` and `groups`")
+    snapshot: LenientBool = Field(
+        default=False, description="Take a snapshot first; only supported by `route` and `groups`"
+    )
     policy: PolicyBody = Field(default_factory=PolicyBody, description="Canary, gates and maintenance windows")
-    rehearse: Truth | None = Field(
+    rehearse: LenientBool | None = Field(
         default=None,
         description="First start a sandboxed copy of each node with the image. By default, only for an upgrade",
     )
 
     @model_validator(mode="after")
-    def _reject_misplaced(self) -> Self:
+    def _reject_misplaced_fields(self) -> Self:
         if self.model_extra:
-            reject_misplaced(self.model_extra, self.model_dump(include={*type(self).model_fields}, exclude_unset=True))
+            reject_misplaced_fields(
+                self.model_extra, self.model_dump(include={*type(self).model_fields}, exclude_unset=True)
+            )
         return self
 
-    def annotate(self, response: Response) -> Response:
+    def add_ignored_fields(self, response: Response) -> Response:
         """Add the names of the ignored request fields to the response, and return it."""
-        response.ignored_fields = sorted(self._list_ignored())
+        response.ignored_fields = sorted(self._list_ignored_fields())
         return response
 
-    def _list_ignored(self) -> list[str]:
+    def _list_ignored_fields(self) -> list[str]:
         return list(self.model_extra or ())
 
 
@@ -178,7 +184,7 @@ class UpgradePathBody(UpgradeBody):
     """An upgrade of several hops. `upgrade_type` has no effect."""
 
     via: Via = []
-    reindex: Truth = Field(
+    reindex: LenientBool = Field(
         default=False,
         description="Rebuild indices between two hops, if the next version cannot open them; only for administrators",
     )
@@ -186,8 +192,8 @@ class UpgradePathBody(UpgradeBody):
     def build_request(self, cluster_id: str) -> UpgradeRequest:
         return replace(super().build_request(cluster_id), upgrade_type=None)
 
-    def _list_ignored(self) -> list[str]:
-        return [*super()._list_ignored(), *(["upgrade_type"] if self.upgrade_type else [])]
+    def _list_ignored_fields(self) -> list[str]:
+        return [*super()._list_ignored_fields(), *(["upgrade_type"] if self.upgrade_type else [])]
 
 
 class CheckBody(UpgradeBody):

@@ -7,16 +7,18 @@ from typing import Annotated
 from pydantic import BeforeValidator, Field
 
 from shardlift.server.native.schemas.base import Document, Text
-from shardlift.summary.data import ActionKind, State
+from shardlift.summary.data import ActionKind, SummaryState
 from shardlift.summary.phase import Phase
 
 StateName = Annotated[
     str,
-    BeforeValidator(lambda state: state.name.lower() if isinstance(state, State) else state),
-    Field(description=f"The most urgent first: {', '.join(state.name.lower() for state in State)}"),
+    BeforeValidator(lambda state: state.name.lower() if isinstance(state, SummaryState) else state),
+    Field(description=f"The most urgent first: {', '.join(state.name.lower() for state in SummaryState)}"),
 ]
-PHASES = f"Phase of the task: {', '.join(Phase)}"
-INTERRUPTED = "Whether work is left that no process is running. Only a command without a server reports true"
+PHASE_DESCRIPTION = f"Phase of the task: {', '.join(Phase)}"
+INTERRUPTED_DESCRIPTION = (
+    "Whether work is left that no process is running. Only a command without a server reports true"
+)
 
 
 class OfferDocument(Document):
@@ -77,8 +79,8 @@ class NowDocument(Document):
 
     state: StateName
     urgency: int = Field(description="Sort key; lower values come first")
-    phase: Text = Field(description=PHASES)
+    phase: Text = Field(description=PHASE_DESCRIPTION)
     text: Text = Field(description="Human-readable status line")
     away_nodes: list[str] = Field(description="Nodes that a running task has taken out of the cluster")
     down_nodes: list[str] = Field(description="Nodes that are missing from the cluster, and not because of a task")
-    interrupted: bool = Field(default=False, description=INTERRUPTED)
+    interrupted: bool = Field(default=False, description=INTERRUPTED_DESCRIPTION)

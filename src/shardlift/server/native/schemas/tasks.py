@@ -22,29 +22,34 @@ from shardlift.model import (
     WaitAction,
     WaitKind,
 )
-from shardlift.planning.estimates.eta import eta
-from shardlift.releases.plain import plain_release
-from shardlift.server.native.schemas.base import Count, Document, Moment, Text, read_from
+from shardlift.planning.estimates.eta import compute_eta
+from shardlift.releases.references import parse_release_reference
+from shardlift.server.native.schemas.base import Count, Document, Text, Timestamp, make_nested_field
 from shardlift.server.native.schemas.checks import FindingDocument, list_node_names
-from shardlift.server.native.schemas.summaries import INTERRUPTED, PHASES, LiveDocument, SummaryDocument
-from shardlift.summary.phase import away_nodes, phase_of
+from shardlift.server.native.schemas.summaries import (
+    INTERRUPTED_DESCRIPTION,
+    PHASE_DESCRIPTION,
+    LiveDocument,
+    SummaryDocument,
+)
+from shardlift.summary.phase import get_absent_nodes, get_task_phase
 
 
-def _gates(gates: Gates | None) -> dict[str, object] | None:
+def _serialize_gates(gates: Gates | None) -> dict[str, object] | None:
     if gates is None:
         return None
     return {**gates.limits, "on_breach": str(gates.on_breach), "wait_timeout_s": gates.wait_timeout_s}
 
 
-def _node_status(rows: Sequence[StepRow]) -> StepStatus:
+def _get_node_status(rows: Sequence[StepRow]) -> StepStatus:
     """Derive a node's status from its sub-steps.
 
     The node is WAITING until the first one starts, RUNNING until the last one ends, and FAILED if any has failed.
     """
-    found = {row.status for row in rows}
-    if StepStatus.FAILED in found:
+    statuses = {row.status for row in rows}
+    if StepStatus.FAILED in statuses:
         return StepStatus.FAILED
-    if found == {StepStatus.SUCCESS}:
+    if statuses == {StepStatus.SUCCESS}:
         return StepStatus.SUCCESS
     return StepStatus.RUNNING if any(row.begin for row in rows) else StepStatus.WAITING
 
@@ -66,7 +71,7 @@ class PolicyDocument(Document):
     """How a task proceeds from node to node."""
 
     canary: bool = Field(description="Whether its first node waits for approval")
-    gates: Annotated[dict[str, int | float | str] | None, BeforeValidator(_gates)] = Field(
+    gates: Annotated[dict[str, int | float | str] | None, BeforeValidator(_serialize_gates)] = Field(
         description="Limits by name, `on_breach` and `wait_timeout_s`; null for none"
     )
     windows: list[Text] = Field(description="When Shardlift may start on a node; empty for any time")
@@ -84,8 +89,8 @@ class StepDocument(Document):
     order: int = Field(description="0 to 12")
     name: str = Field(description="Name of the sub-step")
     status: Literal["WAITING", "RUNNING", "SUCCESS", "FAILED"] = Field(description="State of the sub-step")
-    begin: Moment | None = Field(description="ISO 8601, UTC; null until it starts")
-    end: Moment | None = Field(description="ISO 8601, UTC; null before it ends")
+    begin: Timestamp | None = Field(description="ISO 8601, UTC; null until it starts")
+    end: Timestamp | None = Field(description="ISO 8601, UTC; null before it ends")
     desc: str = Field(description="What it does, or did")
     attempts: int = Field(description="Number of attempts")
     evidence: dict[str, Any] = Field(description="Evidence: findings, the last lines of the engine's log")
@@ -101,7 +106,7 @@ class WaitDocument(Document):
 
     kind: str = Field(description=f"One of {', '.join(WaitKind)}")
     reason: str = Field(description='What it is waiting for; continues the sentence "Waiting for ..."')
-    until: Moment | None = Field(
+    until: Timestamp | None = Field(
         description="ISO 8601, UTC; when the wait ends automatically, or Shardlift retries; null if unknown"
     )
     evidence: dict[str, Any] = Field(description="The evidence, and the names that the actions need")
@@ -115,10 +120,10 @@ class TaskHead(Document):
     task_id: str = Field(validation_alias="id", description="Task ID")
     cluster_id: str = Field(description="Cluster that it acts on")
     kind: str = Field(description=f"One of {', '.join(TaskKind)}")
-    undoes: str | None = read_from(
+    undoes: str | None = make_nested_field(
         "plan.undoes", "The upgrade that this rollback or rejection undoes; null for other kinds", default=None
     )
-    automatic: bool = read_from(
+    automatic: bool = make_nested_field(
         "plan.automatic",
         "Whether Shardlift started this rollback automatically, because it loses no writes",
         default=False,
@@ -127,8 +132,8 @@ class TaskHead(Document):
     aborting: bool = Field(description="Whether an operator has aborted it")
     image_id: str = Field(description="Target image")
     strategy: str = Field(description="The strategy")
-    created_at: Moment = Field(description="ISO 8601, UTC")
-    ended_at: Moment | None = Field(description="ISO 8601, UTC; null while it is running")
+    created_at: Timestamp = Field(description="ISO 8601, UTC")
+    ended_at: Timestamp | None = Field(description="ISO 8601, UTC; null while it is running")
     execute_times: int = Field(description="Number of executions: 1, plus one for each retry")
     revision: int = Field(description="Increases with each change; use it for `after_revision`")
     nodes_total: Count = Field(validation_alias="total", description="Number of nodes in the task")
@@ -136,7 +141,7 @@ class TaskHead(Document):
     current_nodes: list[str] = Field(
         validation_alias="current", description="Nodes being worked on, or where it failed"
     )
-    phase: str = Field(default="", description=PHASES)
+    phase: str = Field(default="", description=PHASE_DESCRIPTION)
     away_nodes: dict[str, str] = Field(
         default={},
         description="Nodes that have not rejoined yet: repair (down before the task), due (may still be running), "
@@ -154,35 +159,40 @@ class TaskHead(Document):
     at_rest: bool = Field(description="Whether it is idle between two nodes")
     approved: bool = Field(description="Whether its canary can receive shards")
     warnings: list[Text] = Field(default=[], description="Nodes that lost their data, and risks for a recovery")
-    findings: list[FindingDocument] = read_from("plan.findings", "The warnings of its initial check", default=[])
+    findings: list[FindingDocument] = make_nested_field(
+        "plan.findings", "The warnings of its initial check", default=[]
+    )
     rejected: bool = Field(description="Whether an operator has rejected its canary")
     waiting_for: str | None = Field(description="Why it is waiting between two nodes, and what to do; otherwise null")
-    hold_until: Moment | None = Field(description="ISO 8601, UTC; when its maintenance window opens; null for none")
+    hold_until: Timestamp | None = Field(description="ISO 8601, UTC; when its maintenance window opens; null for none")
     queue_position: int | None = Field(description="Position in the queue; null if it is not queued")
     policy: PolicyDocument = Field(description="Its canary, gates and maintenance windows")
     fail_message: str | None = Field(description="Why it failed")
 
     @classmethod
-    def of(cls, task: Task, now: datetime) -> Self:
+    def from_task(cls, task: Task, now: datetime) -> Self:
         """Build the document for a task, with its ETA as of `now`."""
-        made, left = cls.model_validate(task), eta(task, now)
-        made.phase, made.away_nodes = str(phase_of(task)), {name: str(why) for name, why in away_nodes(task).items()}
-        if left is not None:
-            made.eta_s = round(left.left_s)
-            made.eta_low_s, made.eta_high_s = math.floor(left.low_s), math.ceil(left.high_s)
-        return made
+        document, estimate = cls.model_validate(task), compute_eta(task, now)
+        document.phase, document.away_nodes = (
+            str(get_task_phase(task)),
+            {name: str(reason) for name, reason in get_absent_nodes(task).items()},
+        )
+        if estimate is not None:
+            document.eta_s = round(estimate.left_s)
+            document.eta_low_s, document.eta_high_s = math.floor(estimate.low_s), math.ceil(estimate.high_s)
+        return document
 
 
 class TaskDocument(TaskHead):
     """A task with the journal of all its nodes."""
 
-    batches: Annotated[list[list[str]], BeforeValidator(list_node_names)] = read_from(
+    batches: Annotated[list[list[str]], BeforeValidator(list_node_names)] = make_nested_field(
         "plan.batches", "Names of the nodes, batch by batch, in plan order"
     )
     steps: list[StepDocument] = Field(description="13 sub-steps of each node, in plan order")
     summary: SummaryDocument | None = Field(default=None, description="Status summary; null unless requested")
     live: LiveDocument | None = Field(default=None, description="What `--watch` adds; null without `summary`")
-    interrupted: bool = Field(default=False, description=f"{INTERRUPTED}, in a list or with `summary`")
+    interrupted: bool = Field(default=False, description=f"{INTERRUPTED_DESCRIPTION}, in a list or with `summary`")
     cluster_name: str | None = Field(default=None, description="Name of its cluster; null without `summary`")
     undone_by: str | None = Field(
         default=None, description="The rollback or rejection of this upgrade; null for none, and without `summary`"
@@ -194,10 +204,10 @@ class TaskDocument(TaskHead):
     )
 
     @classmethod
-    def since(cls, task: Task, revision: int, now: datetime) -> Self:
+    def from_task_changes(cls, task: Task, revision: int, now: datetime) -> Self:
         """Build the document for a task, with only the sub-steps that changed after the given revision."""
-        made = cls.model_validate(replace(task, steps=tuple(row for row in task.steps if row.revision > revision)))
-        return made.model_copy(update=dict(TaskHead.of(task, now)))
+        document = cls.model_validate(replace(task, steps=tuple(row for row in task.steps if row.revision > revision)))
+        return document.model_copy(update=dict(TaskHead.from_task(task, now)))
 
 
 class HopPlace(BaseModel):
@@ -214,13 +224,13 @@ class ListedTask(TaskDocument):
     route: HopPlace | None = Field(default=None, description="Its place on an upgrade path; null for none")
 
     @classmethod
-    def on_path(cls, task: Task, paths: Sequence[UpgradePath], now: datetime) -> Self:
+    def from_task_and_paths(cls, task: Task, paths: Sequence[UpgradePath], now: datetime) -> Self:
         """Build the document for a task, including its position on an upgrade path, if any."""
-        made = cls.of(task, now)
+        document = cls.from_task(task, now)
         for path in paths:
-            if number := path.number_of(task.id):
-                made.route = HopPlace(route_id=path.id, hop=number, hops_total=len(path.hops))
-        return made
+            if number := path.find_hop_number(task.id):
+                document.route = HopPlace(route_id=path.id, hop=number, hops_total=len(path.hops))
+        return document
 
 
 class TaskNodeDocument(Document):
@@ -229,20 +239,20 @@ class TaskNodeDocument(Document):
     name: str = Field(description="Node name")
     batch: int = Field(description="Its batch number, starting at 1")
     status: Literal["WAITING", "RUNNING", "SUCCESS", "FAILED"] = Field(description="Overall status of its sub-steps")
-    begin: Moment | None = Field(description="ISO 8601, UTC; null until it starts")
-    end: Moment | None = Field(description="ISO 8601, UTC; null before it is done")
+    begin: Timestamp | None = Field(description="ISO 8601, UTC; null until it starts")
+    end: Timestamp | None = Field(description="ISO 8601, UTC; null before it is done")
     steps: list[StepDocument] = Field(description="Its 13 sub-steps")
 
     @classmethod
-    def all_of(cls, task: Task, names: Sequence[str]) -> list[Self]:
+    def build_for_nodes(cls, task: Task, names: Sequence[str]) -> list[Self]:
         """Build a document for each named node of the task, with the combined status of its 13 sub-steps."""
-        rows = {name: task.steps_of(name) for name in names}
-        batch_of = {node.name: number for number, batch in enumerate(task.plan.batches, 1) for node in batch}
+        rows = {name: task.get_node_steps(name) for name in names}
+        batch_numbers = {node.name: number for number, batch in enumerate(task.plan.batches, 1) for node in batch}
         return [
             cls(
                 name=name,
-                batch=batch_of[name],
-                status=_node_status(rows[name]).value,
+                batch=batch_numbers[name],
+                status=_get_node_status(rows[name]).value,
                 begin=min((row.begin for row in rows[name] if row.begin), default=None),
                 end=rows[name][-1].end if rows[name] else None,
                 steps=[StepDocument.model_validate(row) for row in rows[name]],
@@ -277,29 +287,29 @@ class UpgradePathDocument(Document):
     cluster_id: str = Field(description="Cluster ID")
     status: str = Field(description="RUNNING (also while waiting), SUCCESS or ABORTED")
     hop: int = Field(validation_alias="begun", description="Number of hops that have started")
-    hops_total: Count = read_from("hops", "Total count")
+    hops_total: Count = make_nested_field("hops", "Total count")
     strategy: str | None = Field(description="The strategy for its nodes; null for that of the cluster")
     reindex: bool = Field(description="Whether Shardlift rebuilds indices that are too old, between two hops")
     snapshot: bool = Field(description="Whether Shardlift takes a snapshot before the first hop")
     group_id: str | None = Field(description="ID of its group; null if it started immediately and on its own")
     waits: WaitDocument | None = Field(description="Why it is waiting; null if it is not")
     waiting_for: str | None = Field(description="`waits` as a text, with the commands for its actions")
-    look_at: Moment | None = Field(description="ISO 8601, UTC; when Shardlift tries the next hop again")
-    created_at: Moment = Field(description="ISO 8601, UTC")
-    ended_at: Moment | None = Field(description="ISO 8601, UTC; null while it is RUNNING")
+    look_at: Timestamp | None = Field(description="ISO 8601, UTC; when Shardlift tries the next hop again")
+    created_at: Timestamp = Field(description="ISO 8601, UTC")
+    ended_at: Timestamp | None = Field(description="ISO 8601, UTC; null while it is RUNNING")
     hops: list[HopDocument] = Field(description="In order")
     summary: SummaryDocument | None = Field(default=None, description="Cluster status summary; null unless requested")
     live: LiveDocument | None = Field(default=None, description="What `--watch` adds; null without `summary`")
 
     @classmethod
-    def of(cls, upgrade_path: UpgradePath, images: Mapping[str, Image], task: Task | None) -> Self:
+    def from_upgrade_path(cls, upgrade_path: UpgradePath, images: Mapping[str, Image], task: Task | None) -> Self:
         """Build the document for an upgrade path. `images` is keyed by ID, and `task` belongs to the latest hop."""
-        made = cls.model_validate(upgrade_path)
-        for number, hop in enumerate(made.hops, 1):
-            image = images.get(hop.image_id) or plain_release(hop.image_id)
+        document = cls.model_validate(upgrade_path)
+        for number, hop in enumerate(document.hops, 1):
+            image = images.get(hop.image_id) or parse_release_reference(hop.image_id)
             hop.to = image.reference if image else None
             if hop.task_id is not None:
                 # A hop starts only after all earlier hops have succeeded.
                 ended = number < upgrade_path.begun or upgrade_path.status is UpgradePathStatus.SUCCESS
                 hop.status = "SUCCESS" if ended or task is None else str(task.status)
-        return made
+        return document

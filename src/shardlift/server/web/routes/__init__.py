@@ -7,39 +7,39 @@ from fastapi import APIRouter
 from fastapi.routing import APIRoute
 from starlette.responses import HTMLResponse, Response
 
-from shardlift.access.rights import require, right_of
+from shardlift.access.permissions import get_required_permission, require_permission
 from shardlift.errors import NotPermittedError
 from shardlift.server.web.routes import (
-    adding,
+    authentication,
     clusters,
     comparisons,
-    entry,
     groups,
     jobs,
     manual,
-    node_work,
+    node_operations,
+    onboarding,
     overview,
     records,
+    rollback,
     sharing,
     tasks,
     upgrades,
-    way_back,
 )
 from shardlift.server.web.visitors import ForbiddenError
 
-PARTS = tuple(
+ROUTERS = tuple(
     one.router
     for one in (
-        entry,
+        authentication,
         sharing,
         overview,
-        adding,
+        onboarding,
         groups,
         clusters,
         upgrades,
-        node_work,
+        node_operations,
         tasks,
-        way_back,
+        rollback,
         jobs,
         records,
         manual,
@@ -48,28 +48,30 @@ PARTS = tuple(
 )
 
 
-def _permitted(route: Callable[..., Awaitable[Response]]) -> Callable[..., Awaitable[Response]]:
+def _add_permission_check(route: Callable[..., Awaitable[Response]]) -> Callable[..., Awaitable[Response]]:
     """Wrap a route to enforce its declared permission, and to show any denial as an error page."""
 
     @wraps(route)
-    async def permitted(**values: object) -> Response:
+    async def wrapper(**values: object) -> Response:
         try:
-            require(right_of(route))
+            require_permission(get_required_permission(route))
             return await route(**values)
         except NotPermittedError as error:
             raise ForbiddenError(error.message, remedy=error.remedy) from None
 
-    return permitted
+    return wrapper
 
 
-def joined(*parts: APIRouter) -> APIRouter:
+def merge_routers(*parts: APIRouter) -> APIRouter:
     """Merge several routers into one, adding a permission check to each route."""
-    whole = APIRouter(include_in_schema=False, default_response_class=HTMLResponse)
-    for one in (route for part in parts for route in part.routes):
-        assert isinstance(one, APIRoute)
-        route = _permitted(one.endpoint)
-        whole.add_api_route(one.path, route, methods=one.methods, name=one.name, dependencies=one.dependencies)
-    return whole
+    merged = APIRouter(include_in_schema=False, default_response_class=HTMLResponse)
+    for source in (route for part in parts for route in part.routes):
+        assert isinstance(source, APIRoute)
+        route = _add_permission_check(source.endpoint)
+        merged.add_api_route(
+            source.path, route, methods=source.methods, name=source.name, dependencies=source.dependencies
+        )
+    return merged
 
 
-router = joined(*PARTS)
+router = merge_routers(*ROUTERS)

@@ -5,88 +5,98 @@ from __future__ import annotations
 from fastapi import APIRouter
 from starlette.responses import HTMLResponse, Response
 
-from shardlift.access.audit import note
-from shardlift.access.rights import Right, serves
-from shardlift.errors import ShardliftError, wrong_value
+from shardlift.access.audit import set_audit_action
+from shardlift.access.permissions import Permission, authorize_as
+from shardlift.errors import ShardliftError, make_usage_error
 from shardlift.model import Cluster
-from shardlift.model.values import WrongValueError, listed
-from shardlift.model.values.numbers import duration
+from shardlift.model.values import InvalidValueError, parse_comma_list
+from shardlift.model.values.numbers import parse_duration
 from shardlift.server.web.forms import Form
-from shardlift.server.web.live import live_page, live_route
-from shardlift.server.web.render import Shown, download
-from shardlift.server.web.reports import comparison_page, comparison_report
-from shardlift.server.web.visitors import Visit, Visitor, done
+from shardlift.server.web.live import register_live_route, serve_live_page
+from shardlift.server.web.rendering import PageContent, make_download_response
+from shardlift.server.web.reports import render_comparison, render_comparison_report
+from shardlift.server.web.visitors import Visitor, VisitorDep, redirect_after_change
 from shardlift.service.tasks.comparisons import CompareRequest, Comparisons
-from shardlift.summary import standings
+from shardlift.summary import state_loader
 
 router = APIRouter()
 
 
 @router.get("/clusters/{name}/compare")
-@serves(Comparisons.begin)
-async def ask_to_compare(visit: Visit, name: str) -> HTMLResponse:
-    return await _form(visit, await visit.cluster(name), Form({"image": visit.request.query_params.get("image", "")}))
+@authorize_as(Comparisons.start)
+async def ask_to_compare(visit: VisitorDep, name: str) -> HTMLResponse:
+    return await _render_form(
+        visit, await visit.load_cluster(name), Form({"image": visit.request.query_params.get("image", "")})
+    )
 
 
 @router.post("/clusters/{name}/compare")
-@serves(Comparisons.begin)
-async def compare(visit: Visit, name: str) -> Response:
-    cluster, form = await visit.cluster(name), Form(visit.form)
+@authorize_as(Comparisons.start)
+async def compare(visit: VisitorDep, name: str) -> Response:
+    cluster, form = await visit.load_cluster(name), Form(visit.form)
     try:
         queries = form.values["queries"] if form["queries"] else None
-        request = CompareRequest(form["image"], listed(form["indices"]), form["on"], _seconds(form["listen"]), queries)
-        job = await visit.service.comparisons.begin(cluster, request)
+        request = CompareRequest(
+            form["image"],
+            parse_comma_list(form["indices"]),
+            form["on"],
+            _parse_listen_duration(form["listen"]),
+            queries,
+        )
+        job = await visit.service.comparisons.start(cluster, request)
     except ShardliftError as error:
-        form.refuse(visit, error, "image", "indices", "on", "listen", "queries")
-        return await _form(visit, cluster, form)
-    return done(visit, f"/clusters/{cluster.id}/comparisons/{job.id}")
+        form.add_error(visit, error, "image", "indices", "on", "listen", "queries")
+        return await _render_form(visit, cluster, form)
+    return redirect_after_change(visit, f"/clusters/{cluster.id}/comparisons/{job.id}")
 
 
-def _seconds(typed: str) -> float | None:
+def _parse_listen_duration(typed: str) -> float | None:
     try:
-        return duration(typed) if typed else None
-    except WrongValueError as error:
-        raise wrong_value(error, "listen", typed) from None
+        return parse_duration(typed) if typed else None
+    except InvalidValueError as error:
+        raise make_usage_error(error, "listen", typed) from None
 
 
-async def _form(visit: Visitor, cluster: Cluster, form: Form) -> HTMLResponse:
+async def _render_form(visit: Visitor, cluster: Cluster, form: Form) -> HTMLResponse:
     return form.render_page(
         visit,
         "compare.html",
         cluster=cluster,
-        project=await visit.project_of(cluster),
-        releases=[(image, hops) for image, hops in standings.releases_for(visit.service, cluster) if hops == 1],
-        earlier=await visit.service.comparisons.latest(cluster, 5),
+        project=await visit.load_project_name(cluster),
+        releases=[
+            (image, hops) for image, hops in state_loader.list_reachable_releases(visit.service, cluster) if hops == 1
+        ],
+        earlier=await visit.service.comparisons.list_recent(cluster, 5),
         now=visit.service.clock.now(),
     )
 
 
-@live_route(router, "/clusters/{name}/comparisons/{comparison}")
-@serves(Comparisons.find)
-async def show_comparison(visit: Visit, name: str, comparison: str) -> Response:
-    cluster, service, may_act = await visit.cluster(name), visit.service, visit.may(Right.COMPARE)
-    project = await visit.project_of(cluster)
+@register_live_route(router, "/clusters/{name}/comparisons/{comparison}")
+@authorize_as(Comparisons.find)
+async def show_comparison(visit: VisitorDep, name: str, comparison: str) -> Response:
+    cluster, service, may_act = await visit.load_cluster(name), visit.service, visit.has_permission(Permission.COMPARE)
+    project = await visit.load_project_name(cluster)
 
-    async def render() -> Shown:
+    async def render() -> PageContent:
         job = await service.comparisons.find(cluster, comparison)
-        return comparison_page(cluster, job, None, may_act=may_act, project=project, report=False)
+        return render_comparison(cluster, job, None, may_act=may_act, project=project, report=False)
 
-    return await live_page(visit, render)
+    return await serve_live_page(visit, render)
 
 
 @router.get("/clusters/{name}/comparisons/{comparison}/report")
-@serves(Comparisons.find)
-async def download_comparison(visit: Visit, name: str, comparison: str) -> HTMLResponse:
-    cluster = await visit.cluster(name)
+@authorize_as(Comparisons.find)
+async def download_comparison(visit: VisitorDep, name: str, comparison: str) -> HTMLResponse:
+    cluster = await visit.load_cluster(name)
     job = await visit.service.comparisons.find(cluster, comparison)
-    return download(comparison_report(cluster, job, None), f"{cluster.name}-answers")
+    return make_download_response(render_comparison_report(cluster, job, None), f"{cluster.name}-answers")
 
 
 @router.post("/clusters/{name}/comparisons/{comparison}/abort")
-@serves(Comparisons.begin)
-async def abort_comparison(visit: Visit, name: str, comparison: str) -> Response:
-    cluster = await visit.cluster(name)
+@authorize_as(Comparisons.start)
+async def abort_comparison(visit: VisitorDep, name: str, comparison: str) -> Response:
+    cluster = await visit.load_cluster(name)
     job = await visit.service.comparisons.find(cluster, comparison)
-    note("operation.abort", project_id=cluster.project_id, cluster_id=cluster.id)
-    await visit.service.operations.abort_own(job.id)
-    return done(visit, f"/clusters/{cluster.id}/comparisons/{job.id}")
+    set_audit_action("operation.abort", project_id=cluster.project_id, cluster_id=cluster.id)
+    await visit.service.operations.abort_own_operation(job.id)
+    return redirect_after_change(visit, f"/clusters/{cluster.id}/comparisons/{job.id}")

@@ -11,94 +11,99 @@ from dataclasses import dataclass
 from fastapi import APIRouter
 from starlette.responses import HTMLResponse, Response
 
-from shardlift.access.rights import Right, serves
+from shardlift.access.permissions import Permission, authorize_as
 from shardlift.errors import NotFoundError, ShardliftError, UsageError
-from shardlift.hosts.kinds import kind_of
+from shardlift.hosts.kinds import get_cluster_type
 from shardlift.model import Cluster, Image
 from shardlift.server.web.forms import Form
-from shardlift.server.web.live import live_page, live_route
-from shardlift.server.web.render import Shown, shown
-from shardlift.server.web.routes.jobs import Job, follow, job_of
-from shardlift.server.web.routes.upgrades import FIELDS, form_of, request_of
+from shardlift.server.web.live import register_live_route, serve_live_page
+from shardlift.server.web.rendering import PageContent, render_content
+from shardlift.server.web.routes.jobs import WebJob, get_web_job, track_job
+from shardlift.server.web.routes.upgrades import FIELDS, build_upgrade_form, parse_upgrade_form
 from shardlift.server.web.views.history import LIMITS
-from shardlift.server.web.visitors import Visit, Visitor, done
+from shardlift.server.web.visitors import Visitor, VisitorDep, redirect_after_change
 from shardlift.service.operations import Operations, Progress
-from shardlift.service.tasks.groups import Checked
+from shardlift.service.tasks.groups import GroupMemberCheck
 from shardlift.service.tasks.upgrades import Upgrades
-from shardlift.summary import of_group
+from shardlift.summary import group_summary
 
 router = APIRouter()
 
-_TICK, _PLACE = "cluster:", "place:"
+_SELECTED_PREFIX, _POSITION_PREFIX = "cluster:", "place:"
 _DIGITS_MAX = 6
 
 
 @dataclass(slots=True)
 class GroupCheck:
     image: Image
-    clusters: Sequence[Checked] = ()
+    clusters: Sequence[GroupMemberCheck] = ()
 
 
-async def _ticked(visit: Visitor) -> list[Cluster]:
-    ids = {name.removeprefix(_TICK) for name in visit.form if name.startswith(_TICK)}
-    clusters = [one for one in (await visit.service.clusters(visit.person.project_id)).items if one.id in ids]
+async def _load_selected_clusters(visit: Visitor) -> list[Cluster]:
+    ids = {name.removeprefix(_SELECTED_PREFIX) for name in visit.form if name.startswith(_SELECTED_PREFIX)}
+    clusters = [
+        cluster for cluster in (await visit.service.list_clusters(visit.person.project_id)).items if cluster.id in ids
+    ]
     if not clusters:
         raise UsageError("no cluster is selected", remedy="select at least one")
-    return sorted(clusters, key=lambda one: one.name)
+    return sorted(clusters, key=lambda cluster: cluster.name)
 
 
-def _in_order(clusters: Sequence[Cluster], form: Form) -> list[Cluster]:
+def _sort_by_position(clusters: Sequence[Cluster], form: Form) -> list[Cluster]:
     """Sort clusters by their positions in the form. Raises UsageError for invalid or duplicate positions."""
-    if not any(name.startswith(_PLACE) for name in form.values):
+    if not any(name.startswith(_POSITION_PREFIX) for name in form.values):
         return list(clusters)
-    places: dict[int, Cluster] = {}
-    for one in clusters:
-        typed = form[f"{_PLACE}{one.id}"].removesuffix(".")
+    by_position: dict[int, Cluster] = {}
+    for cluster in clusters:
+        typed = form[f"{_POSITION_PREFIX}{cluster.id}"].removesuffix(".")
         if not typed.isdecimal() or len(typed) > _DIGITS_MAX:
-            raise UsageError(f"{typed!r} is not a valid position for {one.name}", remedy="enter a number such as 1")
-        if (other := places.setdefault(int(typed), one)) is not one:
+            raise UsageError(f"{typed!r} is not a valid position for {cluster.name}", remedy="enter a number such as 1")
+        if (other := by_position.setdefault(int(typed), cluster)) is not cluster:
             raise UsageError(
-                f"both {other.name} and {one.name} have position {typed}",
+                f"both {other.name} and {cluster.name} have position {typed}",
                 remedy="give each a different number; the lowest goes first",
             )
-    return [places[place] for place in sorted(places)]
+    return [by_position[position] for position in sorted(by_position)]
 
 
 @router.post("/groups/checks")
-@serves(Operations.begin)
-async def check_group(visit: Visit) -> Response:
-    service, clusters = visit.service, await _ticked(visit)
-    result = GroupCheck(service.backend.target(clusters[0], visit.form.get("image", "")))
-    requests = [request_of(service, one, form_of(one, visit.form)) for one in clusters]
+@authorize_as(Operations.start)
+async def check_group(visit: VisitorDep) -> Response:
+    service, clusters = visit.service, await _load_selected_clusters(visit)
+    result = GroupCheck(service.backend.get_target_image(clusters[0], visit.form.get("image", "")))
+    requests = [parse_upgrade_form(service, one, build_upgrade_form(one, visit.form)) for one in clusters]
 
-    async def work(progress: Progress) -> None:
+    async def check_clusters(progress: Progress) -> None:
         result.clusters = await service.upgrades.check_group(
-            requests, lambda number: progress.stage(f"Checked {number} of {len(clusters)}")
+            requests, lambda number: progress.set_stage(f"Checked {number} of {len(clusters)}")
         )
 
-    operation = service.operations.begin("group.check", f"{len(clusters)} clusters", work)
-    job = Job("Checking these clusters", "/?group=version", lambda one: f"/groups/{one.id}", result=result)
-    return await follow(visit, operation, job)
+    operation = service.operations.start("group.check", f"{len(clusters)} clusters", check_clusters)
+    job = WebJob("Checking these clusters", "/?group=version", lambda one: f"/groups/{one.id}", result=result)
+    return await track_job(visit, operation, job)
 
 
-def _result(visit: Visitor, operation_id: str) -> GroupCheck:
-    result = job_of(visit, operation_id).result
+def _get_check_result(visit: Visitor, operation_id: str) -> GroupCheck:
+    result = get_web_job(visit, operation_id).result
     if not isinstance(result, GroupCheck) or not result.clusters:
         raise NotFoundError("this is not a completed group check", remedy="check the group again")
     return result
 
 
-def _page(visit: Visitor, operation_id: str, form: Form | None) -> HTMLResponse:
-    result = _result(visit, operation_id)
-    ready = [one.cluster for one in result.clusters if one.ready]
-    usual = {f"{_TICK}{one.id}": "yes" for one in ready}
-    usual |= {f"{_PLACE}{one.id}": str(place) for place, one in enumerate(ready, 1)}
-    usual |= {"canary": "yes"} if any(kind_of(one.driver).canary for one in ready) else {}
-    return (form or Form(usual)).render_page(
+def _render_check_page(visit: Visitor, operation_id: str, form: Form | None) -> HTMLResponse:
+    result = _get_check_result(visit, operation_id)
+    ready = [one.cluster for one in result.clusters if one.is_ready]
+    defaults = {f"{_SELECTED_PREFIX}{one.id}": "yes" for one in ready}
+    defaults |= {f"{_POSITION_PREFIX}{one.id}": str(position) for position, one in enumerate(ready, 1)}
+    defaults |= {"canary": "yes"} if any(get_cluster_type(one.driver).canary for one in ready) else {}
+    return (form or Form(defaults)).render_page(
         visit,
         "group.html",
-        summary=of_group.verdict(result.clusters),
-        rows=[(of_group.checked_line(one), one.ready) for one in sorted(result.clusters, key=lambda one: one.ready)],
+        summary=group_summary.build_group_verdict(result.clusters),
+        rows=[
+            (group_summary.describe_member_check(one), one.is_ready)
+            for one in sorted(result.clusters, key=lambda one: one.is_ready)
+        ],
         ready=len(ready),
         image=result.image,
         job=operation_id,
@@ -106,38 +111,45 @@ def _page(visit: Visitor, operation_id: str, form: Form | None) -> HTMLResponse:
     )
 
 
-async def _has_begun(visit: Visitor, group_id: str) -> bool:
+async def _has_started(visit: Visitor, group_id: str) -> bool:
     try:
-        return bool(await visit.service.groups.members(group_id, visit.person.project_id))
+        return bool(await visit.service.groups.list_members(group_id, visit.person.project_id))
     except NotFoundError:
         return False
 
 
-@live_route(router, "/groups/{operation_id}")
-@serves(Right.OPEN_PAGE)
-async def show_group(visit: Visit, operation_id: str) -> Response:
-    async def render() -> Shown:
-        members = await visit.service.groups.members(operation_id, visit.person.project_id)
-        summary, lines = await of_group.progress(visit.service, members, may_act=visit.acts)
-        return shown("group_progress.html", summary=summary, rows=list(zip(members, lines, strict=True)))
+@register_live_route(router, "/groups/{operation_id}")
+@authorize_as(Permission.OPEN_PAGE)
+async def show_group(visit: VisitorDep, operation_id: str) -> Response:
+    async def render() -> PageContent:
+        members = await visit.service.groups.list_members(operation_id, visit.person.project_id)
+        summary, lines = await group_summary.summarize_group_progress(
+            visit.service, members, may_act=visit.can_run_tasks
+        )
+        return render_content("group_progress.html", summary=summary, rows=list(zip(members, lines, strict=True)))
 
-    return await live_page(visit, render) if await _has_begun(visit, operation_id) else _page(visit, operation_id, None)
+    return (
+        await serve_live_page(visit, render)
+        if await _has_started(visit, operation_id)
+        else _render_check_page(visit, operation_id, None)
+    )
 
 
 @router.post("/groups/{operation_id}")
-@serves(Upgrades.queue)
-async def begin_group(visit: Visit, operation_id: str) -> Response:
+@authorize_as(Upgrades.enqueue)
+async def begin_group(visit: VisitorDep, operation_id: str) -> Response:
     """Queue the upgrades of the selected clusters to run in sequence."""
-    if await _has_begun(visit, operation_id):
+    if await _has_started(visit, operation_id):
         raise UsageError("this group has already started", remedy="go back and reload the page to see its progress")
-    result, form = _result(visit, operation_id), Form(visit.form)
+    result, form = _get_check_result(visit, operation_id), Form(visit.form)
     given = {**visit.form, "image": result.image.id, "chosen": "yes", "downtime": ""}
     try:
         requests = [
-            request_of(visit.service, one, form_of(one, given)) for one in _in_order(await _ticked(visit), form)
+            parse_upgrade_form(visit.service, one, build_upgrade_form(one, given))
+            for one in _sort_by_position(await _load_selected_clusters(visit), form)
         ]
-        await visit.service.upgrades.queue(requests, group_id=operation_id)
+        await visit.service.upgrades.enqueue(requests, group_id=operation_id)
     except ShardliftError as error:
-        form.refuse(visit, error, *FIELDS)
-        return _page(visit, operation_id, form)
-    return done(visit, f"/groups/{operation_id}")
+        form.add_error(visit, error, *FIELDS)
+        return _render_check_page(visit, operation_id, form)
+    return redirect_after_change(visit, f"/groups/{operation_id}")

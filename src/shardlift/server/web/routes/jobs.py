@@ -12,23 +12,23 @@ from typing import cast
 from fastapi import APIRouter
 from starlette.responses import Response
 
-from shardlift.access.audit import ACCEPTED, current_act, note
-from shardlift.access.rights import serves
+from shardlift.access.audit import ACCEPTED, get_audit_entry, set_audit_action
+from shardlift.access.permissions import authorize_as
 from shardlift.errors import NotFoundError, RefusedError
 from shardlift.model import Cluster, Task
-from shardlift.server.web.live import live_page, live_route
-from shardlift.server.web.render import Shown, shown
-from shardlift.server.web.visitors import Visit, Visitor, done
+from shardlift.server.web.live import register_live_route, serve_live_page
+from shardlift.server.web.rendering import PageContent, render_content
+from shardlift.server.web.visitors import Visitor, VisitorDep, redirect_after_change
 from shardlift.service.operations import Operation, Operations, OperationStatus, Progress
 from shardlift.system.cache import Cache
 
 router = APIRouter()
 
-_QUICK_S = 2.0
+_INLINE_WAIT_S = 2.0
 
 
 @dataclass(frozen=True, slots=True)
-class Job:
+class WebJob:
     """A background operation that has a progress page.
 
     `back`: the URL of the form that started it.
@@ -44,11 +44,13 @@ class Job:
     project_id: str | None = None
 
 
-async def follow(visit: Visitor, operation: Operation, job: Job) -> Response:
+async def track_job(visit: Visitor, operation: Operation, job: WebJob) -> Response:
     """Register a job and redirect to its progress page, or straight to its result if it succeeds quickly."""
-    _jobs(visit).put(operation.id, replace(job, project_id=visit.person.project_id))
-    operation = await visit.service.operations.show_own(operation.id, _QUICK_S)
-    return done(visit, job.then(operation) if operation.status is OperationStatus.SUCCESS else f"/jobs/{operation.id}")
+    _get_job_cache(visit).put(operation.id, replace(job, project_id=visit.person.project_id))
+    operation = await visit.service.operations.show_own_operation(operation.id, _INLINE_WAIT_S)
+    return redirect_after_change(
+        visit, job.then(operation) if operation.status is OperationStatus.SUCCESS else f"/jobs/{operation.id}"
+    )
 
 
 async def start_task(visit: Visitor, cluster: Cluster, back: str, start: Callable[[], Awaitable[Task]]) -> Response:
@@ -57,23 +59,23 @@ async def start_task(visit: Visitor, cluster: Cluster, back: str, start: Callabl
     Over SSH, this runs as a job, because the hosts first download the release and run the rehearsal.
     """
     service, started = visit.service, list[Task]()
-    if not service.backend.hosts(cluster).inspects:
-        return done(visit, f"/tasks/{(await start()).id}")
+    if not service.backend.get_cluster_driver(cluster).inspects:
+        return redirect_after_change(visit, f"/tasks/{(await start()).id}")
 
-    async def work(progress: Progress) -> None:
-        progress.stage("Preparing the hosts. No node stops until all of them are ready")
+    async def prepare_and_start(progress: Progress) -> None:
+        progress.set_stage("Preparing the hosts. No node stops until all of them are ready")
         started.append(await start())
-        if (act := current_act()) is not None:  # the response was sent before the task existed
-            await service.audit.record(act, ACCEPTED)
+        if (entry := get_audit_entry()) is not None:  # the response was sent before the task existed
+            await service.audit.record(entry, ACCEPTED)
 
-    note("hosts.prepare", project_id=cluster.project_id, cluster_id=cluster.id)
-    job = Job(f"Preparing {cluster.name}", back, lambda _: f"/tasks/{started[0].id}", cluster.id)
-    return await follow(visit, service.operations.begin("hosts.prepare", cluster.name, work), job)
+    set_audit_action("hosts.prepare", project_id=cluster.project_id, cluster_id=cluster.id)
+    job = WebJob(f"Preparing {cluster.name}", back, lambda _: f"/tasks/{started[0].id}", cluster.id)
+    return await track_job(visit, service.operations.start("hosts.prepare", cluster.name, prepare_and_start), job)
 
 
-def job_of(visit: Visitor, operation_id: str) -> Job:
+def get_web_job(visit: Visitor, operation_id: str) -> WebJob:
     """Return a job by operation ID. Raises NotFoundError if it is missing or not visible to the user."""
-    job = _jobs(visit).get(operation_id)
+    job = _get_job_cache(visit).get(operation_id)
     if job is None or visit.person.project_id not in {None, job.project_id}:
         raise NotFoundError(
             "this operation is no longer available on this server",
@@ -82,31 +84,31 @@ def job_of(visit: Visitor, operation_id: str) -> Job:
     return job
 
 
-def _jobs(visit: Visitor) -> Cache[str, Job]:
-    return cast("Cache[str, Job]", visit.request.app.state.jobs)
+def _get_job_cache(visit: Visitor) -> Cache[str, WebJob]:
+    return cast("Cache[str, WebJob]", visit.request.app.state.jobs)
 
 
-@live_route(router, "/jobs/{operation_id}")
-@serves(Operations.show_own)
-async def show_job(visit: Visit, operation_id: str) -> Response:
-    job, service = job_of(visit, operation_id), visit.service
+@register_live_route(router, "/jobs/{operation_id}")
+@authorize_as(Operations.show_own_operation)
+async def show_job(visit: VisitorDep, operation_id: str) -> Response:
+    job, service = get_web_job(visit, operation_id), visit.service
 
-    async def render() -> Shown:
-        operation = await service.operations.show_own(operation_id)
+    async def render() -> PageContent:
+        operation = await service.operations.show_own_operation(operation_id)
         findings = operation.error.findings if isinstance(operation.error, RefusedError) else ()
-        activities = service.activities.of(job.cluster_id)
-        part = shown(
+        activities = service.activities.list_for_cluster(job.cluster_id)
+        content = render_content(
             "job.html", job=job, operation=operation, findings=findings, activities=activities, now=service.clock.now()
         )
-        return replace(part, go=job.then(operation)) if operation.status is OperationStatus.SUCCESS else part
+        return replace(content, go=job.then(operation)) if operation.status is OperationStatus.SUCCESS else content
 
-    return await live_page(visit, render)
+    return await serve_live_page(visit, render)
 
 
 @router.post("/jobs/{operation_id}/abort")
-@serves(Operations.abort_own)
-async def abort_job(visit: Visit, operation_id: str) -> Response:
-    job = job_of(visit, operation_id)
-    note("operation.abort", cluster_id=job.cluster_id)
-    await visit.service.operations.abort_own(operation_id)
-    return done(visit, f"/jobs/{operation_id}")
+@authorize_as(Operations.abort_own_operation)
+async def abort_job(visit: VisitorDep, operation_id: str) -> Response:
+    job = get_web_job(visit, operation_id)
+    set_audit_action("operation.abort", cluster_id=job.cluster_id)
+    await visit.service.operations.abort_own_operation(operation_id)
+    return redirect_after_change(visit, f"/jobs/{operation_id}")

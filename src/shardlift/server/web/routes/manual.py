@@ -12,41 +12,47 @@ from markdown_it.token import Token
 from markupsafe import Markup
 from starlette.responses import HTMLResponse
 
-from shardlift.access.rights import Right, serves
-from shardlift.config.manual import anchor, find, headings, pages, remove_comments
-from shardlift.server.web.render import page, shown
-from shardlift.server.web.visitors import Visit
+from shardlift.access.permissions import Permission, authorize_as
+from shardlift.config.manual import (
+    get_manual_text,
+    load_manual_pages,
+    make_heading_anchor,
+    parse_headings,
+    remove_comments,
+)
+from shardlift.server.web.rendering import render_content, render_full_page
+from shardlift.server.web.visitors import VisitorDep
 
 router = APIRouter()
 
-_read_pages = cache(pages)
+_read_pages = cache(load_manual_pages)
 _MARKDOWN = MarkdownIt("commonmark", {"html": False}).enable("table")
 
 
 @router.get("/help")
-@serves(Right.SEE)
-async def show_help(visit: Visit) -> HTMLResponse:
-    titles = {name: headings(text)[0][2] for name, text in _read_pages().items() if "/" not in name}
-    return page(visit, shown("help.html", pages=sorted(titles.items(), key=lambda one: one[1])))
+@authorize_as(Permission.SEE)
+async def show_help(visit: VisitorDep) -> HTMLResponse:
+    titles = {name: parse_headings(text)[0][2] for name, text in _read_pages().items() if "/" not in name}
+    return render_full_page(visit, render_content("help.html", pages=sorted(titles.items(), key=lambda one: one[1])))
 
 
 @router.get("/help/{name:path}")
-@serves(Right.SEE)
-async def show_manual_page(visit: Visit, name: str) -> HTMLResponse:
+@authorize_as(Permission.SEE)
+async def show_manual_page(visit: VisitorDep, name: str) -> HTMLResponse:
     """Render a page of the manual. The name is only a lookup key, and is never used in a file path."""
-    known = _read_pages()
-    text = remove_comments(find(known, name.partition("#")[0]))
+    manual = _read_pages()
+    text = remove_comments(get_manual_text(manual, name.partition("#")[0]))
     tokens = _MARKDOWN.parse(text)
-    for at, token in enumerate(tokens):
+    for index, token in enumerate(tokens):
         if token.type == "heading_open":
-            token.attrSet("id", anchor(tokens[at + 1].content))
+            token.attrSet("id", make_heading_anchor(tokens[index + 1].content))
         token.attrs.pop("style", None)  # the CSP forbids inline styles, such as column alignment
-        token.children = token.children and list(_adapt_links(token.children, name, list(known)))
+        token.children = token.children and list(_rewrite_links(token.children, name, list(manual)))
     body = Markup(_MARKDOWN.renderer.render(tokens, _MARKDOWN.options, {}))  # noqa: S704 - the renderer escapes HTML
-    return page(visit, shown("manual.html", heading=headings(text)[0][2], body=body))
+    return render_full_page(visit, render_content("manual.html", heading=parse_headings(text)[0][2], body=body))
 
 
-def _adapt_links(tokens: Sequence[Token], name: str, names: Sequence[str]) -> Iterator[Token]:
+def _rewrite_links(tokens: Sequence[Token], name: str, names: Sequence[str]) -> Iterator[Token]:
     """Rewrite manual links to web UI URLs. Images and links to other files are reduced to their text."""
     is_kept = True
     for token in tokens:

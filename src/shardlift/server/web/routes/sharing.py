@@ -8,51 +8,59 @@ from urllib.parse import urlencode
 from fastapi import APIRouter
 from starlette.responses import HTMLResponse, Response
 
-from shardlift.access.rights import serves
-from shardlift.access.sessions import Sessions
-from shardlift.server.page_address import page_address
-from shardlift.server.web.render import page, shown
-from shardlift.server.web.visitors import Visit, Visitor, done, local
+from shardlift.access.permissions import authorize_as
+from shardlift.access.sessions import SessionService
+from shardlift.server.public_url import get_public_url
+from shardlift.server.web.rendering import render_content, render_full_page
+from shardlift.server.web.visitors import Visitor, VisitorDep, redirect_after_change, sanitize_redirect_path
 
 router = APIRouter()
 
 
-async def _page(visit: Visitor, back: str = "/", made: Sequence[str] = (), *, ended: bool = False) -> HTMLResponse:
-    part = shown(
-        "share.html", made=made, ended=ended, links=await visit.service.sessions.shared(visit.person), back=back,
-        only_here=page_address(visit.request)[1], person=visit.person, now=visit.service.clock.now(),
-    )  # fmt: skip
-    return page(visit, part)
+async def _render_share_page(
+    visit: Visitor, back: str = "/", new_links: Sequence[str] = (), *, ended: bool = False
+) -> HTMLResponse:
+    content = render_content(
+        "share.html",
+        made=new_links,
+        ended=ended,
+        links=await visit.service.sessions.list_shared_links(visit.person),
+        back=back,
+        only_here=get_public_url(visit.request)[1],
+        person=visit.person,
+        now=visit.service.clock.now(),
+    )
+    return render_full_page(visit, content)
 
 
 @router.get("/share")
-@serves(Sessions.shared)
-async def show_shared(visit: Visit) -> HTMLResponse:
-    return await _page(visit)
+@authorize_as(SessionService.list_shared_links)
+async def show_shared(visit: VisitorDep) -> HTMLResponse:
+    return await _render_share_page(visit)
 
 
 @router.post("/share")
-@serves(Sessions.link)
-async def share(visit: Visit, next: str = "/") -> HTMLResponse:  # noqa: A002  (the name in the URL)
+@authorize_as(SessionService.create_link)
+async def share(visit: VisitorDep, next: str = "/") -> HTMLResponse:  # noqa: A002  (the name in the URL)
     """Create and show two shared links: one to the current page, and one for a wall display."""
-    there, base = local(next), page_address(visit.request)[0]
-    wall = f"{there}/wall" if there.startswith("/tasks/") else "/wall"
-    made = []
-    for path, lasts in ((there, False), (wall, True)):
-        link = await visit.service.sessions.link(visit.person.guest, shared=True, wall=lasts)
-        made.append(f"{base}/enter/{link}?{urlencode({'next': path}, safe='/')}")
-    return await _page(visit, there, made)
+    next_url, base = sanitize_redirect_path(next), get_public_url(visit.request)[0]
+    wall = f"{next_url}/wall" if next_url.startswith("/tasks/") else "/wall"
+    new_links = []
+    for path, is_wall in ((next_url, False), (wall, True)):
+        link = await visit.service.sessions.create_link(visit.person.guest, shared=True, wall=is_wall)
+        new_links.append(f"{base}/enter/{link}?{urlencode({'next': path}, safe='/')}")
+    return await _render_share_page(visit, next_url, new_links)
 
 
 @router.post("/share/end")
-@serves(Sessions.end_shared)
-async def end_sharing(visit: Visit) -> HTMLResponse:
-    await visit.service.sessions.end_shared(visit.person)
-    return await _page(visit, ended=True)
+@authorize_as(SessionService.revoke_shared_links)
+async def end_sharing(visit: VisitorDep) -> HTMLResponse:
+    await visit.service.sessions.revoke_shared_links(visit.person)
+    return await _render_share_page(visit, ended=True)
 
 
 @router.post("/share/{link_id}/end")
-@serves(Sessions.end_shared)
-async def end_link(visit: Visit, link_id: str) -> Response:
-    await visit.service.sessions.end_shared(visit.person, link_id)
-    return done(visit, "/share")
+@authorize_as(SessionService.revoke_shared_links)
+async def end_link(visit: VisitorDep, link_id: str) -> Response:
+    await visit.service.sessions.revoke_shared_links(visit.person, link_id)
+    return redirect_after_change(visit, "/share")

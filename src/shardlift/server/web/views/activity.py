@@ -5,14 +5,19 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
-from shardlift.access.audit import actor
+from shardlift.access.audit import format_actor
 from shardlift.model import Cluster
 from shardlift.store.audit import AuditRow
-from shardlift.summary.activity import door_of, key_named, outcome_of, request_of
+from shardlift.summary.activity import (
+    describe_audit_action,
+    describe_audit_interface,
+    describe_audit_outcome,
+    format_key_label,
+)
 
 
 @dataclass(frozen=True, slots=True)
-class Line:
+class ActivityLine:
     """An audit record formatted for display.
 
     `cluster` is None unless the cluster still exists. `outcome` is empty if the request was accepted.
@@ -27,12 +32,22 @@ class Line:
     door: str
 
 
-def lines(rows: Iterable[AuditRow], clusters: Sequence[Cluster], keys: Mapping[str, str]) -> Iterator[Line]:
+def format_audit_records(
+    rows: Iterable[AuditRow], clusters: Sequence[Cluster], keys: Mapping[str, str]
+) -> Iterator[ActivityLine]:
     """Yield a display line for each audit record. `keys` maps access key IDs to their names."""
     by_id, by_name = {one.id: one for one in clusters}, {(one.project_id, one.name): one for one in clusters}
     for row in rows:  # a rejected request records the cluster as the client specified it
         cluster = by_id.get(row.cluster_id) or by_name.get((row.project_id, row.cluster_id))
-        who, request = key_named(actor(row), keys), request_of(row.action)
-        subject = key_named(row.subject, keys) or ("" if cluster else row.cluster_id)
+        who, request = format_key_label(format_actor(row), keys), describe_audit_action(row.action)
+        subject = format_key_label(row.subject, keys) or ("" if cluster else row.cluster_id)
         subject = "" if subject == who or (cluster and subject == cluster.name) else subject
-        yield Line(row, who, request[:1].upper() + request[1:], cluster, subject, outcome_of(row), door_of(row))
+        yield ActivityLine(
+            row,
+            who,
+            request[:1].upper() + request[1:],
+            cluster,
+            subject,
+            describe_audit_outcome(row),
+            describe_audit_interface(row),
+        )

@@ -6,10 +6,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from urllib.parse import urlencode
 
-from shardlift.summary.data import Action, ActionKind
+from shardlift.summary.data import ActionKind, SummaryAction
 
 # The URL of each action, and whether it is a POST.
-_PLACES: Mapping[ActionKind, tuple[str, bool]] = {
+_ACTION_URLS: Mapping[ActionKind, tuple[str, bool]] = {
     ActionKind.PAUSE: ("/tasks/{task}/do/pause", True),
     ActionKind.RESUME: ("/tasks/{task}/do/resume", True),
     ActionKind.APPROVE: ("/tasks/{task}/do/approve", True),
@@ -42,12 +42,12 @@ class Button:
     main: bool = False
 
 
-def button_of(action: Action) -> Button:
-    place, post = _PLACES[action.kind]
+def build_button(action: SummaryAction) -> Button:
+    template, post = _ACTION_URLS[action.kind]
     if action.confirmation:
-        place, post = "/tasks/{task}/approve", False
-    about = {"image": action.image, "node": action.node}
-    about |= {"cluster": action.cluster_id} if action.kind is ActionKind.ADOPT_AGAIN else {}
-    query = urlencode({name: value for name, value in about.items() if value})
-    url = place.format(cluster=action.cluster_id, task=action.task_id)
+        template, post = "/tasks/{task}/approve", False
+    params = {"image": action.image, "node": action.node}
+    params |= {"cluster": action.cluster_id} if action.kind is ActionKind.ADOPT_AGAIN else {}
+    query = urlencode({name: value for name, value in params.items() if value})
+    url = template.format(cluster=action.cluster_id, task=action.task_id)
     return Button(action.label, f"{url}?{query}" if query else url, post, action.main)

@@ -6,15 +6,15 @@ import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from shardlift.model import ClusterSettings, Node, NodeSeen, size_bytes
-from shardlift.summary.standing import Standing
-from shardlift.summary.standings import Survey
-from shardlift.summary.wording import joined, ms, quantity
-from shardlift.watching.canary import Comparison
+from shardlift.model import ClusterSettings, Node, ObservedNode, parse_size_setting
+from shardlift.monitoring.canary import CanaryComparison
+from shardlift.summary.cluster_state import ClusterState
+from shardlift.summary.state_loader import ClusterDetails
+from shardlift.summary.wording import as_quantity, format_ms, join_text
 
 _WATERMARKS = ("low", "high", "flood_stage")
-_FULL, _LINES_SHOWN = 80, 10
-_SLOWER, _SLOWER_MS = 2, 20
+_FULL_PERCENT, _LINES_SHOWN = 80, 10
+_SLOWDOWN_FACTOR, _SLOWDOWN_MARGIN_MS = 2, 20
 _LEVELS = {"Errors": re.compile(r"\b(ERROR|FATAL)\b"), "Warnings": re.compile(r"\bWARN(ING)?\b")}
 
 
@@ -27,14 +27,14 @@ class NodeRow:
     """
 
     node: Node
-    member: NodeSeen | None
+    member: ObservedNode | None
     absent: str
     copies: int | None
     marks: tuple[float, ...]
     elected: bool
 
     @property
-    def used(self) -> float | None:
+    def disk_used_percent(self) -> float | None:
         """The node's disk usage in percent, or None if unknown."""
         used = None if self.member is None else self.member.disk_used_bytes
         total = None if self.member is None else self.member.disk_total_bytes
@@ -42,101 +42,111 @@ class NodeRow:
 
     @property
     def is_full(self) -> bool:
-        return self.used is not None and self.used > min(self.marks, default=_FULL + 5) - 5
+        return (
+            self.disk_used_percent is not None
+            and self.disk_used_percent > min(self.marks, default=_FULL_PERCENT + 5) - 5
+        )
 
 
-def node_rows(standing: Standing, survey: Survey | None, elected: str | None = None) -> list[NodeRow]:
+def build_node_rows(state: ClusterState, survey: ClusterDetails | None, elected: str | None = None) -> list[NodeRow]:
     """Return a table row for each node, listing nodes that are down first."""
-    members, rows = {one.name: one for one in standing.seen.nodes}, []
-    unknown = standing.seen.health is None and not standing.in_downtime
-    for node in standing.cluster.nodes:
+    members, rows = {one.name: one for one in state.seen.nodes}, []
+    unknown = state.seen.health is None and not state.is_in_downtime
+    for node in state.cluster.nodes:
         member = members.get(node.name)
-        absent = "down" if node.name in standing.down else "unknown" if unknown else "away"
+        absent = "down" if node.name in state.down_nodes else "unknown" if unknown else "away"
         total = member.disk_total_bytes if member is not None else None
-        marks = tuple(_marks(survey.settings, total)) if survey is not None and total else ()
+        marks = tuple(_iter_watermarks(survey.settings, total)) if survey is not None and total else ()
         copies = survey.copies.get(node.name, 0) if survey is not None and member is not None else None
         rows.append(NodeRow(node, member, "" if member else absent, copies, marks, node.name == elected))
     return sorted(rows, key=lambda row: row.absent != "down")
 
 
-def _marks(settings: ClusterSettings, total: int) -> Iterator[float]:
+def _iter_watermarks(settings: ClusterSettings, total: int) -> Iterator[float]:
     """Yield the watermarks as percentages of a disk of the given size.
 
     Each is configured either as a used fraction or as a minimum number of free bytes.
     """
     for name in _WATERMARKS:
         key = f"cluster.routing.allocation.disk.watermark.{name}"
-        value = (settings.effective(key) or "").strip()
+        value = (settings.get_effective_value(key) or "").strip()
         if re.fullmatch(r"\d+(\.\d+)?%|0?\.\d+", value):
             share = float(value[:-1]) if value.endswith("%") else 100 * float(value)
             by_default = key not in settings.persistent and key not in settings.transient
-            headroom = size_bytes(settings.effective(f"{key}.max_headroom") or "") if by_default else None
+            headroom = (
+                parse_size_setting(settings.get_effective_value(f"{key}.max_headroom") or "") if by_default else None
+            )
             yield share if headroom is None else max(share, round(100 * (1 - headroom / total), 1))
-        elif (free := size_bytes(value)) is not None:
+        elif (free := parse_size_setting(value)) is not None:
             yield max(round(100 * (1 - free / total), 1), 0)
 
 
-def compared(standing: Standing, canary: str, found: Comparison | None) -> Iterator[tuple[str, str, str, bool]]:
+def compare_canary_metrics(
+    state: ClusterState, canary: str, comparison: CanaryComparison | None
+) -> Iterator[tuple[str, str, str, bool]]:
     """Yield (label, canary value, old nodes' values, needs attention) for each metric."""
-    new = next((one for one in standing.seen.nodes if one.name == canary), None)
-    old = [one for one in standing.seen.nodes if one.name != canary]
-    if found is not None and canary in found.search_ms:
-        mine, others = found.search_ms[canary], [one for name, one in found.search_ms.items() if name != canary and one]
-        odd = mine is None or mine > _SLOWER * max(others, default=mine) + _SLOWER_MS
+    new = next((one for one in state.seen.nodes if one.name == canary), None)
+    old = [one for one in state.seen.nodes if one.name != canary]
+    if comparison is not None and canary in comparison.search_ms:
+        latency, others = (
+            comparison.search_ms[canary],
+            [one for name, one in comparison.search_ms.items() if name != canary and one],
+        )
+        unusual = latency is None or latency > _SLOWDOWN_FACTOR * max(others, default=latency) + _SLOWDOWN_MARGIN_MS
         yield (
             "Test search latency",
-            "failed" if mine is None else ms(mine),
-            joined(map(ms, sorted(others)), ", "),
-            odd,
+            "failed" if latency is None else format_ms(latency),
+            join_text(map(format_ms, sorted(others)), ", "),
+            unusual,
         )
     if new is not None and new.rejected_total is not None:
         yield (
             "Rejected requests since startup",
             str(new.rejected_total),
-            _range([one.rejected_total for one in old]),
+            _format_range([one.rejected_total for one in old]),
             new.rejected_total > 0,
         )
-    for name, pattern in _LEVELS.items() if found is not None and canary in found.logs else ():
-        assert found is not None, "checked above"
-        counts = {node: sum(bool(pattern.search(line)) for line in lines) for node, lines in found.logs.items()}
+    for name, pattern in _LEVELS.items() if comparison is not None and canary in comparison.logs else ():
+        assert comparison is not None, "checked above"
+        counts = {node: sum(bool(pattern.search(line)) for line in lines) for node, lines in comparison.logs.items()}
         own = counts.pop(canary)
         yield (
             f"{name} in its log",
             str(own),
-            _range(list(counts.values())),
+            _format_range(list(counts.values())),
             own > (0 if name == "Errors" else max(counts.values(), default=0)),
         )
     if new is not None and new.heap_used_percent is not None:
-        heaps = _range([one.heap_used_percent for one in old])
+        heaps = _format_range([one.heap_used_percent for one in old])
         yield (
             "Heap in use",
-            quantity(f"{new.heap_used_percent}%"),
-            quantity(f"{heaps}%"),
-            new.heap_used_percent > _FULL,
+            as_quantity(f"{new.heap_used_percent}%"),
+            as_quantity(f"{heaps}%"),
+            new.heap_used_percent > _FULL_PERCENT,
         )
     if new is not None:
         plugins = [len(one.plugins) for one in old]
-        yield "Plugins", str(len(new.plugins)), _range(plugins), len(new.plugins) < min(plugins, default=0)
+        yield "Plugins", str(len(new.plugins)), _format_range(plugins), len(new.plugins) < min(plugins, default=0)
 
 
-def _range(values: Sequence[int | None]) -> str:
+def _format_range(values: Sequence[int | None]) -> str:
     known = [one for one in values if one is not None]
     return "unknown" if not known else str(known[0]) if min(known) == max(known) else f"{min(known)} to {max(known)}"
 
 
-def marked(lines: Sequence[str]) -> tuple[tuple[str, str], ...]:
+def highlight_log_levels(lines: Sequence[str]) -> tuple[tuple[str, str], ...]:
     """Pair each log line with the HTML class for its severity."""
     kinds = (("hit", _LEVELS["Errors"]), ("warn", _LEVELS["Warnings"]))
     return tuple((line, next((kind for kind, pattern in kinds if pattern.search(line)), "")) for line in lines)
 
 
-def worth_reading(lines: Sequence[str]) -> tuple[tuple[str, str], ...]:
+def select_log_excerpt(lines: Sequence[str]) -> tuple[tuple[str, str], ...]:
     """Select the last lines of a log, plus its latest errors and then warnings, in their original order."""
-    rows = marked(lines)
+    rows = highlight_log_levels(lines)
     rank = sorted(range(len(rows)), key=lambda at: (at >= len(rows) - 2, rows[at][1] == "hit", bool(rows[at][1]), at))
     return tuple(rows[at] for at in sorted(rank[-_LINES_SHOWN:]))
 
 
-def with_cause(lines: Sequence[str], cause: str) -> tuple[tuple[str, str], ...]:
+def highlight_cause(lines: Sequence[str], cause: str) -> tuple[tuple[str, str], ...]:
     """Pair each log line with an HTML class that highlights only the lines containing the failure's cause."""
     return tuple((line, "hit" if cause in line else "") for line in lines)

@@ -8,13 +8,13 @@ from datetime import datetime
 
 from shardlift.model import Plan, Policy, Strategy, SubStep, Task, TaskStatus
 from shardlift.model.interruption import FAILURE, Interruption
-from shardlift.model.task import NEW_IMAGE
+from shardlift.model.task import IMAGE_CHANGING_KINDS
 from shardlift.store.journal import SettingChange
-from shardlift.summary.activity import request_of
-from shardlift.summary.data import AuditRecord, State
-from shardlift.summary.interruptions import words_of
-from shardlift.summary.standing import Standing
-from shardlift.summary.wording import NOUNS, count, joined, named, quantity, span, text
+from shardlift.summary.activity import describe_audit_action
+from shardlift.summary.cluster_state import ClusterState
+from shardlift.summary.data import AuditRecord, SummaryState
+from shardlift.summary.interruptions import describe_interruption
+from shardlift.summary.wording import NOUNS, as_node_name, as_quantity, format_count, format_timespan, join_text, text
 
 _ACTIONS = {
     "approve": "approved the canary",
@@ -43,96 +43,112 @@ LIMITS = {
 
 
 @dataclass(frozen=True, slots=True)
-class Moment:
+class HistoryEntry:
     """An entry in a task's history."""
 
     at: datetime
-    state: State
+    state: SummaryState
     text: str
 
 
-def moments(
-    standing: Standing, task: Task, records: Iterable[AuditRecord], interruptions: Sequence[Interruption] = ()
-) -> list[Moment]:
+def build_timeline(
+    state: ClusterState, task: Task, records: Iterable[AuditRecord], interruptions: Sequence[Interruption] = ()
+) -> list[HistoryEntry]:
     """Return a task's history, newest first: node starts and completions, failures, and operator actions."""
-    noun, found = NOUNS[task.kind], []
+    noun, entries = NOUNS[task.kind], []
     for record in records:
-        did = f"started the {noun}" if record.begins else _ACTIONS.get(record.action)
-        asked = f"tried to {request_of(record.action)}"
-        said = text("{} {}", record.who, (did or asked) if record.accepted else f"{asked}, but Shardlift refused")
-        found.append(
-            Moment(
-                task.created_at if record.begins else record.at,
-                State.UNKNOWN if record.accepted else State.TROUBLE,
-                said,
+        action = f"started the {noun}" if record.is_start_request else _ACTIONS.get(record.action)
+        attempt = f"tried to {describe_audit_action(record.action)}"
+        message = text(
+            "{} {}", record.who, (action or attempt) if record.accepted else f"{attempt}, but Shardlift refused"
+        )
+        entries.append(
+            HistoryEntry(
+                task.created_at if record.is_start_request else record.at,
+                SummaryState.UNKNOWN if record.accepted else SummaryState.TROUBLE,
+                message,
             )
         )
-    if not any(one.at == task.created_at for one in found):
-        found.append(Moment(task.created_at, State.RUNNING, f"The {noun} started"))
-    new = f"is running {standing.target.version}" if standing.target and task.kind in NEW_IMAGE else "is done"
+    if not any(one.at == task.created_at for one in entries):
+        entries.append(HistoryEntry(task.created_at, SummaryState.RUNNING, f"The {noun} started"))
+    new = f"is running {state.target.version}" if state.target and task.kind in IMAGE_CHANGING_KINDS else "is done"
     for row in (row for row in task.steps if row.begin is not None):
-        begin = task.steps_of(row.node)[0].begin if row.order == SubStep.TASK_STATUS_UPDATE else None
+        begin = task.get_node_steps(row.node)[0].begin if row.order == SubStep.TASK_STATUS_UPDATE else None
         if row.order == SubStep.DATA_MIGRATION and row.begin is not None:
-            found.append(Moment(row.begin, State.RUNNING, text("{} started", named(row.node))))
+            entries.append(HistoryEntry(row.begin, SummaryState.RUNNING, text("{} started", as_node_name(row.node))))
         elif begin is not None and (done_at := row.done_at) is not None:
-            took = span((done_at - begin).total_seconds())
-            found.append(Moment(done_at, State.OK, text("{} {}, after {}", named(row.node), new, took)))
+            duration = format_timespan((done_at - begin).total_seconds())
+            entries.append(
+                HistoryEntry(done_at, SummaryState.OK, text("{} {}, after {}", as_node_name(row.node), new, duration))
+            )
     for one in interruptions:
-        began = Moment(one.begun_at or one.at, State.RUNNING, text("{} started", named(one.node or "")))
-        found += [began] if one.begun_at and began not in found else []
-        found.append(Moment(one.at, State.TROUBLE if one.kind == FAILURE else State.WAITING, words_of(one)))
-    if task.ended_at is not None:
-        good = task.status is TaskStatus.SUCCESS
-        found.append(
-            Moment(
-                task.ended_at, State.OK if good else State.TROUBLE, f"The {noun} {'finished' if good else 'stopped'}"
+        started = HistoryEntry(
+            one.begun_at or one.at, SummaryState.RUNNING, text("{} started", as_node_name(one.node or ""))
+        )
+        entries += [started] if one.begun_at and started not in entries else []
+        entries.append(
+            HistoryEntry(
+                one.at,
+                SummaryState.TROUBLE if one.kind == FAILURE else SummaryState.WAITING,
+                describe_interruption(one),
             )
         )
-    return sorted(found, key=lambda one: one.at, reverse=True)
+    if task.ended_at is not None:
+        succeeded = task.status is TaskStatus.SUCCESS
+        entries.append(
+            HistoryEntry(
+                task.ended_at,
+                SummaryState.OK if succeeded else SummaryState.TROUBLE,
+                f"The {noun} {'finished' if succeeded else 'stopped'}",
+            )
+        )
+    return sorted(entries, key=lambda one: one.at, reverse=True)
 
 
-def rules(task: Task) -> Iterator[tuple[str, str]]:
+def describe_task_options(task: Task) -> Iterator[tuple[str, str]]:
     """Yield (label, value) pairs that describe a task's plan and policy."""
-    yield from _of_plan(task.plan)
+    yield from _describe_plan(task.plan)
     if task.policy.canary:
         yield "Canary", "Approved" if task.approved else "Rejected" if task.rejected else "Waiting for approval"
-    yield from _of_policy(task.policy)
+    yield from _describe_policy(task.policy)
 
 
-def planned_rules(plan: Plan | None, policy: Policy) -> Iterator[tuple[str, str]]:
+def describe_planned_options(plan: Plan | None, policy: Policy) -> Iterator[tuple[str, str]]:
     """Yield (label, value) pairs for a proposed plan and policy. `plan` is None if a finding blocks."""
     if plan is not None:
-        yield from _of_plan(plan)
+        yield from _describe_plan(plan)
     first = next((node.name for node in plan.nodes if node.canary), "") if plan else ""
-    waits = text("{} goes first, and waits for approval", named(first) if first else "One node")
+    waits = text("{} goes first, and waits for approval", as_node_name(first) if first else "One node")
     yield "Canary", waits if policy.canary else "None"
-    yield from _of_policy(policy)
+    yield from _describe_policy(policy)
 
 
-def _of_plan(plan: Plan) -> Iterator[tuple[str, str]]:
-    most = max(map(len, plan.batches), default=1)
-    rolling = "One node at a time" if most == 1 else f"Up to {most} nodes at a time"
+def _describe_plan(plan: Plan) -> Iterator[tuple[str, str]]:
+    batch_size = max(map(len, plan.batches), default=1)
+    rolling = "One node at a time" if batch_size == 1 else f"Up to {batch_size} nodes at a time"
     yield "Order", "All nodes together (full-cluster restart)" if plan.downtime else rolling
-    emptied = plan.strategy.keeps_data and any(node.fresh_data for node in plan.nodes)
+    emptied = plan.strategy.should_keep_data and any(node.fresh_data for node in plan.nodes)
     yield "Node data", "Rebuilt from the other copies" if emptied else STRATEGIES[plan.strategy][0]
     if zones := sorted({node.to_zone for node in plan.nodes if node.to_zone}):
         yield "New zone" if len(zones) == 1 else "New zones", ", ".join(zones)
 
 
-def _of_policy(policy: Policy) -> Iterator[tuple[str, str]]:
-    if policy.operated:
+def _describe_policy(policy: Policy) -> Iterator[tuple[str, str]]:
+    if policy.is_operator_managed:
         yield "Host operations", "An operator runs the commands" if policy.by_hand else "Your host command runs them"
     yield "Maintenance window", " or ".join(map(str, policy.windows)) or "None (any time)"
-    yield "Gates", _limits(policy) or "None"
+    yield "Gates", _describe_gates(policy) or "None"
 
 
-def _limits(policy: Policy) -> str:
+def _describe_gates(policy: Policy) -> str:
     limits = {} if policy.gates is None else policy.gates.limits
-    words = (text("{} {}", LIMITS[name][0], quantity(f"{limit:g} {LIMITS[name][1]}")) for name, limit in limits.items())
-    return text("The next node waits while {}", joined(words, ", or ")) if limits else ""
+    phrases = (
+        text("{} {}", LIMITS[name][0], as_quantity(f"{limit:g} {LIMITS[name][1]}")) for name, limit in limits.items()
+    )
+    return text("The next node waits while {}", join_text(phrases, ", or ")) if limits else ""
 
 
-def settings_now(task: Task, changes: Sequence[tuple[SettingChange, bool]]) -> str:
+def describe_setting_changes(task: Task, changes: Sequence[tuple[SettingChange, bool]]) -> str:
     """Describe how many of the cluster settings that Shardlift changed have not been restored."""
     left = sum(not restored and bool(change.key) for change, restored in changes)
     if not left:
@@ -140,16 +156,16 @@ def settings_now(task: Task, changes: Sequence[tuple[SettingChange, bool]]) -> s
     return (
         f"{left}, restored at the end"
         if task.status is TaskStatus.RUNNING
-        else f"{count(left, 'is', 'are')} not restored yet"
+        else f"{format_count(left, 'is', 'are')} not restored yet"
     )
 
 
-def diffs(task: Task) -> dict[str, list[str]]:
+def group_config_diffs(task: Task) -> dict[str, list[str]]:
     """Map each configuration file diff to the nodes that it was applied to."""
-    found: dict[str, list[str]] = {}
+    nodes_by_diff: dict[str, list[str]] = {}
     for row in task.steps:
         if row.order == SubStep.CONFIGURATION_RESTORATION:
             changed = row.evidence.get("diffs") or row.evidence.get("translated")
             for diff in changed if isinstance(changed, list) else ():
-                found.setdefault(str(diff), []).append(row.node)
-    return found
+                nodes_by_diff.setdefault(str(diff), []).append(row.node)
+    return nodes_by_diff

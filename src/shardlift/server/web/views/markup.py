@@ -9,8 +9,8 @@ from datetime import UTC, datetime
 
 from markupsafe import Markup, escape
 
-from shardlift.summary.wording import Message, NodeName, Part, Quantity, Text, Time
-from shardlift.text.printed import printable
+from shardlift.summary.wording import Message, NodeName, Part, Quantity, StructuredText, Time
+from shardlift.text.quoting import to_printable
 
 _CODE = re.compile(r"`([^`]+)`")
 # Link only to vendor sites, so that a node name cannot be used to inject a link.
@@ -20,34 +20,36 @@ _LINK = re.compile(
 )
 
 
-def drawn(value: object) -> object:
+def sanitize_template_value(value: object) -> object:
     """Make a possibly untrusted value safe to display in a template.
 
     Otherwise, a control character in a name could reverse the direction of the text after it.
     """
-    if isinstance(value, Text):
-        return Markup().join(map(_part, value.parts))
-    return value if isinstance(value, Markup) else printable(value)
+    if isinstance(value, StructuredText):
+        return Markup().join(map(_render_part, value.parts))
+    return value if isinstance(value, Markup) else to_printable(value)
 
 
-def _part(part: Part) -> str:
+def _render_part(part: Part) -> str:
     match part:
         case NodeName(name):
-            return Markup('<span class="nb">{}</span>').format(printable(name))
+            return Markup('<span class="nb">{}</span>').format(to_printable(name))
         case Message(words):
-            return rich(words)
+            return render_message_html(words)
         case Quantity(words):
             return Markup(re.sub(r"(\d) ", r"\1&nbsp;", str(escape(words))))
         case Time(at, form, utc):  # page.js converts it to the user's time zone
-            return Markup('<time datetime="{0}" data-at="{0}" data-form="{1}">{2}</time>').format(iso(at), form, utc)
-    return printable(part)
+            return Markup('<time datetime="{0}" data-at="{0}" data-form="{1}">{2}</time>').format(
+                format_iso_seconds(at), form, utc
+            )
+    return to_printable(part)
 
 
-def rich(message: object) -> Markup:
+def render_message_html(message: object) -> Markup:
     """Render a message as HTML, with commands as code and vendor URLs as links."""
-    linked = _LINK.sub(r'<a href="\g<0>" rel="noreferrer">\g<0></a>', str(escape(printable(message))))
+    linked = _LINK.sub(r'<a href="\g<0>" rel="noreferrer">\g<0></a>', str(escape(to_printable(message))))
     return Markup(_CODE.sub(r"<code>\1</code>", linked))
 
 
-def iso(at: datetime) -> str:
+def format_iso_seconds(at: datetime) -> str:
     return at.astimezone(UTC).isoformat(timespec="seconds").replace("+00:00", "Z")

@@ -9,14 +9,14 @@ from datetime import UTC, datetime
 from statistics import median
 
 from shardlift.model import NodePlan, Plan, StepRow, StepStatus, SubStep, Task, TaskStatus
-from shardlift.planning.estimates.bytes_moved import bytes_left, bytes_moved
-from shardlift.server.web.views.plots import Axis, Curve, growth, round_up, speed
-from shardlift.summary.data import State
-from shardlift.summary.interruptions import overlaid
-from shardlift.summary.pace import Part, begun_rows, parts_of, work_s
+from shardlift.planning.estimates.transfer_progress import count_bytes_moved, count_bytes_remaining
+from shardlift.server.web.views.plots import Axis, Curve, build_cumulative_curve, build_latency_curve, round_up
+from shardlift.summary.cluster_state import ClusterState
+from shardlift.summary.data import SummaryState
+from shardlift.summary.interruptions import overlay_segments
+from shardlift.summary.node_timing import TimelineSegment, build_node_timeline, list_started_steps, sum_active_time_s
 from shardlift.summary.phase import Phase
-from shardlift.summary.standing import Standing
-from shardlift.summary.wording import count, size, span, text, when
+from shardlift.summary.wording import format_bytes, format_count, format_time, format_timespan, text
 
 BARS_MAX, NUMBERS_MAX = 24, 299
 PHASES = {
@@ -43,13 +43,13 @@ class Lane:
     name: str
     state: str
     word: str
-    parts: tuple[Part, ...] = ()
+    parts: tuple[TimelineSegment, ...] = ()
     plan: Span | None = None
 
     @property
-    def took_s(self) -> float:
+    def active_duration_s(self) -> float:
         """The seconds spent on the node, excluding time spent waiting for an operator."""
-        return work_s(self.parts)
+        return sum_active_time_s(self.parts)
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +62,7 @@ class Zone:
 
 
 @dataclass(frozen=True, slots=True)
-class Picture:
+class ProgressChart:
     """The data for a task's progress chart.
 
     `axis` is None until some node has a time. `zones` is set only for the grid view, and `shades` is its color legend.
@@ -75,67 +75,73 @@ class Picture:
     shades: tuple[str, ...] = ()
 
     @property
-    def away(self) -> list[Part]:
+    def down_periods(self) -> list[TimelineSegment]:
         """The periods in which a node was down, drawn as bands behind the curves."""
         return [] if self.zones else [part for lane in self.lanes for part in lane.parts if part.phase == "away"]
 
 
-def picture(
-    standing: Standing,
+def build_task_chart(
+    state: ClusterState,
     task: Task,
-    guess_s: Sequence[float] = (),
+    estimates_s: Sequence[float] = (),
     *,
     squares: bool = False,
-    over: Mapping[str, Sequence[Part]] | None = None,
-) -> Picture:
+    over: Mapping[str, Sequence[TimelineSegment]] | None = None,
+) -> ProgressChart:
     """Build the progress chart for a task.
 
-    `guess_s` has the estimated seconds for each batch, used until the task has its own measurements. `over` has each
-    node's failed attempts and waits, which are drawn on top.
+    `estimates_s` has the estimated seconds for each batch, used until the task has its own measurements. `over` has
+    each node's failed attempts and waits, which are drawn on top.
     """
-    now, expected, done = standing.now.timestamp(), _expected(standing, task, guess_s), set(standing.done)
-    lanes = tuple(
-        _lane(standing, task, node, expected.get(node.name), done=node.name in done) for node in task.plan.nodes
+    now, expected, done = (
+        state.now.timestamp(),
+        _estimate_node_spans(state, task, estimates_s),
+        set(state.finished_nodes),
     )
-    zones, shades = _zones(standing, lanes) if squares or len(lanes) > BARS_MAX else ((), ())
+    lanes = tuple(
+        _build_lane(state, task, node, expected.get(node.name), done=node.name in done) for node in task.plan.nodes
+    )
+    zones, shades = _build_zone_grids(state, lanes) if squares or len(lanes) > BARS_MAX else ((), ())
     if over:
-        lanes = tuple(replace(lane, parts=overlaid(lane.parts, over.get(lane.name, ()))) for lane in lanes)
+        lanes = tuple(replace(lane, parts=overlay_segments(lane.parts, over.get(lane.name, ()))) for lane in lanes)
     spans = [*((part.begin, part.end) for lane in lanes for part in lane.parts), *expected.values()]
     if not spans:
-        return Picture(lanes, None, (), zones, shades)
+        return ProgressChart(lanes, None, (), zones, shades)
     begin, end = min(one[0] for one in spans), max(one[1] for one in spans)
-    lasts = task.status is TaskStatus.RUNNING and task.begun_at is not None
+    is_running = task.status is TaskStatus.RUNNING and task.begun_at is not None
     work = [(part.begin, part.end) for lane in lanes for part in lane.parts if part.phase not in {"hold", "held"}]
     work += expected.values()
-    axis = Axis.over(begin, max(end, now), now, work=work) if lasts else Axis.over(begin, end, work=work)
-    return Picture(lanes, axis, tuple(_curves(standing, task, lanes, axis)), zones, shades)
+    axis = (
+        Axis.from_range(begin, max(end, now), now, work=work) if is_running else Axis.from_range(begin, end, work=work)
+    )
+    return ProgressChart(lanes, axis, tuple(_build_curves(state, task, lanes, axis)), zones, shades)
 
 
-def planned(plan: Plan, batches_s: Sequence[float]) -> Picture:
+def build_plan_chart(plan: Plan, batches_s: Sequence[float]) -> ProgressChart:
     """Build the timeline chart for a plan that has not started."""
-    spans = _one_after_the_other(plan, batches_s, 0)
-    lanes = tuple(Lane(node.name, "later", _moves(node), plan=spans[node.name]) for node in plan.nodes)
-    return Picture(lanes, Axis.over(0, sum(batches_s), relative=True))
+    spans = _schedule_batches(plan, batches_s, 0)
+    lanes = tuple(Lane(node.name, "later", _describe_data_movement(node), plan=spans[node.name]) for node in plan.nodes)
+    return ProgressChart(lanes, Axis.from_range(0, sum(batches_s), relative=True))
 
 
-def _moves(node: NodePlan) -> str:
+def _describe_data_movement(node: NodePlan) -> str:
     if node.leaving and node.leaving.copies:
-        return text("gives {}", size(node.leaving.size_bytes))
+        return text("gives {}", format_bytes(node.leaving.size_bytes))
     if node.fresh_data or node.host:
         return "rejoins empty"
     return "will be repaired" if node.repair else "keeps its data"
 
 
-def _expected(standing: Standing, task: Task, guess_s: Sequence[float]) -> dict[str, Span]:
+def _estimate_node_spans(state: ClusterState, task: Task, estimates_s: Sequence[float]) -> dict[str, Span]:
     """Estimate each node's start and end time. Empty while that depends on an operator or on cluster load."""
-    if standing.phase not in {Phase.RUNS, Phase.WINDOW} or standing.trouble is not None:
+    if state.phase not in {Phase.RUNS, Phase.WINDOW} or state.problem is not None:
         return {}
-    begin = max(standing.now, task.hold_until or standing.now).timestamp()
-    guessed = guess_s if task.begun_at is None and standing.phase is Phase.WINDOW else ()
-    return _one_after_the_other(task.plan, guessed if standing.eta is None else standing.eta.batches_s, begin)
+    begin = max(state.now, task.hold_until or state.now).timestamp()
+    estimated = estimates_s if task.begun_at is None and state.phase is Phase.WINDOW else ()
+    return _schedule_batches(task.plan, estimated if state.eta is None else state.eta.batches_s, begin)
 
 
-def _one_after_the_other(plan: Plan, batches_s: Sequence[float], begin: float) -> dict[str, Span]:
+def _schedule_batches(plan: Plan, batches_s: Sequence[float], begin: float) -> dict[str, Span]:
     spans: dict[str, Span] = {}
     for batch, left_s in zip(plan.batches, batches_s, strict=False):
         spans |= {node.name: (begin, begin + left_s) for node in batch if left_s}
@@ -143,35 +149,35 @@ def _one_after_the_other(plan: Plan, batches_s: Sequence[float], begin: float) -
     return spans
 
 
-def _lane(standing: Standing, task: Task, node: NodePlan, plan: Span | None, *, done: bool) -> Lane:
-    rows = begun_rows(task, node)
-    parts = parts_of(task, node, standing.now)
+def _build_lane(state: ClusterState, task: Task, node: NodePlan, plan: Span | None, *, done: bool) -> Lane:
+    rows = list_started_steps(task, node)
+    parts = build_node_timeline(task, node, state.now)
     if done:
-        return Lane(node.name, "done", span(parts[-1].end - parts[0].begin) if parts else "done", parts)
+        return Lane(node.name, "done", format_timespan(parts[-1].end - parts[0].begin) if parts else "done", parts)
     if any(row.status is StepStatus.FAILED for row in rows):
         return Lane(node.name, "bad", "rejected" if task.rejected else PHASES["fail"][0], parts)
     if parts and task.status is TaskStatus.RUNNING:
-        gives = rows[-1].order == SubStep.DATA_MIGRATION and node.leaving is not None and node.leaving.copies > 0
-        return Lane(node.name, "now", "evacuating" if gives else PHASES[parts[-1].phase][0], parts, plan)
+        evacuating = rows[-1].order == SubStep.DATA_MIGRATION and node.leaving is not None and node.leaving.copies > 0
+        return Lane(node.name, "now", "evacuating" if evacuating else PHASES[parts[-1].phase][0], parts, plan)
     if plan is not None:
         return Lane(
-            node.name, "later", text("about {}", when(datetime.fromtimestamp(plan[0], UTC), standing.now)), (), plan
+            node.name, "later", text("about {}", format_time(datetime.fromtimestamp(plan[0], UTC), state.now)), (), plan
         )
-    return Lane(node.name, "later", "unchanged" if standing.is_idle else "waiting", parts)
+    return Lane(node.name, "later", "unchanged" if state.is_idle else "waiting", parts)
 
 
-def _curves(standing: Standing, task: Task, lanes: Sequence[Lane], axis: Axis) -> Iterator[Curve]:
-    series, until = standing.series, min(standing.now, task.ended_at or standing.now).timestamp()
+def _build_curves(state: ClusterState, task: Task, lanes: Sequence[Lane], axis: Axis) -> Iterator[Curve]:
+    series, until = state.series, min(state.now, task.ended_at or state.now).timestamp()
     last = max((lane.plan[1] for lane in lanes if lane.plan), default=None)
     if len(lanes) > BARS_MAX and task.begun_at is not None:
         ends = sorted(lane.parts[-1].end for lane in lanes if lane.state == "done" and lane.parts)
-        each = len(ends) // 100 + 1
-        done = [(task.begun_at.timestamp(), 0), *((end, at) for at, end in enumerate(ends, 1) if at % each == 0)]
+        stride = len(ends) // 100 + 1
+        done = [(task.begun_at.timestamp(), 0), *((end, at) for at, end in enumerate(ends, 1) if at % stride == 0)]
         expected = [] if last is None else [(until, len(ends)), (last, len(lanes))]
-        yield growth(
+        yield build_cumulative_curve(
             "Nodes done", axis, [*done, (until, len(ends))], expected, now=str(len(ends)), note=f"of {len(lanes)}"
         )
-    moved, left = bytes_moved(task), bytes_left(task) if task.status is TaskStatus.RUNNING else 0
+    moved, left = count_bytes_moved(task), count_bytes_remaining(task) if task.status is TaskStatus.RUNNING else 0
     if (
         task.begun_at is not None
         and series.points
@@ -179,42 +185,50 @@ def _curves(standing: Standing, task: Task, lanes: Sequence[Lane], axis: Axis) -
     ):
         so_far = [(task.begun_at.timestamp(), 0), *((one.at.timestamp(), one.bytes_moved) for one in series.points)]
         rest = [(until, moved), (last, moved + left)] if last is not None and left else []
-        note = text("{} in total", size(moved + left)) if left else ""
-        yield growth("Data moved", axis, [*so_far, (until, moved)], rest, now=size(moved), note=note)
-    now = standing.seen.load if task.status is TaskStatus.RUNNING else None
-    searches = speed("Searches", series, lambda load: load.search_ms, axis, now)
-    yield from filter(None, (searches, speed("Writes", series, lambda load: load.write_ms, axis, now)))
+        note = text("{} in total", format_bytes(moved + left)) if left else ""
+        yield build_cumulative_curve(
+            "Data moved", axis, [*so_far, (until, moved)], rest, now=format_bytes(moved), note=note
+        )
+    now = state.seen.load if task.status is TaskStatus.RUNNING else None
+    searches = build_latency_curve("Searches", series, lambda load: load.search_ms, axis, now)
+    yield from filter(None, (searches, build_latency_curve("Writes", series, lambda load: load.write_ms, axis, now)))
 
 
-def _zones(standing: Standing, lanes: Sequence[Lane]) -> tuple[tuple[Zone, ...], tuple[str, ...]]:
+def _build_zone_grids(state: ClusterState, lanes: Sequence[Lane]) -> tuple[tuple[Zone, ...], tuple[str, ...]]:
     """Return the node squares grouped by zone, and their legend. Slower nodes get darker shades."""
-    times = [lane.took_s for lane in lanes if lane.state == "done"]
-    middle_s = median(times) if times else 0
-    unit_s = round_up(middle_s) if middle_s < _MINUTE_S else round_up(middle_s / _MINUTE_S) * _MINUTE_S
+    times = [lane.active_duration_s for lane in lanes if lane.state == "done"]
+    median_s = median(times) if times else 0
+    unit_s = round_up(median_s) if median_s < _MINUTE_S else round_up(median_s / _MINUTE_S) * _MINUTE_S
     limits = (unit_s, 2 * unit_s, 3 * unit_s)
-    where: Mapping[str, str] = {node.name: node.zone for node in standing.cluster.nodes}
+    zone_by_node: Mapping[str, str] = {node.name: node.zone for node in state.cluster.nodes}
     found: dict[str, list[tuple[int, str, Lane]]] = {}
     for number, lane in enumerate(lanes, 1):
-        shade = f"s{1 + sum(lane.took_s > limit for limit in limits)}" if lane.state == "done" else lane.state
-        found.setdefault(where.get(lane.name, ""), []).append((number, shade, lane))
+        shade = (
+            f"s{1 + sum(lane.active_duration_s > limit for limit in limits)}" if lane.state == "done" else lane.state
+        )
+        found.setdefault(zone_by_node.get(lane.name, ""), []).append((number, shade, lane))
     zones = tuple(
         Zone(
             name,
-            f"{sum(lane.state == 'done' for _, _, lane in squares)} of {count(len(squares), 'node')} done",
+            f"{sum(lane.state == 'done' for _, _, lane in squares)} of {format_count(len(squares), 'node')} done",
             tuple(squares),
         )
         for name, squares in found.items()
     )
-    return zones, (text("done in {}", span(limits[0])), *map(span, limits[1:]), "longer") if times else ()
+    return zones, (
+        text("done in {}", format_timespan(limits[0])),
+        *map(format_timespan, limits[1:]),
+        "longer",
+    ) if times else ()
 
 
-def own_numbers(names: Iterable[str]) -> dict[str, str]:
+def extract_node_numbers(names: Iterable[str]) -> dict[str, str]:
     """Map each name to the short number that distinguishes it from similar names, such as 32 for `es-032.dc1`."""
-    alike: dict[str, dict[str, list[str]]] = {}
+    by_pattern: dict[str, dict[str, list[str]]] = {}
     for name in names:
-        alike.setdefault(_DIGITS.sub("0", name), {})[name] = _DIGITS.findall(name)
+        by_pattern.setdefault(_DIGITS.sub("0", name), {})[name] = _DIGITS.findall(name)
     found = {}
-    for group in alike.values():
+    for group in by_pattern.values():
         differ = [at for at, runs in enumerate(zip(*group.values(), strict=True)) if len(set(runs)) > 1]
         for name, runs in group.items():
             number = (runs[differ[-1]].lstrip("0") or "0") if differ else ""
@@ -222,7 +236,11 @@ def own_numbers(names: Iterable[str]) -> dict[str, str]:
     return found
 
 
-def step_state(row: StepRow) -> State:
+def get_step_state(row: StepRow) -> SummaryState:
     """Return the display state that selects a sub-step's icon."""
-    states = {StepStatus.WAITING: State.WAITING, StepStatus.RUNNING: State.RUNNING, StepStatus.SUCCESS: State.OK}
-    return states.get(row.status, State.TROUBLE)
+    states = {
+        StepStatus.WAITING: SummaryState.WAITING,
+        StepStatus.RUNNING: SummaryState.RUNNING,
+        StepStatus.SUCCESS: SummaryState.OK,
+    }
+    return states.get(row.status, SummaryState.TROUBLE)

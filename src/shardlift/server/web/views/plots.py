@@ -10,17 +10,17 @@ from functools import cached_property
 
 from markupsafe import Markup
 
-from shardlift.model.time_series import GAP_STEPS, Served, TimeSeries
-from shardlift.server.web.views.markup import iso
-from shardlift.summary.wording import ms, span, text
+from shardlift.model.time_series import GAP_STEPS, LoadCounters, TimeSeries
+from shardlift.server.web.views.markup import format_iso_seconds
+from shardlift.summary.wording import format_ms, format_timespan, text
 
 _STEPS_S = (1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 10_800, 21_600, 43_200, 86_400, 604_800)
-_TICKS_MAX, _TICKS_OF_PHONES = 8, 3
+_TICKS_MAX, _PHONE_TICKS_MAX = 8, 3
 _NEAR, _NEAR_ON_PHONES, _EDGE = 0.06, 0.2, 0.02
 _GAP_SHARE = 0.15  # drawn length of a long wait, as a fraction of the total working time
-_APART = 0.9  # minimum distance between the ticks around a gap, as a fraction of a step
+_TICK_SPACING_MIN = 0.9  # minimum distance between the ticks around a gap, as a fraction of a step
 _MINUTE_S, _LONG_S, _DAY_S = 60, 21_600, 86_400
-_POINTS_IN_LINE = 10  # short lines keep live updates small, because only changed lines are sent
+_POINTS_PER_LINE = 10  # short lines keep live updates small, because only changed lines are sent
 
 Points = Sequence[tuple[float, float]]
 
@@ -73,7 +73,7 @@ class Axis:
     gap_s: float = 0.0
 
     @classmethod
-    def over(
+    def from_range(
         cls, begin: float, end: float, now: float | None = None, *, relative: bool = False, work: Points = ()
     ) -> Axis:
         """Create an axis with rounded limits, so that it stays stable while a task progresses.
@@ -86,21 +86,21 @@ class Axis:
         unit = every / 4 if now is None else every / 2
         return cls(begin // unit * unit, (end // unit + 1) * unit, every, now, relative, gaps, gap_s)
 
-    def share(self, at: float) -> float:
-        return min(max(self._measure(at) / self._measure(self.end), 0), 1)
+    def to_fraction(self, at: float) -> float:
+        return min(max(self._compress_time(at) / self._compress_time(self.end), 0), 1)
 
-    def _measure(self, at: float) -> float:
+    def _compress_time(self, at: float) -> float:
         """Return the seconds since the start of the axis, with long waits shortened to their drawn length."""
         waited = (
             (min(at, last) - first) * (1 - self.gap_s / (last - first)) for first, last in self.gaps if at > first
         )
         return at - self.begin - sum(waited)
 
-    def x(self, at: float) -> str:
-        return f"{round(100 * self.share(at), 2):g}%"
+    def format_x(self, at: float) -> str:
+        return f"{round(100 * self.to_fraction(at), 2):g}%"
 
-    def width(self, begin: float, end: float) -> str:
-        return f"{max(round(100 * (self.share(end) - self.share(begin)), 2), 0.15):g}%"
+    def format_width(self, begin: float, end: float) -> str:
+        return f"{max(round(100 * (self.to_fraction(end) - self.to_fraction(begin)), 2), 0.15):g}%"
 
     @cached_property
     def ticks(self) -> tuple[Tick, ...]:
@@ -108,34 +108,38 @@ class Axis:
         times: list[float] = []
         for first, last in zip(edges[::2], edges[1::2], strict=True):
             for number in range(math.ceil(first / self.every), math.floor(last / self.every) + 1):
-                if not times or self._measure(number * self.every) - self._measure(times[-1]) >= _APART * self.every:
+                if (
+                    not times
+                    or self._compress_time(number * self.every) - self._compress_time(times[-1])
+                    >= _TICK_SPACING_MIN * self.every
+                ):
                     times.append(number * self.every)
-        each = max(math.ceil(len(times) / _TICKS_OF_PHONES), 1)
+        stride = max(math.ceil(len(times) / _PHONE_TICKS_MAX), 1)
         first_number = 0 if self.gaps else math.ceil(self.begin / self.every)
-        return tuple(self._tick(at, minor=number % each > 0) for number, at in enumerate(times, first_number))
+        return tuple(self._build_tick(at, minor=number % stride > 0) for number, at in enumerate(times, first_number))
 
     @property
-    def _spans_days(self) -> bool:
+    def _is_multi_day(self) -> bool:
         return bool(self.gaps) and self.end - self.begin > _DAY_S
 
-    def _tick(self, at: float, *, minor: bool) -> Tick:
-        away = 1.0 if self.now is None else abs(self.share(at) - self.share(self.now))
+    def _build_tick(self, at: float, *, minor: bool) -> Tick:
+        distance = 1.0 if self.now is None else abs(self.to_fraction(at) - self.to_fraction(self.now))
         if self.relative:
-            return Tick(self.x(at), span(at) if at else "start", "", "", minor)
+            return Tick(self.format_x(at), format_timespan(at) if at else "start", "", "", minor)
         moment = datetime.fromtimestamp(at, UTC)
         form, pattern = ("seconds", "%H:%M:%S") if self.every < _MINUTE_S else ("clock", "%H:%M")
-        form, pattern = ("short-day", "%a %H:%M") if self.every >= _LONG_S or self._spans_days else (form, pattern)
-        label = "" if away < _NEAR or not _EDGE <= self.share(at) <= 1 - _EDGE else f"{moment:{pattern}}"
-        return Tick(self.x(at), label, iso(moment), form, minor or away < _NEAR_ON_PHONES)
+        form, pattern = ("short-day", "%a %H:%M") if self.every >= _LONG_S or self._is_multi_day else (form, pattern)
+        label = "" if distance < _NEAR or not _EDGE <= self.to_fraction(at) <= 1 - _EDGE else f"{moment:{pattern}}"
+        return Tick(self.format_x(at), label, format_iso_seconds(moment), form, minor or distance < _NEAR_ON_PHONES)
 
-    def path(self, pieces: Iterable[Points], top: float) -> Markup:
+    def build_svg_path(self, pieces: Iterable[Points], top: float) -> Markup:
         """Build an SVG path in a 1000 by 100 box whose upper edge is the value `top`, with gaps between pieces."""
-        words = [
-            f"{'L' if number else 'M'}{round(1000 * self.share(at))} {round(100 - 100 * value / top, 1):g}"
+        commands = [
+            f"{'L' if number else 'M'}{round(1000 * self.to_fraction(at))} {round(100 - 100 * value / top, 1):g}"
             for points in pieces
             for number, (at, value) in enumerate(points if len(points) > 1 else (*points, *points))
         ]
-        lines = ("".join(words[at : at + _POINTS_IN_LINE]) for at in range(0, len(words), _POINTS_IN_LINE))
+        lines = ("".join(commands[at : at + _POINTS_PER_LINE]) for at in range(0, len(commands), _POINTS_PER_LINE))
         return Markup("\n").join(lines)
 
 
@@ -159,8 +163,8 @@ class Curve:
     peak: tuple[str, str, str] | None = None
 
 
-def speed(
-    name: str, series: TimeSeries, mean: Callable[[Served], float | None], axis: Axis, now: Served | None
+def build_latency_curve(
+    name: str, series: TimeSeries, mean: Callable[[LoadCounters], float | None], axis: Axis, now: LoadCounters | None
 ) -> Curve | None:
     """Build the curve of search or write latency, or return None if there were no such requests."""
     pieces: list[list[tuple[float, float]]] = []
@@ -174,23 +178,29 @@ def speed(
         last_s = -math.inf if value is None else at
     if not pieces:
         return None
-    before, present = mean(series.before or Served()), mean(now or Served())
+    before, current = mean(series.before or LoadCounters()), mean(now or LoadCounters())
     peak_at, peak = max((point for piece in pieces for point in piece), key=lambda point: point[1])
     top = round_up(1.4 * max(peak, before or 0))
-    note = "" if before is None else text("{} before", ms(before))
+    note = "" if before is None else text("{} before", format_ms(before))
     return Curve(
         name=name,
-        now="" if present is None else ms(present),
-        path=axis.path(pieces, top),
+        now="" if current is None else format_ms(current),
+        path=axis.build_svg_path(pieces, top),
         note=note,
-        words=text("{}: at most {}. {}", name, ms(peak), note),
+        words=text("{}: at most {}. {}", name, format_ms(peak), note),
         level="" if before is None else f"{100 - 100 * before / top:.1f}%",
-        peak=(f"{min(max(100 * axis.share(peak_at), 3), 97):.1f}%", f"{92 - 100 * peak / top:.0f}%", ms(peak)),
+        peak=(
+            f"{min(max(100 * axis.to_fraction(peak_at), 3), 97):.1f}%",
+            f"{92 - 100 * peak / top:.0f}%",
+            format_ms(peak),
+        ),
     )
 
 
-def growth(name: str, axis: Axis, done: Points, expected: Points, *, now: str, note: str) -> Curve:
+def build_cumulative_curve(name: str, axis: Axis, done: Points, expected: Points, *, now: str, note: str) -> Curve:
     """Build the curve of a running total, with its forecast."""
     top = round_up(1.05 * max(value for _, value in (*done, *expected)))
-    forecast = axis.path([expected], top) if len(expected) > 1 else ""
-    return Curve(name, now, axis.path([done], top), note, text("{}: {} so far. {}", name, now, note), forecast)
+    forecast = axis.build_svg_path([expected], top) if len(expected) > 1 else ""
+    return Curve(
+        name, now, axis.build_svg_path([done], top), note, text("{}: {} so far. {}", name, now, note), forecast
+    )

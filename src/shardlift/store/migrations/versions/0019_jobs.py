@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlalchemy as sa
 from alembic import op
 
-from shardlift.store.earlier_paths import move_routes
+from shardlift.store.earlier_paths import convert_routes_to_jobs
 
 revision = "0019"
 down_revision = "0018"
@@ -49,4 +49,4 @@ def upgrade() -> None:
     op.create_index(
         "uq_job_running", "job", ["cluster_id", "kind"], unique=True, sqlite_where=active, postgresql_where=active
     )
-    move_routes(op.get_bind())
+    convert_routes_to_jobs(op.get_bind())

@@ -1,0 +1,81 @@
+"""The HTML report of an upgrade check, for a URL or a registered cluster."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from pathlib import Path
+
+import shardlift
+from shardlift.cli.commands.reports import describe_policy_for_report, save_report
+from shardlift.cli.connection.client import Document, NativeApiClient
+from shardlift.cli.display.check import format_check_verdict, format_summary_facts
+from shardlift.text.formatting import format_release, format_size, pluralize
+from shardlift.text.quoting import to_printable
+from shardlift.text.remedy import list_findings
+
+
+def build_cluster_report(client: NativeApiClient, ref: str, check: Document, path: Document | None) -> Document:
+    """Add the fields that `write_report` needs to a registered cluster's check. `path` is its upgrade path."""
+    cluster = client.get("clusters", ref, states=False)
+    return merge_upgrade_path(check, path) | {
+        "cluster": cluster["name"],
+        "running": [f"{cluster['engine']}:{cluster['version']}"],
+        "target": client.get("images", check["image_id"])["reference"],
+        "nodes": len(cluster["nodes"]),
+        "refused": [],
+    }
+
+
+def merge_upgrade_path(check: Document, path: Document | None) -> Document:
+    """Merge the verdict, findings and plan of an upgrade path, if there is one, into a check result."""
+    if path is None:
+        return {"summary": None} | check | {"path": None}
+    findings = [finding for hop in path["hops"] for finding in list_findings(hop)]
+    path_fields = {"ok": path["ok"], "findings": findings, "forecast": path["hops"][0].get("forecast")}
+    return check | path_fields | {"summary": path.get("summary"), "path": path}
+
+
+def collect_report_facts(report: Document) -> dict[str, str]:
+    """Return the labeled details for the report: cluster size, version and the facts of the summary."""
+    found = {"Cluster": pluralize(report["nodes"], "node")}
+    if "indices" in report:
+        indices, copies = pluralize(report["indices"], "index", "indices"), report["shards"]
+        found["Cluster"] += f", {indices}, {pluralize(copies, 'shard copy', 'shard copies')}"
+    found["Version"] = " and ".join(map(format_release, report["running"]))
+    found |= format_summary_facts(report.get("summary") or {})
+    if "policy" in report:
+        found |= describe_policy_for_report(
+            report["policy"], (report["path"]["hops"][0] if report["path"] else report)["plan"]
+        )
+    return found | ({"Breaking changes": report["read_first"]} if report.get("read_first") else {})
+
+
+def group_findings(report: Document) -> dict[str, list[Document]]:
+    """Group the findings by report heading. A warning that appears in the summary's steps is a host issue."""
+    host_rules = {step["rule"] for step in (report.get("summary") or {}).get("steps", ())} if report["ok"] else set()
+    groups: dict[str, list[Document]] = {"Blocking issues": [], "Host issues": [], "Warnings": []}
+    for finding in report["findings"]:
+        warning = "Host issues" if finding["rule"] in host_rules else "Warnings"
+        groups["Blocking issues" if finding["severity"] == "block" else warning].append(finding)
+    return {title: findings for title, findings in groups.items() if findings}
+
+
+def write_report(report: Document, file: Path) -> None:
+    """Write a self-contained HTML report, suitable for a change request. Raises UsageError on failure."""
+    from jinja2 import Environment, PackageLoader, StrictUndefined  # noqa: PLC0415 - slow to import, and rarely needed
+
+    pages = Environment(
+        loader=PackageLoader("shardlift.cli"), autoescape=True, undefined=StrictUndefined, trim_blocks=True,
+        finalize=to_printable,
+    )  # fmt: skip
+    text = pages.get_template("report.html").render(
+        report=report,
+        verdict=format_check_verdict(report),
+        detail=(report.get("summary") or {}).get("detail"),
+        facts=collect_report_facts(report),
+        findings=group_findings(report),
+        size=format_size,
+        at=f"{datetime.now(UTC):%Y-%m-%d %H:%M} UTC",
+        version=shardlift.__version__,  # read lazily, because it runs git in a source checkout
+    )
+    save_report(text, file, "--report")

@@ -1,0 +1,105 @@
+"""`upgrade --if-needed`, which skips clusters that already run the target and attaches to running upgrades."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from shardlift.cli.commands.tasks import show_started
+from shardlift.cli.connection.client import Document, NativeApiClient
+from shardlift.cli.connection.session import Session, format_watch_hint
+from shardlift.cli.display.layout import OutputBuffer
+from shardlift.cli.display.outcome import CommandResult
+from shardlift.cli.display.output import make_stdout_console, print_notice
+from shardlift.cli.display.upgrade_path import print_upgrade_path
+from shardlift.cli.display.watch import follow_task
+from shardlift.cli.display.watch_cluster import follow_path_with_predecessors
+from shardlift.errors import BusyError, RefusedError
+from shardlift.model import TaskStatus
+from shardlift.text.formatting import format_names, format_release
+from shardlift.text.quoting import command
+from shardlift.text.remedy import read_remedy
+
+Start = Callable[[Sequence[str]], CommandResult]
+
+
+def upgrade_if_needed(
+    session: Session, refs: Sequence[str], image: str, start: Start, *, watch: bool, as_json: bool
+) -> CommandResult:
+    """Run the remaining part of the upgrade, calling `start` for the clusters that still need it.
+
+    Raises RefusedError before anything starts if a cluster requires an operator's decision.
+    """
+    states = _fetch_upgrade_states(session.get_client(), refs, image)
+    try:
+        return _attach_or_start(session, states, start, watch=watch, as_json=as_json)
+    except BusyError:  # a concurrent run of the same job may have started it
+        latest = _fetch_upgrade_states(session.get_client(), refs, image)
+        if latest == states:
+            raise
+        return _attach_or_start(session, latest, start, watch=watch, as_json=as_json)
+
+
+def _fetch_upgrade_states(client: NativeApiClient, refs: Sequence[str], image: str) -> list[Document]:
+    states = [client.get("clusters", ref, "upgrade", to=image) | {"ref": ref} for ref in refs]
+    for state in states:
+        if state["state"] not in {"needed", "reached", "running"}:
+            raise RefusedError(f"no upgrade was started: {state['reason']}", remedy=read_remedy(state))
+        if state["reason"]:
+            print_notice(state["reason"], lead="warning: ")
+    return states
+
+
+def _attach_or_start(
+    session: Session, states: Sequence[Document], start: Start, *, watch: bool, as_json: bool
+) -> CommandResult:
+    running = [state for state in states if state["state"] == "running"]
+    needed = [state["ref"] for state in states if state["state"] == "needed"]
+    if not running and not needed:
+        if not as_json:
+            _print_unchanged(states)
+        return CommandResult(0, {"changed": False, "status": TaskStatus.SUCCESS})
+    if running and needed and not watch:
+        raise BusyError(
+            f"{running[0]['name']} is still being upgraded, and {format_names(needed)} must wait for that",
+            remedy="add --watch, or repeat the command when that upgrade has succeeded",
+        )
+    for state in states:
+        if state["state"] == "reached":
+            print_notice(f"skipping {state['name']}, which already runs {format_release(state['target'])}")
+    outcome = CommandResult(0)
+    for state in running if watch else running[:1]:
+        print_notice(
+            f"attaching to the running upgrade of {state['name']}, which keeps the options that it started with"
+        )
+        outcome = (
+            _follow_running_upgrade(session, state, as_json=as_json)
+            if watch
+            else _show_running_upgrade(session, state, as_json=as_json)
+        )
+        if outcome.code or outcome.left_early:
+            return outcome
+    return start(needed) if needed else outcome
+
+
+def _print_unchanged(states: Sequence[Document]) -> None:
+    sheet = OutputBuffer(make_stdout_console())
+    for state in states:
+        sheet.add_headline("ok", f"All managed nodes of {state['name']} already run {format_release(state['target'])}.")
+    sheet.text("Nothing was changed.", indent=2).print()
+
+
+def _follow_running_upgrade(session: Session, state: Document, *, as_json: bool) -> CommandResult:
+    if state["route_id"] is None:
+        return follow_task(session, state["task_id"], may_ask=not as_json)
+    return follow_path_with_predecessors(session, state["ref"], may_ask=not as_json)
+
+
+def _show_running_upgrade(session: Session, state: Document, *, as_json: bool) -> CommandResult:
+    client = session.get_client()
+    if state["route_id"] is None:
+        return show_started(session, client.get("tasks", state["task_id"]), as_json=as_json)
+    path = client.get("clusters", state["ref"], "route")
+    if not as_json:
+        print_upgrade_path(client, path, as_json=False)
+    print_notice(format_watch_hint(session, command("shardlift route watch {}", state["ref"])))
+    return CommandResult(0, path)

@@ -1,0 +1,58 @@
+"""Prompts and output of `shardlift task rollback` and `shardlift task finalize`."""
+
+from __future__ import annotations
+
+from shardlift.cli.connection.client import Document
+from shardlift.cli.connection.session import Session
+from shardlift.cli.display.activities import post_and_show_progress
+from shardlift.cli.display.layout import OutputBuffer
+from shardlift.cli.display.output import make_stderr_console, make_stdout_console, print_json, print_notice
+from shardlift.cli.display.prompts import confirm_by_typing_name, require_terminal
+from shardlift.text.formatting import format_release, format_size, format_timestamp
+from shardlift.text.quoting import command
+
+
+def confirm_and_start_rollback(session: Session, ref: str, *, yes: bool, rehearse: bool) -> Document:
+    """Show what a rollback would lose, prompt for confirmation, and return the new rollback task."""
+    client = session.get_client()
+    check = client.post("tasks", ref, "rollback", "checks")
+    name, kept = check["cluster_name"], check["kept"]
+    if not yes:
+        loss = f"loses all writes since {format_timestamp(kept['since'])}, including changes to users and passwords"
+        require_terminal(f"rolling back {name} {loss}", f"run `{command('shardlift task rollback {} --yes', ref)}`")
+    sheet = OutputBuffer(make_stderr_console()).add_headline(
+        "warn", f"All nodes of {name} will stop and roll back to {format_release(kept['release'])}."
+    )
+    for line in check["losses"]:
+        sheet.text(line, indent=2)
+    sheet.print()
+    if not yes:
+        confirm_by_typing_name(name, f"Type {name} to roll back", "nothing was changed")
+    skip = {} if rehearse else {"rehearse": False}  # older servers reject this field
+    # Use the upgrade's ID, because `ref` may resolve to a different task by the time the user confirms.
+    return post_and_show_progress(client, name, "rollback", body={"confirm": name, **skip}, task=kept["task_id"])
+
+
+def finalize_upgrade(session: Session, ref: str, *, as_json: bool) -> None:
+    """Delete an upgrade's rollback data and print the result."""
+    result = session.get_client().post("tasks", ref, "finalize")
+    if as_json:
+        print_json(result)
+        return
+    name, kept, left = result["cluster_name"], result["kept"], result["left"]
+    headline = (
+        f"Finalized the upgrade of {name}. A rollback to {format_release(kept['release'])} is no longer possible."
+    )
+    sheet = OutputBuffer(make_stdout_console()).add_headline("warn" if left else "ok", headline)
+    if left:
+        sheet.text("These hosts have not deleted their rollback data yet:", indent=2)
+    else:
+        data = f" ({format_size(kept['size_bytes'])})" if kept["size_bytes"] else ""
+        sheet.text(f"The rollback data{data} was deleted from its hosts.", indent=2)
+    for line in left:
+        sheet.text(line, indent=4)
+    sheet.print()
+    if left:
+        print_notice(
+            "the server will retry" if session.has_server() else "`shardlift serve` will retry when it is running"
+        )

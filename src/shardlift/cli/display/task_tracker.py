@@ -1,0 +1,133 @@
+"""Polling of a task for display, with a server load that does not depend on how fast the task changes."""
+
+from __future__ import annotations
+
+import math
+import time
+from datetime import UTC, datetime
+
+from shardlift.cli.connection.client import Document, NativeApiClient
+from shardlift.errors import ShardliftError
+from shardlift.model import StepStatus, SubStep, TaskStatus
+from shardlift.model.task import WORK_DONE_AT
+from shardlift.model.wait import OPERATOR_WAITS
+from shardlift.text.formatting import format_duration
+
+WAIT_S, _SUMMARY_S = 10, 5
+# Computing an ETA costs the server time per node, and a summary costs more. Both use the thread that runs the upgrade.
+_THROTTLE_PER_NODE_S, _THROTTLE_MAX_S, _SUMMARY_PER_NODE_S = 0.002, 2.0, 0.02
+
+
+class TaskTracker:
+    """The last known state of a task. `nodes` maps each node to its sub-steps, in plan order.
+
+    `summary` and `live` are empty until fetched, and always with older servers. Another thread may read all attributes.
+    """
+
+    def __init__(self, task: Document) -> None:
+        self.task = task
+        self.summarized_task = task  # the last state that came with a summary
+        self.nodes: dict[str, list[Document]] = {}
+        for row in task["steps"]:
+            self.nodes.setdefault(row["node"], []).append(row)
+        self._changed: list[Document] = []
+        self._summary_key = self._get_summary_key() if self.summary else None
+        self._summary_s = time.monotonic() if self.summary else -math.inf
+
+    @property
+    def summary(self) -> Document:
+        return self.summarized_task.get("summary") or {}
+
+    @property
+    def live(self) -> Document:
+        return self.summarized_task.get("live") or {}
+
+    @property
+    def is_running(self) -> bool:
+        return bool(self.task["status"] == TaskStatus.RUNNING)
+
+    @property
+    def operator_wait_kind(self) -> str:
+        """The kind of operator action that the task is waiting for, or an empty string."""
+        kind: str = (self.task.get("waits") or {}).get("kind", "")
+        return kind if kind in OPERATOR_WAITS else ""
+
+    def get_full_task(self) -> Document:
+        """Return the task with all its sub-steps."""
+        return self.task | {"steps": [row for rows in self.nodes.values() for row in rows]}
+
+    def pop_changed_steps(self) -> list[Document]:
+        """Return the sub-steps that have changed since the last call."""
+        changed, self._changed = self._changed, []
+        return changed
+
+    def update(self, task: Document) -> None:
+        """Merge a newer task state, which may omit unchanged sub-steps."""
+        for row in task["steps"]:
+            rows = self.nodes[row["node"]]
+            at = next(at for at, old in enumerate(rows) if old["order"] == row["order"])
+            if rows[at] != row:
+                rows[at] = row
+                self._changed.append(row)
+        self.task = task
+
+    def wait_for_change(self, client: NativeApiClient, *, rest: bool = True, wait_s: int = WAIT_S) -> None:
+        """Wait for the task to change. `rest` throttles polling, so a large task's changes may be combined."""
+        if rest:
+            client.sleep(min(self.task["nodes_total"] * _THROTTLE_PER_NODE_S, _THROTTLE_MAX_S))
+        self.update(self._fetch_changes(client, wait_s=wait_s))
+
+    def get_summary_delay_s(self) -> float:
+        """Return the seconds until the next summary refresh: soon after a relevant change, otherwise periodic."""
+        rest_s, key = self.task["nodes_total"] * _SUMMARY_PER_NODE_S, self._get_summary_key()
+        if self._summary_key is None or key[0] != self._summary_key[0]:
+            return 0
+        due_s: float = self._summary_s + (max(rest_s, _SUMMARY_S) if key == self._summary_key else rest_s)
+        return max(due_s - time.monotonic(), 0)
+
+    def refresh_summary(self, client: NativeApiClient) -> None:
+        """Fetch the task's summary. On a server error, clear it so that the view continues without one."""
+        try:
+            task = self._fetch_changes(client, wait_s=0, summary=True)
+        except ShardliftError:
+            self.summarized_task = self.summarized_task | {"summary": None}
+        else:
+            self.summarized_task = task
+            self.update(task)
+        # The server reads the task before the cluster, so the summary is at least as new as the task.
+        self._summary_key, self._summary_s = self._get_summary_key(), time.monotonic()
+
+    def _fetch_changes(self, client: NativeApiClient, **query: object) -> Document:
+        return client.get(
+            "tasks", self.task["task_id"], after_revision=self.task["revision"], changed_only=True, **query
+        )
+
+    def _get_summary_key(self) -> tuple[object, ...]:
+        """Return the task fields that affect the summary. A change in the first item needs an immediate refresh."""
+        task = self.task
+        wait_reason = task["waits"]["reason"] if self.operator_wait_kind else ""
+        urgent = (task["status"], wait_reason, task.get("paused"), task["aborting"])
+        return urgent, task.get("phase"), task["nodes_completed"], task.get("away_nodes")
+
+    def format_node_downtime(self, node: str) -> str:
+        """Format the time from a node's stop to its start. Empty if it included manual work or a retry."""
+        rows = self.nodes[node][SubStep.NODE_SHUTDOWN : SubStep.CLUSTER_REJOIN]
+        by_hand = self.task.get("policy", {}).get("by_hand")
+        if by_hand or not rows or any(row["attempts"] > 1 or row["status"] != StepStatus.SUCCESS for row in rows):
+            return ""
+        return format_elapsed_time(rows[0]["begin"], rows[-1]["end"])
+
+
+def is_step_done(row: Document) -> bool:
+    """Return whether a sub-step's work is done. A task's last sub-step stays RUNNING until the task ends."""
+    return row["status"] == StepStatus.SUCCESS or (
+        row["status"] == StepStatus.RUNNING and WORK_DONE_AT in row["progress"]
+    )
+
+
+def format_elapsed_time(begin: str | None, end: str | None) -> str:
+    """Format the duration between two API timestamps. The end defaults to now."""
+    if begin is None:
+        return ""
+    last = datetime.fromisoformat(end) if end else datetime.now(UTC)
+    return format_duration((last - datetime.fromisoformat(begin)).total_seconds())

@@ -1,0 +1,193 @@
+"""Grouping of query differences into findings: one per cause, each with an example and a remedy."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections import Counter
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import dataclass
+
+from shardlift.comparison import privacy
+from shardlift.comparison.differences import QueryDifference
+from shardlift.comparison.query_results import build_query_path, build_query_request
+from shardlift.comparison.shapes import HIDDEN, extract_query_shape, format_query_shape
+from shardlift.model.comparison import Change, Difference, Example, Query, Source
+from shardlift.text.formatting import format_names
+
+_NAMES_MAX, _LINES_MAX, _REQUEST_MAX = 20, 1000, 2000
+_COMMON_MIN = 3  # the number of queries that must share a score factor for it to be reported
+_COMPLEMENT = re.compile(r'"(?:regexp|include|exclude)": [^}]{0,200}~|/[^/"]{0,200}~[^/"]{1,200}/')
+_BRACKETED_WORD = re.compile(r"\[(\w{1,40})\]")
+_MONTH_NAME = re.compile(r"failed to parse date field .{1,100} with format \[[^\]]{0,60}(?:MMM|E)")
+_DATE_REMEDY = "Month and day names depend on Java's locale data. Before the upgrade, switch to a numeric date format."
+_DATE_PROCESSOR_REMEDY = (
+    'Month and day names depend on the locale. Set it in the date processor, such as "locale": "en".'
+)
+_REVIEW = "Check the breaking changes for this type of query."
+_CHANGE_MESSAGES = {
+    Change.FAILS: ("fails", "Fix the cause of this error before the upgrade."),
+    Change.WRITE: ("is rejected", "Before the upgrade, change what clients write, or reindex with a new mapping."),
+    Change.TOTAL: ("has a different hit count", _REVIEW),
+    Change.MATCHES: ("matches different documents", _REVIEW),
+    Change.TOKENS: ("produces different tokens", "Searches will miss stored documents. Reindex after the upgrade."),
+    Change.ORDER: ("returns a different order", "Check whether your application depends on this order."),
+    Change.BUCKETS: ("returns different buckets or values", "Check the reports and dashboards that use them."),
+    Change.FORMAT: ("returns different values", "Check whether your application reads or displays them."),
+    Change.WARNING: ("gets a new warning", "It still works. Change it before the version that removes it."),
+    Change.SLOWER: ("is much slower", "Measure it on a full-size cluster, because the sandbox is small."),
+}
+_PIPELINE_FAILURE = ("rejects documents", "Fix the pipeline before the upgrade, or these writes will fail.")
+_TEMPLATE_FAILURE = ("cannot create an index", "Fix the template before the upgrade, or the next rollover will fail.")
+_STRUCTURAL_KEYS = frozenset(
+    {"query", "size", "from", "aggs", "aggregations", "field", "value", "boost", "_source", "bool"}
+)
+
+
+@dataclass(frozen=True, slots=True)
+class _Cause:
+    """The cause of a difference. Queries with the same `key` form one finding.
+
+    An empty `title` or `remedy` falls back to the default for the type of change.
+    """
+
+    key: tuple[object, ...]
+    title: str = ""
+    remedy: str = ""
+
+
+def build_findings(
+    seen: Iterable[tuple[Query, QueryDifference]], names: Collection[str]
+) -> list[tuple[Difference, Example]]:
+    """Return one finding per cause. Those that affect the application come first, sorted by severity."""
+    pairs = sorted(seen, key=lambda pair: (list(Source).index(pair[0].source), pair[1].change.rank))
+    scoring = _summarize_score_changes([(query, one) for query, one in pairs if one.is_score_change])
+    causes = [
+        (scoring if one.is_score_change else _identify_cause(query, one, names), query, one) for query, one in pairs
+    ]
+    same = {cause.key: key for cause, query, one in causes if (key := _get_rejection_key(query, one, names))}
+    groups: dict[tuple[object, ...], tuple[_Cause, list[tuple[Query, QueryDifference]]]] = {}
+    for cause, query, one in causes:
+        groups.setdefault(same.get(cause.key, cause.key), (cause, []))[1].append((query, one))
+    # Warnings that affect the same queries, such as those for `from` and `to`, share one cause.
+    distinct = {(group[0][1].change, *(id(query) for query, _ in group)): key for key, (_, group) in groups.items()}
+    found = [_build_finding(*groups[key], names) for key in distinct.values()]
+    return sorted(found, key=lambda x: (not x[0].affects_application, not x[0].alters_results, x[0].change.rank))
+
+
+def _identify_cause(query: Query, seen: QueryDifference, names: Collection[str]) -> _Cause:
+    change, text = seen.change, json.dumps([query.body, query.params]) + query.scripts
+    if seen.said:
+        of_date = change is Change.WRITE and "could not be parsed at index" in seen.said
+        remedy = (_DATE_PROCESSOR_REMEDY if query.is_pipeline_simulation else _DATE_REMEDY) * bool(
+            of_date or _MONTH_NAME.search(seen.said)
+        )
+        return _Cause((change, privacy.normalize_error(seen.said, query, names)), remedy=remedy)
+    if change in {Change.TOTAL, Change.MATCHES, Change.BUCKETS} and (known := _find_match_change_cause(text)):
+        return known
+    if change is Change.FORMAT and seen.kind == "text":
+        return _Cause((change, seen.kind), "Dates or numbers are formatted differently", _DATE_REMEDY)
+    return _Cause((change, seen.kind, _describe_query(query, names)))
+
+
+def _get_rejection_key(query: Query, seen: QueryDifference, names: Collection[str]) -> tuple[str, ...]:
+    """Return a grouping key for a failed generated query: its label and the keywords that the error mentions.
+
+    The key is empty if the error mentions none. The engine rejects one keyword with different messages, for example for
+    one shard and for several.
+    """
+    if seen.change is not Change.FAILS or not query.label or query.objects:
+        return ()
+    words = set(_BRACKETED_WORD.findall(privacy.normalize_error(seen.said, query, names)))
+    return (query.label, *sorted(words)) if words else ()
+
+
+def _summarize_score_changes(group: Sequence[tuple[Query, QueryDifference]]) -> _Cause:
+    """Summarize all score differences as a single cause.
+
+    Only observations are reported, because the order of tied scores in the sandbox proves nothing about the cluster.
+    """
+    factors = Counter(one.kind for _, one in group if one.change is Change.SCORES and one.kind)
+    parts = ["Some queries now give every hit a score of 1."] * bool(factors.pop("constant", 0))
+    common = [factor for factor, queries in factors.most_common(1) if queries >= _COMMON_MIN]
+    if reordered := [query for query, one in group if one.reordered]:
+        lines = [str(line) for line in sorted({one.line for one in reordered if one.line})]
+        where = f", including line {format_names(lines)}" * bool(lines)
+        parts.append(f"The top hits changed for {len(reordered):,} of these queries{where}.")
+    parts.append("Review your top hits, boosts and score thresholds.")
+    return _Cause(
+        ("scores",), "Scores change" + "".join(f", often by a factor of {x}" for x in common), " ".join(parts)
+    )
+
+
+def _find_match_change_cause(text: str) -> _Cause | None:
+    """Return a cause if the query uses a feature that is known to change which documents match."""
+    if '"min_score"' in text:
+        remedy = "The score scale has changed. Retune or remove min_score."
+        return _Cause(("min_score",), "Searches with min_score match different documents", remedy)
+    if _COMPLEMENT.search(text):
+        remedy = "Where ~ meant the complement, use must_not, or exclude in an aggregation."
+        return _Cause(("~",), "Regular expressions with ~ match different documents", remedy)
+    if '"terminate_after"' in text:
+        remedy = "Do not rely on the total of a search with terminate_after."
+        return _Cause(("terminate_after",), "Searches with terminate_after have a different hit count", remedy)
+    return None
+
+
+def _describe_query(query: Query, names: Collection[str]) -> str:
+    """Return a short description of the query that contains none of its values."""
+    if query.label:
+        return query.label
+    if query.is_pipeline_simulation:
+        return f"the {query.objects[0]}" if query.objects else "an ingest pipeline"
+    if called := [one for one in query.objects if one.startswith(("stored script", "search template"))]:
+        return f"a search with the {called[0]}"
+    if query.endpoint[0] not in {"_search", "_count"}:
+        return "a search with a type in its path"
+    words = [one for one in dict.fromkeys(privacy.iter_json_keys(extract_query_shape(query))) if one not in names]
+    parts = [one for one in words if one not in _STRUCTURAL_KEYS and not one.startswith(HIDDEN)]
+    return f"a search with {', '.join(parts[:4])}" if parts else "a search"
+
+
+def _list_affected_fields(query: Query, seen: QueryDifference, names: Collection[str]) -> list[str]:
+    if query.field:
+        return [query.field]
+    found = (
+        re.findall(r"field \[([^\[\]]{1,200})\]", seen.said)
+        if query.is_write
+        else privacy.iter_json_keys(extract_query_shape(query))
+    )
+    return [one for one in found if one in names and one not in _STRUCTURAL_KEYS]
+
+
+def _build_finding(
+    cause: _Cause, group: Sequence[tuple[Query, QueryDifference]], names: Collection[str]
+) -> tuple[Difference, Example]:
+    query, seen = group[0]
+    words, remedy = _CHANGE_MESSAGES.get(seen.change, ("", ""))
+    if seen.change.breaks and (query.is_pipeline_simulation or query.creates_index):
+        words, remedy = _PIPELINE_FAILURE if query.is_pipeline_simulation else _TEMPLATE_FAILURE
+    labels = (one.label for one, _ in group if one.source is Source.GENERATED and not query.objects)
+    subject = next(labels, "") or _describe_query(query, names)
+    named = subject.split()[0] not in {"a", "an", "the"}  # query DSL keywords are not capitalized
+    located = [pair for pair in group if pair[0].source is not Source.GENERATED] or group
+    difference = Difference(
+        min((one.change for _, one in group), key=lambda change: change.rank),
+        cause.title or f"{subject if named else subject[0].upper() + subject[1:]} {words}",
+        seen.old,
+        ": ".join(filter(None, (seen.new, privacy.mask_values(seen.said, query, names)))),
+        cause.remedy or remedy,
+        format_query_shape(query),
+        dict(Counter(one.origin for one, _ in group)),
+        tuple(dict.fromkeys(index for one, _ in located for index in one.indices))[:_NAMES_MAX],
+        tuple(dict.fromkeys(field for one, its in located for field in _list_affected_fields(one, its, names)))[
+            :_NAMES_MAX
+        ],
+        tuple(sorted({one.line for one, _ in group if one.line}))[:_LINES_MAX],
+        tuple(dict.fromkeys(label for one, _ in group for label in one.objects))[:_LINES_MAX],
+        dict(Counter(one.source for one, _ in group)),
+        seen.is_score_change,
+    )
+    old, new = seen.values or (seen.old, ": ".join(filter(None, (seen.new, seen.said))))
+    body = json.dumps(query.body, ensure_ascii=False)[:_REQUEST_MAX]
+    return difference, Example(" ".join((build_query_request(query).method, build_query_path(query), body)), old, new)

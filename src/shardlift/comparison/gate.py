@@ -1,0 +1,39 @@
+"""Decides whether a comparison passes, given the findings that the operator has selected."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+
+from shardlift.errors import UsageError
+from shardlift.model.comparison import APPLICATION, Outcome, Source
+from shardlift.model.values import normalize_keyword
+from shardlift.model.values.names import format_name_suggestion
+from shardlift.text.formatting import pluralize
+
+_SELECTORS = ("application", *map(str, Source), "scores", "warnings")
+
+
+def parse_selectors(words: Iterable[str], field: str = "fail_on") -> tuple[str, ...]:
+    """Validate and deduplicate finding type selectors. Raise UsageError for an unknown one."""
+    selectors = tuple(dict.fromkeys(map(normalize_keyword, words)))
+    for selector in selectors:
+        if selector not in _SELECTORS:
+            remedy = f"{format_name_suggestion(selector, _SELECTORS)}choose from {', '.join(_SELECTORS)}"
+            raise UsageError(f"unknown finding type {selector[:40]!r}", field=field, value=selector[:40], remedy=remedy)
+    return selectors
+
+
+def list_gate_failures(selectors: Collection[str], outcome: Outcome) -> list[str]:
+    """Return the reasons why the comparison fails. If no source is selected, check the application's requests."""
+    sources = {one for one in Source if one in selectors}
+    total = outcome.sum_tallies(sources | APPLICATION if "application" in selectors or not sources else sources)
+    counts = {
+        "failed or returned different results": total.different,
+        "returned different scores": total.rescored * ("scores" in selectors),
+        "got a new warning or ran much slower": total.warned * ("warnings" in selectors),
+        "could not be compared": total.not_compared,
+    }
+    failures = [f"{pluralize(count, 'request')} {what}" for what, count in counts.items() if count]
+    if outcome.has_startup_failure:
+        failures.append("the target did not open all data in the sandbox")
+    return failures or ([] if total.compared else ["none of the selected requests ran"])

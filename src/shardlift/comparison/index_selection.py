@@ -1,0 +1,248 @@
+"""Selection of the indices and settings to copy for a comparison, and the host capacity that they need."""
+
+from __future__ import annotations
+
+import hashlib
+import itertools
+import json
+import re
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from shardlift.model import ClusterSettings, Observation, ObservedIndex
+from shardlift.model.comparison import IndexMetadata, Omission, Query, SandboxCapacity
+from shardlift.model.disk import get_low_watermark_headroom
+from shardlift.model.values.names import is_wildcard_match
+from shardlift.planning.advice.system_indices import is_system_index
+from shardlift.text.formatting import format_size
+
+MIB = 1 << 20
+SAMPLE_BYTES, SAMPLE_DOCUMENTS = 64 * MIB, 20_000
+"""The maximum size of the sample taken from one index."""
+INDICES_MAX, _SHARDS_MAX, _DATA_MAX = 40, 200, 5 << 30
+_PACKAGE_BYTES = 3 << 30  # the vendor's package plus its extracted files
+_HEAP_MIN_MIB, _HEAP_MAX_MIB, _MEMORY_PER_HEAP = 512, 1024, 3
+_RESERVED_DISK_FRACTION = (
+    0.02  # fraction of the disk; on the node's data disk, this is added to the low watermark's reserve
+)
+_NAMES_MAX = 100
+_STREAM = re.compile(r"\.ds-(.{1,255}?)(?:-\d{4}\.\d\d\.\d\d)?-\d{6}")
+_PLUGIN_LOGS = ("security-auditlog-", "top_queries-")
+_SHAPE_SETTINGS = (
+    "index.analysis.",
+    "index.similarity.",
+    "index.codec",
+    "index.version.created",
+    "index.sort.",
+    "index.mode",
+)
+_SAMPLE_SETTINGS = (
+    "index.analysis.", "index.similarity.", "index.codec", "index.sort.", "index.mode", "index.mapping.", "index.max_",
+    "index.query.", "index.knn", "index.highlight.", "index.analyze.", "index.percolator.", "index.routing_path",
+    "index.time_series.",
+)  # fmt: skip
+# A merge between the runs of the two versions would change scores and the order of tied hits.
+SANDBOX_INDEX_SETTINGS: Mapping[str, object] = {
+    "index.number_of_replicas": 0,
+    "index.auto_expand_replicas": "false",
+    "index.merge.policy.segments_per_tier": 1000,
+    "index.merge.policy.deletes_pct_allowed": 50,
+    "index.translog.durability": "async",
+    "index.refresh_interval": -1,
+}
+NOT_RESTORED = (
+    "index.routing.allocation.*", "index.lifecycle.*", "index.blocks.*", "index.*index_state_management*",
+    "index.*_pipeline", "index.*slowlog*", "index.write.wait_for_active_shards", "index.*_search_replicas",
+)  # fmt: skip
+
+
+def choose_heap_mib(room: SandboxCapacity) -> int:
+    """Return the sandbox's heap size in MiB. If possible, the sandbox uses at most half of the host's free memory."""
+    return max(_HEAP_MIN_MIB, min(_HEAP_MAX_MIB, room.memory_bytes // MIB // (2 * _MEMORY_PER_HEAP)))
+
+
+def compute_reserved_bytes(room: SandboxCapacity, settings: ClusterSettings) -> int:
+    """Return the bytes that a sandbox must leave free, so that the node's disk stays below its low watermark."""
+    low = (get_low_watermark_headroom(settings, room.disk_bytes) or room.disk_bytes // 5) if room.beside_data else 0
+    return low + int(room.disk_bytes * _RESERVED_DISK_FRACTION)
+
+
+def compute_disk_budget(room: SandboxCapacity, settings: ClusterSettings) -> int:
+    """Return the disk space available for index copies, in bytes."""
+    return room.free_bytes - compute_reserved_bytes(room, settings) - _PACKAGE_BYTES
+
+
+def describe_capacity_problem(room: SandboxCapacity, settings: ClusterSettings) -> str:
+    """Return why the host cannot fit a sandbox, or an empty string if it can."""
+    if room.problem:
+        return room.problem
+    if room.memory_bytes < (needed := _HEAP_MIN_MIB * _MEMORY_PER_HEAP * MIB):
+        return f"it has {format_size(room.memory_bytes)} of free memory, and the sandbox needs {format_size(needed)}"
+    if (missing := 4 * SAMPLE_BYTES - compute_disk_budget(room, settings)) > 0:
+        mark = ", to stay below the node's low watermark" * room.beside_data
+        return (
+            f"its disk at /var/lib has {format_size(room.free_bytes)} free, "
+            f"and the sandbox needs {format_size(missing)} more{mark}"
+        )
+    return ""
+
+
+def is_private_index(index: ObservedIndex) -> bool:
+    """Return whether the index holds internal data of the engine or a plugin.
+
+    OpenSearch marks few of these as system indices, but all their names start with a dot.
+    """
+    return is_system_index(index) or _get_logical_name(index.name).startswith(".")
+
+
+def get_shape_settings(index: IndexMetadata) -> dict[str, Any]:
+    """Return the index settings that affect query results."""
+    return {key: value for key, value in index.settings.items() if key.startswith(_SHAPE_SETTINGS)}
+
+
+def _get_logical_name(index: str) -> str:
+    """Return the data stream name for a backing index, or the index name otherwise."""
+    found = _STREAM.fullmatch(index)
+    return found[1] if found else index
+
+
+@dataclass(slots=True)
+class IndexCatalog:
+    """The indices that a comparison may copy.
+
+    `shapes` maps each index to a digest that is equal for indices that handle queries the same way.
+    """
+
+    shapes: dict[str, str] = field(default_factory=dict)
+    names: dict[str, set[str]] = field(default_factory=lambda: defaultdict(set))
+
+    def add(self, index: IndexMetadata) -> None:
+        settings = get_shape_settings(index)
+        mappings = {key: value for key, value in index.mappings.items() if key != "_meta"}
+        self.shapes[index.name] = hashlib.sha256(json.dumps([settings, mappings], sort_keys=True).encode()).hexdigest()
+        for name in (index.name, _get_logical_name(index.name), *index.aliases):
+            self.names[name].add(index.name)
+
+    def resolve_patterns(self, patterns: Sequence[str]) -> set[str]:
+        """Resolve index, alias and data stream patterns to index names. An empty list matches all indices."""
+        found: set[str] = set()
+        for pattern in patterns or ("*",):
+            plain = "*" if pattern == "_all" else pattern.removeprefix("-")
+            matching = [one for one in self.names if is_wildcard_match(one, plain)] if "*" in plain else [plain]
+            indices = {index for name in matching for index in self.names.get(name, ())}
+            found = found - indices if pattern.startswith("-") else found | indices
+        return found
+
+    def find_queried_indices(self, queries: Iterable[Query]) -> set[str]:
+        return {
+            index for names in {one.indices for one in queries if one.indices} for index in self.resolve_patterns(names)
+        }
+
+    def resolve_to_copies(self, patterns: Sequence[str], copied: Collection[str]) -> tuple[str, ...]:
+        """Resolve patterns to copied indices. An index that was not copied is replaced by one of the same shape."""
+        matched = self.resolve_patterns(patterns)
+        own = matched.intersection(copied)
+        lacking = {self.shapes[one] for one in matched} - {self.shapes[one] for one in own}
+        others = {self.shapes[one]: one for one in sorted(copied) if self.shapes[one] in lacking}
+        return tuple(sorted({*own, *others.values()}))
+
+
+@dataclass(frozen=True, slots=True)
+class IndexSelection:
+    """The indices selected for a comparison.
+
+    `whole`: the indices that fit the budget when fully restored from a snapshot.
+    `left_out`: the reason for each omitted index.
+    """
+
+    indices: tuple[str, ...]
+    whole: frozenset[str]
+    left_out: Mapping[str, str]
+
+
+def select_indices(
+    seen: Observation, catalogue: IndexCatalog, patterns: Sequence[str], asked: Collection[str], disk_bytes: int
+) -> IndexSelection:
+    """Select all indices that match `patterns`, or by default one index of each shape.
+
+    Indices in `asked`, which the operator's queries refer to, are preferred.
+    """
+    sizes = defaultdict[str, int](int)
+    for copy in seen.shards:
+        sizes[copy.index] += (copy.size_bytes or 0) * copy.primary
+    matched = catalogue.resolve_patterns(patterns)
+    left_out = (
+        {} if patterns else {one.name: reason for one in seen.indices if (reason := describe_index_exclusion(one))}
+    )
+    groups = defaultdict[str, list[str]](list)
+    for name in sorted(matched, reverse=True):
+        groups[name if patterns else catalogue.shapes[name]].append(name)
+    room = disk_bytes // 2 if patterns else min(disk_bytes // 2, _DATA_MAX)  # the engines need space to write too
+    share = room // max(1, min(len(groups), INDICES_MAX))
+
+    def rank_index(name: str) -> tuple[bool, bool, int]:
+        return name in asked, name in seen.backups and sizes[name] <= share, min(sizes[name], share)
+
+    best = [max(names, key=rank_index) for names in groups.values()]
+    left_out |= dict.fromkeys(matched.difference(best), "another index has the same shape")
+    chosen: list[str] = []
+    for name in sorted(_interleave_series(best), key=lambda one: one not in asked):
+        if len(chosen) < INDICES_MAX and room >= min(sizes[name], SAMPLE_BYTES):
+            chosen.append(name)
+            room -= min(sizes[name], SAMPLE_BYTES)
+        else:
+            left_out[name] = "the size budget is used up"
+    whole, shards = set(), _SHARDS_MAX
+    primaries = {one.name: one.primaries for one in seen.indices}
+    unknown = {copy.index for copy in seen.shards if copy.primary and copy.size_bytes is None}
+    for name in sorted((seen.backups.keys() & chosen) - unknown, key=sizes.__getitem__):
+        more = max(0, sizes[name] - SAMPLE_BYTES)
+        if more <= room and primaries[name] <= shards:
+            whole.add(name)
+            room, shards = room - more, shards - primaries[name]
+    return IndexSelection(tuple(chosen), frozenset(whole), left_out)
+
+
+def describe_index_exclusion(index: ObservedIndex, patterns: Sequence[str] = ()) -> str:
+    """Return why the index must not be copied, or an empty string. `patterns` is the value of `--indices`."""
+    if is_private_index(index):
+        return "system indices are never copied"
+    if index.name.startswith(_PLUGIN_LOGS) and not any(
+        one != "*" and is_wildcard_match(index.name, one) for one in patterns
+    ):
+        return "audit logs and query insights are not application data"
+    if index.closed:
+        return "it is closed"
+    return "it reads from a snapshot" if index.is_searchable_snapshot else ""
+
+
+def _interleave_series(names: Iterable[str]) -> list[str]:
+    """Interleave the index series, such as `logs-*`, newest index first.
+
+    Daily indices have many shapes, so one series could otherwise use up the budget.
+    """
+    series = defaultdict[str, list[str]](list)
+    for name in sorted(names, reverse=True):
+        series[re.split(r"\d", name, maxsplit=1)[0]].append(name)
+    return [name for turn in itertools.zip_longest(*reversed(series.values())) for name in turn if name is not None]
+
+
+def build_sample_index_body(index: IndexMetadata) -> dict[str, Any]:
+    """Build the create-index request body for a sample. The sample has two shards if the original has several."""
+    settings = {key: value for key, value in index.settings.items() if key.startswith(_SAMPLE_SETTINGS)}
+    shards = min(int(index.settings.get("index.number_of_shards", 1)), 2)
+    mappings = {key: value for key, value in index.mappings.items() if key != "_data_stream_timestamp"}
+    return {"settings": {**settings, **SANDBOX_INDEX_SETTINGS, "index.number_of_shards": shards}, "mappings": mappings}
+
+
+def group_omissions(reasons: Iterable[tuple[Any, str]]) -> tuple[Omission, ...]:
+    """Group names or line numbers by the reason for their omission. Line 0 is counted but not listed."""
+    groups = defaultdict[str, list[Any]](list)
+    for name, reason in sorted(reasons):
+        groups[str(reason)].append(name)
+    return tuple(
+        Omission(reason, len(names), tuple(dict.fromkeys(str(one) for one in names if one))[:_NAMES_MAX])
+        for reason, names in groups.items()
+    )

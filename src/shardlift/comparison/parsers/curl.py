@@ -1,0 +1,107 @@
+"""A parser for curl command lines."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from urllib.parse import quote
+
+from shardlift.comparison.parsers.entries import Skip
+from shardlift.comparison.parsers.shell import Word
+
+_SHORT_WITH_VALUE = re.compile(r"-[A-Za-z]{0,10}?([XdHuoEAbcemwxTFKD])([\s\S]*)")
+_WINDOWS_VARIABLE = re.compile(r"%(?![0-9A-Fa-f]{2})([A-Za-z_]\w{1,80})%")
+DATA_OPTIONS = frozenset({"-d", "--data", "--data-raw", "--data-binary", "--data-ascii", "--data-urlencode", "--json"})
+_LONG_WITH_VALUE = DATA_OPTIONS | {
+    "--request", "--url", "--header", "--user", "--output", "--cacert", "--capath", "--cert", "--key", "--pass",
+    "--cert-type", "--max-time", "--connect-timeout", "--retry", "--proxy", "--noproxy", "--resolve", "--write-out",
+    "--cookie", "--user-agent", "--referer", "--aws-sigv4", "--netrc-file", "--oauth2-bearer", "--upload-file",
+    "--url-query",
+}  # fmt: skip
+
+Options = Sequence[tuple[str, Word]]
+
+
+@dataclass(frozen=True, slots=True)
+class CurlRequest:
+    """A request parsed from a curl command.
+
+    `url` starts with a scheme or a variable. `problem` is the reason why the body is unknown.
+    """
+
+    method: str
+    url: str
+    body: str = ""
+    problem: Skip | None = None
+
+
+def parse_curl(words: Sequence[Word], standard_input: Word | None) -> list[CurlRequest]:
+    """Parse a curl command line, including the program name, into one request per URL."""
+    if words[0].text.endswith(".exe"):
+        words = [*map(_mark_windows_variables, words)]
+    options = [*_list_options(words[1:])]
+    candidates = [word for name, word in options if name == "--url"]
+    urls = (
+        [word for word in candidates if "/_" in word.text]
+        or [word for word in candidates if "/" in word.text or ":" in word.text][:1]
+        or [word for word in candidates if word.expands][:1]
+    )
+    if urls[1:]:  # options after `--next` apply only to some of the URLs
+        return [CurlRequest("GET", _add_scheme(url), problem=Skip.OTHER_COMMAND) for url in urls]
+    requests = [_build_request(_add_scheme(url), options, standard_input) for url in urls]
+    if requests and not requests[0].body and candidates[-1].expands and candidates[-1] is not urls[0]:
+        return [replace(requests[0], problem=Skip.VARIABLE)]  # such as "$@", which may add the body
+    return requests
+
+
+def _mark_windows_variables(word: Word) -> Word:
+    text, count = _WINDOWS_VARIABLE.subn(r"${\1}", word.text)
+    return Word(text, word.expands or bool(count))
+
+
+def _list_options(words: Sequence[Word]) -> Iterator[tuple[str, Word]]:
+    """Yield each option with its value. A positional argument is a `--url`."""
+    rest = iter(words)
+    for word in rest:
+        if word.text in _LONG_WITH_VALUE:
+            yield word.text, next(rest, Word(""))
+        elif (pair := word.text.partition("="))[0] in _LONG_WITH_VALUE:
+            yield pair[0], Word(pair[2], word.expands)
+        elif short := _SHORT_WITH_VALUE.fullmatch(word.text):
+            if "G" in word.text[: short.start(1)]:
+                yield "--get", word
+            yield f"-{short[1]}", Word(short[2], word.expands) if short[2] else next(rest, Word(""))
+        elif word.text.startswith("-"):
+            yield "--get" if "G" in word.text else word.text, word
+        else:
+            yield "--url", word
+
+
+def _add_scheme(word: Word) -> str:
+    url = _mark_windows_variables(word).text
+    return url if url.startswith(("${", "{{", "/")) or "://" in url.partition("?")[0] else f"http://{url}"
+
+
+def _build_request(url: str, options: Options, standard_input: Word | None) -> CurlRequest:
+    method = next((word.text for name, word in options if name in {"-X", "--request"} and not word.expands), "GET")
+    names = {name for name, _ in options}
+    data = [(name, word) for name, word in options if name in DATA_OPTIONS]
+    parameters = [(name, word) for name, word in options if name == "--url-query"]
+    if "--get" in names:
+        data, parameters = [], data + parameters
+    if [word.text for _, word in data] == ["@-"] and standard_input is not None:
+        data = [("--data", standard_input)]
+    if any(word.expands for _, word in data + parameters):
+        return CurlRequest(method, url, problem=Skip.VARIABLE)
+    if names & {"-T", "--upload-file"} or any("@" in _strip_content(name, word) for name, word in data + parameters):
+        return CurlRequest(method, url, problem=Skip.EXTERNAL_BODY)
+    if parameters:
+        pairs = (quote(x.text, "=", errors="replace") if "url" in name else x.text for name, x in parameters)
+        url += ("&" if "?" in url else "?") + "&".join(pairs)
+    return CurlRequest(method, url, "".join(word.text for _, word in data))
+
+
+def _strip_content(name: str, word: Word) -> str:
+    """Return the part of an option's value in which `@` refers to a file."""
+    return word.text.partition("=")[0] if "url" in name else word.text[:1]

@@ -1,0 +1,110 @@
+"""The entry types of a query file, and the reasons for skipping an entry."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Any
+
+FILE_BYTES_MAX = 700 << 10
+"""The maximum size of a query file, excluding slow log entries."""
+_DEPTH_MAX = 150  # the engines allow 30 nested `bool` queries, with three levels each
+
+
+class Skip(StrEnum):
+    """The reason why an entry is skipped. A reason never quotes the file's content."""
+
+    NOT_A_SEARCH = "not a search"
+    OTHER_BODY = "body of a request that is not a search"
+    OTHER_LOG = "log line that is not a search slow log entry"
+    DIRECTIVE = "template directive"
+    SHELL = "shell command that is not a search"
+    SAME_SHAPE = "enough slow log entries of this shape were kept"
+    SAMPLE_FULL = "the slow log has too many different shapes"
+    TRUNCATED = "truncated slow log entry"
+    INVALID_JSON = "invalid JSON"
+    INVALID_COMMAND = "curl command without a URL or a closing quote"
+    OTHER_COMMAND = "possible search that is not a curl command with one URL"
+    OTHER_PATH = "search with an unsupported path"
+    OTHER_LAYOUT = "slow log entry with an unsupported layout"
+    TOO_DEEP = f"nested more than {_DEPTH_MAX} levels deep"
+    UNRECOGNIZED = "not a request, JSON or a slow log entry"
+    NO_BODY = "no search follows this header"
+    VARIABLE = "contains an unresolved variable or template expression"
+    EXTERNAL_BODY = "the body comes from another file or from code"
+    OTHER_LANGUAGE = "SQL, PPL, EQL and ES|QL are not supported"
+
+
+HARMLESS = frozenset(
+    {
+        Skip.NOT_A_SEARCH,
+        Skip.OTHER_BODY,
+        Skip.OTHER_LOG,
+        Skip.DIRECTIVE,
+        Skip.SHELL,
+        Skip.SAME_SHAPE,
+    }
+)
+"""The skip reasons that cannot hide a query that the operator wanted to compare."""
+
+
+class JsonObject(dict[str, Any]):
+    """A JSON object that records the line on which it starts."""
+
+    line = 0
+
+
+@dataclass(frozen=True, slots=True)
+class JsonEntry:
+    """A parsed JSON value, or the reason (`problem`) why it cannot be used."""
+
+    line: int
+    value: Any = None
+    problem: Skip | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class RequestLine:
+    """An HTTP method and target. `bodies` is None if any body must be read from the following entries."""
+
+    line: int
+    method: str
+    target: str
+    bodies: Sequence[JsonEntry] | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class SkippedEntry:
+    line: int
+    reason: Skip
+
+
+def parse_json(text: str, line: int, object_lines: Sequence[int] = ()) -> JsonEntry:
+    """Parse one JSON value. `object_lines` lists the start line of each object, in the order in which they close."""
+    lines = iter(object_lines)
+
+    def attach_line_number(pairs: list[tuple[str, Any]]) -> JsonObject:
+        found = JsonObject(pairs)
+        found.line = next(lines, line)
+        return found
+
+    try:
+        value = json.loads(
+            text, strict=False, parse_constant=str, object_pairs_hook=attach_line_number if object_lines else None
+        )
+    except ValueError:
+        return JsonEntry(line, problem=Skip.INVALID_JSON)
+    except RecursionError:
+        return JsonEntry(line, problem=Skip.TOO_DEEP)
+    too_deep = text.count("{") + text.count("[") > _DEPTH_MAX and _is_too_deep(value)
+    return JsonEntry(line, problem=Skip.TOO_DEEP) if too_deep else JsonEntry(line, value)
+
+
+def _is_too_deep(value: Any) -> bool:
+    level = [value]
+    for _ in range(_DEPTH_MAX):
+        containers = [one.values() if isinstance(one, dict) else one for one in level if isinstance(one, dict | list)]
+        level = [inner for one in containers for inner in one]
+    return bool(level)

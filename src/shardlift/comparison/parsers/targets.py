@@ -1,0 +1,94 @@
+"""Classification of requests by method and URL. Only the listed read-only endpoints count as queries."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from urllib.parse import parse_qsl, unquote
+
+from shardlift.comparison.parsers.entries import Skip
+from shardlift.comparison.parsers.variables import PLACEHOLDER, has_path_variable
+from shardlift.model.comparison import Origin, Query
+
+_ENDPOINTS = {
+    ("_search",): ("_search",),
+    ("_async_search",): ("_search",),
+    ("_msearch",): ("_search",),
+    ("_count",): ("_count",),
+    ("_search", "template"): ("_search", "template"),
+    ("_msearch", "template"): ("_search", "template"),
+}
+_HOST = re.compile(rf"[^/?]{{1,100}}://[^/?]*|[^/:]{{1,300}}:\d{{1,5}}(?=/)|(?:{PLACEHOLDER}):(?:{PLACEHOLDER})(?=/)")
+_BASE = re.compile(rf"(?:{PLACEHOLDER})(?=/)")
+_SEARCH_API = re.compile(
+    r"(?<![A-Za-z0-9])_(?:(?:async|asynchronous|knn|rollup|fleet)_)?(?:m?search|count|sql|ppl|eql)(?![\w.])"
+)
+_OTHER_LANGUAGES = frozenset({"_sql", "_ppl", "_eql", "_query"})
+_READS_WITH_BODY = _OTHER_LANGUAGES | {
+    "_analyze", "_validate", "_explain", "explain", "_mget", "_termvectors", "_mtermvectors", "_rank_eval", "_render",
+    "_field_caps", "_terms_enum", "_execute", "_search", "_knn_search", "_pit", "_mvt", "_simulate",
+}  # fmt: skip
+_WRITES_WITHOUT_BODY = frozenset({"_refresh", "_flush", "_forcemerge", "_open", "_close", "_cache"})
+_DOCUMENT_WRITES = frozenset({"_doc", "_create", "_update"})
+
+
+def has_search_api_name(text: str) -> bool:
+    return bool(_SEARCH_API.search(text))
+
+
+@dataclass(frozen=True, slots=True)
+class RequestTarget:
+    method: str
+    path: tuple[str, ...]
+    params: Mapping[str, str]
+
+    @classmethod
+    def parse(cls, method: str, url: str) -> RequestTarget:
+        path, _, params = _remove_host(url).partition("?")
+        parts = tuple(unquote(one) for one in path.split("/") if one)
+        return cls(method.upper(), parts, dict(parse_qsl(params, keep_blank_values=True)))
+
+    @property
+    def can_have_body(self) -> bool:
+        if self.method in {"GET", "HEAD", "DELETE"}:
+            return "_count" in self.path or not _READS_WITH_BODY.isdisjoint(self.path)
+        return _WRITES_WITHOUT_BODY.isdisjoint(self.path)
+
+    @property
+    def is_document_write(self) -> bool:
+        return self.method in {"PUT", "POST"} and not _DOCUMENT_WRITES.isdisjoint(self.path)
+
+    def to_query(self, line: int) -> Query | Skip:
+        """Convert the target to a query with an empty body, or return the reason for skipping it."""
+        if self.method not in {"GET", "POST"}:
+            return Skip.NOT_A_SEARCH
+        if self.path[:2] == ("_ingest", "pipeline") and self.path[-1] == "_simulate" and not self.path[4:]:
+            return Query(Origin.FILE, (), {}, self.path, line=line)
+        tail = self.path[-2:] if self.path[-2:] in _ENDPOINTS else self.path[-1:]
+        index, *types = self.path[: -len(tail)] or ("",)
+        if tail not in _ENDPOINTS or types[1:]:
+            return self._get_skip_reason(ends_in_search=tail in _ENDPOINTS)
+        indices = tuple(filter(None, index.split(",")))
+        return Query(Origin.FILE, indices, {}, (*types, *_ENDPOINTS[tail]), self.params, line=line)
+
+    def _get_skip_reason(self, *, ends_in_search: bool) -> Skip:
+        last = self.path[-1] if self.path else ""
+        if not _OTHER_LANGUAGES.isdisjoint(self.path):
+            return Skip.OTHER_LANGUAGE
+        if ends_in_search:  # plugins have searches for their own objects, such as monitors
+            return Skip.NOT_A_SEARCH if self.path[0].startswith("_") else Skip.OTHER_PATH
+        if has_path_variable(last) and not any(one.startswith("_") and one != "_all" for one in self.path[:-1]):
+            return Skip.VARIABLE
+        proxied = self.params.get("path", "")  # set by the Kibana or Dashboards console
+        return Skip.OTHER_PATH if has_search_api_name(last) or has_search_api_name(proxied) else Skip.NOT_A_SEARCH
+
+
+def _remove_host(url: str) -> str:
+    """Strip the scheme and host from a URL. A leading variable is kept if it may contain the index name."""
+    if host := _HOST.match(url):
+        return url[host.end() :]
+    if not (base := _BASE.match(url)) or "index" in base[0].lower():
+        return url
+    rest = url[base.end() :]
+    return url if rest.startswith("/_") and not rest.startswith(("/_all", "/_ingest/", "/_plugins/")) else rest

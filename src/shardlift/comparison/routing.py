@@ -1,0 +1,86 @@
+"""Routing of application queries to the indices and filtered aliases in the sandbox."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable
+from dataclasses import replace
+from datetime import datetime
+from functools import cache
+
+from shardlift.comparison.application_queries import compute_shape_key, make_repeatable
+from shardlift.comparison.index_selection import IndexCatalog
+from shardlift.comparison.stored_objects import StoredObjects
+from shardlift.model.cluster_objects import Body
+from shardlift.model.comparison import Origin, Query
+
+_ALIASES_PER_SHAPE = 3  # some clusters have one for each tenant
+
+
+class QueryRouter:
+    """Rewrites queries to use the sandbox's indices and aliases.
+
+    `filters` maps each filtered alias to its filter for each copied index. None matches all documents.
+    """
+
+    def __init__(self, catalogue: IndexCatalog, copied: Collection[str], objects: StoredObjects, now: datetime) -> None:
+        self._resolve_patterns, self._objects, self._now = cache(catalogue.resolve_patterns), objects, now
+        self._resolve_to_copies = cache(lambda names: catalogue.resolve_to_copies(names, copied))
+        members = defaultdict[str, dict[str, Body | None]](dict)
+        # A copied index's own definition comes last, so that it overrides that of any index it substitutes for.
+        for owner, aliases in sorted(objects.cluster.aliases.items(), key=lambda pair: pair[0] in copied):
+            for alias, definition in aliases.items():
+                members[alias] |= dict.fromkeys(self._resolve_to_copies((owner,)), (definition or {}).get("filter"))
+        self.filters = {alias: found for alias, found in sorted(members.items()) if any(found.values())}
+
+    def route_query(self, query: Query) -> Query | None:
+        """Rewrite the query for the sandbox. Return None if none of its indices was copied."""
+        if query.is_pipeline_simulation:
+            return self._objects.attach_objects(query)
+        aliases = tuple(one for one in query.indices if one in self.filters)
+        others = tuple(one for one in query.indices if one not in self.filters)
+        if not (indices := (*aliases, *(self._resolve_to_copies(others) if others or not aliases else ()))):
+            return None
+        routed = replace(query, indices=indices, params={**self._get_default_pipeline_params(query), **query.params})
+        linked = self._objects.attach_objects(replace(routed, objects=tuple(map(format_alias_label, aliases))))
+        found = make_repeatable(linked, self._now)
+        volatile = any(
+            self._build_filter_query(one).volatile for alias in aliases for one in self.filters[alias].values()
+        )
+        return replace(found, volatile=found.volatile or volatile)
+
+    def choose_aliases(self, queries: Iterable[Query]) -> list[str]:
+        """Return the filtered aliases that these queries use, and a few others of each shape."""
+        used, shapes, chosen = {name for one in queries for name in one.indices}, Counter[str](), []
+        for alias, members in self.filters.items():
+            key = compute_shape_key(
+                replace(self._build_filter_query(next(filter(None, members.values()))), indices=tuple(members))
+            )
+            shapes[key] += 1
+            if alias in used or shapes[key] <= _ALIASES_PER_SHAPE:
+                chosen.append(alias)
+        return chosen
+
+    def build_alias_actions(self, alias: str) -> list[Body]:
+        filters = {
+            index: one and self._build_filter_query(one).body["query"] for index, one in self.filters[alias].items()
+        }
+        return [{"add": {"index": x, "alias": alias, **({"filter": one} if one else {})}} for x, one in filters.items()]
+
+    def _build_filter_query(self, clause: Body | None) -> Query:
+        return make_repeatable(Query(Origin.MADE, (), {"query": clause}), self._now)
+
+    def _get_default_pipeline_params(self, query: Query) -> dict[str, str]:
+        """Return the request parameter that applies the default search pipeline of the queried indices.
+
+        The copies have no default pipeline, so that a failing one cannot mask the results of generated queries.
+        """
+        if "_search" not in query.endpoint or "search_pipeline" in query.body or query.logged:
+            return {}
+        indices = self._resolve_patterns(query.indices)
+        found = {self._objects.get_index_setting(one, "index.search.default_pipeline") for one in indices} - {""}
+        return {"search_pipeline": found.pop()} if len(found) == 1 else {}
+
+
+def format_alias_label(name: str) -> str:
+    return f"filtered alias {name}"

@@ -1,0 +1,78 @@
+"""Pure parsers for the allocation decisions from `_cluster/allocation/explain` and `_cluster/reroute`.
+
+The parsers raise LookupError, TypeError or ValueError if the JSON has an unexpected structure.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+
+from shardlift.engine.parsers import Json
+from shardlift.model import Decision, Explanation, Move, MoveVerdict, ShardCopy
+
+_SETTING = re.compile(r"\[((?:cluster|index)\.routing\.allocation\.[\w.]{1,200})")
+_FILTER = re.compile(r'filters \[([\w.-]{1,200}):"[^"]{0,10000}"\]')
+
+
+def parse_explanation(copy: ShardCopy, body: Json) -> Explanation:
+    """Parse a `_cluster/allocation/explain` response.
+
+    If the shard copy can remain on its node, the result reports whether it can be rebalanced to another node.
+    """
+    can_move = body.get("can_move_to_other_node") or body.get("can_allocate") or body.get("can_rebalance_to_other_node")
+    decisions = tuple(_parse_decisions(body))
+    if can_move is None:
+        # The engine does not explain a copy in transit. A relocating copy can move, and an initializing one must be
+        # checked again later.
+        moving = body["current_state"] == "relocating"
+        can_move = "yes" if moving else "throttled"
+        decisions += (Decision("in_progress", "YES" if moving else "THROTTLE", body.get("explanation", "")),)
+    return Explanation(copy.index, copy.shard, copy.primary, can_move, decisions)
+
+
+def parse_move_verdicts(moves: Iterable[Move], body: Json) -> tuple[MoveVerdict, ...]:
+    """Parse a `_cluster/reroute?explain` response, which has one explanation per move, in request order."""
+    explanations = body.get("explanations", ())
+    return tuple(_parse_move_verdict(move, entry) for move, entry in zip(moves, explanations, strict=True))
+
+
+def _parse_move_verdict(move: Move, entry: Json) -> MoveVerdict:
+    decisions = tuple(_parse_decision(decision, move.target) for decision in entry["decisions"])
+    # THROTTLE only means "later", and the engine ignores it for an explicit move (MoveAllocationCommand).
+    return MoveVerdict(
+        move,
+        allowed=all(decision.verdict != "NO" for decision in decisions),
+        decisions=tuple(decision for decision in decisions if decision.verdict != "YES"),
+    )
+
+
+def _parse_decisions(body: Json) -> Iterator[Decision]:
+    """Yield the allocation decisions for the current node, the cluster and the other nodes, in that order.
+
+    The engine omits YES decisions.
+    """
+    current_node = body.get("current_node", {}).get("name")
+    for entry in body.get("can_remain_decisions", ()):
+        yield _parse_decision(entry, current_node)
+    for entry in body.get("can_rebalance_cluster_decisions", ()):
+        yield _parse_decision(entry, None)
+    for node in body.get("node_allocation_decisions", ()):
+        for entry in node.get("deciders", ()):
+            yield _parse_decision(entry, node["node_name"])
+
+
+def _parse_decision(entry: Json, node: str | None) -> Decision:
+    return Decision(entry["decider"], entry["decision"].upper(), entry["explanation"], node)
+
+
+def extract_blocking_setting(decision: Decision) -> str:
+    """Return the setting mentioned in an allocation decision, or an empty string.
+
+    If the decision lists several filters, return only their common prefix.
+    """
+    setting = _SETTING.search(decision.explanation)
+    if setting is None:
+        return ""
+    term = _FILTER.search(decision.explanation, setting.end()) if decision.decider == "filter" else None
+    return f"{setting[1]}.{term[1]}" if term else setting[1]

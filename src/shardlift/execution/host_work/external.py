@@ -1,0 +1,76 @@
+"""Shared logic for host operations that an operator or a host command performs.
+
+Shardlift verifies the result in the cluster instead of relying on what they report.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from shardlift.errors import EngineError, SameNameError
+from shardlift.execution.context import StepContext, StepResult
+from shardlift.model import ObservedNode, SubStep
+
+
+class ExternalOperations:
+    """Base class that leaves backup, configuration and plugins to whoever replaces the engine."""
+
+    async def backup(self, _ctx: StepContext) -> StepResult:
+        return StepResult("Left to the operator or the host command.")
+
+    restore = verify_plugins = finish = backup
+
+
+async def fetch_members_by_name(ctx: StepContext) -> Mapping[str, ObservedNode] | None:
+    """Return the cluster's nodes by name, or None if it is unreachable, which does not mean that a node is down."""
+    try:
+        return {member.name: member for member in await ctx.engine.fetch_nodes()}
+    except SameNameError:
+        raise
+    except EngineError:
+        return None
+
+
+def has_original_process_exited(ctx: StepContext, member: ObservedNode | None) -> bool:
+    """Return whether the process seen by the safety check has exited. A new one may already be running."""
+    return member is None or member.ephemeral_id != ctx.evidence_of(SubStep.SAFETY_CHECK).get("ephemeral_id")
+
+
+async def has_node_stopped(ctx: StepContext, members: Mapping[str, ObservedNode] | None) -> bool:
+    """Return whether the node has stopped.
+
+    During a full-cluster restart, there is no cluster left to confirm this. The node's later rejoin proves it.
+    """
+    if members is not None:
+        return has_original_process_exited(ctx, members.get(ctx.node.name))
+    name = ctx.node.name
+    return ctx.policy.downtime and (
+        not await ctx.engine.is_reachable(name) or await ctx.engine.is_in_other_cluster(name)
+    )
+
+
+async def check_node_rejoined(ctx: StepContext, member: ObservedNode | None) -> StepResult | None:
+    """Return the sub-step result if the node has rejoined as a new process with the target version, else None."""
+    if member is None or not has_original_process_exited(ctx, member):
+        return None
+    if (member.engine, member.version) != (ctx.image.engine, ctx.image.version):
+        return None
+    message = f"The node rejoined running {member.engine} {member.version}"
+    if ctx.plan.host is not None:
+        await ctx.relocate(_parse_host(member.address))
+    elif ctx.node.rest_url is not None:  # an adopted node may get a new address from DHCP or a new container
+        try:
+            place = (await ctx.engine.fetch_node_locations()).get(member.name)
+        except EngineError:
+            place = None
+        if place is None:  # it has not responded yet
+            return None
+        if (address := _parse_host(place[0])) not in {"", ctx.node.address}:
+            await ctx.relocate(address)
+            return StepResult(f"{message}, at {address} instead of {ctx.node.address}.")
+    return StepResult(f"{message}.")
+
+
+def _parse_host(address: str) -> str:
+    """Return the host of an address such as `node-1/10.0.0.1:9200`."""
+    return address.rpartition("/")[2].rpartition(":")[0].strip("[]")

@@ -1,0 +1,173 @@
+"""Automatic revert of a node to its old version, if it fails after its engine was replaced.
+
+An engine marks the data when it first opens it, and an older version then refuses to use it. The mark is not visible
+from outside, so Shardlift simply tries. If the old version refuses, the new one is reinstalled and the node needs
+manual repair.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+
+import structlog
+
+from shardlift.errors import DriverError
+from shardlift.execution.context import StepContext
+from shardlift.execution.nodes.versions import start_planned_version
+from shardlift.hosts.protocol import CannotRevertError, HostUnreachableError, RevertDriver
+from shardlift.model import EngineKind, NewHost, SubStep, Version
+
+_FIRST_STRICT_MAJOR = 8  # from this version, Elasticsearch refuses any older node in a cluster of newer ones
+_log = structlog.get_logger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class NodeRevertResult:
+    """The result of an attempt to revert a node.
+
+    `returned`: the node has rejoined the cluster with its old version.
+    `note`: an explanation for the operator.
+    """
+
+    returned: bool
+    note: str
+
+
+async def revert_failed_node(ctx: StepContext, failed: SubStep) -> NodeRevertResult | None:
+    """Try to restart a failed node with its old version. Returns None if that is unnecessary or unsupported.
+
+    May run twice: each part first checks whether its work is done. Never stops a node that is in the cluster.
+    """
+    if not SubStep.NODE_REPLACEMENT <= failed <= SubStep.CLUSTER_REJOIN or ctx.policy.is_operator_managed:
+        return None
+    if ctx.plan.host is not None:
+        return await _return_to_old_host(ctx, ctx.plan.host)
+    if not ctx.needs_replacement:
+        return await _restart_node(ctx) if failed is SubStep.NODE_REPLACEMENT else None
+    return await _revert_upgrade(ctx, ctx.hosts) if isinstance(ctx.hosts, RevertDriver) else None
+
+
+async def _revert_upgrade(ctx: StepContext, driver: RevertDriver) -> NodeRevertResult | None:
+    """Revert the node to the release that it ran before the upgrade, if that is still possible."""
+    name, target = ctx.node.name, (ctx.image.engine, ctx.image.version)
+    members = await _fetch_member_versions(ctx)
+    too_late = {version for other, version in members.items() if other != name} == {
+        target
+    } and _is_old_version_rejected(ctx)
+    if name not in members and not too_late and await ctx.driver.fetch_image_id(ctx.node) == ctx.node.image_id:
+        await _start_old_version(ctx)
+        members = await _fetch_member_versions(ctx)
+    if name in members and members[name] != target:
+        return NodeRevertResult(
+            returned=True, note=f"{name} was reverted to its old version; a retry upgrades it again"
+        )
+    # A hung node may be missing from the node list while its copies still count.
+    if name in members or any(copy.node == name for copy in await ctx.engine.fetch_shards()):
+        return None
+    if too_late:
+        return NodeRevertResult(
+            returned=False,
+            note=f"{name} cannot be reverted, because the other nodes run {ctx.image.reference} and do not accept an "
+            "older version",
+        )
+    return await _reinstall_old_version(ctx, driver)
+
+
+async def _restart_node(ctx: StepContext) -> NodeRevertResult:
+    """Start a stopped node with its unchanged release, and wait for it to join."""
+    name = ctx.node.name
+    try:
+        await start_planned_version(ctx, ctx.node)
+    except HostUnreachableError:
+        raise
+    except DriverError as error:
+        return NodeRevertResult(returned=False, note=f"{name} failed to restart: {error.message}")
+    if await _wait_for_join(ctx):
+        return NodeRevertResult(returned=True, note=f"{name} is running again; a retry starts over with this node")
+    return NodeRevertResult(returned=False, note=f"{name} started, but did not join the cluster")
+
+
+async def _return_to_old_host(ctx: StepContext, host: NewHost) -> NodeRevertResult | None:
+    """Restart a node on its old host, which is still intact, unless it is already in the cluster."""
+    # It may have joined from the new host under a different name, and received shard copies.
+    address = f"[{host.address}]:" if ":" in host.address else f"{host.address}:"
+    members = await ctx.engine.fetch_nodes()
+    names = {ctx.node.name, *(one.name for one in members if one.address.startswith(address))}
+    is_member = any(one.name in names for one in members) or any(
+        copy.node in names for copy in await ctx.engine.fetch_shards()
+    )
+    if is_member or host.model:
+        return None
+    old = replace(ctx.node, address=host.source)
+    if ctx.node.address != host.source:
+        ctx.check_lease()
+        await ctx.driver.stop(ctx.node, timeout_s=ctx.settings.stop_timeout_s)
+        await ctx.machine_driver.set_enabled(ctx.node, key=ctx.task_id, enabled=False)
+        await ctx.relocate(host.source)
+        await ctx.machine_driver.set_enabled(old, key=ctx.task_id, enabled=True)
+    result = await _restart_node(replace(ctx, node=old))
+    try:
+        await ctx.machine_driver.revert_seed_hosts(old, host, key=ctx.task_id)
+    except DriverError as error:
+        return replace(result, note=f"{result.note}; the seed hosts may still list {host.name}: {error.message}")
+    return result
+
+
+def _is_old_version_rejected(ctx: StepContext) -> bool:
+    """Return whether nodes of the new version refuse the old one. Most engines refuse only an older major."""
+    image = ctx.image
+    strict = image.engine is EngineKind.ELASTICSEARCH and image.version.major >= _FIRST_STRICT_MAJOR
+    return strict or image.engine is not ctx.cluster.engine or image.version.major > ctx.cluster.version.major
+
+
+async def _fetch_member_versions(ctx: StepContext) -> dict[str, tuple[EngineKind, Version]]:
+    return {member.name: (member.engine, member.version) for member in await ctx.engine.fetch_nodes()}
+
+
+async def _start_old_version(ctx: StepContext) -> None:
+    """Start the old version, which is still installed because the task failed early or the host rebooted."""
+    ctx.check_lease()
+    try:
+        await ctx.driver.start(ctx.node)
+        await _wait_for_join(ctx)
+    except HostUnreachableError:
+        raise
+    except DriverError as error:  # reinstalling may still help
+        _log.info("the old version failed to start", node=ctx.node.name, error=error.message)
+
+
+async def _reinstall_old_version(ctx: StepContext, driver: RevertDriver) -> NodeRevertResult:
+    """Reinstall the old version. If it does not start either, go back to the new one, which may just be slow."""
+    name, changed = ctx.node.name, True
+    ctx.check_lease()
+    try:
+        old = await driver.revert(ctx.node, key=ctx.task_id)
+        if await _wait_for_join(ctx):
+            return NodeRevertResult(returned=True, note=f"{name} was reverted to {old}; a retry upgrades it again")
+        has_exited = await ctx.hosts.find_process(ctx.node) is None
+        cause = (await ctx.hosts.explain_exit(ctx.node) if has_exited else "") or "it did not join"
+    except HostUnreachableError:
+        raise
+    except DriverError as error:
+        cause, changed = error.message, not isinstance(error, CannotRevertError)
+    note = f"{name} could not be reverted ({cause}), and needs manual repair"
+    ctx.check_lease()
+    try:
+        if changed:
+            await ctx.driver.stop(ctx.node, timeout_s=ctx.settings.stop_timeout_s)
+            await ctx.driver.switch_image(ctx.node, ctx.image, key=ctx.task_id, fresh_data=False)
+            await ctx.driver.restore_config(ctx.node, ctx.image, key=ctx.task_id)
+        await start_planned_version(ctx, ctx.node)
+    except DriverError as error:
+        note = f"{note}; {ctx.image.reference} also failed to start: {error.message}"
+    return NodeRevertResult(returned=False, note=note)
+
+
+async def _wait_for_join(ctx: StepContext) -> bool:
+    """Wait for the node to join the cluster. Returns False if its process exits or the boot timeout expires."""
+    async for _ in ctx.poll_until_timeout(ctx.settings.boot_timeout_s):
+        if any(member.name == ctx.node.name for member in await ctx.engine.fetch_nodes()):
+            return True
+        if await ctx.hosts.find_process(ctx.node) is None:
+            return False
+    return False

@@ -1,0 +1,139 @@
+"""Recovery from a failure during a full-cluster restart. It is automatic only if no write can be lost."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+
+from shardlift.errors import DriverError, EngineError
+from shardlift.execution.context import StepContext
+from shardlift.execution.downtime.state import FullRestartState
+from shardlift.execution.nodes.versions import WrongRollbackVersionError, start_planned_version, verify_rollback_data
+from shardlift.execution.procedures.procedure import RecoveryResult
+from shardlift.hosts.concurrency import map_concurrently
+from shardlift.model import NodePlan, RollbackData, SubStep, TaskKind, Version
+from shardlift.model.host_report import parse_version
+from shardlift.text.formatting import format_names
+from shardlift.text.remedy import advise
+
+_RESTARTED = "all nodes are running again unchanged; a retry starts over"
+
+
+async def recover_cluster(downtime: FullRestartState, ctx: StepContext, *, were_running: bool) -> RecoveryResult:
+    """Bring the nodes back up after a failed full-cluster restart, if no write can be lost. Safe to repeat.
+
+    `were_running`: all nodes were running before the task.
+    """
+    task = downtime.task
+    if (
+        task.policy.is_operator_managed
+        or task.plan.automatic
+        or downtime.get_step_start_time(SubStep.NODE_SHUTDOWN) is None
+    ):
+        return RecoveryResult()
+    if were_running and not downtime.has_changed_nodes and not downtime.get_finished_nodes(SubStep.PLUGIN_INSTALLATION):
+        return RecoveryResult(await _restart_unchanged_nodes(downtime, ctx) or (_RESTARTED,))
+    if task.kind is not TaskKind.UPGRADING:
+        return RecoveryResult()
+    if await _is_unchanged(downtime, ctx) and not await _restart_unchanged_nodes(downtime, ctx):
+        await downtime.journal.release_rollback_data()
+        return RecoveryResult((_RESTARTED,))
+    return await _decide_rollback(downtime, ctx)
+
+
+async def _is_unchanged(downtime: FullRestartState, ctx: StepContext) -> bool:
+    """Return whether the installation failed on every host before it changed anything."""
+    if downtime.get_finished_nodes(SubStep.NODE_REPLACEMENT):
+        return False
+    with suppress(DriverError):
+        return all(await map_concurrently(downtime.nodes, lambda node: ctx.driver.is_unchanged(node, key=ctx.task_id)))
+    return False
+
+
+async def _decide_rollback(downtime: FullRestartState, ctx: StepContext) -> RecoveryResult:
+    if downtime.task.plan.keeps is None or (kept := await downtime.journal.load_rollback_data()) is None:
+        return RecoveryResult(("there is no rollback data, so the old version can only be recovered from a snapshot",))
+    try:
+        reason = await _prepare_automatic_rollback(downtime, ctx, kept)
+    except WrongRollbackVersionError as error:
+        return RecoveryResult((f"there is no rollback, because {error.message}",))
+    except DriverError as error:
+        reason = error.message
+    if reason is None:
+        return RecoveryResult(
+            ("the new version accepted no writes, so all nodes are rolled back automatically",), rolls_back=True
+        )
+    manual = advise(
+        "a manual rollback (`shardlift task rollback {}`) loses all writes since the nodes stopped", ctx.cluster.name
+    )
+    return RecoveryResult((f"there is no automatic rollback, because {reason}", manual))
+
+
+async def _prepare_automatic_rollback(downtime: FullRestartState, ctx: StepContext, kept: RollbackData) -> str | None:
+    """Stop all nodes for an automatic rollback and return None, or return why a rollback could lose writes.
+
+    It is safe if no engine has opened a shard copy since the data was saved. Only the check after the stop is
+    conclusive. The earlier check avoids stopping a cluster that is serving clients.
+    """
+    driver, key, nodes = ctx.rollback_driver, ctx.task_id, downtime.nodes
+    written = "the cluster may have accepted writes"
+
+    async def is_data_untouched() -> bool:
+        return all(await map_concurrently(nodes, lambda node: driver.is_data_untouched(node, key=key)))
+
+    if downtime.get_finished_nodes(SubStep.CLUSTER_REJOIN) or await _has_master(ctx) or not await is_data_untouched():
+        return written
+    await map_concurrently(nodes, lambda node: verify_rollback_data(driver, node, key, kept.version))
+    running = await downtime.fetch_running_nodes()
+    ctx.check_lease()
+    await map_concurrently(nodes, lambda node: driver.stop(node, timeout_s=ctx.settings.stop_timeout_s))
+    if await is_data_untouched():
+        return None
+    await _start_nodes(ctx, {node.name: {ctx.image.version} for node in nodes if node.name in running})
+    return written
+
+
+async def _has_master(ctx: StepContext) -> bool:
+    with suppress(EngineError):
+        return await ctx.engine.fetch_elected_master() is not None
+    return False
+
+
+async def _restart_unchanged_nodes(downtime: FullRestartState, ctx: StepContext) -> tuple[str, ...]:
+    """Restart all nodes with their unchanged release, and return any problems."""
+    nodes = downtime.nodes
+    versions = {plan.name: _list_earlier_versions(downtime, ctx, plan) for plan in downtime.task.plan.nodes}
+    if problems := await _start_nodes(ctx, versions):
+        return problems
+    missing = list(downtime.task.total)
+    async for _ in ctx.poll_until_timeout(ctx.settings.boot_timeout_s):
+        with suppress(EngineError):
+            members = {member.name for member in await ctx.engine.fetch_nodes()}
+            missing = [node.name for node in nodes if node.name not in members]
+        if not missing:
+            for node in nodes:
+                await downtime.journal.record_node_revert(ctx.task_id, node.name)
+            return ()
+        with suppress(DriverError):
+            if len(await downtime.fetch_running_nodes()) < len(nodes):
+                break
+    return (f"Shardlift restarted all nodes, but {format_names(missing)} did not join the cluster",)
+
+
+def _list_earlier_versions(downtime: FullRestartState, ctx: StepContext, plan: NodePlan) -> set[Version]:
+    """Return the versions that the node may have run before the task. An interrupted rollback can leave either."""
+    before = parse_version(plan.from_version) or ctx.cluster.version
+    return {before} if downtime.task.kind is TaskKind.UPGRADING else {before, ctx.image.version}
+
+
+async def _start_nodes(ctx: StepContext, versions: Mapping[str, Collection[Version]]) -> tuple[str, ...]:
+    """Start each node whose host has one of its allowed versions, and return a message for each failure."""
+
+    async def start(name: str) -> str:
+        try:
+            await start_planned_version(ctx, ctx.cluster.get_node(name), versions[name])
+        except DriverError as error:
+            return f"{name} failed to restart: {error.message}"
+        return ""
+
+    return tuple(filter(None, await map_concurrently(versions, start)))

@@ -1,0 +1,41 @@
+"""Deletion of rollback data from the hosts once a rollback is no longer possible."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from shardlift.errors import DriverError
+from shardlift.hosts.concurrency import map_concurrently
+from shardlift.hosts.protocol import Hosts, RollbackDriver, require_capability
+from shardlift.model import Cluster, Node
+from shardlift.store.recovery_journal import RecoveryJournal
+from shardlift.store.scheduling import ROLLBACK_DATA
+
+
+async def delete_obsolete_rollback_data(journal: RecoveryJournal, hosts: Hosts, cluster: Cluster) -> tuple[str, ...]:
+    """Delete obsolete rollback data, and return a message for each host where that fails.
+
+    After a failure, the undo log entry stays open for the next attempt.
+    """
+
+    async def delete_from_host(key: str, node: Node) -> str:
+        journal.lease.check()
+        try:
+            await require_capability(hosts, RollbackDriver, "delete rollback data").delete_rollback_data(node, key=key)
+        except DriverError as error:
+            return f"the host of {node.name} still has rollback data: {error.message}"
+        return ""
+
+    left: list[str] = []
+    for change in await journal.list_unrestored_changes():
+        if change.kind != ROLLBACK_DATA or (
+            (kept := await journal.load_rollback_data()) is not None and kept.task_id == change.task_id
+        ):
+            continue
+        failed = [
+            line for line in await map_concurrently(cluster.nodes, partial(delete_from_host, change.task_id)) if line
+        ]
+        if not failed:
+            await journal.mark_change_restored(change.id, "")
+        left += failed
+    return tuple(left)

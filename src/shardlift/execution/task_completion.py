@@ -1,0 +1,169 @@
+"""The end of a task run: success, failure, abort, suspension, or the start of a recovery task."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+
+from shardlift.errors import DriverError, EngineError
+from shardlift.execution.cluster_settings import (
+    apply_final_zone_settings,
+    describe_empty_forced_zones,
+    restore_cluster_settings,
+)
+from shardlift.execution.context import SuspendedError
+from shardlift.execution.downtime.rollback import create_rollback_task
+from shardlift.execution.last_step import LastStep
+from shardlift.execution.nodes.new_hosts import write_forced_zones
+from shardlift.execution.nodes.spare_nodes import decommission_all_spares, describe_remaining_spares
+from shardlift.execution.procedures.procedure import Procedure
+from shardlift.execution.rejection.transition import start_canary_rejection
+from shardlift.execution.task_run import NewExecutorNeededError, StopRun
+from shardlift.model import SubStep, TaskKind, TaskStatus, WaitKind, describe_partial_progress, is_window_open
+from shardlift.model.task import describe_failure
+from shardlift.store.recovery_journal import RecoveryJournal
+
+
+class TaskFinisher:
+    """Cleans up after a task run and records its outcome.
+
+    The status is always written last, so each method is safe to repeat after a crash.
+    """
+
+    def __init__(self, procedure: Procedure) -> None:
+        self._procedure = procedure
+        self._run = run = procedure.run
+        self._context = run.context
+        self._task = run.task
+        self.last = LastStep.from_task(run.context.journal, run.task)
+
+    async def succeed(self) -> TaskStatus:
+        context, image, plan = self._context, self._context.image, self._task.plan
+        zones = await self._run.retry(lambda: apply_final_zone_settings(self._run.undo_log, context.engine, plan))
+        zones += await write_forced_zones(context, self._task)
+        notes = (
+            *zones,
+            *await self.remove_spare_nodes(),
+            *await self._restore_cluster(timeout_s=context.settings.rejoin_timeout_s),
+        )
+        with suppress(EngineError):  # only for statistics
+            await self._run.record_recoveries()
+        notes += await self._procedure.finish()
+        await context.journal.end_task(
+            self._task.id,
+            TaskStatus.SUCCESS,
+            "; ".join(notes) or None,
+            context.clock.now(),
+            cluster_image=(image.id, str(image.engine), str(image.version)),
+            last_step=self.last.result,
+        )
+        return TaskStatus.SUCCESS
+
+    async def start_rejection(self) -> TaskStatus:
+        if not await start_canary_rejection(self._context, self._task):
+            raise NewExecutorNeededError
+        return TaskStatus.FAILED
+
+    async def fail(self, stop: StopRun) -> TaskStatus:
+        if self._task.policy.canary and (await self._context.journal.load_control_state(self._task.id)).rejected:
+            return await self.start_rejection()
+        context, message = self._context, describe_failure(stop.node, stop.step, stop.step.title, stop.message)
+        recovery = await self._procedure.recover(stop)
+        if recovery.rolls_back:
+            version, at = str(context.image.version), context.clock.now()
+            rollback = create_rollback_task(self._task, context.cluster, version, at, automatic=True)
+            await RecoveryJournal.from_journal(context.journal).start_recovery(
+                rollback, "; ".join((message, *recovery.notes))
+            )
+            return TaskStatus.FAILED
+        notes = (
+            *recovery.notes,
+            *await self._restore_cluster(timeout_s=0),
+            *await describe_remaining_spares(self._run.undo_log),
+        )
+        notes += await self._procedure.describe_leftovers()
+        aborting = (await self._context.journal.load_control_state(self._task.id)).aborting
+        if aborting and (done := self._run.list_finished_nodes()):
+            details = describe_partial_progress(self._task, done, self._context.image)
+            return await self._record_final_status(TaskStatus.PARTIAL_FAILED, message, details, *notes)
+        return await self._record_final_status(TaskStatus.FAILED, message, *notes)
+
+    async def abort(self, active_nodes: Sequence[str]) -> TaskStatus:
+        """Clean up and end an aborted task. The given nodes had started their sub-steps, but are still unchanged."""
+        await self._procedure.abort()
+        notes = *await self.remove_spare_nodes(), *await self._restore_cluster(timeout_s=0)
+        for name in active_nodes:
+            await self._context.journal.record_node_revert(self._task.id, name)
+        done = self._run.list_finished_nodes()
+        details = [f"aborted on request: {describe_partial_progress(self._task, done, self._context.image)}"]
+        if keys := await self._context.journal.list_restored_settings(self._task.id):
+            details.append(f"settings restored: {', '.join(keys)}")
+        details += () if done else await self._procedure.describe_leftovers()
+        details += describe_empty_forced_zones(self._task.plan, self._context.cluster.nodes, done)
+        if done and self._task.kind is TaskKind.UPGRADING:
+            details.append("the cluster runs two versions until you upgrade the remaining nodes")
+        return await self._record_final_status(
+            TaskStatus.PARTIAL_FAILED if done else TaskStatus.FAILED, *details, *notes
+        )
+
+    async def suspend(self, suspended: SuspendedError) -> TaskStatus:
+        if not any(row.begin for row in self._run.rows.values()):
+            # No node has started, so none of our settings are needed. An earlier run may have left some.
+            await self._restore_cluster(timeout_s=0)
+        await self._run.undo_log.resume_jobs()
+        journal, task_id = self._context.journal, self._task.id
+        await journal.mark_idle(task_id, suspended.waits, pause=suspended.pause)
+        windows = (await journal.load_control_state(task_id)).policy.windows
+        if suspended.waits.kind is WaitKind.WINDOW and is_window_open(windows, self._context.clock.now()):
+            await journal.mark_active(task_id)  # the windows were changed in the meantime
+        return TaskStatus.RUNNING
+
+    async def _record_final_status(self, status: TaskStatus, *details: str) -> TaskStatus:
+        at = self._context.clock.now()
+        await self._context.journal.end_task(self._task.id, status, "; ".join(details), at, last_step=self.last.result)
+        return status
+
+    async def remove_spare_nodes(self) -> tuple[str, ...]:
+        """Evacuate and remove all spare nodes. Return a line for each that has to stay, with the reason."""
+        ctx = self._procedure.create_context(self._task.plan.nodes[0], SubStep.DATA_MIGRATION)
+        if not await ctx.undo_log.list_spare_nodes():
+            return ()
+
+        async def decommission() -> tuple[str, ...]:
+            await self._run.apply_cluster_settings()
+            await ctx.hosts.prepare_image(ctx.image)
+            return await decommission_all_spares(ctx)
+
+        await self.last.report_spare_node_wait("the spare node to be evacuated, so that Shardlift can remove it")
+        try:
+            notes = await self._run.retry(decommission)
+        except (EngineError, DriverError) as error:
+            notes = (f"a spare node remains, because Shardlift could not remove it yet: {error.message}",)
+        await self.last.report_spare_node_wait(None)
+        return notes
+
+    async def _restore_cluster(self, *, timeout_s: float) -> tuple[str, ...]:
+        """Restore the cluster settings and the load balancer.
+
+        Changes that cannot be reverted stay in the undo log, and the runner retries them.
+        """
+        context = self._context
+        restore = partial(
+            restore_cluster_settings,
+            self._run.undo_log,
+            context.engine,
+            context.clock,
+            timeout_s,
+            self.last.report_wait,
+        )
+        try:
+            notes = await self._run.retry(partial(restore, balancing=self._task.plan.balancing))
+        except EngineError as error:
+            notes = (f"the settings are not restored yet ({error.message}); Shardlift will retry",)
+        if removed := await context.journal.list_archived_settings(self._task.id):
+            notes += (f"removed cluster settings that the new version does not support: {', '.join(removed)}",)
+        try:
+            return *notes, *await self._run.retry(context.load_balancer.restore_all_nodes)
+        except EngineError as error:
+            return *notes, f"nodes are not back in the load balancer yet ({error.message}); Shardlift will retry"

@@ -1,0 +1,81 @@
+"""Saving and restoring of rollback data through the host agent (see `shell/kept.sh`)."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Collection, Mapping
+
+from shardlift.config.state_dir import validate_path_component
+from shardlift.errors import DriverError
+from shardlift.hosts.activity import track_activity
+from shardlift.hosts.agent.driver import AgentDriver
+from shardlift.hosts.agent.node import AgentResponse, make_running_version_args
+from shardlift.hosts.concurrency import map_concurrently
+from shardlift.hosts.protocol import HostUnreachableError, RollbackDriver
+from shardlift.model import Node, Version
+from shardlift.model.host_report import parse_version
+
+_CHECK_TIMEOUT_S = 600.0
+_OPERATION_TIMEOUT_S = 3600.0
+
+
+class AgentRollbackDriver(AgentDriver, RollbackDriver):
+    """A `RollbackDriver` for both systemd units and local nodes."""
+
+    async def check_rollback_support(self, nodes: Collection[Node]) -> Mapping[str, str]:
+        async def find_problem(node: Node) -> str:
+            try:
+                with track_activity(node.name, "checking that it can store rollback data"):
+                    args = (
+                        *make_running_version_args(await self.find_replaced_version(node)),
+                        "keepable",
+                        self.get_unit(node),
+                    )
+                    self._require_package(await self.get_agent(node).run_verb(*args, timeout_s=_CHECK_TIMEOUT_S))
+            except HostUnreachableError:
+                raise
+            except DriverError as error:
+                return error.explanation.removeprefix(f"{self.get_agent(node).host.name}: ")
+            return ""
+
+        return {
+            node.name: text
+            for node, text in zip(nodes, await map_concurrently(nodes, find_problem), strict=True)
+            if text
+        }
+
+    def _require_package(self, answer: AgentResponse) -> None:
+        """Raise DriverError if the host lacks its current package and Shardlift cannot upload it."""
+
+    async def save_rollback_release(self, node: Node, *, key: str) -> None:
+        await self._run_rollback_verb("keep", key, node, "release")
+
+    async def save_rollback_data(self, node: Node, *, key: str) -> int:
+        return int((await self._run_rollback_verb("keep", key, node, "data")).get_value("bytes"))
+
+    async def verify_rollback_data(self, node: Node, *, key: str) -> Version | None:
+        return parse_version((await self._run_rollback_verb("verify", key, node)).get_value("version"))
+
+    async def is_data_untouched(self, node: Node, *, key: str) -> bool:
+        return (await self._run_rollback_verb("untouched", key, node)).get_value("untouched") == "yes"
+
+    async def restore_rollback_data(self, node: Node, *, key: str, attempt: str) -> None:
+        args = ("return", key, node, hashlib.sha256(attempt.encode()).hexdigest())
+        try:
+            await self._run_rollback_verb(*args)
+        except HostUnreachableError:  # the installation may have used up the retry period that allows for a reboot
+            await self._run_rollback_verb(*args)
+
+    async def delete_rollback_data(self, node: Node, *, key: str) -> None:
+        await self._run_rollback_verb("free", key, node)
+
+    async def _run_rollback_verb(
+        self, verb: str, key: str, node: Node, *words: str, running: str = ""
+    ) -> AgentResponse:
+        call = (*make_running_version_args(running), verb, make_rollback_key(key, node), self.get_unit(node), *words)
+        return await self.get_agent(node).run_verb(*call, timeout_s=_OPERATION_TIMEOUT_S)
+
+
+def make_rollback_key(key: str, node: Node) -> str:
+    """Return the key of a node's rollback data. It depends on the node ID, so nodes never get each other's files."""
+    return f"{validate_path_component(key, 'key')}-{hashlib.sha256(node.id.encode()).hexdigest()[:8]}"

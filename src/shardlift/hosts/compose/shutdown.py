@@ -1,0 +1,79 @@
+"""Graceful shutdown of a service's containers.
+
+Docker signals only process 1. If a shell started the engine without `exec`, the engine never receives the signal and is
+killed. The entrypoints of OpenSearch 1.3.7 to 1.3.16 and 2.5 to 2.14 do this, as do many custom commands.
+"""
+
+from __future__ import annotations
+
+import re
+
+from shardlift.hosts.agent.node import get_loop_time
+from shardlift.hosts.compose.docker import Docker
+from shardlift.hosts.protocol import StopResult
+from shardlift.system.deadlines import STOP_CHECK_VALID_S
+from shardlift.system.pausing import limit_pause
+
+_KILLED = 137
+# Prints the ID, parent and kind of each process. The root mount excludes containers that share the namespace.
+_LIST_PROCESSES = r"""exec 2>/dev/null
+read -r own </proc/self/mountinfo
+for process in /proc/[0-9]*; do
+    read -r root <$process/mountinfo && test "$root" = "$own" && read -r stat <$process/stat || continue
+    kind=
+    while IFS= read -r -d '' word; do
+        case $kind:$word in
+        :sh | :bash | :*/sh | :*/bash | :*/dash) kind=shell ;;
+        :*) kind=other ;;
+        other:-Des.path.home=* | other:-Dopensearch.path.home=*) kind=engine ;;
+        engine:*.PerformanceAnalyzerApp) kind=agent ;;
+        esac
+    done <$process/cmdline
+    set -- ${stat##*) }
+    echo "${process#/proc/} $2 $kind"
+done"""
+_TERMINATE = 'kill "$@"; while test $SECONDS -lt "$0" && kill -0 "$@"; do sleep 0.2; done'
+# `docker kill` suspends the restart policy, with any signal unless the container has its own stop signal. SIGCONT has
+# no other effect, whereas SIGTERM can end the shell, and the container with it.
+_STOP_ENGINE = """script=$1 container=$2 && shift 2
+signal=$(docker inspect --format '{{.Config.StopSignal}}' "$container" 2>/dev/null)
+docker kill --signal "${signal:-CONT}" "$container" && docker exec "$container" bash -c "$script" "$@"
+"""
+_STOP = 'docker stop -t "$0" "$@" >/dev/null && docker inspect --format "{{.State.ExitCode}}" "$@"'
+_SHELL_EXIT_S = 5
+
+
+async def stop_service(docker: Docker, service: str, timeout_s: float) -> StopResult:
+    started_s = get_loop_time()
+    with limit_pause(STOP_CHECK_VALID_S):
+        active = [one.id for one in await docker.list_services(service) if one.is_active]
+        wrapped = {one: pids for one in active if timeout_s and (pids := await _find_wrapped_engines(docker, one))}
+    if not active:
+        return StopResult(already=True, killed=False, took_s=get_loop_time() - started_s)
+    for container, pids in wrapped.items():  # this fails when the container exits, so only `docker stop` counts
+        argv = ("sh", "-c", _STOP_ENGINE, "sh", _TERMINATE, container, f"{timeout_s:.0f}", *pids)
+        await docker.run_unchecked(argv, timeout_s=timeout_s + 60)
+    left_s = max(timeout_s - (get_loop_time() - started_s), _SHELL_EXIT_S) if wrapped else timeout_s
+    codes = await docker.run(
+        "sh", "-c", _STOP, f"{left_s:.0f}", *active, action=f"stop {service}", timeout_s=left_s + 60
+    )
+    return StopResult(already=False, killed=_KILLED in map(int, codes.split()), took_s=get_loop_time() - started_s)
+
+
+async def _find_wrapped_engines(docker: Docker, container: str) -> list[str]:
+    result = await docker.run_unchecked(("docker", "exec", container, "bash", "-c", _LIST_PROCESSES))
+    return select_wrapped_engines(result.stdout.decode(errors="replace"))
+
+
+def select_wrapped_engines(listing: str) -> list[str]:
+    """Return the PIDs of engine processes started by a shell, except servers that Elasticsearch's launcher stops."""
+    processes = {pid: (parent, kind) for pid, parent, kind in re.findall(r"(?m)^(\d+) (\d+) (\w+)$", listing)}
+
+    def list_ancestor_kinds(pid: str) -> set[str]:
+        kinds: dict[str, str] = {}
+        while (pid := processes[pid][0]) in processes and pid not in kinds:
+            kinds[pid] = processes[pid][1]
+        return set(kinds.values())
+
+    engines = [pid for pid, (_, kind) in processes.items() if kind == "engine"]
+    return [pid for pid in engines if list_ancestor_kinds(pid) & {"shell", "engine"} == {"shell"}]

@@ -1,0 +1,247 @@
+"""A single node's move to another host: its new configuration, the host checks and the file transfer."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import re
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
+from pathlib import Path, PurePosixPath
+from tempfile import TemporaryDirectory
+from urllib.parse import urlsplit
+
+from cryptography import x509
+
+from shardlift.errors import DriverError
+from shardlift.hosts.agent.moves import ARCHIVE_PART_BYTES, Footprint, NodeArchive, Row
+from shardlift.hosts.configuration.moved_settings import (
+    ATTRIBUTE,
+    HOSTS_FILE,
+    NodeDestination,
+    extract_host_names,
+    rewrite_for_move,
+)
+from shardlift.hosts.configuration.yaml_settings import SettingsFile
+from shardlift.hosts.relocation.archive_sanitizer import sanitize_archive
+from shardlift.hosts.relocation.node_certificates import (
+    HTTP,
+    LayerCertificate,
+    TlsPeers,
+    check_node_certificates,
+    decode_certificate,
+    get_certificate_files,
+    list_identity_files,
+)
+from shardlift.hosts.relocation.spare_host_checks import (
+    build_spare_host_queries,
+    check_spare_host,
+    make_blocker,
+    make_warning,
+)
+from shardlift.hosts.ssh.systemd_driver import SystemdDriver
+from shardlift.images.archive import compute_file_sha256
+from shardlift.model import Access, Finding, NewHost, Node
+from shardlift.text.formatting import format_names
+from shardlift.text.quoting import quote_name
+
+Files = dict[str, bytes]
+"""A node's files that contain host names: its settings file and, if present, `HOSTS_FILE`."""
+
+
+def replace_address(node: Node, address: str) -> Node:
+    """Return a copy of the node with a different address."""
+    return replace(node, address=address)
+
+
+async def read_host_config_files(hosts: SystemdDriver, node: Node) -> Files:
+    found = {name: await hosts.read_config_file(node, name) for name in (*hosts.list_settings_files(node), HOSTS_FILE)}
+    return {name: content for name, content in found.items() if content is not None}
+
+
+def list_url_hosts(access: Access | None) -> frozenset[str]:
+    """Return the host names and addresses that Shardlift uses to connect to the cluster."""
+    return frozenset(urlsplit(url).hostname or "" for url in (access.urls if access else ()))
+
+
+async def map_host_names(
+    hosts: SystemdDriver, old: str, new: str, witness: Node, called: Collection[str]
+) -> dict[str, str]:
+    """Map the old host's address and names to those of the new host.
+
+    Each name maps to a name of the same form (short or qualified) that the host of `witness` can resolve, or else to
+    the address. The old host can be down, unless `witness` runs on it.
+    """
+    used = {
+        name
+        for file, own in (await read_host_config_files(hosts, witness)).items()
+        for name in extract_host_names(own, file)
+    }
+    used |= {name for name in called if re.match(r"[A-Za-z][^:]*$", name)}
+    new_report = await hosts.get_agent(replace_address(witness, new)).inspect_spare_host(
+        witness.address, "/", (("name", name) for name in sorted(used))
+    )
+    witness_report = await hosts.get_agent(witness).inspect_spare_host(
+        new, "/", (("name", name) for name in new_report.names)
+    )
+    old_names = {name for name, address in new_report.resolves if address == old}
+    old_names |= {*witness_report.names} - {"localhost", *new_report.names} if witness.address == old else set()
+    known = [name for name in new_report.names if (name, new) in witness_report.resolves]
+
+    def choose_new_name(name: str) -> str:
+        return min(known, key=lambda one: ("." in one) != ("." in name), default=new)
+
+    return {name: choose_new_name(name) for name in sorted(old_names)} | {old: new}
+
+
+@dataclass(frozen=True, slots=True)
+class NodeMove:
+    """The move of one node to a new host.
+
+    `model`: the node whose files are copied, which is the moving node itself unless its host is down. `files`: that
+    node's current files. `names`: maps the old host's address and names to the new ones.
+    """
+
+    hosts: SystemdDriver
+    node: Node
+    model: Node
+    host: NewHost
+    files: Files
+    names: Mapping[str, str]
+    arrival: NodeDestination
+    access: Access | None
+
+    @classmethod
+    async def from_hosts(
+        cls, hosts: SystemdDriver, node: Node, host: NewHost, zone: str | None, *, model: Node, access: Access | None
+    ) -> NodeMove:
+        """Read the files and host names needed for a move. `zone` is the new zone, or None to keep the current one."""
+        files, names = await read_host_config_files(hosts, model), host.name_map
+        listens = names
+        if host.model or not host.names:
+            listens = await map_host_names(hosts, model.address, host.address, model, list_url_hosts(access))
+        zone = zone or node.zone
+        arrival = NodeDestination(node.name, listens, host.zone_attribute, "" if zone == model.zone else zone)
+        move = cls(hosts, node, model, host, files, names if host.model else listens, arrival, access)
+        if not host.zone_attribute:  # the plan of an older release
+            found = (name for name, one in move.settings.settings.items() if one.words == (model.zone,))
+            attribute = next((name.removeprefix(ATTRIBUTE) for name in found if name.startswith(ATTRIBUTE)), "")
+            move = replace(move, arrival=replace(arrival, attribute=attribute, zone=arrival.zone if attribute else ""))
+        return move
+
+    @property
+    def settings(self) -> SettingsFile:
+        (name,) = self.hosts.list_settings_files(self.node)
+        return SettingsFile(self.files.get(name, b""), name)
+
+    @property
+    def new_files(self) -> Files:
+        """The node's files, rewritten for its new host."""
+        return {name: rewrite_for_move(content, name, self.names, self.arrival) for name, content in self.files.items()}
+
+    async def fetch_footprint(self) -> Footprint:
+        model, queries = self.model, list[Row]()
+        address = f"[{model.address}]" if ":" in model.address else model.address
+        for layer, file in get_certificate_files(self.settings).items():
+            queries.append(
+                ("certificate", file, f"{address}:{model.http_port if layer == HTTP else model.transport_port}")
+            )
+        return await self.hosts.get_agent(model).fetch_footprint(
+            self.hosts.get_unit(model), [*queries, ("mentions", model.address)]
+        )
+
+    async def check_new_host(
+        self, old: Footprint, nodes: Mapping[str, SettingsFile], served: Mapping[int, str] | None = None
+    ) -> tuple[Finding, ...]:
+        """Return findings about the node's new host.
+
+        `nodes`: the settings of all nodes, by name. `served`: the certificates that a copy of the node served there, by
+        port; available once the host has the node's files.
+        """
+        name, host = self.node.name, self.host.name
+        new = await self.hosts.get_agent(replace_address(self.node, self.host.address)).inspect_spare_host(
+            self.model.address, "/", build_spare_host_queries(old)
+        )
+        if served is not None:  # by now the agent has verified whose data this is
+            new = replace(new, paths={path: replace(one, filled=False) for path, one in new.paths.items()})
+        layers = []
+        for layer, file in get_certificate_files(self.settings).items():
+            path, present = old.certificates.get(file, (file, ""))
+            port = self.node.http_port if layer == HTTP else self.node.transport_port
+            future = (served or {}).get(port) or new.certificates.get(path, present)
+            layers.append(LayerCertificate(layer, path, decode_certificate(present), decode_certificate(future)))
+        refused = check_node_certificates(name, host, layers, self._build_tls_peers(nodes), datetime.now(UTC))
+        return *check_spare_host(name, host, old, new), *self._check_stale_references(old), *refused
+
+    def _build_tls_peers(self, nodes: Mapping[str, SettingsFile]) -> TlsPeers:
+        access = self.access
+        checks = access is not None and not access.unverified and access.fingerprint is None
+        pinned = x509.load_pem_x509_certificate(access.pinned_pem.encode()) if access and access.pinned_pem else None
+        return TlsPeers(self.arrival.listens, list_url_hosts(access) if checks else (), pinned, self.settings, nodes)
+
+    def _check_stale_references(self, old: Footprint) -> list[Finding]:
+        """Return findings for the old zone or address in places that Shardlift does not rewrite."""
+        found, name, host, settings = [], quote_name(self.model.name), self.host.name, self.settings
+        setting = ATTRIBUTE + self.arrival.attribute
+        if self.arrival.zone and self.model.zone and setting not in settings.settings:
+            reason, evidence = f"Shardlift cannot change the zone of {name}", f"{settings.name} has no {setting}"
+            found.append(
+                make_blocker(host, reason, evidence, "move that setting from the unit's command line to this file")
+            )
+        if files := [path for path in old.mentions if PurePosixPath(path).name not in self.files]:
+            reason = f"{format_names(files)} of {name} will still contain the address {self.model.address}"
+            found.append(
+                make_warning(
+                    host,
+                    reason,
+                    f"Shardlift changes only {format_names([*self.files])}",
+                    "check whether the old address matters there",
+                )
+            )
+        return found
+
+    async def install_on_new_host(self, key: str) -> None:
+        """Install the node's release and files on the new host, skipping archives that are already staged."""
+        hosts, model, moved = self.hosts, self.model, replace_address(self.node, self.host.address)
+        release = hosts.get_release(self.node)
+        package, version = str(release.engine), str(release.version)
+        await hosts.stage_package(
+            moved, (await hosts.get_agent(model).fetch_installed_package(hosts.get_unit(model))).kind, package, version
+        )
+        facts, archives = await hosts.get_agent(model).pack_node_files(key, hosts.get_unit(model))
+        rows, staged = list(facts), await hosts.get_agent(moved).list_staged_files(package, version)
+        for archive in archives:
+            replaced = self.new_files if archive.kind == "config" else {}
+            file = "piece-" + hashlib.sha256(repr((archive.sha256, replaced)).encode()).hexdigest()[:40]
+            rows.append(("piece", archive.kind, archive.name if archive.kind in {"plugins", "bin"} else "-", file))
+            if file not in staged:
+                with TemporaryDirectory(prefix="shardlift-piece-") as directory:  # only this user can enter it
+                    downloaded, sanitized = Path(directory, "made"), Path(directory, "sent")
+                    await self._download_archive(key, archive, downloaded)
+                    await asyncio.to_thread(sanitize_archive, downloaded, sanitized, replaced)
+                    await hosts.upload_file(moved, (package, version, file), sanitized)
+        config = next(row[1] for row in facts if row[0] == "config")
+        key_files = (PurePosixPath(config, file) for file in list_identity_files(self.settings))
+        rows += [
+            ("own", str(one.relative_to(config)))
+            for one in key_files
+            if one.is_relative_to(config) and ".." not in one.parts
+        ]
+        await hosts.get_agent(moved).install_node(key, hosts.get_unit(self.node), package, version, rows)
+
+    async def _download_archive(self, key: str, archive: NodeArchive, path: Path) -> None:
+        agent, unit = self.hosts.get_agent(self.model), self.hosts.get_unit(self.model)
+        try:
+            with path.open("wb") as target:
+                for part in range(-(-archive.size_bytes // ARCHIVE_PART_BYTES)):
+                    await asyncio.to_thread(
+                        target.write, await agent.read_archive_part(key, unit, archive.sha256, part)
+                    )
+        except OSError as error:
+            raise DriverError(
+                f"Shardlift cannot buffer {archive.name} in {path.parent}: {error.strerror}",
+                remedy="free up space on that disk, or point TMPDIR to a different one; then try again",
+            ) from None
+        if await asyncio.to_thread(compute_file_sha256, path) != archive.sha256:
+            raise DriverError(f"{archive.name} of {self.model.name} was corrupted in transit", remedy="retry")

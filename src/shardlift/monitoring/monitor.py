@@ -1,0 +1,205 @@
+"""Cached readings of cluster health, nodes and latency, so that more viewers add no load on a cluster."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections import Counter, deque
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from datetime import datetime, timedelta
+from typing import Any, TypeVar
+
+import structlog
+
+from shardlift.engine.protocol import Engine
+from shardlift.errors import EngineError, ShardliftError
+from shardlift.execution.backend import ClusterBackend
+from shardlift.model import Cluster, ClusterSettings, Health, ObservedHealth, ObservedNode, ShardCopy
+from shardlift.model.disk import get_flood_stage_headroom, is_disk_threshold_enabled
+from shardlift.model.time_series import STEP_S, LoadCounters
+from shardlift.system.clock import Clock
+from shardlift.system.deadlines import active_timeout
+
+T = TypeVar("T")
+
+FRESH_S, STALE_S = 10.0, 60.0
+READ_WAIT_S = 2.0  # the longest that the web UI waits for a cluster
+_RESPONSE_TIMEOUT_S = 25.0  # a slower cluster is considered unreachable
+_BACKOFF_FACTOR = 9  # seconds to wait before the next query, per second that the last one took
+_CONCURRENCY = 100
+_CACHE_TTL_S = 2 * STALE_S
+_BASELINE_PERIOD = timedelta(minutes=10)
+_SPANS_MAX = 120
+_WATERMARKS_TTL_S = 300.0  # watermarks rarely change, and the response is large
+
+_log = structlog.get_logger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterReading:
+    """The health, nodes and load of a cluster at one point in time.
+
+    If `health` is None, the cluster has been unreachable from the time `since`, and `problem` gives the reason. If
+    those are unset too, the query is still pending.
+
+    `load`: covers at least the last 15 seconds.
+    `lost`: the number of shards without an active copy, by index. Only set for a red cluster.
+    `earlier`: the nodes in the last response, if the cluster is unreachable.
+    `flooded`: the data nodes above the flood-stage watermark.
+    """
+
+    at: datetime
+    health: ObservedHealth | None = None
+    nodes: tuple[ObservedNode, ...] = ()
+    problem: str = ""
+    since: datetime | None = None
+    load: LoadCounters | None = None
+    lost: Mapping[str, int] = field(default_factory=dict)
+    earlier: tuple[ObservedNode, ...] = ()
+    flooded: tuple[str, ...] = ()
+
+
+@dataclass(slots=True)
+class _CacheEntry:
+    """A cached query result, with its start time, the minimum refresh interval and any refresh in progress."""
+
+    value: Any = None
+    asked_s: float = -math.inf
+    rest_s: float = 0.0
+    work: asyncio.Task[None] | None = None
+
+
+class Monitor:
+    """Reads clusters on behalf of all viewers and the time series recorder."""
+
+    def __init__(self, backend: ClusterBackend, clock: Clock) -> None:
+        self._backend = backend
+        self._clock = clock
+        self._cache: dict[object, _CacheEntry] = {}
+        self._spans: dict[str, deque[tuple[datetime, LoadCounters]]] = {}
+        self._unreachable: dict[str, ClusterReading] = {}  # never evicted, to preserve `since`
+        self._watermarks: dict[str, tuple[float, ClusterSettings]] = {}
+        self._evicted_s = clock.elapsed_s()
+        self._semaphore = asyncio.Semaphore(_CONCURRENCY)
+
+    async def read(
+        self, cluster: Cluster, *, fresh_s: float = FRESH_S, patience_s: float = READ_WAIT_S
+    ) -> ClusterReading:
+        """Return a cluster reading, refreshed if older than `fresh_s`. Readings older than a minute are discarded."""
+        found = await self.fetch_cached(cluster.id, lambda last: self._read_cluster(cluster, last), fresh_s, patience_s)
+        return found or ClusterReading(self._clock.now())
+
+    def get_cached_reading(self, cluster_id: str) -> ClusterReading:
+        """Return the latest reading without querying the cluster. Readings older than a minute are discarded."""
+        entry = self._cache.get(cluster_id, _CacheEntry())
+        found: ClusterReading | None = entry.value if self._clock.elapsed_s() - entry.asked_s <= STALE_S else None
+        return found or ClusterReading(self._clock.now())
+
+    def get_baseline_load(self, cluster_id: str, until: datetime) -> LoadCounters | None:
+        """Return the load that this process observed in the ten minutes before `until`."""
+        loads = [load for at, load in self._spans.get(cluster_id) or () if until - _BASELINE_PERIOD < at <= until]
+        return sum(loads, LoadCounters()) if loads else None
+
+    async def fetch_cached(
+        self, key: object, fetch: Callable[[T | None], Awaitable[T]], fresh_s: float, patience_s: float = READ_WAIT_S
+    ) -> T | None:
+        """Return a query's cached result, refreshing it if needed. Returns None while there is no current result.
+
+        The query function receives its previous result. Callers with the same key share a result for `fresh_s` seconds,
+        or longer if the query is slow.
+        """
+        self._evict_stale_entries()
+        entry = self._cache.setdefault(key, _CacheEntry())
+        if entry.work is None and self._clock.elapsed_s() >= entry.asked_s + max(fresh_s, entry.rest_s):
+            entry.work = asyncio.create_task(self._refresh_entry(entry, fetch))
+        if entry.work is not None:
+            await asyncio.wait({entry.work}, timeout=patience_s)
+        found: T | None = entry.value
+        return found if self._clock.elapsed_s() - entry.asked_s <= max(STALE_S, 2 * fresh_s) else None
+
+    def _evict_stale_entries(self) -> None:
+        """Periodically evict cache entries that have not been requested recently."""
+        now_s = self._clock.elapsed_s()
+        if now_s > self._evicted_s + STALE_S:
+            self._cache = {
+                key: one for key, one in self._cache.items() if one.work or now_s - one.asked_s < _CACHE_TTL_S
+            }
+            self._spans = {key: spans for key, spans in self._spans.items() if key in self._cache}
+            self._watermarks = {key: one for key, one in self._watermarks.items() if key in self._cache}
+            self._evicted_s = now_s
+
+    async def _refresh_entry(self, kept: _CacheEntry, ask: Callable[[Any], Awaitable[object]]) -> None:
+        async with self._semaphore:
+            started_s = self._clock.elapsed_s()
+            try:
+                kept.value = await ask(kept.value)
+            except ShardliftError:
+                kept.value = None
+            except Exception:  # noqa: BLE001  (nobody awaits this task)
+                kept.value = None
+                _log.exception("cluster_not_read")
+            finally:
+                rest_s = (1 + _BACKOFF_FACTOR) * (self._clock.elapsed_s() - started_s)
+                kept.asked_s, kept.rest_s, kept.work = started_s, min(rest_s, STALE_S / 2), None
+
+    async def _read_cluster(self, cluster: Cluster, last: ClusterReading | None) -> ClusterReading:
+        at = self._clock.now()
+        try:
+            async with active_timeout(_RESPONSE_TIMEOUT_S), self._backend.open_engine(cluster) as engine:
+                health, nodes = await engine.fetch_health(), await engine.fetch_nodes_with_load()
+                lost = (
+                    _count_unavailable_shards(await engine.fetch_shards())
+                    if health.status is Health.RED and health.is_state_recovered
+                    else {}
+                )
+                flooded = await self._fetch_flood_stage_nodes(cluster, engine, nodes)
+        except (ShardliftError, TimeoutError) as error:
+            problem = (
+                error.message
+                if isinstance(error, ShardliftError)
+                else f"no response within {_RESPONSE_TIMEOUT_S:.0f} s"
+            )
+            last = self._unreachable.get(cluster.id) or last or ClusterReading(at)
+            unreachable = ClusterReading(
+                at, problem=problem, since=last.since or at, earlier=last.nodes or last.earlier
+            )
+            self._unreachable[cluster.id] = unreachable
+            return unreachable
+        self._unreachable.pop(cluster.id, None)
+        reading = ClusterReading(at, health, nodes, lost=lost, flooded=flooded)
+        if last is None or last.health is None:
+            return reading
+        spans = self._spans.setdefault(cluster.id, deque(maxlen=_SPANS_MAX))
+        spans.append((at, LoadCounters.from_samples(last.nodes, nodes, last.at)))
+        recent = (load for end, load in spans if (at - end).total_seconds() < STEP_S)
+        return replace(reading, load=sum(recent, LoadCounters()))
+
+    async def _fetch_flood_stage_nodes(
+        self, cluster: Cluster, engine: Engine, nodes: Sequence[ObservedNode]
+    ) -> tuple[str, ...]:
+        """Return the nodes above the flood-stage watermark, refreshing the watermarks before reporting any."""
+        read_s, known = self._watermarks.get(cluster.id, (-math.inf, ClusterSettings()))
+        if self._clock.elapsed_s() - read_s > _WATERMARKS_TTL_S or _list_nodes_above_flood_stage(nodes, known):
+            with suppress(EngineError):  # the cluster has just responded, so do not report it as unreachable
+                known = await engine.fetch_settings(defaults=True)
+                self._watermarks[cluster.id] = self._clock.elapsed_s(), known
+        return _list_nodes_above_flood_stage(nodes, known)
+
+
+def _list_nodes_above_flood_stage(nodes: Sequence[ObservedNode], settings: ClusterSettings) -> tuple[str, ...]:
+    return tuple(
+        node.name
+        for node in (nodes if is_disk_threshold_enabled(settings) else ())
+        if node.is_data_node
+        and not node.is_dedicated_frozen_node
+        and node.disk_total_bytes
+        and node.disk_available_bytes is not None
+        if node.disk_available_bytes < (get_flood_stage_headroom(settings, node.disk_total_bytes) or 0)
+    )
+
+
+def _count_unavailable_shards(copies: tuple[ShardCopy, ...]) -> dict[str, int]:
+    lost = {copy.group for copy in copies} - {copy.group for copy in copies if copy.is_serving}
+    return dict(Counter(index for index, _ in sorted(lost)))

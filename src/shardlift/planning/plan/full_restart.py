@@ -1,0 +1,47 @@
+"""Planning of a full-cluster restart, with or without an upgrade."""
+
+from __future__ import annotations
+
+from shardlift.model import Forecast, NodeForecast, NodePlan, Plan, Strategy
+from shardlift.planning.estimates.downtime import estimate_downtime_s
+from shardlift.planning.plan.batches import order_nodes
+from shardlift.planning.rules.rule_input import RuleInput
+from shardlift.text.quoting import quote_name
+
+
+def plan_full_restart(rule_input: RuleInput) -> Plan:
+    """Return a plan with all nodes in one batch, master-eligible nodes last.
+
+    Nodes keep their data and no shard moves.
+    """
+    members = rule_input.seen.members
+    nodes = tuple(
+        NodePlan(node.id, node.name, str(members[node.name].version) if node.name in members else "", fresh_data=False)
+        for node in order_nodes(rule_input.cluster.nodes, rule_input.seen)
+    )
+    return Plan(
+        cluster_id=rule_input.cluster.id,
+        strategy=Strategy.IN_PLACE,
+        image_id=rule_input.image.id,
+        batches=(nodes,),
+        zone_attribute=rule_input.zone_attribute,
+        downtime=True,
+        downtime_s=estimate_downtime_s(rule_input.node_s),
+        keeps=rule_input.cluster.nodes[0].image_id if rule_input.can_save_rollback_data else None,
+        warnings=tuple(
+            f"This upgrade cannot be rolled back, because {quote_name(name)} cannot store rollback data: {problem}."
+            for name, problem in (rule_input.keep_problems or {}).items()
+        ),
+    )
+
+
+def forecast_full_restart(rule_input: RuleInput, plan: Plan) -> Forecast:
+    """Return the dry run of a full-cluster restart, in which every shard copy stays on its node's disk."""
+    nodes = tuple(
+        NodeForecast(node.name, batch=1, drained=False, waiting=len(rule_input.seen.get_node_copies(node.name)))
+        for node in plan.nodes
+    )
+    return Forecast(
+        plan.strategy, nodes, stuck=(), unlisted_held=0, unlisted_kept=0, peaks=(), first_moves=(), waiting=0,
+        exhaustive=True,
+    )  # fmt: skip

@@ -1,0 +1,147 @@
+"""Prediction of whether ILM or ISM would delete a restored index. Both count its age from the original dates."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+
+from shardlift.model.cluster_objects import Body, ClusterObjects, IndexLinks, ObjectKind
+from shardlift.planning.restore.patterns import PatternIndex
+from shardlift.text.quoting import request
+
+ILM_POLICY = "index.lifecycle.name"
+# Before OpenSearch 3.4, the first of these has no effect without the second.
+ISM_OFF = {f"index.{prefix}.index_state_management.auto_manage": False for prefix in ("plugins", "opendistro")}
+_GRACE_MS = 24 * 3600 * 1000  # an operator needs time to use the data, or to change the policy
+_AGE = re.compile(r"(\d{1,18})(d|h|m|s|ms|micros|nanos)?")
+_UNIT_MS = {"d": 86_400_000, "h": 3_600_000, "m": 60_000, "s": 1000, "ms": 1}
+
+
+@dataclass(frozen=True, slots=True)
+class PolicyAssignment:
+    """The lifecycle policy that applies to a restored index.
+
+    `deletes`: whether the policy would delete the index within a day.
+    `attached`: whether the policy already manages the index.
+    """
+
+    index: str
+    kind: ObjectKind
+    policy: str
+    deletes: bool
+    attached: bool
+
+    def format_resume_request(self) -> str:
+        if self.kind is ObjectKind.ILM_POLICY:
+            return request("PUT {}/_settings", self.index, body={ILM_POLICY: self.policy})
+        return request("POST _plugins/_ism/add/{}", self.index, body={"policy_id": self.policy})
+
+    def format_suspend_request(self) -> str:
+        if self.kind is ObjectKind.ILM_POLICY:
+            return request("POST {}/_ilm/remove", self.index)
+        settings = request("PUT {}/_settings", self.index, body=ISM_OFF)
+        return settings + ", then " + request("POST _plugins/_ism/remove/{}", self.index)
+
+
+def find_policy_assignments(
+    restored: Mapping[str, str], saved: ClusterObjects, target: ClusterObjects, now_ms: int
+) -> Iterator[PolicyAssignment]:
+    """Yield the lifecycle policy of each restored index that has one. `restored` maps old names to new ones."""
+    streams = {index: stream for stream, members in target.data_streams.items() for index in members}
+    write_indices, ism_templates = _find_write_indices(target), _IsmTemplates(target)
+    for old, new in restored.items():
+        if (index := target.indices.get(new)) is None:
+            continue
+        created_ms = _parse_ms(index.settings.get("index.creation_date", "0"))
+        rolled_ms = index.rolled_over_ms or (now_ms if new in write_indices else created_ms)
+        if policy := index.settings.get(ILM_POLICY):
+            due_ms = _predict_ilm_deletion_ms(
+                _get_policy_body(ObjectKind.ILM_POLICY, policy, saved, target), index, created_ms, rolled_ms
+            )
+            yield PolicyAssignment(new, ObjectKind.ILM_POLICY, policy, _is_due_soon(due_ms, now_ms), attached=True)
+        current = target.ism_policies.get(new) or ism_templates.find_policy(streams.get(new, new), created_ms)
+        if policy := current or (saved.ism_policies.get(old) if old == new else None):
+            due_ms = _predict_ism_deletion_ms(
+                _get_policy_body(ObjectKind.ISM_POLICY, policy, saved, target), created_ms, rolled_ms
+            )
+            yield PolicyAssignment(
+                new, ObjectKind.ISM_POLICY, policy, _is_due_soon(due_ms, now_ms), attached=bool(current)
+            )
+
+
+def _is_due_soon(due_ms: int | None, now_ms: int) -> bool:
+    return due_ms is not None and due_ms <= now_ms + _GRACE_MS
+
+
+def _get_policy_body(kind: ObjectKind, name: str, saved: ClusterObjects, target: ClusterObjects) -> Body:
+    policy: Body = target.get_definitions(kind).get(name, saved.get_definitions(kind).get(name, {})).get("policy", {})
+    return policy
+
+
+def _find_write_indices(target: ClusterObjects) -> set[str]:
+    return {index for members in target.data_streams.values() for index in members[-1:]} | {
+        index
+        for members in target.group_by_alias().values()
+        for index, definition in members.items()
+        if (definition or {}).get("is_write_index", len(members) == 1)
+    }
+
+
+def _predict_ilm_deletion_ms(policy: Body, index: IndexLinks, created_ms: int, rolled_ms: int) -> int | None:
+    phases = policy.get("phases", {})
+    if "delete" not in phases.get("delete", {}).get("actions", {}):
+        return None
+    rolls_over = "rollover" in phases.get("hot", {}).get("actions", {})
+    origin_ms = _parse_ms(index.settings.get("index.lifecycle.origination_date", ""))
+    return (origin_ms or (rolled_ms if rolls_over else created_ms)) + _parse_ms(phases["delete"].get("min_age", ""))
+
+
+class _IsmTemplates:
+    """The `ism_template` entries of all policies."""
+
+    def __init__(self, target: ClusterObjects) -> None:
+        self._templates = [
+            (policy, template)
+            for policy, body in target.get_definitions(ObjectKind.ISM_POLICY).items()
+            for template in body["policy"].get("ism_template") or ()
+        ]
+        self._patterns = PatternIndex(template["index_patterns"] for _, template in self._templates)
+
+    def find_policy(self, name: str, created_ms: int) -> str | None:
+        """Return the policy that ISM will attach automatically. A template applies only to indices created after it."""
+        candidates = [
+            (template.get("priority", 0), policy)
+            for policy, template in (self._templates[at] for at in self._patterns.find(name))
+            if template.get("last_updated_time", 0) < created_ms
+        ]
+        return max(candidates)[1] if candidates and not name.startswith(".") else None
+
+
+def _predict_ism_deletion_ms(policy: Body, created_ms: int, rolled_ms: int) -> int | None:
+    """Return the earliest time at which an ISM policy can delete the index.
+
+    Conditions other than age are assumed to be met already.
+    """
+    states = {state["name"]: state for state in policy.get("states", ())}
+    reached, todo = {policy.get("default_state", ""): 0}, [policy.get("default_state", "")]
+    for name in todo:  # a state is added again only with an earlier time
+        for transition in states.get(name, {}).get("transitions", ()):
+            conditions, following = transition.get("conditions") or {}, transition["state_name"]
+            since = {"min_index_age": created_ms, "min_rollover_age": rolled_ms}
+            at_ms = max(
+                [reached[name], *(since[key] + _parse_ms(conditions[key]) for key in since.keys() & conditions)]
+            )
+            if following not in reached or at_ms < reached[following]:
+                reached[following] = at_ms
+                todo.append(following)
+    deleting = (
+        name for name, state in states.items() if any("delete" in action for action in state.get("actions", ()))
+    )
+    return min((reached[name] for name in deleting if name in reached), default=None)
+
+
+def _parse_ms(value: str) -> int:
+    """Parse a number with an optional time unit into milliseconds. Return 0 if it is invalid."""
+    found = _AGE.fullmatch(value)
+    return int(found[1]) * _UNIT_MS.get(found[2] or "ms", 0) if found else 0

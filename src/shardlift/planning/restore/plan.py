@@ -1,0 +1,314 @@
+"""Planning and validation of a snapshot restore: the indices, their new names, and what they replace."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+from shardlift.errors import RefusedError, UsageError
+from shardlift.model import ClusterSettings, EngineKind, ObservedNode, ObservedSnapshot, Version
+from shardlift.model.cluster_objects import ClusterObjects
+from shardlift.model.disk import get_high_watermark_headroom, is_disk_threshold_enabled
+from shardlift.model.restore import NO_INDICES, NameKind, RestoreOptions, SnapshotContents
+from shardlift.model.values.renaming import RenamePattern
+from shardlift.planning.restore.selection import (
+    AUDIT_LOG,
+    BACKING_PREFIXES,
+    SYSTEM_PREFIXES,
+    RestoreSelection,
+    select_features,
+    select_snapshot_indices,
+)
+from shardlift.text.formatting import format_names, format_release, format_size
+from shardlift.text.quoting import quote_name
+
+_REPLACEABLE = (NameKind.INDEX, NameKind.CLOSED)
+_NAME_BYTES_MAX = 255
+_FIRST_ELASTICSEARCH = 5
+_FORK = Version(7, 10, 2)
+
+
+class IncompleteSnapshotError(RefusedError):
+    """Raised when a partial snapshot lacks shards of the requested indices."""
+
+    def __init__(self, indices: Sequence[str]) -> None:
+        super().__init__(
+            f"the snapshot is missing shards of {format_names([*map(quote_name, indices)])}",
+            remedy="exclude them, for example with the index pattern `*,-NAME`, or restore a different snapshot",
+        )
+        self.indices = indices
+
+
+@dataclass(frozen=True, slots=True)
+class RestoreContext:
+    """The options and cluster information that affect a restore.
+
+    `saved`: the objects that Shardlift saved with the snapshot, if any.
+    `streams`: the target's data streams.
+    `features_only`: whether the target restores system indices only as feature states, as Elasticsearch 8 does.
+    """
+
+    options: RestoreOptions = field(default_factory=RestoreOptions)
+    saved: ClusterObjects | None = None
+    streams: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    features_only: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class RestorePlan:
+    """The indices, data streams and state that a restore creates or replaces.
+
+    `names`: the indices and data streams to request.
+    `indices`, `streams`: the new names, keyed by the old ones.
+    `aliases`: whether the engine restores their aliases.
+    `bytes`: the size of their primaries, or None if unknown.
+    `left_out`: system indices and data streams that match the patterns but are skipped.
+    `replaced`: existing indices that are closed and overwritten, which frees `replaced_bytes`.
+    `detached`: for each restored index, the existing data stream that it no longer belongs to.
+    """
+
+    names: tuple[str, ...]
+    indices: Mapping[str, str]
+    aliases: bool
+    bytes: int | None
+    left_out: tuple[str, ...]
+    streams: Mapping[str, str] = field(default_factory=dict)
+    replaced: tuple[str, ...] = ()
+    replaced_bytes: int = 0
+    detached: Mapping[str, str] = field(default_factory=dict)
+    global_state: bool = False
+    feature_states: tuple[str, ...] = ()
+
+    @property
+    def is_destructive(self) -> bool:
+        return bool(self.replaced or self.global_state or self.feature_states)
+
+
+def plan_restore(
+    contents: SnapshotContents,
+    wanted: str,
+    renaming: RenamePattern,
+    taken: Mapping[str, NameKind],
+    context: RestoreContext | None = None,
+) -> RestorePlan:
+    """Plan the restore of the indices that match `wanted`, a comma-separated list of names and patterns.
+
+    `taken` holds the names that exist in the target. Raise UsageError if nothing is selected, and RefusedError if a
+    name is in use or an index lacks shards.
+    """
+    context = context or RestoreContext()
+    options, features = context.options, select_features(contents, context.options)
+    only_state = not wanted and bool(features or options.global_state) and _has_no_user_data(contents)
+    selection = select_snapshot_indices(
+        contents, NO_INDICES if only_state else wanted or "*", (context.saved or ClusterObjects()).data_streams
+    )
+    names = _exclude_live_system_indices(selection.names, wanted, renaming, {} if options.replace else taken)
+    left_out = {*selection.left_out, *selection.names} - {*names}
+    if context.features_only:
+        features |= _find_feature_states(names, contents, renaming, {} if options.replace else taken)
+    feature_indices = {index: index for feature in sorted(features) for index in contents.feature_states[feature]}
+    names = [name for name in names if name not in feature_indices]
+    indices, streams = _compute_new_names(names, selection, renaming, context)
+    if lacking := sorted({*indices, *feature_indices} & contents.incomplete):
+        raise IncompleteSnapshotError(lacking)
+    in_new_streams = {index for stream in streams for index in selection.streams[stream]}
+    replaceable = (new for old, new in indices.items() if options.replace and old not in in_new_streams)
+    replaced = dict.fromkeys(new for new in replaceable if taken.get(new) in _REPLACEABLE)
+    # No response lists a data stream's backing indices, so one with an unusual name could collide with a closed index.
+    unsure = [_rename_backing_index(one, renaming) for one in contents.indices if streams and one.startswith(".")]
+    closed = [name for name in unsure if taken.get(name) is NameKind.CLOSED]
+    _require_unused_names(
+        [one for one in (*streams.values(), *indices.values(), *closed) if one not in replaced], taken
+    )
+    attached = {stream: {*members} for stream, members in context.streams.items()}
+    detached = {
+        index: stream
+        for stream, members in selection.streams.items()
+        for index in members
+        if indices.get(index) == index and stream in attached and index not in attached[stream]
+    }
+    _require_same_streams(detached, context.streams)
+    sizes = contents.sizes or {}
+    return RestorePlan(
+        names=(*indices, *streams),  # OpenSearch's security plugin does not resolve data streams to indices
+        indices=indices | feature_indices,
+        aliases=not replaced and _can_engine_restore_aliases(indices | streams, taken, context.saved),
+        bytes=None if contents.sizes is None else sum(sizes.get(name, 0) for name in (*indices, *feature_indices)),
+        left_out=tuple(sorted(left_out - {*feature_indices})),
+        streams=streams,
+        replaced=tuple(replaced),
+        replaced_bytes=sum(sizes.get(old, 0) for old, new in indices.items() if new in replaced),
+        detached=detached,
+        global_state=options.global_state,
+        feature_states=tuple(sorted(features)),
+    )
+
+
+def describe_overwrite(plan: RestorePlan, cluster: str) -> str:
+    """Return what the restore replaces, for the operator who must confirm it."""
+    parts = [
+        f"the documents in {format_names([*map(quote_name, plan.replaced)])}" if plan.replaced else "",
+        "the persistent cluster settings, templates, pipelines, stored scripts and ILM policies"
+        if plan.global_state
+        else "",
+        f"all system indices of the features {', '.join(map(quote_name, plan.feature_states))}"
+        if plan.feature_states
+        else "",
+        "all native users, roles and API keys, which can lock you out" if "security" in plan.feature_states else "",
+    ]
+    return f"in {cluster}, the restore will replace {'; '.join(filter(None, parts))}"
+
+
+def _has_no_user_data(contents: SnapshotContents) -> bool:
+    return all(name.startswith(SYSTEM_PREFIXES) for name in (*contents.indices, *contents.data_streams))
+
+
+def _exclude_live_system_indices(
+    names: Sequence[str], wanted: str, renaming: RenamePattern, taken: Collection[str]
+) -> Sequence[str]:
+    """Skip system indices that already exist in the target, so that they do not block the restore of other indices."""
+    words = {*wanted.split(",")}
+
+    def is_incidental(name: str) -> bool:
+        system = name.startswith(SYSTEM_PREFIXES) and not name.startswith(BACKING_PREFIXES)
+        return system or (name.startswith(AUDIT_LOG) and name not in words)
+
+    return [name for name in names if not (is_incidental(name) and renaming.apply(name) in taken)] or names
+
+
+def _find_feature_states(
+    names: Collection[str], contents: SnapshotContents, renaming: RenamePattern, taken: Mapping[str, NameKind]
+) -> set[str]:
+    """Return the feature states that contain these system indices. The engine replaces all indices of a feature."""
+    features = {feature for feature, indices in contents.feature_states.items() if not {*indices}.isdisjoint(names)}
+    for feature in sorted(features):
+        if renaming.pattern:
+            raise UsageError(
+                f"Elasticsearch cannot rename the system indices of {quote_name(feature)} during a restore",
+                field="rename",
+                value=renaming.replacement,
+                remedy="restore them without renaming, perhaps into a different cluster",
+            )
+        families = {_get_index_family(index) for index in contents.feature_states[feature]}
+        _require_unused_names([name for name in taken if _get_index_family(name) in families], taken)
+    return features
+
+
+def _get_index_family(name: str) -> str:
+    """Return the prefix that all versions of a system index share with their alias, such as `.kibana`."""
+    return name[:1] + re.split("[-_]", name[1:], maxsplit=1)[0]
+
+
+def _compute_new_names(
+    names: Sequence[str], selection: RestoreSelection, renaming: RenamePattern, context: RestoreContext
+) -> tuple[dict[str, str], dict[str, str]]:
+    """Return the new names of indices and of data streams. An existing stream gets only its backing indices."""
+    chosen = {name: renaming.apply(name) for name in names}
+    _require_valid_names([new for old, new in chosen.items() if not old.startswith(".")])
+    indices = {old: new for old, new in chosen.items() if old not in selection.streams}
+    streams = {}
+    for old in (name for name in names if name in selection.streams):
+        if not (context.options.replace and chosen[old] == old and old in context.streams):
+            streams[old] = chosen[old]
+        indices |= {index: _rename_backing_index(index, renaming) for index in selection.streams[old]}
+    _require_valid_names([*indices.values(), *streams.values()], dots=True)
+    return indices, streams
+
+
+def _require_same_streams(detached: Mapping[str, str], streams: Mapping[str, Sequence[str]]) -> None:
+    """Raise RefusedError if a data stream was recreated after the snapshot.
+
+    Such a stream would later roll over onto the names of the restored indices.
+    """
+    for index, stream in detached.items():
+        if index > streams[stream][-1] and index.startswith(BACKING_PREFIXES):
+            raise RefusedError(
+                f"the data stream {quote_name(stream)} was recreated after the snapshot, without {quote_name(index)}",
+                remedy="restore it under a new name, such as `restored-*`; or delete the new data stream first",
+            )
+
+
+def _can_engine_restore_aliases(
+    restored: Mapping[str, str], taken: Mapping[str, NameKind], saved: ClusterObjects | None
+) -> bool:
+    """Return whether it is safe to let the engine restore the aliases.
+
+    The engine restores all aliases or none, and an alias that already exists could return each document twice.
+    """
+    if any(old != new for old, new in restored.items()):
+        return False
+    if saved is not None:
+        return all(alias not in taken for owner in restored for alias in saved.aliases.get(owner, ()))
+    families = {_get_index_family(name) for name in restored}
+    return not any(
+        kind is NameKind.ALIAS and (not name.startswith(SYSTEM_PREFIXES) or _get_index_family(name) in families)
+        for name, kind in taken.items()
+    )
+
+
+def require_compatible_snapshot(snapshot: ObservedSnapshot, cluster: str, nodes: Sequence[ObservedNode]) -> None:
+    """Raise RefusedError if a node is older than the snapshot, or runs an engine that cannot read it."""
+    with suppress(ValueError):  # some releases report no version, so leave the check to the engine
+        version, oldest = Version.parse(snapshot.version), min(nodes, key=lambda node: node.release)
+        engine = EngineKind.ELASTICSEARCH if version.major >= _FIRST_ELASTICSEARCH else EngineKind.OPENSEARCH
+        forked = engine is EngineKind.ELASTICSEARCH and version <= _FORK
+        if version > oldest.version if engine is oldest.engine else not forked:
+            taken, runs = format_release(f"{engine}:{version}"), format_release(f"{oldest.engine}:{oldest.version}")
+            raise RefusedError(
+                f"{quote_name(snapshot.name)} was taken on {taken}, and {cluster} runs {runs}, which cannot read it",
+                remedy=f"restore it into a cluster that runs {taken} or later",
+            )
+
+
+def require_restore_space(
+    plan: RestorePlan, cluster: str, nodes: Sequence[ObservedNode], settings: ClusterSettings
+) -> None:
+    """Raise RefusedError if the primaries do not fit below the high watermarks. Skip the check if sizes are unknown."""
+    room = 0
+    for node in (node for node in nodes if node.is_data_node and not node.is_dedicated_frozen_node):
+        if node.disk_total_bytes is None or node.disk_available_bytes is None:
+            return
+        kept = (
+            get_high_watermark_headroom(settings, node.disk_total_bytes) if is_disk_threshold_enabled(settings) else 0
+        )
+        room += max(node.disk_available_bytes - (kept or 0), 0)
+    if plan.bytes is not None and plan.bytes - plan.replaced_bytes > room:
+        raise RefusedError(
+            f"the primaries need {format_size(plan.bytes)}, "
+            f"but {cluster} has only {format_size(room)} of usable disk space",
+            remedy="restore fewer indices, or free up disk space below the high watermark",
+        )
+
+
+def _rename_backing_index(index: str, renaming: RenamePattern) -> str:
+    prefix = next((one for one in BACKING_PREFIXES if index.startswith(one)), "")
+    return prefix + renaming.apply(index.removeprefix(prefix))
+
+
+def _require_valid_names(names: Collection[str], *, dots: bool = False) -> None:
+    for name, count in Counter(names).items():
+        if count > 1:
+            problem, remedy = (
+                f"{count} indices would be renamed to {quote_name(name)}",
+                "include the old name in the new one",
+            )
+        elif not name or name.startswith(("_", "-", "+") if dots else ("_", "-", "+", ".")):
+            problem, remedy = f"{quote_name(name)} is not a valid index name", "start it with a letter or a digit"
+        elif len(name.encode()) > _NAME_BYTES_MAX:
+            problem, remedy = f"the name {quote_name(name)} is too long", f"use at most {_NAME_BYTES_MAX} bytes"
+        else:
+            continue
+        raise UsageError(problem, field="rename", value=name, remedy=remedy)
+
+
+def _require_unused_names(names: Sequence[str], taken: Mapping[str, NameKind]) -> None:
+    if found := [name for name in dict.fromkeys(names) if name in taken]:
+        more = f"; also in use: {format_names([*map(quote_name, found[1:])])}" if found[1:] else ""
+        raise RefusedError(
+            f"{quote_name(found[0])} is {taken[found[0]]}, and a restore overwrites nothing by default{more}",
+            remedy="restore under new names with --rename 'restored-*'; or choose different indices; or "
+            + ("delete it first" if taken[found[0]] is NameKind.ALIAS else "overwrite them with --replace"),
+        )

@@ -1,0 +1,51 @@
+"""Checks and warnings for data that is missing from the safety snapshot taken before a restore."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterable, Sequence
+
+from shardlift.model import ShardCopy
+from shardlift.model.restore import SnapshotContents
+from shardlift.text.formatting import format_names
+from shardlift.text.quoting import quote_name
+
+_UNREADABLE_SHARD = re.compile(r"primary shard (is not allocated|hasn't been started)|CorruptIndexException")
+# The engine checks the repository's own files with Lucene, too. It wraps such an error in this exception.
+_DAMAGED_REPOSITORY = "CorruptStateException"
+
+
+def is_shard_unreadable(reason: str) -> bool:
+    """Return whether a snapshot failed because of the shard. After any other failure, the shard may be intact."""
+    return _UNREADABLE_SHARD.search(reason) is not None and _DAMAGED_REPOSITORY not in reason
+
+
+def warn_about_unassigned(replaced: Collection[str], copies: Iterable[ShardCopy]) -> tuple[str, ...]:
+    """Return the warning for the confirmation prompt, if the safety snapshot will miss an index."""
+    unassigned = sorted({copy.index for copy in copies if copy.primary and copy.node is None} & {*replaced})
+    if not unassigned:
+        return ()
+    warning = (
+        "the safety snapshot cannot save indices with unassigned primaries: "
+        f"{format_names([*map(quote_name, unassigned)])}. If a "
+        "node that is down still has their data, start it first, or that data will be lost"
+    )
+    return (warning,)
+
+
+def list_unsaved_indices(replaced: Sequence[str], contents: SnapshotContents | None) -> tuple[str, ...]:
+    """Return the replaced indices that the safety snapshot cannot restore.
+
+    `contents` is None if there is no snapshot.
+    """
+    saved = set() if contents is None else {*contents.indices} - contents.incomplete
+    return tuple(index for index in replaced if index not in saved)
+
+
+def warn_about_unsaved(unsaved: Sequence[str]) -> tuple[str, ...]:
+    """Return a warning about replaced indices whose previous data was not saved, for the restore's result."""
+    if not unsaved:
+        return ()
+    return (
+        f"no safety snapshot has the previous data of {format_names([*map(quote_name, unsaved)])}: it was not readable",
+    )

@@ -1,0 +1,145 @@
+"""Selection of the indices, data streams and feature states to restore from a snapshot."""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+
+from shardlift.errors import UsageError
+from shardlift.model.restore import NO_INDICES, RestoreOptions, SnapshotContents
+from shardlift.model.values.names import format_name_suggestion
+from shardlift.planning.restore.patterns import is_pattern_match
+from shardlift.text.formatting import format_names
+from shardlift.text.quoting import quote_name
+
+# Names that start with a dot belong to the engine and its plugins. Each cluster also fills the others automatically.
+SYSTEM_PREFIXES = (".", "ilm-history-", "top_queries-")
+BACKING_PREFIXES = (".ds-", ".fs-")  # the engines rename only the part after these prefixes
+AUDIT_LOG = "security-auditlog-"  # every secured OpenSearch cluster creates one a day
+SECURITY_FEATURE = "security"
+_SECURITY = (".security", ".opendistro_security")
+_BACKING_MARKER = re.compile(r"(?<=[.-])[df]s-")
+_DATE = re.compile(r"\d{4}\.\d\d\.\d\d")
+
+
+@dataclass(frozen=True, slots=True)
+class RestoreSelection:
+    """The parts of a snapshot that a request selects.
+
+    `names`: the selected indices and data streams.
+    `streams`: the backing indices of each data stream in the snapshot.
+    `left_out`: security indices, and system indices that only a general pattern matches.
+    """
+
+    names: tuple[str, ...]
+    streams: Mapping[str, Sequence[str]]
+    left_out: tuple[str, ...]
+
+
+def select_snapshot_indices(
+    contents: SnapshotContents, wanted: str, saved_streams: Mapping[str, Sequence[str]]
+) -> RestoreSelection:
+    """Resolve a comma-separated list of names and patterns against a snapshot's contents.
+
+    Raise UsageError if nothing is selected, unless `wanted` is `NO_INDICES`.
+    """
+    streams = _group_backing_indices(contents, saved_streams)
+    backing = {index for members in streams.values() for index in members}
+    known = [*(one for one in contents.indices if one not in backing), *streams]
+    matched, explicit = set[str](), set[str]()
+    for pattern in wanted.split(","):
+        if pattern.startswith("-"):
+            matched -= {name for name in matched if is_pattern_match(pattern[1:], name)}
+            continue
+        names_system = pattern.startswith(SYSTEM_PREFIXES) and not pattern.startswith(".*")
+        found = {name for name in ([*known, *backing] if names_system else known) if is_pattern_match(pattern, name)}
+        if not found and "*" not in pattern and pattern not in backing:
+            raise UsageError(
+                f"the snapshot has no index or data stream {quote_name(pattern)}",
+                field="indices",
+                value=wanted,
+                remedy=(
+                    f"{format_name_suggestion(pattern, known)}it contains "
+                    f"{format_names([*map(quote_name, sorted(known))]) or 'none'}"
+                ),
+            )
+        matched |= found or {pattern} & backing
+        explicit |= found if names_system else set()
+    matched -= {index for stream in matched & streams.keys() for index in streams[stream]}
+    left_out = {
+        one for one in matched if one.startswith(_SECURITY) or (one.startswith(SYSTEM_PREFIXES) and one not in explicit)
+    }
+    if matched == left_out and wanted != NO_INDICES:
+        raise _make_empty_selection_error(wanted, sorted(left_out), contents)
+    return RestoreSelection(tuple(sorted(matched - left_out)), streams, tuple(sorted(left_out)))
+
+
+def select_features(contents: SnapshotContents, options: RestoreOptions) -> set[str]:
+    """Return the feature states to restore. Raise UsageError if the snapshot lacks any requested state."""
+    if options.global_state and not contents.global_state:
+        raise UsageError(
+            "the snapshot was taken with include_global_state: false",
+            field="global_state",
+            value="true",
+            remedy="choose a different snapshot, or restore without the global state",
+        )
+    for feature in options.feature_states:
+        if feature not in contents.feature_states:
+            raise UsageError(
+                f"the snapshot has no feature state {quote_name(feature)}",
+                field="feature_states",
+                value=feature,
+                remedy=f"it contains {format_names(sorted(contents.feature_states))}"
+                if contents.feature_states
+                else "only Elasticsearch 7.12 and later have feature states; name the system indices instead",
+            )
+    implied = contents.feature_states.keys() - {SECURITY_FEATURE} if options.global_state else set()
+    return set(options.feature_states) or implied
+
+
+def _make_empty_selection_error(wanted: str, left_out: Collection[str], contents: SnapshotContents) -> UsageError:
+    names = format_names([*map(quote_name, left_out)])
+    if not left_out:
+        problem, remedy = "nothing in the snapshot", "specify different indices, or choose a different snapshot"
+    elif others := [one for one in left_out if not one.startswith(_SECURITY)]:
+        problem = f"only system indices: {names}"
+        remedy = f"Shardlift restores system indices only if you specify them by name, such as {quote_name(others[0])}"
+    else:
+        problem = f"only system indices with users and roles: {names}. Shardlift does not restore them as indices"
+        remedy = (
+            f"restore the feature state {SECURITY_FEATURE}"
+            if SECURITY_FEATURE in contents.feature_states
+            else "see `shardlift docs restore#users-and-roles`"
+        )
+    return UsageError(f"{wanted} matches {problem}", field="indices", value=wanted, remedy=remedy)
+
+
+def _group_backing_indices(
+    contents: SnapshotContents, saved_streams: Mapping[str, Sequence[str]]
+) -> dict[str, list[str]]:
+    """Infer the backing indices of each data stream, because a snapshot does not record them."""
+    saved: defaultdict[str, set[str]] = defaultdict(set)
+    for stream, members in saved_streams.items():
+        for index in members:
+            saved[index].add(stream)
+    streams: dict[str, list[str]] = {stream: [] for stream in contents.data_streams}
+    for index in contents.indices:
+        for stream in {*saved[index], *_derive_stream_names(index)}:
+            if stream in streams:
+                streams[stream].append(index)
+    return streams
+
+
+def _derive_stream_names(index: str) -> Iterator[str]:
+    """Yield each possible data stream name for a backing index such as `.ds-NAME-2026.01.05-000001`.
+
+    The date is optional, and the index name can have a prefix.
+    """
+    dated, _, generation = index.rpartition("-")
+    undated, _, date = dated.rpartition("-")
+    for marker in _BACKING_MARKER.finditer(dated) if generation.isdecimal() else ():
+        yield dated[marker.end() :]
+        if _DATE.fullmatch(date):
+            yield undated[marker.end() :]

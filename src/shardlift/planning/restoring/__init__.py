@@ -1,1 +1,0 @@
-"""Planning for everything besides indices that an application needs after a snapshot restore."""

@@ -1,0 +1,72 @@
+"""Known issues that affect upgrades to a release, or between two releases."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import dataclass
+from functools import cache
+
+from shardlift.model import EngineKind, Version
+from shardlift.releases.data import load_toml_tables
+
+_Range = tuple[Version, Version]
+
+
+@dataclass(frozen=True, slots=True)
+class KnownIssue:
+    """An entry in known_faults.toml. See that file for the meaning of the fields."""
+
+    engine: EngineKind
+    target: _Range
+    running: _Range | None
+    blocks: bool
+    what: str
+    better: str
+    source: str
+    plugin: str | None = None
+    index: str | None = None
+    setting: str | None = None
+    mapping: str | None = None
+    authentication: str | None = None
+    each_upgrade: bool = False
+
+    def is_applicable(self, running: Collection[tuple[EngineKind, Version]], has: Collection[str]) -> bool:
+        """Return whether an upgrade from the `running` releases exposes the cluster to this issue.
+
+        `has` lists the cluster's plugins, indices, field types and authentication traits, and its settings as
+        `key=value`.
+        """
+        needs = self.plugin, self.index, self.setting, self.mapping, self.authentication
+        return any(self._is_release_affected(*release) for release in running) and all(
+            need is None or need in has for need in needs
+        )
+
+    def _is_release_affected(self, engine: EngineKind, version: Version) -> bool:
+        def is_in_range(bounds: _Range) -> bool:
+            return engine is self.engine and bounds[0] <= version < bounds[1]
+
+        return (self.running is None or is_in_range(self.running)) and (
+            self.each_upgrade or not is_in_range(self.target)
+        )
+
+
+def list_release_issues(engine: EngineKind, version: Version) -> tuple[KnownIssue, ...]:
+    """Return the known issues of the target version, in file order."""
+    return tuple(
+        one for one in _load_known_issues() if one.engine is engine and one.target[0] <= version < one.target[1]
+    )
+
+
+@cache
+def _load_known_issues() -> tuple[KnownIssue, ...]:
+    issues = []
+    for table in load_toml_tables("known_faults.toml", "fault"):
+        engine, target = EngineKind(table.pop("engine")), _parse_version_range(table.pop("target"))
+        running = _parse_version_range(table.pop("running")) if "running" in table else None
+        issues.append(KnownIssue(engine, target, running, **table))
+    return tuple(issues)
+
+
+def _parse_version_range(bounds: list[str]) -> _Range:
+    first, end = bounds
+    return Version.parse(first), Version.parse(end)

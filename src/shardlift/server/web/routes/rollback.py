@@ -1,0 +1,89 @@
+"""Web UI routes for rolling back or finalizing an upgrade, each with a page that explains the consequences."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from fastapi import APIRouter
+from starlette.responses import HTMLResponse, Response
+
+from shardlift.access.audit import set_audit_action
+from shardlift.access.permissions import authorize_as
+from shardlift.errors import ShardliftError
+from shardlift.model import Task
+from shardlift.server.web.forms import Form
+from shardlift.server.web.rendering import render_content, render_full_page
+from shardlift.server.web.routes.jobs import start_task
+from shardlift.server.web.visitors import Visitor, VisitorDep, redirect_after_change
+from shardlift.service.tasks.rollback import RollbackService
+from shardlift.summary.logins import format_login_test_reminder
+from shardlift.summary.rollback_data import describe_rollback_losses
+from shardlift.text.formatting import format_release
+
+router = APIRouter()
+
+
+@router.get("/tasks/{task_id}/rollback")
+@authorize_as(RollbackService.rollback)
+async def ask_to_roll_back(visit: VisitorDep, task_id: str) -> HTMLResponse:
+    return await _render_confirmation(visit, await visit.load_task(task_id), "rollback", Form({}))
+
+
+@router.post("/tasks/{task_id}/rollback")
+@authorize_as(RollbackService.rollback)
+async def roll_back(visit: VisitorDep, task_id: str) -> Response:
+    task, form = await visit.load_task(task_id), Form(visit.form)
+    set_audit_action("rollback", project_id=task.project_id, cluster_id=task.cluster_id)
+    try:
+        cluster = await visit.service.load_cluster(task.cluster_id)
+        form.require_typed_name(cluster.name)
+        start = partial(visit.service.rollbacks.rollback, task, rehearse=form["unrehearsed"] != "yes")
+        return await start_task(visit, cluster, f"/tasks/{task.id}/rollback", start)
+    except ShardliftError as error:
+        form.add_error(visit, error, "confirm")
+        return await _render_confirmation(visit, task, "rollback", form)
+
+
+@router.get("/tasks/{task_id}/finalize")
+@authorize_as(RollbackService.finalize)
+async def ask_to_finalize(visit: VisitorDep, task_id: str) -> HTMLResponse:
+    return await _render_confirmation(visit, await visit.load_task(task_id), "finalize", Form({}))
+
+
+@router.post("/tasks/{task_id}/finalize")
+@authorize_as(RollbackService.finalize)
+async def finalize(visit: VisitorDep, task_id: str) -> Response:
+    task, form = await visit.load_task(task_id), Form(visit.form)
+    try:
+        left = (await visit.service.rollbacks.finalize(task)).left
+    except ShardliftError as error:
+        form.add_error(visit, error)
+        return await _render_confirmation(visit, task, "finalize", form)
+    if left:
+        cluster = await visit.service.load_cluster(task.cluster_id)
+        return render_full_page(
+            visit,
+            render_content("way_back.html", cluster=cluster, project=await visit.load_project_name(cluster), left=left),
+        )
+    return redirect_after_change(visit, f"/clusters/{task.cluster_id}")
+
+
+async def _render_confirmation(visit: Visitor, task: Task, action: str, form: Form) -> HTMLResponse:
+    """Render the confirmation page. Raises RefusedError, with the reason, if there is no rollback data."""
+    rollback_data, cluster = (
+        await visit.service.rollbacks.load_rollback_data(task),
+        await visit.service.load_cluster(task.cluster_id),
+    )
+    return form.render_page(
+        visit,
+        "way_back.html",
+        cluster=cluster,
+        project=await visit.load_project_name(cluster),
+        left=(),
+        what=action,
+        over_ssh=visit.service.backend.get_cluster_driver(cluster).inspects,
+        kept=rollback_data,
+        old=format_release(rollback_data.release),
+        logins=format_login_test_reminder(await visit.load_task(rollback_data.task_id), "first"),
+        losses=describe_rollback_losses(rollback_data, visit.service.clock.now()),
+    )

@@ -1,0 +1,157 @@
+"""The menu of secondary actions for a task or an upgrade path, each with a description of its effect."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from shardlift.hosts.kinds import get_cluster_type
+from shardlift.model import Task, TaskKind, TaskStatus
+from shardlift.model.downtime import has_left_cluster_down
+from shardlift.summary.cluster_state import ClusterState
+from shardlift.summary.phase import Phase
+from shardlift.summary.wording import NOUNS, format_count, format_node_list, join_text, text
+from shardlift.text.quoting import command
+
+_VERBS = {Phase.APPROVAL: "approve", Phase.PAUSED: "resume", Phase.PAUSES: "resume", Phase.FAILED: "retry"}
+
+
+@dataclass(frozen=True, slots=True)
+class MenuAction:
+    """A menu entry, rendered as a form, or as a link if `post` is false.
+
+    `sure` is the label of a required confirmation checkbox. `name` is a name that the user must type to confirm.
+    """
+
+    key: str
+    title: str
+    text: str
+    label: str
+    url: str
+    post: bool = True
+    sure: str = ""
+    name: str = ""
+
+
+def list_menu_actions(state: ClusterState) -> tuple[MenuAction, ...]:
+    """Return the available actions other than the primary one.
+
+    Actions that override the operator's own policy are offered only here.
+    """
+    cluster = state.cluster
+    if state.phase in {Phase.PATH_WAITS, Phase.PATH_BLOCKED}:
+        stays = f"All nodes stay on {cluster.version}."
+        return (
+            MenuAction(
+                "abort",
+                "Abort this upgrade",
+                stays,
+                "Abort the upgrade",
+                f"/clusters/{cluster.id}/path/abort",
+                name=cluster.name,
+            ),
+        )
+    if state.task is None or state.is_idle or state.phase in {Phase.ENDS, Phase.INCOMPLETE}:
+        return ()
+    if state.is_in_downtime and state.phase is Phase.RUNS and not state.task.policy.is_operator_managed:
+        return ()  # there is no later node, and an abort would finish the restart first
+    return tuple(_iter_task_actions(state, state.task))
+
+
+def _iter_task_actions(state: ClusterState, task: Task) -> Iterator[MenuAction]:
+    url, noun = f"/tasks/{task.id}", NOUNS[task.kind]
+    if state.phase is Phase.WINDOW:
+        effect = f"The next node stops within a minute. This {noun}'s maintenance window is removed."
+        sure = "Yes, outside the maintenance window"
+        yield MenuAction(
+            "remove_windows",
+            "Start now, outside the maintenance window",
+            effect,
+            "Start now",
+            f"{url}/do/remove_windows",
+            sure=sure,
+        )
+    if state.phase is Phase.LIMITS:
+        effect = "The next node starts regardless of the load. All gates are removed."
+        sure = "Yes, even if users are affected"
+        yield MenuAction(
+            "remove_gates", "Continue despite the gates", effect, "Continue now", f"{url}/do/remove_gates", sure=sure
+        )
+    hidden = state.phase in {Phase.WINDOW, Phase.LIMITS, Phase.QUEUE, Phase.UNREACHED} or state.problem is not None
+    if hidden and task.status is TaskStatus.RUNNING and not task.paused:  # otherwise the main card has this button
+        yield MenuAction(
+            "pause", "Pause", "No further node starts until the task is resumed.", "Pause", f"{url}/do/pause"
+        )
+    if task.plan.undoes is None:
+        effect = (
+            "They are checked before the nodes stop."
+            if task.plan.downtime
+            else "They apply starting with the next node."
+        )
+        yield MenuAction("rules", "Change maintenance window and gates", effect, "Change", f"{url}/rules", post=False)
+    if not get_cluster_type(state.cluster.driver).real and find_next_node(task) is not None:
+        effect = "This cluster is simulated. Its next node will fail to start once."
+        yield MenuAction("fail", "Inject a node failure", effect, "Fail the next node", f"{url}/do/fail")
+    yield MenuAction(
+        "abort",
+        f"Abort this {noun}",
+        _describe_abort_effect(state, task),
+        f"Abort the {noun}",
+        f"{url}/do/abort",
+        name=state.cluster.name,
+    )
+
+
+def find_next_node(task: Task) -> str | None:
+    """Return the name of the first node that the task has not started on, or None."""
+    started = {*task.current, *task.completed}
+    return next((name for name in task.total if name not in started), None)
+
+
+def _describe_abort_effect(cluster_state: ClusterState, task: Task) -> str:
+    if has_left_cluster_down(task):
+        stays = "A rollback remains possible." if cluster_state.cluster.kept is not None else ""
+        return join_text(("The nodes stay as they are, and this task cannot be retried.", stays))
+    done = len(cluster_state.finished_nodes)
+    away = [
+        name
+        for name in task.current
+        if name in cluster_state.expected_down_nodes and name not in cluster_state.finished_nodes
+    ]
+    down = [
+        name for name in task.current if name in cluster_state.down_nodes and name not in cluster_state.finished_nodes
+    ]
+    first = text("Shardlift finishes {} first.", format_node_list(away)) if away and not task.policy.by_hand else ""
+    stays = (
+        text("{} stays down until it is repaired, and may be partially changed.", format_node_list(down))
+        if down
+        else ""
+    )
+    done += len(away) if first else 0
+    if not done:
+        rejecting = task.kind is TaskKind.REJECTING
+        kept = "The canary keeps its version, and starts receiving shards." if rejecting else "No nodes are changed."
+        return join_text((stays or kept, "Shardlift restores all settings."))
+    left, new = (
+        len(task.total) - done - len(down),
+        cluster_state.target.version if cluster_state.target else "the new version",
+    )
+    state = (
+        f"{format_count(done, 'node runs', 'nodes run')} {new}"
+        if task.kind is TaskKind.UPGRADING
+        else f"{format_count(done, 'node is', 'nodes are')} done"
+    )
+    others = f", and {format_count(left, 'is unchanged', 'are unchanged')}" if left else ""
+    return join_text((first, stays, f"Afterwards, {state}{others}."))
+
+
+def format_cli_equivalent(state: ClusterState, choice: str = "") -> str:
+    """Return the CLI command for the given menu action, or for the next step by default."""
+    if state.task is None or state.phase in {Phase.PATH_WAITS, Phase.PATH_BLOCKED}:
+        return command("shardlift route {} {}", "abort" if choice == "abort" else "show", state.cluster.name)
+    if choice == "remove_windows":
+        return command("shardlift task policy {} --no-windows", state.task.id)
+    if choice == "remove_gates":
+        return command("shardlift task policy {} --no-gates", state.task.id)
+    verb = "abort" if choice == "abort" else _VERBS.get(state.phase, "watch")
+    return command("shardlift task {} {}", verb, state.task.id)

@@ -1,0 +1,67 @@
+"""Input validation and discovery results for cluster adoption."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+
+from shardlift.errors import UsageError
+from shardlift.model import Access, ClusterSettings, ObservedNode, SshAccess
+from shardlift.model.access import DOCKER_CLIENT_VARIABLES, ComposeProject
+from shardlift.system.machine import read_machine_id
+
+_HOST = re.compile(r"\w[\w.-]{0,254}|[\da-fA-F]{0,4}(:[\da-fA-F.]{0,15}){2,7}")
+
+
+@dataclass(frozen=True, slots=True)
+class DiscoveredCluster:
+    """The information collected about a cluster before it is adopted.
+
+    `urls`, `folders` and `kinds` are keyed by node name. For `silent` and `reached`, see `Adopted`.
+    """
+
+    access: Access
+    members: tuple[ObservedNode, ...]
+    settings: ClusterSettings
+    urls: Mapping[str, str]
+    folders: Mapping[str, Mapping[str, str]]
+    kinds: Mapping[str, str]
+    silent: tuple[str, ...]
+    reached: int
+
+
+def add_host_access(access: Access, login: SshAccess | None, *, here: bool, project: ComposeProject | None) -> Access:
+    """Return `access` with its host access method set: SSH, local or none. Raises UsageError for invalid input."""
+    if not access.urls and project is None:
+        raise UsageError("the URL is missing", field="urls", remedy="specify a URL or a Compose project directory")
+    if project is not None and not project.directory.isprintable():
+        raise UsageError("the directory name contains control characters", field="compose", remedy="rename it")
+    if project is not None and project.host and not _HOST.fullmatch(project.host):
+        raise UsageError(
+            "the Docker host is not a valid name or address",
+            field="--ssh",
+            value=project.host,
+            remedy="specify only the host, and set its port in your SSH configuration",
+        )
+    for name, value in project.variables.items() if project else ():
+        _validate_variable(name, value)
+    if here and project is not None and project.host:
+        raise UsageError(
+            f"the project is on {project.host}, not on this machine", field="here", remedy="specify only one of them"
+        )
+    if here or (project is not None and not project.host):
+        login = SshAccess(None, login.sudo_password if login else None, machine=read_machine_id())
+    return replace(access, ssh=login or (SshAccess() if project else None), compose=project)
+
+
+def _validate_variable(name: str, value: str) -> None:
+    if not (name.isascii() and name.isidentifier()):
+        problem, remedy = "this is not the name of a shell variable", "use only letters, digits and underscores"
+    elif name in DOCKER_CLIENT_VARIABLES:
+        problem, remedy = "this variable controls the Docker client", "set it for Shardlift's user on the Docker host"
+    elif "\0" in value or value.encode(errors="replace").decode() != value:
+        problem, remedy = "the variable's value is not text", "use UTF-8, without null characters"
+    else:
+        return
+    raise UsageError(problem, field="--compose-env", value=name.partition("=")[0], remedy=remedy)

@@ -1,0 +1,203 @@
+"""Upgrade checks for unregistered clusters. They need only a URL and read-only credentials, and store nothing."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from datetime import datetime
+from urllib.parse import urlsplit
+
+from shardlift.access.permissions import Permission, needs_permission
+from shardlift.execution.backend import ClusterBackend
+from shardlift.model import (
+    ALLOCATION_ENABLE,
+    Access,
+    Cluster,
+    ClusterStatus,
+    Forecast,
+    Image,
+    InstanceType,
+    Node,
+    Observation,
+    ObservedNode,
+    Strategy,
+    parse_size_setting,
+)
+from shardlift.model.requests import Intent, UpgradeRequest, build_upgrade_intent
+from shardlift.planning.allocation.limits import detect_zone_attribute
+from shardlift.planning.estimates.initial_estimate import estimate_duration_range_s
+from shardlift.planning.estimates.new_indices import warn_about_new_indices
+from shardlift.planning.estimates.recovery_rate import RECOVERY_LIMIT
+from shardlift.planning.full_restart_options import validate_full_restart_options
+from shardlift.planning.paths.upgrade_path import choose_next_release
+from shardlift.planning.plan.dry_run import plan_and_forecast
+from shardlift.planning.rules.rule_input import RuleInput
+from shardlift.releases.references import resolve_release_reference
+from shardlift.service.tasks.upgrade_resolution import ResolvedUpgrade
+from shardlift.system.clock import SystemClock
+from shardlift.system.machine import is_local_address
+from shardlift.work.checks.check import as_full_cluster_restart, build_rule_input
+from shardlift.work.checks.observation import observe_for_check
+from shardlift.work.checks.path_check import check_hops, find_hops
+from shardlift.work.checks.reports import CheckReport, UpgradePathReport
+from shardlift.work.checks.threads import run_in_thread_if_large
+
+_NODE_DOWN_REASONS = {"NODE_LEFT", "NODE_RESTARTING"}  # Reasons that the engine gives for an unassigned shard copy.
+
+
+@dataclass(frozen=True, slots=True)
+class UrlCheckReport:
+    """The result of checking an unregistered cluster by its URL.
+
+    `low_s`, `high_s`: the range of the estimated upgrade duration, or None if there is no plan.
+    `refused`: what could not be read because the account lacks a privilege.
+    `is_local`: whether the URL points to this machine.
+    `path`: the upgrade path, if the target needs several hops or the request has `via`.
+    """
+
+    cluster: Cluster
+    seen: Observation
+    image: Image
+    check: CheckReport
+    low_s: float | None
+    high_s: float | None
+    refused: tuple[str, ...] = ()
+    is_local: bool = False
+    path: UpgradePathReport | None = None
+
+    @property
+    def adopt_with(self) -> str | None:
+        """The `cluster adopt` option to suggest for these nodes: `compose`, `here` or None."""
+        if self.seen.readiness is not None and self.seen.readiness.containers:
+            return "compose"
+        return "here" if self.is_local and all(is_local_address(one.address) for one in self.cluster.nodes) else None
+
+
+@needs_permission(Permission.CHECK_BY_URL)
+async def check_cluster_by_url(backend: ClusterBackend, access: Access, request: UpgradeRequest) -> UrlCheckReport:
+    """Observe the cluster once, apply every rule, and plan the upgrade. The request has no `cluster_id`.
+
+    Raises UsageError, NotFoundError or EngineError. Raises RefusedError if no upgrade path leads through `via`.
+    """
+    from shardlift.engine.rest import connect_to_cluster  # noqa: PLC0415  (slow to import, and most commands do not need it)
+
+    validate_full_restart_options(request.policy, request.strategy, request.batch_size)
+    engine, name = await connect_to_cluster(access)
+    async with engine:
+        seen = await observe_for_check(engine, SystemClock(), readiness=True)
+    upgrade = _resolve_upgrade(backend, name, seen, request)
+    cluster, intent = upgrade.cluster, build_upgrade_intent(upgrade.cluster, request)
+    check, _ = await _check_hop(seen, cluster, upgrade.target, intent)
+    low_s, high_s = (None, None) if check.forecast is None else _estimate_duration_s(seen, check.forecast)
+    if high_s is not None:
+        check = replace(check, findings=check.findings + warn_about_new_indices(name, seen, high_s))
+    if check.needs_downtime:
+        check = replace(
+            check, with_downtime=(await _check_hop(seen, cluster, upgrade.target, as_full_cluster_restart(intent)))[0]
+        )
+    path = None
+    if upgrade.needs_path:
+        first, rule_input = await _check_hop(seen, cluster, upgrade.require_hops()[0], intent)
+        path = UpgradePathReport("", await check_hops(first, rule_input, upgrade.hops, None))
+    is_local = await asyncio.to_thread(is_local_address, urlsplit(access.urls[0]).hostname or "")
+    refused = tuple(sorted(engine.refused))
+    return UrlCheckReport(cluster, seen, upgrade.target, check, low_s, high_s, refused, is_local, path)
+
+
+def _resolve_upgrade(backend: ClusterBackend, name: str, seen: Observation, request: UpgradeRequest) -> ResolvedUpgrade:
+    """Resolve the target image and the hops for an observed cluster.
+
+    A bare version such as `3.4` refers to the engine that the cluster runs. It does not have to be in the catalog.
+    """
+    catalog = backend.list_images()
+    engine, latest = choose_next_release({(node.engine, node.version) for node in seen.nodes}, catalog)
+
+    def find_image(ref: str) -> Image:
+        named = backend.catalogue.normalize_reference(ref, engine)
+        return resolve_release_reference(named, catalog) or backend.get_image(named)
+
+    def get_image_id(node: ObservedNode) -> str:  # Nodes that already run the target need no upgrade.
+        return target.id if (node.engine, node.version) == (target.engine, target.version) else ""
+
+    target, via = find_image(request.image or str(latest)), [find_image(ref) for ref in request.via]
+    cluster = build_observed_cluster(
+        name, seen.nodes, detect_zone_attribute(seen.settings, seen.nodes), seen.at, get_image_id
+    )
+    return ResolvedUpgrade(request, cluster, target, find_hops(cluster, target, via, catalog))
+
+
+async def _check_hop(
+    seen: Observation, cluster: Cluster, image: Image, intent: Intent
+) -> tuple[CheckReport, RuleInput]:
+    rule_input = await build_rule_input(seen, None, cluster, image, intent)
+    plan, forecast, findings = await run_in_thread_if_large(seen, plan_and_forecast, rule_input)
+    return CheckReport.from_findings(rule_input, findings, plan, forecast), rule_input
+
+
+def detect_ongoing_restart(seen: Observation) -> str | None:
+    """Return evidence that someone is currently restarting nodes, or None if there is none.
+
+    The evidence is a missing node while shard allocation is restricted or, on Elasticsearch, a node that is registered
+    for shutdown.
+    """
+    if seen.leaving:
+        return f"registered for shutdown: {', '.join(sorted(seen.leaving))}"
+    enable = seen.settings.get_effective_value(ALLOCATION_ENABLE) or "all"
+    waiting = sum(copy.unassigned_reason in _NODE_DOWN_REASONS for copy in seen.shards)
+    if enable == "all" or not waiting:
+        return None
+    return f"{ALLOCATION_ENABLE} is {enable!r}; shard copies waiting for a missing node: {waiting}"
+
+
+def build_observed_cluster(
+    name: str, members: Sequence[ObservedNode], zone: str, at: datetime, image_of: Callable[[ObservedNode], str]
+) -> Cluster:
+    """Build a cluster record from observed nodes, without Shardlift IDs. `zone` is the name of the zone attribute."""
+    oldest = min(members, key=lambda node: node.release)
+    return Cluster(
+        id="",
+        project_id="",
+        name=name,
+        engine=oldest.engine,
+        version=oldest.version,
+        image_id=image_of(oldest),
+        driver="",
+        strategy=Strategy.AUTO,
+        status=ClusterStatus.AVAILABLE,
+        created_at=at,
+        updated_at=at,
+        heap_mib=0,
+        nodes=tuple(_build_node(member, image_of(member), zone) for member in members),
+    )
+
+
+def _build_node(seen: ObservedNode, image_id: str, attribute: str) -> Node:
+    address, _, port = seen.address.rpartition(":")
+    return Node(
+        id=seen.id,
+        cluster_id="",
+        name=seen.name,
+        instance_type=get_instance_type(seen),
+        roles=tuple(sorted(seen.roles)),
+        zone=seen.attributes.get(attribute, ""),
+        address=address.strip("[]"),
+        http_port=0,
+        transport_port=int(port),
+        image_id=image_id,
+    )
+
+
+def get_instance_type(seen: ObservedNode) -> InstanceType:
+    """Return the CSS instance type that corresponds to the node's roles."""
+    if seen.is_data_node:
+        return InstanceType.ESS
+    return InstanceType.MASTER if seen.is_master_eligible else InstanceType.CLIENT
+
+
+def _estimate_duration_s(seen: Observation, forecast: Forecast) -> tuple[float, float]:
+    """Return low and high estimates of the upgrade duration: node restarts plus copying at the recovery rate limit."""
+    limit = parse_size_setting(seen.settings.get_effective_value(RECOVERY_LIMIT) or "")
+    return estimate_duration_range_s(
+        max((node.batch for node in forecast.nodes), default=0), forecast.size_bytes, limit
+    )

@@ -1,0 +1,42 @@
+"""Permission checks that depend on the cluster or on request values."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from shardlift.access.permissions import Permission, has_permission, require_permission
+from shardlift.hosts.kinds import get_cluster_type
+from shardlift.model.requests import ReplaceRequest
+
+if TYPE_CHECKING:
+    from shardlift.execution.backend import ClusterBackend
+    from shardlift.model import Cluster, Policy
+    from shardlift.model.requests import Move, UpgradeRequest
+    from shardlift.service.clusters.spare_hosts import SpareHosts
+
+
+def authorize_check(backend: ClusterBackend, cluster: Cluster) -> None:
+    """Raise NotPermittedError if the caller is read-only and checking this cluster requires host access."""
+    if not has_permission(Permission.RUN_TASKS) and backend.get_cluster_driver(cluster).inspects:
+        require_permission(Permission.RUN_TASKS, f"check {cluster.name}, because the check accesses its hosts")
+
+
+def authorize_policy(policy: Policy) -> None:
+    """Raise NotPermittedError if anyone but the owner specifies a program or file on the server."""
+    if policy.host_command or policy.script:
+        require_permission(Permission.NAME_PROGRAMS)
+
+
+def authorize_request_values(spare_hosts: SpareHosts, cluster: Cluster, request: UpgradeRequest | Move) -> None:
+    """Raise NotPermittedError if the request contains values that only the owner may specify.
+
+    In addition to `authorize_policy`, this covers unregistered hosts, because Shardlift would log in to them.
+    """
+    authorize_policy(request.policy)
+    if isinstance(request, ReplaceRequest) and request.host and request.host not in spare_hosts.get_host_zones(cluster):
+        require_permission(Permission.NAME_PROGRAMS)
+
+
+def get_removal_permission(cluster: Cluster) -> Permission:
+    """Return the permission required to delete a created cluster or to unregister an adopted one."""
+    return Permission.CREATE_CLUSTERS if get_cluster_type(cluster.driver).created else Permission.ADOPT

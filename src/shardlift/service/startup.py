@@ -1,0 +1,74 @@
+"""Service startup and shutdown for a state directory."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+from collections.abc import AsyncIterator
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from typing import Any
+
+from shardlift.config.settings import Settings
+from shardlift.config.state_dir import find_database_traces, make_missing_database_error, prepare_state_dir
+from shardlift.errors import UsageError
+from shardlift.execution.backend import ClusterBackend
+from shardlift.service.service import Service
+from shardlift.store.database import Database
+from shardlift.store.sqlite import open_database
+from shardlift.store.sqlite_schema import is_empty
+from shardlift.system.clock import Clock, SystemClock
+
+
+@asynccontextmanager
+async def open_service(
+    settings: Settings, *, backend: ClusterBackend, clock: Clock | None = None, role: str = "cli", alone: bool = False
+) -> AsyncIterator[Service]:
+    """Open the service on the configured state directory, creating the directory if necessary.
+
+    Raises UsageError if the directory is unusable or has lost its database.
+
+    `role`: the prefix of the lease owner's name. The state directory's single server uses `serve`.
+    `alone`: the state directory is in memory, and no other process uses it.
+    """
+    state_dir = settings.home
+    await asyncio.to_thread(prepare_state_dir, state_dir)
+    # Look for these files before checking the database, because a concurrent process creates the database first.
+    had_start, had_project = (
+        find_database_traces(state_dir, of_project=False),
+        find_database_traces(state_dir, of_project=True),
+    )
+    if had_start and not settings.database_url and is_empty(settings.database_path):
+        raise make_missing_database_error(settings.database_path, had_start)
+    owner = f"{role}:{socket.gethostname()}:{os.getpid()}"
+    async with _open_configured_database(settings, served=role == "serve", alone=alone) as database:
+        service = Service(database, backend, settings, clock or SystemClock(), owner)
+        if had_project and not await service.list_projects():
+            raise make_missing_database_error(settings.database_path, had_project, shared=database.shared)
+        try:
+            yield service
+        finally:
+            await service.operations.close()
+            await backend.close()
+            await service.keys.flush()
+
+
+def _open_configured_database(
+    settings: Settings, *, served: bool, alone: bool
+) -> AbstractAsyncContextManager[Database]:
+    if not settings.database_url:
+        return open_database(settings.database_path, served=served, alone=alone)
+    database: AbstractAsyncContextManager[Database] = import_postgresql().open_database(settings.database_url)
+    return database
+
+
+def import_postgresql() -> Any:
+    """Import and return `store.postgresql`. Raises UsageError if the PostgreSQL driver is not installed."""
+    try:
+        from shardlift.store import postgresql  # noqa: PLC0415 - optional dependency that is rarely needed
+    except ImportError as error:
+        raise UsageError(
+            f"SHARDLIFT_DATABASE_URL is set, but the PostgreSQL driver is missing: {error}",
+            remedy="install Shardlift with the `postgresql` extra; see `shardlift docs production`",
+        ) from None
+    return postgresql

@@ -1,0 +1,115 @@
+"""Admission checks for zone migrations, node replacements and restarts."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+
+import structlog
+
+from shardlift.access.agencies import ACTION_BY_TASK_KIND
+from shardlift.access.audit import set_audit_action
+from shardlift.config.settings import Settings
+from shardlift.errors import UsageError
+from shardlift.execution.backend import ClusterBackend
+from shardlift.hosts.kinds import get_cluster_type
+from shardlift.hosts.protocol import Driver, MachineDriver, Provisioner
+from shardlift.hosts.ssh.scripts import load_script
+from shardlift.model import Cluster, Finding, Image, Task
+from shardlift.model.requests import Intent, MigrateRequest, Move
+from shardlift.service.clusters.adoption import Adoption
+from shardlift.service.clusters.spare_hosts import SpareHosts
+from shardlift.service.tasks import moves
+from shardlift.service.tasks.upgrade_types import validate_host_options
+from shardlift.store.store import Store, require_not_busy
+from shardlift.system.clock import Clock
+from shardlift.work.admission import Admission, RequestDeadline
+from shardlift.work.checks.check import check_intent
+from shardlift.work.checks.reports import CheckReport
+from shardlift.work.checks.task_history import add_node_duration_estimate
+
+_log = structlog.get_logger(__name__)
+
+
+@dataclass(frozen=True)
+class NodeMaintenance:
+    """The service that checks and starts zone migrations, node replacements and restarts."""
+
+    _store: Store
+    _backend: ClusterBackend
+    _settings: Settings
+    _clock: Clock
+    _adoption: Adoption
+    _spare: SpareHosts
+    _admission: Admission
+
+    async def start(self, cluster: Cluster, request: Move, patience: RequestDeadline | None) -> Task:
+        set_audit_action(moves.ACTIONS[type(request)], project_id=cluster.project_id, cluster_id=cluster.id)
+        cluster = await self._adoption.refresh_versions(cluster)
+        if isinstance(request, MigrateRequest):
+            for new in await self._check_zones(cluster, request):
+                _log.warning("new_zone", cluster=cluster.name, zone=new.subject, reason=new.reason, remedy=new.remedy)
+            require_not_busy(cluster)  # Check before selecting nodes, because a running task can move them.
+        intent = moves.build_move_intent(cluster, request, self._get_spare_hosts(cluster))
+        for finding in intent.skipped:
+            _log.warning("unknown_name", cluster=cluster.name, reason=finding.reason, remedy=finding.remedy)
+        require_not_busy(cluster)  # Check before selecting the image, because a running task can change it.
+        await self._validate_host_options(cluster, intent)
+        task = await self._admission.admit_task(
+            cluster, self._get_current_image(cluster, intent), intent, patience=patience
+        )
+        set_audit_action(ACTION_BY_TASK_KIND[intent.kind], task_id=task.id)
+        return task
+
+    async def check(self, cluster: Cluster, request: Move) -> CheckReport:
+        cluster = await self._adoption.refresh_versions(cluster, keep=False)
+        new_zones = await self._check_zones(cluster, request) if isinstance(request, MigrateRequest) else ()
+        if not isinstance(self._backend.get_cluster_driver(cluster), Driver) and not request.policy.is_operator_managed:
+            # As with upgrades, only a start request must specify who performs the host steps.
+            request = replace(request, policy=replace(request.policy, by_hand=True))
+        intent = moves.build_move_intent(cluster, request, self._get_spare_hosts(cluster))
+        await self._validate_host_options(cluster, intent)
+        intent = await add_node_duration_estimate(self._store, cluster, intent)
+        report = await check_intent(
+            self._backend, self._clock, cluster, self._get_current_image(cluster, intent), intent
+        )
+        return replace(report, findings=(*new_zones, *intent.skipped, *report.findings))
+
+    def _get_spare_hosts(self, cluster: Cluster) -> Mapping[str, str] | None:
+        """Return the cluster's spare hosts, or None if its nodes change zones without changing hosts."""
+        return (
+            None
+            if isinstance(self._backend.get_cluster_driver(cluster), Provisioner)
+            else self._spare.get_host_zones(cluster)
+        )
+
+    async def _validate_host_options(self, cluster: Cluster, intent: Intent) -> None:
+        """Raise UsageError if the requested host steps cannot be performed on this cluster."""
+        policy, hosts = intent.policy, self._backend.get_cluster_driver(cluster)
+        validate_host_options(cluster, hosts, policy, intent.strategy)
+        if policy.script and not policy.is_operator_managed:
+            load_script(policy.script)
+        if not policy.reboot or policy.is_operator_managed:
+            return
+        nodes = [node for node in cluster.nodes if node.name in (intent.chosen or ())]
+        shared = "Shardlift and all nodes of this cluster run on this machine"
+        shared = "all containers share one host" if get_cluster_type(cluster.driver).compose else shared
+        if problem := await hosts.find_reboot_problem(nodes) if isinstance(hosts, MachineDriver) else shared:
+            raise UsageError(
+                f"Shardlift cannot reboot the hosts of {cluster.name} one at a time: {problem}",
+                field="reboot",
+                value=cluster.name,
+                remedy="omit --reboot, or reboot these hosts manually",
+            )
+
+    async def _check_zones(self, cluster: Cluster, request: MigrateRequest) -> tuple[Finding, ...]:
+        """Validate a migration against the configured zones and those that the project uses.
+
+        New zones are accepted only if no zones are configured.
+        """
+        known = self._settings.zone_names | await self._store.list_zones(cluster.project_id)
+        known |= frozenset(self._spare.get_host_zones(cluster).values())
+        return moves.check_migration(cluster, request, known, closed=bool(self._settings.zone_names))
+
+    def _get_current_image(self, cluster: Cluster, intent: Intent) -> Image:
+        return self._backend.get_target_image(cluster, moves.require_common_image(cluster, intent.chosen or ()))

@@ -1,0 +1,114 @@
+"""Node selection by name, ID, position, wildcard pattern or zone."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Sequence
+from functools import reduce
+from operator import and_
+
+from shardlift.errors import NotFoundError, ShardliftError, UsageError
+from shardlift.model import Cluster, Node
+from shardlift.model.values import normalize_keyword, strip_input
+from shardlift.model.values.names import format_name_suggestion, is_wildcard_match
+from shardlift.text.formatting import format_names
+
+_SEARCHES_MAX, _ERRORS_MAX = 50, 10  # Limited because each one scans all nodes.
+
+
+def resolve_node(cluster: Cluster, ref: str, field: str, error: type[ShardliftError] = NotFoundError) -> Node:
+    """Return the node with the given name, ID or position. Raises `error` with suggestions if there is none.
+
+    Raises UsageError if a position is ambiguous because another node's name contains that number.
+    """
+    word = strip_input(ref)
+    if node := cluster.find_node(ref) or cluster.find_node(word):
+        return node
+    if node := next((one for one in cluster.nodes if one.id == normalize_keyword(word)), None):
+        return node
+    names, hint = [node.name for node in cluster.nodes], ""
+    if re.fullmatch(r"[0-9]{1,6}", word):
+        numbered = _find_names_with_number(names, int(word))
+        if 1 <= int(word) <= len(names):
+            node = cluster.nodes[int(word) - 1]
+            if others := [name for name in numbered if name != node.name]:
+                raise UsageError(
+                    f"{word} could mean {node.name}, which is at that position, or {format_names(others)}",
+                    field=field,
+                    value=ref,
+                    remedy="specify the node name",
+                )
+            return node
+        hint = f"did you mean {format_names(numbered)}? " if numbered else ""
+    elif hosted := [node.name for node in cluster.nodes if word in {node.address, f"{node.address}:{node.http_port}"}]:
+        hint = f"did you mean {format_names(hosted)}? "
+    raise error(
+        f"cluster {cluster.name} has no node {ref!r}",
+        field=field,
+        value=ref,
+        remedy=f"{hint or format_name_suggestion(word, names)}its nodes are {format_names(names)}",
+    )
+
+
+def select_nodes_by_name(cluster: Cluster, refs: Sequence[str], field: str) -> tuple[list[Node], list[UsageError]]:
+    """Return the nodes that match references or patterns such as `data-*`, and the first few errors.
+
+    References are resolved by `resolve_node`. The first error is raised unless the list contains an exact node name or
+    ID; such lists are accepted for backward compatibility.
+    """
+    exact = {key: node for node in cluster.nodes for key in (node.id, node.name)}
+    searched = {ref for ref in refs if ref not in exact and ("*" in ref or ref.isdecimal())}
+    if len(searched) > _SEARCHES_MAX:
+        reason = f"specify at most {_SEARCHES_MAX} patterns and positions"
+        raise UsageError(reason, field=field, value=len(searched), remedy="use node names instead")
+    found, lenient = [], not exact.keys().isdisjoint(refs)
+    errors: list[UsageError] = []
+    for ref in refs:
+        if len(errors) >= _ERRORS_MAX and ref not in exact and ref not in searched:
+            continue
+        matches = (
+            [node for node in cluster.nodes if is_wildcard_match(node.name, strip_input(ref))]
+            if ref in searched
+            else []
+        )
+        try:
+            found += matches or [exact.get(ref) or resolve_node(cluster, ref, field, UsageError)]
+        except UsageError as error:
+            if not lenient:
+                raise
+            errors.append(error)
+    return found, errors
+
+
+def select_nodes_by_zone(cluster: Cluster, zones: Sequence[str], field: str) -> tuple[list[Node], list[UsageError]]:
+    """Return the nodes in the given zones, and errors for the first few empty zones.
+
+    Raises the first error if no node matches.
+    """
+    known = sorted({node.zone for node in cluster.nodes} - {""})
+    found = [node for node in cluster.nodes if node.zone and node.zone in zones]
+    errors = [
+        UsageError(
+            f"no node of cluster {cluster.name} is in zone {zone!r}",
+            field=field,
+            value=zone,
+            remedy=f"{format_name_suggestion(zone, known)}its zones are {format_names(known)}"
+            if known
+            else "its nodes have no zones",
+        )
+        for zone in sorted({*zones} - {*known})[:_ERRORS_MAX]
+    ]
+    if errors and not found:
+        raise errors[0]
+    return found, errors
+
+
+def _find_names_with_number(names: Sequence[str], number: int) -> list[str]:
+    """Return the names that contain the number.
+
+    Numbers that all names share are ignored, such as the final 1 in `books-ess-esn-2-1`.
+    """
+    numbers = {name: Counter(map(int, re.findall(r"[0-9]{1,9}", name))) for name in names}
+    shared = reduce(and_, numbers.values()) if numbers else Counter()
+    return [name for name in names if numbers[name][number] > shared[number]]

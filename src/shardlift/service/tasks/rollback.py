@@ -1,0 +1,223 @@
+"""Requests to roll back an upgrade, or to finalize it by deleting its rollback data."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+
+from shardlift.access.audit import set_audit_action
+from shardlift.access.permissions import (
+    Permission,
+    deny_by_default,
+    has_permission,
+    needs_permission,
+    require_permission,
+)
+from shardlift.errors import DriverError, EngineError, RefusedError
+from shardlift.execution.backend import ClusterBackend
+from shardlift.execution.downtime.rollback import create_rollback_task, require_same_nodes
+from shardlift.execution.nodes.versions import verify_rollback_data
+from shardlift.execution.rollback_data import delete_obsolete_rollback_data
+from shardlift.hosts.activity import Activities
+from shardlift.hosts.concurrency import map_concurrently
+from shardlift.hosts.protocol import RollbackDriver, require_capability
+from shardlift.model import Cluster, Health, RollbackData, SubStep, Task, TaskKind, TaskStatus
+from shardlift.model.job import JobKind
+from shardlift.model.task import IMAGE_CHANGING_KINDS
+from shardlift.service.tasks.rollback_rehearsal import rehearse_rollback
+from shardlift.store.jobs import JobStore
+from shardlift.store.leases import LeaseAcquirer, retry_on_late_renewal
+from shardlift.store.recovery_journal import RecoveryJournal, add_recovery_task
+from shardlift.store.store import Store, require_not_busy
+from shardlift.system.clock import Clock
+from shardlift.text.formatting import format_names
+from shardlift.text.remedy import advise
+
+_RECENT_TASKS_MAX = 100
+_CHECKS_TIMEOUT_S = 1500.0  # Below the CLI's response timeout of 1,800 s.
+_VERSION_CHANGE_STEP = SubStep.NODE_REPLACEMENT
+
+
+@dataclass(frozen=True, slots=True)
+class FinalizeResult:
+    """The result of finalizing an upgrade.
+
+    `left` has a message for each host that did not delete its rollback data. The runner retries those hosts.
+    """
+
+    kept: RollbackData
+    left: tuple[str, ...] = ()
+
+
+@deny_by_default
+@dataclass(frozen=True)
+class RollbackService:
+    """The service that rolls back and finalizes upgrades.
+
+    Each method accepts the upgrade task or any later task of the cluster. `_held` acquires a cluster's lease.
+    """
+
+    _store: Store
+    _backend: ClusterBackend
+    _clock: Clock
+    _held: LeaseAcquirer
+    _activities: Activities
+
+    @needs_permission(Permission.SEE)
+    async def load_rollback_data(self, task: Task) -> RollbackData:
+        """Return the record of the cluster's rollback data.
+
+        Raises RefusedError if there is none, and BusyError while a task is running.
+        """
+        return (await self._require_rollback_data(task))[1]
+
+    @needs_permission(Permission.ROLL_BACK)
+    async def rollback(self, task: Task, *, rehearse: bool = True) -> Task:
+        """Verify all nodes and their rollback data, then store the rollback task.
+
+        The caller must already have the operator's confirmation.
+        """
+        set_audit_action("rollback", project_id=task.project_id, cluster_id=task.cluster_id, task_id=task.id)
+        cluster, kept = await self._require_rollback_data(task)
+        driver = require_capability(self._backend.get_cluster_driver(cluster), RollbackDriver, "roll back")
+        deadline_s = self._clock.elapsed_s() + _CHECKS_TIMEOUT_S if rehearse else None
+
+        async def start_under_lease() -> Task:
+            """Hold the lease so that no other request finalizes or cleans up the hosts during the long rehearsal."""
+            async with self._held(cluster.id):
+                return await self._start_rollback(driver, *await self._require_rollback_data(task), deadline_s)
+
+        with self._activities.record(cluster.id):
+            if rehearse and driver.inspects:
+                rollback = await retry_on_late_renewal(start_under_lease)
+            else:
+                rollback = await self._start_rollback(driver, cluster, kept, deadline_s)
+        set_audit_action("rollback", task_id=rollback.id)
+        return await self._store.load_task(rollback.id)
+
+    async def _start_rollback(
+        self, driver: RollbackDriver, cluster: Cluster, kept: RollbackData, deadline_s: float | None
+    ) -> Task:
+        """Check and store the rollback task. `deadline_s` is the rehearsal's deadline, or None to skip it."""
+        upgrade = await self._store.load_task(kept.task_id)
+        async with self._backend.open_engine(cluster) as engine:
+            await require_same_nodes(cluster, engine, upgrade.total)
+        try:
+            known = await map_concurrently(
+                cluster.nodes, lambda node: verify_rollback_data(driver, node, kept.task_id, kept.version)
+            )
+        except DriverError as error:
+            raise RefusedError(
+                f"cluster {cluster.name} cannot be rolled back: {error.message}", remedy=error.remedy
+            ) from None
+        warnings: tuple[str, ...] = ()
+        unknown = [node.name for node, is_known in zip(cluster.nodes, known, strict=True) if not is_known]
+        if unknown and driver.inspects:
+            cause = f"The host agent on {format_names(unknown)} is too old to report the version in its rollback data"
+            warnings += (f"{cause}. If that is not {kept.version}, the node is not started.",)
+        if deadline_s is not None:
+            warnings += await rehearse_rollback(driver, cluster, kept, deadline_s - self._clock.elapsed_s())
+        version = str(self._backend.get_target_image(cluster, upgrade.image_id).version)
+        rollback = create_rollback_task(upgrade, cluster, version, self._clock.now())
+        await add_recovery_task(self._store.database, replace(rollback, plan=replace(rollback.plan, warnings=warnings)))
+        return rollback
+
+    @needs_permission(Permission.RUN_TASKS)
+    async def finalize(self, task: Task) -> FinalizeResult:
+        """Delete the rollback data, which makes a rollback impossible.
+
+        Raises RefusedError while it may be the only intact copy of the data.
+        """
+        set_audit_action("finalize", project_id=task.project_id, cluster_id=task.cluster_id, task_id=task.id)
+        cluster, kept = await self._require_rollback_data(task)
+        await self._authorize_finalize(cluster, kept)
+        if problem := await self._find_finalize_blocker(cluster):
+            raise RefusedError(
+                f"cluster {cluster.name} may still need its rollback data: {problem}",
+                remedy=advise(
+                    "repair the cluster, then try again; or roll back to {} with `shardlift task rollback {}`; if a "
+                    "host is permanently lost, see `shardlift docs recovery`",
+                    kept.release,
+                    cluster.name,
+                ),
+            )
+
+        async def finalize_under_lease() -> tuple[str, ...]:
+            async with self._held(cluster.id) as lease:
+                await self._authorize_finalize(cluster, kept)  # A rollback may have just released the lease.
+                journal = RecoveryJournal(self._store.database, lease)
+                await journal.release_rollback_data(idle=True)
+                return await delete_obsolete_rollback_data(journal, self._backend.get_cluster_driver(cluster), cluster)
+
+        left, jobs = await retry_on_late_renewal(finalize_under_lease), JobStore(self._store.database)
+        for path in await jobs.list_active(JobKind.UPGRADE, cluster.id):  # The next hop is waiting for this.
+            await jobs.resume(path.id)
+        return FinalizeResult(kept, left)
+
+    async def _authorize_finalize(self, cluster: Cluster, kept: RollbackData) -> None:
+        """Raise NotPermittedError if the caller would delete data that an administrator's rollback needs."""
+        if has_permission(Permission.ROLL_BACK):
+            return
+        _, rollbacks = await self._store.list_tasks(cluster.id, TaskKind.ROLLING_BACK)
+        if any(one.plan.undoes == kept.task_id and not one.plan.automatic for one in rollbacks):
+            require_permission(
+                Permission.ROLL_BACK, "finalize an upgrade after an administrator has started its rollback"
+            )
+
+    async def _find_finalize_blocker(self, cluster: Cluster) -> str | None:
+        try:
+            async with self._backend.open_engine(cluster) as engine:
+                health, members = await engine.fetch_health(), await engine.fetch_nodes()
+        except EngineError as error:
+            return f"it is not responding ({error.message})"
+        if len(releases := sorted({f"{member.engine}:{member.version}" for member in members})) > 1:
+            return f"its nodes run {format_names(releases)}"
+        if health.status is Health.RED:
+            return "it is red"
+        down = [node for node in cluster.nodes if node.name not in {member.name for member in members}]
+        _, tasks = await self._store.list_tasks(cluster.id, limit=_RECENT_TASKS_MAX)
+        changes = (one for one in tasks if one.kind in IMAGE_CHANGING_KINDS and _has_started_node_replacement(one))
+        if down and (last := next(changes, None)) and last.status is not TaskStatus.SUCCESS:
+            return (
+                f"task {last.id} has not finished, "
+                f"and {format_names([node.name for node in down])} is not in the cluster"
+            )
+        return None
+
+    async def _require_rollback_data(self, task: Task) -> tuple[Cluster, RollbackData]:
+        cluster = await self._store.load_cluster(task.cluster_id)
+        _, tasks = await self._store.list_tasks(cluster.id, limit=_RECENT_TASKS_MAX)
+        if cluster.kept is None:
+            raise _make_no_rollback_data_error(
+                cluster, next((one for one in tasks if one.kind in IMAGE_CHANGING_KINDS), None)
+            )
+        order = [one.id for one in tasks]
+        if cluster.kept.task_id in order and task.id not in order[: order.index(cluster.kept.task_id) + 1]:
+            raise RefusedError(
+                f"the rollback data of cluster {cluster.name} belongs to a later upgrade than task {task.id}",
+                remedy=f"to use that upgrade, specify the cluster or the task {cluster.kept.task_id}",
+            )
+        require_not_busy(cluster)
+        return cluster, cluster.kept
+
+
+def _has_started_node_replacement(task: Task) -> bool:
+    """Return whether the task may have changed the version of any node."""
+    return any(row.begin for row in task.steps if row.order == _VERSION_CHANGE_STEP)
+
+
+def _make_no_rollback_data_error(cluster: Cluster, last: Task | None) -> RefusedError:
+    """Build the error that explains why there is no rollback data. `last` is the latest task that changes images."""
+    remedy = "restore a snapshot from before the upgrade into a new cluster: see `shardlift docs recovery`"
+    if last is None:
+        reason, remedy = "Shardlift has not upgraded it", "only an upgrade with --downtime saves rollback data"
+    elif last.kind is TaskKind.ROLLING_BACK and last.status is TaskStatus.SUCCESS:
+        reason, remedy = "it has already been rolled back", "no action is needed"
+    elif not last.plan.downtime:
+        reason = "a rolling upgrade saves none"
+    elif last.kind is TaskKind.UPGRADING and last.plan.keeps is None:
+        reason = "its upgrade could not save any, and relies on a snapshot"
+    elif last.kind is TaskKind.UPGRADING and not _has_started_node_replacement(last):
+        reason, remedy = "its upgrade did not change any node", "there is nothing to undo"
+    else:
+        reason = "`shardlift task finalize` deleted it"
+    return RefusedError(f"cluster {cluster.name} has no rollback data: {reason}", remedy=remedy)

@@ -1,0 +1,359 @@
+"""The data classes of a simulated cluster: nodes, indices, shard copies and recoveries. Other modules modify them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from functools import lru_cache
+from typing import Any
+
+from shardlift.model import CopyState, EngineKind, ShardCopy, Version
+
+ShardId = tuple[str, int]
+"""The index name and shard number, shared by all copies of a shard."""
+
+MIB = 2**20
+LOAD_1M = 0.1
+
+
+@dataclass(slots=True)
+class ShardData:
+    """A shard's data on disk: the operations up to `documents`, under the allocation ID `aid`.
+
+    `leased`: retention leases cover the missing operations, so a recovery does not have to copy files.
+    """
+
+    aid: int
+    documents: int
+    leased: bool = True
+
+
+@dataclass(slots=True)
+class SimDataDirectory:
+    """The contents of a node's data directory, other than shards.
+
+    `opened_by`: the `SimNode.release` that last opened it.
+    `state`: the cluster state when the node stopped.
+    `returned`: the directory was restored from rollback data, and the node has not joined since.
+    """
+
+    opened_by: tuple[bool, Version] | None = None
+    state: PersistedMetadata | None = None
+    returned: bool = False
+
+
+@dataclass(slots=True)
+class SavedDataDirectory:
+    """A copy of a node's data directory, saved for rollback."""
+
+    node_id: str
+    disk: list[tuple[ShardId, ShardData]]
+    folder: SimDataDirectory
+
+
+@dataclass(slots=True)
+class SimRollbackData:
+    """A host's rollback data for one upgrade. The old version is saved first, and the data directory later.
+
+    `touched`: the node has opened or created a shard copy since the data was saved.
+    `attempts`: the completed rollback attempts.
+    """
+
+    image_id: str
+    engine: EngineKind
+    version: Version
+    tree: SavedDataDirectory | None = None
+    touched: bool = False
+    damaged: bool = False
+    attempts: set[str] = field(default_factory=set)
+
+
+@dataclass(slots=True, eq=False)
+class SimNode:
+    """A simulated node: its host, its process and its cluster membership (`up`).
+
+    `serving`: the node responds to HTTP requests.
+    `boot_s`: the seconds from process start until it is `up` and `serving`.
+    `starts`: False if the process exits shortly after every start.
+    `disk`: the data of shard copies that it is not currently serving.
+    `filler_bytes`: the disk space used by other programs.
+    `slowness`: a multiplier for its boot time and recovery times.
+    `load_1m`: the load average of its two processors, or None if unknown.
+    `extra`: it was added after cluster creation, and is removed from the simulation when deleted.
+    `cold`: it has not recovered a shard since it booted.
+    `errands`: the keys of completed host actions. A script that contains `exit 1` fails.
+    `stray`: it has lost its configuration, and will form its own cluster on its next start.
+    `kept`: the host's rollback data, by upgrade key.
+    `keep_problem`: why the host cannot save rollback data, or empty if it can.
+    `fails_with`: the ID of an image whose process opens the data directory and then exits.
+    `remembers`: the process has the cluster state in memory.
+    `reachable`: the host responds.
+    """
+
+    name: str
+    address: str
+    zone: str
+    roles: frozenset[str]
+    engine: EngineKind
+    version: Version
+    image_id: str
+    node_id: str
+    ephemeral_id: str
+    pid: int | None = None
+    up: bool = False
+    serving: bool = False
+    hung: bool = False
+    booted: bool = False
+    starts: bool = True
+    boot_s: float = 8.0
+    disk_bytes: int = 100_000 * MIB
+    filler_bytes: int = 20_000 * MIB
+    disk: dict[ShardId, ShardData] = field(default_factory=dict)
+    set_aside: dict[str, dict[ShardId, ShardData]] = field(default_factory=dict)
+    backups: set[str] = field(default_factory=set)
+    restored: set[str] = field(default_factory=set)
+    taken_over: set[str] = field(default_factory=set)
+    errands: set[str] = field(default_factory=set)
+    extra: bool = False
+    cold: bool = False
+    log: list[str] = field(default_factory=list)
+    started_at_ms: int = 0
+    writes: int = 0
+    slowness: float = 1.0
+    stray: bool = False
+    load_1m: float | None = LOAD_1M
+    folder: SimDataDirectory = field(default_factory=SimDataDirectory)
+    kept: dict[str, SimRollbackData] = field(default_factory=dict)
+    keep_problem: str = ""
+    fails_with: str = ""
+    remembers: bool = True
+    reachable: bool = True
+
+    @property
+    def release(self) -> tuple[bool, Version]:
+        """A version sort key that places every OpenSearch release after every Elasticsearch release."""
+        return self.engine is EngineKind.OPENSEARCH, self.version
+
+    @property
+    def is_data_node(self) -> bool:
+        return _has_data_role(self.roles)
+
+    @property
+    def is_master_eligible(self) -> bool:
+        return bool(self.roles & {"master", "cluster_manager"})
+
+    @property
+    def is_responsive(self) -> bool:
+        """Whether the process has booted and is not hung. Such a node votes even before it joins the cluster."""
+        return self.pid is not None and self.booted and not self.hung
+
+    @property
+    def is_active_member(self) -> bool:
+        """Whether the node is in the cluster and its process responds."""
+        return self.up and self.pid is not None and not self.hung
+
+    def mark_data_modified(self) -> None:
+        """Record that the node opened or created a shard copy, so its data no longer matches its rollback data."""
+        for kept in self.kept.values():
+            kept.touched = True
+
+
+def make_handover_key(key: str) -> str:
+    """Return the key under which `hand_over` saves data that is newer than the data saved by `switch`."""
+    return f"{key}.again"
+
+
+@lru_cache(maxsize=64)
+def _has_data_role(roles: frozenset[str]) -> bool:
+    return any(role == "data" or role.startswith("data_") for role in roles)
+
+
+@dataclass(slots=True, eq=False)
+class SimShardCopy:
+    """A shard copy in the routing table.
+
+    `target`: the node that it is relocating to, or None.
+    `delayed_until_s`: the time until which allocation waits for its node to return.
+    `documents`: the number of operations that it contains.
+    `aid`: its allocation ID.
+    `number`: its position in the routing table.
+    `seen`, `sized`: its cached `ShardCopy`, without and with the size.
+    """
+
+    index: str
+    shard: int
+    primary: bool
+    state: CopyState
+    node: str | None
+    aid: int = 0
+    documents: int = 0
+    target: str | None = None
+    delayed_until_s: float = 0.0
+    reason: str | None = None
+    number: int = field(init=False, default=0)
+    seen: ShardCopy | None = field(init=False, default=None)
+    sized: ShardCopy | None = field(init=False, default=None)
+
+    @property
+    def group(self) -> ShardId:
+        return self.index, self.shard
+
+    @property
+    def is_active(self) -> bool:
+        return self.state in (CopyState.STARTED, CopyState.RELOCATING)
+
+    @property
+    def label(self) -> str:
+        return f"{self.index}[{self.shard}]{'p' if self.primary else 'r'}"
+
+
+@dataclass(slots=True)
+class Shard:
+    """A shard's number of acknowledged operations, and the allocation IDs of its in-sync copies."""
+
+    acknowledged: int = 0
+    in_sync: set[int] = field(default_factory=set)
+
+
+@dataclass(frozen=True, slots=True)
+class IndexSpec:
+    """An index to create. `copy_bytes` is the size of each of its shard copies."""
+
+    name: str
+    primaries: int = 1
+    replicas: int = 1
+    copy_bytes: int = MIB
+    settings: Mapping[str, str] = field(default_factory=dict)
+
+
+@dataclass(slots=True, eq=False)
+class SimIndex:
+    """A simulated index. `settings` uses flat `index.*` keys.
+
+    `leases_renewed_s`: the time until which its retention leases do not cover the newest documents.
+    `used`: whether clients write to it. They do not write to an index that was just created.
+    """
+
+    name: str
+    primaries: int
+    replicas: int
+    copy_bytes: int
+    created_by: EngineKind
+    created_on: Version
+    settings: dict[str, str]
+    closed: bool = False
+    leases_renewed_s: float = 0.0
+    mappings: dict[str, Any] = field(default_factory=dict)
+    aliases: dict[str, dict[str, Any]] = field(default_factory=dict)
+    data_stream: str | None = None
+    used: bool = True
+    rolled_over_ms: int | None = None
+
+    def build_copies(self, shard: int, reason: str | None = None) -> list[SimShardCopy]:
+        """Build the unassigned copies of a shard, with the primary first."""
+        numbers = range(self.replicas + 1)
+        return [
+            SimShardCopy(self.name, shard, number == 0, CopyState.UNASSIGNED, None, reason=reason) for number in numbers
+        ]
+
+    @property
+    def is_writable(self) -> bool:
+        return self.used and not self.closed and self.settings.get("index.blocks.write") != "true"
+
+    @property
+    def has_auto_expand_replicas(self) -> bool:
+        return self.settings.get("index.auto_expand_replicas", "false") != "false"
+
+
+@dataclass(slots=True)
+class PersistedMetadata:
+    """The part of the cluster state that a master persists to disk. Newer states have a higher `number`.
+
+    `snapshots`: the snapshot names that the cluster expects in the repository.
+    """
+
+    number: int
+    persistent: dict[str, str]
+    voting_excluded: set[str]
+    upgrade_modes: set[str]
+    indices: list[SimIndex]
+    shards: list[tuple[ShardId, Shard]]
+    snapshots: set[str]
+
+
+@dataclass(slots=True)
+class SavedIndex:
+    """An index in a snapshot, with each shard's document count. `complete` is False if a shard is missing."""
+
+    index: SimIndex
+    documents: list[int]
+    complete: bool = True
+
+
+@dataclass(slots=True)
+class SimIndexRestore:
+    """The restore of one index from a snapshot. Its data is copied between `from_s` and `until_s`."""
+
+    snapshot: str
+    documents: list[int]
+    from_s: float
+    until_s: float
+    started_at_ms: int
+
+
+@dataclass(slots=True)
+class SimReindexTask:
+    """A simulated `_reindex` task, which is lost if its node leaves the cluster.
+
+    `copied`: the number of documents in the new index at `since_s`.
+    `number`: identifies the current completion event, because rethrottling schedules a new one.
+    """
+
+    old: str
+    new: str
+    node: str
+    total: int
+    per_second: int
+    since_s: float
+    copied: float = 0.0
+    number: int = 0
+    running: bool = True
+    failure: str = ""
+
+
+@dataclass(slots=True, eq=False)
+class SimRecovery:
+    """A shard recovery in progress, from the primary's node (`source`) to `target`.
+
+    `replay`: the target already has the data, and receives only the missing operations.
+    `known_s`: the simulated time at which both nodes have received the cluster state with this recovery.
+    """
+
+    copy: SimShardCopy
+    source: str
+    target: str
+    total_bytes: int
+    left_bytes: float
+    started_at_ms: int
+    replay: bool = False
+    done: bool = False
+    known_s: float = 0.0
+
+
+@dataclass(slots=True, eq=False)
+class TransferRates:
+    """The rate of each recovery in bytes per second, since a recovery last started or finished.
+
+    The key is the recovery object itself, because the `id` of a canceled one can be reused.
+    """
+
+    since_s: float
+    rates: dict[SimRecovery, float]
+
+
+@dataclass(frozen=True, slots=True)
+class ScheduledEvent:
+    """A scheduled event in serializable form: its name and arguments."""
+
+    name: str
+    arguments: tuple[str | int, ...]

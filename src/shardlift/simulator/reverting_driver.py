@@ -1,0 +1,36 @@
+"""Simulated hosts that can revert a failed node, as SSH hosts do.
+
+The emulator uses the basic driver instead: like CSS, it leaves a failed node down until a retry.
+"""
+
+from __future__ import annotations
+
+from shardlift.errors import DriverError
+from shardlift.hosts.protocol import CannotRevertError, RevertDriver
+from shardlift.model import Image, Node
+from shardlift.simulator.driver import SimDriver
+from shardlift.simulator.interceptors import Interceptor
+from shardlift.simulator.world import SimWorld
+
+_STOP_TIMEOUT_S = 10.0
+
+
+class RevertingDriver(SimDriver, RevertDriver):
+    """A simulated driver that can revert a node to its old version, if that is among `images`."""
+
+    def __init__(self, world: SimWorld, images: tuple[Image, ...], interceptor: Interceptor | None = None) -> None:
+        super().__init__(world, interceptor)
+        self._images = {image.id: image for image in images}
+
+    async def revert(self, node: Node, *, key: str) -> str:
+        simulated, old = self._get_sim_node(node), self._images.get(node.image_id)
+        if key not in simulated.backups:
+            raise DriverError(f"no backup {key} of {node.name}")
+        if old is None:
+            raise CannotRevertError(f"the old release of {node.name} is not available")
+        async with self._change_host("revert", node):
+            simulated.restored.discard(key)
+        await self.stop(node, timeout_s=_STOP_TIMEOUT_S)
+        await self.switch_image(node, old, key=key, fresh_data=False)
+        await self.start(node)
+        return old.reference

@@ -1,0 +1,135 @@
+"""Scheduling queries that find runnable tasks, due jobs, and clusters with changes to revert."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from datetime import datetime
+from typing import Any
+
+from sqlalchemy import Boolean, Float, Integer, Select, Subquery, bindparam, case, func, or_, select
+
+from shardlift.store.tables import UtcTime, cluster, job, setting_change, step, task
+
+# The undo log entry kind for a spare node. The entry holds the node's name, and the whole node as JSON.
+SPARE = "spare"
+HOSTS = "hosts"
+KEPT_FOR_RETRY = (SPARE, HOSTS)
+"""The kinds of changes that are retained while a failed task can be retried: spare nodes and files on hosts."""
+ROLLBACK_DATA = "kept"
+"""The undo log entry kind for rollback data on hosts, which is retained while `Cluster.kept` is set."""
+
+_LATER = task.alias()
+IS_CANARY_EXCLUSION = (
+    (task.c.kind == "REJECTING")
+    & task.c.status.in_(("RUNNING", "FAILED"))
+    & ~task.c.aborting
+    & setting_change.c.kind.in_(("token", "traffic"))
+    & ~select(_LATER.c.id)
+    .where(_LATER.c.cluster_id == task.c.cluster_id, _LATER.c.sequence > task.c.sequence)
+    .correlate(task)
+    .exists()
+)
+"""Matches undo log entries that keep shards or clients off a rejected canary, even after a failure."""
+
+LEASE_COLUMNS = (cluster.c.id, cluster.c.lease_owner, cluster.c.lease_until, cluster.c.epoch)
+
+
+_NOW = bindparam("now", type_=UtcTime)
+_NOW_S = bindparam("now_s", type_=Float)
+
+
+def build_queue_params(now: datetime) -> dict[str, object]:
+    """Return the bind parameters for statements that use `TASK_QUEUE`."""
+    return {"now": now, "now_s": now.timestamp()}
+
+
+def _build_task_queue() -> Subquery[Any]:
+    """Build the subquery that ranks runnable tasks: (task ID, cluster ID, project ID, `begun`, `place`).
+
+    `place` starts at 1 for each project and site. Tasks in progress come first, so that no node is left half upgraded,
+    followed by the oldest tasks. Tasks that are paused or waiting for a maintenance window are excluded.
+    """
+    begun = or_(task.c.aborting, task.c.at_rest.is_(False), cluster.c.lease_until >= _NOW_S)
+    order = (case((begun, 0), else_=1), task.c.sequence)
+    return (
+        select(
+            task.c.id.label("task_id"),
+            task.c.cluster_id,
+            task.c.project_id,
+            begun.label("begun"),
+            func.row_number().over(partition_by=(task.c.project_id, cluster.c.site), order_by=order).label("place"),
+        )
+        .join(cluster, cluster.c.id == task.c.cluster_id)
+        .where(
+            task.c.status == "RUNNING",
+            or_(
+                task.c.aborting,
+                task.c.at_rest.is_(False),
+                task.c.paused.is_(False) & or_(task.c.hold_until.is_(None), task.c.hold_until <= _NOW),
+            ),
+        )
+    ).subquery()
+
+
+# Built once, because runners and readers of tasks use it often.
+TASK_QUEUE = _build_task_queue()
+
+
+ACTIVE_JOB = (job.c.status == "RUNNING") & ~job.c.aborting
+
+
+def build_due_job_params(now: datetime, kinds: Collection[str] | None, worker: str) -> dict[str, object]:
+    """Return the bind parameters for statements that use `DUE_JOBS`. If `kinds` is None, no job is due."""
+    return {"now": now, "kinds": list(kinds or ()), "any_job": kinds is not None, "worker": worker}
+
+
+def _select_due_jobs() -> Select[Any]:
+    """Build the query for the cluster ID of each job that can make progress now.
+
+    Index rebuilds and their cleanup run before a task that has not started. An upgrade path waits for any running task,
+    for the retry of its own failed task, for the preceding job, and for its `look_at` time. A comparison's `worker` has
+    priority, because it holds the queries.
+    """
+    other, hop, before = task.alias(), task.alias(), job.alias()
+    runs = select(other.c.id).where(other.c.cluster_id == job.c.cluster_id, other.c.status == "RUNNING")
+    failed = select(hop.c.id).where(hop.c.id == job.c.task_id, hop.c.status == "FAILED", ~hop.c.aborting)
+    queued = select(before.c.id).where(before.c.id == job.c.after, before.c.status == "RUNNING", ~before.c.aborting)
+    of_kind = job.c.kind.in_(bindparam("kinds", expanding=True))
+    for_indices = (job.c.aborting & bindparam("any_job", type_=Boolean)) | (of_kind & (job.c.kind == "REINDEX"))
+    in_time = job.c.look_at.is_(None) | (job.c.look_at <= _NOW) | (job.c.worker == bindparam("worker"))
+    free = in_time & ~runs.exists() & ~failed.exists() & ~queued.exists()
+    first = for_indices & ~runs.where(~other.c.at_rest).exists()
+    return select(job.c.cluster_id).where(job.c.status == "RUNNING", first | (of_kind & free))
+
+
+DUE_JOBS = _select_due_jobs()
+
+
+def _select_clusters_with_work() -> Select[Any]:
+    unfinished = select(task.c.id).where(task.c.cluster_id == cluster.c.id, task.c.status == "RUNNING").exists()
+    unrestored = (
+        select(setting_change.c.id)
+        .join(task, task.c.id == setting_change.c.task_id)
+        .where(setting_change.c.cluster_id == cluster.c.id, setting_change.c.restored.is_(False))
+        # Changes retained for a retry must also be reverted once the failed task is aborted.
+        .where(or_(setting_change.c.kind.not_in(KEPT_FOR_RETRY), task.c.status != "FAILED", task.c.aborting))
+        .where(or_(setting_change.c.kind != ROLLBACK_DATA, cluster.c.kept.is_(None)))
+        .where(~IS_CANARY_EXCLUSION)
+        .exists()
+    )
+    started = select(step.c.task_id).where(step.c.task_id == task.c.id, step.c.begin.is_not(None))
+    # A rollback or a rejection belongs to its upgrade, which has started.
+    is_new = task.c.kind.not_in(("ROLLING_BACK", "REJECTING")) & ~started.correlate(task).exists()
+    unstarted = select(task.c.id).where(task.c.id == TASK_QUEUE.c.task_id, is_new).exists()
+    within_limit, due = TASK_QUEUE.c.place <= bindparam("project_max", type_=Integer), cluster.c.id.in_(DUE_JOBS)
+    return (
+        select(*LEASE_COLUMNS, TASK_QUEUE.c.begun, due.label("job_due"), unstarted.label("unstarted"))
+        .join(TASK_QUEUE, TASK_QUEUE.c.cluster_id == cluster.c.id, isouter=True)
+        .where(or_(within_limit, TASK_QUEUE.c.begun, ~unfinished & unrestored, due))
+        .order_by(TASK_QUEUE.c.place.nulls_first(), cluster.c.id)
+        .limit(1000)
+    )
+
+
+# Built once, because runners use it after every change.
+CLUSTERS_WITH_WORK = _select_clusters_with_work()

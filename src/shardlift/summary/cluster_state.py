@@ -1,0 +1,286 @@
+"""The current state of a cluster, from which every summary is built."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
+from enum import Enum, auto
+from functools import cached_property
+
+from shardlift.model import (
+    Cluster,
+    ClusterStatus,
+    Health,
+    Image,
+    StepRow,
+    StepStatus,
+    SubStep,
+    Task,
+    TaskKind,
+    TaskStatus,
+    UpgradePath,
+    UpgradePathStatus,
+    WaitKind,
+)
+from shardlift.model.downtime import find_downtime_end, is_in_downtime
+from shardlift.model.policy import get_next_window_start, is_window_open
+from shardlift.model.task import WITHOUT_DATA
+from shardlift.model.time_series import TimeSeries
+from shardlift.monitoring.monitor import ClusterReading
+from shardlift.planning.estimates.eta import Eta, compute_eta
+from shardlift.planning.snapshots import SnapshotCoverage
+from shardlift.releases.packages import find_config_dir, find_systemd_unit
+from shardlift.summary.data import SummaryState
+from shardlift.summary.failure import find_first_failure
+from shardlift.summary.phase import Absence, Phase, get_absent_nodes, get_task_phase
+
+_ELECTION_GRACE = timedelta(seconds=30)  # a cluster may briefly have no master while a node is stopped
+_RECENT_PERIOD = timedelta(days=1)
+_MEMBERSHIP_STEPS = (SubStep.NODE_SHUTDOWN, SubStep.CLUSTER_REJOIN)
+
+
+class ClusterProblem(Enum):
+    """A problem with the cluster itself, as opposed to its task."""
+
+    SILENT = auto()
+    RED = auto()
+    DOWN = auto()
+    FLOODED = auto()
+
+
+_STATES = {
+    Phase.FAILED: SummaryState.TROUBLE,
+    **dict.fromkeys(
+        (Phase.INCOMPLETE, Phase.APPROVAL, Phase.BY_HAND, Phase.PAUSED, Phase.PATH_BLOCKED), SummaryState.NEEDS_OPERATOR
+    ),
+    **dict.fromkeys((Phase.PREPARES, Phase.RUNS, Phase.PAUSES, Phase.ENDS), SummaryState.RUNNING),
+    **dict.fromkeys((Phase.WINDOW, Phase.LIMITS, Phase.QUEUE, Phase.UNREACHED, Phase.PATH_WAITS), SummaryState.WAITING),
+}
+
+
+@dataclass(frozen=True)
+class ClusterState:
+    """A cluster with its latest reading, task and upgrade path.
+
+    `task`: the cluster's latest task, or an older one if `superseded` is set.
+    `target`: the task's release, or None if unknown.
+    `path`: the running upgrade path, or the one that the task belongs to.
+    `newer`: the latest release within one upgrade.
+    `units`: each node's systemd unit, if found on the hosts.
+    `reference`: the short name of `target`, if it resolves to the same image. Only set if the task ended early.
+    `undone_by`: the task's latest rollback or rejection. Not loaded for cluster lists.
+    `undone`: the upgrade that the task undoes. Not loaded for cluster lists.
+    `unattended`: no process is running the unfinished work.
+    `snapshots`: only loaded while a canary is waiting.
+    """
+
+    cluster: Cluster
+    seen: ClusterReading
+    now: datetime
+    task: Task | None = None
+    target: Image | None = None
+    path: UpgradePath | None = None
+    newer: Image | None = None
+    series: TimeSeries = field(default_factory=TimeSeries)
+    superseded: bool = False
+    units: Mapping[str, str] = field(default_factory=dict)
+    reference: str = ""
+    undone_by: Task | None = None
+    undone: Task | None = None
+    unattended: bool = False
+    snapshots: SnapshotCoverage | None = None
+
+    @cached_property
+    def phase(self) -> Phase:
+        task, path = self.task, self.path
+        if self.cluster.status is not ClusterStatus.AVAILABLE:
+            return Phase.INCOMPLETE
+        if task is not None and task.status is TaskStatus.RUNNING:
+            early = get_task_phase(task) is Phase.RUNS and task.begun_at is None and self.window_opens_at is not None
+            return Phase.WINDOW if early else get_task_phase(task)
+        between = task is None or task.status is TaskStatus.SUCCESS or (path is not None and not path.begun)
+        left = path is not None and path.status is UpgradePathStatus.RUNNING and path.begun < len(path.hops)
+        if path is not None and left and between and not self.superseded:
+            blocked = path.waits is not None and path.waits.kind is WaitKind.HOP_BLOCKED
+            return Phase.PATH_BLOCKED if blocked else Phase.PATH_WAITS
+        phase = Phase.NONE if task is None else get_task_phase(task)
+        return Phase.STOPPED if phase is Phase.FAILED and self.superseded else phase
+
+    @property
+    def window_opens_at(self) -> datetime | None:
+        """The next opening of the task's closed maintenance window, even before a runner has picked up the task."""
+        task = self.task
+        if task is None or task.hold_until is not None or is_window_open(task.policy.windows, self.now):
+            return task.hold_until if task else None
+        return get_next_window_start(task.policy.windows, self.now)
+
+    @cached_property
+    def problem(self) -> ClusterProblem | None:
+        seen = self.seen
+        if self.phase is Phase.INCOMPLETE or self._is_rolling_back or (seen.health is None and seen.since is None):
+            return None
+        if seen.health is None:
+            return (
+                None
+                if self.expected_down_nodes and seen.since and self.now - seen.since < _ELECTION_GRACE
+                else ClusterProblem.SILENT
+            )
+        if seen.health.status is Health.RED and seen.lost:
+            return ClusterProblem.RED
+        if self.down_nodes:
+            return ClusterProblem.DOWN
+        needs_operator = (
+            _STATES.get(self.phase) is SummaryState.NEEDS_OPERATOR
+        )  # the wait takes priority; the facts report the disk
+        return ClusterProblem.FLOODED if seen.flooded and not needs_operator else None
+
+    @cached_property
+    def state(self) -> SummaryState:
+        if self.problem is not None or self.stranded_nodes:
+            return SummaryState.TROUBLE
+        if self.is_interrupted:
+            return SummaryState.NEEDS_OPERATOR
+        if self.phase in _STATES:
+            return _STATES[self.phase]
+        if self.seen.health is None:
+            return SummaryState.UNKNOWN
+        return SummaryState.OK if self.newer is None else SummaryState.UPGRADABLE
+
+    @property
+    def urgency(self) -> int:
+        """The sort key for cluster lists, lowest first. A cluster problem sorts before a failed task."""
+        return 2 * list(SummaryState).index(self.state) + (self.problem is None)
+
+    @property
+    def is_idle(self) -> bool:
+        return self.phase in {Phase.NONE, Phase.DONE, Phase.STOPPED}
+
+    @property
+    def needs_runner(self) -> bool:
+        """Whether the cluster has work that needs a running process. False while it is queued behind another."""
+        if self.phase in {Phase.PATH_WAITS, Phase.PATH_BLOCKED}:
+            waits = self.path.waits if self.path else None
+            return waits is None or waits.kind is not WaitKind.QUEUE
+        return self.task is not None and self.task.status is TaskStatus.RUNNING
+
+    @property
+    def is_interrupted(self) -> bool:
+        """Whether the main problem is that no process runs the task. False if only a decision is pending."""
+        awaits_decision = self.phase in {Phase.APPROVAL, Phase.PAUSED, Phase.PATH_BLOCKED}
+        return self.unattended and (not awaits_decision or bool(self.stranded_nodes))
+
+    @cached_property
+    def stranded_nodes(self) -> tuple[str, ...]:
+        """The nodes that the task has stopped, if no process is running to restart them."""
+        task = self.task
+        if not self.unattended or task is None:
+            return ()
+        away = [name for name in task.total if name in self.expected_down_nodes]
+        if self.seen.health is None:  # rely on the journal alone
+            return tuple(
+                name for name in away if get_absent_nodes(task).get(name) not in {Absence.DUE, Absence.JOINING}
+            )
+        members = {node.name for node in self.seen.nodes}
+        return tuple(name for name in away if name not in members)
+
+    @cached_property
+    def is_in_downtime(self) -> bool:
+        """Whether the cluster is down for a full-cluster restart, during which it is not queried."""
+        return is_in_downtime(self.task)
+
+    @property
+    def is_serving_without_data(self) -> bool:
+        """Whether the task is waiting because a node has formed a new, empty cluster."""
+        waits = self.task.waits if self.task else None
+        return waits is not None and WITHOUT_DATA in waits.evidence
+
+    @property
+    def has_recent_auto_rollback(self) -> bool:
+        """Whether a failed upgrade was rolled back automatically within the last day."""
+        task = self.task
+        ended = task.ended_at if task is not None and task.plan.automatic and self.phase is Phase.DONE else None
+        return ended is not None and self.now - ended < _RECENT_PERIOD
+
+    @property
+    def has_mixed_versions(self) -> bool:
+        return len({node.release for node in self.seen.nodes}) > 1
+
+    @cached_property
+    def expected_down_nodes(self) -> frozenset[str]:
+        """The nodes that the running task has stopped or is going to repair."""
+        task = self.task
+        if task is None or task.status is not TaskStatus.RUNNING:
+            return frozenset()
+        return frozenset(
+            task.total if self._is_rolling_back and find_downtime_end(task) is None else get_absent_nodes(task)
+        )
+
+    @property
+    def _is_rolling_back(self) -> bool:
+        """Whether a rollback is running, which already addresses any problem that the upgrade left."""
+        task = self.task
+        return task is not None and task.kind is TaskKind.ROLLING_BACK and task.status is TaskStatus.RUNNING
+
+    @cached_property
+    def down_nodes(self) -> tuple[str, ...]:
+        """The nodes that are missing from the cluster although no task is working on them."""
+        if self.seen.health is None or self.phase is Phase.INCOMPLETE:
+            return ()
+        present = {node.name for node in self.seen.nodes}
+        missing = (
+            node.name
+            for node in self.cluster.nodes
+            if node.name not in present and node.name not in self.expected_down_nodes
+        )
+        if self.superseded and self.cluster.busy_with is not None:
+            return ()  # only the newer task knows which nodes it has stopped
+        return tuple(name for name in missing if not self._has_rejoined_since_reading(name))
+
+    @property
+    def systemd_unit(self) -> str | None:
+        """The systemd unit of the nodes that are down, or None if it is unknown or differs between them."""
+        found = {unit for name, unit in self.units.items() if name in self.down_nodes or not self.down_nodes}
+        return _get_single_value(found or set(map(find_systemd_unit, self.seen.nodes or self.seen.earlier)))
+
+    @property
+    def config_dir(self) -> str | None:
+        """The nodes' configuration directory, or None if it is unknown or differs between them."""
+        return _get_single_value(set(map(find_config_dir, self.seen.nodes or self.seen.earlier)))
+
+    def _has_rejoined_since_reading(self, node: str) -> bool:
+        if self.task is None:
+            return False
+        rows = self.task.get_node_steps(node)
+        back = rows[SubStep.CLUSTER_REJOIN] if len(rows) == len(SubStep) else None
+        at = self.task.ended_at if back is None else back.end if back.status is StepStatus.SUCCESS else None
+        return at is not None and self.seen.at < at
+
+    @cached_property
+    def eta(self) -> Eta | None:
+        return None if self.task is None else compute_eta(self.task, self.now)
+
+    @cached_property
+    def failure(self) -> StepRow | None:
+        """The task's first failed sub-step, if any."""
+        return find_first_failure(self.task)
+
+    @cached_property
+    def finished_nodes(self) -> tuple[str, ...]:
+        """The nodes with no work left, including the last one, which the journal completes only with the task."""
+        if self.task is None:
+            return ()
+        if self.task.status is TaskStatus.SUCCESS:
+            return self.task.total
+        return (*self.task.completed, *(row.node for row in self.task.steps if row.is_work_done))
+
+
+def get_last_membership_change(task: Task) -> datetime:
+    """Return when the task last changed the cluster's membership. Any earlier reading is stale."""
+    ends = (row.end for row in task.steps if row.order in _MEMBERSHIP_STEPS)
+    approval = (row.begin for row in task.steps if row.order == SubStep.CLUSTER_REJOIN)
+    return max(at for at in (task.created_at, task.ended_at, *ends, *approval) if at is not None)
+
+
+def _get_single_value(values: Collection[str | None]) -> str | None:
+    return next(iter(values)) if len(values) == 1 else None

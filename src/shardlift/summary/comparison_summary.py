@@ -1,0 +1,194 @@
+"""Summaries of query comparisons, including the latest result that an upgrade check shows."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from datetime import datetime
+
+from shardlift.comparison.gate import list_gate_failures
+from shardlift.model import Cluster, Image
+from shardlift.model.comparison import (
+    APPLICATION,
+    SOURCES,
+    Comparison,
+    Difference,
+    Omission,
+    Origin,
+    Outcome,
+    Source,
+    Tally,
+)
+from shardlift.model.job import Job
+from shardlift.service.operations import Operation
+from shardlift.summary.data import Fact, Summary, SummaryState
+from shardlift.summary.wording import (
+    as_message,
+    as_node_name,
+    format_count,
+    format_rounded_duration,
+    format_time_phrase,
+    join_text,
+    text,
+    to_sentence,
+)
+from shardlift.text.formatting import format_names, format_release
+from shardlift.text.quoting import command
+
+_SOURCES = {  # (label, phrase that follows a count)
+    Source.FILE: ("Your queries", "from your file"),
+    Source.CAPTURED: ("Captured queries", "captured"),
+    Source.OBJECTS: ("Stored objects", "for stored objects"),
+    Source.DOCUMENTS: ("Indexing", "for stored documents"),
+    Source.GENERATED: ("Generated queries", "generated"),
+}
+_QUERIES_AND_OBJECTS = APPLICATION - {Source.DOCUMENTS}
+_SHOWN = 10
+
+
+def summarize_comparison_job(job: Job, operation: Operation) -> Summary:
+    """Summarize a comparison job: its verdict, its progress, or why it ended without a result."""
+    order, name, error = job.comparison, operation.subject, operation.error
+    assert order is not None, "each job of this kind has one"
+    if order.outcome is not None:
+        return summarize_comparison_result(name, order, order.outcome)
+    if error is not None:
+        headline = text("The comparison of {} ended without a result", name)
+        return Summary(
+            SummaryState.UNKNOWN,
+            headline,
+            as_message(f"{to_sentence(error.message)} {to_sentence(error.remedy or 'try again')}"),
+        )
+    counts = (operation.done_queries, "queries"), (operation.done_documents, "documents")
+    done = next((f": {number:,} {unit}" for number, unit in counts if number), "")
+    stage = "deleting the sandbox" if job.aborting else f"{operation.stage}{done}"
+    unread = (_build_skipped_fact("Skipped queries", order.unread, "line "),) if order.unread else ()
+    headline = text("Comparing the query results of {} with {}", name, format_release(order.target))
+    return Summary(
+        SummaryState.RUNNING,
+        headline,
+        f"{to_sentence(stage)} The comparison continues if you leave this page.",
+        facts=unread,
+    )
+
+
+def summarize_comparison_result(name: str, comparison: Comparison, outcome: Outcome) -> Summary:
+    """Summarize a finished comparison. `name` is the cluster name."""
+    is_fine, verdict = _evaluate_outcome(outcome)
+    headline = text("{} on {}: {}", name, format_release(comparison.target), verdict)
+    details = []
+    if comparison.fail_on:
+        failures = "; ".join(list_gate_failures(comparison.fail_on, outcome))
+        details.append(f"The gate ({', '.join(comparison.fail_on)}) {f'failed: {failures}' if failures else 'passed'}.")
+    if outcome.compared.keys() == {Origin.MADE} and not comparison.file_digest:
+        details.append("Shardlift has seen none of your application's searches. Provide a slow log or a query file.")
+    state = SummaryState.OK if is_fine else SummaryState.NEEDS_OPERATOR
+    return Summary(state, headline, " ".join(details), facts=tuple(_iter_comparison_facts(comparison, outcome)))
+
+
+def _evaluate_outcome(outcome: Outcome) -> tuple[bool, str]:
+    """Return whether the comparison showed the application to be unaffected, and a description of the result."""
+    if not outcome.compared:
+        cause = "the target did not start" if outcome.has_startup_failure else "no request ran on both versions"
+        return False, f"not compared, because {cause} in the sandbox"
+    total = outcome.sum_tallies(_QUERIES_AND_OBJECTS)
+    requests = format_count(total.compared, "application request")
+    missed = outcome.sum_tallies(APPLICATION).not_compared
+    gap = f"; {missed:,} could not be compared" * bool(missed)
+    if total.different:
+        verb = "fails or returns" if total.different == 1 else "fail or return"
+        return False, f"{total.different:,} of {requests} {verb} different results{gap}"
+    if outcome.has_startup_failure:
+        return False, "some indices were not compared, because the target did not open them in the sandbox"
+    if findings := sum(one.affects_application and one.alters_results for one in outcome.differences):
+        return False, f"{format_count(findings, 'finding affects', 'findings affect')} your application{gap}"
+    if not total.compared:
+        return not missed, f"no application request ran{gap}" if outcome.tallies else "no application request differs"
+    scores = f", but {total.rescored:,} with different scores or ranking" * bool(total.rescored)
+    return not missed, f"{requests} returned the same results{scores}{gap}"
+
+
+def _describe_tally(tally: Tally) -> str:
+    more = {"with different scores": tally.rescored, "with warnings": tally.warned, "not compared": tally.not_compared}
+    counts = {"compared": tally.compared, "different": tally.different} | {key: x for key, x in more.items() if x}
+    return ", ".join(f"{number:,} {phrase}" for phrase, number in counts.items())
+
+
+def _iter_comparison_facts(comparison: Comparison, outcome: Outcome) -> Iterator[Fact]:
+    host = f"In a sandbox on the host of {comparison.node}"
+    yield Fact("Versions", f"{format_release(comparison.source)} and {comparison.target.partition(':')[2]}", host)
+    yield from (Fact(_SOURCES[source][0], _describe_tally(tally)) for source, tally in outcome.tallies.items())
+    if not outcome.tallies:  # records written by release 1f3a1b29 have no tallies
+        yield Fact(
+            "Queries", _format_source_counts({SOURCES[key]: one for key, one in outcome.compared.items()}) or "None"
+        )
+    for snapshot in dict.fromkeys(one.snapshot for one in outcome.copied):
+        copied = [one for one in outcome.copied if one.snapshot == snapshot]
+        what = f"{format_names([one.index for one in copied])}: {sum(one.documents for one in copied):,} documents"
+        if snapshot:
+            yield Fact(f"From {snapshot}", what, "This also verifies that the snapshot can be restored")
+        else:
+            yield Fact("Sample", what, "A sample contains no segments from older versions")
+    if outcome.notes:
+        yield Fact("Note", as_message(". ".join(outcome.notes[:_SHOWN])), warns=True)
+    if outcome.indices_left_out:
+        yield _build_skipped_fact("Skipped indices", outcome.indices_left_out)
+    if outcome.queries_left_out:
+        yield _build_skipped_fact("Skipped queries", outcome.queries_left_out, "line ")
+    if outcome.objects_left_out:
+        yield _build_skipped_fact("Objects not run", outcome.objects_left_out)
+    yield Fact("Not tested", "Capacity, client libraries, and queries that Shardlift has not seen")
+
+
+def _build_skipped_fact(label: str, omitted: Sequence[Omission], prefix: str = "") -> Fact:
+    reasons = (
+        f"{prefix * bool(one.names)}{_format_truncated_list(one.names, one.count)} ({one.reason})" for one in omitted
+    )
+    return Fact(label, f"{sum(one.count for one in omitted):,} in total", as_message("; ".join(reasons)))
+
+
+def _format_truncated_list(names: Sequence[object], total: int = 0) -> str:
+    shown = ", ".join(map(str, names[:_SHOWN]))
+    more = max(total, len(names)) - len(names[:_SHOWN])
+    return f"{shown}{f' and {more:,} more' * bool(more)}" if shown else f"{more:,}" * bool(more)
+
+
+def _format_source_counts(counts: Mapping[Source, int]) -> str:
+    return ", ".join(f"{counts[source]:,} {phrase}" for source, (_, phrase) in _SOURCES.items() if counts.get(source))
+
+
+def describe_difference_locations(difference: Difference) -> dict[str, str]:
+    """Return the lines, objects, fields and queries in which a difference was found, by label."""
+    found = {
+        "Lines": _format_truncated_list(difference.lines),
+        "Objects": _format_truncated_list(difference.objects),
+        "Where": " in ".join(filter(None, (format_names(difference.fields), format_names(difference.indices)))),
+        "Queries": _format_source_counts(difference.counts_by_source),
+    }
+    return {label: phrase for label, phrase in found.items() if phrase}
+
+
+def describe_running_comparisons(jobs: Sequence[Job], now: datetime) -> Iterator[Fact]:
+    """Yield a fact for each running comparison, to explain the extra engine process on its host."""
+    for job in jobs:
+        if job.comparison is not None and job.ended_at is None:
+            target = format_release(job.comparison.target)
+            where = text("with {}, in a sandbox on the host of {}", target, as_node_name(job.comparison.node))
+            yield Fact("comparison", where, text("started {}", format_time_phrase(job.created_at, now)))
+
+
+def describe_last_comparison(cluster: Cluster, goal: Image, jobs: Sequence[Job], now: datetime) -> Fact:
+    """Describe the latest comparison with the target release, or suggest one. `jobs` is sorted newest first."""
+    again = command("shardlift compare {} --to {}", cluster.name, goal.version)
+    for job in jobs:
+        if job.comparison and job.comparison.target == goal.reference and (outcome := job.comparison.outcome):
+            age = text("Compared {} ago", format_rounded_duration((now - (job.ended_at or now)).total_seconds()))
+            is_fine, verdict = _evaluate_outcome(outcome)
+            changes = sum(not one.affects_application for one in outcome.differences)
+            verdict += f"; generated queries show {format_count(changes, 'engine change')}" * bool(changes)
+            result = to_sentence(verdict).removesuffix(".")
+            if is_fine and (outcome.ok or outcome.compared.keys() != {Origin.MADE}):
+                return Fact("Query results", result, age)
+            return Fact(
+                "Query results", result, join_text((text("{}.", age), as_message(f"Run again: `{again}`"))), warns=True
+            )
+    return Fact("Query results", "Not compared", as_message(f"Run `{again}` to test your data and queries with it"))

@@ -1,0 +1,185 @@
+"""Summaries of an upgrade group's check and progress."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from shardlift.model import Cluster, Image, TaskStatus, UpgradePathStatus
+from shardlift.planning.recovery_method import RecoveryMethod
+from shardlift.planning.snapshots import SnapshotCoverage
+from shardlift.service.service import Service
+from shardlift.service.tasks.groups import GroupMember, GroupMemberCheck
+from shardlift.summary import state_loader
+from shardlift.summary.check_summary import NODE_DOWN, FindingDict, classify_findings
+from shardlift.summary.cluster_state import ClusterState
+from shardlift.summary.data import Summary, SummaryState
+from shardlift.summary.status_line import format_status_line
+from shardlift.summary.wording import as_message, format_count, format_engine_version, join_text, text, to_sentence
+
+_FRESH_S = 5.0
+
+
+@dataclass(frozen=True, slots=True)
+class GroupMemberLine:
+    """The status line of one cluster in a group. `strong` is a highlighted prefix, set if action is needed."""
+
+    cluster: Cluster
+    state: SummaryState
+    words: str
+    strong: str = ""
+    is_interrupted: bool = False
+
+    @property
+    def text(self) -> str:
+        return join_text((self.strong, self.words))
+
+
+def describe_member_check(checked: GroupMemberCheck, *, snapshot: bool = False) -> GroupMemberLine:
+    """Return the status line for one cluster's check. `snapshot` means that Shardlift takes a snapshot first."""
+    cluster = checked.cluster
+    if checked.error is not None:
+        return GroupMemberLine(
+            cluster, SummaryState.NEEDS_OPERATOR, as_message(to_sentence(checked.error.message)), "Not checked:"
+        )
+    blocks, host_issues, warnings = classify_findings(
+        cluster, (finding for hop in checked.hops for finding in hop.check.findings)
+    )
+    if blocks:
+        return GroupMemberLine(
+            cluster, SummaryState.NEEDS_OPERATOR, _describe_first_finding(cluster, blocks), "Fix first:"
+        )
+    notes = join_text(
+        (
+            _describe_hops(checked),
+            _describe_downtime(checked),
+            "" if snapshot else _describe_snapshot_coverage(checked.hops[0].check.snapshots),
+        )
+    )
+    if host_issues := [*(finding for finding in warnings if finding["rule"] == NODE_DOWN), *host_issues]:
+        return GroupMemberLine(
+            cluster,
+            SummaryState.NEEDS_OPERATOR,
+            join_text((_describe_first_finding(cluster, host_issues), notes)),
+            "Host issue:",
+        )
+    headline = f"No blocking issues; {format_count(len(warnings), 'warning')}." if warnings else "No issues."
+    return GroupMemberLine(cluster, SummaryState.OK, join_text((headline, notes)))
+
+
+def _describe_first_finding(cluster: Cluster, findings: Sequence[FindingDict]) -> str:
+    subject = "" if findings[0]["subject"] == cluster.name else f"{findings[0]['subject']}: "
+    more = f"; and {format_count(len(findings) - 1, 'more issue')}" if len(findings) > 1 else ""
+    return as_message(f"{subject}{findings[0]['reason']}{more}.")
+
+
+def _describe_hops(checked: GroupMemberCheck) -> str:
+    if len(checked.hops) == 1:
+        return ""
+    old = len({name for hop in checked.hops for name in hop.hop.rebuild})
+    rebuilt = f"; {format_count(old, 'index', 'indices')} must be rebuilt between hops" if old else ""
+    return (
+        f"It takes {len(checked.hops)} hops, through {', '.join(hop.hop.source for hop in checked.hops[1:])}{rebuilt}."
+    )
+
+
+def _describe_downtime(checked: GroupMemberCheck) -> str:
+    check = checked.hops[0].check
+    if not check.downtime:
+        return ""
+    if check.way_back is not RecoveryMethod.ROLLBACK:
+        return "All nodes stop together, and there is no rollback."
+    waits = "; each hop must be finalized" if len(checked.hops) > 1 else ""
+    return f"All nodes stop together. You can roll back until you finalize{waits}."
+
+
+def _describe_snapshot_coverage(snapshots: SnapshotCoverage | None) -> str:
+    if snapshots is None or snapshots.missing is None:
+        return "Its snapshot status is unknown."
+    if not snapshots.missing:
+        return ""
+    if len(snapshots.missing) == snapshots.indices:
+        return "No index is in a snapshot."
+    return f"Not in any snapshot: {len(snapshots.missing)} of its {snapshots.indices} indices."
+
+
+def build_group_verdict(checks: Sequence[GroupMemberCheck], *, snapshot: bool = False) -> Summary:
+    """Build the combined check verdict for all clusters in a group."""
+    ready = [one for one in checks if one.is_ready]
+    goal = _format_target_release([one.hops[-1].hop.image for one in checks if one.hops])
+    unsaved = 0 if snapshot else sum(bool(_describe_snapshot_coverage(one.hops[0].check.snapshots)) for one in ready)
+    risk = f"{format_count(unsaved, 'cluster has', 'clusters have')} no complete snapshot to fall back on." * (
+        unsaved > 0
+    )
+    return Summary(
+        SummaryState.OK if len(ready) == len(checks) else SummaryState.NEEDS_OPERATOR,
+        f"{len(ready)} of {format_count(len(checks), 'cluster')} can be upgraded to {goal} now",
+        join_text(("Nothing was started.", risk)),
+    )
+
+
+def _format_target_release(images: Sequence[Image | None]) -> str:
+    names = {format_engine_version(one.engine, one.version) for one in images if one is not None}
+    return names.pop() if len(names) == 1 else "the new version"
+
+
+def get_group_status(members: Sequence[GroupMember]) -> UpgradePathStatus:
+    """Return RUNNING if any member's upgrade path is running, SUCCESS if all succeeded, and otherwise ABORTED."""
+    statuses = {member.path.status for member in members}
+    running = UpgradePathStatus.RUNNING
+    return running if running in statuses else statuses.pop() if len(statuses) == 1 else UpgradePathStatus.ABORTED
+
+
+async def summarize_group_progress(
+    service: Service, members: Sequence[GroupMember], *, may_act: bool
+) -> tuple[Summary, list[GroupMemberLine]]:
+    """Return the summary of a started group, and a status line for each cluster."""
+    running = [one.cluster for one in members if one.path.status is UpgradePathStatus.RUNNING]
+    now = {one.cluster.id: one for one in await state_loader.load_cluster_states(service, running, _FRESH_S)}
+    goals = [state_loader.find_target_image(service, one.cluster, one.path.hops[-1].image_id) for one in members]
+    lines = [
+        _describe_member_progress(one, now.get(one.cluster.id), _format_target_release([goal]), may_act=may_act)
+        for one, goal in zip(members, goals, strict=True)
+    ]
+    return _summarize_members(lines, _format_target_release(goals), "you" if may_act else "an operator"), lines
+
+
+def _describe_member_progress(
+    member: GroupMember, standing: ClusterState | None, goal: str, *, may_act: bool
+) -> GroupMemberLine:
+    """Return a group member's status line. `standing` is None once its upgrade path has ended.
+
+    The task is checked too, because the runner ends a path shortly after its last task.
+    """
+    cluster, path = member.cluster, member.path
+    task = standing.task if standing is not None and standing.task and standing.task.id == path.task_id else None
+    is_upgraded = task is not None and task.status is TaskStatus.SUCCESS and path.begun == len(path.hops)
+    if path.status is UpgradePathStatus.SUCCESS or is_upgraded:
+        return GroupMemberLine(cluster, SummaryState.OK, f"Upgraded to {goal}")
+    if standing is None or standing.is_idle:
+        return GroupMemberLine(cluster, SummaryState.UNKNOWN, "Upgrade aborted" if path.begun else "Unchanged")
+    strong, words = format_status_line(standing, may_act=may_act)
+    return GroupMemberLine(cluster, standing.state, words, strong, standing.is_interrupted)
+
+
+def _summarize_members(lines: Sequence[GroupMemberLine], goal: str, audience: str) -> Summary:
+    done = sum(line.state is SummaryState.OK for line in lines)
+    left = [line for line in lines if line.state not in {SummaryState.OK, SummaryState.UNKNOWN}]
+    so_far = f"{done} of {format_count(len(lines), 'cluster')} {'is' if done == 1 else 'are'} upgraded to {goal}"
+    if done == len(lines):
+        who = {1: text("{} is", lines[0].cluster.name), 2: "Both clusters are"}.get(done, f"All {done} clusters are")
+        return Summary(SummaryState.OK, text("{} upgraded to {}", who, goal))
+    if not left:
+        return Summary(SummaryState.UNKNOWN, f"The group was aborted: {so_far}")
+    first, others = left[0], format_count(len(left) - 1, "cluster is waiting", "clusters are waiting")
+    detail = join_text((f"{others} for it to succeed." * (len(left) > 1), f"{so_far}." * (done > 0)))
+    if first.is_interrupted:
+        return Summary(first.state, text("No process is running the upgrade of {}", first.cluster.name), detail)
+    if first.state in {SummaryState.TROUBLE, SummaryState.NEEDS_OPERATOR}:
+        return Summary(
+            first.state,
+            text("{} is waiting for {} during its upgrade to {}", first.cluster.name, audience, goal),
+            detail,
+        )
+    verb = "is being upgraded" if first.state is SummaryState.RUNNING else "is about to be upgraded"
+    return Summary(first.state, text("{} {} to {}", first.cluster.name, verb, goal), detail)

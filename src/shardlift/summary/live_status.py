@@ -1,0 +1,119 @@
+"""The extra status details shown with the summary while a task is watched in a terminal."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+
+from shardlift.model import Health, Task, TaskStatus
+from shardlift.model.downtime import measure_downtime_s
+from shardlift.model.task import IMAGE_CHANGING_KINDS, describe_failure
+from shardlift.summary.cluster_state import ClusterState, get_last_membership_change
+from shardlift.summary.facts import describe_client_impact
+from shardlift.summary.modes import choose_wording
+from shardlift.summary.wording import format_count, format_node_list, format_timespan
+
+_OFFER = re.compile(r"; `shardlift task rollback [^;]{1,200}")  # only in messages that earlier releases stored
+
+
+@dataclass(frozen=True, slots=True)
+class LiveStatus:
+    """Status texts for the live task view, each empty if it does not apply.
+
+    `version` is the target of an upgrade, and `result` describes a successful task.
+    """
+
+    title: str
+    version: str
+    health: str
+    clients: str
+    releases: str
+    result: str
+    notes: str
+
+
+def build_live_status(standing: ClusterState) -> LiveStatus:
+    task, target = standing.task, standing.target
+    now = (
+        ("", "", "")
+        if standing.superseded
+        else (_describe_health(standing), _describe_clients(standing), _describe_mixed_versions(standing))
+    )
+    if task is None:
+        return LiveStatus("", "", *now, "", "")
+    end = _describe_success(standing, task) if task.status is TaskStatus.SUCCESS else "", _extract_notes(standing, task)
+    version = str(target.version) if task.kind in IMAGE_CHANGING_KINDS and target is not None else ""
+    return LiveStatus(choose_wording(standing, task).title, version, *now, *end)
+
+
+def _describe_health(standing: ClusterState) -> str:
+    health = standing.seen.health
+    if standing.is_in_downtime:
+        down = "down" if standing.unattended else "down as planned"
+        return "a node is running without its data" if standing.is_serving_without_data else down
+    if health is None:
+        return "" if standing.seen.since is None else "not responding"
+    if missing := (*standing.stranded_nodes, *standing.down_nodes):
+        return f"{health.status}; {format_node_list(missing)} {'is' if len(missing) == 1 else 'are'} down"
+    present = {node.name for node in standing.seen.nodes}
+    if (
+        health.status is Health.YELLOW
+        and health.unassigned
+        and (away := sorted(standing.expected_down_nodes - present))
+    ):
+        return f"yellow as expected: {format_count(health.unassigned, 'replica')} waiting for {format_node_list(away)}"
+    copies = (
+        (health.unassigned, "copy is unassigned", "copies are unassigned"),
+        (health.initializing, "copy is recovering", "copies are recovering"),
+        (health.relocating, "copy is relocating", "copies are relocating"),
+    )
+    busy = ", ".join(format_count(*one) for one in copies if one[0])
+    return f"{health.status}: {busy}" if busy else str(health.status)
+
+
+def _describe_clients(standing: ClusterState) -> str:
+    if standing.seen.health is None and not standing.is_serving_without_data:
+        return "get no response until the cluster is back" if standing.is_in_downtime else ""
+    fact = describe_client_impact(standing)
+    return f"{fact.why[:1].lower()}{fact.why[1:]}"
+
+
+def _describe_mixed_versions(standing: ClusterState) -> str:
+    """List the nodes by version if they differ, such as "es-2 runs 3.8.0; es-1 and es-3 run 2.19.4"."""
+    by_version: dict[str, list[str]] = {}
+    for node in sorted(standing.seen.nodes, key=lambda one: one.name) if standing.has_mixed_versions else ():
+        by_version.setdefault(str(node.version), []).append(node.name)
+    return "; ".join(
+        f"{format_node_list(names)} {'runs' if len(names) == 1 else 'run'} {one}" for one, names in by_version.items()
+    )
+
+
+def _extract_notes(standing: ClusterState, task: Task) -> str:
+    """Return the task message's notes on recovery and unrestored settings, without the cause that the summary shows."""
+    row, message = standing.failure, task.fail_message or ""
+    if standing.undone_by is not None and task.status is not TaskStatus.SUCCESS:
+        return ""  # the summary describes the recovery
+    cause = describe_failure(row.node, row.order, row.name, row.evidence.get("error")) if row else ""
+    return _OFFER.sub("", message.removeprefix(cause).removeprefix("; "))
+
+
+def _describe_success(standing: ClusterState, task: Task) -> str:
+    """Describe a successful task, including the cluster health only if it was read after the task ended.
+
+    A successful task has a message only if something was not restored.
+    """
+    ended = task.ended_at or standing.now
+    took, seen = format_timespan((ended - (task.begun_at or task.created_at)).total_seconds()), standing.seen
+    details = (
+        [str(seen.health.status)]
+        if seen.health and not standing.superseded and seen.at >= get_last_membership_change(task)
+        else []
+    )
+    details += (
+        [f"down for {format_timespan(down_s)}"]
+        if (down_s := measure_downtime_s(task, standing.undone)) is not None
+        else []
+    )
+    details += [] if task.fail_message else ["all settings restored"]
+    wording = choose_wording(standing, task)
+    return ", ".join((f"{standing.cluster.name} {wording.result}{wording.describe_duration(took)}", *details))

@@ -1,0 +1,126 @@
+"""The recovery options that a check reports for each stage: rejection or rollback, and then a snapshot restore."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from datetime import datetime
+
+from shardlift.model import Cluster
+from shardlift.planning.recovery_method import RecoveryMethod
+from shardlift.planning.snapshots import SnapshotCoverage
+from shardlift.summary.data import Fact
+from shardlift.summary.facts import describe_failed_repositories, format_unverified_note
+from shardlift.summary.wording import format_rounded_duration, text
+from shardlift.text.formatting import format_names
+from shardlift.work.checks.reports import CheckReport
+
+_ROLLBACK_LABEL, _LATER_LABEL = "Rollback", "After that"
+_RESTORE_CAVEAT = "into a new cluster; later writes are lost"
+
+
+def describe_recovery_options(
+    cluster: Cluster, hops: Sequence[CheckReport], now: datetime, *, snapshot: bool
+) -> tuple[Fact, ...]:
+    """Return the recovery option for each stage of an upgrade. `snapshot` means that Shardlift takes one first."""
+    first, snapshots = _describe_rollback_option(cluster, hops), hops[0].snapshots
+    if first is None:
+        return (describe_restore_option(snapshots, now, snapshot=snapshot),)
+    return first, describe_restore_option(
+        snapshots, now, snapshot=snapshot, label="Otherwise" if first.warns else _LATER_LABEL
+    )
+
+
+def _describe_rollback_option(cluster: Cluster, hops: Sequence[CheckReport]) -> Fact | None:
+    check, each = hops[0].with_downtime or hops[0], " for each hop" if len(hops) > 1 else ""
+    if check.needs_downtime:
+        return Fact(_ROLLBACK_LABEL, "Unknown", "Run the check with --downtime")
+    if check.way_back is RecoveryMethod.ROLLBACK:
+        each += " with --downtime," if hops[0].with_downtime else ""
+        return Fact(
+            _ROLLBACK_LABEL, f"Available{each} until you finalize", "It loses all writes since the nodes stopped"
+        )
+    if check.way_back is RecoveryMethod.REJECT:
+        return Fact(_ROLLBACK_LABEL, f"Reject the canary{each} before approving it", "No data is lost")
+    if check.way_back is RecoveryMethod.NO_OLD_PACKAGE:
+        return Fact(
+            _ROLLBACK_LABEL, "Not available for the canary", "Its host cannot reinstall the old package", warns=True
+        )
+    if check.downtime:
+        reason = (
+            "The hosts cannot save rollback data" if cluster.id else "Adopt the cluster with host access to get one"
+        )
+        return Fact(_ROLLBACK_LABEL, "Not available", reason, warns=True)
+    by_url = not cluster.id and all(node.image_id != check.image_id for node in cluster.nodes)
+    with_adoption = Fact(_ROLLBACK_LABEL, "Reject the canary before approving it", "Adopt the cluster to use a canary")
+    return with_adoption if by_url else None
+
+
+def describe_restore_option(
+    snapshots: SnapshotCoverage | None, now: datetime, *, snapshot: bool = False, label: str = _ROLLBACK_LABEL
+) -> Fact:
+    """Describe whether the cluster could be restored from a snapshot. `snapshot` means that one is taken first."""
+    if snapshot:
+        return Fact(label, "A new snapshot", f"Restore it {_RESTORE_CAVEAT}")
+    if snapshots is None or snapshots.missing is None:
+        return Fact(label, "Unknown", "It requires a snapshot, and Shardlift could not list them", warns=True)
+    if not snapshots.indices:
+        return Fact(label, "Not needed", "There are no indices")
+    if snapshots.missing:
+        return Fact(label, *_describe_missing_backups(snapshots, snapshots.missing), warns=True)
+    age = (
+        text(", up to {} old", format_rounded_duration((now - snapshots.oldest_at).total_seconds()))
+        if snapshots.oldest_at
+        else ""
+    )
+    return Fact(
+        label,
+        text("Every index is in a snapshot{}", age),
+        f"Restore it {_RESTORE_CAVEAT}{format_unverified_note(snapshots)}",
+    )
+
+
+def _describe_missing_backups(snapshots: SnapshotCoverage, missing: Sequence[str]) -> tuple[str, str]:
+    """Return the verdict and the reason if some indices have no backup."""
+    if snapshots.failed:
+        return "No complete backup", describe_failed_repositories(snapshots)
+    if len(missing) == snapshots.indices:
+        return "No snapshot", "The upgrade cannot be undone"
+    verb = "is" if len(missing) == 1 else "are"
+    return (
+        "Incomplete",
+        f"{len(missing):,} of {snapshots.indices:,} indices {verb} not in any snapshot: {format_names(missing)}",
+    )
+
+
+def describe_snapshot_gap(snapshots: SnapshotCoverage | None) -> str:
+    """Return why the cluster could not be restored from its snapshots. Empty if it could."""
+    if snapshots is None or snapshots.missing is None:
+        return "Shardlift could not list the snapshots"
+    if not snapshots.missing:
+        return ""
+    if len(snapshots.missing) == snapshots.indices and not snapshots.failed:
+        return "There is no usable snapshot"
+    return _describe_missing_backups(snapshots, snapshots.missing)[1]
+
+
+def describe_point_of_no_return(snapshots: SnapshotCoverage | None, now: datetime) -> str:
+    """Warn that approving a canary is irreversible, and give the age of the last usable snapshot."""
+    final = "Approval cannot be undone: afterwards, only a snapshot restores the old version."
+    if gap := describe_snapshot_gap(snapshots):
+        return text("{} {}.", final, gap)
+    assert snapshots is not None, "that is a gap"
+    if snapshots.oldest_at is None:
+        return text("{} {}.", final, "Every index is in a snapshot" if snapshots.indices else "There are no indices")
+    age = format_rounded_duration((now - snapshots.oldest_at).total_seconds())
+    return text("{} The last usable snapshot is {} old{}.", final, age, format_unverified_note(snapshots))
+
+
+def list_snapshot_warnings(checks: Mapping[str, CheckReport], *, snapshot: bool) -> list[str]:
+    """Return a warning for each cluster, by name, that starts an upgrade without rollback data or a snapshot."""
+    warnings = []
+    for name, check in checks.items():
+        gap = "" if snapshot or check.way_back is RecoveryMethod.ROLLBACK else describe_snapshot_gap(check.snapshots)
+        if gap:
+            when = " after you approve the canary" if check.way_back is RecoveryMethod.REJECT else ""
+            warnings.append(f"{name}: {gap}, so this upgrade cannot be undone{when}. --snapshot takes one first.")
+    return warnings

@@ -1,0 +1,93 @@
+"""Summaries of snapshot restores, shared by the CLI and the web UI."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from shardlift.model.cluster_objects import format_object_kind
+from shardlift.model.restore import IndexRestore
+from shardlift.text.formatting import format_names, format_size, pluralize
+from shardlift.text.quoting import quote_name
+
+_ABOUT_INDICES = ("lifecycle_suspension", "ism_assignment", "backing_index")
+
+
+@dataclass(frozen=True, slots=True)
+class RestoreSummary:
+    """The status of a snapshot restore, for display.
+
+    `state`: running, ok or trouble.
+    `amount`, `part`: the progress as text and as a fraction.
+    `advice`: what to do after a failure. It starts with `cause`.
+    """
+
+    state: str
+    sentence: str
+    amount: str
+    part: float
+    advice: str = ""
+    cause: str = ""
+
+
+def summarize_restore(
+    snapshot: str, cluster: str, indices: Sequence[IndexRestore], total_bytes: int | None = None
+) -> RestoreSummary:
+    """Summarize the restore of the given indices. `total_bytes` is known only to the caller that started it."""
+    shards, left = sum(one.shards for one in indices), sum(one.left for one in indices)
+    done_bytes, failed = sum(one.done_bytes for one in indices), [one for one in indices if one.failed]
+    of_all = f" of {format_size(total_bytes)}" if total_bytes else ""
+    amount = f"{shards - left} of {pluralize(shards, 'shard')}, {format_size(done_bytes)}{of_all}"
+    part = done_bytes / total_bytes if total_bytes else (shards - left) / max(shards, 1)
+    what = f"{pluralize(len(indices), 'index', 'indices')} from the snapshot {quote_name(snapshot)}"
+    if any(one.left > one.failed for one in indices):
+        return RestoreSummary("running", f"{cluster} is restoring {what}.", amount, part)
+    if not failed:
+        return RestoreSummary("ok", f"Restored {what} into {cluster}.", amount, 1)
+    lost = format_names([quote_name(one.index) for one in failed])
+    problem = next((one.problem for one in failed if one.problem), "")
+    cause = (
+        f"The engine reports: {problem.rstrip('.')}."
+        if problem
+        else "No node can hold their shards: check the disks and allocation filters."
+    )
+    return RestoreSummary(
+        "trouble",
+        f"{cluster} could not restore {lost} from the snapshot {quote_name(snapshot)}.",
+        amount,
+        part,
+        f"{cause} The cluster is red until you delete these new indices. Then restore them again.",
+        cause,
+    )
+
+
+def iter_restore_problems(report: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+    """Yield each problem of a `RestoreReport` in JSON form, with its remedy. Equal problems are grouped."""
+    groups: dict[tuple[str, str], list[Mapping[str, str]]] = {}
+    for one in report.get("missing", ()):
+        # Each refusal mentions its own request, but they share one remedy.
+        groups.setdefault((one["kind"] if one["kind"] in _ABOUT_INDICES else "", one["remedy"]), []).append(one)
+    for (kind, remedy), missing in groups.items():
+        subject = (
+            format_names([quote_name(one["name"]) for one in missing])
+            if kind
+            else f"Missing {format_object_names(missing)}"
+        )
+        yield f"{subject}: {missing[0]['reason']}", remedy
+    for one in report.get("suspended", ()):
+        problem = (
+            f"Suspended the policy {quote_name(one['policy'])} for {quote_name(one['index'])}, "
+            "which it would have deleted."
+        )
+        yield problem, f"To resume it, send {one['resume']}"
+    for warning in report.get("warnings", ()):
+        yield warning[0].upper() + warning[1:], ""
+
+
+def format_object_names(objects: Iterable[Mapping[str, str]]) -> str:
+    """Format object names grouped by kind, such as "ingest pipeline a, b; alias c"."""
+    kinds: dict[str, list[str]] = {}
+    for one in objects:
+        kinds.setdefault(one["kind"], []).append(quote_name(one["name"]))
+    return "; ".join(f"{format_object_kind(kind)} {format_names(names)}" for kind, names in kinds.items())

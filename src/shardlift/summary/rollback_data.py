@@ -1,0 +1,94 @@
+"""Descriptions of rollback data, of what a rollback loses, and of why an automatic rollback started."""
+
+from __future__ import annotations
+
+from datetime import datetime
+
+from shardlift.model import RollbackData, Task, TaskKind, TaskStatus
+from shardlift.summary.cluster_state import ClusterState
+from shardlift.summary.data import ActionKind, Fact, Step, SummaryAction
+from shardlift.summary.failure import find_first_failure, get_short_failure_cause
+from shardlift.summary.logins import format_login_test_reminder
+from shardlift.summary.phase import Phase
+from shardlift.summary.wording import as_message, as_node_name, format_bytes, format_time, join_text, text, to_sentence
+from shardlift.text.formatting import format_release
+from shardlift.text.quoting import command
+
+NOTHING_LOST = "The new version accepted no writes, so the rollback loses no data."
+_ROLLBACK_DATA_TASKS = frozenset({TaskKind.UPGRADING, TaskKind.ROLLING_BACK})
+
+
+def describe_rollback_losses(kept: RollbackData, now: datetime) -> tuple[str, ...]:
+    """Return the data loss warnings that an operator must see before confirming a rollback."""
+    return (
+        text(
+            "Everything written since {} will be lost, including documents, indices and settings.",
+            format_time(kept.since, now, dated=True),
+        ),
+        "Users and passwords are also rolled back, which may include Shardlift's own account.",
+    )
+
+
+def format_rollback_data_size(kept: RollbackData) -> str:
+    return text("{} of rollback data", format_bytes(kept.size_bytes)) if kept.size_bytes else "rollback data"
+
+
+def describe_rollback_data(kept: RollbackData, now: datetime) -> str:
+    """Return a phrase such as "1.2 GiB of rollback data for OpenSearch 2.19.4, since 02:08"."""
+    old = format_release(kept.release)
+    return text("{} for {}, since {}", format_rollback_data_size(kept), old, format_time(kept.since, now))
+
+
+def build_rollback_data_fact(standing: ClusterState) -> Fact | None:
+    """Return a reminder of any rollback data, except while the upgrade or its rollback is running."""
+    kept, task = standing.cluster.kept, standing.task
+    if kept is None or (
+        standing.cluster.busy_with is not None and task is not None and task.kind in _ROLLBACK_DATA_TASKS
+    ):
+        return None
+    return Fact("rollback", describe_rollback_data(kept, standing.now))
+
+
+def explain_automatic_rollback(standing: ClusterState) -> str:
+    """Describe the failure that triggered an automatic rollback."""
+    row = find_first_failure(standing.undone)
+    where = (
+        text(" at {}: {}", as_node_name(row.node), as_message(to_sentence(get_short_failure_cause(row))))
+        if row
+        else "."
+    )
+    return text("The upgrade failed{} {}", where, NOTHING_LOST)
+
+
+def list_rollback_options(standing: ClusterState, upgrade: Task | None) -> tuple[Step, ...]:
+    """Return the finalize and rollback steps that are currently allowed.
+
+    `upgrade` is the task that saved the rollback data.
+    """
+    cluster, task, kept = standing.cluster, standing.task, standing.cluster.kept
+    if kept is None or task is None or cluster.busy_with is not None:
+        return ()
+    if standing.superseded and (task.id != kept.task_id or standing.undone_by is not None):
+        return ()
+    if task.kind is TaskKind.ROLLING_BACK and standing.phase is Phase.FAILED and not task.plan.automatic:
+        return ()  # the failed rollback must be retried instead
+
+    def make_action(kind: ActionKind, label: str) -> tuple[SummaryAction, ...]:
+        cli_command = command("shardlift task {} {}", kind, task.id)
+        return (SummaryAction(kind, label, cli_command, cluster_id=cluster.id, task_id=task.id),)
+
+    healthy = standing.problem is None and not standing.has_mixed_versions and standing.phase is not Phase.FAILED
+    healthy = healthy and (task.status is TaskStatus.SUCCESS or standing.seen.health is not None)
+    logins = format_login_test_reminder(upgrade, "first")
+    finalize = Step(
+        "To keep the new version, finalize the upgrade",
+        join_text(("This deletes the rollback data. Until then, nodes cannot be upgraded, moved or replaced.", logins)),
+        actions=make_action(ActionKind.FINALIZE, "Finalize"),
+    )
+    rollback = Step(
+        join_text(("Or roll back" if healthy or standing.phase is Phase.FAILED else "You can roll back",
+                text("all nodes to {}", format_release(kept.release)))),
+        text("This loses all writes since {}, and requires an administrator.", format_time(kept.since, standing.now)),
+        actions=make_action(ActionKind.ROLLBACK, "Roll back"),
+    )  # fmt: skip
+    return (finalize, rollback) if healthy else (rollback,)

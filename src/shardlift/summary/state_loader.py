@@ -1,0 +1,219 @@
+"""Loading of cluster states from the database and from the clusters themselves."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+
+from shardlift.errors import ShardliftError
+from shardlift.model import (
+    Cluster,
+    ClusterSettings,
+    ClusterStatus,
+    Image,
+    Observation,
+    Task,
+    TaskKind,
+    TaskStatus,
+    UpgradePathStatus,
+)
+from shardlift.model.downtime import find_downtime_end, is_in_downtime
+from shardlift.monitoring.monitor import FRESH_S, READ_WAIT_S, STALE_S, ClusterReading
+from shardlift.planning.paths.upgrade_path import find_upgrade_path
+from shardlift.planning.snapshots import SnapshotCoverage, summarize_snapshot_coverage
+from shardlift.service.service import Service
+from shardlift.service.tasks.upgrade_types import filter_upgrade_targets
+from shardlift.store.time_series import load_series
+from shardlift.summary.cluster_state import ClusterState, get_last_membership_change
+from shardlift.summary.phase import Phase
+
+_MAX_RECOVERY_TASKS = 20
+_SNAPSHOTS_TIMEOUT_S = 8.0  # a command without a server has no earlier result to fall back on
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterDetails:
+    """Cluster details that are slow to fetch, and so can be up to a minute old. `copies` is counted per node."""
+
+    copies: Mapping[str, int]
+    settings: ClusterSettings
+    saved: SnapshotCoverage
+
+    @classmethod
+    def from_observation(cls, seen: Observation) -> ClusterDetails:
+        copies = {name: len(held) for name, held in seen.copies_by_node.items()}
+        return cls(copies, seen.settings, summarize_snapshot_coverage(seen))
+
+
+async def load_project_states(service: Service, project_id: str | None) -> list[ClusterState]:
+    """Load the states of all clusters in a project, without their tasks' time series."""
+    return await load_cluster_states(service, (await service.list_clusters(project_id)).items)
+
+
+async def load_cluster_states(
+    service: Service, clusters: Sequence[Cluster], fresh_s: float = STALE_S / 2
+) -> list[ClusterState]:
+    """Load the states of several clusters in parallel, reusing readings newer than `fresh_s`.
+
+    A cluster that has not responded yet has an unknown state.
+    """
+    tasks = await service.load_latest_tasks([one.id for one in clusters], brief=True)
+    paths, releases = await service.upgrade_paths.list_running(), _ReleaseCache(service)
+    await asyncio.gather(*(_refresh_reading(service, one, tasks.get(one.id), fresh_s) for one in clusters))
+    # Build the states only now, because with many clusters, even the first responses can arrive late.
+    states = [_build_cluster_state(service, releases, one, tasks.get(one.id), tasks.get(one.id)) for one in clusters]
+    states = [replace(one, path=paths[one.cluster.id]) if one.cluster.id in paths else one for one in states]
+    return [await _mark_if_unattended(service, one) for one in states]
+
+
+async def _mark_if_unattended(service: Service, standing: ClusterState) -> ClusterState:
+    if not standing.needs_runner or await service.attendance.has_runner(standing.cluster):
+        return standing
+    if standing.is_in_downtime:  # the journal is out of date if the nodes have started since the process ended
+        seen = await service.monitor.read(standing.cluster, fresh_s=0)
+        standing = standing if seen.health is None else replace(standing, seen=seen)
+    return replace(standing, unattended=True)
+
+
+async def load_cluster_state(
+    service: Service, cluster: Cluster, task: Task | None = None, fresh_s: float = FRESH_S
+) -> ClusterState:
+    """Load a cluster's state for the given task, or by default for its latest one."""
+    newest = (await service.load_latest_tasks([cluster.id])).get(cluster.id)
+    superseded = task is not None and newest is not None and task.id != newest.id
+    paths = await service.upgrade_paths.list_for_cluster(cluster)
+    if task is None:
+        path = next((one for one in paths if one.status is UpgradePathStatus.RUNNING), None)
+    else:
+        path = next((one for one in paths if one.find_hop_number(task.id)), None)
+    task = task if superseded else newest
+    await _refresh_reading(service, cluster, newest, fresh_s)
+    state = replace(
+        _build_cluster_state(service, _ReleaseCache(service), cluster, newest, task), path=path, superseded=superseded
+    )
+    state = await _mark_if_unattended(service, await attach_recovery_task(service, state))
+    if state.phase is Phase.APPROVAL and (details := await fetch_cluster_details(service, state, _SNAPSHOTS_TIMEOUT_S)):
+        state = replace(state, snapshots=details.saved)
+    if state.phase is Phase.STOPPED and (target := state.target) is not None:
+        same = find_target_image(service, cluster, target.reference) == target
+        state = replace(state, reference=target.reference if same else "")
+    if state.problem is not None:
+        with suppress(ShardliftError):  # without the key, the summary reports that the cluster cannot be queried
+            state = replace(state, units=service.adoption.get_systemd_units(cluster))
+    return state if task is None else replace(state, series=await load_series(service.store.database, task.id))
+
+
+async def attach_recovery_task(service: Service, standing: ClusterState) -> ClusterState:
+    """Add the task that undoes the state's upgrade, or the upgrade that the state's task undoes."""
+    task = standing.task
+    if task is None:
+        return standing
+    if task.plan.undoes is not None:
+        return replace(standing, undone=await service.load_task(task.plan.undoes))
+    if task.status is TaskStatus.RUNNING or not (task.plan.keeps or task.rejected):
+        return standing
+    kind = TaskKind.REJECTING if task.rejected else TaskKind.ROLLING_BACK
+    found = (await service.list_tasks(task.cluster_id, kind=kind, limit=_MAX_RECOVERY_TASKS)).items
+    return replace(standing, undone_by=next((one for one in found if one.plan.undoes == task.id), None))
+
+
+async def _refresh_reading(service: Service, cluster: Cluster, task: Task | None, fresh_s: float) -> None:
+    """Query the cluster if its reading is older than `fresh_s` or predates the task's last node stop or start."""
+    if cluster.status is ClusterStatus.AVAILABLE and not is_in_downtime(task):
+        if task is not None:
+            fresh_s = min(fresh_s, (service.clock.now() - get_last_membership_change(task)).total_seconds())
+        await service.monitor.read(cluster, fresh_s=fresh_s)
+
+
+def _build_cluster_state(
+    service: Service, releases: _ReleaseCache, cluster: Cluster, newest: Task | None, task: Task | None
+) -> ClusterState:
+    seen = service.monitor.get_cached_reading(cluster.id)
+    if newest is not None and _is_reading_stale(seen, newest):
+        seen = ClusterReading(service.clock.now())
+    cluster = service.adoption.apply_observed_versions(cluster, seen.nodes) if seen.nodes else cluster
+    target = None if task is None else releases.find_by_id(cluster, task.image_id)
+    return ClusterState(cluster, seen, service.clock.now(), task, target, newer=releases.find_latest_target(cluster))
+
+
+def _is_reading_stale(seen: ClusterReading, task: Task) -> bool:
+    """Return whether a reading is stale because it predates the end of a full-cluster restart."""
+    if is_in_downtime(task):
+        return True
+    ended = task.ended_at if task.plan.downtime else None  # the task failed, or was loaded without its sub-steps
+    return (back := find_downtime_end(task) or ended) is not None and seen.at < back
+
+
+class _ReleaseCache:
+    """Image catalog lookups, cached for one request."""
+
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._images = service.backend.list_images()
+        self._by_id = {image.id: image for image in self._images}
+        self._newer: dict[object, Image | None] = {}
+
+    def find_by_id(self, cluster: Cluster, image_id: str) -> Image | None:
+        return self._by_id.get(image_id) or find_target_image(self._service, cluster, image_id)
+
+    def find_latest_target(self, cluster: Cluster) -> Image | None:
+        """Return the latest release of the cluster's engine that a single upgrade can reach."""
+        key = cluster.engine, cluster.version, cluster.image_id, frozenset(node.image_id for node in cluster.nodes)
+        if key not in self._newer:
+            found = (
+                *filter_upgrade_targets(cluster, "cross", self._images),
+                *filter_upgrade_targets(cluster, "same", self._images),
+            )
+            self._newer[key] = max(found, key=lambda image: image.version, default=None)
+        return self._newer[key]
+
+
+def find_target_image(service: Service, cluster: Cluster, image_id: str) -> Image | None:
+    with suppress(ShardliftError):
+        return service.backend.get_target_image(cluster, image_id)
+    return None
+
+
+async def fetch_elected_master(service: Service, standing: ClusterState) -> str | None:
+    """Return the name of the elected master, or None if there is none or it is unknown."""
+
+    async def query_master(_last: str | None) -> str | None:
+        async with service.backend.open_engine(standing.cluster) as engine:
+            return await engine.fetch_elected_master()
+
+    if standing.seen.health is None:
+        return None
+    return await service.monitor.fetch_cached(("elected", standing.cluster.id), query_master, 1)
+
+
+async def fetch_cluster_details(
+    service: Service, standing: ClusterState, timeout_s: float = READ_WAIT_S
+) -> ClusterDetails | None:
+    """Fetch a cluster's shard counts, settings and snapshots through a cache. None while it is unreachable."""
+
+    async def query_details(_last: ClusterDetails | None) -> ClusterDetails:
+        async with service.backend.open_engine(standing.cluster) as engine:
+            cluster = standing.cluster
+            seen = await engine.observe(backups=True, abandoned=cluster.abandoned, verifications=cluster.verifications)
+            return ClusterDetails.from_observation(seen)
+
+    if standing.seen.health is None:
+        return None
+    members = frozenset(node.ephemeral_id for node in standing.seen.nodes)
+    return await service.monitor.fetch_cached(
+        ("survey", standing.cluster.id, hash(members)), query_details, STALE_S / 2, timeout_s
+    )
+
+
+def list_reachable_releases(service: Service, cluster: Cluster) -> list[tuple[Image, int]]:
+    """Return each possible upgrade target with its number of hops, the cluster's own engine and newest first."""
+    images, start = service.backend.list_images(), (cluster.engine, cluster.version)
+    direct = {image.id for image in service.list_direct_targets(cluster)}
+    found: dict[str, tuple[Image, int]] = {}
+    for image in images:  # the most recommended image of a release comes first
+        hops = 1 if image.id in direct else len(find_upgrade_path(start, image, images))
+        if image.id in direct or hops > 1:
+            found.setdefault(image.reference, (image, hops))
+    return sorted(found.values(), key=lambda one: (one[0].engine is cluster.engine, one[0].version), reverse=True)

@@ -1,0 +1,59 @@
+"""The summary of an upgrade that a rollback or a rejection is undoing, or has undone."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from shardlift.model import TaskStatus
+from shardlift.summary.cluster_state import ClusterState
+from shardlift.summary.cluster_summary import make_check_upgrade_action
+from shardlift.summary.data import AuditRecord, Step, Summary, SummaryState
+from shardlift.summary.facts import build_version_fact
+from shardlift.summary.failure import (
+    describe_failed_step,
+    get_full_failure_cause,
+    get_log_excerpt,
+    get_short_failure_cause,
+)
+from shardlift.summary.modes import RejectionWording, RollbackWording, choose_wording
+from shardlift.summary.wording import NOUNS, as_message, as_node_name, format_time_phrase, join_text, text, to_sentence
+from shardlift.text.quoting import command
+
+
+def summarize_undone_upgrade(
+    standing: ClusterState, target: str, rejected: AuditRecord | None, remedies: tuple[Step, ...]
+) -> Summary:
+    """Summarize a rolled-back or rejected upgrade to `target`. `remedies` are the steps that address its failure."""
+    task, undo_task, row = standing.task, standing.undone_by, standing.failure
+    assert task is not None, "the caller has looked"
+    assert undo_task is not None, "the caller has looked"
+    old = next((node.from_version for node in task.plan.nodes if node.from_version), "the old version")
+    wording, started = choose_wording(standing, undo_task), format_time_phrase(undo_task.created_at, standing.now)
+    assert isinstance(wording, RollbackWording | RejectionWording), "only these undo an upgrade"
+    headline, detail = wording.describe_undone_upgrade(
+        target, old, started, rejected.who if rejected else "An operator"
+    )
+    state, steps = SummaryState.TROUBLE if undo_task.plan.automatic else SummaryState.UNKNOWN, tuple[Step, ...]()
+    if undo_task.plan.automatic and undo_task.status is TaskStatus.SUCCESS:
+        again = make_check_upgrade_action(standing.cluster, "Plan a new upgrade", standing.reference or task.image_id)
+        steps = (*remedies, Step("Then upgrade again", "This task cannot be retried.", actions=(again,)))
+    if undo_task.status not in {TaskStatus.RUNNING, TaskStatus.SUCCESS}:
+        see = command("shardlift task show {}", undo_task.id)
+        state, steps = (
+            SummaryState.TROUBLE,
+            (Step(f"See why the {NOUNS[undo_task.kind]} did not succeed", command=see),),
+        )
+    summary = Summary(
+        state, text("{}: {}", standing.cluster.name, headline), detail, (), (build_version_fact(standing),), steps
+    )
+    if row is None or task.rejected:  # a rejection only marks the waiting sub-step as failed
+        return summary
+    cause = text(
+        "{} {}: {}",
+        as_node_name(row.node),
+        describe_failed_step(row),
+        as_message(to_sentence(get_short_failure_cause(row))),
+    )
+    return replace(
+        summary, detail=join_text((cause, detail)), log=get_log_excerpt(row), cause=get_full_failure_cause(row)
+    )

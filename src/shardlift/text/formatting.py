@@ -1,0 +1,122 @@
+"""Human-readable formatting of numbers, times and lists. `--json` output keeps the raw values."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from datetime import UTC, datetime
+from typing import Any
+
+_KIB = 1024
+_ENGINES = {"opensearch": "OpenSearch", "elasticsearch": "Elasticsearch"}
+_TIERS = 3  # a node with at least this many tiers is shown as a plain data node
+_NAMES_SHOWN, _EACH_MAX = 5, 3
+_SHORT_S, _MINUTE_S, _HOUR_S, _DAY_S = 10, 60, 3600, 86_400
+
+
+def format_size(count: float) -> str:
+    """Format a byte count in the largest suitable binary unit, such as "166.7 GiB"."""
+    for unit in ("B", "KiB", "MiB", "GiB"):
+        if round(count, 0 if unit == "B" else 1) < _KIB:
+            return f"{count:.{0 if unit == 'B' else 1}f} {unit}"
+        count /= _KIB
+    return f"{count:.1f} TiB"
+
+
+def format_duration(seconds: float) -> str:
+    """Format a duration in at most two units, such as "3.4 s", "48 s", "12 min 5 s" or "3 h 20 min"."""
+    if seconds < _SHORT_S:
+        return f"{max(seconds, 0):.1f} s"
+    whole = round(seconds)
+    for above_s, unit_s, unit, part_s, part in (
+        (2 * _DAY_S, _DAY_S, "d", _HOUR_S, "h"),
+        (_HOUR_S, _HOUR_S, "h", _MINUTE_S, "min"),
+        (_MINUTE_S, _MINUTE_S, "min", 1, "s"),
+    ):
+        if whole >= above_s:
+            rest = whole % unit_s // part_s
+            return f"{whole // unit_s} {unit}" + (f" {rest} {part}" if rest else "")
+    return f"{whole} s"
+
+
+def pluralize(count: int, singular: str, plural: str = "") -> str:
+    """Format a count with its noun, such as "1 file" or "2 files". The plural defaults to adding an s."""
+    return f"{count} {singular if count == 1 else plural or f'{singular}s'}"
+
+
+def format_release(reference: str) -> str:
+    """Convert an image reference such as "opensearch:3.4.0" to a display name such as "OpenSearch 3.4.0"."""
+    engine, _, version = reference.partition(":")
+    return f"{_ENGINES[engine]} {version}" if engine in _ENGINES else reference
+
+
+def format_names(names: Sequence[str], total: int = 0) -> str:
+    """Join the first few names and count the rest. Pass `total` if `names` is already truncated."""
+    total = max(total, len(names))
+    more = f" and {total - _NAMES_SHOWN} more" if total > _NAMES_SHOWN else ""
+    return ", ".join(names[:_NAMES_SHOWN]) + more
+
+
+def format_main_roles(roles: Sequence[str]) -> str:
+    """Format the node roles that matter for a rolling upgrade, falling back to other roles if there are none."""
+    tiers = [role.removeprefix("data_") for role in roles if role.startswith("data_")]
+    data = ["data"] if "data" in roles or len(tiers) >= _TIERS else tiers
+    master = ["master"] if {"master", "cluster_manager"} & {*roles} else []
+    return ", ".join([*data, *master] or [role for role in roles if role in {"ingest", "ml"}]) or "coordinating"
+
+
+def format_timestamp(text: object) -> str | None:
+    """Format an ISO timestamp in UTC, such as "2026-01-05 02:23:39 UTC". Return None if it is empty."""
+    return f"{datetime.fromisoformat(str(text)).astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC" if text else None
+
+
+def collapse_findings(findings: Iterable[Mapping[str, Any]], others: str = "--json") -> list[Mapping[str, Any]]:
+    """Collapse findings with the same rule and reason into one, if there are more than a few.
+
+    A large cluster can have the same finding for thousands of indices. `others` tells users where to see them all.
+    """
+    groups: dict[tuple[str, str, str], list[Mapping[str, Any]]] = defaultdict(list)
+    for finding in findings:
+        groups[finding["rule"], finding["severity"], finding["reason"]].append(finding)
+    return [
+        one
+        for group in groups.values()
+        for one in (group if len(group) <= _EACH_MAX else [_collapse_group(group, others)])
+    ]
+
+
+def _collapse_group(group: list[Mapping[str, Any]], others: str) -> Mapping[str, Any]:
+    first = group[0]
+    merged = {**first, "subject": format_names([finding["subject"] for finding in group])}
+    for part in ("evidence", "remedy"):
+        if any(finding[part] != first[part] for finding in group):
+            merged[part] = f"for {first['subject']}: {first[part]} (see {others} for the others)"
+    return merged
+
+
+def merge_repeated_findings(findings: Iterable[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
+    """Merge the findings that differ only in subject and evidence, for display. All evidence is kept.
+
+    Call `collapse_findings` first, which limits their number.
+    """
+    groups: dict[tuple[str, ...], list[Mapping[str, Any]]] = defaultdict(list)
+    for finding in findings:
+        groups[finding["rule"], finding["severity"], finding["reason"], finding["remedy"]].append(finding)
+    return [
+        {**group[0], "subject": _list_subjects(group), "evidence": _list_evidence(group)} for group in groups.values()
+    ]
+
+
+def _list_subjects(group: Iterable[Mapping[str, Any]]) -> str:
+    return ", ".join(dict.fromkeys(finding["subject"] for finding in group))
+
+
+def _list_evidence(group: Sequence[Mapping[str, Any]]) -> str:
+    """Join the distinct evidence of the findings, each prefixed with its subjects unless it applies to all."""
+    by_evidence: dict[str, list[Mapping[str, Any]]] = defaultdict(list)
+    for finding in group:
+        if finding["evidence"]:
+            by_evidence[finding["evidence"]].append(finding)
+    everyone = _list_subjects(group)
+    subjects = {evidence: _list_subjects(same) for evidence, same in by_evidence.items()}
+    return "; ".join(evidence if names == everyone else f"{names}: {evidence}" for evidence, names in subjects.items())

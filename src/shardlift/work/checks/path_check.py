@@ -1,0 +1,91 @@
+"""Finds the hops of an upgrade, and checks each later hop as if the earlier ones were done."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from shardlift.errors import RefusedError
+from shardlift.hosts.protocol import Hosts
+from shardlift.model import Cluster, Finding, Image
+from shardlift.planning.paths.later_hops import predict_rule_input
+from shardlift.planning.paths.reindexing import list_not_in_snapshot
+from shardlift.planning.paths.upgrade_path import find_upgrade_path, plan_hops
+from shardlift.planning.plan.dry_run import plan_and_forecast
+from shardlift.planning.rules.rule_input import RuleInput
+from shardlift.text.remedy import advise
+from shardlift.work.checks.reports import CheckReport, HopReport
+from shardlift.work.checks.threads import run_in_thread_if_large
+
+_FindingKey = tuple[str, str, str]
+
+
+def find_hops(cluster: Cluster, target: Image, via: Sequence[Image], catalog: Sequence[Image]) -> tuple[Image, ...]:
+    """Return the image of each hop. Empty if the cluster runs the target, or if no upgrade path leads there."""
+    if target.id == cluster.image_id:
+        return ()
+    return find_upgrade_path((cluster.engine, cluster.version), target, catalog, via)
+
+
+def make_no_path_error(cluster: Cluster, target: Image, via: Sequence[str]) -> RefusedError:
+    """Build the error for a target version that no upgrade path leads to."""
+    if target.id == cluster.image_id:
+        return RefusedError(
+            f"there is no upgrade path to {target.reference}: cluster {cluster.name} already runs this image",
+            remedy=advise("choose a different image (`shardlift image list`)"),
+        )
+    through = f" through {', '.join(via)}" if via else ""
+    return RefusedError(
+        f"there is no upgrade path from {cluster.engine} {cluster.version} to {target.reference}{through}",
+        remedy=advise("`shardlift docs paths#allowed-hops` lists the supported hops; ")
+        + advise("`shardlift image add` adds a release that is not in the catalog"),
+    )
+
+
+async def check_hops(
+    first: CheckReport, rule_input: RuleInput, images: Sequence[Image], hosts: Hosts | None
+) -> tuple[HopReport, ...]:
+    """Check each hop of an upgrade path, and return one report per image.
+
+    `first` and `rule_input` come from the check of the first hop. `hosts` is None for a cluster that is only known by
+    its URL.
+    """
+    cluster, checks = rule_input.cluster, [first]
+    planned = plan_hops((cluster.engine, cluster.version), images, rule_input.seen.indices)
+    for at, image in enumerate(images[1:], 1):
+        later = predict_rule_input(rule_input, planned[: at + 1], images[at - 1])
+        if hosts is not None:
+            plugins, java_problem = await hosts.list_image_plugins(image), await hosts.find_java_problem(image)
+            later = replace(later, image_plugins=plugins, java_problem=java_problem)
+        known = {_make_key(finding) for check in checks for finding in check.findings}
+        checks.append(await run_in_thread_if_large(later.seen, _check_later_hop, later, known))
+    return tuple(
+        [
+            HopReport(
+                hop,
+                check,
+                await _get_download_size(hosts, hop.image),
+                _list_indices_without_backup(hop.rebuild, rule_input),
+            )
+            for hop, check in zip(planned, checks, strict=True)
+        ]
+    )
+
+
+def _check_later_hop(later: RuleInput, known: set[_FindingKey]) -> CheckReport:
+    """Check a later hop of an upgrade path, omitting findings already reported for an earlier one."""
+    plan, forecast, findings = plan_and_forecast(later)
+    new = tuple(one for one in findings if _make_key(one) not in known)
+    return replace(CheckReport.from_findings(later, findings, plan, forecast), findings=new, snapshots=None)
+
+
+def _make_key(finding: Finding) -> _FindingKey:
+    return finding.rule, finding.subject, finding.evidence
+
+
+async def _get_download_size(hosts: Hosts | None, image: Image) -> int:
+    return 0 if hosts is None or await hosts.is_image_ready(image) else image.size_bytes
+
+
+def _list_indices_without_backup(rebuild: Sequence[str], rule_input: RuleInput) -> tuple[str, ...] | None:
+    return () if rule_input.snapshot_first or not rebuild else list_not_in_snapshot(rebuild, rule_input.seen)

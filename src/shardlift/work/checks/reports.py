@@ -1,0 +1,132 @@
+"""Report types for pre-task checks."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+
+from shardlift.model import Finding, Forecast, Plan, PlannedHop, Severity, Strategy
+from shardlift.model.finding import FindingTag
+from shardlift.planning.paths.versions import find_breaking_changes_url
+from shardlift.planning.recovery_method import RecoveryMethod, choose_recovery_method
+from shardlift.planning.rules.hosts import target_differs
+from shardlift.planning.rules.registry import list_passed_rules
+from shardlift.planning.rules.rule_input import RuleInput
+from shardlift.planning.snapshots import SnapshotCoverage, summarize_snapshot_coverage
+
+
+@dataclass(frozen=True, slots=True)
+class FileChange:
+    """A configuration file change shared by one or more nodes, as a unified diff without passwords.
+
+    `new_host`: set if the file is written on the host that the node moves to.
+    """
+
+    nodes: tuple[str, ...]
+    diff: str
+    new_host: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class CheckReport:
+    """The result of a read-only check.
+
+    `plan`: None if a finding blocks.
+    `forecast`: the dry run, even of a blocked plan; None if there is nothing to do.
+    `file_changes`: the configuration changes that the upgrade would make, if a rehearsal has shown them.
+    `snapshots`: None for a later hop.
+    `read_first`: the vendor's page on breaking changes; None if the major version does not change.
+    `rules_held`: the rules that applied and passed.
+    `elected_master`: the elected master's node name.
+    `downtime`: all nodes would stop at the same time.
+    `way_back`: the preferred recovery method for the upgrade.
+    `with_downtime`: the same check as a full-cluster restart, if the cluster is too small for a rolling upgrade.
+    """
+
+    cluster_id: str
+    image_id: str
+    strategy: Strategy
+    findings: tuple[Finding, ...]
+    plan: Plan | None
+    forecast: Forecast | None = None
+    file_changes: tuple[FileChange, ...] = ()
+    snapshots: SnapshotCoverage | None = None
+    read_first: str | None = None
+    rules_held: tuple[str, ...] = ()
+    elected_master: str | None = None
+    downtime: bool = False
+    way_back: RecoveryMethod = RecoveryMethod.SNAPSHOT
+    with_downtime: CheckReport | None = None
+
+    @classmethod
+    def from_findings(
+        cls, rule_input: RuleInput, findings: tuple[Finding, ...], plan: Plan | None, forecast: Forecast | None
+    ) -> CheckReport:
+        """Build a report from the results of the rules and the dry run."""
+        observation = rule_input.seen
+        return cls(
+            rule_input.cluster.id,
+            rule_input.image.id,
+            rule_input.strategy,
+            findings,
+            plan,
+            forecast,
+            snapshots=summarize_snapshot_coverage(observation),
+            read_first=find_breaking_changes_url(
+                {(node.engine, node.version) for node in observation.nodes}, rule_input.image
+            ),
+            rules_held=list_passed_rules(rule_input, findings),
+            elected_master=observation.elected,
+            downtime=rule_input.downtime,
+            way_back=choose_recovery_method(rule_input, findings, forecast),
+        )
+
+    def clear_findings_if_up_to_date(self) -> CheckReport:
+        """Return the report without findings if the cluster is already up to date.
+
+        Use this when the user specified no target, because having nothing to do is then not a problem.
+        """
+        up_to_date = any(finding.rule == target_differs.id for finding in self.findings)
+        return replace(self, findings=(), rules_held=()) if up_to_date else self
+
+    @property
+    def blocking(self) -> tuple[Finding, ...]:
+        return tuple(f for f in self.findings if f.severity is Severity.BLOCK)
+
+    @property
+    def needs_downtime(self) -> bool:
+        """Whether the request was refused because the cluster cannot stay available while a node is down."""
+        return any(finding.tag is FindingTag.DOWNTIME_POSSIBLE for finding in self.findings)
+
+
+@dataclass(frozen=True, slots=True)
+class HopReport:
+    """The requirements of one hop of an upgrade path, as far as they are known now.
+
+    The first hop has a complete `check`, including the engine's own dry run. A later hop is checked as if all earlier
+    hops were done, and its `check` omits the findings of earlier hops.
+
+    `download_bytes`: the size of the image, or 0 if it is already downloaded.
+    `not_in_snapshot`: the indices to rebuild that have no backup; None if unknown.
+    """
+
+    hop: PlannedHop
+    check: CheckReport
+    download_bytes: int
+    not_in_snapshot: tuple[str, ...] | None = None
+
+    @property
+    def blocking(self) -> tuple[Finding, ...]:
+        """The findings that block the upgrade path."""
+        return self.check.blocking
+
+
+@dataclass(frozen=True, slots=True)
+class UpgradePathReport:
+    """The read-only check results for all hops of an upgrade path, in order."""
+
+    cluster_id: str
+    hops: tuple[HopReport, ...]
+
+    @property
+    def blocking(self) -> tuple[Finding, ...]:
+        return tuple(finding for hop in self.hops for finding in hop.blocking)

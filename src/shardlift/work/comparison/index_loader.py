@@ -1,0 +1,196 @@
+"""Loads indices into the sandbox, from their latest snapshot if the host can read it, or else as a sample."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from contextlib import aclosing
+from dataclasses import dataclass, field
+from http import HTTPStatus
+from typing import Any
+from urllib.parse import quote
+
+from shardlift.comparison.fields import collect_mapping_names
+from shardlift.comparison.index_selection import (
+    NOT_RESTORED,
+    SAMPLE_BYTES,
+    SAMPLE_DOCUMENTS,
+    SANDBOX_INDEX_SETTINGS,
+    IndexSelection,
+    build_sample_index_body,
+)
+from shardlift.engine.protocol import SamplesApi
+from shardlift.errors import EngineError
+from shardlift.model import ObservedBackup
+from shardlift.model.comparison import CopiedIndex, IndexMetadata, Request
+from shardlift.model.read_filters import ReadFilters
+from shardlift.text.formatting import format_names
+from shardlift.text.remedy import advise
+from shardlift.work.comparison.sandbox_client import (
+    LONG_TIMEOUT_S,
+    SandboxClient,
+    build_index_path,
+    describe_error_response,
+    is_success,
+)
+
+_TIME_BUDGET_S = 1800.0  # no further index is copied after this
+_PLAIN_INDICES = "/_index_template/shardlift-copies"
+
+
+@dataclass(slots=True)
+class IndexLoader:
+    """Copies the selected indices into the sandbox.
+
+    `backups`: the backup of each index.
+    `repositories`: the repository definitions.
+    `filters`: the account's read filters.
+    `left_out`: why each skipped index was not copied.
+    """
+
+    bench: SandboxClient
+    samples: SamplesApi
+    engine: str
+    backups: Mapping[str, ObservedBackup]
+    repositories: Mapping[str, Mapping[str, Any]]
+    filters: ReadFilters
+    left_out: dict[str, str] = field(default_factory=dict)
+    notes: list[str] = field(default_factory=list)
+    _registered: dict[str, bool] = field(default_factory=dict)
+
+    async def load_indices(self, choice: IndexSelection) -> list[CopiedIndex]:
+        """Copy the selected indices into the sandbox, flush them to disk, and return those that were copied."""
+        copied, end_s = [], self.bench.clock.elapsed_s() + _TIME_BUDGET_S
+        described = {one.name: one async for one in self.samples.iter_index_metadata(choice.indices)}
+        # Elasticsearch's built-in templates would reserve names such as `logs-*-*` for data streams.
+        await self.bench.send_request("PUT", _PLAIN_INDICES, {"index_patterns": choice.indices, "priority": 2**31 - 2})
+        for name in choice.indices:
+            if name not in described or self.bench.clock.elapsed_s() > end_s:
+                self.left_out[name] = (
+                    "the time limit for copying indices was reached" if name in described else "it was deleted"
+                )
+                continue
+            snapshot = await self._restore_index(name) if name in choice.whole else ""
+            if reason := "" if snapshot else await self._copy_sample(described[name]):
+                self.left_out[name] = reason
+                await self.bench.send_request("DELETE", build_index_path(name))
+                continue
+            if snapshot and described[name].settings.get("index.verified_read_only") == "true":
+                await self.bench.send_request(
+                    "PUT", build_index_path(name, "/_block/write")
+                )  # Elasticsearch 9 requires it of a 7.x index
+            requests = [
+                Request("POST", build_index_path(name, "/_refresh")),
+                Request("GET", build_index_path(name, "/_count")),
+            ]
+            if is_success(counted := (await self.bench.send_all(requests, LONG_TIMEOUT_S))[-1]):
+                copied.append(CopiedIndex(name, counted.body["count"], snapshot))
+            else:
+                self.left_out[name] = f"the sandbox cannot search its copy: {describe_error_response(counted, {name})}"
+        await self.bench.send_request("POST", "/_flush?expand_wildcards=all")
+        self._add_filter_notes([described[one.index] for one in copied if not one.snapshot])
+        return copied
+
+    def _add_filter_notes(self, sampled: Sequence[IndexMetadata]) -> None:
+        """Warn that samples may be incomplete: unlike snapshots, they are read through the account's filters."""
+        known = self.filters.known
+        if filtered := [one.name for one in sampled if any(x.can_match((one.name, *one.aliases)) for x in known)]:
+            self.notes.append(
+                f"The samples of {format_names(filtered)} contain only the documents "
+                "and fields that the account can read, "
+                f"because it has {format_names([str(one) for one in known])}"
+            )
+        # The roles from `shardlift cluster role` have no filters, and cannot read role definitions.
+        if sampled and (roles := [one for one in self.filters.unreadable_roles if not one.startswith("shardlift")]):
+            self.notes.append(
+                f"The samples may lack documents or fields, because Shardlift cannot check "
+                f"the roles {format_names(roles)} for filters"
+            )
+
+    async def _restore_index(self, index: str) -> str:
+        """Restore an index into the sandbox. Returns the snapshot name, or an empty string on failure."""
+        backup = self.backups[index]
+        if not await self._register_repository(backup.repository):
+            return ""
+        self.bench.set_progress(f"restoring {index} from the snapshot {backup.snapshot}")
+        address = f"/_snapshot/{quote(backup.repository, safe='')}/{quote(backup.snapshot, safe='')}/_restore"
+        body = {
+            "indices": [index],
+            "include_global_state": False,
+            "include_aliases": False,
+            "index_settings": SANDBOX_INDEX_SETTINGS,
+            "ignore_index_settings": NOT_RESTORED,
+        }
+        reply = await self.bench.send_request("POST", f"{address}?wait_for_completion=true", body)
+        shards = reply.body["snapshot"]["shards"] if is_success(reply) else None
+        if shards and shards["successful"] == shards["total"] > 0:
+            return backup.snapshot
+        reason = (
+            f"{shards['failed']} of {shards['total']} shards failed"
+            if shards
+            else describe_error_response(reply, {index})
+        )
+        self.notes.append(f"The snapshot {backup.snapshot} could not restore {index} in the sandbox: {reason}")
+        await self.bench.send_request("DELETE", build_index_path(index))
+        return ""
+
+    async def _register_repository(self, repository: str) -> bool:
+        """Register a snapshot repository in the sandbox, and return whether it is readable.
+
+        The sandbox has no network, so only file system repositories work.
+        """
+        if repository not in self._registered:
+            found, address = self.repositories.get(repository, {}), f"/_snapshot/{quote(repository, safe='')}"
+            reason = f"its type is {found.get('type')}, and the sandbox has no network"
+            if found.get("type") == "fs":
+                body = {"type": "fs", "settings": {**found["settings"], "readonly": True}}
+                reply = await self.bench.send_request("PUT", f"{address}?verify=false", body)
+                reason = "" if is_success(reply) else "its directory is not in path.repo on this host"
+            self._registered[repository] = not reason
+            self.notes += [f"The sandbox cannot read the repository {repository}: {reason}"] * bool(reason)
+        return self._registered[repository]
+
+    async def _copy_sample(self, index: IndexMetadata) -> str:
+        """Copy the first documents of an index. Returns the reason for a failure, or an empty string on success."""
+        if index.mappings.get("_source", {}).get("enabled") is False:
+            return "sampling requires _source"
+        names = {index.name, *collect_mapping_names(index.mappings)}
+        if not is_success(
+            reply := await self.bench.send_request("PUT", build_index_path(index.name), build_sample_index_body(index))
+        ):
+            return f"the sandbox cannot create it: {describe_error_response(reply, names)}"
+        documents = sent_bytes = refused = 0
+        try:
+            async with aclosing(self.samples.scroll_documents(index.name)) as pages:
+                async for page in pages:
+                    self.bench.set_progress(f"copying a sample of {index.name}", done_documents=documents)
+                    lines = _build_bulk_body(hits := page[: SAMPLE_DOCUMENTS - documents])
+                    refused += await self._write_documents(index.name, lines, len(hits)) if lines else 0
+                    documents, sent_bytes = documents + len(hits), sent_bytes + len(lines)
+                    if documents >= SAMPLE_DOCUMENTS or sent_bytes >= SAMPLE_BYTES:
+                        break
+        except EngineError as error:
+            if error.status == HTTPStatus.FORBIDDEN:
+                return advise(
+                    "the account cannot read it; `shardlift cluster role {} --compare` prints the required role",
+                    self.engine,
+                )
+            return f"the cluster did not return its documents: {error.message}"
+        if refused and refused < documents:
+            self.notes.append(f"The sandbox rejected {refused:,} of {documents:,} documents from {index.name}")
+        return "the sandbox rejected its stored documents" if refused == documents > 0 else ""
+
+    async def _write_documents(self, index: str, lines: str, count: int) -> int:
+        """Bulk-index documents into the sandbox, and return how many were rejected."""
+        reply = await self.bench.send_request(
+            "POST", build_index_path(index, "/_bulk?filter_path=items.*.error.type"), lines
+        )
+        return len(reply.body.get("items", ())) if is_success(reply) else count
+
+
+def _build_bulk_body(hits: Sequence[Mapping[str, Any]]) -> str:
+    def format_bulk_item(hit: Mapping[str, Any]) -> str:
+        routing = {"routing": hit["_routing"]} if "_routing" in hit else {}
+        return f"{json.dumps({'create': {'_id': hit['_id'], **routing}})}\n{json.dumps(hit.get('_source', {}))}\n"
+
+    return "".join(map(format_bulk_item, hits))

@@ -1,0 +1,44 @@
+"""Document and query values used in comparisons, which are kept only in this process's memory."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+
+from shardlift.model.comparison import Example, Query
+
+_EXAMPLES_TTL_S = 600.0  # after the job ends, for the command that requested the values
+_QUERIES_TTL_S = 12 * 3600.0  # longer than any comparison; if another process runs the job, this one never sees it end
+
+
+@dataclass(slots=True)
+class SensitiveValues:
+    """The sensitive data of one comparison.
+
+    `queries`: the queries from the operator's file.
+    `wanted`: the operator requested `examples`, one for each finding.
+    """
+
+    queries: tuple[Query, ...] = ()
+    wanted: bool = False
+    examples: tuple[Example, ...] | None = None
+
+
+@dataclass(slots=True)
+class SensitiveValueCache:
+    """An in-memory store for the sensitive data of comparisons, keyed by job ID."""
+
+    of_job: dict[str, SensitiveValues] = field(default_factory=dict)
+
+    def register_job(self, job_id: str, queries: Sequence[Query], *, wanted: bool) -> None:
+        """Store the queries for a job. A repeated request for the same job can additionally enable examples."""
+        self.of_job.setdefault(job_id, SensitiveValues(tuple(queries))).wanted |= wanted
+        asyncio.get_running_loop().call_later(_QUERIES_TTL_S, self.of_job.pop, job_id, None)
+
+    def finish_job(self, job_id: str, examples: tuple[Example, ...] | None = None) -> None:
+        """Discard a job's queries immediately, and keep any requested examples for ten minutes."""
+        values = self.of_job.pop(job_id, None)
+        if values is not None and values.wanted and examples is not None:
+            self.of_job[job_id] = SensitiveValues(examples=examples)
+            asyncio.get_running_loop().call_later(_EXAMPLES_TTL_S, self.of_job.pop, job_id, None)

@@ -1,0 +1,310 @@
+"""Tests that state directories of earlier releases can be opened, and that their unfinished work completes.
+
+`tools/make_old_home.py COMMIT` records the directories, and names each cluster after its state.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sqlite3
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, closing, suppress
+from pathlib import Path
+
+import pytest
+
+from shardlift.background.loops import run_all_loops
+from shardlift.config.settings import Settings
+from shardlift.errors import NotFoundError
+from shardlift.model import (
+    ALLOCATION_ENABLE,
+    EXCLUDE_NAME,
+    NewHost,
+    SnapshotState,
+    Task,
+    TaskStatus,
+    UpgradePath,
+    UpgradePathStatus,
+    WaitKind,
+)
+from shardlift.model.values.renaming import RenamePattern
+from shardlift.server.backends import open_home_service
+from shardlift.service.home.profile import read_credentials
+from shardlift.service.service import Service
+from shardlift.store.jobs import JobStore
+from tests.support.databases.old_state_dirs import STATE_DIR_ARCHIVES, unpack_state_dir
+
+STRATEGIES = ("auto", "in-place", "drain", "surge")
+OS_2, OS_3 = "opensearch:2.19.4", "opensearch:3.4.0"
+RUNNING, SUCCESS, FAILED = TaskStatus.RUNNING, TaskStatus.SUCCESS, TaskStatus.FAILED
+DOCUMENTS = 3 * (2**30 // 3 // 1024)  # in the partially rebuilt index: 1 GiB in three shards
+SCHEMAS = {"3e474f9c": "0017", "1f3a1b29": "0022", "46806acb": "0023"}
+WITH_PATHS = pytest.mark.parametrize("commit", SCHEMAS)
+WITH_RECOVERIES = pytest.mark.parametrize("commit", ["1f3a1b29", "46806acb"])
+RECOVERIES = {"rollback-data": [SUCCESS], "failed-rollback": [SUCCESS, FAILED], "waiting-canary": [RUNNING]}
+
+
+@asynccontextmanager
+async def open_recorded_state_dir(commit: str, state_dir: Path) -> AsyncIterator[Service]:
+    unpack_state_dir(commit, state_dir)
+    async with open_home_service(Settings(home=state_dir), role="serve") as service:
+        await service.leases.release_stale_leases("")  # all processes that used the directory were killed
+        yield service
+        assert (await service.audit.verify()).problem == ""
+
+
+@asynccontextmanager
+async def resume_clusters(service: Service, *names: str) -> AsyncIterator[None]:
+    """Run the server's background work on the named clusters only.
+
+    The others are removed, because nothing is listening at the adopted cluster's address.
+    """
+    for cluster in (await service.list_clusters()).items:
+        if cluster.name not in names:
+            await service.store.remove_cluster(cluster.id)
+    try:
+        async with run_all_loops(service), asyncio.timeout(240):
+            yield
+    except TimeoutError as error:  # the log omits waits and failed sub-steps
+        for name in names:
+            cluster = await service.load_cluster(name)
+            for task in (await service.list_tasks(cluster.id)).items:
+                error.add_note(f"{name}: {task.status} task, {task.fail_message or task.waiting_for}")
+            with suppress(NotFoundError):
+                error.add_note(f"{name}: its path waits for {(await _load_upgrade_path(service, name)).waiting_for}")
+        raise
+
+
+async def _assert_runs_image(service: Service, name: str, image: str) -> None:
+    cluster = await service.load_cluster(name)
+    assert [node.image_id for node in cluster.nodes] == [service.backend.get_image(image).id] * 3
+
+
+async def _list_task_statuses(service: Service, name: str) -> list[TaskStatus]:
+    """Return the statuses of the cluster's tasks, oldest first."""
+    return [task.status for task in reversed((await service.list_tasks((await service.load_cluster(name)).id)).items)]
+
+
+async def _load_upgrade_path(service: Service, name: str) -> UpgradePath:
+    return await service.upgrade_paths.load_latest(await service.load_cluster(name))
+
+
+async def _wait_for_task_success(service: Service, name: str) -> None:
+    (task,) = (await service.list_tasks((await service.load_cluster(name)).id)).items
+    while task.status is RUNNING:
+        task = await service.wait_for_task_change(task.id, task.revision, 60)
+    assert task.status is SUCCESS, task.fail_message
+    await _assert_runs_image(service, name, OS_3)
+
+
+async def _wait_for_path_success(service: Service, name: str, image: str) -> UpgradePath:
+    """Wait for the upgrade path to succeed, and assert that it ran one task per hop."""
+    mark = None
+    while (path := await _load_upgrade_path(service, name)).status is UpgradePathStatus.RUNNING:
+        mark = await service.store.database.wait_for_change(mark, 1)
+    assert path.status is UpgradePathStatus.SUCCESS
+    assert await _list_task_statuses(service, name) == [SUCCESS] * len(path.hops)
+    await _assert_runs_image(service, name, image)
+    return path
+
+
+async def _has_index(service: Service, name: str, index: str) -> bool:
+    async with service.backend.open_engine(await service.load_cluster(name)) as engine:
+        return await engine.indices.fetch_index(index) is not None
+
+
+async def _fetch_index_states(service: Service, name: str) -> list[tuple[bool, int]]:
+    """Return a sorted list with each index's write block status and document count."""
+    async with service.backend.open_engine(await service.load_cluster(name)) as engine:
+        bodies = [await engine.indices.fetch_index(index.name) for index in (await engine.observe()).indices]
+        return sorted(
+            [(body.is_write_blocked, await engine.indices.count(body.name)) for body in bodies if body is not None]
+        )
+
+
+@pytest.mark.parametrize("commit", STATE_DIR_ARCHIVES)
+async def test_upgrades_from_earlier_release_are_resumed(commit: str, fast_home: Path) -> None:
+    async with open_recorded_state_dir(commit, fast_home) as service:
+        credentials = read_credentials(fast_home / "credentials.toml")
+        key = await service.keys.find(credentials.ak)
+        assert key is not None
+        assert key.sk == credentials.sk
+        for name in STRATEGIES:
+            assert str((await service.load_cluster(name)).strategy) == name.replace("-", "_")
+            assert await _list_task_statuses(service, name) == [RUNNING], "the killed server has left it so"
+        async with resume_clusters(service, *STRATEGIES):
+            await asyncio.gather(*(_wait_for_task_success(service, name) for name in STRATEGIES))
+
+
+@WITH_PATHS
+def test_recorded_state_directory_has_expected_schema_version(commit: str, fast_home: Path) -> None:
+    unpack_state_dir(commit, fast_home)
+    with closing(sqlite3.connect(fast_home / "shardlift.db")) as database:
+        assert database.execute("SELECT version_num FROM alembic_version").fetchall() == [(SCHEMAS[commit],)]
+
+
+@WITH_PATHS
+async def test_all_recorded_clusters_tasks_and_paths_are_loaded(commit: str, fast_home: Path) -> None:
+    async with open_recorded_state_dir(commit, fast_home) as service:
+        paths = await service.upgrade_paths.list_running()
+        actual = {}
+        for cluster in (await service.list_clusters()).items:
+            path = paths.get(cluster.id)
+            path_state = path and (len(path.hops), path.waits and path.waits.kind, path.reindex, path.snapshot)
+            actual[cluster.name] = await _list_task_statuses(service, cluster.name), path_state
+    assert actual == {
+        **dict.fromkeys(STRATEGIES, ([RUNNING], None)),
+        "second-hop": ([SUCCESS, RUNNING], (2, None, False, False)),
+        "failed-hop": ([FAILED], (2, WaitKind.HOP_FAILED, False, False)),
+        "blocked-hop": ([SUCCESS], (2, WaitKind.HOP_BLOCKED, False, False)),
+        "group-1": ([RUNNING], (1, None, False, True)),
+        "group-2": ([], (1, WaitKind.QUEUE, False, True)),
+        "half-built": ([SUCCESS], None),
+        "half-built-hop": ([SUCCESS], (2, WaitKind.OTHER if commit == "3e474f9c" else None, True, False)),
+        "spare-hosts": ([], None),
+        **{name: (tasks, None) for name, tasks in RECOVERIES.items() if commit != "3e474f9c"},
+        **({"unsafe-repository": ([SUCCESS, SUCCESS], None)} if commit == "46806acb" else {}),
+    }
+
+
+@WITH_PATHS
+async def test_upgrade_path_interrupted_in_second_hop_completes(commit: str, fast_home: Path) -> None:
+    async with open_recorded_state_dir(commit, fast_home) as service, resume_clusters(service, "second-hop"):
+        await _wait_for_path_success(service, "second-hop", OS_2)
+
+
+@WITH_PATHS
+async def test_failed_hop_continues_after_retry(commit: str, fast_home: Path) -> None:
+    async with open_recorded_state_dir(commit, fast_home) as service, resume_clusters(service, "failed-hop"):
+        await service.retry((await _load_upgrade_path(service, "failed-hop")).task_id or "")
+        await _wait_for_path_success(service, "failed-hop", OS_2)
+
+
+@WITH_PATHS
+async def test_blocked_hop_starts_after_reindex_is_allowed(commit: str, fast_home: Path) -> None:
+    async with open_recorded_state_dir(commit, fast_home) as service, resume_clusters(service, "blocked-hop"):
+        assert "index_compatible" in ((await _load_upgrade_path(service, "blocked-hop")).waiting_for or "")
+        await service.upgrade_paths.allow_rebuilds(await service.load_cluster("blocked-hop"))
+        await _wait_for_path_success(service, "blocked-hop", OS_3)
+
+
+@WITH_PATHS
+async def test_group_upgrade_resumes_in_order_with_original_options(commit: str, fast_home: Path) -> None:
+    async with open_recorded_state_dir(commit, fast_home) as service, resume_clusters(service, "group-1", "group-2"):
+        first, second = [await _wait_for_path_success(service, name, OS_3) for name in ("group-1", "group-2")]
+        assert first.ended_at is not None
+        assert first.ended_at <= (await service.load_task(second.task_id or "")).created_at
+        assert (await JobStore(service.store.database).get(second.id)).request.batch_size == 2
+        for path in (first, second):
+            taken = await service.snapshots.list(await service.load_cluster(path.cluster_id))
+            assert [(snapshot.seen.name, snapshot.seen.state) for snapshot in taken] == [
+                (f"before-{path.id[:8]}", SnapshotState.SUCCESS)
+            ]
+
+
+@WITH_PATHS
+async def test_interrupted_index_rebuild_completes(commit: str, fast_home: Path) -> None:
+    async with open_recorded_state_dir(commit, fast_home) as service:
+        _, old = await _fetch_index_states(service, "half-built")
+        assert old == (True, DOCUMENTS)
+        async with resume_clusters(service, "half-built"):
+            while await _has_index(service, "half-built", "index-1"):
+                await service.clock.sleep(0.05)
+        assert await _fetch_index_states(service, "half-built") == [(False, DOCUMENTS)]
+        plan = await service.rebuilder.plan(await service.load_cluster("half-built"), service.backend.get_image(OS_3))
+        assert (plan.rebuilds, plan.findings) == ((), ())
+
+
+@WITH_PATHS
+async def test_upgrade_path_completes_interrupted_index_rebuild(commit: str, fast_home: Path) -> None:
+    async with open_recorded_state_dir(commit, fast_home) as service:
+        _, old = await _fetch_index_states(service, "half-built-hop")
+        assert old == (True, DOCUMENTS)
+        async with resume_clusters(service, "half-built-hop"):
+            await _wait_for_path_success(service, "half-built-hop", OS_3)
+        assert await _fetch_index_states(service, "half-built-hop") == [(False, DOCUMENTS)]
+
+
+@WITH_PATHS
+async def test_recorded_spare_hosts_can_be_used_and_removed(commit: str, fast_home: Path) -> None:
+    async with open_recorded_state_dir(commit, fast_home) as service:
+        cluster = await service.load_cluster("spare-hosts")
+        assert service.spare_hosts.get_host_zones(cluster) == {"spare-1.invalid": "z1", "spare-2.invalid": "z2"}
+        host = NewHost("spare-1.invalid", cluster.get_node("data-0").address, "198.18.0.1")
+        moved = service.backend.replace_node_address(cluster, "data-0", host.address, host)
+        assert service.spare_hosts.get_host_zones(moved) == {"spare-2.invalid": "z2"}
+        assert await service.spare_hosts.remove(cluster, "spare-2.invalid") == {"spare-1.invalid": "z1"}
+
+
+async def _get_latest_task(service: Service, name: str) -> Task:
+    return (await service.list_tasks((await service.load_cluster(name)).id)).items[0]
+
+
+async def _assert_recovered(service: Service, name: str, tasks: list[TaskStatus]) -> None:
+    """Wait until no task is running. The cluster must then be on its old version, with no leftover settings."""
+    mark = None
+    while RUNNING in (actual := await _list_task_statuses(service, name)):
+        mark = await service.store.database.wait_for_change(mark, 1)
+    assert actual == tasks, (await _get_latest_task(service, name)).fail_message
+    await _assert_runs_image(service, name, OS_2)
+    async with service.backend.open_engine(await service.load_cluster(name)) as engine:
+        settings = (await engine.observe()).settings
+    assert {*settings.persistent, *settings.transient}.isdisjoint({ALLOCATION_ENABLE, EXCLUDE_NAME})
+
+
+@WITH_RECOVERIES
+async def test_rollback_data_can_be_restored(commit: str, fast_home: Path) -> None:
+    async with open_recorded_state_dir(commit, fast_home) as service, resume_clusters(service, "rollback-data"):
+        await service.rollbacks.rollback(await _get_latest_task(service, "rollback-data"))
+        await _assert_recovered(service, "rollback-data", [SUCCESS, SUCCESS])
+
+
+@WITH_RECOVERIES
+async def test_rollback_data_can_be_finalized(commit: str, fast_home: Path) -> None:
+    async with open_recorded_state_dir(commit, fast_home) as service:
+        assert (await service.load_cluster("rollback-data")).kept is not None
+        await service.rollbacks.finalize(await _get_latest_task(service, "rollback-data"))
+        assert (await service.load_cluster("rollback-data")).kept is None
+
+
+@WITH_RECOVERIES
+async def test_failed_rollback_succeeds_after_retry(commit: str, fast_home: Path) -> None:
+    async with open_recorded_state_dir(commit, fast_home) as service, resume_clusters(service, "failed-rollback"):
+        await service.retry((await _get_latest_task(service, "failed-rollback")).id)
+        await _assert_recovered(service, "failed-rollback", [SUCCESS, SUCCESS])
+
+
+@WITH_RECOVERIES
+async def test_waiting_canary_can_be_approved(commit: str, fast_home: Path) -> None:
+    async with open_recorded_state_dir(commit, fast_home) as service, resume_clusters(service, "waiting-canary"):
+        await service.approve((await _get_latest_task(service, "waiting-canary")).id)
+        await _wait_for_task_success(service, "waiting-canary")
+
+
+@WITH_RECOVERIES
+async def test_waiting_canary_can_be_rejected(commit: str, fast_home: Path) -> None:
+    async with open_recorded_state_dir(commit, fast_home) as service, resume_clusters(service, "waiting-canary"):
+        await service.reject((await _get_latest_task(service, "waiting-canary")).id)
+        await _assert_recovered(service, "waiting-canary", [FAILED, SUCCESS])
+
+
+async def test_repository_stays_unsafe_after_rollback_until_rotated(fast_home: Path) -> None:
+    async with open_recorded_state_dir("46806acb", fast_home) as service:
+        cluster = await service.load_cluster("unsafe-repository")
+        await service.snapshots.create(cluster, "latest")
+        listed = await service.snapshots.list(cluster)
+        assert {snapshot.seen.name: snapshot.seen.unsafe for snapshot in listed} == {
+            "older": False,
+            "newer": True,
+            "latest": True,
+        }
+        assert len(await service.snapshots.rotate(cluster)) == 1
+
+
+async def test_objects_saved_with_snapshot_can_be_decrypted(fast_home: Path) -> None:
+    async with open_recorded_state_dir("46806acb", fast_home) as service:
+        cluster = await service.load_cluster("unsafe-repository")
+        started = await service.restores.start_restore(
+            cluster, "older", renaming=RenamePattern.from_template("restored-*")
+        )
+        assert (len(started.plan.indices), started.report.warnings) == (1, ())

@@ -1,0 +1,147 @@
+"""Tests for preparing a comparison's queries (from a file, captured or generated) and selecting its indices."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from shardlift.comparison import index_selection
+from shardlift.comparison.application_queries import make_repeatable
+from shardlift.comparison.generated_queries import Coverage, build_min_score_query, generate_queries
+from shardlift.model import ClusterSettings, ObservedBackup
+from shardlift.model.comparison import IndexMetadata, Origin, Query, SandboxCapacity
+from tests.support.clusters.observations import make_observation, make_observed_index, make_shard_copy
+from tests.support.comparisons import NOW
+
+GIB = 1 << 30
+
+
+def make_repeatable_query(body: dict, origin: Origin = Origin.FILE, **params: str) -> Query:
+    return make_repeatable(Query(origin, (), body, params=params), NOW)
+
+
+def test_now_is_pinned_in_ranges_and_marks_other_queries_volatile() -> None:
+    fixed = make_repeatable_query(
+        {"query": {"range": {"at": {"gte": "now-1d/d", "format": "yyyy"}}}, "timeout": "1s"}, scroll="1m"
+    )
+    bounds = {"gte": "2026-01-05T02:00:00Z||-1d/d", "format": "strict_date_optional_time||yyyy"}
+    assert (fixed.body, fixed.params, fixed.volatile) == ({"query": {"range": {"at": bounds}}}, {}, False)
+    assert make_repeatable_query({"query": {"range": {"at": {"gte": "05 Dez 2020", "lt": "now"}}}}).volatile
+    assert make_repeatable_query({}, q="at:[now-1d TO *]").volatile
+    assert make_repeatable_query({"query": {"function_score": {"random_score": {}}}}).volatile
+    assert not make_repeatable_query({"query": {"match": {"title": "snow now and then"}}}).volatile
+
+
+def test_captured_range_query_is_converted_to_client_syntax() -> None:
+    printed = {"from": 3, "to": None, "include_lower": False, "include_upper": True, "boost": 1.0}
+    assert make_repeatable_query({"range": {"n": printed}}, Origin.CAUGHT).body == {
+        "range": {"n": {"gt": 3, "boost": 1.0}}
+    }
+    assert make_repeatable_query({"range": {"n": printed}}).body == {"range": {"n": printed}}
+
+
+def test_generated_queries_use_values_from_documents() -> None:
+    title = {"type": "text", "fields": {"raw": {"type": "keyword"}}}
+    parts = {"type": "nested", "properties": {"n": {"type": "long"}}}
+    mappings = {"properties": {"book": {"properties": {"title": title}}, "parts": parts}}
+    sources = [{"book.title": "Red (fox)"}, {"book": [{"title": ["red", None]}], "parts": [{"n": 7}, {"n": "x"}]}]
+    hits = [{"_id": str(at), "_routing": "r", "_source": one} for at, one in enumerate(sources)]
+    generated = generate_queries(
+        IndexMetadata("shop", {"index.analysis.analyzer.own.type": "simple"}, mappings), hits, Coverage()
+    )
+    bodies = {(one.label, one.field): one.body for one in generated}
+    assert bodies["match", "book.title"]["query"] == {"match": {"book.title": "red fox"}}
+    assert bodies["regexp with ~", "book.title.raw"]["query"] == {"regexp": {"book.title.raw": r"~(Red\ \(fox\))"}}
+    assert bodies["term", "parts.n"]["query"] == {"nested": {"path": "parts", "query": {"term": {"parts.n": 7}}}}
+    assert ("a sort", "parts.n") not in bodies
+    assert bodies["the analyzer own", ""]["text"] == ["Red (fox)", "red"]
+    assert [(one.body, one.params) for one in generated if one.is_write] == [(one, {"routing": "r"}) for one in sources]
+    assert [one.body["min_score"] for query in generated if (one := build_min_score_query(query, [4, 2]))] == [1.5]
+
+
+def test_many_fields_of_same_type_generate_few_queries() -> None:
+    mappings = {"properties": {f"f{at}": {"type": "keyword"} for at in range(1000)}}
+    generated = generate_queries(
+        IndexMetadata("shop", {}, mappings), [{"_id": "1", "_source": {"f999": "a"}}], Coverage()
+    )
+    assert {one.field for one in generated} == {"", "f0", "f999"}
+
+
+def test_third_similar_index_gets_only_data_dependent_queries() -> None:
+    coverage, mappings = Coverage(), {"properties": {"title": {"type": "text"}}}
+
+    def generate_labels(name: str, source: dict, **settings: str) -> set[str]:
+        return {
+            one.label
+            for one in generate_queries(
+                IndexMetadata(name, settings, mappings), [{"_id": "1", "_source": source}], coverage
+            )
+        }
+
+    assert ["match" in generate_labels(name, {}) for name in "ab"] == [False, False]
+    assert ["match" in generate_labels(name, {"title": "red"}) for name in "cd"] == [True, True]
+    assert generate_labels("e", {"title": "red"}) == {
+        "match_all",
+        "exists",
+        "the analyzer of a field",
+        "a stored document",
+    }
+    assert "match" in generate_labels("f", {"title": "red"}, **{"index.version.created": "7100299"})
+
+
+@pytest.mark.parametrize("name", ["security-auditlog-2026.01.05", "top_queries-2026.01.05-1"])
+def test_audit_logs_and_query_insights_are_copied_only_by_name(name: str) -> None:
+    assert [
+        bool(index_selection.describe_index_exclusion(make_observed_index(name), one)) for one in ((), ("*",), (name,))
+    ] == [True, True, False]
+
+
+def make_observation_and_catalog(sizes: dict[str, int], other_shape=(), **more):
+    catalog = index_selection.IndexCatalog()
+    indices = tuple(make_observed_index(name, closed=name == "closed") for name in sizes)
+    for one in indices:
+        if not index_selection.describe_index_exclusion(one):
+            catalog.add(IndexMetadata(one.name, {}, {"of": one.name * (one.name in other_shape)}, ("all",)))
+    shards = tuple(make_shard_copy("n", primary=True, index=name, size_bytes=size) for name, size in sizes.items())
+    return make_observation(
+        indices=indices, shards=shards, backups=dict.fromkeys(sizes, ObservedBackup("s", None)), **more
+    ), catalog
+
+
+def test_one_index_per_mapping_is_copied_excluding_system_indices() -> None:
+    private = (".kibana_1", ".opendistro-alerting-config", ".ds-.fleet-2026.01.05-000001")
+    sizes = {"logs-1": GIB, "logs-2": 0, "logs-3": 90 * GIB, ".ds-events-000002": 90 * GIB, "closed": 1}
+    observed, catalog = make_observation_and_catalog(sizes | dict.fromkeys(private, 1), [".ds-events-000002"])
+    chosen = index_selection.select_indices(observed, catalog, (), (), 100 * GIB)
+    assert (set(chosen.indices), chosen.whole) == ({"logs-1", ".ds-events-000002"}, {"logs-1"})
+    assert chosen.left_out.keys() == {"logs-2", "logs-3", "closed", *private}
+    assert index_selection.select_indices(observed, catalog, (), {"logs-2"}, 100 * GIB).indices[0] == "logs-2"
+    named = index_selection.select_indices(observed, catalog, ("*", "-events"), (), 400 * GIB)
+    assert set(named.indices) == named.whole == {"logs-1", "logs-2", "logs-3"}
+    stand_ins = [catalog.resolve_to_copies(one, chosen.indices) for one in (["logs-3"], ["events"], [".kibana_1"])]
+    assert stand_ins == [("logs-1",), (".ds-events-000002",), ()]
+
+
+def test_selection_covers_each_index_series_before_older_indices() -> None:
+    sizes = dict.fromkeys([*(f"logs-{day:03}" for day in range(99)), "books"], GIB)
+    chosen = index_selection.select_indices(*make_observation_and_catalog(sizes, sizes), (), (), 100 * GIB)
+    assert (chosen.indices[:2], len(chosen.indices), len(chosen.whole)) == (("books", "logs-098"), 40, 2)
+
+
+def test_index_of_unknown_size_is_not_restored() -> None:
+    sizes = {"books": GIB, "red": None}
+    assert index_selection.select_indices(*make_observation_and_catalog(sizes, sizes), (), (), 100 * GIB).whole == {
+        "books"
+    }
+
+
+def test_sandbox_must_keep_node_disk_below_low_watermark() -> None:
+    room = SandboxCapacity(memory_bytes=2 * GIB, free_bytes=20 * GIB, disk_bytes=100 * GIB)
+    assert index_selection.describe_capacity_problem(room, ClusterSettings()) == ""
+    assert "256.0 MiB more, to stay below the node's low" in index_selection.describe_capacity_problem(
+        replace(room, beside_data=True), ClusterSettings()
+    )
+    assert "needs 1.5 GiB" in index_selection.describe_capacity_problem(
+        replace(room, memory_bytes=GIB), ClusterSettings()
+    )

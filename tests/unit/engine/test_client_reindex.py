@@ -1,0 +1,43 @@
+"""Tests that client-side reindexing keeps each bulk request below the engine's size limit.
+
+Shardlift copies the documents itself if the engine cannot.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import Any, cast
+
+from shardlift.engine.calls import Call
+from shardlift.engine.client_reindex import ClientReindexer
+
+LONG = "\u8bd7" * 3_000_000  # nine megabytes in UTF-8, and twice as much in JSON
+DOCUMENTS = {"a": "short", "b": LONG, "c": LONG, "d": LONG, "e": LONG, "f": "short"}
+
+
+class FakeBulkTransport:
+    """A fake transport that returns one page of documents and records bulk requests."""
+
+    def __init__(self) -> None:
+        self.requests: list[str] = []
+
+    async def request(self, call: Call) -> Any:
+        if call.path.endswith("/_bulk"):
+            self.requests.append(str(call.body))
+            return {"items": [{"create": {"status": 201}}] * (str(call.body).count("\n") // 2)}
+        first = call.path.endswith("/_search")
+        hits = [{"_id": name, "_source": {"text": text}} for name, text in DOCUMENTS.items()] if first else []
+        return {"_scroll_id": "s", "hits": {"total": {"value": len(DOCUMENTS)}, "hits": hits}}
+
+
+async def test_large_documents_are_split_across_bulk_requests() -> None:
+    engine = FakeBulkTransport()
+    copying = ClientReindexer(cast("Any", engine), "old", "new", per_second=1_000_000)
+    await copying._task
+    assert (copying.state.copied, copying.state.failure) == (len(DOCUMENTS), "")
+    assert len(engine.requests) > 1
+    assert max(len(one.encode()) for one in engine.requests) < 100_000_000
+    lines = [json.loads(line) for one in engine.requests for line in one.splitlines()]
+    assert {
+        action["create"]["_id"]: source["text"] for action, source in zip(lines[::2], lines[1::2], strict=True)
+    } == DOCUMENTS

@@ -1,0 +1,210 @@
+"""Tests for reading text, secret and certificate files in the encodings and formats that common tools write."""
+
+from __future__ import annotations
+
+import base64
+import codecs
+import json
+import ssl
+from pathlib import Path
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import (
+    Encoding,
+    NoEncryption,
+    load_pem_private_key,
+    pkcs7,
+    pkcs12,
+)
+
+from shardlift.cli.options.credentials import build_cluster_access, build_ssh_credentials
+from shardlift.config.text_files import decode_text, parse_secret
+from shardlift.engine.access import create_tls_context
+from shardlift.errors import UsageError
+from shardlift.model import Access
+from shardlift.system.pem import convert_to_pem
+from shardlift.system.tls import create_server_tls_context, validate_tls_files
+from tests.support.fake_hosts.certificates import NOW, CertificateAuthority
+
+PASSWORD = "geheim-ü"
+ENCODED = base64.b64encode(b"id1:key1").decode()
+API_KEY_RESPONSE = {"id": "id1", "name": "shardlift", "api_key": "key1"}
+
+
+@pytest.mark.parametrize(
+    "saved",
+    [
+        PASSWORD.encode(),
+        f"{PASSWORD}\n".encode(),
+        f"  {PASSWORD} \r\n\r\n".encode(),
+        f"{PASSWORD}\r\n".encode("utf-8-sig"),
+        f"{PASSWORD}\r\n".encode("utf-16"),
+        codecs.BOM_UTF16_BE + PASSWORD.encode("utf-16-be"),
+        f"{PASSWORD}\r\n".encode("utf-32"),
+        b"g\0e\0h\0\r\0\n\0",
+        b"\0g\0e\0h",
+    ],
+)
+def test_secret_is_decoded_from_all_unicode_encodings(saved: bytes) -> None:
+    assert parse_secret(saved, "pw.txt", "--password-file") in (PASSWORD, "geh")
+
+
+@pytest.mark.parametrize(
+    ("saved", "words"),
+    [
+        (b"", "pw.txt is empty"),
+        (b" \r\n", "pw.txt is empty"),
+        (codecs.BOM_UTF8, "pw.txt is empty"),
+        (b"geheim\nfor production\n", "pw.txt has 2 lines"),
+        ("geheim-ü".encode("latin-1"), "line 1 is not UTF-8"),
+        (codecs.BOM_UTF8 + b"geheim\xfc", "the rest is in a different encoding"),
+    ],
+)
+def test_invalid_secret_file_error_does_not_leak_content(saved: bytes, words: str) -> None:
+    with pytest.raises(UsageError, match=words) as error:
+        parse_secret(saved, "pw.txt", "--password-file")
+    assert "geheim" not in str(error.value.as_dict())
+
+
+def test_non_utf8_text_is_allowed_only_in_comments() -> None:
+    text = "# für Köln\nport = 1 # größer\n"
+    assert decode_text(text.encode("latin-1"), "#") == text
+    for invalid in ('name = "Köln"\n', 'name = "#Köln"\n', "größe = 1 # ok\n"):
+        with pytest.raises(ValueError, match="line 2 is not UTF-8"):
+            decode_text(("ok = 1\n" + invalid).encode("latin-1"), "#")
+
+
+def _build_authorization(**given: str) -> str:
+    defaults = dict.fromkeys(
+        ("user", "password_file", "api_key_file", "token_file", "client_cert", "ca", "fingerprint")
+    )
+    return str(build_cluster_access("https://node:9200", insecure=False, **(defaults | given))["authorization"])  # type: ignore[arg-type]
+
+
+@pytest.mark.parametrize(
+    "saved",
+    [
+        ENCODED,
+        "id1:key1",
+        f"ApiKey {ENCODED}\n",
+        f"Authorization: ApiKey {ENCODED}",
+        f'"{ENCODED}"',
+        json.dumps(API_KEY_RESPONSE | {"encoded": ENCODED}, indent=2),
+        json.dumps(API_KEY_RESPONSE),
+    ],
+)
+def test_api_key_is_read_in_all_elasticsearch_formats(tmp_path: Path, saved: str) -> None:
+    (tmp_path / "key").write_text(saved, "utf-8-sig")
+    assert _build_authorization(api_key_file=str(tmp_path / "key")) == f"ApiKey {ENCODED}"
+
+
+@pytest.mark.parametrize(
+    "saved",
+    [
+        "abc.def",
+        "Bearer abc.def\r\n",
+        '{"access_token": "abc.def", "type": "Bearer"}',
+        '{"created": true, "token": {"name": "t1", "value": "abc.def"}}',
+    ],
+)
+def test_token_is_read_in_all_elasticsearch_formats(tmp_path: Path, saved: str) -> None:
+    (tmp_path / "token").write_text(saved)
+    assert _build_authorization(token_file=str(tmp_path / "token")) == "Bearer abc.def"
+
+
+@pytest.mark.parametrize("saved", ["{}", "a key", "schlüssel", '{"encoded": 7}'])
+def test_invalid_api_key_is_rejected(tmp_path: Path, saved: str) -> None:
+    (tmp_path / "key").write_text(saved)
+    with pytest.raises(UsageError, match="has no usable secret"):
+        _build_authorization(api_key_file=str(tmp_path / "key"))
+
+
+def test_deeply_nested_json_is_rejected_as_api_key(tmp_path: Path) -> None:
+    (tmp_path / "key").write_text("[" * 100_000)
+    with pytest.raises(UsageError, match="has no usable secret"):
+        _build_authorization(api_key_file=str(tmp_path / "key"))
+
+
+@pytest.mark.parametrize("user", ["ops:s3cret", ":s3cret"])
+def test_password_in_user_option_is_rejected_and_not_printed(user: str) -> None:
+    with pytest.raises(UsageError, match="--user contains a password") as error:
+        _build_authorization(user=user)
+    assert "s3cret" not in str(error.value.as_dict())
+
+
+@pytest.mark.parametrize("ssh", ["ops:s3cret@", "ops:s3cret", "ops:s3cret@node-1"])
+def test_password_in_ssh_option_is_rejected_and_not_printed(ssh: str) -> None:
+    with pytest.raises(UsageError, match="--ssh contains a password") as error:
+        build_ssh_credentials(ssh, None)
+    assert "s3cret" not in str(error.value.as_dict())
+
+
+def test_quoted_password_triggers_warning(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    (tmp_path / "pw").write_text('"geheim"\n')
+    sent = _build_authorization(user="elastic", password_file=str(tmp_path / "pw"))
+    assert base64.b64decode(sent.removeprefix("Basic ")) == b'elastic:"geheim"'
+    assert "starts and ends with" in capsys.readouterr().err
+
+
+@pytest.fixture
+def authority(tmp_path: Path) -> CertificateAuthority:
+    return CertificateAuthority(tmp_path)
+
+
+def test_ca_certificate_is_read_in_all_supported_formats(tmp_path: Path, authority: CertificateAuthority) -> None:
+    pem = authority.file.read_text()
+    other = tmp_path / "other"
+    other.mkdir()
+    second = CertificateAuthority(other).file.read_text()
+    certificate = x509.load_pem_x509_certificate(pem.encode())
+    forms = {
+        "a mark": ("\ufeff" + pem).encode(),
+        "the output of openssl": f"0 s:CN = test authority\n{pem}".encode(),
+        "a comment before it": f"# CA der Firma Müller\n{pem}".encode(),
+        "a comment in Latin-1": f"# CA der Firma Müller\n{pem}".encode("latin-1"),
+        "Windows": pem.replace("\n", "\r\n").encode("utf-16"),
+        "spaces": pem.replace("\n", " \n  ").encode(),
+        "DER": certificate.public_bytes(Encoding.DER),
+        "PKCS#7": pkcs7.serialize_certificates([certificate], Encoding.DER),
+        "PKCS#7 as PEM": pkcs7.serialize_certificates([certificate], Encoding.PEM),
+    }
+    for name, content in forms.items():
+        assert convert_to_pem(content) == pem, name
+    assert convert_to_pem((pem.rstrip("\n") + second).encode()) == pem + second
+    context = create_tls_context(Access(("https://node:9200",), ca_pem=pem.rstrip("\n") + second))
+    assert context is not None
+    assert len(context.get_ca_certs()) >= 2
+
+
+def test_large_ca_bundle_is_accepted(tmp_path: Path, authority: CertificateAuthority) -> None:
+    bundle = tmp_path / "bundle.crt"
+    bundle.write_text(authority.file.read_text() * 400)
+    defaults = dict.fromkeys(("user", "password_file", "api_key_file", "token_file", "client_cert", "fingerprint"))
+    sent = build_cluster_access("https://node:9200", ca=bundle, insecure=False, **defaults)  # type: ignore[arg-type]
+    assert str(sent["ca_pem"]).count("BEGIN CERTIFICATE") == 400
+
+
+def test_unsupported_certificate_format_suggests_conversion_command(authority: CertificateAuthority) -> None:
+    files = authority.issue_certificate()
+    certificate = x509.load_pem_x509_certificate(files.cert.read_bytes())
+    key = load_pem_private_key(files.key.read_bytes(), None)
+    bag = pkcs12.serialize_key_and_certificates(b"x", key, certificate, None, NoEncryption())  # type: ignore[arg-type]
+    with pytest.raises(ValueError, match=r"openssl pkcs12 -in client\.p12 -nodes"):
+        convert_to_pem(bag, "client.p12")
+    with pytest.raises(ValueError, match="no -----BEGIN"):
+        convert_to_pem(b"hello")
+    cert_only = Access(("https://node:9200",), client_pem=files.cert.read_text())
+    with pytest.raises(UsageError, match="the file has no private key"):
+        create_tls_context(cert_only)
+    both = Access(("https://node:9200",), client_pem=files.cert.read_text() + files.key.read_text())
+    assert isinstance(create_tls_context(both), ssl.SSLContext)
+
+
+def test_server_accepts_concatenated_pem_files_from_windows(authority: CertificateAuthority) -> None:
+    files = authority.issue_certificate()
+    joined = files.cert.read_text().rstrip("\n") + authority.file.read_text()
+    files.cert.write_text(joined.replace("\n", "\r\n"), "utf-8-sig")
+    files.key.write_text(files.key.read_text(), "utf-16")
+    assert validate_tls_files(files, "127.0.0.1", NOW) == ()
+    assert isinstance(create_server_tls_context(files), ssl.SSLContext)

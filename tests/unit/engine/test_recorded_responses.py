@@ -1,0 +1,199 @@
+"""Tests that run every call and parser in `engine/` against responses recorded from real nodes.
+
+The assertions are in support/answers. Anything that the test archives cannot run is listed here, together with the
+engine source class that writes the response. test_synthetic_responses.py covers those responses.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+
+import pytest
+
+from shardlift.engine.calls import Call
+from shardlift.model import EngineKind
+from tests.support.answers import engine_introspection
+from tests.support.answers.recording import (
+    ADMIN,
+    DATA,
+    PLACEHOLDER_DIR,
+    RECORD_HINT,
+    list_recorded_releases,
+    load_cluster_info,
+    load_exchanges,
+)
+from tests.support.answers.roles import UNGRANTED_CALLS, find_denied_requests
+from tests.support.answers.scene_context import open_replay_context
+from tests.support.answers.scenes import SCENES
+
+ES, OS = EngineKind.ELASTICSEARCH, EngineKind.OPENSEARCH
+# No ISM build is available. test_restore_lifecycle.py uses responses modeled on these classes.
+ISM_CLASSES = {
+    "cluster_objects.ISM_MANAGED": "RestExplainAction",
+    "cluster_objects.parse_ism_assignments": "ExplainResponse",
+    "cluster_objects.build_ism_assignment_call": "RestAddPolicyAction, RestRemovePolicyAction",
+    "cluster_objects.parse_ism_failure": "ISMStatusResponse",
+}
+# Calls and parsers for features that only one engine has.
+ENGINE_SPECIFIC = {
+    ES: {
+        *("calls.JOBS", "calls.build_legacy_voting_exclusion_call", "readiness.AGENTS", "readiness.parse_user_agents"),
+        *("readiness.CERTIFICATES", "readiness.parse_certificate_expiry"),
+        *("readiness.DEPRECATIONS", "readiness.parse_deprecations", "readiness._parse_deprecation"),
+        *("readiness.DEPRECATIONS_6", "readiness.parse_v6_deprecations"),
+        *("readiness.DATE_FORMATS", "readiness.parse_date_formats"),
+        *("restores.PRIVILEGES", "restores.parse_missing_privileges"),
+        *("read_filters.PRIVILEGES", "read_filters.parse_privilege_filters"),
+        "read_filters._interpret_error",  # long/engines/test_filtered_accounts.py runs it on OpenSearch
+    },
+    OS: {
+        *(
+            "readiness.SECURITY",
+            "readiness.is_legacy_security_format",
+            "restores.MAY_DELETE",
+            "restores.parse_denied_privilege",
+        ),
+        *("readiness.NESTED", "readiness.has_nested_documents"),
+        *("read_filters.build_account_call", "read_filters.build_whoami_call", "read_filters.build_roles_call"),
+        *(
+            "read_filters._detect_plugin_filters",
+            "read_filters._has_admin_certificate",
+            "read_filters.parse_role_filters",
+        ),
+        *("authentication.build_security_config_call", "authentication.parse_domains", "authentication._parse_type"),
+        *("authentication._select_enabled_domains", "authentication._find_ldap_traits"),
+        *("cluster_objects.ISM_POLICIES", "cluster_objects.parse_ism_policies", *ISM_CLASSES),
+    },
+}
+# Calls and parsers for Elasticsearch features that none of its test archives has.
+CLASSES = {
+    "calls.build_legacy_voting_exclusion_call": "RestAddVotingConfigExclusionAction, from 7.0 to 7.7",
+    "calls.build_get_data_stream_call": "GetDataStreamAction",
+    "indices.RestIndices.fetch_write_index": "GetDataStreamAction.Response",
+    "calls.build_modify_data_stream_call": "DataStreamAction",
+    "readiness.parse_deprecations": "DeprecationInfoAction.Response",
+    "readiness._parse_deprecation": "DeprecationIssue",
+    "readiness.parse_v6_deprecations": (
+        "DeprecationInfoAction.Response; long/engines/test_application_restores.py runs it"
+    ),
+}
+# Calls sent only to releases that were recorded without security. long/engines/test_application_restores.py runs the
+# first two with the generated role. The last needs the same privilege as `calls.STATS`.
+UNSECURED = {"readiness.DEPRECATIONS_6", "readiness.DATE_FORMATS", "readiness.NESTED"}
+# Fields that appear in no recorded response.
+FIELDS = {
+    "cluster_manager_node": "ClusterState of OpenSearch, for the metric of that name",
+    "index.version.compatibility": "IndexMetadata",
+    "node_shutdown": "NodesShutdownMetadata",
+    "upgrade_mode": "MlMetadata, TransformMetadata",
+    "data_stream_aliases": "DataStreamMetadata",
+    "stored_scripts": "ScriptMetadata; long/engines/test_application_restores.py reads real ones",
+    **dict.fromkeys(("index_lifecycle", "policies", "policy"), "IndexLifecycleMetadata; the same test"),
+    "rolesearch_enabled": "LDAPAuthorizationBackend; long/engines/test_logins.py reads a real one",
+    "policy_id": "ExplainResponse of ISM",
+    "failed_indices": "ISMStatusResponse",
+    "reindex_required": "IndexDeprecationChecker",
+    **dict.fromkeys(
+        ("level", "url", "resolve_during_rolling_upgrade", "actions", "action_type", "objects"),
+        "DeprecationIssue",
+    ),
+}
+
+
+@pytest.mark.parametrize("scene", SCENES)
+@pytest.mark.parametrize("reference", list_recorded_releases())
+async def test_recorded_responses_are_parsed_correctly(reference: str, scene: str) -> None:
+    sent: list[tuple[str, Call]] = []
+    async with open_replay_context(reference, scene, sent) as stage:
+        await SCENES[scene](stage)
+    assert bool(sent) == bool(load_exchanges(reference, scene)), f"the scene has changed; {RECORD_HINT}"
+
+
+@dataclass
+class ReplayCoverage:
+    """The calls and parsers that ran against one engine's recorded responses.
+
+    `by_role`: the calls that were sent to a secured cluster with a role that Shardlift generates.
+    """
+
+    names: set[str] = field(default_factory=set)
+    by_role: set[str] = field(default_factory=set)
+
+
+async def _measure_coverage(engine: EngineKind) -> ReplayCoverage:
+    covered, known = ReplayCoverage(), engine_introspection.find_call_constants()
+    for facts in (one for one in map(load_cluster_info, list_recorded_releases()) if one.engine is engine):
+        for name, scene in SCENES.items():
+            sent: list[tuple[str, Call]] = []
+            with engine_introspection.trace_engine_calls() as trace:
+                async with open_replay_context(facts.reference, name, sent) as stage:
+                    await scene(stage)
+            named = {(by, trace.get_call_name(call, known)) for by, call in sent}
+            covered.names |= (trace.ran - engine_introspection.find_all_calls()) | {call for _, call in named}
+            covered.by_role |= {call for by, call in named if by != ADMIN and facts.secured}
+    return covered
+
+
+@pytest.mark.parametrize("engine", [ES, OS])
+async def test_recordings_cover_all_calls_and_parsers_with_generated_roles(engine: EngineKind) -> None:
+    covered, calls = await _measure_coverage(engine), engine_introspection.find_all_calls()
+    other_engine = ENGINE_SPECIFIC[OS if engine is ES else ES]
+    uncovered = (calls | engine_introspection.find_parsers().keys()) - covered.names - other_engine
+    listed = set(CLASSES if engine is ES else ISM_CLASSES)
+    assert uncovered <= listed, (
+        f"let a scene in tests/support/answers use them, and {RECORD_HINT}; or name their class in CLASSES"
+    )
+    assert (listed | other_engine) & covered.names == set(), "these have real answers now"
+    beyond = set().union(*UNGRANTED_CALLS.values())
+    without_role = (calls & covered.names) - covered.by_role - beyond - UNSECURED
+    assert without_role == set(), "send them as `reader` or `upgrader`, or add them to BEYOND and to the manual"
+    assert beyond & covered.by_role == set()
+    assert beyond | listed | other_engine <= calls | engine_introspection.find_parsers().keys(), "these no longer exist"
+
+
+def _iter_keys(value: object) -> Iterator[str]:
+    if isinstance(value, dict):
+        yield from value
+        value = list(value.values())
+    for inner in value if isinstance(value, list) else ():
+        yield from _iter_keys(inner)
+
+
+def test_every_parsed_field_appears_in_a_recorded_response() -> None:
+    """Running a parser is not enough, because reading a field that no engine writes raises no error."""
+    real = {
+        key
+        for reference in list_recorded_releases()
+        for one in load_exchanges(reference)
+        for key in _iter_keys(one.answer)
+    }
+    read = {
+        name
+        for parser in engine_introspection.find_parsers().values()
+        for name in engine_introspection.find_json_keys(parser)
+    }
+    assert read - real == FIELDS.keys(), f"show new ones in a scene, and {RECORD_HINT}; or name their class in FIELDS"
+
+
+@pytest.mark.parametrize("reference", list_recorded_releases())
+def test_generated_roles_cause_no_permission_errors_in_recordings(reference: str) -> None:
+    """Check the roles as they were recorded. long/engines/test_roles.py tests the current definitions."""
+    assert find_denied_requests(load_exchanges(reference)) == []
+
+
+def test_recordings_contain_no_local_paths() -> None:
+    assert {load_cluster_info(one).engine for one in list_recorded_releases() if load_cluster_info(one).secured} == {
+        ES,
+        OS,
+    }
+    for file in DATA.glob("*/*"):
+        paths = set(re.findall(r"/(?:tmp|home|root|work|var|opt|usr|Users)/[\w./-]*", file.read_text()))
+        assert paths == set(), f"{file.name} should say {PLACEHOLDER_DIR}"
+
+
+async def test_unrecorded_request_fails_with_recording_instructions() -> None:
+    async with open_replay_context(list_recorded_releases()[0], "settings", []) as stage:
+        with pytest.raises(pytest.fail.Exception, match=r"never answered .*other.*tools/record_answers\.py"):
+            await stage.upgrader.put_setting("transient", "other", "1")
