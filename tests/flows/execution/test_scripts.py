@@ -66,6 +66,12 @@ async def test_timeout_kills_script_and_its_children() -> None:
         assert psutil.Process(int(result.output)).status() == psutil.STATUS_ZOMBIE
 
 
+async def test_success_in_last_second_is_not_reported_as_timeout(home: Path) -> None:
+    await run_local_script("true", timeout_s=20)
+    (home / ".cache/shardlift/one/ended").write_text("0 20\n")  # the host measures whole seconds
+    assert (await run_local_script("true", timeout_s=20)).code == 0
+
+
 async def test_script_keeps_running_after_caller_is_canceled(home: Path) -> None:
     script = "echo begun >>~/ran; until test -e ~/go; do sleep 0.1; done; echo done >>~/ran"
     waiting = asyncio.create_task(run_local_script(script))

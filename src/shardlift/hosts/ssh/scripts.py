@@ -91,7 +91,8 @@ async def run_script(
         code, took_s = map(int, state.split())
         if code:
             await remove_script_state(agent, key)
-        return ProgramResult(None if took_s >= timeout_s else code, flatten_output(output), float(took_s))
+        has_timed_out = code != 0 and took_s >= timeout_s
+        return ProgramResult(None if has_timed_out else code, flatten_output(output), float(took_s))
 
 
 async def remove_script_state(agent: NodeAgent, key: str) -> None:
