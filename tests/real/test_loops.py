@@ -53,6 +53,17 @@ async def test_audit_file_is_written_while_other_process_sends_notifications(fas
                         await asyncio.sleep(0.1)
 
 
+async def test_purge_rewrites_every_table_with_encrypted_data() -> None:
+    query = "SELECT pg_relation_filenode(name) FROM unnest('{access_key,cluster,snapshot_objects}'::regclass[]) name"
+    with run_postgres_server() as server:
+        url = server.create_database()
+        async with open_database(url) as database:
+            with psycopg.connect(url, autocommit=True) as connection:
+                old_files = set(connection.execute(query))
+                await database.purge()
+                assert old_files & set(connection.execute(query)) == set()
+
+
 async def test_waiting_for_advisory_lock_does_not_block_vacuum() -> None:
     """A blocked statement would hold a snapshot, so PostgreSQL could not vacuum rows that changed after it."""
 

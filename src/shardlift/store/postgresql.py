@@ -223,7 +223,7 @@ class PostgresqlDatabase(Database):
             return list((await connection.execute(text(statement), dict(values))).all())
 
     async def purge(self) -> None:
-        """Rewrite the key and cluster tables, which hold secrets.
+        """Rewrite the tables that hold encrypted data.
 
         PostgreSQL's WAL and backups still retain old data.
         """
@@ -231,6 +231,7 @@ class PostgresqlDatabase(Database):
             async with await open_connection(self._url, autocommit=True) as connection:
                 await connection.execute("VACUUM FULL access_key")
                 await connection.execute("VACUUM FULL cluster")
+                await connection.execute("VACUUM FULL snapshot_objects")
 
     @asynccontextmanager
     async def hold_named_lock(self, name: str) -> AsyncIterator[None]:
