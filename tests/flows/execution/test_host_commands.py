@@ -138,4 +138,4 @@ def test_name_is_quoted_as_single_shell_argument(tmp_path: Path) -> None:
 
 def test_major_upgrade_requires_new_package_repository() -> None:
     assert "first add the vendor's package repository for opensearch 3.x" in describe_manual_upgrade(node(), NEW)
-    assert "source" not in describe_manual_upgrade(node(), make_image("2.19.6"))
+    assert "package repository" not in describe_manual_upgrade(node(), make_image("2.19.6"))

@@ -14,8 +14,8 @@ import signal
 import struct
 import subprocess
 import sys
-import threading
 from collections.abc import AsyncIterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import psutil
@@ -366,9 +366,8 @@ def test_engine_does_not_inherit_signal_mask_or_handlers() -> None:
             assert int(masks["SigBlk"], 16) == 0
             assert not int(masks["SigIgn"], 16) & 1 << (signal.SIGPIPE - 1)
 
-    thread = threading.Thread(target=asyncio.run, args=(run(),))
-    thread.start()
-    thread.join()
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(asyncio.run, run()).result()
 
 
 async def test_canceled_request_does_not_wait_for_download() -> None:
