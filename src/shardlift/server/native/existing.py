@@ -205,7 +205,7 @@ class HostDocument(Document):
         description="Certificates and their expiry in seconds since the epoch; null if unreadable"
     )
     java: str = Field(description="Directory of the JVM that the engine uses")
-    java_version: str = Field(description="Package version")
+    java_version: str = Field(description="Java version")
     free: Annotated[dict[str, int], BeforeValidator(dict)] = Field(description="Free bytes by mount point")
     extra_plugins: dict[str, str] = Field(description="Plugins that do not come with the package, and their versions")
     keystore: str = Field(description="none, plain, password or unknown")
