@@ -82,7 +82,9 @@ class BenchmarkServer:
         )
         requests = itertools.cycle([f"{one}\r\n".encode() for one in lines])
         connections = [self._connect(next(requests)) for _ in range(_CONNECTIONS)]
-        cpu_s, start_s, count = self._get_cpu_time_s(), time.monotonic(), 0
+        cpu_s = self._get_cpu_time_s()
+        start_s = time.monotonic()
+        count = 0
         while time.monotonic() < start_s + seconds:
             for index, connection in enumerate(connections):
                 if self._read_response(connection):  # moto closes the connection after each response
@@ -170,7 +172,8 @@ async def run_shardlift_server(tasks: int, nodes: int) -> AsyncIterator[Benchmar
 @contextmanager
 def run_moto_server() -> Iterator[BenchmarkServer]:
     """Run moto from a separate virtual environment in .cache, installed with hash checking."""
-    venv, requirements = ROOT / ".cache/bench", ROOT / "requirements/bench.txt"
+    venv = ROOT / ".cache/bench"
+    requirements = ROOT / "requirements/bench.txt"
     stamp = venv / ".installed"
     if not stamp.exists() or stamp.read_text() != requirements.read_text():
         shutil.rmtree(venv, ignore_errors=True)

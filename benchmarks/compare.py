@@ -40,13 +40,15 @@ print(pathlib.Path("/proc/self/status").read_text())
 
 def measure_comparison(state_dir: Path) -> tuple[float, float, float, int]:
     """Run a comparison and return (total seconds, seconds for both engine starts, peak MiB, query count)."""
-    log, output = state_dir / "host-commands" / "ssh.log", state_dir / "output"
+    log = state_dir / "host-commands" / "ssh.log"
+    output = state_dir / "output"
     log.unlink(missing_ok=True)
     argv = [sys.executable, "-m", "shardlift", "compare", "books", "--to", TARGETS["opensearch"], "--json"]
     start_s = time.monotonic()
     with output.open("wb") as out:
         _, _, usage = os.wait4(subprocess.Popen(argv, stdout=out).pid, 0)
-    took_s, result = time.monotonic() - start_s, json.loads(output.read_text())
+    took_s = time.monotonic() - start_s
+    result = json.loads(output.read_text())
     if result.get("status") != "SUCCESS" or len(result["copied"]) != _INDICES:
         raise SystemExit(f"the comparison has failed: {result}")
     commands = map(json.loads, log.read_text().splitlines())

@@ -25,7 +25,8 @@ from tests.support.compose.images import HELPER
 from tests.support.compose.projects import NAME, create_temporary_project, make_unverified_ssl_context
 from tests.support.engine.secured import ADMIN
 
-_PROBE_INTERVAL_S, _TIMEOUT_S = 0.1, 900
+_PROBE_INTERVAL_S = 0.1
+_TIMEOUT_S = 900
 _SHARDLIFT = (sys.executable, "-m", "shardlift")
 _UPGRADE_COMMANDS = {
     "up -d": (
@@ -54,10 +55,12 @@ def measure_downtime(docker: DockerEngine, command: tuple[str, ...], documents: 
             "SHARDLIFT_HELPER_IMAGE": HELPER,
             "SHARDLIFT_CLUSTER_PASSWORD": ADMIN[1],
         }
-        environment, log = os.environ | docker.environment | settings, Path(state_dir) / "log"
+        environment = os.environ | docker.environment | settings
+        log = Path(state_dir) / "log"
         adopt = (*_SHARDLIFT, "cluster", "adopt", NAME, "--compose", str(project.directory), "--user", ADMIN[0])
         subprocess.run(adopt, env=environment, check=True, stdout=subprocess.DEVNULL)
-        served_s, deadline_s = [time.monotonic()], time.monotonic() + _TIMEOUT_S
+        served_s = [time.monotonic()]
+        deadline_s = time.monotonic() + _TIMEOUT_S
         with (
             log.open("wb") as output,
             subprocess.Popen(command, cwd=project.directory, env=environment, stdout=output, stderr=output) as process,

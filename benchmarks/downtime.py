@@ -76,7 +76,9 @@ def measure_downtime(
         httpx.Client(base_url=books.url, auth=ADMIN, verify=tls, timeout=120) as client,
     ):
         index_documents(client, documents)
-        command, log, served_s = prepare(books, Path(directory)), Path(directory) / "log", list[float]()
+        command = prepare(books, Path(directory))
+        log = Path(directory) / "log"
+        served_s = list[float]()
         start_s = time.monotonic()
         with log.open("wb") as out, subprocess.Popen(command, stdout=out, stderr=out) as process:
             while True:

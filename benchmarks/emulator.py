@@ -24,7 +24,8 @@ from shardlift.model.requests import CreateClusterRequest, NodeGroup, UpgradeReq
 from shardlift.service.service import Service
 from shardlift.text.logs import configure_logs
 
-_OLD, _NEW = "opensearch:2.19.4", "opensearch:3.4.0"
+_OLD = "opensearch:2.19.4"
+_NEW = "opensearch:3.4.0"
 _POLL_INTERVAL_S = 5.0
 _RUNS_MAX = 5
 

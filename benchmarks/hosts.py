@@ -159,15 +159,18 @@ async def measure_upgrade(books: BooksCluster, dataset: Dataset, command: list[s
     """Run and measure the upgrade command while a client writes and searches."""
     urls = [f"https://{get_host_address(name)}:9200" for name in HOSTS]
     async with ClusterClient(urls, login=ADMIN, tls=ssl.create_default_context(cafile=books.ca)) as client:
-        probe, stop = Probe(client, list(dataset.used)), asyncio.Event()
+        probe = Probe(client, list(dataset.used))
+        stop = asyncio.Event()
         running = asyncio.create_task(probe.run(stop))
         watching = [asyncio.create_task(measure_node_downtime(url, stop)) for url in urls]
         await probe.warm.wait()
-        before, start_s = read_sent_bytes(books), time.monotonic()
+        before = read_sent_bytes(books)
+        start_s = time.monotonic()
         with log.open("wb") as out:
             process = await asyncio.create_subprocess_exec(*command, stdout=out, stderr=out)
             code = await process.wait()
-        wall_s, moved = time.monotonic() - start_s, read_sent_bytes(books) - before
+        wall_s = time.monotonic() - start_s
+        moved = read_sent_bytes(books) - before
         stop.set()
         await running
         if code != 0:
@@ -270,7 +273,8 @@ def time_rehearsals(rack: Rack, counts: Sequence[int], rounds: int) -> None:
         body = {"settings": settings, "mappings": {"properties": fields}}
         client.put(f"/index-{number}?wait_for_active_shards=0&cluster_manager_timeout=5m", json=body).raise_for_status()
 
-    tls, created = ssl.create_default_context(cafile=books.ca), 0
+    tls = ssl.create_default_context(cafile=books.ca)
+    created = 0
     with (
         httpx.Client(base_url=books.url, auth=ADMIN, verify=tls, timeout=300) as client,
         tempfile.TemporaryDirectory() as directory,

@@ -36,7 +36,8 @@ _BASELINE_COMMIT = "c115d9ec"  # in this release, `cluster list` only reads the 
 
 
 def start_command(home: Path, *words: str, python: str = sys.executable) -> subprocess.Popen[bytes]:
-    command, environment = [python, "-m", "shardlift", *words], {**os.environ, "SHARDLIFT_HOME": str(home)}
+    command = [python, "-m", "shardlift", *words]
+    environment = {**os.environ, "SHARDLIFT_HOME": str(home)}
     return subprocess.Popen(command, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
 
@@ -50,13 +51,15 @@ def run_in_background(state_dir: Path, *args: str, python: str = sys.executable)
 
 
 def run_json_command(home: Path, *words: str) -> Any:
-    command, environment = [sys.executable, "-m", "shardlift", *words], {**os.environ, "SHARDLIFT_HOME": str(home)}
+    command = [sys.executable, "-m", "shardlift", *words]
+    environment = {**os.environ, "SHARDLIFT_HOME": str(home)}
     return json.loads(subprocess.run([*command, "--json"], env=environment, stdout=subprocess.PIPE, check=True).stdout)
 
 
 def measure_cluster_show(state_dir: Path, nodes: int) -> float:
     """Return the median CPU seconds of three `cluster show` runs on an adopted cluster."""
-    cluster, name = RestCluster([RestNode(f"data-{at}") for at in range(nodes)], indices=nodes), f"of-{nodes}"
+    cluster = RestCluster([RestNode(f"data-{at}") for at in range(nodes)], indices=nodes)
+    name = f"of-{nodes}"
     with serve_cluster(cluster) as url:
         cluster.http_address = url.removeprefix("http://")
         run_json_command(state_dir, "cluster", "adopt", name, url)
@@ -80,11 +83,9 @@ def run_watchers(
     Yields a function that pauses or resumes both. Machine speed drifts, so only short alternating intervals are
     comparable.
     """
-    stop, on, url = (
-        Event(),
-        Event(),
-        f"{credentials['url']}/v1.0/{credentials['project_id']}/clusters/{task['cluster_id']}",
-    )
+    stop = Event()
+    on = Event()
+    url = f"{credentials['url']}/v1.0/{credentials['project_id']}/clusters/{task['cluster_id']}"
 
     def poll() -> None:
         with httpx.Client(headers={"X-Auth-Token": credentials["token"]}, timeout=600) as client:
@@ -116,10 +117,8 @@ def measure_watch_overhead(state_dir: Path, nodes: int, seconds: float, rounds: 
         server = psutil.Process(stack.enter_context(run_in_background(state_dir, "serve", "--port", "0")).pid)
         while find_local_server(state_dir) is None:
             time.sleep(0.1)
-        task, credentials = (
-            run_json_command(state_dir, "upgrade", "large", "--to", "opensearch:3.4.0"),
-            run_json_command(state_dir, "credentials"),
-        )
+        task = run_json_command(state_dir, "upgrade", "large", "--to", "opensearch:3.4.0")
+        credentials = run_json_command(state_dir, "credentials")
         client = stack.enter_context(httpx.Client(headers={"X-Auth-Token": credentials["token"]}, timeout=600))
 
         def take_sample() -> tuple[float, float, float]:
@@ -131,7 +130,8 @@ def measure_watch_overhead(state_dir: Path, nodes: int, seconds: float, rounds: 
             )
             return response["nodes_completed"], time.monotonic(), sum(server.cpu_times()[:2])
 
-        switch, ratios = stack.enter_context(run_watchers(state_dir, task, credentials)), []
+        switch = stack.enter_context(run_watchers(state_dir, task, credentials))
+        ratios = []
         sums = {False: [0.0] * 3, True: [0.0] * 3}
         for _ in range(rounds):
             turns = {False: [0.0] * 3, True: [0.0] * 3}
@@ -176,7 +176,8 @@ def serve_clusters(state_dir: Path, python: str, clusters: int) -> Iterator[Call
             if process.poll() is not None:
                 sys.exit(f"the server ended with exit code {process.returncode}")
             time.sleep(0.1)
-        client, server = NativeApiClient(found), psutil.Process(process.pid)
+        client = NativeApiClient(found)
+        server = psutil.Process(process.pid)
         for at in range(clusters):
             body = {"name": f"shop-{at}", "image": "opensearch:2.19.4", "driver": "sim", "simulation": {"speed": 5000}}
             operation = client.post("clusters", body=body)

@@ -42,7 +42,8 @@ from trials.process import SimulatedProcess
 from trials.scenario import ScenarioIndex, ScenarioNode, TrialScenario
 from trials.virtual_time import VirtualClock, run_in_virtual_time
 
-PLAIN, BARE = "plain drain", "bare in place"
+PLAIN = "plain drain"
+BARE = "bare in place"
 # Poll intervals: once per second for the documented script, and as fast as the engine allows for the bare one.
 _POLL_INTERVALS_S = {PLAIN: 1.0, BARE: 0.05}
 _STRATEGIES = (*map(str, Strategy), *_POLL_INTERVALS_S)
@@ -127,7 +128,8 @@ async def measure_strategy(stage: BenchmarkCluster, strategy: str, batch_size: i
 
 async def _run_upgrade(stage: BenchmarkCluster, strategy: Strategy, batch_size: int) -> tuple[Task, float | None]:
     """Run an upgrade and return the finished task and its ETA error after a quarter of the nodes."""
-    service, quarter = stage.service, asyncio.Event()
+    service = stage.service
+    quarter = asyncio.Event()
     request = UpgradeRequest(stage.cluster.id, stage.target.id, strategy, batch_size=batch_size)
     task = await service.upgrade(request)
     done: set[str] = set()
@@ -191,7 +193,8 @@ def make_balanced_scenario(nodes: int, copies: int, copy_bytes: int) -> TrialSce
 @asynccontextmanager
 async def open_simulated_cluster(nodes: int, copies: int, copy_bytes: int) -> AsyncIterator[BenchmarkCluster]:
     """Yield a simulated cluster in virtual time."""
-    clock, scenario = VirtualClock(), make_balanced_scenario(nodes, copies, copy_bytes)
+    clock = VirtualClock()
+    scenario = make_balanced_scenario(nodes, copies, copy_bytes)
     cluster = build_cluster_record(scenario, clock.now)
     world = build_simulated_cluster(scenario, cluster, clock)
     with create_temp_state_dir() as state_dir:

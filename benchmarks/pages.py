@@ -71,7 +71,9 @@ async def measure_server_load(
     await asyncio.sleep(10 if cookies else 1)  # wait until every page has received the first event
     if not all(count > _FIRST_EVENT_MIN_BYTES for count in received):
         raise RuntimeError(f"some pages got no event: {sorted(received)[::20]}")
-    before, start_s, cpu_s = sum(received), time.monotonic(), sum(process.cpu_times()[:2])
+    before = sum(received)
+    start_s = time.monotonic()
+    cpu_s = sum(process.cpu_times()[:2])
     await asyncio.sleep(seconds)
     took_s = time.monotonic() - start_s
     share = (sum(process.cpu_times()[:2]) - cpu_s) / took_s
@@ -99,11 +101,13 @@ def run_benchmark(home: Path, given: argparse.Namespace) -> None:
             time.sleep(0.1)
         task = run_json_command(home, "upgrade", "books", "--to", "opensearch:3.4.0")["task_id"]
         cookies = [sign_in(home) for _ in range(given.pages)]
-        page, process = f"{require_server(home).name}/live/tasks/{task}", psutil.Process(server.pid)
+        page = f"{require_server(home).name}/live/tasks/{task}"
+        process = psutil.Process(server.pid)
         turns = [
             asyncio.run(measure_server_load(page, some, given.seconds, process)) for some in ([], cookies, cookies, [])
         ]
-        baseline, share = fmean(one[0] for one in turns[::3]), fmean(one[0] for one in turns[1:3])
+        baseline = fmean(one[0] for one in turns[::3])
+        share = fmean(one[0] for one in turns[1:3])
         moved = fmean(one[1] for one in turns[1:3])
     finally:
         server.terminate()

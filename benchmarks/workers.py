@@ -34,7 +34,8 @@ async def prepare_database(state_dir: Path, url: str, clusters: int, speed: floa
     """Create the clusters and submit their upgrades, before any worker is running."""
     async with open_home_service(Settings(home=state_dir, database_url=url)) as service:
         project = (await service.create_project("bench")).project_id
-        nodes, simulation = (NodeGroup(InstanceType.ESS, 3),), Simulation(data_bytes=0, speed=speed)
+        nodes = (NodeGroup(InstanceType.ESS, 3),)
+        simulation = Simulation(data_bytes=0, speed=speed)
         semaphore = asyncio.Semaphore(200)
 
         async def submit_upgrade(number: int) -> None:

@@ -25,7 +25,8 @@ async def record_release(reference: str, names: list[str]) -> None:
 
 
 def main(words: list[str]) -> int:
-    names, references = [arg for arg in words if arg in SCENES], [arg for arg in words if arg not in SCENES]
+    names = [arg for arg in words if arg in SCENES]
+    references = [arg for arg in words if arg not in SCENES]
     known = (*SECURED, *PLAIN)
     if unknown := sorted(set(references) - set(known)):
         print(f"{unknown[0]} is not recorded; give scenes, or some of {', '.join(known)}", file=sys.stderr)

@@ -28,7 +28,10 @@ CREATE = "cluster create prod --driver sim --image opensearch:2.19.4 --zones a,b
 UPGRADE = "upgrade prod --to 3.8 --snapshot --canary --watch"
 STILL = r"(?=.*node 2 of 3)(?=.*Node start)(?=.*yellow)"
 COLUMNS = 84
-FRAME_S, READING_S, END_S, REDRAW_GAP_S = 0.25, 3.0, 4.0, 0.02
+FRAME_S = 0.25
+READING_S = 3.0
+END_S = 4.0
+REDRAW_GAP_S = 0.02
 CELL, LINE, EDGE = 8.4, 19, 16  # pixels
 COLORS = {1: "#ff7b72", 2: "#56d364", 3: "#e3b341", 6: "#56b6e8"}  # by ANSI color number
 # Non-ASCII glyphs may come from a font with a different width, so each run of characters is positioned separately.
@@ -63,7 +66,8 @@ def render_line(line: Text) -> Iterator[str]:
             attributes += f' fill="{COLORS[style.color.number]}"'
         attributes += ' class="b"' if style and style.bold else ' class="d"' if style and style.dim else ""
         for run in RUN.finditer(text):
-            left, width = (column + cell_len(text[: run.start()])) * CELL, cell_len(run[0]) * CELL
+            left = (column + cell_len(text[: run.start()])) * CELL
+            width = cell_len(run[0]) * CELL
             position = f'x="{left:.1f}" textLength="{width:.1f}" lengthAdjust="spacingAndGlyphs"'
             yield f"<text {position}{attributes}>{escape(run[0])}</text>"
         column += cell_len(text)
@@ -72,7 +76,8 @@ def render_line(line: Text) -> Iterator[str]:
 def render_svg(frames: Sequence[Text], still: int) -> str:
     """Render the frames as an animated SVG that stores each distinct line only once."""
     pages = [frame.split("\n") for frame in frames]
-    width, height = round(COLUMNS * CELL) + 2 * EDGE, max(map(len, pages)) * LINE + 2 * EDGE
+    width = round(COLUMNS * CELL) + 2 * EDGE
+    height = max(map(len, pages)) * LINE + 2 * EDGE
     lines: dict[str, int] = {}
     strip = []
     for number, page in enumerate(pages):

@@ -16,7 +16,10 @@ from tests.support.clusters.worlds import NEW, OLD, open_lab
 from trials.virtual_time import VirtualLoop
 
 TARGET = Path(__file__).parents[1] / "docs" / "images" / "upgrade.svg"
-_LEFT, _NODE, _ROW, _CHIP = 290, 200, 62, 36
+_LEFT = 290
+_NODE = 200
+_ROW = 62
+_CHIP = 36
 _STYLE = (
     "text{font:14px system-ui,sans-serif;fill:#1f2328}.small{font-size:12px;fill:#57606a}"
     ".old{fill:#eef0f3}.new{fill:#d9f2e1}.away{fill:#fff;stroke:#8c959f;stroke-dasharray:5 4}"
@@ -80,7 +83,8 @@ async def draw_diagram(state_dir: Path) -> str:
     legend = render_shard(_LEFT, y, "A", primary=True) + render_shard(_LEFT + 110, y, "A", primary=False)
     legend += f'<text class="small" x="{_LEFT + 36}" y="{y + 14}">primary</text>'
     legend += f'<text class="small" x="{_LEFT + 146}" y="{y + 14}">replica</text>'
-    width, height = _LEFT + 3 * (_NODE + 10) + 6, y + 32
+    width = _LEFT + 3 * (_NODE + 10) + 6
+    height = y + 32
     head = f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" width="{width}">'
     head += f"<style>{_STYLE}</style>"
     return "\n".join((head, f'<rect width="{width}" height="{height}" rx="8" fill="#fff"/>', *rows, legend, "</svg>\n"))

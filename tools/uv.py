@@ -60,7 +60,8 @@ def build_uv_environment(settings: Mapping[str, str], environment: Mapping[str, 
 
 def install_uv() -> Path:
     """Install the pinned version of uv if necessary, and return the path of its executable."""
-    program, stamp = _INSTALL_DIR / "bin" / "uv", _INSTALL_DIR / _PINNED.name
+    program = _INSTALL_DIR / "bin" / "uv"
+    stamp = _INSTALL_DIR / _PINNED.name
     if not stamp.exists() or stamp.read_bytes() != _PINNED.read_bytes():
         shutil.rmtree(_INSTALL_DIR, ignore_errors=True)
         args = ("--quiet", "--require-hashes", "--only-binary", ":all:", "--ignore-installed", "--no-compile")

@@ -72,7 +72,8 @@ def _run_seeds(seeds: range, jobs: int, digests: TextIO) -> int:
     start_s = time.monotonic()
     outcomes: Counter[str] = Counter()
     failed: list[TrialResult] = []
-    virtual_s, kills = 0.0, 0
+    virtual_s = 0.0
+    kills = 0
     with _create_temp_dir() as state_dir:
         for result in run_trials(seeds, state_dir, jobs):
             transcript = _RANDOM_ID.sub("ID", "\n".join(result.transcript))

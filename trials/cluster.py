@@ -18,7 +18,8 @@ from trials.scenario import ScenarioIndex, TrialScenario
 PROJECT = "trial"
 
 
-OLD, TARGET = make_sim_image("2.19.4"), make_sim_image("3.4.0")
+OLD = make_sim_image("2.19.4")
+TARGET = make_sim_image("3.4.0")
 IMAGES = (OLD, TARGET)
 
 

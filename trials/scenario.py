@@ -7,18 +7,22 @@ from dataclasses import dataclass, replace
 
 from shardlift.model import AZ_MIGRATE, MULTI_AZ_CHANGE, Strategy
 
-OUTAGE, OUTAGE_S = "database takes no write", 15.0
+OUTAGE = "database takes no write"
+OUTAGE_S = 15.0
 
 _MIB = 2**20
 _ZONES = ("zone-a", "zone-b", "zone-c")
 _STRATEGIES = (Strategy.DRAIN, Strategy.IN_PLACE, Strategy.AUTO)
 # Two seeds out of seven use the surge strategy.
-_SURGE_MODULUS, _SURGE = 7, (3, 5)
+_SURGE_MODULUS = 7
+_SURGE = (3, 5)
 # One seed out of five raises the recovery limit. Selected by remainder, so that other seeds keep their scenarios.
-_RAISE_MODULUS, _RAISED = 5, 4
+_RAISE_MODULUS = 5
+_RAISED = 4
 _RAISE_MAX = 4
 # One seed out of eleven moves dedicated masters to other zones. Also selected by remainder.
-_MOVE_MODULUS, _MOVED = 11, 10
+_MOVE_MODULUS = 11
+_MOVED = 10
 _EXTRA_FAULT_MODULUS, _ALONE, _LOGS = 13, 3, 8  # a node forms its own cluster; indices are created continuously
 _INDEX_FAULT_MODULUS, _PINNED, _SINGLE = 17, 7, 14  # an index is pinned to a node; new indices have no replicas
 _EXTRA_MASTER = "trial-spare-master"
@@ -248,7 +252,8 @@ def _add_extra_fault(seed: int, names: tuple[str, ...], faults: tuple[ScenarioFa
 def _add_index_fault(seed: int, names: tuple[str, ...], faults: tuple[ScenarioFault, ...]) -> tuple[ScenarioFault, ...]:
     """Add an index fault for some seeds, using a separate random generator."""
     rng = random.Random(seed ^ 0x1DE5)  # noqa: S311  (seeded for reproducibility)
-    at_s, for_s = rng.uniform(1, 100), rng.uniform(20, 400)
+    at_s = rng.uniform(1, 100)
+    for_s = rng.uniform(20, 400)
     if seed % _INDEX_FAULT_MODULUS == _PINNED:
         added = ScenarioFault(at_s, "index pinned", "index-0", rng.choice(names), for_s)
     elif seed % _INDEX_FAULT_MODULUS == _SINGLE:

@@ -183,7 +183,8 @@ class Trial:
         return task
 
     async def _create_task(self, service: Service) -> Task:
-        scenario, move = self.scenario, self.scenario.move
+        scenario = self.scenario
+        move = self.scenario.move
         if move is not None:
             return await service.start_move(
                 MigrateRequest(self.cluster.id, "zone-a", move.target, move.inst_type, move.migrate_type)
@@ -199,7 +200,8 @@ class Trial:
         )
 
     async def _monitor_task(self, service: Service, task: Task) -> Task:
-        latest, mark = "", -1
+        latest = ""
+        mark = -1
         while self.clock.elapsed_s() < _TRIAL_TIMEOUT_S and not self.invariants.violations:
             if (now := service.store.database.get_change_counter()) != mark:  # reload only if the database has changed
                 task, mark = await service.load_task(task.id), now

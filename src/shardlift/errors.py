@@ -188,7 +188,8 @@ def deserialize_error(document: Mapping[str, Any], usual: type[ShardliftError] =
 
     An error of an unknown kind becomes an instance of `usual`, and keeps its code.
     """
-    message, remedy = str(document["message"]), document.get("remedy")
+    message = str(document["message"])
+    remedy = document.get("remedy")
     if remedy is not None:
         remedy = Remedy(remedy, (line for line in document.get("commands") or () if line in remedy))
     if document.get("error") == RefusedError.code:

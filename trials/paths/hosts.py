@@ -12,7 +12,8 @@ from shardlift.simulator.interceptors import Interceptor
 from shardlift.simulator.world import SimWorld
 from trials.paths.scenario import Preparation
 
-DOWNLOAD, REHEARSE = "host.download", "host.rehearse"
+DOWNLOAD = "host.download"
+REHEARSE = "host.rehearse"
 
 
 class HostStagingState:
@@ -56,19 +57,22 @@ def _format_failure_cause(image_id: str) -> str:
 class SlowStagingDriver(SimDriver):
     """A per-process driver with slow downloads and rehearsals. The last host is the slowest."""
 
-    inspects, prepares_at_once = True, False
+    inspects = True
+    prepares_at_once = False
 
     def __init__(self, staging: HostStagingState, interceptor: Interceptor) -> None:
         super().__init__(staging.world, interceptor)
         self._staging = staging
 
     async def prepare_image(self, image: Image) -> None:
-        staging, clock = self._staging, self._world.clock
+        staging = self._staging
+        clock = self._world.clock
         missing = staging.find_nodes_missing_image(image.id)
         if not missing:
             return
         await self._interceptor.before_call(DOWNLOAD, image.reference, effect=True)
-        fails, now_s = staging.broken[image.id] == "download", clock.elapsed_s()
+        fails = staging.broken[image.id] == "download"
+        now_s = clock.elapsed_s()
         each_s = staging.preparations[image.id].download_s / len(missing)
         ends_s = [
             staging.arrives_s.setdefault((name, image.id), now_s + number * each_s)

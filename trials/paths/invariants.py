@@ -71,7 +71,8 @@ class PathInvariants(Invariants):
         image_id, plan, policy, agency = self.query_first_row(
             _LATEST_TASK_QUERY.format("image_id, plan, policy, agency")
         )
-        number, images = len(self.hops), self._scenario.images
+        number = len(self.hops)
+        images = self._scenario.images
         self.log_event(f"-- hop {number} begins, to {image_id}")
         if number >= len(images) or image_id != images[number].id:
             self.report_violation(f"task {number} goes to {image_id}: a hop begins twice, or out of order")

@@ -109,12 +109,11 @@ class PathScenario(TrialScenario):
 def generate_path_scenario(seed: int) -> PathScenario:
     """Generate the scenario for a seed. Out of ten seeds, one has no faults and two have only database outages."""
     rng = random.Random(seed)  # noqa: S311  (seeded for reproducibility)
-    no_faults, delayed = seed % 10 == 0, seed % 10 in {1, 2}
+    no_faults = seed % 10 == 0
+    delayed = seed % 10 in {1, 2}
     all_faults = not (no_faults or delayed)
-    images, mode = (
-        rng.choice(_PATHS),
-        rng.choice((PathRequestMode.PATH, PathRequestMode.PATH, PathRequestMode.QUEUE, PathRequestMode.SINGLY)),
-    )
+    images = rng.choice(_PATHS)
+    mode = rng.choice((PathRequestMode.PATH, PathRequestMode.PATH, PathRequestMode.QUEUE, PathRequestMode.SINGLY))
     batches = flip_coin(rng, 0.15)
     hops = len(images) - 1
     kinds = [OUTAGE] * 4 if delayed else []
@@ -160,7 +159,8 @@ def _generate_preparations(rng: random.Random, hops: int) -> tuple[Preparation, 
 
     The others are fast, to keep the trial short.
     """
-    slow, failing = rng.randrange(hops), rng.randrange(hops)
+    slow = rng.randrange(hops)
+    failing = rng.randrange(hops)
     fails = rng.choice(("", "", "", "download", "rehearsal"))
     return tuple(
         Preparation(
@@ -174,7 +174,8 @@ def _generate_preparations(rng: random.Random, hops: int) -> tuple[Preparation, 
 
 def _generate_triggered_fault(rng: random.Random, kind: str, hops: int, mode: PathRequestMode) -> TriggeredFault:
     """Generate a fault, favoring the periods between tasks, because the other trials cover the tasks themselves."""
-    before, during = rng.randrange(hops), rng.randint(1, hops)
+    before = rng.randrange(hops)
+    during = rng.randint(1, hops)
     events = [
         ("request", 0, 3),
         ("host.download", before, 6),

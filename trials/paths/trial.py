@@ -89,7 +89,8 @@ class PathTrial(TriggeredFaultTrial):
     async def _send_control_request(self, kind: str) -> None:
         """Send a pause, resume or abort request. An abort is repeated until it is confirmed or the trial ends."""
         self._wants_abort |= kind.startswith("abort")
-        hops, singly = self.invariants.hops, self.scenario.asking is PathRequestMode.SINGLY
+        hops = self.invariants.hops
+        singly = self.scenario.asking is PathRequestMode.SINGLY
         if kind == "resume" and not singly:
             await self._send_request("resume the path", lambda service: service.upgrade_paths.resume(self.cluster))
         elif kind == "pause" and hops:
@@ -149,7 +150,8 @@ class PathTrial(TriggeredFaultTrial):
 
     async def _poll_and_act(self, service: Service) -> str:
         """Check progress once and take any required operator action. Return the outcome once there is one."""
-        hops, status = self.invariants.hops, self.invariants.status
+        hops = self.invariants.hops
+        status = self.invariants.status
         if status is TaskStatus.RUNNING:
             if self.scenario.canary or self.invariants.query_first_row("SELECT 1 FROM task WHERE paused"):
                 await self._resume_or_approve(await service.load_task(hops[-1]))

@@ -24,12 +24,16 @@ from trials.scenario import (
 FIRST_SEED = 2_000_000
 
 # Four seeds out of nineteen. Selected by remainder, so that all other seeds keep their scenarios.
-_SEED_MODULUS, _RECOVERY_REMAINDERS = 19, frozenset({4, 8, 12, 16})
-_POLICY_MODULUS, _WITH_POLICY = 7, 5
+_SEED_MODULUS = 19
+_RECOVERY_REMAINDERS = frozenset({4, 8, 12, 16})
+_POLICY_MODULUS = 7
+_WITH_POLICY = 5
 _MIB = 2**20
 # After an upgrade within a major version, old and new nodes can form a cluster without errors.
 _TARGETS = (TARGET, make_sim_image("2.19.5"))
-_BOTH, _DATA, _MASTER = ("cluster_manager", "data", "ingest"), ("data", "ingest"), ("cluster_manager",)
+_BOTH = ("cluster_manager", "data", "ingest")
+_DATA = ("data", "ingest")
+_MASTER = ("cluster_manager",)
 _SMALL = (
     *[(_BOTH,), (_BOTH, _BOTH)] * 3,
     (_BOTH, _DATA),
@@ -147,7 +151,8 @@ def generate_recovery_scenario(seed: int) -> RecoveryScenario:
     rng = random.Random(seed)  # noqa: S311  (seeded for reproducibility)
     first = rng.choices((RequestedAction.UPGRADE, RequestedAction.REJECTION, RequestedAction.RESTART), (7, 2, 1))[0]
     actions = (first, *(rng.choice(_FOLLOW_UP_ACTIONS) if first is RequestedAction.UPGRADE else ()))
-    rejects, no_faults = first is RequestedAction.REJECTION, rng.random() < 1 / 10
+    rejects = first is RequestedAction.REJECTION
+    no_faults = rng.random() < 1 / 10
     shape = rng.choice(_ROLLING if rejects else _SMALL)
     nodes = tuple(ScenarioNode(roles, "zone-a", rng.choice((2.0, 4.0, 8.0))) for roles in shape)
     names = [f"node-{at}" for at in range(1, len(nodes) + 1)]
@@ -212,7 +217,8 @@ def _generate_triggered_faults(
 
     The latter accompanies manual node starts, because operators often start nodes when Shardlift has died.
     """
-    task, step = rng.choice(tasks), rng.choice(_STEPS)
+    task = rng.choice(tasks)
+    step = rng.choice(_STEPS)
     after, points_max = rng.choices(
         ((f"{task} {step}", 8), (f"{task} begins", 3), (f"{task} ends", 3), ("request", 3), ("host.free", 2)),
         (16, 2, 2, 1, 1),

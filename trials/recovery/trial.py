@@ -78,7 +78,8 @@ class RecoveryTrial(TriggeredFaultTrial):
         return f"{self.invariants.action} {event.order}"
 
     async def _apply_fault(self, fault: ScenarioFault) -> None:
-        task_id, world = self.invariants.task_id, self.world
+        task_id = self.invariants.task_id
+        world = self.world
         world.advance()
         self._active_faults += 1
         if fault.kind == "abort":
@@ -123,7 +124,8 @@ class RecoveryTrial(TriggeredFaultTrial):
 
         A request that needs rollback data is sent only once if there is none, and must be refused.
         """
-        invariants, before = self.invariants, self.invariants.task_id
+        invariants = self.invariants
+        before = self.invariants.task_id
         if action is RequestedAction.UPGRADE and invariants.kept is not None:
             return
         for _ in range(_TRIES_MAX):
@@ -138,7 +140,8 @@ class RecoveryTrial(TriggeredFaultTrial):
 
     async def _request_action(self, action: RequestedAction) -> bool:
         """Send one request and return whether it was accepted."""
-        scenario, task_id = self.scenario, self.invariants.task_id
+        scenario = self.scenario
+        task_id = self.invariants.task_id
         policy = Policy(canary=scenario.canary, downtime=not scenario.canary)
         strategy = scenario.strategy if scenario.canary else None
         upgrade = UpgradeRequest(self.cluster.id, scenario.target.id, strategy=strategy, policy=policy)
@@ -158,7 +161,9 @@ class RecoveryTrial(TriggeredFaultTrial):
 
     async def _drive_to_completion(self, service: Service) -> None:
         """Act as the operator until the latest task succeeds, or is aborted and leaves a working cluster."""
-        invariants, failures, used = self.invariants, 0, self.invariants.status is not TaskStatus.RUNNING
+        invariants = self.invariants
+        failures = 0
+        used = self.invariants.status is not TaskStatus.RUNNING
         while self._should_continue and invariants.status is not TaskStatus.SUCCESS:
             if invariants.status is TaskStatus.RUNNING:
                 if self.scenario.canary or invariants.query_first_row("SELECT 1 FROM task WHERE paused"):
@@ -191,7 +196,8 @@ class RecoveryTrial(TriggeredFaultTrial):
 
     async def _retry_or_roll_back(self, task: Task, failures: int) -> None:
         """Retry a failed task or roll back. The operator also tries a rollback after every third failure."""
-        invariants, scenario = self.invariants, self.scenario
+        invariants = self.invariants
+        scenario = self.scenario
         self.retries += 1
         self._handle_failure(f"the {invariants.action}", task.fail_message or "")
         if not task.aborting and not any(row.status is StepStatus.FAILED for row in task.steps):

@@ -75,7 +75,8 @@ class KeyService:
     @needs_permission(Permission.MANAGE_PROJECTS)
     async def create_project(self, name: str) -> Credentials:
         """Atomically create a project and its first access key."""
-        project_id, new = uuid.uuid4().hex, _generate_secrets()
+        project_id = uuid.uuid4().hex
+        new = _generate_secrets()
         set_audit_action("project.create", project_id=project_id, subject=name)
         await self._store.add(project_id, new, "", self._clock.now(), project_name=name)
         return _build_credentials(project_id, name, new)
@@ -86,7 +87,8 @@ class KeyService:
 
         `stage` is called with the credentials inside the transaction, before the commit.
         """
-        project_id, new = uuid.uuid4().hex, _generate_secrets()
+        project_id = uuid.uuid4().hex
+        new = _generate_secrets()
         credentials = _build_credentials(project_id, name, new)
         if await self._store.add_first_project(project_id, name, new, self._clock.now(), lambda: stage(credentials)):
             set_audit_action("project.create", project_id=project_id, subject=name)
@@ -202,7 +204,8 @@ class KeyService:
 
         If the secret cannot be decrypted, log an error and return None.
         """
-        mark, now_s = self._store.database.get_change_counter(), self._clock.elapsed_s()
+        mark = self._store.database.get_change_counter()
+        now_s = self._clock.elapsed_s()
         cached = None if fresh else self._key_cache.get(ak, mark, now_s)
         if cached is None:
             try:
@@ -218,7 +221,9 @@ class KeyService:
     async def find_by_token(self, token: str) -> Key | None:
         """Return the key that a token belongs to, without its secret, or None if the token is invalid."""
         digest = hashlib.sha256(token.encode()).hexdigest()
-        mark, now_s, now = self._store.database.get_change_counter(), self._clock.elapsed_s(), self._clock.now()
+        mark = self._store.database.get_change_counter()
+        now_s = self._clock.elapsed_s()
+        now = self._clock.now()
         cached = self._token_cache.get(digest, mark, now_s)
         if cached is None:
             cached = await self._store.find_by_token(token, now)

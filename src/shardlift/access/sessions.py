@@ -24,7 +24,8 @@ _SESSION_TTL_S = 12 * 3600
 _RENEW_INTERVAL_S = 3600
 _GUEST_KINDS = ("share", "wall", "guest", "screen")
 _SESSION_KINDS = {"link": "session", "share": "guest", "wall": "screen"}  # session kind by link kind
-_ROWS_PER_USER, _ROWS_PER_LINK = 1000, 500
+_ROWS_PER_USER = 1000
+_ROWS_PER_LINK = 500
 _GUEST_PREFIX = "guest of "
 _FULL_NAME_MAX, _NAME_MAX, _KEY_PREFIX_LENGTH = 64, 40, 8  # a guest's name fits the link creator's name and key prefix
 
@@ -198,7 +199,8 @@ class SessionService:
     @needs_permission(Permission.SIGN_IN)
     async def find_users(self, tokens: Collection[str]) -> dict[str, SessionUser]:
         """Map session tokens to their users, and extend wall display sessions to a week from now."""
-        now, by_digest = self._clock.now(), {hash_token(token): token for token in tokens}
+        now = self._clock.now()
+        by_digest = {hash_token(token): token for token in tokens}
         rows = [row for row in await self._store.find_all(by_digest, now) if row.kind in _SESSION_KINDS.values()]
         for row in rows:
             if row.kind == "screen" and (row.until - now).total_seconds() < SHARED_LINK_TTL_S - _RENEW_INTERVAL_S:
@@ -208,7 +210,8 @@ class SessionService:
     @needs_permission(Permission.SHARE)
     async def list_shared_links(self, person: SessionUser) -> list[SharedLink]:
         """Return the shared links that the user can revoke, newest first."""
-        now, by_link = self._clock.now(), defaultdict(list)
+        now = self._clock.now()
+        by_link = defaultdict(list)
         for row in await self._store.list_by_kind(_GUEST_KINDS, _build_creator_filter(person), now):
             by_link[row.link_sha256 or row.token_sha256].append(row)
         links = [_build_shared_link(digest, rows) for digest, rows in by_link.items()]
@@ -227,7 +230,8 @@ class SessionService:
         await self._store.remove(hash_token(token))
 
     async def _issue_token(self, user: SessionUser, kind: str, valid_s: float, link_sha256: str = "") -> str:
-        token, now = secrets.token_urlsafe(32), self._clock.now()
+        token = secrets.token_urlsafe(32)
+        now = self._clock.now()
         until = now + timedelta(seconds=valid_s)
         name = user.name[:_FULL_NAME_MAX]
         row = SessionRow(hash_token(token), kind, user.project_id, int(user.role), name, user.key, until)
@@ -249,5 +253,6 @@ def _build_creator_filter(user: SessionUser) -> SessionOwner | None:
 
 def _build_shared_link(digest: str, rows: list[SessionRow]) -> SharedLink:
     link = next((row for row in rows if row.kind in _SESSION_KINDS), None)
-    by, wall = _build_user(rows[0]).name.removeprefix(_GUEST_PREFIX), rows[0].kind in {"wall", "screen"}
+    by = _build_user(rows[0]).name.removeprefix(_GUEST_PREFIX)
+    wall = rows[0].kind in {"wall", "screen"}
     return SharedLink(digest, by, wall, link.until if link else None, len(rows) - (link is not None))

@@ -79,7 +79,8 @@ async def send_apprise_notification(receivers: tuple[Apprise, ...], content: Map
 
     A partial failure is only logged, because a retry would send duplicates to the receivers that accepted it.
     """
-    title, kind = f"Shardlift: {content['cluster']}: {content['event']}", _TYPES.get(content["event"], "warning")
+    title = f"Shardlift: {content['cluster']}: {content['event']}"
+    kind = _TYPES.get(content["event"], "warning")
     # The threads always finish, because Apprise times out each request after a few seconds.
     calls = [
         asyncio.to_thread(receiver.notify, content["text"], title=title, notify_type=kind, body_format="text")

@@ -30,7 +30,8 @@ from shardlift.store.audit_export import AuditExportBatch, AuditExportStore
 from shardlift.text.quoting import command
 
 _POLL_INTERVAL_S = 1.0
-_BACKOFF_S, _MAX_BACKOFF_S = 5, 300
+_BACKOFF_S = 5
+_MAX_BACKOFF_S = 300
 _TIMEOUT_S = 10.0
 _CLOSE_TIMEOUT_S = 2.0
 _SYSLOG_PORT = 514
@@ -130,7 +131,8 @@ def _append_to_file(path: Path, text: bytes) -> None:
 
 def _send_to_syslog(address: str, records: tuple[AuditRow, ...]) -> None:
     """Send each record as an RFC 5424 syslog message. TCP uses octet-counting framing (RFC 6587)."""
-    url, host = urlsplit(address), socket.gethostname()
+    url = urlsplit(address)
+    host = socket.gethostname()
     messages = [
         f"<{_PRIORITY}>1 {row.as_dict()['at']} {host} shardlift - audit "
         f"- {serialize_audit_record(row.as_dict())}".encode()

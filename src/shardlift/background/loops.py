@@ -118,7 +118,8 @@ async def _take_over_routes(service: Service) -> None:
 
 async def _prune_task_history(service: Service) -> None:
     """Delete old tasks every hour, if a retention period is configured."""
-    database, days = service.store.database, service.settings.task_days
+    database = service.store.database
+    days = service.settings.task_days
     while days:
         if count := await prune_history(database, service.clock.now() - timedelta(days=days)):
             _log.info("old tasks deleted", tasks=count, days=days)

@@ -36,7 +36,8 @@ from shardlift.text.quoting import command
 _POLL_INTERVAL_S = 15.0
 _STALL_THRESHOLD = timedelta(minutes=30)
 _MAX_EVENT_AGE = timedelta(hours=1)  # skips old tasks when notifications are first enabled
-_BACKOFF_S, _MAX_BACKOFF_S = 10, 3600
+_BACKOFF_S = 10
+_MAX_BACKOFF_S = 3600
 _RETRY_PERIOD = timedelta(days=1)
 _RETENTION = timedelta(days=90)
 _TIMEOUT_S = 20.0
@@ -211,8 +212,10 @@ def _read_signing_secret(file: str) -> bytes:
 
 
 def _send_email(settings: Settings, content: Mapping[str, Any]) -> None:
-    server, context = urlsplit(settings.smtp_url), create_client_tls_context(settings)
-    user, host = unquote(server.username or ""), server.hostname or "localhost"
+    server = urlsplit(settings.smtp_url)
+    context = create_client_tls_context(settings)
+    user = unquote(server.username or "")
+    host = server.hostname or "localhost"
     to = sorted(settings.get_names("notify_mail"))
     mail = EmailMessage()
     mail["Subject"] = f"Shardlift: {content['cluster']}: {content['event']}"

@@ -81,13 +81,15 @@ class ComparisonTracker:
 
         Generated queries guess at syntax and at how to call a stored object, so a rejected guess is not counted.
         """
-        query, rejected = case.query, any(run.known and run.error for run in case.old.runs)
+        query = case.query
+        rejected = any(run.known and run.error for run in case.old.runs)
         guessed = query.origin is Origin.MADE and (not query.objects or query.objects[0] in self.if_unused)
         if not (rejected and guessed):
             self.add_not_compared(query, reason)
 
     def _add_compared(self, case: ComparisonCase) -> None:
-        query, counts = case.query, self._counts[case.query.source]
+        query = case.query
+        counts = self._counts[case.query.source]
         self.compared[query.origin] += 1
         counts["compared"] += 1
         counts["different"] += any(one.change.alters_results and not one.is_score_change for one in case.seen)

@@ -80,7 +80,8 @@ def _normalize_range(clause: Mapping[str, Any]) -> dict[str, Any]:
     def convert_bounds(bounds: dict[str, Any]) -> dict[str, Any]:
         rest = dict(bounds)
         for old, flag, new in (("from", "include_lower", "gt"), ("to", "include_upper", "lt")):
-            value, includes = rest.pop(old, None), rest.pop(flag, True)
+            value = rest.pop(old, None)
+            includes = rest.pop(flag, True)
             rest |= {} if value is None else {f"{new}e" if includes else new: value}
         return rest
 

@@ -18,9 +18,11 @@ from shardlift.model.comparison import Change, Query
 from shardlift.text.formatting import pluralize
 
 _ROUNDING = 1e-5  # scores are 32-bit floats, and a sum depends on the order of addition
-_SCORE_TOLERANCE, _ESTIMATE_TOLERANCE = 0.02, 0.1
+_SCORE_TOLERANCE = 0.02
+_ESTIMATE_TOLERANCE = 0.1
 _ESTIMATES = ("percentiles", "percentile_ranks", "cardinality", "median_absolute_deviation", "boxplot")
-_SLOWER_FACTOR, _SLOWER_MS = 10, 250
+_SLOWER_FACTOR = 10
+_SLOWER_MS = 250
 _SHOWN = 5
 _CONTENT = frozenset(Change) - {Change.FAILS, Change.WRITE, Change.WARNING}
 _RANKING = frozenset({Change.ORDER, Change.SCORES})
@@ -84,7 +86,8 @@ def compare_results(query: Query, old: VersionResults, new: VersionResults) -> l
 
     The old results must satisfy `has_baseline`.
     """
-    first, known = old.runs[0], [one for one in new.runs if one.known]
+    first = old.runs[0]
+    known = [one for one in new.runs if one.known]
     noise = {seen.change for again in old.runs[1:] for seen in _compare_runs(query, first, again)}
     if query.volatile or noise & {Change.TOTAL, Change.MATCHES}:
         noise |= _CONTENT
@@ -121,7 +124,8 @@ def _compare_pipeline_output(old: Sequence[QueryResult], new: QueryResult) -> It
 
 
 def _build_value_difference(change: Change, name: str, before: Any, after: Any, kind: str = "") -> QueryDifference:
-    old, new = describe_value(before), describe_value(after)
+    old = describe_value(before)
+    new = describe_value(after)
     values = _format_json(before), "nothing" if after is _MISSING else _format_json(after)
     return QueryDifference(
         change, f"{name}: {old}", f"{name}: {'a different value' if old == new else new}", values, kind=kind
@@ -133,7 +137,8 @@ def detect_slowdown(old: VersionResults, new: VersionResults, usual_factor: floa
 
     `usual_factor` is the slowdown of most queries. It raises the threshold on a busy host.
     """
-    before, after = old.fastest_ms, new.fastest_ms
+    before = old.fastest_ms
+    after = new.fastest_ms
     if before is not None and new.runs and not any(one.known or one.error or one.too_large for one in new.runs):
         return QueryDifference(Change.SLOWER, f"{before:,} ms", "timed out in the sandbox")
     if before is None or after is None or after - before < _SLOWER_MS * max(usual_factor, 1):
@@ -242,7 +247,8 @@ def _has_same_order(old: Sequence[SearchHit], new: Sequence[SearchHit], *, skips
 
 def _compare_response_part(query: Query, name: str, old: Any, new: Any) -> Iterator[QueryDifference]:
     if name == "tokens":
-        before, after = _extract_tokens(old), _extract_tokens(new)
+        before = _extract_tokens(old)
+        after = _extract_tokens(new)
         if before != after:
             values = (
                 _format_json([one for one in before if one not in after]),

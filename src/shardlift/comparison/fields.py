@@ -58,7 +58,8 @@ def collect_mapping_names(mappings: Mapping[str, Any]) -> set[str]:
 
 def select_representative_fields(fields: Iterable[Field], sources: list[Mapping[str, Any]]) -> list[Field]:
     """Select a few fields for each distinct set of mapping parameters, preferring fields that have values."""
-    seen, ranked = Counter[str](), []
+    seen = Counter[str]()
+    ranked = []
     for one in sorted(fields, key=lambda field: not field.extract_values(sources)):
         seen[kind := one.kind] += 1
         if seen[kind] <= _SAME_KIND_MAX:
@@ -68,7 +69,8 @@ def select_representative_fields(fields: Iterable[Field], sources: list[Mapping[
 
 def _iter_fields(node: Mapping[str, Any], prefix: str, nested: str) -> Iterator[Field]:
     for name, mapping in node.get("properties", {}).items():
-        path, kind = prefix + name, mapping.get("type", "object")
+        path = prefix + name
+        kind = mapping.get("type", "object")
         if kind in _CONTAINERS:
             yield from _iter_fields(mapping, f"{path}.", path if kind == "nested" else nested)
             continue

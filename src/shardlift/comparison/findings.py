@@ -15,7 +15,9 @@ from shardlift.comparison.shapes import HIDDEN, extract_query_shape, format_quer
 from shardlift.model.comparison import Change, Difference, Example, Query, Source
 from shardlift.text.formatting import format_names
 
-_NAMES_MAX, _LINES_MAX, _REQUEST_MAX = 20, 1000, 2000
+_NAMES_MAX = 20
+_LINES_MAX = 1000
+_REQUEST_MAX = 2000
 _COMMON_MIN = 3  # the number of queries that must share a score factor for it to be reported
 _COMPLEMENT = re.compile(r'"(?:regexp|include|exclude)": [^}]{0,200}~|/[^/"]{0,200}~[^/"]{1,200}/')
 _BRACKETED_WORD = re.compile(r"\[(\w{1,40})\]")
@@ -76,7 +78,8 @@ def build_findings(
 
 
 def _identify_cause(query: Query, seen: QueryDifference, names: Collection[str]) -> _Cause:
-    change, text = seen.change, json.dumps([query.body, query.params]) + query.scripts
+    change = seen.change
+    text = json.dumps([query.body, query.params]) + query.scripts
     if seen.said:
         of_date = change is Change.WRITE and "could not be parsed at index" in seen.said
         remedy = (_DATE_PROCESSOR_REMEDY if query.is_pipeline_simulation else _DATE_REMEDY) * bool(

@@ -25,7 +25,10 @@ _LabeledBodies = Iterator[tuple[str, Body]]
 
 MATCH = "match"
 _ANALYZER = "index.analysis.analyzer."
-_WRITTEN_MAX, _TEXTS_MAX, _PLACES_MAX, _NEIGHBORS = 10, 5, 2, 5
+_WRITTEN_MAX = 10
+_TEXTS_MAX = 5
+_PLACES_MAX = 2
+_NEIGHBORS = 5
 _TERM_MAX, _TEXT_MAX = 100, 1000  # characters
 _DISTINCT_FOR_PERCENTILES = 30  # with fewer distinct values, a percentile estimate jumps between them
 _MIN_SCORE_FRACTION = 0.75
@@ -45,7 +48,8 @@ class Coverage:
         self._places = defaultdict[tuple[object, ...], set[tuple[str, str]]](set)
 
     def admit_query(self, query: Query, *kind: object) -> bool:
-        places, place = self._places[query.label, *kind], (query.indices[0], query.field)
+        places = self._places[query.label, *kind]
+        place = (query.indices[0], query.field)
         if len(places) < _PLACES_MAX:
             places.add(place)
         return place in places
@@ -158,7 +162,8 @@ def _generate_index_queries(fields: Sequence[Field], sources: Sequence[Mapping[s
 def _generate_text_queries(path: str, values: Sequence[Any]) -> _LabeledBodies:
     if not (words := _extract_words(values)):
         return
-    common, rare = words[0], words[len(words) // 2]
+    common = words[0]
+    rare = words[len(words) // 2]
     both = f"{common} {rare}"
     phrase = " ".join(next(str(one) for one in values if _extract_words([one]))[:_TERM_MAX].split()[:2])
     match = {"match": {path: both}}
@@ -205,7 +210,8 @@ def _generate_keyword_queries(path: str, values: Sequence[Any]) -> _LabeledBodie
     if not (terms := _extract_terms(values)):
         return
     term = str(terms[0])
-    start, pattern = term[: max(1, len(term) // 2)], _RESERVED.sub(r"\\\g<0>", term)
+    start = term[: max(1, len(term) // 2)]
+    pattern = _RESERVED.sub(r"\\\g<0>", term)
     yield "term without case", _build_search({"term": {path: {"value": term.swapcase(), "case_insensitive": True}}})
     yield "prefix", _build_search({"prefix": {path: start}})
     yield "wildcard", _build_search({"wildcard": {path: f"*{start.strip('*?')}*"}})
@@ -221,7 +227,9 @@ def _generate_numeric_queries(path: str, values: Sequence[Any]) -> _LabeledBodie
     numbers = sorted({one for one in values if type(one) in {int, float} and math.isfinite(one)})
     if not numbers:
         return
-    low, middle, high = numbers[0], numbers[len(numbers) // 2], numbers[-1]
+    low = numbers[0]
+    middle = numbers[len(numbers) // 2]
+    high = numbers[-1]
     yield "range", _build_search({"range": {path: {"gte": low, "lt": middle}}})
     yield "range with from and to", _build_search({"range": {path: {"from": middle, "to": high}}})
     yield (

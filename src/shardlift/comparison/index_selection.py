@@ -19,11 +19,16 @@ from shardlift.planning.advice.system_indices import is_system_index
 from shardlift.text.formatting import format_size
 
 MIB = 1 << 20
-SAMPLE_BYTES, SAMPLE_DOCUMENTS = 64 * MIB, 20_000
+SAMPLE_BYTES = 64 * MIB
+SAMPLE_DOCUMENTS = 20_000
 """The maximum size of the sample taken from one index."""
-INDICES_MAX, _SHARDS_MAX, _DATA_MAX = 40, 200, 5 << 30
+INDICES_MAX = 40
+_SHARDS_MAX = 200
+_DATA_MAX = 5 << 30
 _PACKAGE_BYTES = 3 << 30  # the vendor's package plus its extracted files
-_HEAP_MIN_MIB, _HEAP_MAX_MIB, _MEMORY_PER_HEAP = 512, 1024, 3
+_HEAP_MIN_MIB = 512
+_HEAP_MAX_MIB = 1024
+_MEMORY_PER_HEAP = 3
 _RESERVED_DISK_FRACTION = (
     0.02  # fraction of the disk; on the node's data disk, this is added to the low watermark's reserve
 )
@@ -194,7 +199,8 @@ def select_indices(
             room -= min(sizes[name], SAMPLE_BYTES)
         else:
             left_out[name] = "the size budget is used up"
-    whole, shards = set(), _SHARDS_MAX
+    whole = set()
+    shards = _SHARDS_MAX
     primaries = {one.name: one.primaries for one in seen.indices}
     unknown = {copy.index for copy in seen.shards if copy.primary and copy.size_bytes is None}
     for name in sorted((seen.backups.keys() & chosen) - unknown, key=sizes.__getitem__):

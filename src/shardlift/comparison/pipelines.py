@@ -19,7 +19,8 @@ TRIAL_PARAMS = {
         f"docs.processor_results.{one}" for one in ("status", "doc._index", "error.type", "ignored_error.error.type")
     ),
 }
-_DOCUMENTS_MAX, _BYTES_MAX = 100, 256 << 10
+_DOCUMENTS_MAX = 100
+_BYTES_MAX = 256 << 10
 _WRITE_ONLY = frozenset({"set", "append", "remove"})
 _READ_IN_SCRIPT = re.compile(r"ctx\??(?:\.|\[['\"])([A-Za-z@]\w{0,200})\b(?!['\"\] ]{0,3}=[^=])")
 

@@ -26,7 +26,9 @@ _CALENDAR = {
     for name in names.split()
 }
 _WORD = re.compile(r"\w+")
-_TEXT_MAX, _PATTERN_MAX, _RUNS_MAX = 1000, 30, 5
+_TEXT_MAX = 1000
+_PATTERN_MAX = 30
+_RUNS_MAX = 5
 # These words are so common in engine messages that they reveal nothing about a document that contains them.
 _COMMON_WORDS = frozenset({
     "a", "an", "and", "at", "be", "by", "can", "date", "failed", "field", "for", "format", "in", "is", "it", "no",

@@ -114,7 +114,8 @@ def build_match_summary_query(query: Query, result: QueryResult) -> Query | None
 
     Return None if the result already contains every hit, or if the matches cannot be aggregated.
     """
-    body, params = query.body, {key: one for key, one in query.params.items() if key not in {"size", "from", "sort"}}
+    body = query.body
+    params = {key: one for key, one in query.params.items() if key not in {"size", "from", "sort"}}
     limited = "terminate_after" in body or "terminate_after" in params or "knn" in body
     if not result.is_successful or result.has_all_hits or query.volatile or limited or query.endpoint != ("_search",):
         return None
@@ -135,7 +136,8 @@ def parse_match_summary(result: QueryResult) -> tuple[int, float] | None:
 
 def parse_query_result(query: Query, reply: Reply) -> QueryResult:
     """Extract the comparable parts of a response."""
-    body, warnings = reply.body, frozenset(reply.warnings)
+    body = reply.body
+    warnings = frozenset(reply.warnings)
     if not reply.status or not isinstance(body, dict) or body.get("timed_out"):
         return QueryResult(known=False, too_large=reply.too_large)
     accepted = reply.status < HTTPStatus.MULTIPLE_CHOICES or (query.is_write and reply.status == HTTPStatus.CONFLICT)

@@ -51,7 +51,9 @@ class QueryRouter:
 
     def choose_aliases(self, queries: Iterable[Query]) -> list[str]:
         """Return the filtered aliases that these queries use, and a few others of each shape."""
-        used, shapes, chosen = {name for one in queries for name in one.indices}, Counter[str](), []
+        used = {name for one in queries for name in one.indices}
+        shapes = Counter[str]()
+        chosen = []
         for alias, members in self.filters.items():
             key = compute_shape_key(
                 replace(self._build_filter_query(next(filter(None, members.values()))), indices=tuple(members))

@@ -12,7 +12,9 @@ from shardlift.model.comparison import Query
 HIDDEN = "?"
 _TEXT_MAX = 1000
 # Placeholders for application-defined keys in a path.
-_FIELD, _AGGREGATION, _LABEL = "<field>", "<aggregation>", "<label>"
+_FIELD = "<field>"
+_AGGREGATION = "<aggregation>"
+_LABEL = "<label>"
 _AGGREGATIONS = frozenset({"aggs", "aggregations", "sources", "suggest"})
 _DATA = frozenset({
     "params", "document", "documents", "doc", "docs", "like", "unlike", "meta", "after", "contexts", "ext", "pipeline",

@@ -53,7 +53,8 @@ def get_manual_text(known: dict[str, str], page: str) -> str:
 
 def parse_headings(text: str) -> list[tuple[int, int, str]]:
     """Return the line number, level and title of each Markdown heading, ignoring code blocks."""
-    found, code = [], False
+    found = []
+    code = False
     for number, line in enumerate(text.splitlines()):
         code ^= line.lstrip().startswith("```")
         match = None if code else _HEADING.match(line)

@@ -216,7 +216,8 @@ def impersonate_owner(state_dir: Path) -> Iterator[None]:
     if owner is None:
         yield
         return
-    groups, gid = os.getgroups(), os.getegid()
+    groups = os.getgroups()
+    gid = os.getegid()
     os.setgroups([owner.st_gid])
     os.setegid(owner.st_gid)
     os.seteuid(owner.st_uid)

@@ -73,10 +73,12 @@ class CssClient:
     async def follow_upgrade(self, cluster_id: str, echo: Callable[[str], None], *, timeout_s: float) -> str:
         """Report progress and per-node durations until the latest upgrade ends, then return its status."""
         since_s = time.monotonic()
-        end_s, reported = since_s + timeout_s, set[str]()
+        end_s = since_s + timeout_s
+        reported = set[str]()
         while time.monotonic() < end_s:
             task = (await self._send_request("GET", f"{cluster_id}/upgrade/detail"))["detailList"][0]
-            total, done = task["totalNodes"].split(","), list(filter(None, task["completedNodes"].split(",")))
+            total = task["totalNodes"].split(",")
+            done = list(filter(None, task["completedNodes"].split(",")))
             for number, node in enumerate(done, 1):
                 if node not in reported:
                     reported.add(node)
@@ -96,8 +98,10 @@ class CssClient:
         raise CssError(f"the upgrade is still RUNNING after {timeout_s:.0f} s")
 
     async def _send_request(self, method: str, path: str, body: Mapping[str, object] | None = None) -> dict[str, Any]:
-        url, content = self._base + path, b"" if body is None else json.dumps(body).encode()
-        who, headers = self._credentials, {"Content-Type": "application/json"}
+        url = self._base + path
+        content = b"" if body is None else json.dumps(body).encode()
+        who = self._credentials
+        headers = {"Content-Type": "application/json"}
         signed = sign_request(method, url, ak=who.ak, sk=who.sk, now=datetime.now(UTC), headers=headers, body=content)
         try:
             response = await self._http.request(method, url, content=content, headers=signed)

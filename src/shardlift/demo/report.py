@@ -85,7 +85,8 @@ def _list_client_problems(results: LoadTestResult[str]) -> list[str]:
 
 
 def _list_client_metrics(results: LoadTestResult[str]) -> list[tuple[str, str, object]]:
-    writes, searches = results.probe.writes, results.probe.searches
+    writes = results.probe.writes
+    searches = results.probe.searches
     both = (writes, searches)
     return [
         ("requests", "client requests", sum(tally.sent for tally in both)),

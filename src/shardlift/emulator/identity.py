@@ -16,7 +16,8 @@ from shardlift.server.auth.callers import read_body
 from shardlift.server.bodies import parse_css_body
 from shardlift.server.errors import UNAUTHENTICATED, ApiError
 
-TOKENS_PATH, TOKEN_OPERATION = "/v3/auth/tokens", "create_token"
+TOKENS_PATH = "/v3/auth/tokens"
+TOKEN_OPERATION = "create_token"  # noqa: S105  (an operation ID)
 _TOKEN_TTL = timedelta(hours=24)
 _USER_PATH = ("auth", "identity", "password", "user")
 
@@ -56,7 +57,8 @@ async def create_token(request: Request) -> JSONResponse:
     if account is None or not secrets.compare_digest(given, f"{account.user}\n{account.password}".encode()):
         message = "The username or password is incorrect."
         raise ApiError(UNAUTHENTICATED, message, {"error": {"code": 401, "title": "Unauthorized", "message": message}})
-    now, domain = datetime.now(UTC), {"id": account.project_id, "name": sign_in.domain}
+    now = datetime.now(UTC)
+    domain = {"id": account.project_id, "name": sign_in.domain}
     region = sign_in.project.partition("_")[0]  # a project's name is, or starts with, its region
     paths = {"identity": "v3", "css": f"v1.0/{account.project_id}"}
     token = {

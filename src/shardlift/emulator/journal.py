@@ -73,7 +73,9 @@ class JournalMiddleware:
         if scope["type"] != "http" or not scope["path"].startswith(("/v1", "/v2", "/v3")):
             await self._app(scope, receive, send)
             return
-        body, content, is_sign_in = ReplayableBody(receive), b"", scope["path"] == TOKENS_PATH
+        body = ReplayableBody(receive)
+        content = b""
+        is_sign_in = scope["path"] == TOKENS_PATH
         request = Request(scope, body)
         with suppress(ApiError, ClientDisconnect):  # the route will hit the same error
             content = await read_body(request)

@@ -44,7 +44,8 @@ def _css_emulator(request: pytest.FixtureRequest) -> Iterator[Emulator]:
 
     markers = reversed(list(request.node.iter_markers(_MARKER)))  # a test's marker overrides its module's
     options = {name: value for marker in markers for name, value in marker.kwargs.items()}
-    running, key = _running.setdefault(request.config, {}), repr(sorted(options.items()))
+    running = _running.setdefault(request.config, {})
+    key = repr(sorted(options.items()))
     variables = {name: value for name, value in os.environ.items() if name.upper().startswith("SHARDLIFT_")}
     variables = {name: value for name, value in variables.items() if name not in _IGNORED_VARIABLES}
     if key in running and running[key].variables != variables:

@@ -147,7 +147,9 @@ class Emulation:
 
     async def prepare_cluster(self, credentials: Credentials, home: Path | None = None) -> ConnectionDetails:
         """Create the cluster, or reuse the one from an earlier run in this state directory. Raises UsageError."""
-        service, options, project_id = self._service, self._options, credentials.project_id
+        service = self._service
+        options = self._options
+        project_id = credentials.project_id
         image = await self._add_custom_images()
         cluster = await _find_existing_cluster(service, project_id) or await service.create_cluster(
             CreateClusterRequest(
@@ -183,7 +185,8 @@ class Emulation:
 
     async def ensure_patch_image(self, cluster: Cluster) -> None:
         """Add a newer image of a simulated cluster's version to the catalog, unless one exists."""
-        service, backend = self._service, self._service.backend
+        service = self._service
+        backend = self._service.backend
         if get_cluster_type(cluster.driver).real or any(node.image_id != cluster.image_id for node in cluster.nodes):
             return  # a cluster with mixed images must finish its upgrade first
         async with self._lock:
@@ -217,7 +220,8 @@ class Emulation:
 
         An `engine:version` reference does not resolve to a custom image.
         """
-        backend, requested = self._service.backend, self._options.image
+        backend = self._service.backend
+        requested = self._options.image
         custom = parse_custom_images(self._options.images, backend.list_images())
         first = next((one for one in custom if requested in {one.id, one.display_name}), None) or backend.get_image(
             requested

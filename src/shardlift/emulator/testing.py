@@ -104,7 +104,8 @@ class Emulator:
         """Wait for a task to finish and return its native API document. Raises ShardliftError on timeout."""
         path = f"/api/v1/tasks/{urllib.parse.quote(task_id)}"
         deadline_s = time.monotonic() + timeout_s
-        task, remaining_s = self.call("GET", path), None
+        task = self.call("GET", path)
+        remaining_s = None
         while task["status"] == "RUNNING":
             if remaining_s == 0:  # the last request started after the deadline
                 raise ShardliftError(f"task {task_id} is still running after {timeout_s:.0f} s: {task['blocked_by']}")

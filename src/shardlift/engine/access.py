@@ -122,7 +122,9 @@ def fetch_certificate_chain(url: str) -> list[bytes]:
 
 def diagnose_connection_error(url: str, error: BaseException) -> UsageError:
     """Convert a connection failure to a UsageError with the likely cause and a remedy."""
-    parts, host_port, tried = urlsplit(url), format_host_port(url), format_url_with_port(url)
+    parts = urlsplit(url)
+    host_port = format_host_port(url)
+    tried = format_url_with_port(url)
     if isinstance(error, ssl.SSLCertVerificationError):
         return _make_certificate_error(url, error)
     if isinstance(error, ssl.SSLError):

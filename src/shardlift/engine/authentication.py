@@ -53,7 +53,8 @@ def parse_domains(body: Json) -> tuple[AuthenticationMethod, ...]:
     if "no handler found" in str(body.get("error")):
         return ()
     dynamic = body["config"]["dynamic"]
-    methods, backends = [], set()
+    methods = []
+    backends = set()
     for name, domain in _select_enabled_domains(dynamic.get("authc", {})):
         authenticator = _parse_type(domain.get("http_authenticator", {}), "noop")
         backend = _parse_type(domain.get("authentication_backend", {}), "internal")

@@ -56,7 +56,8 @@ class CallError(Exception):
 
     def __init__(self, reason: str, status: int | None = None, cause: Exception | None = None) -> None:
         super().__init__(reason)
-        self.status, self.cause = status, cause
+        self.status = status
+        self.cause = cause
 
 
 IDENTITY = Call("GET", "/_cluster/state/master_node", {"local": "true", "filter_path": "cluster_uuid"})
@@ -294,10 +295,8 @@ REMOVE_ARCHIVED = Call(
 
 def build_upgrade_mode_call(feature: str, *, on: bool) -> Call:
     """Build the request that sets upgrade mode for `ml` or `transform`. It returns once all jobs have paused."""
-    path, params = (
-        f"/_{feature}/set_upgrade_mode",
-        {"enabled": str(on).lower(), "timeout": f"{_UPGRADE_MODE_TIMEOUT_S}s"},
-    )
+    path = f"/_{feature}/set_upgrade_mode"
+    params = {"enabled": str(on).lower(), "timeout": f"{_UPGRADE_MODE_TIMEOUT_S}s"}
     return Call("POST", path, params, patience_s=_UPGRADE_MODE_TIMEOUT_S)
 
 

@@ -78,7 +78,8 @@ def _build_bulk_bodies(hits: list[dict[str, Any]]) -> Iterator[str]:
     body = ""
     for hit in hits:
         routing = {"routing": hit["_routing"]} if "_routing" in hit else {}
-        action, source = {"create": {"_id": hit["_id"], **routing}}, hit["_source"]
+        action = {"create": {"_id": hit["_id"], **routing}}
+        source = hit["_source"]
         lines = "".join(f"{json.dumps(line)}\n" for line in (action, source))
         if body and len(body) + len(lines) > _REQUEST_MAX:
             yield body

@@ -72,7 +72,8 @@ class RestObjects:
         aliases = {
             owner: {name: defined.get(owner, {}).get(name) for name in names} for owner, names in found.aliases.items()
         }
-        definitions, managed = dict(found.definitions), None
+        definitions = dict(found.definitions)
+        managed = None
         if engine is EngineKind.OPENSEARCH and (
             policies := await fetch_optional(ISM_POLICIES, parse_ism_policies, "ISM policies")
         ):
@@ -124,7 +125,8 @@ def parse_rejection_reason(body: Json) -> str:
 def parse_cluster_objects(state: Json) -> ClusterObjects:
     """Parse the objects in the cluster state metadata, which has alias names but no alias definitions."""
     metadata = state.get("metadata", {})
-    indices, streams = metadata.get("indices", {}), metadata.get("data_stream", {})
+    indices = metadata.get("indices", {})
+    streams = metadata.get("data_stream", {})
     aliases = {name: dict.fromkeys(entry["aliases"]) for name, entry in indices.items() if entry.get("aliases")}
     for alias, entry in streams.get("data_stream_aliases", {}).items():
         for stream in entry["data_streams"]:

@@ -15,7 +15,8 @@ from shardlift.engine.relay import Relay
 from shardlift.system.deadlines import active_timeout
 
 _CONCURRENCY = 20
-_HANDSHAKE_TIMEOUT_S, _TOTAL_TIMEOUT_S = 3.0, 10.0
+_HANDSHAKE_TIMEOUT_S = 3.0
+_TOTAL_TIMEOUT_S = 10.0
 
 
 async def fetch_expiry_dates(
@@ -59,7 +60,8 @@ async def _fetch_certificate(url: str, tls: ssl.SSLContext | None, relay: Relay 
 async def _perform_handshake(url: str, tls: ssl.SSLContext | None, relay: Relay | None) -> bytes:
     parts = urlsplit(url)
     loop = asyncio.get_running_loop()
-    host, port = parts.hostname or "", parts.port or 443
+    host = parts.hostname or ""
+    port = parts.port or 443
     if relay is None:
         connection, _ = await loop.create_connection(asyncio.Protocol, host, port, ssl=tls)
     else:

@@ -74,7 +74,8 @@ class RestIndices:
         """Wait for in-flight writes that were accepted before the write block reached all nodes."""
         clock = asyncio.get_running_loop().time
         deadline_s = clock() + _WRITES_TIMEOUT_S
-        pending, overdue = await self._fetch_write_tasks(name), False
+        pending = await self._fetch_write_tasks(name)
+        overdue = False
         while pending:
             if overdue:
                 raise EngineError(f"writes to {name} are still in progress")

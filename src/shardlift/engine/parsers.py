@@ -287,7 +287,8 @@ def parse_shard_copies(state: Json) -> tuple[ShardCopy, ...]:
 
 def _parse_shard_copy(index: str, shard: int, entry: Json, names: Mapping[str, str]) -> ShardCopy:
     state = CopyState(entry["state"])
-    node, target = entry.get("node"), entry.get("relocating_node")
+    node = entry.get("node")
+    target = entry.get("relocating_node")
     return ShardCopy(
         index=index,
         shard=shard,
@@ -554,7 +555,8 @@ def parse_reindex_task(body: Json) -> ReindexTask:
 def add_slice_progress(task: ReindexTask, body: Json) -> ReindexTask:
     """Add the progress of running slices to a reindex task, whose own status counts only finished slices."""
     slices = [one["status"] for one in body.get("tasks", ())]
-    copied, total = sum(map(_count_copied_documents, slices)), sum(one["total"] for one in slices)
+    copied = sum(map(_count_copied_documents, slices))
+    total = sum(one["total"] for one in slices)
     return replace(task, copied=task.copied + copied, total=task.total + total)
 
 

@@ -123,7 +123,8 @@ def count_idle_search_contexts(stats: Json) -> dict[str, int]:
     found = {}
     for node_id, node in stats.get("nodes", {}).items():
         search = node.get("indices", {}).get("search", {})
-        contexts, scrolls = search.get("open_contexts", 0), search.get("scroll_current", 0)
+        contexts = search.get("open_contexts", 0)
+        scrolls = search.get("scroll_current", 0)
         active = search.get("query_current", 0) + search.get("fetch_current", 0)
         points = search.get("point_in_time_current", max(0, contexts - scrolls - active))
         # OpenSearch keeps counting a point in time indefinitely if its index is deleted.

@@ -32,7 +32,8 @@ class RelayConnector(aiohttp.BaseConnector):
     async def _create_connection(
         self, req: aiohttp.ClientRequest, *_args: object, **_kwargs: object
     ) -> ResponseHandler:
-        host, port = req.url.host or "", req.url.port or 0
+        host = req.url.host or ""
+        port = req.url.port or 0
         tls, name = (self._tls, host) if req.is_ssl() else (None, None)
         connection = await self._relay(host, port)
         try:

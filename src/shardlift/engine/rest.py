@@ -366,7 +366,8 @@ class RestEngine(RestSnapshots, Engine):
 
     async def _identify_recreated_nodes(self, nodes: tuple[ObservedNode, ...]) -> bool:
         """Recognize nodes with both a new container ID and a new node ID by their URL. Return whether there are any."""
-        ids, present = self._transport.names.ids, {node.name for node in nodes}
+        ids = self._transport.names.ids
+        present = {node.name for node in nodes}
         unknown = {node.name: node.id for node in nodes if node.is_named_after_container and node.name not in ids}
         missing = [name for name in ids if unknown and name not in present and self._transport.has_endpoint(name)]
         reported = await asyncio.gather(*(_fetch_node_name(self._transport, name, _PING_TIMEOUT_S) for name in missing))

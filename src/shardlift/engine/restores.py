@@ -216,7 +216,8 @@ def parse_names(state: Json) -> dict[str, NameKind]:
 
     Elasticsearch lists data stream aliases alongside the data streams.
     """
-    metadata, found = state.get("metadata", {}), {}
+    metadata = state.get("metadata", {})
+    found = {}
     for name, index in metadata.get("indices", {}).items():
         found[name] = NameKind.CLOSED if index["state"] == "close" else NameKind.INDEX
         found |= dict.fromkeys(index.get("aliases", ()), NameKind.ALIAS)

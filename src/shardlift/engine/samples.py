@@ -14,8 +14,11 @@ from shardlift.errors import EngineError
 from shardlift.model.comparison import IndexMetadata, Origin, Query
 
 _NAMES_PER_REQUEST = 50
-_PAGE_MAX, _PAGE_BYTES, _FIRST_PAGE = 1000, 1 << 20, 10
-_SCROLL, _EXTRA_TIMEOUT_S = "5m", 60.0
+_PAGE_MAX = 1000
+_PAGE_BYTES = 1 << 20
+_FIRST_PAGE = 10
+_SCROLL = "5m"
+_EXTRA_TIMEOUT_S = 60.0
 _SOURCE = "source["
 
 SEARCHES = Call(

@@ -42,7 +42,8 @@ T = TypeVar("T")
 _EXTRA_TIMEOUT_S = 30.0
 _FAILED = frozenset({500})
 _NON_RETRYABLE_STATUSES = frozenset({400, 404, 409, 500})
-_PAGE_SIZE, _CONCURRENCY = 20, 4
+_PAGE_SIZE = 20
+_CONCURRENCY = 4
 _FINISHED = {SnapshotState.SUCCESS, SnapshotState.PARTIAL}
 _CLUSTER_UUID_KEY = "shardlift_cluster_uuid"
 _NEWER = re.compile(r"unknown field \[|requires (?:Elasticsearch|OpenSearch) version")
@@ -357,10 +358,8 @@ class RestSnapshots(ABC):
         if not isinstance(response, str):
             return response
         if response.startswith(("repository_", "snapshot_")):
-            message, remedy = (
-                f"{call.method} {call.path}: {response}",
-                _NEWER_REMEDY if _NEWER.search(response) else None,
-            )
+            message = f"{call.method} {call.path}: {response}"
+            remedy = _NEWER_REMEDY if _NEWER.search(response) else None
             raise EngineError(message, status=HTTPStatus.INTERNAL_SERVER_ERROR.value, remedy=remedy)
         return await self._fetch(call, read)
 
@@ -531,7 +530,8 @@ def parse_snapshot_details(body: Json, cluster_uuid: str | None) -> dict[str, Ob
 
 
 def _parse_snapshot(entry: Json, cluster_uuid: str | None) -> ObservedSnapshot:
-    state, shards = _parse_state(entry), entry.get("shards", {})
+    state = _parse_state(entry)
+    shards = entry.get("shards", {})
     source_uuid = (entry.get("metadata") or {}).get(_CLUSTER_UUID_KEY)
     return ObservedSnapshot(
         name=entry["snapshot"],

@@ -247,7 +247,8 @@ class _FailoverRequest:
 
     def _handle_failure(self, name: str, error: CallError) -> None:
         """Record a node's failure. Raises EngineError if retrying on another node would not help."""
-        reason, status = str(error), error.status
+        reason = str(error)
+        status = error.status
         if isinstance(error.cause, ResponseTooLargeError):
             raise EngineError(
                 f"{self._describe_request()}: {reason}",
@@ -366,7 +367,8 @@ def format_engine_error(info: object, fallback: object) -> str:
 
 
 def _format_cause(error: Mapping[str, object]) -> str:
-    kind, reason = error.get("type"), error.get("reason")
+    kind = error.get("type")
+    reason = error.get("reason")
     return f"{kind}: {reason}" if reason else str(kind)
 
 

@@ -126,7 +126,8 @@ class Executor:
 
         This happens before gates and maintenance windows are checked, and changes no settings.
         """
-        context, first = self._context, self._task.total[0]
+        context = self._context
+        first = self._task.total[0]
         if context.hosts.inspects:
             await self._run.undo_log.record_host_files()
         if (await context.journal.load_control_state(self._task.id)).aborting:
@@ -146,7 +147,8 @@ class Executor:
 
         If it was waiting for an unreachable cluster or host, that wait reason stays until all of them respond.
         """
-        journal, waits = self._context.journal, self._task.between_nodes
+        journal = self._context.journal
+        waits = self._task.between_nodes
         was_unreachable = not self._task.at_rest and waits is not None and waits.kind is WaitKind.OTHER
         if not was_unreachable:
             await journal.mark_active(self._task.id)
@@ -271,7 +273,8 @@ class Executor:
             raise error
 
     async def _run_step(self, plan: NodePlan, step: SubStep, *, resuming: bool) -> None:
-        context, task_id = self._context, self._task.id
+        context = self._context
+        task_id = self._task.id
         ctx = self._procedure.create_context(plan, step)
         await context.journal.start_step(task_id, plan.name, step, context.clock.now(), kept=ctx.inherited_progress)
         row = self._run.rows[plan.name, step]
@@ -336,7 +339,9 @@ class Executor:
         await self._end_step(node, step, StepStatus.FAILED, outcome)
 
     async def _end_step(self, node: str, step: SubStep, status: StepStatus, outcome: StepResult) -> None:
-        at, desc, evidence = self._context.clock.now(), outcome.desc, outcome.evidence
+        at = self._context.clock.now()
+        desc = outcome.desc
+        evidence = outcome.evidence
         await self._context.journal.end_step(
             self._task.id, node, step, status=status, desc=desc, evidence=evidence, at=at
         )

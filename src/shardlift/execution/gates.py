@@ -70,7 +70,8 @@ class NextNodeGate:
             raise AbortedError("an operator aborted the task")
         if control.paused:
             raise SuspendedError(make_pause_wait(self.task.id))
-        windows, now = control.policy.windows, self.context.clock.now()
+        windows = control.policy.windows
+        now = self.context.clock.now()
         if not is_window_open(windows, now):
             opens = get_next_window_start(windows, now)
             named = " or ".join(str(window) for window in windows)

@@ -92,7 +92,8 @@ class ClusterLoadBalancer:
                 self.journal.lease.check()
                 await self.journal.mark_change_restored(change.id, "the cluster no longer has a traffic hook")
             return ()
-        notes, members = [], {member.name for member in await self.engine.fetch_nodes()}
+        notes = []
+        members = {member.name for member in await self.engine.fetch_nodes()}
         for name in dict.fromkeys(change.ours for change in changes):
             node = next((one for one in self.cluster.nodes if one.name == name), None)
             if node is None or name not in members or not await self.engine.is_reachable(name):

@@ -47,7 +47,10 @@ async def fetch_host_reports(hosts: Hosts, cluster: Cluster, image: Image, inten
 
 async def prepare_task(context: ClusterContext, task: Task) -> None:
     """Prepare the hosts of a stored task, and evaluate `HOST_RULES`. Raises StepFailedError if any rule blocks."""
-    hosts, cluster, image, chosen = context.hosts, context.cluster, context.image, frozenset(task.total)
+    hosts = context.hosts
+    cluster = context.cluster
+    image = context.image
+    chosen = frozenset(task.total)
     moves = {node.name: node.host.name for node in task.plan.nodes if node.host}
     rehearse = task.to_prepare is Preparation.REHEARSE
     intent = Intent(task.kind, task.strategy, chosen, hosts=moves, policy=task.policy, rehearse=rehearse)
@@ -74,7 +77,8 @@ async def prepare_task(context: ClusterContext, task: Task) -> None:
 
 async def run_with_host_progress(context: ClusterContext, task: Task, work: Coroutine[Any, Any, T]) -> T:
     """Run host preparation work while reporting each host's activity on the task. Raises AbortedError."""
-    journal, activities = context.journal, Activities()
+    journal = context.journal
+    activities = Activities()
     reported: Wait | None = None
 
     async def report_progress() -> None:

@@ -39,7 +39,9 @@ class TaskFinisher:
         self.last = LastStep.from_task(run.context.journal, run.task)
 
     async def succeed(self) -> TaskStatus:
-        context, image, plan = self._context, self._context.image, self._task.plan
+        context = self._context
+        image = self._context.image
+        plan = self._task.plan
         zones = await self._run.retry(lambda: apply_final_zone_settings(self._run.undo_log, context.engine, plan))
         zones += await write_forced_zones(context, self._task)
         notes = (
@@ -68,10 +70,12 @@ class TaskFinisher:
     async def fail(self, stop: StopRun) -> TaskStatus:
         if self._task.policy.canary and (await self._context.journal.load_control_state(self._task.id)).rejected:
             return await self.start_rejection()
-        context, message = self._context, describe_failure(stop.node, stop.step, stop.step.title, stop.message)
+        context = self._context
+        message = describe_failure(stop.node, stop.step, stop.step.title, stop.message)
         recovery = await self._procedure.recover(stop)
         if recovery.rolls_back:
-            version, at = str(context.image.version), context.clock.now()
+            version = str(context.image.version)
+            at = context.clock.now()
             rollback = create_rollback_task(self._task, context.cluster, version, at, automatic=True)
             await RecoveryJournal.from_journal(context.journal).start_recovery(
                 rollback, "; ".join((message, *recovery.notes))
@@ -112,7 +116,8 @@ class TaskFinisher:
             # No node has started, so none of our settings are needed. An earlier run may have left some.
             await self._restore_cluster(timeout_s=0)
         await self._run.undo_log.resume_jobs()
-        journal, task_id = self._context.journal, self._task.id
+        journal = self._context.journal
+        task_id = self._task.id
         await journal.mark_idle(task_id, suspended.waits, pause=suspended.pause)
         windows = (await journal.load_control_state(task_id)).policy.windows
         if suspended.waits.kind is WaitKind.WINDOW and is_window_open(windows, self._context.clock.now()):

@@ -21,7 +21,8 @@ from shardlift.model import EXCLUDE_NAME, NodePlan, StepStatus, SubStep, Task, T
 from shardlift.store.journal import TaskControlState
 
 _log = structlog.get_logger(__name__)
-_ENGINE_ATTEMPTS, _ENGINE_PAUSE_FIRST_S = 5, 0.5
+_ENGINE_ATTEMPTS = 5
+_ENGINE_PAUSE_FIRST_S = 0.5
 _RETRY_RESET_S = 600.0  # after this much work, an error is unrelated to the previous one
 _COUNT_INTERVAL_S = 300.0  # a recovery can take hours, and only its byte count shows progress
 
@@ -37,7 +38,9 @@ class StopRun(Exception):  # noqa: N818  (control flow, not a program error)
 
     def __init__(self, node: str, step: SubStep, message: str) -> None:
         super().__init__(message)
-        self.node, self.step, self.message = node, step, message
+        self.node = node
+        self.step = step
+        self.message = message
 
 
 class TaskRun:
@@ -77,7 +80,8 @@ class TaskRun:
 
         Sub-steps are safe to repeat, and node outages are usually brief.
         """
-        clock, failed = self.context.clock, 0
+        clock = self.context.clock
+        failed = 0
         while True:  # until success or too many failures
             start_s = clock.elapsed_s()
             try:
@@ -119,7 +123,8 @@ class TaskRun:
         self.relocated = True
 
     def create_context(self, plan: NodePlan, step: SubStep, must_finish: Callable[[], bool]) -> StepContext:
-        context, task_id = self.context, self.task.id
+        context = self.context
+        task_id = self.task.id
 
         async def report_progress(progress: Mapping[str, object]) -> None:
             await context.journal.record_progress(task_id, plan.name, step, progress)

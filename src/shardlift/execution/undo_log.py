@@ -253,7 +253,8 @@ class UndoLog:
         client has changed since.
         """
         notes: list[str] = []
-        voting_cleared, changes = False, await self._list_setting_changes()
+        voting_cleared = False
+        changes = await self._list_setting_changes()
         for change in changes if key or kind else await self._journal.omit_canary_exclusions(changes):
             if (key is not None and change.key != key) or (kind is not None and change.kind != kind):
                 continue

@@ -168,7 +168,9 @@ class Hosts(ABC):
     `prepares_at_once`: image preparation completes immediately.
     """
 
-    inspects, by_hand, prepares_at_once = False, True, False
+    inspects = False
+    by_hand = True
+    prepares_at_once = False
 
     @abstractmethod
     async def find_process(self, node: Node) -> EngineProcess | None:

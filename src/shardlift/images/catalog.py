@@ -31,7 +31,8 @@ from shardlift.model.values.releases import find_similar_releases, is_release_ma
 from shardlift.text.remedy import advise
 
 _LOCK_TIMEOUT_S = 30
-_ADDED, _ADDED_PRIORITY = "added.toml", 1000
+_ADDED = "added.toml"
+_ADDED_PRIORITY = 1000
 _SURROGATES = re.compile(r"\\\\|\\ud[89ab][0-9a-f]{2}\\ud[c-f][0-9a-f]{2}|(?P<lone>\\ud[89a-f][0-9a-f]{2})")
 _Stamp = tuple[int, int, int] | None
 
@@ -99,7 +100,8 @@ class ImageCatalog:
         ref = added.old_ids.get(ref, ref)
         if any(ref in (image.id, image.display_name, image.reference) for image in images):
             return ref
-        named, word = normalize_release(ref, engine), normalize_keyword(ref)
+        named = normalize_release(ref, engine)
+        word = normalize_keyword(ref)
         return (
             next((image.id for image in images if normalize_keyword(image.id) == word), ref) if named == ref else named
         )
@@ -191,7 +193,8 @@ class ImageCatalog:
         except ValueError as error:
             remedy = "repair the file, or remove it and add its images again"
             return _AddedImages(problems=(DriverError(f"{self._added_path} is corrupt: {error}", remedy=remedy),))
-        found, problems = _AddedImages(tables=tables), list[ShardliftError]()
+        found = _AddedImages(tables=tables)
+        problems = list[ShardliftError]()
         for table in tables:
             try:
                 image = parse_image_table(table, str(self._added_path))

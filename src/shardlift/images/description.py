@@ -160,7 +160,8 @@ def _parse_digest(text: str) -> str:
 
 
 def _parse_release(table: Mapping[str, object], source: str) -> tuple[EngineKind, Version]:
-    engine, version = str(table.get("engine", "")), str(table.get("version", ""))
+    engine = str(table.get("engine", ""))
+    version = str(table.get("version", ""))
     if engine not in set(EngineKind):
         raise UsageError(
             f"{source}: unknown engine {engine!r}",

@@ -24,7 +24,8 @@ _RUNNING = 2
 # The maintenance and drain flags. 0x04 (originally `disabled` in the configuration) and 0x40 (host name set at runtime)
 # do not stop traffic.
 _OUT_OF_TRAFFIC = 0x3B
-_POLL_MIN_S, _POLL_MAX_S = 0.05, 0.5
+_POLL_MIN_S = 0.05
+_POLL_MAX_S = 0.5
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,7 +143,8 @@ class Haproxy:
 
     async def _wait_for_state(self, servers: list[HaproxyServer], predicate: Callable[[HaproxyServer], bool]) -> None:
         """Poll until HAProxy reports the expected state. The caller must enforce a timeout."""
-        paths, pause_s = {server.path for server in servers}, _POLL_MIN_S
+        paths = {server.path for server in servers}
+        pause_s = _POLL_MIN_S
         while not all(predicate(server) for server in await self._fetch_servers() if server.path in paths):
             await asyncio.sleep(pause_s)
             pause_s = min(pause_s * 1.5, _POLL_MAX_S)

@@ -57,7 +57,9 @@ ADOPTED = "adopted"
 SSH = "ssh"
 """The driver for adopted clusters whose hosts are managed over SSH."""
 
-HERE, COMPOSE, COMPOSE_SSH = "here", "compose", "compose-ssh"
+HERE = "here"
+COMPOSE = "compose"
+COMPOSE_SSH = "compose-ssh"
 """The drivers for local systemd units, local Compose projects, and Compose projects over SSH."""
 
 

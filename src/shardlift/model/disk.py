@@ -72,7 +72,8 @@ def _compute_headroom(settings: ClusterSettings, watermark: str, text: str, tota
 
 def _get_max_headroom(settings: ClusterSettings, watermark: str) -> int | None:
     """Return a watermark's `max_headroom` in bytes. The default applies only if the watermark is not set explicitly."""
-    key, explicit = f"{watermark}.max_headroom", {**settings.persistent, **settings.transient}
+    key = f"{watermark}.max_headroom"
+    explicit = {**settings.persistent, **settings.transient}
     text = explicit.get(key) or ("" if watermark in explicit else settings.defaults.get(key, ""))
     return parse_size_setting(text)
 

@@ -28,7 +28,8 @@ def measure_downtime_s(task: Task, undone: Task | None = None) -> float | None:
 
     For an automatic rollback, this includes the downtime of the failed upgrade `undone`.
     """
-    start, end = find_downtime_start(task), find_downtime_end(task)
+    start = find_downtime_start(task)
+    end = find_downtime_end(task)
     if task.plan.automatic:
         start = (find_downtime_start(undone) if undone else None) or task.created_at
     return None if start is None or end is None else (end - start).total_seconds()

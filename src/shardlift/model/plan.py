@@ -13,7 +13,8 @@ from itertools import chain
 from shardlift.model.cluster import Strategy
 from shardlift.model.finding import Finding
 
-AZ_MIGRATE, MULTI_AZ_CHANGE = "az_migrate", "multi_az_change"
+AZ_MIGRATE = "az_migrate"
+MULTI_AZ_CHANGE = "multi_az_change"
 AWARENESS = "cluster.routing.allocation.awareness."
 AWARENESS_ATTRIBUTES = f"{AWARENESS}attributes"
 BALANCE = f"{AWARENESS}balance"

@@ -86,8 +86,12 @@ class Preparation(StrEnum):
 
 # Aliases for loops over the 13,000 rows of a large task. In Python 3.11, looking up an enum member is slower than
 # comparing it.
-_RUNNING, _SUCCESS, _FAILED = StepStatus.RUNNING, StepStatus.SUCCESS, StepStatus.FAILED
-_NODE, _STATUS, _BEGIN = attrgetter("node"), attrgetter("status"), attrgetter("begin")
+_RUNNING = StepStatus.RUNNING
+_SUCCESS = StepStatus.SUCCESS
+_FAILED = StepStatus.FAILED
+_NODE = attrgetter("node")
+_STATUS = attrgetter("status")
+_BEGIN = attrgetter("begin")
 
 WORK_DONE_AT = "work_done_at"
 """The progress and evidence key for the ISO time since which the last sub-step only waits for the task to end."""
@@ -214,7 +218,8 @@ class Task:
         failed = next((row.node for row in self.steps if row.status is _FAILED), None)
         if failed is not None:
             return failed
-        states, total = self._node_states, self.total
+        states = self._node_states
+        total = self.total
         at = [states.get(name, (False, False)) for name in total]
         current = next((name for name, state in zip(total, at, strict=True) if state == (False, True)), None)
         if current is not None:

@@ -95,7 +95,8 @@ class TimeSeries:
 
     def add_point(self, point: Point) -> TimeSeries:
         """Return a copy of the series with the point appended, downsampling if necessary."""
-        step_s, points = self.step_s, _merge_points((*self.points, point), self.step_s)
+        step_s = self.step_s
+        points = _merge_points((*self.points, point), self.step_s)
         while len(points) > POINTS_MAX:
             step_s *= 2
             points = _merge_points(points, step_s)

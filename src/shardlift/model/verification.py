@@ -49,7 +49,8 @@ class Verifications:
         failed_before = previous.failure if previous else ""
         if result.skipped:  # only a successful verification clears a failure
             return replace(self, results={**self.results, repository: replace(result, failure=failed_before)})
-        present, verified = frozenset(map(_get_snapshot_key, snapshots)), self.verified.get(repository, frozenset())
+        present = frozenset(map(_get_snapshot_key, snapshots))
+        verified = self.verified.get(repository, frozenset())
         suspect = self.suspect | (present - verified) if result.failure or failed_before else self.suspect
         return Verifications(
             {**self.results, repository: result},
@@ -59,7 +60,8 @@ class Verifications:
 
     def add_snapshot(self, repository: str, snapshot: ObservedSnapshot) -> Verifications:
         """Return a copy that records a snapshot started immediately after the repository's latest verification."""
-        result, new = self.results[repository], frozenset({_get_snapshot_key(snapshot)})
+        result = self.results[repository]
+        new = frozenset({_get_snapshot_key(snapshot)})
         if result.failure:
             return replace(self, suspect=self.suspect | new)
         if result.skipped:
@@ -73,7 +75,8 @@ class Verifications:
         self, repository: str, location: str, snapshots: Iterable[ObservedSnapshot]
     ) -> list[ObservedSnapshot]:
         """Return the snapshots of one repository with `verification` set."""
-        result, verified = self.find_result(repository, location), self.verified.get(repository, frozenset())
+        result = self.find_result(repository, location)
+        verified = self.verified.get(repository, frozenset())
 
         def mark_snapshot(snapshot: ObservedSnapshot) -> ObservedSnapshot:
             if (result and result.failure) or self.is_suspect(snapshot):

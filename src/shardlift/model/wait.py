@@ -128,7 +128,8 @@ class Wait:
     def from_progress(cls, progress: Mapping[str, Any]) -> Self | None:
         """Return the wait recorded in a sub-step's progress, or None. The `kind` key is usually absent."""
         evidence = dict(progress)
-        reason, kind = evidence.pop("waiting_for", None), WaitKind(evidence.pop("kind", WaitKind.OTHER))
+        reason = evidence.pop("waiting_for", None)
+        kind = WaitKind(evidence.pop("kind", WaitKind.OTHER))
         return cls(kind, str(reason), evidence) if reason else None
 
 

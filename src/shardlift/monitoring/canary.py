@@ -41,7 +41,8 @@ async def compare_canary(
     """Time a search through the canary and similar old nodes, and read their logs. Raises EngineError."""
     new = cluster.get_node(canary)
     old = sorted((one for one in cluster.nodes if one is not new), key=lambda one: one.roles != new.roles)
-    nodes, logs = (new, *old[:_MAX_OLD_NODES]), {}
+    nodes = (new, *old[:_MAX_OLD_NODES])
+    logs = {}
     for node in nodes:
         with suppress(ShardliftError):
             logs[node.name] = select_logs_since_start(

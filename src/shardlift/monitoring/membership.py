@@ -94,7 +94,8 @@ class MembershipCache:
                 return replace(
                     entry.presence, there=await _find_responding_nodes(engine, cluster), members=(), problem=problem
                 )
-            names, disks = frozenset(one.name for one in members), dict(entry.presence.disk_bytes)
+            names = frozenset(one.name for one in members)
+            disks = dict(entry.presence.disk_bytes)
             arrived = names - {one.name for one in entry.presence.members}
             if arrived or self._clock.elapsed_s() >= entry.disks_until_s:
                 disks |= _get_disk_sizes(members) or await _fetch_disk_sizes(

@@ -24,7 +24,8 @@ from shardlift.system.deadlines import active_timeout
 
 T = TypeVar("T")
 
-FRESH_S, STALE_S = 10.0, 60.0
+FRESH_S = 10.0
+STALE_S = 60.0
 READ_WAIT_S = 2.0  # the longest that the web UI waits for a cluster
 _RESPONSE_TIMEOUT_S = 25.0  # a slower cluster is considered unreachable
 _BACKOFF_FACTOR = 9  # seconds to wait before the next query, per second that the last one took
@@ -148,7 +149,8 @@ class Monitor:
         at = self._clock.now()
         try:
             async with active_timeout(_RESPONSE_TIMEOUT_S), self._backend.open_engine(cluster) as engine:
-                health, nodes = await engine.fetch_health(), await engine.fetch_nodes_with_load()
+                health = await engine.fetch_health()
+                nodes = await engine.fetch_nodes_with_load()
                 lost = (
                     _count_unavailable_shards(await engine.fetch_shards())
                     if health.status is Health.RED and health.is_state_recovered

@@ -71,7 +71,8 @@ def _make_latency_reader(
     count: Callable[[ObservedNode], int | None], time_ms: Callable[[ObservedNode], int | None]
 ) -> Reading:
     def read_latency(before: ObservedNode, now: ObservedNode) -> float | None:
-        done, took_ms = _compute_delta(count(before), count(now)), _compute_delta(time_ms(before), time_ms(now))
+        done = _compute_delta(count(before), count(now))
+        took_ms = _compute_delta(time_ms(before), time_ms(now))
         if done is None or took_ms is None:
             return None
         return _NO_ACTIVITY if done <= 0 or took_ms < 0 else took_ms / done

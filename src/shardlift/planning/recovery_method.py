@@ -48,7 +48,8 @@ def choose_recovery_method(
 
 def _can_revert(rule_input: RuleInput, canary: str) -> bool:
     """Return whether the observed cluster would allow a rejection of this canary."""
-    member, others = rule_input.seen.find_node(canary), [one for one in rule_input.seen.nodes if one.name != canary]
+    member = rule_input.seen.find_node(canary)
+    others = [one for one in rule_input.seen.nodes if one.name != canary]
     if member is None or list_closed_indices_at_risk(canary, rule_input):
         return False
     return find_version_obstacle(others, member.engine, member.version, str(rule_input.image.version)) is None

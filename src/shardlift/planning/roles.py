@@ -8,7 +8,9 @@ from shardlift.planning.rules.rule_input import RuleInput
 # Data moves from colder to warmer nodes only by policy, so upgrading colder tiers first leaves nothing there that an
 # older, warmer node must read. Elasticsearch 8 upgrade guide: frozen, cold, warm, hot, other data, then the rest.
 TIERS = ("data_frozen", "data_cold", "data_warm", "data_hot")
-_OTHER_DATA, _NO_DATA, _DEDICATED_MASTER = 4, 5, 6
+_OTHER_DATA = 4
+_NO_DATA = 5
+_DEDICATED_MASTER = 6
 _MASTER_ROLES = {"master", "cluster_manager"}
 _ALL_ROLES = frozenset({"data", "ingest", "cluster_manager"})
 

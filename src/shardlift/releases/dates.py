@@ -10,7 +10,8 @@ from shardlift.model import EngineKind, Version
 from shardlift.releases.data import load_toml_file
 
 # The maximum gap between the builds of simultaneous releases, and the minimum gap between patch releases of one line.
-_SAME_DAY_TOLERANCE, _PATCH_INTERVAL_MIN = timedelta(days=4), timedelta(days=6)
+_SAME_DAY_TOLERANCE = timedelta(days=4)
+_PATCH_INTERVAL_MIN = timedelta(days=6)
 
 
 def find_release_date(engine: EngineKind, version: Version) -> date | None:
@@ -23,10 +24,8 @@ def is_released_before(engine: EngineKind, version: Version, other: Version) -> 
 
     The date of an unknown release is bounded by its neighbors with the same minor version.
     """
-    latest, earliest = (
-        _estimate_release_date(engine, version, latest=True),
-        _estimate_release_date(engine, other, latest=False),
-    )
+    latest = _estimate_release_date(engine, version, latest=True)
+    earliest = _estimate_release_date(engine, other, latest=False)
     return latest is not None and earliest is not None and latest + _SAME_DAY_TOLERANCE < earliest
 
 

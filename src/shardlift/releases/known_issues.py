@@ -61,7 +61,8 @@ def list_release_issues(engine: EngineKind, version: Version) -> tuple[KnownIssu
 def _load_known_issues() -> tuple[KnownIssue, ...]:
     issues = []
     for table in load_toml_tables("known_faults.toml", "fault"):
-        engine, target = EngineKind(table.pop("engine")), _parse_version_range(table.pop("target"))
+        engine = EngineKind(table.pop("engine"))
+        target = _parse_version_range(table.pop("target"))
         running = _parse_version_range(table.pop("running")) if "running" in table else None
         issues.append(KnownIssue(engine, target, running, **table))
     return tuple(issues)

@@ -18,7 +18,8 @@ def parse_release_reference(reference: str) -> Image | None:
     found = _REFERENCE.fullmatch(reference)
     if found is None or found[2].count(".") != 2:  # noqa: PLR2004  (a full version)
         return None
-    engine, version = EngineKind(found[1]), Version.parse(found[2])
+    engine = EngineKind(found[1])
+    version = Version.parse(found[2])
     low, high = get_supported_java_range(engine, version)
     return Image(
         id=reference, display_name=reference, description="", engine=engine, version=version, sha256="", size_bytes=0,

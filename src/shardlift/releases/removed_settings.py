@@ -77,5 +77,6 @@ def load_removed_settings() -> tuple[RemovedSetting, ...]:
 
 def _parse_entries(table: Mapping[str, Any]) -> tuple[RemovedSetting, ...]:
     rest = {name: value for name, value in table.items() if name not in {"names", "back", *EngineKind}}
-    gone, back = parse_engine_versions(table), Version.parse(table["back"]) if "back" in table else None
+    gone = parse_engine_versions(table)
+    back = Version.parse(table["back"]) if "back" in table else None
     return tuple(RemovedSetting(name=name, gone=gone, back=back, **rest) for name in table["names"])

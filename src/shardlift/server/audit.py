@@ -33,7 +33,8 @@ _ACTION_NAMES = {
     "_restart": "restart",
     "change_policy": "policy",
 }
-_CLIENT_ERROR_MIN, _SERVER_ERROR_MIN = 400, 500
+_CLIENT_ERROR_MIN = 400
+_SERVER_ERROR_MIN = 500
 _ID_LENGTH_MAX = 64
 
 _log = structlog.get_logger(__name__)

@@ -164,7 +164,8 @@ class _Connection:
 
     def update_progress(self, now_s: float) -> None:
         """Reset the idle timer if the client has sent a request or read response data since the last call."""
-        waits, unsent = self.protocol.is_waiting_for_client(), self.protocol.count_unsent_bytes()
+        waits = self.protocol.is_waiting_for_client()
+        unsent = self.protocol.count_unsent_bytes()
         if waits != self.waits or self.protocol.cycle is not self.request or 0 < unsent < self.unsent:
             self.since_s = now_s
         self.waits, self.request, self.unsent = waits, self.protocol.cycle, unsent
@@ -331,4 +332,5 @@ class ConnectionLimiter:
         now_s = self._loop.time()
         if now_s - self._logged_s > _LOG_INTERVAL_S:
             _log.warning("too_many_connections", reason=reason, remedy="see `shardlift docs security#limits`")
-            self._closed, self._logged_s = 0, now_s
+            self._closed = 0
+            self._logged_s = now_s

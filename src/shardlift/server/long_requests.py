@@ -56,7 +56,8 @@ async def run_until_disconnect(request: Request, work: Awaitable[T], otherwise: 
         while (await request.receive())["type"] != "http.disconnect":
             pass
 
-    work_task, disconnect = asyncio.ensure_future(work), asyncio.create_task(wait_for_disconnect())
+    work_task = asyncio.ensure_future(work)
+    disconnect = asyncio.create_task(wait_for_disconnect())
     try:
         await asyncio.wait({work_task, disconnect}, return_when=asyncio.FIRST_COMPLETED)
         return work_task.result() if work_task.done() else otherwise

@@ -119,7 +119,8 @@ def _build_task_metrics(watched: list[tuple[tuple[str, str], Task]], now: dateti
 def _count_nodes_by_state(task: Task) -> dict[str, int]:
     if task.status is TaskStatus.SUCCESS:  # loaded without its sub-steps
         return {"done": len(task.total), "failed": 0, "running": 0, "waiting": 0}
-    done, current = len(task.completed), len(task.current)
+    done = len(task.completed)
+    current = len(task.current)
     failed = len({row.node for row in task.steps if row.status is StepStatus.FAILED})
     return {
         "done": done,

@@ -40,7 +40,8 @@ class RequestContextMiddleware:
         if scope["type"] != "http":
             await self._app(scope, receive, send)
             return
-        request_id, started = secrets.token_hex(16), False
+        request_id = secrets.token_hex(16)
+        started = False
         structlog.contextvars.clear_contextvars()
         structlog.contextvars.bind_contextvars(request_id=request_id)
         client = scope.get("client")
@@ -59,7 +60,8 @@ class RequestContextMiddleware:
             try:
                 await self._app(scope, receive, audit_and_send)
             except Exception:
-                late, logs_errors = started, scope["app"].state.logs_errors
+                late = started
+                logs_errors = scope["app"].state.logs_errors
                 if logs_errors:  # omit the query, headers and body, which may contain secrets
                     _log.exception("request_crashed", method=scope["method"], path=scope["path"])
                 if not late:

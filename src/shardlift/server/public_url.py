@@ -10,7 +10,8 @@ from starlette.requests import Request
 
 def get_public_url(request: Request) -> tuple[str, bool]:
     """Return the base URL for shared links, and whether it works only on this machine."""
-    settings, base = request.app.state.service.settings, request.base_url
+    settings = request.app.state.service.settings
+    base = request.base_url
     if settings.page_url:
         return settings.page_url.rstrip("/"), False
     if _is_loopback(base.hostname or "") and not _is_loopback(settings.host):

@@ -101,7 +101,8 @@ class RealBackend(ClusterBackend):
         """
         if get_cluster_type(cluster.driver).compose:  # Compose nodes are addressed by service name
             return cluster
-        access, old = decrypt_access(self._encryption, cluster), cluster.get_node(name)
+        access = decrypt_access(self._encryption, cluster)
+        old = cluster.get_node(name)
         url_host = f"[{address}]" if ":" in address else address
         url = f"{old.url.partition('://')[0]}://{url_host}:{old.http_port}"
         moved = super().replace_node_address(cluster, name, address, host)

@@ -190,7 +190,8 @@ class Operations:
         return progress.operation
 
     async def _wait_for_job(self, job_id: str, wait_s: float) -> Operation:
-        end_s, mark = self._clock.elapsed_s() + wait_s, None
+        end_s = self._clock.elapsed_s() + wait_s
+        mark = None
         while (job := await self._jobs.get(job_id)) is not None and job.kind in _ACTIONS:
             found = convert_job_to_operation(job, (await self._store.load_cluster(job.cluster_id)).name)
             if found.ended_at is not None or (left_s := end_s - self._clock.elapsed_s()) <= 0:

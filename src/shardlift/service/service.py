@@ -164,7 +164,8 @@ class Service:
         from shardlift.work.jobs import JobProcessor  # noqa: PLC0415 - slow to import, and most commands run no task
         from shardlift.work.runner import Runner  # noqa: PLC0415 - slow to import
 
-        stored, private = JobStore(self.store.database), self.comparisons.private
+        stored = JobStore(self.store.database)
+        private = self.comparisons.private
         jobs = JobProcessor(frozenset(kinds), stored, self.admission, self.snapshots, self.audit, private)
         parts = {"backend": self.backend, "settings": self.settings, "clock": self.clock, "jobs": jobs, **more}
         return Runner(self.store, self.leases, **parts)

@@ -34,10 +34,8 @@ async def open_service(
     state_dir = settings.home
     await asyncio.to_thread(prepare_state_dir, state_dir)
     # Look for these files before checking the database, because a concurrent process creates the database first.
-    had_start, had_project = (
-        find_database_traces(state_dir, of_project=False),
-        find_database_traces(state_dir, of_project=True),
-    )
+    had_start = find_database_traces(state_dir, of_project=False)
+    had_project = find_database_traces(state_dir, of_project=True)
     if had_start and not settings.database_url and is_empty(settings.database_path):
         raise make_missing_database_error(settings.database_path, had_start)
     owner = f"{role}:{socket.gethostname()}:{os.getpid()}"

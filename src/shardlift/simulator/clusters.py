@@ -197,7 +197,8 @@ class _FileStorage(Storage):
 
 def _load_cluster(path: Path) -> SimulatedCluster:
     cluster = _build_empty_cluster(_read_document(path))
-    storage, clock = _FileStorage(path, cluster), cluster.clock
+    storage = _FileStorage(path, cluster)
+    clock = cluster.clock
     storage.load()
     clock.advance_to(
         cluster.world.now_s + (time.time() - path.stat().st_mtime) * clock.speed
@@ -299,7 +300,10 @@ def _stop_all_nodes(world: SimWorld) -> None:
     """Stop all nodes as a power failure would. Their data stays on disk."""
     for node in world.nodes.values():
         world.persist_node_copies(node)
-        node.pid, node.up, node.serving, node.booted = None, False, False, False
+        node.pid = None
+        node.up = False
+        node.serving = False
+        node.booted = False
     world.elected = None
     for copy in world.copies:
         world.routing.put(copy, CopyState.UNASSIGNED, reason="CLUSTER_RECOVERED")

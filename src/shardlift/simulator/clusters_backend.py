@@ -17,7 +17,8 @@ from shardlift.simulator.restore_calls import SimRestores
 from shardlift.simulator.world import SimWorld
 from shardlift.system.clock import Clock
 
-_HTTP_PORT, _TRANSPORT_PORT = 9200, 9300
+_HTTP_PORT = 9200
+_TRANSPORT_PORT = 9300
 
 
 class ClustersBackend(ClusterBackend):

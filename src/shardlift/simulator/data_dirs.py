@@ -34,7 +34,9 @@ def has_newer_data(node: SimNode) -> bool:
 
 def sync_cluster_state(node: SimNode) -> None:
     """Mark a joining node as having the current cluster state."""
-    node.remembers, node.folder.state, node.folder.returned = True, None, False
+    node.remembers = True
+    node.folder.state = None
+    node.folder.returned = False
 
 
 def recover_cluster_state(cluster: SimClusterState, node: SimNode) -> None:
@@ -73,7 +75,8 @@ def restore_rollback_data(node: SimNode, kept: SimRollbackData, tree: SavedDataD
     tree = deepcopy(tree)
     node.image_id, node.engine, node.version = kept.image_id, kept.engine, kept.version
     node.disk, node.folder = dict(tree.disk), tree.folder
-    node.folder.returned, kept.touched = True, False
+    node.folder.returned = True
+    kept.touched = False
 
 
 def _capture_metadata(cluster: SimClusterState) -> PersistedMetadata:

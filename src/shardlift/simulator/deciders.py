@@ -56,7 +56,8 @@ def is_node_blocked(cluster: SimClusterState, node: SimNode) -> bool:
 def iter_nodes_to_evacuate(cluster: SimClusterState) -> Iterator[SimNode]:
     """Yield the nodes on which no shard copy can remain, because of cluster filters or the high watermark."""
     rules = cluster.effective_settings
-    filters, high = rules.filters, rules.high_percent
+    filters = rules.filters
+    high = rules.high_percent
     for node in cluster.nodes.values():
         if _compute_disk_percent(cluster, node, 0) > high or (
             filters and any(True for _ in _check_filters(cluster, "cluster", filters, node))

@@ -33,7 +33,8 @@ from shardlift.simulator.world import SimWorld
 from shardlift.system.subprocesses import ProgramResult
 
 _STOP_S = 0.3
-_SCRIPT_S, _REBOOT_S = 5.0, 40.0
+_SCRIPT_S = 5.0
+_REBOOT_S = 40.0
 _DISK_FULL_RATIO = 0.96  # Just below the level that `SimWorld.fill_disk` produces.
 
 
@@ -127,7 +128,8 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
         return changed
 
     async def transfer_data(self, source: Node, target: Node, *, key: str) -> bool:
-        simulated_source, simulated = self._get_sim_node(source), self._get_sim_node(target)
+        simulated_source = self._get_sim_node(source)
+        simulated = self._get_sim_node(target)
         if simulated_source.pid is not None or simulated.pid is not None:
             raise DriverError(f"{source.name} or {target.name} is running")
         if key in simulated.taken_over:
@@ -180,7 +182,8 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
                 simulated.kept[key] = SimRollbackData(simulated.image_id, simulated.engine, simulated.version, tree)
 
     async def save_rollback_data(self, node: Node, *, key: str) -> int:
-        simulated, world = self._require_stopped_node(node), self._get_world(node)
+        simulated = self._require_stopped_node(node)
+        world = self._get_world(node)
         if key not in simulated.kept:
             raise DriverError(f"the release of {node.name} is not kept for {key}")
         size_bytes = data_dirs.get_data_size_bytes(world, simulated)
@@ -225,7 +228,8 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
 
     def _require_saved_data(self, node: Node, key: str) -> SavedDataDirectory:
         """Return the node's rollback data. Raises DriverError if it is missing, corrupt or from another node."""
-        simulated, remedy = self._get_sim_node(node), "restore a snapshot into a new cluster"
+        simulated = self._get_sim_node(node)
+        remedy = "restore a snapshot into a new cluster"
         kept = simulated.kept.get(key)
         if kept is None or kept.tree is None:
             raise DriverError(f"the host of {node.name} has no kept data", remedy=remedy)
@@ -261,7 +265,8 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
     async def run_script(
         self, node: Node, script: bytes, *, key: str, environment: Mapping[str, str], timeout_s: float
     ) -> ProgramResult:
-        simulated, fails = self._get_sim_node(node), b"exit 1" in script
+        simulated = self._get_sim_node(node)
+        fails = b"exit 1" in script
         if key not in simulated.errands:
             async with self._change_host("script", node):
                 simulated.errands |= set() if fails else {key}

@@ -152,7 +152,8 @@ class _BaseSimEngine(Engine):
     ) -> ObservedHealth:
         """Return the cluster health, waiting up to `timeout_s` seconds for the requested conditions."""
         await self._interceptor.before_call("health", "", effect=False)
-        clock, until_s = self._world.clock, self._world.clock.elapsed_s() + timeout_s
+        clock = self._world.clock
+        until_s = self._world.clock.elapsed_s() + timeout_s
         while True:  # Bounded by the timeout.
             world = self._require_available_cluster()
             health = _compute_health(world, timed_out=False)
@@ -408,7 +409,8 @@ def _compute_health(world: SimWorld, *, timed_out: bool) -> ObservedHealth:
 
 
 def _build_retained_copy(world: SimWorld, copy: SimShardCopy) -> RetentionLease:
-    index, docs = world.indices[copy.index], max(copy.documents, 1)
+    index = world.indices[copy.index]
+    docs = max(copy.documents, 1)
     behind = docs if world.now_s < index.leases_renewed_s else 0
     age_s = world.now_s - (index.leases_renewed_s - _LEASE_RENEWAL_S)
     return RetentionLease(copy.index, copy.shard, docs, behind, index.copy_bytes, age_s if age_s >= 0 else None)

@@ -112,7 +112,8 @@ def _consume_fault(cluster: SimulatedCluster, fault: Fault) -> int | None:
 
 
 def _apply_fault(cluster: SimulatedCluster, fault: Fault) -> None:
-    world, name = cluster.world, fault.node or ""
+    world = cluster.world
+    name = fault.node or ""
     node = world.nodes.get(name)
     match fault.kind:
         case FaultKind.SLOW if node is not None:
@@ -137,7 +138,8 @@ def _apply_fault(cluster: SimulatedCluster, fault: Fault) -> None:
 
 
 def _revert_fault(cluster: SimulatedCluster, fault: Fault) -> None:
-    world, name = cluster.world, fault.node or ""
+    world = cluster.world
+    name = fault.node or ""
     others = [one for one in cluster.faults.values() if one.kind is fault.kind and one.node == name]
     if (node := world.nodes.get(name)) is None or (others and fault.kind is not FaultKind.SLOW):
         return

@@ -14,7 +14,8 @@ from shardlift.simulator.entities import IndexSpec, SimIndex
 from shardlift.simulator.world import SimWorld
 
 _BAD_REQUEST = 400
-_SHARDS, _REPLICAS = "index.number_of_shards", "index.number_of_replicas"
+_SHARDS = "index.number_of_shards"
+_REPLICAS = "index.number_of_replicas"
 
 CallWrapper = Callable[..., AbstractAsyncContextManager[SimWorld]]
 
@@ -136,7 +137,8 @@ class SimIndices:
         async with self._call("replace_in_stream", f"{old} {new}", effect=True) as world:
             if world.indices[old].data_stream != data_stream or _get_write_index(world, data_stream).name == old:
                 raise EngineError(f"POST /_data_stream/_modify: cannot remove [{old}]", status=_BAD_REQUEST)
-            world.indices[old].data_stream, world.indices[new].data_stream = None, data_stream
+            world.indices[old].data_stream = None
+            world.indices[new].data_stream = data_stream
 
 
 def _create_index(world: SimWorld, body: IndexBody) -> None:
@@ -145,7 +147,8 @@ def _create_index(world: SimWorld, body: IndexBody) -> None:
     settings = {
         key: str(value) for key, value in body.settings.items() if key not in {_SHARDS, _REPLICAS, "index.uuid"}
     }
-    shards, replicas = int(body.settings.get(_SHARDS, 1)), int(body.settings.get(_REPLICAS, 1))
+    shards = int(body.settings.get(_SHARDS, 1))
+    replicas = int(body.settings.get(_REPLICAS, 1))
     world.create_index(IndexSpec(body.name, shards, replicas, 1, settings))
     world.indices[body.name].mappings, world.indices[body.name].used = dict(body.mappings), False
 

@@ -36,7 +36,8 @@ def start_process(cluster: SimClusterState, node: SimNode) -> None:
     node.hung = False
     node.started_at_ms = cluster.to_wall_time_ms(cluster.now_s)
     node.writes = 0
-    node.cold, node.remembers = True, False
+    node.cold = True
+    node.remembers = False
     pid = node.pid
     if node.starts and node.fails_with != node.image_id and not data_dirs.has_newer_data(node):
         cluster.schedule_event(node.boot_s * node.slowness, "booted", node.name, pid)
@@ -47,7 +48,10 @@ def start_process(cluster: SimClusterState, node: SimNode) -> None:
 def stop_process(cluster: SimClusterState, node: SimNode) -> None:
     """Stop a node's process, keeping its data on disk. The other nodes do not detect this yet."""
     data_dirs.persist_node_state(cluster, node)
-    node.pid, node.serving, node.hung, node.booted = None, False, False, False
+    node.pid = None
+    node.serving = False
+    node.hung = False
+    node.booted = False
     cluster.persist_node_copies(node)
 
 

@@ -66,10 +66,12 @@ def _finish_reindex(cluster: SimClusterState, task: str, number: int) -> str:
         reindex.failure = "index_not_found_exception"
         return f"reindexing of {reindex.old} failed"
     reindex.copied = reindex.total
-    old, new = cluster.indices[reindex.old], cluster.indices[reindex.new]
+    old = cluster.indices[reindex.old]
+    new = cluster.indices[reindex.new]
     new.copy_bytes = old.copy_bytes
     for shard in range(old.primaries):
-        source, target = cluster.shards[old.name, shard], cluster.shards[new.name, shard]
+        source = cluster.shards[old.name, shard]
+        target = cluster.shards[new.name, shard]
         holders = [copy for copy in cluster.get_shard_copies((new.name, shard)) if copy.is_active]
         if not holders:
             reindex.failure = f"unavailable_shards_exception: [{new.name}][{shard}]"

@@ -41,7 +41,8 @@ def start_restore(
     cluster: SimClusterState, order: RestoreSpec, saved: Mapping[str, SavedIndex], delete: Callable[[str], None]
 ) -> None:
     """Create all requested indices, or none of them. They are restored sequentially and replace closed indices."""
-    renaming, taken = RenamePattern.from_java_regex(order.pattern, order.replacement), list_used_names(cluster)
+    renaming = RenamePattern.from_java_regex(order.pattern, order.replacement)
+    taken = list_used_names(cluster)
     new = {renaming.apply(name): deepcopy(saved[name]) for name in order.names}
     replaced = {
         name: cluster.indices[name]
@@ -75,7 +76,8 @@ def start_restore(
 def observe_restores(cluster: SimClusterState) -> ObservedRestores:
     found = []
     for name in sorted(cluster.restores.keys() & cluster.indices.keys()):
-        restore, index = cluster.restores[name], cluster.indices[name]
+        restore = cluster.restores[name]
+        index = cluster.indices[name]
         remaining = sum(not cluster.shards[name, shard].in_sync for shard in range(index.primaries))
         fraction = min(max((cluster.now_s - restore.from_s) / (restore.until_s - restore.from_s), 0), 1)
         failed = remaining if cluster.now_s >= restore.until_s else 0

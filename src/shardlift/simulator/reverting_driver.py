@@ -23,7 +23,8 @@ class RevertingDriver(SimDriver, RevertDriver):
         self._images = {image.id: image for image in images}
 
     async def revert(self, node: Node, *, key: str) -> str:
-        simulated, old = self._get_sim_node(node), self._images.get(node.image_id)
+        simulated = self._get_sim_node(node)
+        old = self._images.get(node.image_id)
         if key not in simulated.backups:
             raise DriverError(f"no backup {key} of {node.name}")
         if old is None:

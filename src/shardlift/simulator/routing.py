@@ -40,7 +40,9 @@ class RoutingTable:
         self._tallies: dict[str, NodeShardUsage] = {}
         self._observed: dict[bool, tuple[ShardCopy, ...]] = {}
         for number, copy in enumerate(copies):
-            copy.number, copy.seen, copy.sized = number, None, None
+            copy.number = number
+            copy.seen = None
+            copy.sized = None
             self._groups.setdefault(copy.group, []).append(copy)
             self._add_to_indexes(copy)
 
@@ -55,13 +57,17 @@ class RoutingTable:
     ) -> None:
         """Update the state and location of a shard copy. `reason` explains why it is unassigned."""
         self._remove_from_indexes(copy)
-        copy.state, copy.node, copy.target, copy.reason = state, node, target, reason
+        copy.state = state
+        copy.node = node
+        copy.target = target
+        copy.reason = reason
         self._invalidate_cache(copy)
         self._add_to_indexes(copy)
 
     def promote(self, chosen: SimShardCopy, lost: SimShardCopy) -> None:
         """Make `chosen` the primary of the shard, and `lost` a replica."""
-        chosen.primary, lost.primary = True, False
+        chosen.primary = True
+        lost.primary = False
         self._invalidate_cache(chosen)
         self._invalidate_cache(lost)
 

@@ -241,7 +241,8 @@ def _deserialize_node(known: SimNode | None, document: Document) -> SimNode:
 
 
 def _deserialize_index(document: Document) -> SimIndex:
-    engine, release = EngineKind(document["created_by"]), Version.parse(document["created_on"])
+    engine = EngineKind(document["created_by"])
+    release = Version.parse(document["created_on"])
     return SimIndex(**{**document, "created_by": engine, "created_on": release})
 
 

@@ -11,7 +11,8 @@ from shardlift.simulator.entities import MIB, SimIndex
 _ALLOCATION = "cluster.routing.allocation."
 _RECOVERIES = 2
 _RATE = 40 * MIB
-_LOW_PERCENT, _HIGH_PERCENT = 85.0, 90.0
+_LOW_PERCENT = 85.0
+_HIGH_PERCENT = 90.0
 DEFAULT_RATE = f"{_RATE // MIB}mb"
 _UNITS = {"kb": 1024, "mb": MIB, "gb": 1024 * MIB}
 _KINDS = ("require", "include", "exclude")

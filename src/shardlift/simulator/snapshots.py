@@ -75,7 +75,8 @@ def register_repository(cluster: SimClusterState, name: str, definition: Definit
         return
     cluster.archived[cluster.repository_location] = list(cluster.snapshots.values())
     cluster.snapshots = {one.name: one for one in cluster.archived.pop(location, ())}
-    cluster.repository_location, cluster.repository_disabled = location, False
+    cluster.repository_location = location
+    cluster.repository_disabled = False
 
 
 def get_repository_definitions(cluster: SimClusterState) -> dict[str, Definition]:
@@ -98,7 +99,8 @@ def add_backup_status(
     cluster: SimClusterState, seen: Observation, abandoned: tuple[AbandonedHistory, ...], verifications: Verifications
 ) -> Observation:
     """Return the observation with the backup status of each index added."""
-    location, found = cluster.repository_location, cluster.snapshots.values()
+    location = cluster.repository_location
+    found = cluster.snapshots.values()
     own = replace(
         REPOSITORY,
         unsafe=find_unsafe_period_start(abandoned, location, found) is not None,

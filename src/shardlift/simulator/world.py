@@ -17,7 +17,8 @@ from shardlift.simulator.entities import IndexSpec, ScheduledEvent, Shard, SimIn
 from shardlift.simulator.state import SimClusterState
 from shardlift.system.clock import Clock
 
-_BAD_REQUEST, _NO_MASTER = 400, 503
+_BAD_REQUEST = 400
+_NO_MASTER = 503
 _KNOWN_SETTING_PREFIXES = ("cluster.routing.", "cluster.max_shards_per_node", "indices.recovery.", "search.", "action.")
 _DISK_FULL_RATIO = 0.97
 
@@ -140,7 +141,8 @@ class SimWorld(SimClusterState):
             raise EngineError("no elected master", status=_NO_MASTER)
         self._check_replica_balance(spec.name, spec.replicas, spec.settings.get("index.auto_expand_replicas", "false"))
         eldest = min((node for node in self.nodes.values() if node.up), key=lambda node: node.release)
-        engine, oldest = eldest.engine, eldest.version
+        engine = eldest.engine
+        oldest = eldest.version
         settings = {"index.creation_date": str(self.to_wall_time_ms(self.now_s)), **spec.settings}
         index = self.indices[spec.name] = SimIndex(
             spec.name, spec.primaries, spec.replicas, spec.copy_bytes, engine, oldest, settings
@@ -152,10 +154,8 @@ class SimWorld(SimClusterState):
         self.reroute()
 
     def _check_replica_balance(self, name: str, replicas: int, expands: str = "false") -> None:
-        maximum, step = (
-            str(replicas) if expands == "false" else expands.partition("-")[2],
-            self.effective_settings.copy_count_multiple,
-        )
+        maximum = str(replicas) if expands == "false" else expands.partition("-")[2]
+        step = self.effective_settings.copy_count_multiple
         if not name.startswith(".") and maximum != "all" and (int(maximum) + 1) % step:
             reason = f"the copies of [{name}] are no multiple of the awareness attributes [{step}]"
             raise EngineError(f"validation_exception: {reason}", status=_BAD_REQUEST)
@@ -213,7 +213,9 @@ class SimWorld(SimClusterState):
         """Free disk space and clear all host and startup failures, as an operator would after an incident."""
         self.advance()
         for node in self.nodes.values():
-            node.starts, node.fails_with, node.reachable = True, "", True
+            node.starts = True
+            node.fails_with = ""
+            node.reachable = True
             node.filler_bytes = min(node.filler_bytes, node.disk_bytes // 5)
         self.reroute()
 

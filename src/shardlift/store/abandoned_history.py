@@ -16,7 +16,8 @@ from shardlift.model.abandoned_history import AbandonedHistory
 from shardlift.store.tables import step, task
 
 IS_ROLLBACK = task.c.kind == str(TaskKind.ROLLING_BACK)
-_EXPOSED, _CLEAN = "exposed_repositories", "clean_repositories"
+_EXPOSED = "exposed_repositories"
+_CLEAN = "clean_repositories"
 
 
 async def read_histories(connection: AsyncConnection, cluster_id: str) -> tuple[AbandonedHistory, ...]:

@@ -63,7 +63,8 @@ class AuditRow:
 
 COLUMNS = [audit.c[name] for name in AuditRow.__dataclass_fields__]
 # Rows of `audit_chain` that belong to no project.
-_LOG, _START = "", "start"
+_LOG = ""
+_START = "start"
 # Also select the highest record ID, in case someone inserted a record with the next ID. `verify` reports that, and
 # logging continues.
 _CHAIN_HEADS = (
@@ -135,7 +136,9 @@ class AuditStore:
 
     async def verify(self) -> AuditVerificationResult:
         """Verify all records against their digests, ignoring those written before digests were introduced."""
-        chains, count, newest = ChainVerifier(), 0, None
+        chains = ChainVerifier()
+        count = 0
+        newest = None
         async with self._database.read(limit_s=_VERIFY_TIMEOUT_S) as connection:
             marks = {mark.name: mark for mark in await connection.execute(select(audit_chain))}
             last = {mark.digest: mark for name, mark in marks.items() if name not in (_LOG, _START) and mark.record_id}

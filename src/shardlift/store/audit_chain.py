@@ -80,7 +80,9 @@ def verify_lines(lines: Iterable[str]) -> AuditVerificationResult:
     An export contains all records, so IDs must be consecutive. Duplicates are allowed, because a record can be sent
     again after a crash.
     """
-    chains, seen, newest = ChainVerifier(), dict[int, str](), None
+    chains = ChainVerifier()
+    seen = dict[int, str]()
+    newest = None
     for record in filter(None, map(_parse_record, lines)):
         number = record["id"]
         if (

@@ -78,7 +78,8 @@ def decode_node(row: Row[Any]) -> Node:
 
 
 def decode_cluster(row: Row[Any], nodes: Iterable[Node], busy_with: str | None) -> Cluster:
-    version, snapshots = Version.parse(row.version), row.snapshot_settings or {}
+    version = Version.parse(row.version)
+    snapshots = row.snapshot_settings or {}
     other = {"busy_with": busy_with, "snapshots": snapshots, "kept": row.kept and from_json(RollbackData, row.kept)}
     verifications = decode_verifications(row.repository_verifications)
     return from_row(Cluster, row, version=version, nodes=tuple(nodes), verifications=verifications, **other)
@@ -93,7 +94,8 @@ def decode_verifications(text: str | None) -> Verifications:
 def decode_task(row: Row[Any], steps: tuple[StepRow, ...], plan: Plan | None = None) -> Task:
     """Build a task from a row whose plan is JSON text. Pass `plan` to avoid parsing it again."""
     plan = plan or decode_plan(json.loads(row.plan))
-    policy, waits = decode_policy(row.policy), decode_wait(row.waiting_for, row.hold_until)
+    policy = decode_policy(row.policy)
+    waits = decode_wait(row.waiting_for, row.hold_until)
     return replace(from_row(Task, row, plan=plan, policy=policy, between_nodes=waits), steps=steps)
 
 

@@ -21,7 +21,8 @@ async def prune_history(database: Database, before: datetime) -> int:
     after a retained one are kept too, because they determine whether it can be retried. Manual rollbacks and their
     upgrades are retained, because they determine which snapshots count as backups.
     """
-    other, newest = task.alias(), select(func.max(task.c.sequence)).group_by(task.c.cluster_id)
+    other = task.alias()
+    newest = select(func.max(task.c.sequence)).group_by(task.c.cluster_id)
     stays = or_(
         other.c.ended_at.is_(None),
         other.c.ended_at >= before,

@@ -86,10 +86,8 @@ class JobStore:
     async def list_due(self, lease: Lease, kinds: frozenset[JobKind], now: datetime) -> tuple[Job, ...]:
         """Return the jobs of the leased cluster that can advance now (`DUE_JOBS`), oldest first."""
         due = DUE_JOBS.with_only_columns(job.c.id).where(job.c.cluster_id == lease.cluster_id)
-        query, values = (
-            _JOBS.where(job.c.id.in_(due)).order_by(job.c.sequence),
-            build_due_job_params(now, kinds, lease.owner),
-        )
+        query = _JOBS.where(job.c.id.in_(due)).order_by(job.c.sequence)
+        values = build_due_job_params(now, kinds, lease.owner)
         return tuple(map(_decode_job, await fetch_rows(self._database, query, values)))
 
     async def _select_jobs(self, *where: ColumnElement[bool], limit: int | None = None) -> tuple[Job, ...]:

@@ -24,7 +24,8 @@ from shardlift.store.tables import UtcTime, cluster, node, recovery, setting_cha
 # These statements are built once, because every journal write uses them. PostgreSQL needs the row lock: after a plain
 # SELECT, a stale write could commit after a new claim. The lock does not block lease renewals. SQLAlchemy omits it for
 # SQLite, whose write transactions are exclusive.
-_ARCHIVED, _KEY_MAX = "archived", 256
+_ARCHIVED = "archived"
+_KEY_MAX = 256
 _CHECK_LEASE = (
     select(cluster.c.id)
     .where(

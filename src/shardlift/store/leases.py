@@ -40,8 +40,10 @@ _PAUSE_MARGIN = 0.125
 # How long the process counts as overloaded after a late renewal.
 _OVERLOADED_S = 30.0
 # How often an owner with a late renewal polls the row, and how long a new owner waits for it to notice the takeover.
-_LATE_POLL_S, _TAKEOVER_WAIT_S = 0.1, 0.5
-_EXPIRY_MARGIN_S, _CLAIM_POLL_S = 3.0, 0.5
+_LATE_POLL_S = 0.1
+_TAKEOVER_WAIT_S = 0.5
+_EXPIRY_MARGIN_S = 3.0
+_CLAIM_POLL_S = 0.5
 _PREEMPTION_WAIT_S = 40.0  # Time for a preempted comparison to remove its sandbox.
 _WAIT_MIN_S = 1e-6  # A shorter wait is a rounding error, and would not advance virtual time.
 _LATE_RETRIES_MAX = 4  # Retries per request.
@@ -141,7 +143,8 @@ async def retry_on_late_renewal(work: Callable[[], Awaitable[_T]]) -> _T:
 
     The function must be safe to repeat.
     """
-    late, stalled_s = 0, math.inf
+    late = 0
+    stalled_s = math.inf
     while True:  # Bounded by the number of late renewals and the stall timeout.
         try:
             return await work()

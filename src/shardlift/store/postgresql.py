@@ -55,14 +55,17 @@ _MIGRATION_TIMEOUT_S = 30
 _TABLE_TIMEOUT_S = 1
 # Pool sizes for regular and urgent work (one connection for leases, one to find work), and the overflow of each pool.
 # Including the connections that listen and hold locks, a process uses up to 25.
-_POOL, _URGENT_POOL, _POOL_OVERFLOW = 10, 2, 5
+_POOL = 10
+_URGENT_POOL = 2
+_POOL_OVERFLOW = 5
 _RETRY_DELAY_S = 1.0
 _PING_S = 2.0
 # The polling interval while change notifications are unavailable.
 _FALLBACK_POLL_S = 0.5
 # Shardlift's advisory locks are identified by (this namespace, lock number).
 _LOCK_NAMESPACE = 7_431_188
-_WRITING, _MIGRATING = 1, 2
+_WRITING = 1
+_MIGRATING = 2
 _NAMED_LOCKS = _LOCK_NAMESPACE + 1
 _HOLDERS = """
     SELECT pid FROM pg_locks JOIN pg_database ON pg_database.oid = database AND datname = current_database()

@@ -19,7 +19,8 @@ from shardlift.text.quoting import quote_name
 from shardlift.text.remedy import advise
 
 _ID_PREFIX = re.compile(r"[0-9a-f-]{4,36}")  # As in Git, anything shorter is probably a typo.
-_SHOWN_MAX, _RECENT_TASKS_MAX = 5, 100
+_SHOWN_MAX = 5
+_RECENT_TASKS_MAX = 100
 
 
 async def resolve_task_id(database: Database, ref: str, project_id: str | None, *, unfinished: bool = False) -> str:

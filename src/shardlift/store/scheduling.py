@@ -90,7 +90,9 @@ def _select_due_jobs() -> Select[Any]:
     for the retry of its own failed task, for the preceding job, and for its `look_at` time. A comparison's `worker` has
     priority, because it holds the queries.
     """
-    other, hop, before = task.alias(), task.alias(), job.alias()
+    other = task.alias()
+    hop = task.alias()
+    before = job.alias()
     runs = select(other.c.id).where(other.c.cluster_id == job.c.cluster_id, other.c.status == "RUNNING")
     failed = select(hop.c.id).where(hop.c.id == job.c.task_id, hop.c.status == "FAILED", ~hop.c.aborting)
     queued = select(before.c.id).where(before.c.id == job.c.after, before.c.status == "RUNNING", ~before.c.aborting)
@@ -121,7 +123,8 @@ def _select_clusters_with_work() -> Select[Any]:
     # A rollback or a rejection belongs to its upgrade, which has started.
     is_new = task.c.kind.not_in(("ROLLING_BACK", "REJECTING")) & ~started.correlate(task).exists()
     unstarted = select(task.c.id).where(task.c.id == TASK_QUEUE.c.task_id, is_new).exists()
-    within_limit, due = TASK_QUEUE.c.place <= bindparam("project_max", type_=Integer), cluster.c.id.in_(DUE_JOBS)
+    within_limit = TASK_QUEUE.c.place <= bindparam("project_max", type_=Integer)
+    due = cluster.c.id.in_(DUE_JOBS)
     return (
         select(*LEASE_COLUMNS, TASK_QUEUE.c.begun, due.label("job_due"), unstarted.label("unstarted"))
         .join(TASK_QUEUE, TASK_QUEUE.c.cluster_id == cluster.c.id, isouter=True)

@@ -55,7 +55,8 @@ class SessionOwner:
             by_name = and_(session.c.account == "", session.c.person == self.person)
             by_account = [session.c.account == self.account] if self.account else []
             return and_(session.c.key_sha256 == "", or_(by_name, *by_account))
-        new, old = access_key.c.token_sha256, access_key.c.previous_token_sha256
+        new = access_key.c.token_sha256
+        old = access_key.c.previous_token_sha256
         return or_(
             session.c.key_sha256 == self.key_sha256,
             session.c.key_sha256.in_(select(old).where(new == self.key_sha256)),

@@ -35,7 +35,8 @@ from shardlift.store.tables import cluster, filter_project, job, node, project, 
 from shardlift.store.task_reader import TaskReader, load_tasks_uncached
 from shardlift.text.remedy import advise
 
-_TASKS, _NODES = select_with_raw_json(task.c.plan), select_with_raw_json(node.c.roles)
+_TASKS = select_with_raw_json(task.c.plan)
+_NODES = select_with_raw_json(node.c.roles)
 _KINDS = select(task.c.cluster_id, task.c.kind, task.c.status).where(
     task.c.cluster_id.in_(bindparam("clusters", expanding=True))
 )

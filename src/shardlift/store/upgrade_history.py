@@ -36,7 +36,8 @@ async def list_upgrades(database: Database, cluster_id: str) -> list[UpgradeReco
     """Return the cluster's upgrades, newest first. A rollback or a rejection belongs to the upgrade before it."""
     columns = (task.c[name] for name in ("id", "kind", "image_id", "status", "aborting", "rejected", "created_at"))
     query = select(*columns).where(task.c.cluster_id == cluster_id, task.c.kind.in_(_KINDS))
-    records, recovery = [], None
+    records = []
+    recovery = None
     for row in await fetch_rows(database, query.order_by(task.c.sequence.desc())):
         if row.kind != TaskKind.UPGRADING:
             recovery = recovery or row

@@ -57,10 +57,8 @@ def build_upgrade_verdict(
     `named`: the operator chose the target explicitly.
     `causes`: the failure cause of each node in the last task.
     """
-    target, left = (
-        format_engine_version(goal.engine, goal.version),
-        sum(node.image_id != goal.id for node in cluster.nodes),
-    )
+    target = format_engine_version(goal.engine, goal.version)
+    left = sum(node.image_id != goal.id for node in cluster.nodes)
     if not left or not (named or hops[0].plan or hops[0].findings):
         headline = "All nodes of {} already run {}" if named else "{} is up to date with {}"
         detail = "" if named else "There is no known newer version within one upgrade."
@@ -166,7 +164,8 @@ def build_check_verdict(
     `intent` is a verb phrase that completes "The cluster can ...". `image` is the target of an upgrade.
     """
     blocks, host_issues, warnings = classify_findings(cluster, findings)
-    name, steps = cluster.name, tuple(_build_finding_step(cluster, one, image) for one in blocks or host_issues)
+    name = cluster.name
+    steps = tuple(_build_finding_step(cluster, one, image) for one in blocks or host_issues)
     if blocks:
         headline = text("{} cannot {} yet. Fix {} first", name, intent, format_count(len(blocks), "issue"))
         small = any(one["tag"] == FindingTag.DOWNTIME_POSSIBLE for one in blocks)
@@ -193,7 +192,8 @@ def _add_repair_warning(
     down = [node.name for node in nodes if node.repair]
     if not down:
         return summary
-    cause, others = next((causes[name] for name in down if name in causes), ""), len(nodes) - len(down)
+    cause = next((causes[name] for name in down if name in causes), "")
+    others = len(nodes) - len(down)
     verb, them = ("is", "it") if len(down) == 1 else ("are", "them")
     headline = text(
         "{} can {}, but {} {} down{}",

@@ -93,7 +93,8 @@ class ClusterState:
 
     @cached_property
     def phase(self) -> Phase:
-        task, path = self.task, self.path
+        task = self.task
+        path = self.path
         if self.cluster.status is not ClusterStatus.AVAILABLE:
             return Phase.INCOMPLETE
         if task is not None and task.status is TaskStatus.RUNNING:

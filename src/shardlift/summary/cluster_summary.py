@@ -45,14 +45,17 @@ _JOURNAL_COMMAND = "sudo journalctl --unit '*search*' --unit wazuh-indexer --uni
 
 def summarize_idle_cluster(standing: ClusterState, *more: Fact) -> Summary:
     """Summarize a cluster that has no active task and no problem."""
-    cluster, health, newer = standing.cluster, standing.seen.health, standing.newer
+    cluster = standing.cluster
+    health = standing.seen.health
+    newer = standing.newer
     if standing.phase is Phase.INCOMPLETE:
         return _summarize_incomplete_cluster(standing)
     if health is None:
         return Summary(SummaryState.UNKNOWN, text("{} has not responded yet", cluster.name), "Querying the cluster.")
     how = "is healthy" if health.status is Health.GREEN else f"is {health.status}"
     missing = f"{format_count(health.unassigned, 'copy is', 'copies are')} missing" if health.unassigned else ""
-    load, mixed = standing.seen.load, standing.has_mixed_versions
+    load = standing.seen.load
+    mixed = standing.has_mixed_versions
     speed = Fact("Latency", "No searches", "in the last few seconds") if load else Fact("Latency", "Not measured yet")
     if load is not None and load.search_ms is not None:
         writes = "" if load.write_ms is None else text("{} per write", format_ms(load.write_ms))
@@ -92,7 +95,8 @@ def summarize_idle_cluster(standing: ClusterState, *more: Fact) -> Summary:
 
 def _describe_last_failure(standing: ClusterState) -> str:
     """Describe why the last task failed, because the same cause would also affect the next one."""
-    row, task = standing.failure, standing.task
+    row = standing.failure
+    task = standing.task
     if task is not None and task.plan.automatic and standing.phase is Phase.DONE:
         return explain_automatic_rollback(standing)
     if row is None or task is None or standing.phase is not Phase.STOPPED:
@@ -121,7 +125,9 @@ def _summarize_incomplete_cluster(standing: ClusterState) -> Summary:
 
 def summarize_cluster_problem(standing: ClusterState, *, may_act: bool) -> Summary:
     """Summarize a cluster that is unreachable, red, missing nodes or out of disk space."""
-    cluster, seen, down = standing.cluster, standing.seen, text("{} down", format_nodes_with_verb(standing.down_nodes))
+    cluster = standing.cluster
+    seen = standing.seen
+    down = text("{} down", format_nodes_with_verb(standing.down_nodes))
     failure = standing.failure if standing.failure and standing.failure.node in standing.down_nodes else None
     if standing.problem is ClusterProblem.SILENT:
         headline = text(
@@ -184,7 +190,8 @@ def _iter_disk_space_steps(standing: ClusterState) -> Iterator[Step]:
 
 
 def _iter_repair_steps(standing: ClusterState) -> Iterator[Step]:
-    cluster, task = standing.cluster, standing.task
+    cluster = standing.cluster
+    task = standing.task
     half = [name for name in standing.down_nodes if name in get_interrupted_nodes(task)]
     if (
         task is not None
@@ -266,7 +273,8 @@ def make_check_upgrade_action(cluster: Cluster, label: str, image: str) -> Summa
 
 def create_finding_step(finding: Mapping[str, Any]) -> Step:
     """Build an operator step from a stored finding."""
-    title, remedy = as_message(f"{finding['subject']}: {finding['reason']}"), read_remedy(finding)
+    title = as_message(f"{finding['subject']}: {finding['reason']}")
+    remedy = read_remedy(finding)
     return Step(title, as_message(to_sentence(remedy)), commands=remedy.commands)
 
 
@@ -280,9 +288,11 @@ def summarize_upgrade_path(
     standing: ClusterState, goal: Image | None, *, may_act: bool, may_rebuild: bool, old_indices: int | None = None
 ) -> Summary:
     """Summarize an upgrade path that has no running task. `goal` is the target of its next hop."""
-    cluster, path = standing.cluster, standing.path
+    cluster = standing.cluster
+    path = standing.path
     assert path is not None, "the caller has looked"
-    waits, audience = path.waits, "you" if may_act else "an operator"
+    waits = path.waits
+    audience = "you" if may_act else "an operator"
     target = "its next version" if goal is None else format_engine_version(goal.engine, goal.version)
     so_far = f"Hop {path.begun} of {len(path.hops)} is done. " if path.begun else "No node has been changed. "
     version = Fact("Version", f"{cluster.version} to {goal.version if goal else 'the next one'}")
@@ -333,7 +343,8 @@ def summarize_upgrade_path(
 
 def _describe_path_wait(standing: ClusterState, path: UpgradePath, target: str, so_far: str) -> tuple[str, str]:
     """Return the sentence and the detail for an upgrade path that continues automatically."""
-    name, waits = standing.cluster.name, path.waits
+    name = standing.cluster.name
+    waits = path.waits
     if waits is None:
         return text("{} is about to be upgraded to {}", name, target), f"{so_far}Shardlift checks it first."
     if waits.kind is WaitKind.QUEUE:

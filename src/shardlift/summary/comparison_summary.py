@@ -47,7 +47,9 @@ _SHOWN = 10
 
 def summarize_comparison_job(job: Job, operation: Operation) -> Summary:
     """Summarize a comparison job: its verdict, its progress, or why it ended without a result."""
-    order, name, error = job.comparison, operation.subject, operation.error
+    order = job.comparison
+    name = operation.subject
+    error = operation.error
     assert order is not None, "each job of this kind has one"
     if order.outcome is not None:
         return summarize_comparison_result(name, order, order.outcome)

@@ -23,7 +23,8 @@ from shardlift.summary.wording import (
 )
 from shardlift.work.checks.reports import CheckReport
 
-DOWNTIME, _DURATION = "Downtime", "Estimated duration"
+DOWNTIME = "Downtime"
+_DURATION = "Estimated duration"
 
 
 def estimate_plan_costs(
@@ -40,7 +41,8 @@ def estimate_plan_costs(
     if len(plans) < len(reports):
         return ()
     moved = sum(report.forecast.size_bytes for report in reports if report.forecast is not None)
-    nodes, most = len(cluster.nodes), max(len(batch) for plan in plans for batch in plan.batches)
+    nodes = len(cluster.nodes)
+    most = max(len(batch) for plan in plans for batch in plan.batches)
     exclusions = ", excluding the wait for approval" if any(node.canary for node in plans[0].nodes) else ""
     exclusions += ", excluding the wait to finalize" if plans[0].keeps and len(plans) > 1 else ""
     if node_s is not None:
@@ -66,7 +68,8 @@ def estimate_plan_costs(
 
 def _estimate_downtime(cluster: Cluster, reports: Sequence[CheckReport], node_s: float | None) -> Fact:
     """Estimate how long the cluster is unavailable to clients."""
-    time, each = format_downtime_estimate(node_s), " in each hop" if len(reports) > 1 else ""
+    time = format_downtime_estimate(node_s)
+    each = " in each hop" if len(reports) > 1 else ""
     detail = "Clients get no response"
     if not cluster.driver or get_cluster_type(cluster.driver).by_hand:
         detail += "; manual steps can make it longer"
@@ -104,7 +107,8 @@ def describe_end_of_life(cluster: Cluster, now: datetime) -> tuple[Fact, ...]:
     line = find_end_of_life(cluster.engine, cluster.version)
     if line is None:
         return ()
-    today, last = now.date(), format_engine_version(cluster.engine, line.last)
+    today = now.date()
+    last = format_engine_version(cluster.engine, line.last)
     own = f"{cluster.version.major}.{cluster.version.minor}"
     detail = f"The vendor {'no longer supports' if line.ends < today else 'then stops supporting'} {last}"
     if line.fixes_end is not None and today <= line.ends:

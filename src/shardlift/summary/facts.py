@@ -49,7 +49,8 @@ def build_action_required_fact(standing: ClusterState, *, may_act: bool, answer:
 
 def describe_client_impact(standing: ClusterState) -> Fact:
     """Return the fact that reports whether the cluster's clients are affected."""
-    label, seen = "Clients affected", standing.seen
+    label = "Clients affected"
+    seen = standing.seen
     if standing.is_serving_without_data:
         return Fact(label, "Yes", "They can reach an empty node, and their writes to it will be lost")
     if seen.health is None:
@@ -111,7 +112,8 @@ def _describe_slowdown(now: LoadCounters, before: LoadCounters | None) -> str:
 
 
 def _describe_search_latency(now: LoadCounters | None, before: LoadCounters | None) -> str:
-    latency, baseline = (now or LoadCounters()).search_ms, (before or LoadCounters()).search_ms
+    latency = (now or LoadCounters()).search_ms
+    baseline = (before or LoadCounters()).search_ms
     if latency is None:
         return "Every shard has an available copy"
     if baseline is None:
@@ -126,7 +128,9 @@ def _describe_search_latency(now: LoadCounters | None, before: LoadCounters | No
 
 def build_version_fact(standing: ClusterState) -> Fact:
     """Return the cluster's release, or the source and target versions if the task changes it."""
-    cluster, task, target = standing.cluster, standing.task, standing.target
+    cluster = standing.cluster
+    task = standing.task
+    target = standing.target
     if task is None or task.kind not in IMAGE_CHANGING_KINDS or target is None:
         return Fact("Version", format_engine_version(cluster.engine, cluster.version))
     before = next((node.from_version for node in task.plan.nodes if node.from_version), str(cluster.version))

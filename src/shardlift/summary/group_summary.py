@@ -151,7 +151,8 @@ def _describe_member_progress(
 
     The task is checked too, because the runner ends a path shortly after its last task.
     """
-    cluster, path = member.cluster, member.path
+    cluster = member.cluster
+    path = member.path
     task = standing.task if standing is not None and standing.task and standing.task.id == path.task_id else None
     is_upgraded = task is not None and task.status is TaskStatus.SUCCESS and path.begun == len(path.hops)
     if path.status is UpgradePathStatus.SUCCESS or is_upgraded:
@@ -171,7 +172,8 @@ def _summarize_members(lines: Sequence[GroupMemberLine], goal: str, audience: st
         return Summary(SummaryState.OK, text("{} upgraded to {}", who, goal))
     if not left:
         return Summary(SummaryState.UNKNOWN, f"The group was aborted: {so_far}")
-    first, others = left[0], format_count(len(left) - 1, "cluster is waiting", "clusters are waiting")
+    first = left[0]
+    others = format_count(len(left) - 1, "cluster is waiting", "clusters are waiting")
     detail = join_text((f"{others} for it to succeed." * (len(left) > 1), f"{so_far}." * (done > 0)))
     if first.is_interrupted:
         return Summary(first.state, text("No process is running the upgrade of {}", first.cluster.name), detail)

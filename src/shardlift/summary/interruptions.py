@@ -66,7 +66,8 @@ def build_interruption_segments(
     begins += [(one.begun_at, one.node) for one in interruptions if one.begun_at is not None and one.node]
     parts: dict[str, list[TimelineSegment]] = {}
     for one in interruptions:
-        at, until = one.at.timestamp(), (one.until or now).timestamp()
+        at = one.at.timestamp()
+        until = (one.until or now).timestamp()
         if one.kind == FAILURE:
             if one.node and one.until is not None:
                 own = parts.setdefault(one.node, [])

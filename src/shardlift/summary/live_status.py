@@ -33,7 +33,8 @@ class LiveStatus:
 
 
 def build_live_status(standing: ClusterState) -> LiveStatus:
-    task, target = standing.task, standing.target
+    task = standing.task
+    target = standing.target
     now = (
         ("", "", "")
         if standing.superseded
@@ -90,7 +91,8 @@ def _describe_mixed_versions(standing: ClusterState) -> str:
 
 def _extract_notes(standing: ClusterState, task: Task) -> str:
     """Return the task message's notes on recovery and unrestored settings, without the cause that the summary shows."""
-    row, message = standing.failure, task.fail_message or ""
+    row = standing.failure
+    message = task.fail_message or ""
     if standing.undone_by is not None and task.status is not TaskStatus.SUCCESS:
         return ""  # the summary describes the recovery
     cause = describe_failure(row.node, row.order, row.name, row.evidence.get("error")) if row else ""
@@ -103,7 +105,8 @@ def _describe_success(standing: ClusterState, task: Task) -> str:
     A successful task has a message only if something was not restored.
     """
     ended = task.ended_at or standing.now
-    took, seen = format_timespan((ended - (task.begun_at or task.created_at)).total_seconds()), standing.seen
+    took = format_timespan((ended - (task.begun_at or task.created_at)).total_seconds())
+    seen = standing.seen
     details = (
         [str(seen.health.status)]
         if seen.health and not standing.superseded and seen.at >= get_last_membership_change(task)

@@ -33,7 +33,8 @@ def estimate_node_duration_s(task: Task, done: Sequence[str], now: datetime) -> 
     is a poor predictor for nodes that keep their data. If no such nodes remain, it is the median of the most recently
     finished ones.
     """
-    estimate, started = compute_eta(task, now) if done else None, {*done, *task.current}
+    estimate = compute_eta(task, now) if done else None
+    started = {*done, *task.current}
     batches = zip(task.plan.batches, estimate.batches_s if estimate else (), strict=False)
     coming = [(len(batch), left_s) for batch, left_s in batches if started.isdisjoint(node.name for node in batch)]
     if coming:

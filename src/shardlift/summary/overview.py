@@ -13,7 +13,8 @@ from shardlift.summary.data import SummaryState
 def format_overview_headline(standings: Sequence[ClusterState], *, may_act: bool) -> str:
     """Return a sentence on how many clusters need attention, or otherwise how many have running tasks."""
     states = Counter(one.state for one in standings if not one.is_interrupted)
-    total, audience = len(standings), "you" if may_act else "an operator"
+    total = len(standings)
+    audience = "you" if may_act else "an operator"
     urgent = (
         (total - states.total(), "has a task that no process is running", "have tasks that no process is running"),
         (states[SummaryState.TROUBLE], "has a problem", "have problems"),
@@ -23,10 +24,8 @@ def format_overview_headline(standings: Sequence[ClusterState], *, may_act: bool
         (states[SummaryState.RUNNING] + states[SummaryState.WAITING], "has a running task", "have running tasks"),
         (states[SummaryState.UNKNOWN], "has not responded yet", "have not responded yet"),
     )
-    rolled_back, keeping = (
-        sum(one.has_recent_auto_rollback for one in standings),
-        sum(bool(one.cluster.kept) for one in standings),
-    )
+    rolled_back = sum(one.has_recent_auto_rollback for one in standings)
+    keeping = sum(bool(one.cluster.kept) for one in standings)
     notable = (
         (rolled_back, "was rolled back after a failed upgrade", "were rolled back after a failed upgrade"),
         (keeping, "has rollback data", "have rollback data"),

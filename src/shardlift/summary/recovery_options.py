@@ -14,7 +14,8 @@ from shardlift.summary.wording import format_rounded_duration, text
 from shardlift.text.formatting import format_names
 from shardlift.work.checks.reports import CheckReport
 
-_ROLLBACK_LABEL, _LATER_LABEL = "Rollback", "After that"
+_ROLLBACK_LABEL = "Rollback"
+_LATER_LABEL = "After that"
 _RESTORE_CAVEAT = "into a new cluster; later writes are lost"
 
 
@@ -22,7 +23,8 @@ def describe_recovery_options(
     cluster: Cluster, hops: Sequence[CheckReport], now: datetime, *, snapshot: bool
 ) -> tuple[Fact, ...]:
     """Return the recovery option for each stage of an upgrade. `snapshot` means that Shardlift takes one first."""
-    first, snapshots = _describe_rollback_option(cluster, hops), hops[0].snapshots
+    first = _describe_rollback_option(cluster, hops)
+    snapshots = hops[0].snapshots
     if first is None:
         return (describe_restore_option(snapshots, now, snapshot=snapshot),)
     return first, describe_restore_option(
@@ -31,7 +33,8 @@ def describe_recovery_options(
 
 
 def _describe_rollback_option(cluster: Cluster, hops: Sequence[CheckReport]) -> Fact | None:
-    check, each = hops[0].with_downtime or hops[0], " for each hop" if len(hops) > 1 else ""
+    check = hops[0].with_downtime or hops[0]
+    each = " for each hop" if len(hops) > 1 else ""
     if check.needs_downtime:
         return Fact(_ROLLBACK_LABEL, "Unknown", "Run the check with --downtime")
     if check.way_back is RecoveryMethod.ROLLBACK:

@@ -35,8 +35,10 @@ def summarize_restore(
     snapshot: str, cluster: str, indices: Sequence[IndexRestore], total_bytes: int | None = None
 ) -> RestoreSummary:
     """Summarize the restore of the given indices. `total_bytes` is known only to the caller that started it."""
-    shards, left = sum(one.shards for one in indices), sum(one.left for one in indices)
-    done_bytes, failed = sum(one.done_bytes for one in indices), [one for one in indices if one.failed]
+    shards = sum(one.shards for one in indices)
+    left = sum(one.left for one in indices)
+    done_bytes = sum(one.done_bytes for one in indices)
+    failed = [one for one in indices if one.failed]
     of_all = f" of {format_size(total_bytes)}" if total_bytes else ""
     amount = f"{shards - left} of {pluralize(shards, 'shard')}, {format_size(done_bytes)}{of_all}"
     part = done_bytes / total_bytes if total_bytes else (shards - left) / max(shards, 1)

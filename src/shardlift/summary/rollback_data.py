@@ -41,7 +41,8 @@ def describe_rollback_data(kept: RollbackData, now: datetime) -> str:
 
 def build_rollback_data_fact(standing: ClusterState) -> Fact | None:
     """Return a reminder of any rollback data, except while the upgrade or its rollback is running."""
-    kept, task = standing.cluster.kept, standing.task
+    kept = standing.cluster.kept
+    task = standing.task
     if kept is None or (
         standing.cluster.busy_with is not None and task is not None and task.kind in _ROLLBACK_DATA_TASKS
     ):
@@ -65,7 +66,9 @@ def list_rollback_options(standing: ClusterState, upgrade: Task | None) -> tuple
 
     `upgrade` is the task that saved the rollback data.
     """
-    cluster, task, kept = standing.cluster, standing.task, standing.cluster.kept
+    cluster = standing.cluster
+    task = standing.task
+    kept = standing.cluster.kept
     if kept is None or task is None or cluster.busy_with is not None:
         return ()
     if standing.superseded and (task.id != kept.task_id or standing.undone_by is not None):

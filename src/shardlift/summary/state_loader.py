@@ -60,7 +60,8 @@ async def load_cluster_states(
     A cluster that has not responded yet has an unknown state.
     """
     tasks = await service.load_latest_tasks([one.id for one in clusters], brief=True)
-    paths, releases = await service.upgrade_paths.list_running(), _ReleaseCache(service)
+    paths = await service.upgrade_paths.list_running()
+    releases = _ReleaseCache(service)
     await asyncio.gather(*(_refresh_reading(service, one, tasks.get(one.id), fresh_s) for one in clusters))
     # Build the states only now, because with many clusters, even the first responses can arrive late.
     states = [_build_cluster_state(service, releases, one, tasks.get(one.id), tasks.get(one.id)) for one in clusters]
@@ -209,7 +210,8 @@ async def fetch_cluster_details(
 
 def list_reachable_releases(service: Service, cluster: Cluster) -> list[tuple[Image, int]]:
     """Return each possible upgrade target with its number of hops, the cluster's own engine and newest first."""
-    images, start = service.backend.list_images(), (cluster.engine, cluster.version)
+    images = service.backend.list_images()
+    start = (cluster.engine, cluster.version)
     direct = {image.id for image in service.list_direct_targets(cluster)}
     found: dict[str, tuple[Image, int]] = {}
     for image in images:  # the most recommended image of a release comes first

@@ -46,7 +46,8 @@ class NodeLine:
 
 def iter_status_facts(standing: ClusterState, records: Sequence[AuditRecord], *, of_task: bool) -> Iterator[Fact]:
     """Yield the known status facts of a cluster. With `of_task`, include the task even if it has ended."""
-    seen, task = standing.seen, standing.task
+    seen = standing.seen
+    task = standing.task
     if (health := seen.health) is not None:
         numbers = (
             (health.unassigned, "unassigned"),
@@ -103,11 +104,14 @@ _NO_TASK = frozenset({Phase.INCOMPLETE, Phase.PATH_WAITS, Phase.PATH_BLOCKED})
 
 def build_node_lines(standing: ClusterState, elected: str | None) -> list[NodeLine]:
     """Return a row for each registered node in order, followed by other members such as a spare node."""
-    members, known = {one.name: one for one in standing.seen.nodes}, {one.name: one for one in standing.cluster.nodes}
+    members = {one.name: one for one in standing.seen.nodes}
+    known = {one.name: one for one in standing.cluster.nodes}
     task = None if standing.is_idle or standing.phase in _NO_TASK else standing.task
-    work, lines = {} if task is None else _describe_node_progress(standing, task), []
+    work = {} if task is None else _describe_node_progress(standing, task)
+    lines = []
     for name in known | members:
-        member, node = members.get(name), known.get(name)
+        member = members.get(name)
+        node = known.get(name)
         state, now = work.get(name, (None, ""))
         if name in standing.down_nodes or name in standing.stranded_nodes:
             state, now = SummaryState.TROUBLE, join_text(("down", now if state is SummaryState.TROUBLE else ""), ", ")

@@ -54,7 +54,8 @@ def _describe_problem(standing: ClusterState) -> tuple[str, str]:
 
 
 def _describe_progress(standing: ClusterState, may_act: bool) -> tuple[str, str]:
-    task, path = standing.task, standing.path
+    task = standing.task
+    path = standing.path
     if standing.is_idle:
         return "", _describe_idle_cluster(standing)
     if path is not None and standing.phase in {Phase.PATH_WAITS, Phase.PATH_BLOCKED}:
@@ -69,11 +70,10 @@ def _describe_progress(standing: ClusterState, may_act: bool) -> tuple[str, str]
         return "", f"Continues automatically; {step}" if path.begun else "Starts automatically"
     if task is None or standing.phase is Phase.INCOMPLETE:
         return "Incomplete:", "its creation or deletion is in progress, or was interrupted"
-    node, left_s = (
-        as_node_name(standing.failure.node if standing.failure else task.displayed_node or ""),
-        estimate_remaining_s(standing),
-    )
-    activity, verb = choose_wording(standing, task).activity.capitalize(), "Continues" if task.begun_at else "Starts"
+    node = as_node_name(standing.failure.node if standing.failure else task.displayed_node or "")
+    left_s = estimate_remaining_s(standing)
+    activity = choose_wording(standing, task).activity.capitalize()
+    verb = "Continues" if task.begun_at else "Starts"
     if left_s is not None:
         activity = text(
             "{}, {} remaining ({})",

@@ -74,7 +74,8 @@ async def summarize_task_or_path(
 
 async def _find_unfinalized_upgrade(service: Service, standing: ClusterState) -> Task | None:
     """Return the upgrade whose rollback data the hosts have. A restart may have followed it."""
-    kept, task = standing.cluster.kept, standing.task
+    kept = standing.cluster.kept
+    task = standing.task
     if kept is None:
         return None
     return task if task is not None and task.id == kept.task_id else await service.load_task(kept.task_id)
@@ -83,7 +84,9 @@ async def _find_unfinalized_upgrade(service: Service, standing: ClusterState) ->
 async def _select_summary(
     service: Service, standing: ClusterState, records: Sequence[AuditRecord] | None, *, may_act: bool, may_rebuild: bool
 ) -> Summary:
-    phase, task, path = standing.phase, standing.task, standing.path
+    phase = standing.phase
+    task = standing.task
+    path = standing.path
     if phase is Phase.INCOMPLETE:
         return summarize_idle_cluster(standing)
     is_explained = phase in {Phase.FAILED, Phase.DONE, Phase.BY_HAND} or standing.superseded
@@ -118,7 +121,8 @@ async def summarize_upgrade_check(
     service: Service, cluster: Cluster, hops: Sequence[CheckReport], *, snapshot: bool = False, named: bool = True
 ) -> Summary:
     """Summarize the checks of an upgrade's hops. See `build_upgrade_verdict` for the options."""
-    goal, causes = service.backend.get_target_image(cluster, hops[-1].image_id), {}
+    goal = service.backend.get_target_image(cluster, hops[-1].image_id)
+    causes = {}
     if hops[0].plan is not None and any(node.repair for node in hops[0].plan.nodes):
         last = (await service.load_latest_tasks([cluster.id])).get(cluster.id)
         causes = {
@@ -126,10 +130,8 @@ async def summarize_upgrade_check(
             for row in (last.steps if last else ())
             if row.status is StepStatus.FAILED
         }
-    cost_facts, now = (
-        estimate_plan_costs(cluster, hops, await estimate_node_duration_s(service.store, cluster)),
-        service.clock.now(),
-    )
+    cost_facts = estimate_plan_costs(cluster, hops, await estimate_node_duration_s(service.store, cluster))
+    now = service.clock.now()
     if service.backend.get_cluster_driver(cluster).inspects:
         first = service.backend.get_target_image(cluster, hops[0].image_id)
         cost_facts = (
@@ -153,7 +155,8 @@ async def load_task_audit_records(service: Service, task: Task) -> list[AuditRec
 
 async def plan_old_index_rebuild(service: Service, standing: ClusterState) -> ReindexPlan | None:
     """Return the rebuild plan for the old indices that block the upgrade path's next hop, if any."""
-    path, cluster = standing.path, standing.cluster
+    path = standing.path
+    cluster = standing.cluster
     if path is None or not is_blocked_by_old_indices(standing):
         return None
     image_id = path.hops[path.begun].image_id

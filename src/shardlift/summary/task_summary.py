@@ -63,7 +63,8 @@ from shardlift.summary.wording import (
 from shardlift.text.quoting import command
 from shardlift.text.remedy import read_remedy
 
-_HOSTS_MAX, _LATE_S = 3, 60
+_HOSTS_MAX = 3
+_LATE_S = 60
 
 
 def summarize_task(standing: ClusterState, records: Sequence[AuditRecord], *, may_act: bool) -> Summary:
@@ -211,7 +212,8 @@ class _TaskSummarizer:
 
     def _summarize_full_restart(self) -> Summary:
         """Summarize a running full-cluster restart. It cannot be paused, because all nodes are in one batch."""
-        standing, task = self.standing, self.task
+        standing = self.standing
+        task = self.task
         headline = text("{}: {}", self._cluster_name, self._wording.activity)
         if standing.is_in_downtime:
             to = f" to {self._target}" if task.kind in IMAGE_CHANGING_KINDS else ""
@@ -223,7 +225,8 @@ class _TaskSummarizer:
                 describe_remaining_downtime(standing),
             )
         expected = "" if task.plan.downtime_s is None else text("{} expected", format_timespan(task.plan.downtime_s))
-        since, took_s = find_downtime_start(task), measure_downtime_s(task, standing.undone)
+        since = find_downtime_start(task)
+        took_s = measure_downtime_s(task, standing.undone)
         so_far = "Not yet" if since is None else text("Since {}", format_time(since, standing.now))
         phase_fact = Fact("Downtime", so_far if took_s is None else format_timespan(took_s), expected)
         return self._build_summary(
@@ -235,7 +238,8 @@ class _TaskSummarizer:
         )
 
     def _estimate_relocation_s(self) -> float | None:
-        speed, left = estimate_transfer_rate(self.task, self.standing.now), count_bytes_remaining(self.task)
+        speed = estimate_transfer_rate(self.task, self.standing.now)
+        left = count_bytes_remaining(self.task)
         return left / speed if speed and left >= 60 * speed else None
 
     def _describe_current_step(self) -> str:
@@ -257,17 +261,16 @@ class _TaskSummarizer:
         return text("{} is {}{}.{}", as_node_name(row.node), activity, more, waits)
 
     def _build_progress_fact(self) -> Fact:
-        task, now = self.task, self.standing.now
+        task = self.task
+        now = self.standing.now
         if left := count_bytes_remaining(task):
             speed = estimate_transfer_rate(task, now)
             pace = text(", at {}/s", format_bytes(speed)) if speed else ""
             return Fact(
                 "Data moved", format_bytes(count_bytes_moved(task)), text("{} remaining{}", format_bytes(left), pace)
             )
-        each_s, done = (
-            estimate_node_duration_s(task, self.standing.finished_nodes, now),
-            format_count(len(self.standing.finished_nodes), "node"),
-        )
+        each_s = estimate_node_duration_s(task, self.standing.finished_nodes, now)
+        done = format_count(len(self.standing.finished_nodes), "node")
         if each_s is None or task.begun_at is None:
             return Fact("Speed", "Unknown", "Available after the first node")
         return Fact(
@@ -304,7 +307,8 @@ class _TaskSummarizer:
         return "continue" if self.task.begun_at else "start"
 
     def summarize_window_wait(self) -> Summary:
-        task, now = self.task, self.standing.now
+        task = self.task
+        now = self.standing.now
         opens = format_time_phrase(at, now) if (at := self.standing.window_opens_at) else "later"
         hours = " or ".join(map(str, task.policy.windows))
         phase_fact = Fact("Nodes remaining", str(self._remaining_nodes), "Each starts only during a maintenance window")
@@ -336,7 +340,8 @@ class _TaskSummarizer:
         assert self.task.between_nodes is not None, "that is this phase"
         reason = as_message(f"Waiting for {self.task.between_nodes.reason}.")
         headline = text("{} is waiting, because the cluster or one of its hosts is unreachable", self._cluster_name)
-        act, why = "If this persists", "Shardlift retries automatically"
+        act = "If this persists"
+        why = "Shardlift retries automatically"
         if self.standing.is_in_downtime:
             act, why = "Yes", "The cluster stays down until then"
         return self._build_summary(
@@ -348,7 +353,8 @@ class _TaskSummarizer:
     def summarize_pending_approval(self) -> Summary:
         standing = self.standing
         node = next(node.name for node in self.task.plan.nodes if node.canary)
-        canary, since = as_node_name(node), self.task.get_node_steps(node)[SubStep.CLUSTER_REJOIN].begin or standing.now
+        canary = as_node_name(node)
+        since = self.task.get_node_steps(node)[SubStep.CLUSTER_REJOIN].begin or standing.now
         evidence = {} if self.task.waits is None else self.task.waits.evidence
         empty = evidence.get("copies_held") == 0
         risk = (
@@ -384,8 +390,10 @@ class _TaskSummarizer:
     def summarize_manual_step(self) -> Summary:
         waits = self.task.waits
         assert waits is not None, "that is this phase"
-        node, todo = str(waits.evidence.get("node", "")), read_remedy(waits.evidence, "todo")
-        name, commands = as_node_name(node), todo.commands
+        node = str(waits.evidence.get("node", ""))
+        todo = read_remedy(waits.evidence, "todo")
+        name = as_node_name(node)
+        commands = todo.commands
         phase_fact = Fact("Next", "Shardlift continues automatically", text("when {} has rejoined", name))
         prefix = f"{self._cluster_name} is waiting for {self._audience}"
         if not todo:  # there is a problem on the hosts
@@ -414,7 +422,8 @@ class _TaskSummarizer:
         return replace(summary, commands=commands)
 
     def summarize_paused_task(self) -> Summary:
-        record, done = self._find_audit_record("pause"), len(self.standing.finished_nodes)
+        record = self._find_audit_record("pause")
+        done = len(self.standing.finished_nodes)
         where = f"after node {done} of {len(self.task.total)}" if done else "before its first node"
         where = text("at {}", format_node_list(self.task.current)) if self.task.current else where
         headline = text(
@@ -442,7 +451,8 @@ class _TaskSummarizer:
         )
 
     def summarize_failed_task(self) -> Summary:
-        standing, row = self.standing, self.standing.failure
+        standing = self.standing
+        row = self.standing.failure
         retry = self._make_action(ActionKind.RETRY, main=True)
         phase_fact = Fact(
             "After a retry", f"{format_count(self._remaining_nodes, 'node')} remaining", "It continues where it stopped"
@@ -455,7 +465,9 @@ class _TaskSummarizer:
                 as_message(truncate_cause(self.task.fail_message or "")),
             )
             return self._build_summary(headline, "", phase_fact, retry, act="Yes")
-        name, cause, log = as_node_name(row.node), get_short_failure_cause(row), get_failure_log(row)
+        name = as_node_name(row.node)
+        cause = get_short_failure_cause(row)
+        log = get_failure_log(row)
         headline = text(
             "{}: {} {}. {}",
             self._cluster_name,
@@ -500,7 +512,8 @@ class _TaskSummarizer:
         for at, one in enumerate(findings):
             if one.get("rule") in GATES:
                 todo[at] = replace(todo[at], title=_describe_closed_gate(one).removesuffix("."))
-        error, remedy = str(row.evidence.get("error", "")), str(row.evidence.get("remedy", "fix the cause"))
+        error = str(row.evidence.get("error", ""))
+        remedy = str(row.evidence.get("remedy", "fix the cause"))
         if self.standing.undone_by and "commands" not in row.evidence:  # stored by an earlier release
             remedy = remedy.partition(" then retry")[0].rstrip(",;")
         error = (
@@ -519,7 +532,9 @@ class _TaskSummarizer:
         )
 
     def summarize_aborted_task(self) -> Summary:
-        standing, task, by = self.standing, self.task, self._find_audit_record("abort")
+        standing = self.standing
+        task = self.task
+        by = self._find_audit_record("abort")
         done = f"{len(standing.finished_nodes)} of {format_count(len(task.total), 'node')}"
         headline = text("{}: the {} ended after {}", self._cluster_name, self._kind_label, done)
         ended = text("{} aborted it {}.", by.who, format_time_phrase(by.at, standing.now)) if by else ""
@@ -547,7 +562,8 @@ class _TaskSummarizer:
         A plan counts only evacuation, while the total also includes shard recovery and rebalancing.
         """
         task = self.task
-        total, evacuated = count_bytes_moved(task), sum(gone for _, gone, _ in iter_evacuation_progress(task))
+        total = count_bytes_moved(task)
+        evacuated = sum(gone for _, gone, _ in iter_evacuation_progress(task))
         if format_bytes(total) != format_bytes(evacuated):
             first = text("{} evacuated; the rest is", format_bytes(evacuated)) if evacuated else "All of it is"
             return Fact("Data moved", format_bytes(total), text("{} recovery and rebalancing", first))
@@ -555,8 +571,11 @@ class _TaskSummarizer:
         return Fact("Data moved", format_bytes(total), text("at {}/s", format_bytes(speed)) if speed else "")
 
     def summarize_successful_task(self) -> Summary:
-        standing, task, series = self.standing, self.task, self.standing.series
-        nodes, total = format_count(len(task.total), "node"), series.total
+        standing = self.standing
+        task = self.task
+        series = self.standing.series
+        nodes = format_count(len(task.total), "node")
+        total = series.total
         result = self._wording.result
         down_s = measure_downtime_s(task, standing.undone)
         refused = total.refused if total is not None and total != LoadCounters() and down_s is None else None
@@ -565,9 +584,11 @@ class _TaskSummarizer:
             result += (
                 f". Nodes rejected {format_count(refused, 'request')}" if refused else ". No requests were rejected"
             )
-        by, ended = next((one for one in reversed(self.records) if one.accepted), None), task.ended_at or standing.now
+        by = next((one for one in reversed(self.records) if one.accepted), None)
+        ended = task.ended_at or standing.now
         who = by.who if by is not None and by.is_start_request else self._wording.requester
-        started, finished = format_time_phrase(task.created_at, standing.now), format_time_phrase(ended, standing.now)
+        started = format_time_phrase(task.created_at, standing.now)
+        finished = format_time_phrase(ended, standing.now)
         detail = text("{} started the {} {}. It finished {}.", who, self._kind_label, started, finished)
         took_s = (ended - (task.begun_at or task.created_at)).total_seconds()
         facts = [

@@ -21,7 +21,8 @@ _TROUBLES = {
 
 def describe_unattended_task(standing: ClusterState) -> tuple[str, str]:
     """Return the kind of unfinished work, and a phrase that lists the nodes that are down, if any."""
-    task, down = standing.task, (*standing.stranded_nodes, *standing.down_nodes)
+    task = standing.task
+    down = (*standing.stranded_nodes, *standing.down_nodes)
     noun = NOUNS[task.kind] if task is not None and task.status is TaskStatus.RUNNING else "upgrade"
     return noun, text("{} down", format_nodes_with_verb(down)) if down else ""
 
@@ -29,7 +30,9 @@ def describe_unattended_task(standing: ClusterState) -> tuple[str, str]:
 def summarize_unattended_task(standing: ClusterState, actions: Iterable[SummaryAction] = ()) -> Summary:
     """Summarize work that no process is running. A step to continue it replaces the main one of its `actions`."""
     noun, down = describe_unattended_task(standing)
-    name, task, path = standing.cluster.name, standing.task, standing.path
+    name = standing.cluster.name
+    task = standing.task
+    path = standing.path
     headline = text("No process is running the {} of {}{}", noun, name, down and text(", and {}", down))
     if task is None or task.status is not TaskStatus.RUNNING:
         progress = f"Hop {path.begun} of {len(path.hops)} is done." if path and path.begun else "It is pending."

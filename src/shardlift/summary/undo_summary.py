@@ -24,16 +24,20 @@ def summarize_undone_upgrade(
     standing: ClusterState, target: str, rejected: AuditRecord | None, remedies: tuple[Step, ...]
 ) -> Summary:
     """Summarize a rolled-back or rejected upgrade to `target`. `remedies` are the steps that address its failure."""
-    task, undo_task, row = standing.task, standing.undone_by, standing.failure
+    task = standing.task
+    undo_task = standing.undone_by
+    row = standing.failure
     assert task is not None, "the caller has looked"
     assert undo_task is not None, "the caller has looked"
     old = next((node.from_version for node in task.plan.nodes if node.from_version), "the old version")
-    wording, started = choose_wording(standing, undo_task), format_time_phrase(undo_task.created_at, standing.now)
+    wording = choose_wording(standing, undo_task)
+    started = format_time_phrase(undo_task.created_at, standing.now)
     assert isinstance(wording, RollbackWording | RejectionWording), "only these undo an upgrade"
     headline, detail = wording.describe_undone_upgrade(
         target, old, started, rejected.who if rejected else "An operator"
     )
-    state, steps = SummaryState.TROUBLE if undo_task.plan.automatic else SummaryState.UNKNOWN, tuple[Step, ...]()
+    state = SummaryState.TROUBLE if undo_task.plan.automatic else SummaryState.UNKNOWN
+    steps = tuple[Step, ...]()
     if undo_task.plan.automatic and undo_task.status is TaskStatus.SUCCESS:
         again = make_check_upgrade_action(standing.cluster, "Plan a new upgrade", standing.reference or task.image_id)
         steps = (*remedies, Step("Then upgrade again", "This task cannot be retried.", actions=(again,)))

@@ -22,8 +22,12 @@ NOUNS = {
     TaskKind.ROLLING_BACK: "rollback",
     TaskKind.REJECTING: "rejection",
 }
-_MINUTE_S, _HOUR_S, _DAY_S = 60, 3600, 86_400
-_NAMES_MAX, _CAUSE_MAX, _WHOLE_MS = 3, 120, 10
+_MINUTE_S = 60
+_HOUR_S = 3600
+_DAY_S = 86_400
+_NAMES_MAX = 3
+_CAUSE_MAX = 120
+_WHOLE_MS = 10
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,7 +133,8 @@ def format_bytes(size_bytes: float) -> StructuredText:
 
 def format_byte_progress(part_bytes: float, whole_bytes: float) -> StructuredText:
     """Format a partial and a total size, such as "10.9 of 97.7 GiB"."""
-    part, whole = formatting.format_size(part_bytes), formatting.format_size(whole_bytes)
+    part = formatting.format_size(part_bytes)
+    whole = formatting.format_size(whole_bytes)
     return text("{} of {}", as_quantity(part.removesuffix(f" {whole.partition(' ')[2]}")), as_quantity(whole))
 
 
@@ -153,7 +158,8 @@ def format_rounded_duration(seconds: float) -> StructuredText:
 
 def format_duration_range(low_s: float, high_s: float) -> StructuredText:
     """Format a range of durations, such as "3 to 12 minutes" or "40 minutes to 3 hours"."""
-    low, high = format_rounded_duration(low_s), format_rounded_duration(high_s)
+    low = format_rounded_duration(low_s)
+    high = format_rounded_duration(high_s)
     number, _, unit = low.partition(" ")
     return text("{} to {}", number if unit in high else low, high)
 
@@ -167,8 +173,10 @@ def format_time(at: datetime, now: datetime, *, dated: bool = False) -> Structur
 
     `dated` forces the last form. Each form is followed by "UTC".
     """
-    distance_s, utc = math.inf if dated else abs((at - now).total_seconds()), at.astimezone(UTC)
-    form, formatted = "date", f"{utc.day} {utc:%b %Y %H:%M}"
+    distance_s = math.inf if dated else abs((at - now).total_seconds())
+    utc = at.astimezone(UTC)
+    form = "date"
+    formatted = f"{utc.day} {utc:%b %Y %H:%M}"
     if distance_s < _DAY_S / 2:
         form, formatted = "clock", f"{utc:%H:%M}"
     elif distance_s < 6 * _DAY_S:

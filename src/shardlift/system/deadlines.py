@@ -17,7 +17,8 @@ _POLL_GAP_MAX_S = 120.0
 _TICK_S = 1.0
 # A tick that is later than this counts only a little. It has to count, so that timeouts still expire under constant
 # overload.
-_LATE_S, _LATE_COUNTS_S = 0.5, 0.05
+_LATE_S = 0.5
+_LATE_COUNTS_S = 0.05
 _RESOLUTION_S = 0.001  # of uvloop's timers
 
 

@@ -97,7 +97,8 @@ class _PausableCoroutine(Coroutine[Any, Any, Any]):
         Returning None makes the task deliver its pending cancellation.
         """
         self._deferred = None
-        gate, task = _gate.get(), asyncio.current_task()
+        gate = _gate.get()
+        task = asyncio.current_task()
         if gate is None or task is None or gate is self._cancelled_by:
             return step()
         if not gate.revoked and not gate.is_open():

@@ -10,8 +10,12 @@ from typing import Any
 _KIB = 1024
 _ENGINES = {"opensearch": "OpenSearch", "elasticsearch": "Elasticsearch"}
 _TIERS = 3  # a node with at least this many tiers is shown as a plain data node
-_NAMES_SHOWN, _EACH_MAX = 5, 3
-_SHORT_S, _MINUTE_S, _HOUR_S, _DAY_S = 10, 60, 3600, 86_400
+_NAMES_SHOWN = 5
+_EACH_MAX = 3
+_SHORT_S = 10
+_MINUTE_S = 60
+_HOUR_S = 3600
+_DAY_S = 86_400
 
 
 def format_size(count: float) -> str:

@@ -15,7 +15,9 @@ from shardlift.text.log_entries import CAUSED_BY, LogEntry, split_entries
 from shardlift.text.log_secrets import mask_passwords
 from shardlift.text.quoting import to_printable
 
-_LENGTH_MAX, _LINE_MAX, _PLAIN_LINES = 400, 2000, 3
+_LENGTH_MAX = 400
+_LINE_MAX = 2000
+_PLAIN_LINES = 3
 _SHELL_SIGNAL = 128  # shells, launchers and Docker report a signal as 128 plus its number
 _SIGNALS = {int(one): one.name for one in signal.Signals}
 # Boilerplate that the JVM and the launchers print on every start or failure.
@@ -77,7 +79,8 @@ def find_cause(log: Sequence[str], *, has_exited: bool = True) -> str:
     """Return the last error in a log, or an empty string. Unstructured lines count only right before an exit."""
     if crash := _find_crash(log):
         return sanitize_log_text(crash)
-    is_last, plain = has_exited, ""
+    is_last = has_exited
+    plain = ""
     for entry in reversed(split_entries(log)):
         if entry.level and not entry.is_error:
             if plain:  # the process has made progress since any earlier error

@@ -122,7 +122,8 @@ def _parse_json(line: str) -> LogEntry | None:
 
 def _find_level(fields: Mapping[str, object]) -> str:
     """Return a JSON record's log level. Dashboards and Kibana 7 put it in the tags, and Kibana 8 in a nested object."""
-    tags, nested = fields.get("tags"), fields.get("log")
+    tags = fields.get("tags")
+    nested = fields.get("log")
     values = [fields.get("level"), fields.get("log.level"), nested.get("level") if isinstance(nested, dict) else None]
     found = {str(value).strip().upper() for value in (*values, *(tags if isinstance(tags, list) else ()))}
     return next((level for level in _LEVELS if level in found), "INFO")

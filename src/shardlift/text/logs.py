@@ -71,7 +71,9 @@ def configure_cli_logs() -> None:
 
 def _render_cli_event(_logger: object, level: str, event: MutableMapping[str, Any]) -> str:
     """Render a log event as plain text in the form "warning: event (context): reason"."""
-    name, error, remedy = event.pop("event"), event.pop("exc_info", None), event.pop("remedy", None)
+    name = event.pop("event")
+    error = event.pop("exc_info", None)
+    remedy = event.pop("remedy", None)
     if name in _SHOWN_BY_COMMANDS:
         raise structlog.DropEvent
     reasons = [str(event.pop(key)) for key in ("reason", "error") if key in event]

@@ -40,7 +40,8 @@ def advise(template: str, *values: object) -> Remedy:
     A span of one or two words, such as `task approve`, is only a name, unless it starts with `shardlift`. In a
     `shardlift` command, each value is shell-quoted.
     """
-    remaining, parts = iter(values), []
+    remaining = iter(values)
+    parts = []
     for position, span in enumerate(template.split("`")):
         first, *others = span.split("{}")
         fill = quote_shell_argument if position % 2 and span.startswith("shardlift ") else _to_text

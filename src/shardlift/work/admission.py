@@ -101,7 +101,8 @@ class Admission:
         intent = replace(intent, rehearse=intent.should_install_image and intent.rehearse is not False)
         intent = await add_node_duration_estimate(self.store, cluster, intent)
         cluster = await self.verify_backups(cluster, intent)
-        hosts, draft = self.backend.get_cluster_driver(cluster), None
+        hosts = self.backend.get_cluster_driver(cluster)
+        draft = None
         with self.activities.record(cluster.id):
             if not intent.policy.is_operator_managed and (
                 hosts.inspects or (intent.should_install_image and not hosts.prepares_at_once)

@@ -19,7 +19,8 @@ async def find_copy_obstacles(indices: IndicesApi, bodies: Sequence[IndexBody]) 
     """
     if not bodies:
         return {}
-    filters, found = await indices.fetch_read_filters(), {}
+    filters = await indices.fetch_read_filters()
+    found = {}
     for body in bodies:
         obstacle = find_filter_obstacle(body, filters)
         if obstacle is None and body.name.startswith(".") and body.data_stream is None:

@@ -264,7 +264,8 @@ class Reindexer:
     async def _copy_documents(self, old: str, new: str) -> None:
         """Reindex until both indices have the same document count. Writes to the old index must be blocked."""
         total = await self._retry_while_unreachable(lambda: self._engine.indices.count(old))
-        copied, failure = 0, ""
+        copied = 0
+        failure = ""
         task = await self._retry_while_unreachable(lambda: self._engine.indices.find_reindex_task(new))
         for tries in range(_TRIES + 1):
             while task is not None:

@@ -57,10 +57,12 @@ class JobProcessor:
 
     async def advance_due_jobs(self, lease: Lease, kind: JobKind) -> None:
         """Advance the jobs of this kind that are due on the leased cluster."""
-        store, clock = self.admission.store, self.admission.clock
+        store = self.admission.store
+        clock = self.admission.clock
         for job in await self.stored.list_due(lease, self.kinds, clock.now()):
             if job.kind is kind:
-                journal, cluster = JobJournal(store.database, lease), await store.load_cluster(job.cluster_id)
+                journal = JobJournal(store.database, lease)
+                cluster = await store.load_cluster(job.cluster_id)
                 parts = (self.stored, self.admission, self.snapshots, self.private)
                 await self._advance_job(JobContext(cluster, journal, *parts), job)
 

@@ -117,7 +117,8 @@ async def cancel_rebuilds(ctx: JobContext, job: Job) -> None:
     current = await ctx.jobs.get(job.id)
     if current is None or not current.rebuilds:
         return
-    backend, clock = ctx.admission.backend, ctx.admission.clock
+    backend = ctx.admission.backend
+    clock = ctx.admission.clock
     async with backend.open_engine(ctx.cluster) as engine:
         rebuilder = Reindexer(
             engine, backend.get_clock(ctx.cluster, clock), ctx.journal.lease.check, lambda _done, _all: None
@@ -148,7 +149,8 @@ async def _run_rebuilds(
     ctx: JobContext, job: Job, rebuilds: Sequence[Rebuild], report: Callable[[Mapping[str, object]], Awaitable[None]]
 ) -> None:
     """Rebuild the indices one at a time, continuing after a failure and raising the error at the end."""
-    backend, lease = ctx.admission.backend, ctx.journal.lease
+    backend = ctx.admission.backend
+    lease = ctx.journal.lease
     progress: dict[str, object] = {}
     reported: dict[str, object] = {}
     failures: list[ShardliftError] = []

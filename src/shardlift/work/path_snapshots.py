@@ -83,7 +83,8 @@ def _make_snapshot_wait(ctx: JobContext, name: str) -> Wait:
 
 async def _ensure_snapshot(ctx: JobContext, name: str, image: Image) -> Wait | None:
     """Start the snapshot unless it exists. Return None once it is complete and usable."""
-    soon, description = ctx.get_time_after(_POLL_S), f"Before the upgrade to {image.reference}"
+    soon = ctx.get_time_after(_POLL_S)
+    description = f"Before the upgrade to {image.reference}"
     try:
         found = await ctx.snapshots.find(ctx.cluster, name)
         found = found or await ctx.snapshots.create_with_lease(ctx.journal.lease, ctx.cluster, name, description)

@@ -45,7 +45,9 @@ async def rotate_repositories(engine: Engine, journal: RecoveryJournal) -> tuple
     affected = await verify_repositories(engine, journal)
     if affected and await engine.is_snapshot_running():
         raise BusyError("a snapshot is running", remedy="wait for it to finish, then try again")
-    definitions, rotated, refused = await engine.fetch_repository_definitions(), [], []
+    definitions = await engine.fetch_repository_definitions()
+    rotated = []
+    refused = []
     for name in affected:
         old = definitions[name]
         if obstacle := await _find_obstacle(engine, name, old):

@@ -86,7 +86,8 @@ class RestoreFinisher:
             return RestoreReport(warnings=(advise("{}. Run `{}`", unchecked, self._format_resume_command()),))
         assignments = [*find_policy_assignments(fresh, saved, current, int(now.timestamp() * 1000))]
         unsafe = {(one.kind, one.policy) for one in assignments if one.deletes and not await self._suspend_policy(one)}
-        needed, absent = find_missing_dependencies(restored, saved, current), list_missing_objects(saved, current)
+        needed = find_missing_dependencies(restored, saved, current)
+        absent = list_missing_objects(saved, current)
         known = {one.key for one in needed if one.name in saved.get_definitions(one.kind)}
         for key in (wanted := sort_by_creation_order([*known, *(absent if everything else ())])):
             await self._create_object(key, saved, current, would_delete=key in unsafe)

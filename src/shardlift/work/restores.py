@@ -188,10 +188,8 @@ class RestoreService:
             require_compatible_snapshot(snapshot, target.name, nodes)
             if target.id != source.id:
                 repository = await _get_shared_repository(engine, snapshot, source, target)
-            contents, taken = (
-                await engine.restores.fetch_contents(repository, snapshot.name),
-                await engine.restores.list_names(),
-            )
+            contents = await engine.restores.fetch_contents(repository, snapshot.name)
+            taken = await engine.restores.list_names()
             oldest = min(nodes, key=lambda node: node.release)
             has_streams = NameKind.DATA_STREAM in taken.values()
             streams = (await engine.objects.read(oldest.engine)).data_streams if has_streams else {}

@@ -39,7 +39,8 @@ from shardlift.work.reachability import UnreachableClusters
 _log = structlog.get_logger(__name__)
 # How often the runner polls for work if no database change wakes it.
 _POLL_INTERVAL_S = 2.0
-_DEBOUNCE_S, _DEBOUNCE_MIN_S = 0.5, 0.05
+_DEBOUNCE_S = 0.5
+_DEBOUNCE_MIN_S = 0.05
 # Processes that poll at the same moment share the work in batches of this size.
 _LEASE_BATCH_SIZE = 20
 # The backoff for a cluster after an error.
@@ -328,7 +329,9 @@ class Runner:
     async def _open_load_balancer(
         self, cluster: Cluster, journal: Journal, engine: Engine, task_id: str
     ) -> ClusterLoadBalancer:
-        hook, client, unreadable = None, None, None
+        hook = None
+        client = None
+        unreadable = None
         if cluster.traffic_hook is not None:
             try:
                 hook = await self._hooks.read(cluster.id)

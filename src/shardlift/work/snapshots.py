@@ -499,7 +499,8 @@ class SnapshotService:
         seen, notes = await asyncio.gather(
             engine.list_snapshots(repository, detailed), self._snapshot_store.load_notes(cluster.id)
         )
-        current, error = await self._store.load_cluster(cluster.id), ""
+        current = await self._store.load_cluster(cluster.id)
+        error = ""
         if current.abandoned or current.verifications.results:
             location = await _fetch_repository_location(cluster, engine)
             seen = tuple(

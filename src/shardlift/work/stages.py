@@ -91,7 +91,8 @@ async def start_next_hop(ctx: JobContext, job: Job) -> Wait | None:
             await ctx.journal.record_job_wait(job.id, waits)
             reported = waits
 
-    intent, keep = build_upgrade_intent(ctx.cluster, job.request), partial(ctx.journal.start_hop, job)
+    intent = build_upgrade_intent(ctx.cluster, job.request)
+    keep = partial(ctx.journal.start_hop, job)
     try:
         admitting = ctx.admission.admit_task(ctx.cluster, image, intent, keep=keep, lease=ctx.journal.lease)
         task = await run_supervised(admitting, update_progress)

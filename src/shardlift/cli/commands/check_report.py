@@ -39,7 +39,8 @@ def collect_report_facts(report: Document) -> dict[str, str]:
     """Return the labeled details for the report: cluster size, version and the facts of the summary."""
     found = {"Cluster": pluralize(report["nodes"], "node")}
     if "indices" in report:
-        indices, copies = pluralize(report["indices"], "index", "indices"), report["shards"]
+        indices = pluralize(report["indices"], "index", "indices")
+        copies = report["shards"]
         found["Cluster"] += f", {indices}, {pluralize(copies, 'shard copy', 'shard copies')}"
     found["Version"] = " and ".join(map(format_release, report["running"]))
     found |= format_summary_facts(report.get("summary") or {})

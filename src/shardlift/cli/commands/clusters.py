@@ -128,7 +128,8 @@ def role(
     roles |= {"shardlift_compare": get_comparison_role(engine)} if compare else {}
     if engine is EngineKind.OPENSEARCH:
         put_role = "PUT _plugins/_security/api/roles/{}"
-        put_user, key = "PUT _plugins/_security/api/internalusers/shardlift", "opendistro_security_roles"
+        put_user = "PUT _plugins/_security/api/internalusers/shardlift"
+        key = "opendistro_security_roles"
     else:
         put_role, put_user, key = "PUT _security/role/{}", "PUT _security/user/shardlift", "roles"
     for name, body in roles.items():
@@ -245,7 +246,9 @@ def _print_cluster(client: NativeApiClient, cluster: Document, *, as_json: bool)
     with suppress(ShardliftError):  # only administrators can list projects
         projects = {project["project_id"]: project["name"] for project in client.get("projects")["projects"]}
     hook = "; ".join(f"{key} {value}" for key, value in format_hook_fields(cluster["traffic_hook"]).items() if value)
-    summary, spares, sheet = cluster.get("summary"), cluster["spares"] or [], OutputBuffer(make_stdout_console())
+    summary = cluster.get("summary")
+    spares = cluster["spares"] or []
+    sheet = OutputBuffer(make_stdout_console())
     fields = {
         "name": None if summary else cluster["name"],
         "version": format_cluster_release(cluster),

@@ -116,13 +116,15 @@ def _has_passed(result: Document) -> bool:
 
 def render_comparison(result: Document) -> OutputBuffer:
     """Render a comparison: its verdict, the application's findings, other engine changes and details."""
-    summary, passed = result["summary"], _has_passed(result)
+    summary = result["summary"]
+    passed = _has_passed(result)
     state = "warn" if passed != (summary["state"] == "ok") else "ok" if passed else "block"
     sheet = add_summary(OutputBuffer(make_stdout_console()), summary | {"state": state})
     old, new = (result[end].partition(":")[2] for end in ("from", "to"))
     generated = [one for one in result["differences"] if not one.get("application", True)]
     for one in (one for one in result["differences"] if one not in generated):
-        severe, shown = one.get("alters_results", one["breaks"]), one["example"] or one
+        severe = one.get("alters_results", one["breaks"])
+        shown = one["example"] or one
         lead = Text.assemble(sheet.get_status_symbol("block" if severe else "warn"), " ")
         sheet.add_blank_line().text(one["title"], lead=lead, style="bold" if severe else "")
         responses = {old: shown["old"], new if new != old else "Then": shown["new"]}

@@ -16,7 +16,8 @@ def confirm_and_start_rollback(session: Session, ref: str, *, yes: bool, rehears
     """Show what a rollback would lose, prompt for confirmation, and return the new rollback task."""
     client = session.get_client()
     check = client.post("tasks", ref, "rollback", "checks")
-    name, kept = check["cluster_name"], check["kept"]
+    name = check["cluster_name"]
+    kept = check["kept"]
     if not yes:
         loss = f"loses all writes since {format_timestamp(kept['since'])}, including changes to users and passwords"
         require_terminal(f"rolling back {name} {loss}", f"run `{command('shardlift task rollback {} --yes', ref)}`")
@@ -39,7 +40,9 @@ def finalize_upgrade(session: Session, ref: str, *, as_json: bool) -> None:
     if as_json:
         print_json(result)
         return
-    name, kept, left = result["cluster_name"], result["kept"], result["left"]
+    name = result["cluster_name"]
+    kept = result["kept"]
+    left = result["left"]
     headline = (
         f"Finalized the upgrade of {name}. A rollback to {format_release(kept['release'])} is no longer possible."
     )

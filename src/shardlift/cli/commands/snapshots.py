@@ -88,7 +88,8 @@ def create(
 @app.command("list")
 def list_(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) -> None:
     """List a cluster's snapshots, newest first, and the status of its restores."""
-    client, restores = get_api_client(context), None
+    client = get_api_client(context)
+    restores = None
     found = client.get("clusters", cluster, "snapshots")
     with suppress(ShardliftError):  # not supported by older servers
         restores = client.get("clusters", cluster, "restores")["restores"]
@@ -135,7 +136,8 @@ def restore(
     as_json: AsJson = False,
 ) -> None:
     """Restore indices, and any missing aliases, templates, pipelines and scripts. Exits with code 1 if it fails."""
-    client, path = get_api_client(context), ("clusters", cluster, "snapshots", snapshot, "restore")
+    client = get_api_client(context)
+    path = ("clusters", cluster, "snapshots", snapshot, "restore")
     options = {"replace": replace, "global_state": global_state, "feature_states": feature_states}
     body: Document = {"into": into, "indices": indices, "rename": rename}
     body |= {name: value for name, value in options.items() if value}  # an older server rejects these fields
@@ -190,7 +192,8 @@ def rotate(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False)
     if as_json:
         print_json(result)
         return
-    sheet, rotated = OutputBuffer(make_stdout_console()), result["rotated"]
+    sheet = OutputBuffer(make_stdout_console())
+    rotated = result["rotated"]
     if not rotated:
         sheet.add_headline("ok", "No repository needs rotation.").print()
         return
@@ -226,7 +229,9 @@ def _get_listed_snapshot(wanted: Document, listed: list[Document]) -> Document:
 
 
 def _print_snapshot_result(snapshot: Document, cluster: str) -> None:
-    sheet, name, state = OutputBuffer(make_stdout_console()), snapshot["name"], snapshot["state"]
+    sheet = OutputBuffer(make_stdout_console())
+    name = snapshot["name"]
+    state = snapshot["state"]
     indices = pluralize(len(snapshot["indices"]), "index", "indices")
     if snapshot.get("unsafe"):
         sheet.add_headline("trouble", f"The snapshot {name} does not count as a backup.")

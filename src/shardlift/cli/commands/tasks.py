@@ -201,7 +201,8 @@ def reject(
     as_json: AsJson = False,
 ) -> None:
     """Reject the canary. It is reverted to its old version and rejoins empty, and the upgrade ends."""
-    session, rejected = get_cli_session(context), get_api_client(context).post("tasks", task, "reject")
+    session = get_cli_session(context)
+    rejected = get_api_client(context).post("tasks", task, "reject")
     if watch:
         since = rejected["revision"]
         outcome = follow_task(session, rejected["task_id"], may_ask=not as_json, since=since, undoing=True)
@@ -276,7 +277,8 @@ def abort(
     as_json: AsJson = False,
 ) -> None:
     """Abort a task at the next safe point, and restore all settings."""
-    session, client = get_cli_session(context), get_api_client(context)
+    session = get_cli_session(context)
+    client = get_api_client(context)
     ending = client.post("tasks", task, "abort")
     task = ending["task_id"]
     if watch:

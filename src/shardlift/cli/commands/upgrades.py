@@ -217,7 +217,8 @@ def _to_single_hop_body(body: Document) -> Document:
 
 def _print_check(client: NativeApiClient, ref: str, body: Document, result: Document, path: Document | None) -> None:
     """Print the check result, or the upgrade path's if there is one, and the command that starts the upgrade."""
-    cluster, shown = client.get("clusters", ref, states=False), path or result
+    cluster = client.get("clusters", ref, states=False)
+    shown = path or result
     sheet = render_check_report(shown, cluster["name"])
     state = (shown.get("summary") or {}).get("state")
     if not result["ok"] and (shown["ok"] or state == "ok"):
@@ -289,7 +290,8 @@ def upgrade(
 
     With --downtime, this does a full-cluster restart, which `task rollback` can undo until you run `task finalize`.
     """
-    session, client = get_cli_session(context), get_api_client(context)
+    session = get_cli_session(context)
+    client = get_api_client(context)
     if ":" in cluster:  # names never contain a colon. Do not echo the URL, which may contain a password
         raise NotFoundError(
             "`upgrade` takes the name of an adopted cluster, not a URL",
@@ -333,7 +335,8 @@ def upgrade(
 def _start_upgrade(
     session: Session, body: Document, refs: Sequence[str], *, yes: bool, watch: bool, as_json: bool
 ) -> CommandResult:
-    client, ref = session.get_client(), refs[0]
+    client = session.get_client()
+    ref = refs[0]
     kind = resolve_upgrade_kind(client, refs, body)
     if kind is UpgradeKind.GROUP:
         return upgrade_group(session, refs, body, yes=yes, watch=watch, as_json=as_json)

@@ -47,7 +47,8 @@ def _suggest_adoption(sheet: OutputBuffer, result: Document, url: str, credentia
     """Suggest the command that adopts the containers or local nodes with the same credentials."""
     name = re.sub(r"^[^A-Za-z]+|[^A-Za-z0-9._-]", "", result["cluster"])[:32] or "cluster"
     args: list[object] = [url, "--here"]
-    lead, options = "The nodes run on this machine.", {**credentials, **trust}
+    lead = "The nodes run on this machine."
+    options = {**credentials, **trust}
     if result["adopt_with"] == "compose":
         lead, options = "The nodes run in containers.", {**credentials}
         args = ["--compose", "DIRECTORY", *([] if result["is_local"] else ["--ssh", f"USER@{urlsplit(url).hostname}"])]

@@ -99,7 +99,8 @@ class NativeApiClient:
         items: list[Document] = []
         while True:  # ends with the last page
             page = self.get(*path, **query, start=len(items) + 1, limit=page_size)
-            found, total = page.get(path[-1]), page.get("total")
+            found = page.get(path[-1])
+            total = page.get("total")
             if not isinstance(found, list) or not isinstance(total, int):
                 raise self._make_bad_response_error(f"a document without {path[-1]}")
             items += found
@@ -190,7 +191,8 @@ class ServerConnection:
         request = Request(self.name + path, body, headers, method=method)  # noqa: S310  (the scheme is checked above)
         try:
             with self._opener.open(request, timeout=get_request_timeout_s(method, path)) as response:
-                status, text = response.status, response.read(_RESPONSE_MAX_BYTES + 1)
+                status = response.status
+                text = response.read(_RESPONSE_MAX_BYTES + 1)
         except HTTPError as error:
             with error:
                 return error.code, error.read(_RESPONSE_MAX_BYTES)

@@ -37,5 +37,6 @@ class CommandDeadline:
         error = ShardliftError(
             f"stopped waiting after the timeout of {format_duration(self._timeout_s)}", remedy=remedy
         )
-        error.code, error.exit_code = "timeout", TIMED_OUT
+        error.code = "timeout"
+        error.exit_code = TIMED_OUT
         return error

@@ -135,7 +135,8 @@ class _LazyApp:
 
     async def handle_request(self, method: str, address: str, body: bytes) -> tuple[int, bytes]:
         """Return the response status and body. Calls the ASGI app directly, as HTTP clients are slow to import."""
-        scope, routes = self._build_asgi_scope(method, address, len(body)), self._app.router.routes
+        scope = self._build_asgi_scope(method, address, len(body))
+        routes = self._app.router.routes
         while self._parts and not any(route.matches(scope)[0] is Match.FULL for route in routes):
             routes.extend(import_module(self._parts.pop(0)).router.routes)
         request: asyncio.Queue[Message] = asyncio.Queue()  # empty after the body: this client never disconnects

@@ -18,7 +18,10 @@ def find_local_server(state_dir: Path) -> ServerConnection | None:
     try:
         with impersonate_owner(state_dir):
             info = json.loads((state_dir / "serve.json").read_text("utf-8"))
-        pid, mark, address, token = int(info["pid"]), info["mark"], str(info["address"]), str(info["owner_token"])
+        pid = int(info["pid"])
+        mark = info["mark"]
+        address = str(info["address"])
+        token = str(info["owner_token"])
     except (OSError, ValueError, KeyError, TypeError):
         return None
     if read_process_start_mark(pid) != mark:  # the PID may have been reused after a `kill -9` of the server

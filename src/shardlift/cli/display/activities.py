@@ -69,10 +69,8 @@ class ActivityView:
         """Mark all activities as finished once the response has arrived, and print the summary line."""
         self.show([one | {"ended": True} for one in self._last])
         if self._last and not self.logs:
-            sheet, hosts = (
-                OutputBuffer(make_stderr_console()),
-                pluralize(len({one["node"] for one in self._last}), "host"),
-            )
+            sheet = OutputBuffer(make_stderr_console())
+            hosts = pluralize(len({one["node"] for one in self._last}), "host")
             add_status_row(
                 sheet,
                 sheet.get_status_symbol("ok"),
@@ -84,7 +82,8 @@ class ActivityView:
             sheet.print()
 
     def draw(self, sheet: OutputBuffer) -> None:
-        running, took_s = [one for one in self._last if not one["ended"]], time.monotonic() - self._started_s
+        running = [one for one in self._last if not one["ended"]]
+        took_s = time.monotonic() - self._started_s
         if running or took_s >= _SPINNER_DELAY_S:
             add_status_row(
                 sheet, get_spinner_frame(sheet), "", f"Checking {self._cluster}", format_duration(took_s), indent=0

@@ -21,7 +21,8 @@ def render_check_report(report: Document, cluster: str, *, reindex: bool = False
     `reindex` means that Shardlift rebuilds old indices between the hops. Older servers send neither a summary nor the
     rules.
     """
-    summary, hops = report.get("summary") or {}, report.get("hops") or [report]
+    summary = report.get("summary") or {}
+    hops = report.get("hops") or [report]
     state = summary.get("state", "ok") if report["ok"] or summary.get("state") == "ok" else "block"
     sheet = OutputBuffer(make_stdout_console()).add_headline(state, format_check_verdict(report))
     if summary.get("detail"):
@@ -56,7 +57,8 @@ def format_summary_facts(summary: Document) -> dict[str, str]:
 
 def _add_file_changes(sheet: OutputBuffer, changes: Iterable[Document]) -> None:
     for change in changes:
-        nodes, host = ", ".join(change["nodes"]), change.get("new_host")
+        nodes = ", ".join(change["nodes"])
+        host = change.get("new_host")
         what = f"write this file on {host}, the new host of {nodes}" if host else f"change this file on {nodes}"
         sheet.add_blank_line().text(f"Shardlift will {what}:", style="bold")
         for line in change["diff"].splitlines():
@@ -67,7 +69,8 @@ def _add_hops(sheet: OutputBuffer, hops: Sequence[Document], cluster: str, *, re
     each = "a full-cluster restart" if hops[0].get("downtime") else "a rolling upgrade"
     sheet.add_blank_line().text(f"Upgrade path: {pluralize(len(hops), 'hop')}, each {each}", style="bold")
     for number, hop in enumerate(hops, 1):
-        source, target = format_release(hop["from"]), format_release(hop["to"])
+        source = format_release(hop["from"])
+        target = format_release(hop["to"])
         amounts = [
             f"{format_size(hop[field])} to {verb}"
             for field, verb in (("bytes_to_copy", "move"), ("download_bytes", "download"))

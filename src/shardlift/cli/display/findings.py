@@ -88,7 +88,8 @@ def _add_finding_title(sheet: OutputBuffer, state: str, reason: str, rule: str) 
     if not sheet.console.is_terminal:
         sheet.text(f"{reason}  [{rule}]", lead=lead)
         return
-    width, first = sheet.width, len(sheet.lines)
+    width = sheet.width
+    first = len(sheet.lines)
     edge = min(width, _RULE_COLUMN_MAX) - cell_len(rule)
     sheet.width = edge - _MARK_WIDTH
     sheet.text(reason, lead=lead, style="" if state == "warn" else "bold")

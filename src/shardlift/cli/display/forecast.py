@@ -19,7 +19,8 @@ def add_plan(sheet: OutputBuffer, check: Document, title: str = "Plan") -> Outpu
     """Add the dry run of a check or hop. A blocked check has no `plan`, so it shows less detail."""
     if restart := check.get("downtime_forecast"):
         return _add_full_restart_plan(sheet, [node["name"] for node in restart["nodes"]], f"{title} with --downtime")
-    forecast, plan = check.get("forecast"), check["plan"]
+    forecast = check.get("forecast")
+    plan = check["plan"]
     if forecast is None:
         return sheet
     planned = {node["name"]: node for batch in (plan["batches"] if plan else ()) for node in batch}
@@ -84,7 +85,8 @@ def _format_group_label(group: Sequence[Document]) -> str:
 
 def _describe_planned_actions(group: Sequence[Document]) -> Iterator[str]:
     """Yield phrases that describe what happens to a group of nodes and their shard copies."""
-    first, each = group[0], "each " * (len(group) > 1)
+    first = group[0]
+    each = "each " * (len(group) > 1)
 
     def describe_copies(field: str, singular: str, plural: str, size_field: str = "") -> Iterator[str]:
         if number := sum(node[field] for node in group):
@@ -99,7 +101,8 @@ def _describe_planned_actions(group: Sequence[Document]) -> Iterator[str]:
         yield each + ("rejoins empty" if first.get("fresh_data") else "keeps its data")
     if first["drained"] and not any(node["copies"] or node["held"] or node["kept"] for node in group):
         yield f"{each}has no shards to move"
-    which, where = "" if first["drained"] else "without a replica ", _format_target_nodes(group)
+    which = "" if first["drained"] else "without a replica "
+    where = _format_target_nodes(group)
     yield from describe_copies(
         "copies", f"{which}moves to {where} first", f"{which}move to {where} first", "size_bytes"
     )

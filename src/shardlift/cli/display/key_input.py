@@ -24,7 +24,8 @@ class KeyReader:
     """
 
     def __init__(self, file: IO[str], quiet_s: float) -> None:
-        self.file, self.quiet_s = file, quiet_s
+        self.file = file
+        self.quiet_s = quiet_s
         self.ready = False
         self._terminal = file.fileno()
         self._saved_modes: list[Any] | None = None
@@ -48,7 +49,8 @@ class KeyReader:
             modes[_LOCAL_MODES] &= ~(termios.ICANON | termios.ECHO)
             modes[_CHARACTERS][termios.VMIN], modes[_CHARACTERS][termios.VTIME] = 0, 0
             termios.tcsetattr(self._terminal, termios.TCSAFLUSH, modes)
-            self.ready, self._last_key_s = False, now_s
+            self.ready = False
+            self._last_key_s = now_s
         quiet = now_s - self._last_key_s >= self.quiet_s
         typed = os.read(self._terminal, 4096) if select.select([self._terminal], [], [], 0)[0] else b""
         if typed:

@@ -179,7 +179,8 @@ def _wrap_with_commands(text: str, commands: Sequence[str], first_room: int, roo
 
 
 def _wrap_words(text: str, first_room: int, room: int) -> Iterator[str]:
-    line, left = "", first_room
+    line = ""
+    left = first_room
     for word in _WORD.findall(text):
         if (line or left < room) and cell_len(line) + bool(line) + cell_len(word) > left:
             yield line

@@ -27,7 +27,9 @@ _LINES_MAX = 4  # progress log lines per stage
 
 def wait_for_operation(client: NativeApiClient, operation: Document) -> Document:
     """Wait for an operation while showing its stages and progress. Raises the operation's error if it fails."""
-    redraws, logged, started_s = can_redraw(), ("", 0), time.monotonic()
+    redraws = can_redraw()
+    logged = ("", 0)
+    started_s = time.monotonic()
     with LiveDisplay(lambda sheet: _draw_progress(sheet, operation, started_s)) if redraws else nullcontext():
         while True:  # the server guarantees that every operation ends
             stage, (part, amount) = operation["stage"], _measure_progress(operation)
@@ -67,7 +69,9 @@ def _measure_progress(operation: Document) -> tuple[float | None, str]:
     unit = next((one for one in ("bytes", "documents", "queries") if operation.get(f"done_{one}") is not None), None)
     if unit is None:
         return None, ""
-    in_bytes, done, total = unit == "bytes", operation[f"done_{unit}"], operation[f"total_{unit}"]
+    in_bytes = unit == "bytes"
+    done = operation[f"done_{unit}"]
+    total = operation[f"total_{unit}"]
     amount = " of ".join(format_size(one) if in_bytes else f"{one:,}" for one in ((done, total) if total else (done,)))
     return done / total if total else None, amount if in_bytes else f"{amount} {unit}"
 

@@ -37,7 +37,10 @@ _FINISHED_SHOWN = 3
 
 def wait_for_restore(client: NativeApiClient, started: Document) -> RestoreSummary:
     """Show a restore's progress until no shard is pending. Raises NotFoundError if an index is deleted."""
-    summary, logged, redraws, started_s = _fetch_restore_summary(client, started), -1, can_redraw(), time.monotonic()
+    summary = _fetch_restore_summary(client, started)
+    logged = -1
+    redraws = can_redraw()
+    started_s = time.monotonic()
 
     def draw(sheet: OutputBuffer) -> None:
         add_status_row(
@@ -60,7 +63,8 @@ def wait_for_restore(client: NativeApiClient, started: Document) -> RestoreSumma
 
 
 def _fetch_restore_summary(client: NativeApiClient, started: Document) -> RestoreSummary:
-    found, names = client.get("clusters", started["cluster_id"], "restores"), started["indices"].values()
+    found = client.get("clusters", started["cluster_id"], "restores")
+    names = started["indices"].values()
     if gone := sorted({*names} - {*found["indices"]}):
         raise NotFoundError(
             f"another client deleted {format_names([*map(quote_name, gone)])} during the restore",
@@ -84,7 +88,8 @@ def _parse_index_restores(restore: Document) -> list[IndexRestore]:
 
 def print_restore_result(started: Document, summary: RestoreSummary | None) -> None:
     """Print the result of `snapshot restore`. The summary is None with --no-wait. Older servers send fewer fields."""
-    sheet, cluster = OutputBuffer(make_stdout_console()), started["cluster"]
+    sheet = OutputBuffer(make_stdout_console())
+    cluster = started["cluster"]
     sheet.add_headline(*_build_headline(started, summary)).add_fields(_build_result_fields(started), indent=2)
     if summary is None:
         sheet.text("Check the progress:").command(command("shardlift snapshot list {}", cluster))
@@ -108,7 +113,8 @@ def _build_undo_command(started: Document) -> str:
     saved = [index for index in started.get("replaced", ()) if index not in unsaved]
     if not (saved and started["safety_snapshot"]):
         return ""
-    cluster, snapshot = started["cluster"], started["safety_snapshot"]
+    cluster = started["cluster"]
+    snapshot = started["safety_snapshot"]
     # Without --indices, a restore skips system indices, and is refused if the snapshot has an incomplete index.
     if unsaved or any(index.startswith(SYSTEM_PREFIXES) for index in saved):
         return command("shardlift snapshot restore {} {} --replace --indices {}", cluster, snapshot, ",".join(saved))
@@ -116,7 +122,9 @@ def _build_undo_command(started: Document) -> str:
 
 
 def _build_headline(started: Document, summary: RestoreSummary | None) -> tuple[str, str]:
-    cluster, snapshot, names = started["cluster"], quote_name(started["snapshot"]), started["indices"]
+    cluster = started["cluster"]
+    snapshot = quote_name(started["snapshot"])
+    names = started["indices"]
     if summary is None:
         indices = pluralize(len(names), "index", "indices")
         return "running", f"{cluster} is restoring {indices} from the snapshot {snapshot}."
@@ -137,7 +145,9 @@ def _describe_aliases(started: Document) -> str:
 
 
 def _build_result_fields(started: Document) -> dict[str, object]:
-    indices, size_bytes, left_out = started["indices"], started["total_bytes"], started["left_out"]
+    indices = started["indices"]
+    size_bytes = started["total_bytes"]
+    left_out = started["left_out"]
     replaced = [
         *map(quote_name, started.get("replaced", ())),
         *["the global state"] * started.get("global_state", False),
@@ -156,7 +166,8 @@ def _build_result_fields(started: Document) -> dict[str, object]:
 
 def print_restore_statuses(cluster: str, restores: list[Document]) -> None:
     """Print all unfinished restores, and the newest finished ones."""
-    sheet, finished = OutputBuffer(make_stdout_console()), [one for one in restores if one["status"] == "SUCCESS"]
+    sheet = OutputBuffer(make_stdout_console())
+    finished = [one for one in restores if one["status"] == "SUCCESS"]
     for one in (one for one in restores if one not in finished[_FINISHED_SHOWN:]):
         summary = summarize_restore(one["snapshot"], cluster, _parse_index_restores(one))
         sheet.add_headline(summary.state, summary.sentence)

@@ -13,7 +13,8 @@ def print_runbook(runbook: Document, *, as_json: bool) -> None:
     if as_json:
         print_json(runbook)
         return
-    sheet, heading = OutputBuffer(make_stdout_console()), None
+    sheet = OutputBuffer(make_stdout_console())
+    heading = None
     for action in runbook["actions"]:
         if action["node"] != heading:
             after = "Before the first node" if heading is None else "After the last node"

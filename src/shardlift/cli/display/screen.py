@@ -30,7 +30,8 @@ _SIGNALS = (signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGTSTP)
 
 def print_log_line(words: str, command: str = "") -> None:
     """Print a line with a UTC timestamp to stderr. In a narrow terminal, `command` gets its own line."""
-    sheet, lead = OutputBuffer(make_stderr_console()), Text(f"{datetime.now(UTC):%H:%M:%S} ", "dim")
+    sheet = OutputBuffer(make_stderr_console())
+    lead = Text(f"{datetime.now(UTC):%H:%M:%S} ", "dim")
     sheet.text(f"{words}: {command}" if command else words, lead=lead)
     if command and len(sheet.lines) > 1:
         sheet = OutputBuffer(sheet.console).text(f"{words}:", lead=lead).command(command)
@@ -134,7 +135,8 @@ class _StderrProxy(io.TextIOBase):
     """A replacement for stderr that prints each complete line above the live view."""
 
     def __init__(self, console: Console, before: Callable[[], None]) -> None:
-        self._console, self._before = console, before
+        self._console = console
+        self._before = before
         self._rest = ""
 
     @property
@@ -204,7 +206,8 @@ def add_progress_bar(sheet: OutputBuffer, fraction: float, label: str = "") -> N
 
 def add_status_row(sheet: OutputBuffer, mark: Text, name: str, text: str, took: str = "", *, indent: int = 2) -> None:
     """Add a row with a symbol, a name, wrapped text and a right-aligned duration."""
-    full_width, first = sheet.width, len(sheet.lines)
+    full_width = sheet.width
+    first = len(sheet.lines)
     edge = min(full_width, _WIDTH_MAX) - 1
     sheet.width = edge - _TIME_WIDTH
     sheet.text(text, indent=indent, lead=Text.assemble(mark, " ", name and f"{to_printable(name)}  "))

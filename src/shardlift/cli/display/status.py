@@ -26,7 +26,8 @@ _COLUMNS = ("NODE", "ZONE", "ROLES", "VERSION", "HEAP", "DISK", "NOW")
 def print_status_overview(status: Document) -> None:
     """Print one line for each cluster in the status response."""
     sheet = OutputBuffer(make_stdout_console()).text(f"{status['sentence']}.", style="bold").add_blank_line()
-    names, rows = Counter(one["name"] for one in status["clusters"]), []
+    names = Counter(one["name"] for one in status["clusters"])
+    rows = []
     for one in status["clusters"]:
         state = one["now"]["state"]
         is_degraded = state in {"ok", "upgradable"} and not one["needs_nothing"]  # such as a yellow cluster
@@ -104,7 +105,8 @@ def _should_list_individually(group: Sequence[Document]) -> bool:
 
 
 def _build_node_row(sheet: OutputBuffer, group: Sequence[Document], *, zoned: bool) -> tuple[object, ...]:
-    first, zones = group[0], sorted({node["zone"] for node in group})
+    first = group[0]
+    zones = sorted({node["zone"] for node in group})
     return (
         first["name"] if len(group) == 1 else f"{len(group)} nodes",
         "" if not zoned else zones[0] if len(zones) == 1 else f"{len(zones)} zones",

@@ -74,10 +74,8 @@ def add_task_summary(sheet: OutputBuffer, task: Document, status: Document, firs
 
 def print_task(task: Document, status: Document, *, verbose: bool) -> None:
     """Print a task's summary, facts, nodes and next steps."""
-    sheet, moved = (
-        add_task_summary(OutputBuffer(make_stdout_console()), task, status).add_blank_line(),
-        task["bytes_moved"],
-    )
+    sheet = add_task_summary(OutputBuffer(make_stdout_console()), task, status).add_blank_line()
+    moved = task["bytes_moved"]
     more = {
         "strategy": task["strategy"],
         "policy": describe_task_policy(task["policy"]),
@@ -108,14 +106,17 @@ def _add_nodes(sheet: OutputBuffer, task: Document, lines: Mapping[str, Document
     steps: dict[str, list[Document]] = {}
     for row in task["steps"]:
         steps.setdefault(row["node"], []).append(row)
-    names, done = list(steps), task["nodes_completed"]
-    first, last = 0, len(names)
+    names = list(steps)
+    done = task["nodes_completed"]
+    first = 0
+    last = len(names)
     if len(names) > NODES_MAX and not verbose:
         current = [names.index(name) for name in task["current_nodes"]] or [done]
         first, last = max(min(current) - _CONTEXT_NODES, 0), max(current) + 1 + _CONTEXT_NODES
     if first:
         sheet.text(pluralize(first, "earlier node"), indent=2, lead=Text.assemble(sheet.get_status_symbol("ok"), " "))
-    width, opened = max(map(cell_len, map(to_printable, names[first:last])), default=0), 0
+    width = max(map(cell_len, map(to_printable, names[first:last])), default=0)
+    opened = 0
     for name in names[first:last]:
         started = [row for row in steps[name] if row["status"] != StepStatus.WAITING]
         state, label = _describe_node(task, steps[name], started, lines.get(name, {}))
@@ -155,13 +156,15 @@ def _build_step_row(sheet: OutputBuffer, task: Document, row: Document, *, verbo
             "",
             "interrupted",
         )
-    progress, label = row["progress"], row["desc"]
+    progress = row["progress"]
+    label = row["desc"]
     if not verbose and row["status"] != StepStatus.RUNNING:
         label = row["evidence"].get("error", label) if row["status"] == StepStatus.FAILED else ""
     if not verbose and progress.get("kind") == WaitKind.HOST:
         label = "waiting for work on the host"  # the next steps show the command
     elif row["status"] == StepStatus.RUNNING:
-        left, limit = progress.get("bytes_left"), progress.get("recovery_limit_bytes_per_s")
+        left = progress.get("bytes_left")
+        limit = progress.get("recovery_limit_bytes_per_s")
         parts = (
             f"waiting for {progress['waiting_for']}" if progress.get("waiting_for") else label,
             f"{format_size(left)} left" if left else "",

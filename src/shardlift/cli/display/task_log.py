@@ -34,7 +34,8 @@ class TaskLog:
         self._state, self._last_logged_s = "", time.monotonic()
 
     def print_header(self) -> None:
-        task, live = self._tracker.task, self._tracker.live
+        task = self._tracker.task
+        live = self._tracker.live
         what = f"{self._tracker.summarized_task['cluster_name']}: {live['title']}" if live else "the task"
         how = "started" if self._is_new else f"is at {len(self._done)} of {pluralize(task['nodes_total'], 'node')}"
         print_log_line(f"{what} {how}, task {task['task_id']} (times in UTC)")
@@ -51,7 +52,8 @@ class TaskLog:
             self._log_task_state(self._tracker.task)
 
     def _log_sub_step(self, row: Document) -> None:
-        name, reason = f"{row['order']} {row['name']}", row["progress"].get("waiting_for")
+        name = f"{row['order']} {row['name']}"
+        reason = row["progress"].get("waiting_for")
         if row["status"] == StepStatus.SUCCESS:
             self._log_once(row, "ends", f"{name}: done in {format_elapsed_time(row['begin'], row['end'])}")
         elif row["status"] == StepStatus.RUNNING:
@@ -60,16 +62,19 @@ class TaskLog:
                 self._log_once(row, reason, f"{name}: waiting for {reason}")
 
     def _describe_event(self, row: Document) -> str:
-        order, progress = row["order"], row["progress"]
+        order = row["order"]
+        progress = row["progress"]
         if row["status"] == StepStatus.FAILED:
             return f"{row['name']} failed: {row['desc']}"
         if row["status"] == StepStatus.RUNNING and order == SubStep.DATA_MIGRATION and progress.get("shards_left"):
-            copies, left = format_count(progress["shards_left"], "copy", "copies"), progress.get("bytes_left")
+            copies = format_count(progress["shards_left"], "copy", "copies")
+            left = progress.get("bytes_left")
             return f"relocating {copies}{f' ({format_size(left)})' if left else ''} to other nodes"
         return self._describe_result(row) if is_step_done(row) else ""
 
     def _describe_result(self, row: Document) -> str:
-        tracker, order = self._tracker, row["order"]
+        tracker = self._tracker
+        order = row["order"]
         if order == SubStep.NODE_START:
             away = tracker.format_node_downtime(row["node"])
             return f"started{away and f' after {away}'}"
@@ -82,16 +87,16 @@ class TaskLog:
         return "stopped" if order == SubStep.NODE_SHUTDOWN else ""
 
     def _log_once(self, row: Document, what: str, message: str) -> None:
-        logged, key = (
-            self._logged_events.setdefault(row["node"], set()),
-            (row["order"], row["attempts"], row["status"], what),
-        )
+        logged = self._logged_events.setdefault(row["node"], set())
+        key = (row["order"], row["attempts"], row["status"], what)
         if key not in logged:
             logged.add(key)
             self._log_line(f"{row['node']}: {message}")
 
     def _log_task_state(self, task: Document) -> None:
-        waits, state, commands = task.get("waits"), "", tuple[str, ...]()
+        waits = task.get("waits")
+        state = ""
+        commands = tuple[str, ...]()
         if waits and (waits["kind"] != WaitKind.OTHER or task["at_rest"] or task["waiting_for"]):
             # Overrides for other waits, such as --no-windows, are not suggested as the next step.
             if waits["kind"] in {WaitKind.APPROVAL, WaitKind.PAUSE}:

@@ -13,9 +13,12 @@ from shardlift.model.task import WORK_DONE_AT
 from shardlift.model.wait import OPERATOR_WAITS
 from shardlift.text.formatting import format_duration
 
-WAIT_S, _SUMMARY_S = 10, 5
+WAIT_S = 10
+_SUMMARY_S = 5
 # Computing an ETA costs the server time per node, and a summary costs more. Both use the thread that runs the upgrade.
-_THROTTLE_PER_NODE_S, _THROTTLE_MAX_S, _SUMMARY_PER_NODE_S = 0.002, 2.0, 0.02
+_THROTTLE_PER_NODE_S = 0.002
+_THROTTLE_MAX_S = 2.0
+_SUMMARY_PER_NODE_S = 0.02
 
 
 class TaskTracker:
@@ -79,7 +82,8 @@ class TaskTracker:
 
     def get_summary_delay_s(self) -> float:
         """Return the seconds until the next summary refresh: soon after a relevant change, otherwise periodic."""
-        rest_s, key = self.task["nodes_total"] * _SUMMARY_PER_NODE_S, self._get_summary_key()
+        rest_s = self.task["nodes_total"] * _SUMMARY_PER_NODE_S
+        key = self._get_summary_key()
         if self._summary_key is None or key[0] != self._summary_key[0]:
             return 0
         due_s: float = self._summary_s + (max(rest_s, _SUMMARY_S) if key == self._summary_key else rest_s)

@@ -62,8 +62,11 @@ class TaskView:
         return _APPROVE_OR_REJECT_PROMPT if "r" in self.key_bindings else APPROVE_PROMPT
 
     def draw(self, sheet: OutputBuffer) -> None:
-        tracker, below = self.followed, OutputBuffer(sheet.console)
-        task, summary, live = tracker.task, tracker.summary, tracker.live
+        tracker = self.followed
+        below = OutputBuffer(sheet.console)
+        task = tracker.task
+        summary = tracker.summary
+        live = tracker.live
         if summary:
             sheet.add_headline(summary["state"], summary["sentence"])
         steps = sum(map(is_step_done, (one for name in task["current_nodes"] for one in tracker.nodes[name])))
@@ -91,7 +94,8 @@ class TaskView:
 
     def _add_wait_details(self, sheet: OutputBuffer, room: int) -> None:
         """Add the wait reason and the operator's next steps, or print them above the view if they do not fit."""
-        summary, needs = self.followed.summary, OutputBuffer(sheet.console)
+        summary = self.followed.summary
+        needs = OutputBuffer(sheet.console)
         if summary["detail"]:
             needs.text(get_summary_detail(summary))
         add_next_steps(needs.add_blank_line(), summary, self.followed.summarized_task)
@@ -103,7 +107,8 @@ class TaskView:
 
     def _add_nodes(self, sheet: OutputBuffer, room: int) -> None:
         """Add a line per node. If there are too many, list only the active nodes and count the rest."""
-        nodes, first = self.followed.nodes, len(sheet.lines)
+        nodes = self.followed.nodes
+        first = len(sheet.lines)
         active = [name for name in self.followed.task["current_nodes"] if not is_step_done(nodes[name][-1])]
         if len(nodes) <= _MAX_LISTED_NODES:
             self._add_node_rows(sheet, list(nodes), brief=len(active) > _WAITS_SHOWN)
@@ -131,7 +136,8 @@ class TaskView:
 
     def _describe_node(self, sheet: OutputBuffer, name: str, *, brief: bool) -> tuple[Text, str, str]:
         """Return a node's symbol, status text and elapsed time. Nothing is animated while waiting for an operator."""
-        tracker, rows = self.followed, self.followed.nodes[name]
+        tracker = self.followed
+        rows = self.followed.nodes[name]
         current = next((one for one in rows if not is_step_done(one)), None)
         if current is None:
             downtime = tracker.format_node_downtime(name)
@@ -140,7 +146,8 @@ class TaskView:
             return sheet.get_status_symbol("ok"), ", ".join(text) or "done", took
         if rows[0]["begin"] is None:
             return sheet.get_status_symbol("later"), "", ""
-        step, progress = f"{current['name']} ({current['order'] + 1} of {len(rows)})", current["progress"]
+        step = f"{current['name']} ({current['order'] + 1} of {len(rows)})"
+        progress = current["progress"]
         if current["status"] == StepStatus.FAILED:
             return sheet.get_status_symbol("trouble"), f"{step}: failed", ""
         if current["status"] == StepStatus.WAITING:
@@ -160,7 +167,8 @@ def add_cluster_health(sheet: OutputBuffer, live: Document) -> None:
 
 def describe_task_result(tracker: TaskTracker) -> tuple[str, str]:
     """Return the display state and headline of a finished task. Older servers send no summary."""
-    task, summary = tracker.task, tracker.summary
+    task = tracker.task
+    summary = tracker.summary
     succeeded = task["status"] == TaskStatus.SUCCESS
     if succeeded and tracker.live.get("result"):
         return "ok", f"{tracker.live['result']}."
@@ -174,7 +182,9 @@ def describe_task_result(tracker: TaskTracker) -> tuple[str, str]:
 
 def add_result_details(sheet: OutputBuffer, tracker: TaskTracker, retry: str, abort: str) -> None:
     """Add the cluster's final status and any remaining steps."""
-    task, summary, live = tracker.task, tracker.summary, tracker.live
+    task = tracker.task
+    summary = tracker.summary
+    live = tracker.live
     notes = live["notes"] if live and summary else task["fail_message"]
     if task["status"] == TaskStatus.SUCCESS:
         sheet.add_fields(

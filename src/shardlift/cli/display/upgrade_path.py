@@ -19,10 +19,8 @@ def print_upgrade_path(client: NativeApiClient, path: Document, *, as_json: bool
         return
     is_running = path["status"] == UpgradePathStatus.RUNNING
     has_task = any(hop["status"] == TaskStatus.RUNNING for hop in path["hops"])
-    cluster, sheet = (
-        client.get("clusters", path["cluster_id"], states=is_running or has_task),
-        OutputBuffer(make_stdout_console()),
-    )
+    cluster = client.get("clusters", path["cluster_id"], states=is_running or has_task)
+    sheet = OutputBuffer(make_stdout_console())
     is_interrupted = (cluster.get("now") or {}).get("interrupted")
     if summary := (is_running or is_interrupted) and cluster.get("summary"):
         sheet.add_headline(summary["state"], f"{summary['sentence']}.")

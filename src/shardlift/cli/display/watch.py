@@ -25,7 +25,8 @@ from shardlift.errors import NotFoundError, ShardliftError, UsageError
 from shardlift.model import TaskStatus, WaitAction, WaitKind
 from shardlift.text.quoting import command
 
-_KEY_POLL_S, _TASK_POLL_S = 0.1, 2.0
+_KEY_POLL_S = 0.1
+_TASK_POLL_S = 2.0
 
 
 class CanaryIsWaitingError(Exception):
@@ -48,7 +49,10 @@ def follow_task(
     `since`: the last revision that the operator has seen.
     `undoing`: the operator requested an undo, so the result is that of the task that performs it.
     """
-    client, cluster_id, tracker, task_id = session.get_client(), None, None, ref
+    client = session.get_client()
+    cluster_id = None
+    tracker = None
+    task_id = ref
     try:
         task = client.get("tasks", ref)
         cluster_id, task_id = task["cluster_id"], task["task_id"]
@@ -68,7 +72,8 @@ def follow_task(
     except KeyboardInterrupt:
         if tracker is not None and not tracker.is_running:  # the watch may have moved on to the recovery task
             task_id = tracker.summarized_task.get("undone_by") or task_id
-        again, end = command("shardlift task watch {}", task_id), command("shardlift task abort {} --watch", task_id)
+        again = command("shardlift task watch {}", task_id)
+        end = command("shardlift task abort {} --watch", task_id)
         again, end = _shorten_reference_if_terminal(again, tracker), _shorten_reference_if_terminal(end, tracker)
         return report_interruption(session, cluster_id, again, end, lambda: client.get("tasks", task_id))
     if undoing and (recovery_id := tracker.summarized_task.get("undone_by")):
@@ -113,7 +118,8 @@ def follow_with_recovery(
     session: Session, tracker: TaskTracker, since: int | None, *, may_ask: bool, hop: str = ""
 ) -> TaskTracker:
     """Follow a task and then its recovery task, if any. Return the one whose result should be shown."""
-    client, has_new_events = session.get_client(), tracker.is_running or since is not None
+    client = session.get_client()
+    has_new_events = tracker.is_running or since is not None
     _Watcher(session, tracker, since, may_ask=may_ask, hop=hop).follow()
     if tracker.task["status"] == TaskStatus.SUCCESS or not (recovery_id := tracker.summarized_task.get("undone_by")):
         return tracker
@@ -185,7 +191,9 @@ class _Watcher:
 
     def _prompt_for_approval(self) -> None:
         """Prompt for the canary's approval until the user presses a key or the wait is resolved elsewhere."""
-        tracker, next_poll_s, action = self._tracker, time.monotonic() + _TASK_POLL_S, None
+        tracker = self._tracker
+        next_poll_s = time.monotonic() + _TASK_POLL_S
+        action = None
         with open_key_reader(sys.stdin) as keys:
             while tracker.operator_wait_kind == WaitKind.APPROVAL:
                 if action := self._read_key_action(keys):
@@ -214,7 +222,8 @@ class _Watcher:
 
         An approval without a snapshot needs a second `y`. Any other key returns to the first prompt.
         """
-        view, key = self._view, keys.poll_key()
+        view = self._view
+        key = keys.poll_key()
         action = view.key_bindings.get(key)
         if view.confirms and action is WaitAction.APPROVE:
             return action
@@ -240,7 +249,8 @@ def print_task_result(tracker: TaskTracker, hop: str = "", *, path_goes_on: bool
         tracker.task["task_id"],
     )
     add_or_log_headline(sheet, state, f"{hop}: {sentence}" if hop else sentence)
-    retry, abort = command("shardlift task retry {} --watch", name), command("shardlift task abort {}", name)
+    retry = command("shardlift task retry {} --watch", name)
+    abort = command("shardlift task abort {}", name)
     add_result_details(
         sheet, tracker, _shorten_reference_if_terminal(retry, tracker), _shorten_reference_if_terminal(abort, tracker)
     )

@@ -26,7 +26,8 @@ def follow_current_task(session: Session, ref: str, *, may_ask: bool) -> Command
         path = find_upgrade_path(client, ref)  # first, so that a task that starts meanwhile is found
         task = _find_task(client, ref, path)
     except KeyboardInterrupt:
-        again, end = command("shardlift task watch {}", ref), command("shardlift task abort {} --watch", ref)
+        again = command("shardlift task watch {}", ref)
+        end = command("shardlift task abort {} --watch", ref)
         return report_interruption(session, None, again, end, dict)
     if path is not None and is_path_newer_than_task(path, task):
         last_hop = None if session.until_approval else path["hop"] + 1

@@ -32,7 +32,8 @@ from shardlift.text.formatting import format_timestamp
 from shardlift.text.quoting import command
 
 _MAX_POLLS = 600  # a hop's checks can take minutes
-_POLL_INTERVAL_S, _PATH_SUMMARY_S = 1.0, 10.0
+_POLL_INTERVAL_S = 1.0
+_PATH_SUMMARY_S = 10.0
 
 
 def follow_upgrade_path(
@@ -43,7 +44,9 @@ def follow_upgrade_path(
     The exit code is 0 on success and otherwise 1, including when the path waits for an operator. `is_new` means that
     the path has just started. With `last_hop`, the result is that of this hop, which has not started yet.
     """
-    client, again, cluster_id = session.get_client(), command("shardlift route watch {}", ref), None
+    client = session.get_client()
+    again = command("shardlift route watch {}", ref)
+    cluster_id = None
     try:
         path = client.get("clusters", ref, "route")
         cluster_id = path["cluster_id"]
@@ -80,7 +83,8 @@ def print_path_after_watch(client: NativeApiClient, outcome: CommandResult) -> N
 
 def _follow_hops(session: Session, path: Document, *, may_ask: bool, is_new: bool, last_hop: int | None) -> Document:
     """Show each hop's task. Return the path once it has ended or waits for an operator, or after `last_hop`."""
-    client, known = session.get_client(), 0 if is_new else path["hop"] if last_hop is None else last_hop - 1
+    client = session.get_client()
+    known = 0 if is_new else path["hop"] if last_hop is None else last_hop - 1
     is_past = known and known < path["hops_total"] and path["hops"][known - 1]["status"] == TaskStatus.SUCCESS
     shown = known if is_past else max(known - 1, 0)
     path = path if is_new else _request_new_check(client, path)
@@ -138,7 +142,9 @@ def _wait_for_hop(client: NativeApiClient, path: Document, shown: int) -> Docume
     if not _is_next_hop_pending(path, shown):
         return path
     summarized: Document = {}
-    last_reason, summarized_s, redraws = None, -math.inf, can_redraw()
+    last_reason = None
+    summarized_s = -math.inf
+    redraws = can_redraw()
     with LiveDisplay(lambda sheet: _draw_path(sheet, summarized)) if redraws else nullcontext():
         while _is_next_hop_pending(path, shown):
             changed, last_reason = path["waiting_for"] != last_reason, path["waiting_for"]
@@ -166,7 +172,8 @@ def _draw_path(sheet: OutputBuffer, path: Document) -> None:
 
 
 def _print_path_result(client: NativeApiClient, ref: str, path: Document) -> None:
-    sheet, hops = OutputBuffer(make_stderr_console()), path["hops"]
+    sheet = OutputBuffer(make_stderr_console())
+    hops = path["hops"]
     done = sum(hop["status"] == TaskStatus.SUCCESS for hop in hops)
     if path["status"] == UpgradePathStatus.SUCCESS:  # already reported by the last hop
         return

@@ -132,7 +132,8 @@ def _format_parameter_label(name: str, parameter: Any) -> str:
     spellings = ", ".join((*parameter.opts, *parameter.secondary_opts))
     if parameter.is_flag:
         return spellings
-    kind, values = parameter.bare_type(), load_help_texts()["values"]
+    kind = parameter.bare_type()
+    values = load_help_texts()["values"]
     by_kind = "FILE" if kind == "Path" or first.endswith("-file") else "N" if kind in {"int", "float"} else ""
     own = parameter.metavar or by_kind or first.lstrip("-").upper()
     value = (

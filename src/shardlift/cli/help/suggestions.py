@@ -14,7 +14,8 @@ _RESTORE_ARGUMENTS = 2  # of `snapshot restore`
 def suggest_command(arguments: Sequence[str]) -> str:
     """Return the remedy for a command line that could not be parsed."""
     positional = [one for one in arguments if not one.startswith("-")]
-    first, rest = positional[:1], positional[1:]
+    first = positional[:1]
+    rest = positional[1:]
     if "-h" in arguments or first == ["help"]:
         topic = rest if first == ["help"] else positional
         return advise("run `{}`", command(" ".join(["shardlift", *["{}"] * len(topic), "--help"]), *topic))

@@ -105,7 +105,8 @@ def read_compose_variables(names: Sequence[str], compose: str | None) -> dict[st
     for argument in names:
         name, has_value, _ = argument.partition("=")
         if compose is None:
-            problem, remedy = "--compose-env requires --compose", "add --compose DIRECTORY, or omit --compose-env"
+            problem = "--compose-env requires --compose"
+            remedy = "add --compose DIRECTORY, or omit --compose-env"
         elif has_value:
             problem, remedy = "--compose-env takes no value", "export the variable, and specify only its name"
         elif name not in os.environ:

@@ -25,7 +25,8 @@ def read_query_file(file: Path) -> dict[str, object]:
     def make_error(problem: str, remedy: str) -> UsageError:
         return UsageError(f"{file} {problem}", field="--queries", value=str(file), remedy=remedy)
 
-    sampler, other_bytes = LogSampler(), 0
+    sampler = LogSampler()
+    other_bytes = 0
     try:
         for line, size_bytes in join_log_entries(_read_lines(file)):
             other_bytes += 0 if sampler.add(line) else size_bytes

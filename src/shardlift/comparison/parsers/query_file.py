@@ -83,7 +83,8 @@ class QueryFile:
                         self.skipped.append((entry.line, Skip.NO_BODY))
 
     def _read_request(self, request: RequestLine, target: RequestTarget, following: deque[Entry]) -> None:
-        query, line = target.to_query(request.line), request.line
+        query = target.to_query(request.line)
+        line = request.line
         bodies = _pop_bodies(target, following) if request.bodies is None else request.bodies
         if isinstance(query, Skip):
             self.skipped += [(line, query), *((one.line, Skip.OTHER_BODY) for one in bodies if one.line != line)]
@@ -98,11 +99,13 @@ class QueryFile:
 
     def _read_record(self, entry: JsonEntry, defaults: Query) -> None:
         """Read a search body, a JSON Lines record, or benchmark operations."""
-        record, line = entry.value, entry.line
+        record = entry.value
+        line = entry.line
         if not isinstance(record, dict):
             self.skipped.append((line, entry.problem or Skip.NOT_A_SEARCH))
             return
-        query, body = replace(defaults, line=line), record.get("body")
+        query = replace(defaults, line=line)
+        body = record.get("body")
         bodies = scan_body(body, line) if isinstance(body, str) else [] if body is None else [JsonEntry(line, body)]
         bodies = [JsonEntry(line, problem=entry.problem)] if entry.problem else bodies
         operation = str(record.get("operation-type", "search"))

@@ -13,7 +13,9 @@ from shardlift.comparison.parsers.slow_log import parse_log_line
 from shardlift.model.comparison import Omission, Query
 
 SAMPLE_BYTES_MAX = 1 << 20
-_QUERIES_MAX, _PER_SHAPE, _LINES_LISTED = 1000, 3, 100
+_QUERIES_MAX = 1000
+_PER_SHAPE = 3
+_LINES_LISTED = 100
 
 
 def join_log_entries(lines: Iterable[tuple[str, int]]) -> Iterator[tuple[str, int]]:

@@ -19,7 +19,8 @@ from shardlift.model.comparison import Query
 
 Entry = RequestLine | JsonEntry | SkippedEntry | Query
 
-_METHODS, _CURL_WORD = "GET|POST|PUT|DELETE|HEAD|PATCH", r"(?:[$%] )?(?:sudo )?curl(?:\.exe)?"
+_METHODS = "GET|POST|PUT|DELETE|HEAD|PATCH"
+_CURL_WORD = r"(?:[$%] )?(?:sudo )?curl(?:\.exe)?"
 _REQUEST = re.compile(rf"({_METHODS})[ \t](?!-)((?:(?![ \t]\{{(?!\{{))[^\n])*)", re.IGNORECASE)
 _NEXT_REQUEST = re.compile(rf"\n[ \t]{{0,80}}(?:{_METHODS}|{_CURL_WORD})[ \t]", re.IGNORECASE)
 _UNINDENTED = re.compile(r'\n[^\s"}\],]')
@@ -48,7 +49,8 @@ def scan_entries(text: str) -> Iterator[Entry]:
 
 def scan_body(text: str, line: int) -> list[JsonEntry]:
     """Parse the JSON values in a request body, assigning the request's line number to each."""
-    scanner, values = _Scanner(text), []
+    scanner = _Scanner(text)
+    values = []
     while scanner.skip_to_entry():
         found = scanner.read_value()
         values.append(JsonEntry(line, found.value, found.problem))
@@ -67,7 +69,8 @@ def _convert_request(request: CurlRequest, line: int) -> RequestLine:
 
 def _summarize_operation(tokens: Sequence[str]) -> dict[str, str] | None:
     """Extract the type, method and path of a templated benchmark operation, to determine whether it can be a search."""
-    depth, fields = 0, []
+    depth = 0
+    fields = []
     for key, colon, value in zip(tokens, tokens[1:], tokens[2:], strict=False):
         depth += (key in {"{", "["}) - (key in {"}", "]"})
         if key in _OUTLINE and colon == ":":
@@ -127,7 +130,8 @@ class _Scanner:
 
     def read_value(self) -> JsonEntry:
         """Read one JSON value. If it is never closed, read it again only up to the first unindented line."""
-        start, line = self.position, self.line
+        start = self.position
+        line = self.line
         value, is_closed = self._read_tokens()
         if is_closed or self.position <= self._reread_until:
             return value
@@ -135,7 +139,9 @@ class _Scanner:
         return self._read_tokens()[0]
 
     def _read_tokens(self) -> tuple[JsonEntry, bool]:
-        first_line, depth, has_template = self.line, 0, False
+        first_line = self.line
+        depth = 0
+        has_template = False
         parts: list[str] = []
         opened: list[int] = []
         closed: list[int] = []

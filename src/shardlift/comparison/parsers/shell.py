@@ -99,13 +99,16 @@ class ShellParser:
 
     def _read_command(self) -> tuple[Command, str]:
         """Return the next simple command and the separator after it, which is empty at the end of the text."""
-        command, redirection, separator = Command(), "", ""
+        command = Command()
+        redirection = ""
+        separator = ""
         while not separator and (found := self._peek(_UNQUOTED)):
             if found.lastgroup in {"space", "continuation", "comment", "separator", "redirection"}:
                 self.position, separator = found.end(), found["separator"] or ""
                 redirection = found["redirection"] or redirection
                 continue
-            start, word = self.position, self._read_word()
+            start = self.position
+            word = self._read_word()
             if redirection == "<<<":
                 command.standard_input = word
             elif redirection in {"<<", "<<-"}:

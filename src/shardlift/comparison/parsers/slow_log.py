@@ -80,7 +80,8 @@ def _parse_json_line(text: str, line: int, depth: int) -> Query | Skip | None:
 
 
 def _parse_fields(fields: Mapping[str, Any], line: int) -> Query | Skip:
-    source, indices = fields.get("source"), fields.get("indices", "")
+    source = fields.get("source")
+    indices = fields.get("indices", "")
     if isinstance(source, dict):  # Elasticsearch 7.1
         source = json.dumps(source)
     if not isinstance(source, str):

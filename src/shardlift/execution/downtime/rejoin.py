@@ -76,7 +76,8 @@ class ClusterRejoinSteps:
 
         Continuing earlier would let the engine rebuild the shard copies of nodes that are late.
         """
-        missing, members = self._downtime.nodes, dict[str, ObservedNode]()
+        missing = self._downtime.nodes
+        members = dict[str, ObservedNode]()
         await ctx.report({"waiting_for": "all nodes to form the cluster"})
         async for _ in ctx.poll_until_timeout(ctx.settings.rejoin_timeout_s, pause_last_s=10 * JOIN_POLL_INTERVAL_S):
             try:
@@ -107,7 +108,8 @@ class ClusterRejoinSteps:
 
 async def _wait_for_state_recovery(ctx: StepContext) -> None:
     """Wait until cluster settings can be read and changed. Raises StepFailedError on timeout."""
-    timeout_s, reason = ctx.settings.rejoin_timeout_s + _GATEWAY_DELAY_S, ""
+    timeout_s = ctx.settings.rejoin_timeout_s + _GATEWAY_DELAY_S
+    reason = ""
     async for _ in ctx.poll_until_timeout(timeout_s, pause_last_s=10 * JOIN_POLL_INTERVAL_S):
         try:
             if (await ctx.engine.fetch_health()).is_state_recovered:
@@ -123,7 +125,9 @@ async def _wait_for_state_recovery(ctx: StepContext) -> None:
 
 async def _wait_for_primaries(ctx: StepContext, progress: Mapping[str, object]) -> Health:
     """Wait until the cluster is no longer red. Raises StepFailedError after `rejoin_timeout_s` without progress."""
-    reason, moved_s, observed_s = "the cluster did not respond", ctx.clock.elapsed_s(), -math.inf
+    reason = "the cluster did not respond"
+    moved_s = ctx.clock.elapsed_s()
+    observed_s = -math.inf
     async for _ in ctx.poll_until_timeout(math.inf, pause_last_s=JOIN_POLL_INTERVAL_S):
         if observed_s - moved_s >= ctx.settings.rejoin_timeout_s:
             break

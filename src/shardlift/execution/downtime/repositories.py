@@ -100,7 +100,8 @@ async def _record_repository_state(
     journal: RecoveryJournal, location: str, snapshots: Sequence[ObservedSnapshot]
 ) -> None:
     for history in await journal.load_abandoned_history():
-        exposed, clean = history.exposed, history.clean
+        exposed = history.exposed
+        clean = history.clean
         if not list_snapshots_since(history.since, snapshots):
             clean |= {location}
         elif history.has_affected_location(

@@ -89,7 +89,9 @@ class FullRestartSteps:
         )
 
     def _build_rollback_record(self, size_bytes: int = 0) -> RollbackData:
-        downtime, task, cluster = self._downtime, self._downtime.task, self._downtime.context.cluster
+        downtime = self._downtime
+        task = self._downtime.task
+        cluster = self._downtime.context.cluster
         return RollbackData(
             task_id=task.id,
             image_id=str(task.plan.keeps),
@@ -133,7 +135,8 @@ class FullRestartSteps:
 
     async def _record_rollback_data(self, ctx: StepContext) -> None:
         """Once all nodes have saved their data, verify that it is consistent and record its time and size."""
-        downtime, stop = self._downtime, SubStep.NODE_SHUTDOWN
+        downtime = self._downtime
+        stop = SubStep.NODE_SHUTDOWN
         sizes = {
             name: int(str(downtime.rows[name, stop].evidence[_KEPT_BYTES]))
             for name in downtime.get_finished_nodes(stop)

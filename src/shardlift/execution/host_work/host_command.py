@@ -26,7 +26,8 @@ from shardlift.text.remedy import advise
 
 # Progress keys while the script runs: the state directory ID of the server that runs it, and its deadline. If that
 # server is lost, the script keeps running, and only a server with the same state directory can see it exit.
-_STATE_DIR_KEY, _DEADLINE_KEY = "program_home", "program_until"
+_STATE_DIR_KEY = "program_home"
+_DEADLINE_KEY = "program_until"
 # The maximum clock difference between two machines.
 _MAX_CLOCK_SKEW_S = 30
 # Evidence of a rejection: the canary would not form its own cluster if it started with an empty data path.
@@ -85,7 +86,9 @@ class HostCommandOperations(ExternalOperations):
         await self.start(ctx)
 
     async def start(self, ctx: StepContext) -> StepResult:
-        evidence, timeout_s, member = await _run_host_command(ctx, "start"), ctx.settings.boot_timeout_s, None
+        evidence = await _run_host_command(ctx, "start")
+        timeout_s = ctx.settings.boot_timeout_s
+        member = None
         async for _ in ctx.poll_until_timeout(timeout_s, pause_last_s=JOIN_POLL_INTERVAL_S):
             members = await _fetch_members(ctx)
             member = (members or {}).get(ctx.node.name)
@@ -110,7 +113,8 @@ async def _fetch_members(ctx: StepContext) -> Mapping[str, ObservedNode] | None:
 
 async def _run_host_command(ctx: StepContext, action: str) -> dict[str, object]:
     """Run the host command for this node, and return its exit code, duration and output. Raises StepFailedError."""
-    command, state_dir_id = ctx.policy.host_command, load_state_dir_id(ctx.settings.home)
+    command = ctx.policy.host_command
+    state_dir_id = load_state_dir_id(ctx.settings.home)
     if ctx.other_program.get(_STATE_DIR_KEY, state_dir_id) != state_dir_id:
         await _wait_for_orphaned_command(ctx)
     timeout_s = ctx.settings.host_command_timeout_s

@@ -60,7 +60,8 @@ class ManualOperations(ExternalOperations):
     """Implements `HostOperations` by showing instructions to an operator and waiting until they are carried out."""
 
     async def stop(self, ctx: StepContext) -> StepResult:
-        todo, monitor = "", _StopMonitor(ctx)
+        todo = ""
+        monitor = _StopMonitor(ctx)
         async for _ in ctx.poll_until_timeout(math.inf):
             await _raise_if_aborted_or_paused(ctx)
             async with _handle_duplicate_node_names(ctx, _raise_if_aborted_or_paused):
@@ -88,10 +89,8 @@ class ManualOperations(ExternalOperations):
 
         If the old version starts again, for example after a reboot, the operator is prompted to stop it again.
         """
-        todo, monitor = (
-            read_remedy(ctx.evidence_of(SubStep.NODE_SHUTDOWN), "todo") or await _build_instruction(ctx, None),
-            _StopMonitor(ctx),
-        )
+        todo = read_remedy(ctx.evidence_of(SubStep.NODE_SHUTDOWN), "todo") or await _build_instruction(ctx, None)
+        monitor = _StopMonitor(ctx)
         async for _ in ctx.poll_until_timeout(math.inf, pause_last_s=JOIN_POLL_INTERVAL_S):
             members = None
             async with _handle_duplicate_node_names(ctx, _fail_if_aborted):
@@ -137,7 +136,8 @@ class _StopMonitor:
         self._rule_at_s = ctx.clock.elapsed_s() + _RULE_INTERVAL_S
 
     async def can_stop(self) -> bool:
-        ctx, start_s = self._ctx, self._ctx.clock.elapsed_s()
+        ctx = self._ctx
+        start_s = self._ctx.clock.elapsed_s()
         if ctx.policy.downtime:
             return True
         if start_s >= self._read_at_s:

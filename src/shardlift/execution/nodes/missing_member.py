@@ -18,7 +18,8 @@ async def diagnose_missing_node(
 
     `nodes`: the nodes that the cluster should have.
     """
-    own, known = quote_name(node.name), {one.name for one in nodes}
+    own = quote_name(node.name)
+    known = {one.name for one in nodes}
     host = node.address if ":" not in node.address else f"[{node.address}]"
     address = f"{host}:{node.transport_port}"
     renamed = next((name for name, one in members.items() if one.address == address and name not in known), None)

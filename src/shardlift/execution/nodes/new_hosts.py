@@ -27,10 +27,8 @@ async def prepare_new_hosts(
 
     async def prepare(plan: NodePlan) -> DriverError | None:
         assert plan.host is not None, "only nodes that move have a host to prepare"
-        machines, node = (
-            require_capability(context.hosts, MachineDriver, "move nodes"),
-            context.cluster.get_node(plan.name),
-        )
+        machines = require_capability(context.hosts, MachineDriver, "move nodes")
+        node = context.cluster.get_node(plan.name)
         try:
             await machines.prepare_new_host(node, plan.host, key=task.id, zone=plan.to_zone)
         except DriverError as error:

@@ -124,7 +124,8 @@ class ResumeState:
 
     async def _is_completed_manually(self, plan: NodePlan) -> bool:
         """Return whether the node was started after its shutdown, with no remaining work that needs another stop."""
-        name, hosts = plan.name, self.hosts
+        name = plan.name
+        hosts = self.hosts
         stopped = self.rows[name, SubStep.NODE_SHUTDOWN].status in {StepStatus.RUNNING, StepStatus.SUCCESS}
         if self.operated or not isinstance(hosts, Driver) or not stopped:
             return False
@@ -141,7 +142,8 @@ class ResumeState:
 
     async def _is_host_work_done(self, plan: NodePlan, hosts: Driver) -> bool:
         """Return whether all host operations that require a stopped node are complete."""
-        name, node = plan.name, self.cluster.get_node(plan.name)
+        name = plan.name
+        node = self.cluster.get_node(plan.name)
         upgrades = node.image_id != self.image.id
         if upgrades and await hosts.fetch_image_id(node) != self.image.id:  # a half-installed package has no image
             return False

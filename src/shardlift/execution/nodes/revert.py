@@ -49,7 +49,8 @@ async def revert_failed_node(ctx: StepContext, failed: SubStep) -> NodeRevertRes
 
 async def _revert_upgrade(ctx: StepContext, driver: RevertDriver) -> NodeRevertResult | None:
     """Revert the node to the release that it ran before the upgrade, if that is still possible."""
-    name, target = ctx.node.name, (ctx.image.engine, ctx.image.version)
+    name = ctx.node.name
+    target = (ctx.image.engine, ctx.image.version)
     members = await _fetch_member_versions(ctx)
     too_late = {version for other, version in members.items() if other != name} == {
         target
@@ -138,7 +139,8 @@ async def _start_old_version(ctx: StepContext) -> None:
 
 async def _reinstall_old_version(ctx: StepContext, driver: RevertDriver) -> NodeRevertResult:
     """Reinstall the old version. If it does not start either, go back to the new one, which may just be slow."""
-    name, changed = ctx.node.name, True
+    name = ctx.node.name
+    changed = True
     ctx.check_lease()
     try:
         old = await driver.revert(ctx.node, key=ctx.task_id)

@@ -169,10 +169,8 @@ async def _register_spare(ctx: StepContext, name: str) -> Node:
         1, await ctx.undo_log.load_used_addresses()
     )
     if ctx.plan.has_temporary_master:
-        kind, roles = (
-            InstanceType.MASTER,
-            get_temporary_master_roles(ctx.node, rule_input.seen.find_node(ctx.node.name)),
-        )
+        kind = InstanceType.MASTER
+        roles = get_temporary_master_roles(ctx.node, rule_input.seen.find_node(ctx.node.name))
     else:
         kind, roles = (
             ctx.node.instance_type,

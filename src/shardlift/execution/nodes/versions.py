@@ -22,7 +22,8 @@ async def require_same_version(ctx: StepContext) -> None:
 
     Call this before the stop, even for a node that moves, because a failed move restarts it on its old host.
     """
-    image, host = ctx.image, ctx.plan.host
+    image = ctx.image
+    host = ctx.plan.host
     if ctx.policy.is_operator_managed or not (ctx.restarts or ctx.node.image_id == image.id):
         return
     if host is not None and host.model:  # its old host is lost

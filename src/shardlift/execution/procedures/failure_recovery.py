@@ -75,7 +75,9 @@ async def _prepare_automatic_rollback(downtime: FullRestartState, ctx: StepConte
     It is safe if no engine has opened a shard copy since the data was saved. Only the check after the stop is
     conclusive. The earlier check avoids stopping a cluster that is serving clients.
     """
-    driver, key, nodes = ctx.rollback_driver, ctx.task_id, downtime.nodes
+    driver = ctx.rollback_driver
+    key = ctx.task_id
+    nodes = downtime.nodes
     written = "the cluster may have accepted writes"
 
     async def is_data_untouched() -> bool:

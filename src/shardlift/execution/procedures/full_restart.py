@@ -113,7 +113,8 @@ class RollbackProcedure(FullRestartProcedure):
 
         Old and new nodes may have formed a cluster since. A node that was restored alone would lack their writes.
         """
-        state, names = self._state, self.run.task.total
+        state = self._state
+        names = self.run.task.total
         if state.get_finished_nodes(SubStep.NODE_SHUTDOWN) and len(
             state.get_finished_nodes(SubStep.NODE_REPLACEMENT)
         ) < len(names):

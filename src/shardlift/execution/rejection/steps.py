@@ -119,7 +119,8 @@ REJECTION_STEPS: dict[SubStep, Step] = {
 
 async def _wait_until_safe_to_stop(ctx: StepContext) -> ObservedNode | None:
     """Wait indefinitely until the canary can stop, and return it if it is in the cluster. Raises AbortedError."""
-    next_check_s, reported = -math.inf, ""
+    next_check_s = -math.inf
+    reported = ""
     async for _ in ctx.poll_until_timeout(math.inf):
         if (start_s := ctx.clock.elapsed_s()) >= next_check_s:
             await ctx.undo_log.add_list_item(EXCLUDE_NAME, ctx.node.name)

@@ -57,13 +57,16 @@ async def move_all_copies(ctx: StepContext, deadline: Deadline) -> Mapping[Group
     Some copies are left to the allocation filter: closed indices on old engines, copies that an allocation decider
     blocks, and indices created in the meantime.
     """
-    state, poll_s, before = _EvacuationState(everything=True), _SLOT_POLL_S, frozenset[Group]()
+    state = _EvacuationState(everything=True)
+    poll_s = _SLOT_POLL_S
+    before = frozenset[Group]()
     async for _ in ctx.poll_until_timeout(deadline, pause_last_s=_PAUSE_S):
         await ctx.raise_if_aborted("while shards were being relocated off the node")
         start_s = ctx.clock.elapsed_s()
         shards = await ctx.engine.fetch_shards()
         took_s = ctx.clock.elapsed_s() - start_s
-        waiting, moving = _find_movable_shards(shards, ctx.node.name), _find_relocating_shards(shards, ctx.node.name)
+        waiting = _find_movable_shards(shards, ctx.node.name)
+        moving = _find_relocating_shards(shards, ctx.node.name)
         if not waiting and not moving:
             break
         started = await _start_next_moves(ctx, state, waiting, moving)
@@ -84,15 +87,14 @@ async def move_all_copies(ctx: StepContext, deadline: Deadline) -> Mapping[Group
 
 async def move_last_copies(ctx: StepContext) -> StepResult:
     """Move the copies that have no other started copy, and wait until every shard is started elsewhere."""
-    state, moved_s = _EvacuationState(everything=False), ctx.clock.elapsed_s()
+    state = _EvacuationState(everything=False)
+    moved_s = ctx.clock.elapsed_s()
     async for _ in ctx.poll_until_timeout(ctx.settings.drain_timeout_s):
         await ctx.raise_if_aborted("while shards were being relocated off the node")
         start_s = ctx.clock.elapsed_s()
         shards = await ctx.engine.fetch_shards()
-        unreplicated, moving = (
-            _find_unreplicated_shards(shards, ctx.node.name, ctx.down_nodes),
-            _find_relocating_shards(shards, ctx.node.name),
-        )
+        unreplicated = _find_unreplicated_shards(shards, ctx.node.name, ctx.down_nodes)
+        moving = _find_relocating_shards(shards, ctx.node.name)
         if not unreplicated and not moving:
             await ctx.count_recoveries()
             return build_partial_evacuation_result(ctx, len(state.begun))
@@ -129,7 +131,8 @@ async def _start_next_moves(
 
 
 async def _plan_moves(ctx: StepContext, state: _EvacuationState, groups: frozenset[Group]) -> None:
-    start_s, first = ctx.clock.elapsed_s(), frozenset[str]()
+    start_s = ctx.clock.elapsed_s()
+    first = frozenset[str]()
     observation = await ctx.engine.observe()
     if state.everything:
         groups = frozenset(group for group in groups if state.tries[group] < _TRIES_MAX)

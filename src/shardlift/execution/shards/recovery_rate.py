@@ -83,7 +83,8 @@ class _RecoveryRateController:
                 await self._update_limit(moving=moving)
         except EngineError as error:
             # It is unknown whether the change was applied, so start again from the original limit.
-            self.begun, self.known = False, None
+            self.begun = False
+            self.known = None
             if error.status in _REJECTED_STATUSES:
                 self.why = f"the cluster rejected the change: {error.message}"
             _log.info("the recovery limit is unchanged for now", task=self.ctx.task_id, error=error.message)
@@ -112,7 +113,8 @@ class _RecoveryRateController:
 
     async def _read_base_limit(self) -> bool:
         """Read the cluster's current recovery limit. Returns False if Shardlift must not change it."""
-        undo_log, engine = self.ctx.undo_log, self.ctx.engine
+        undo_log = self.ctx.undo_log
+        engine = self.ctx.engine
         ours = await undo_log.set_limit(RECOVERY_LIMIT, None, known=None)
         if not ours or await undo_log.is_limit_overridden(RECOVERY_LIMIT):
             self.why = _CHANGED_EXTERNALLY

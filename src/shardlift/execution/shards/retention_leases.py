@@ -25,9 +25,12 @@ async def wait_for_retention_leases(ctx: StepContext) -> tuple[tuple[RetentionLe
 
     Returns the copies that still do not qualify, and evidence for the ETA.
     """
-    start_s, rate, timeout_s = ctx.clock.elapsed_s(), 0.0, ctx.settings.retention_lease_timeout_s
+    start_s = ctx.clock.elapsed_s()
+    rate = 0.0
+    timeout_s = ctx.settings.retention_lease_timeout_s
     wait_s: float | None = None
-    worth_s, next_poll_s = 0.0, start_s
+    worth_s = 0.0
+    next_poll_s = start_s
     rebuilt: tuple[RetentionLease, ...] = ()
     samples: list[tuple[float, tuple[RetentionLease, ...]]] = []
     async for left_s in ctx.poll_until_timeout(timeout_s, pause_last_s=_FAST_POLL_S):

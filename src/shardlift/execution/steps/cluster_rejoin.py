@@ -107,7 +107,9 @@ async def _wait_for_approval(ctx: StepContext, member: ObservedNode, progress: M
     There is no timeout. The cluster only lacks replicas that no other node accepts, and the wait status lists them. If
     the node's exclusion is removed in the meantime, Shardlift restores it.
     """
-    wait, reported, read_at_s = describe_approval_wait(ctx, member), None, -math.inf
+    wait = describe_approval_wait(ctx, member)
+    reported = None
+    read_at_s = -math.inf
     async for _ in ctx.poll_until_timeout(math.inf):
         control = await ctx.control()
         if control.rejected:
@@ -203,10 +205,13 @@ async def _wait_until_stable(ctx: StepContext, progress: Mapping[str, object]) -
 
     `progress` is included in each report. Raises StepFailedError after `rejoin_timeout_s` without progress.
     """
-    recoveries, explainer = _RecoveryProgress(ctx), UnassignedShardExplainer(ctx)
+    recoveries = _RecoveryProgress(ctx)
+    explainer = UnassignedShardExplainer(ctx)
     gone_since_s: float | None = None
-    read_at_s, is_last = -math.inf, False
-    reason, remedy = "the cluster did not respond", None
+    read_at_s = -math.inf
+    is_last = False
+    reason = "the cluster did not respond"
+    remedy = None
     async for _ in ctx.poll_until_timeout(math.inf):
         if is_last and recoveries.is_stalled:
             break
@@ -277,7 +282,8 @@ class _RecoveryProgress:
         now_s = self._ctx.clock.elapsed_s()
         self._read_at_s = start_s + POLL_IDLE_FACTOR * (now_s - start_s)
         if self._last_state != (seen := (health.initializing, health.relocating, copied)):
-            self._last_state, self._moved_s = seen, now_s
+            self._last_state = seen
+            self._moved_s = now_s
 
 
 async def restore_client_traffic(ctx: StepContext) -> str | None:

@@ -77,7 +77,8 @@ async def _require_safe_to_stop(ctx: StepContext) -> float:
     A hung master-eligible node stays in the cluster for half a minute, but its vote is already missing. Unreplicated
     shards of new indices are relocated first, if the plan moves such copies.
     """
-    problem, moved_s = None, None
+    problem = None
+    moved_s = None
     async for _ in ctx.poll_until_timeout(ctx.settings.drain_timeout_s):
         await wait_for_running_snapshots(ctx)
         start_s = ctx.clock.elapsed_s()

@@ -49,14 +49,16 @@ async def run_safety_check(ctx: StepContext) -> StepResult:
 async def _wait_for_rules(ctx: StepContext) -> tuple[Observation, tuple[Finding, ...]]:
     """Poll until no rule blocks, and return that observation with its warnings. Raises StepFailedError."""
     blocking: tuple[Finding, ...] = ()
-    next_check_s, red_since_s = ctx.clock.elapsed_s(), None
+    next_check_s = ctx.clock.elapsed_s()
+    red_since_s = None
     async for left_s in ctx.poll_until_timeout(ctx.settings.safety_timeout_s):
         await ctx.raise_if_aborted("before the node was stopped")
         start_s = ctx.clock.elapsed_s()
         if left_s and start_s < next_check_s:
             continue
         inputs = await fetch_stop_rule_input(ctx)
-        state, findings = inputs.seen, check_node(inputs)
+        state = inputs.seen
+        findings = check_node(inputs)
         blocking = tuple(finding for finding in findings if finding.severity is Severity.BLOCK)
         if not blocking:
             return state, findings

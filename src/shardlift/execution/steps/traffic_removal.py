@@ -59,7 +59,9 @@ async def drain_client_traffic(ctx: StepContext) -> StepResult:
 async def _wait_for_requests(
     ctx: StepContext, hook: TrafficHook, response: str, evidence: dict[str, object]
 ) -> StepResult:
-    start_s, idle_polls, pending = ctx.clock.elapsed_s(), 0, _InFlightCounts(None, None)
+    start_s = ctx.clock.elapsed_s()
+    idle_polls = 0
+    pending = _InFlightCounts(None, None)
     async for left_s in ctx.poll_until_timeout(hook.in_flight_timeout_s):
         await ctx.raise_if_aborted("before the node was stopped")
         pending = _InFlightCounts(await ctx.engine.count_in_flight_requests(ctx.node.name), await _count_sessions(ctx))

@@ -53,7 +53,9 @@ class AgentDriver(Driver):
         The agent is called even if the engine has exited, because a unit without a process may be about to start one.
         """
         with limit_pause(STOP_CHECK_VALID_S):
-            agent, start_s, already = self.get_agent(node), get_loop_time(), await self._has_exited(node)
+            agent = self.get_agent(node)
+            start_s = get_loop_time()
+            already = await self._has_exited(node)
             await agent.stop(self.get_unit(node))
         if killed := not await self._wait_for_exit(node, timeout_s):
             await agent.kill(self.get_unit(node))

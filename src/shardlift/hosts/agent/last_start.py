@@ -74,7 +74,8 @@ def explain_unit_failure(response: AgentResponse) -> str:
     log = select_recent_lines(
         _read_lines(response, "log"), (parse_decimal(response.get_value("log_modified_s")) or 0) - started_s
     )
-    cause, command = explain_exit(exit_info, console, crash, log), _find_field(journal, "COMMAND")
+    cause = explain_exit(exit_info, console, crash, log)
+    command = _find_field(journal, "COMMAND")
     return cause if command in {"", "ExecStart"} else f"the unit's {command} command failed: {cause}"
 
 
@@ -91,7 +92,8 @@ def explain_sandbox_failure(response: AgentResponse) -> str:
 
     The agent sends the console output unless it has determined the cause itself.
     """
-    status, console = response.get_value("status"), _read_lines(response, "console")
+    status = response.get_value("status")
+    console = _read_lines(response, "console")
     cause = explain_exit(ProcessExit(int(status) if status.isdecimal() else None), console) if console else ""
     return cause or mask_passwords(response.get_value("cause"))
 
@@ -108,7 +110,8 @@ def explain_log_tail(unit: str, result: str, log: Sequence[str]) -> str:
     if result == "success" and failures and failures[-1] > max(starts, default=0):  # this start ran no process
         return _format_systemd_error(log[-1:])
     first = max((*starts, *(failures[-2:-1] if result == "resources" else ())), default=-1) + 1
-    earlier, journal = log[:first], log[first:]
+    earlier = log[:first]
+    journal = log[first:]
     prefixes = (f"{unit}: ", "Failed to start ", "Stopping ", "Stopped ")
     systemd = [line for line in journal if line.startswith(prefixes)]
     exit_info = ProcessExit(out_of_memory=result == "oom-kill")

@@ -22,9 +22,11 @@ from shardlift.releases.data_entries import DATA_ENTRIES
 from shardlift.system.deadlines import Stopwatch
 from shardlift.text.log_secrets import mask_passwords
 
-CAUSE_PREFIX, _REMEDY_PREFIX = "shardlift-host: ", "remedy: "
+CAUSE_PREFIX = "shardlift-host: "
+_REMEDY_PREFIX = "remedy: "
 _NO_FILE = 3
-_TOOL_LINES, _TOOL_LINE_MAX = 4, 200
+_TOOL_LINES = 4
+_TOOL_LINE_MAX = 200
 _CALL_TIMEOUT_S = 60.0
 _RETRY_TIMEOUT_S = 60.0  # a virtual machine reboots in half a minute
 _RETRY_DELAY_S = 2.0

@@ -332,7 +332,8 @@ class HostAgent(MoveAgent):
 
         A reboot removes an uploaded agent.
         """
-        selected, known = self._selected, bool(self._selected.command)
+        selected = self._selected
+        known = bool(self._selected.command)
         if not known:
             selected.command, selected.protocol = await self._select_agent()
         result = await self._run_selected(words, stdin, timeout_s)
@@ -343,7 +344,9 @@ class HostAgent(MoveAgent):
 
     async def _run_selected(self, args: Sequence[str], stdin: bytes, timeout_s: float) -> CompletedCommand:
         """Run a subcommand with the selected agent, adapting, skipping or rejecting it if the agent is too old."""
-        selected, command, verb = self._selected, self._selected.command, args[0]
+        selected = self._selected
+        command = self._selected.command
+        verb = args[0]
         required, purpose = REQUIREMENTS.get(verb, (1, ""))
         if selected.protocol < max(required, SAFE_PROTOCOL) and verb != "process":  # it may have been updated since
             version = await self.host.run_as_root([*command, "version"], timeout_s=30)

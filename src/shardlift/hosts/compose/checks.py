@@ -46,7 +46,8 @@ def check_memory_mounts(node: ComposeNode, container: Container) -> Iterator[Fin
 
 async def check_node(services: Services, sources: Sources, node: ComposeNode, version: str) -> AsyncIterator[Finding]:
     """Yield findings that make it unsafe to recreate the node's container. `version` is its running version."""
-    service, docker = node.service, services.docker
+    service = node.service
+    docker = services.docker
     containers = await docker.list_services(service)
     running = [one for one in containers if one.status == "running" and one.is_active]
     if not containers:
@@ -153,7 +154,8 @@ async def check_node_drift(
 
     A moved tag needs a different remedy, because `up -d` would upgrade the node.
     """
-    docker, service = services.docker, container.service
+    docker = services.docker
+    service = container.service
     if await docker.find_image(container.image) not in {container.image_id, None}:
         pulled = await services.images.read_version(container.image, node.home) or "an unknown version"
         return make_blocker(

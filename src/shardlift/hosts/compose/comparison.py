@@ -18,7 +18,8 @@ from shardlift.model import Image
 from shardlift.model.access import ComposeNode
 from shardlift.model.comparison import Reply, Request, SandboxCapacity, can_affect_results
 
-_PORT, _START_TIMEOUT_S = 19200, 600
+_PORT = 19200
+_START_TIMEOUT_S = 600
 _SECRETS = ("ELASTIC_PASSWORD", "ELASTIC_PASSWORD_FILE", "KEYSTORE_PASSWORD", "DISABLE_SECURITY_PLUGIN")
 _SWITCHES = {
     "opensearch-security": ("plugins.security.disabled", "true"),
@@ -37,18 +38,22 @@ class ComposeSandbox(Sandbox):
     def __init__(
         self, services: Services, node: ComposeNode, engine: str, stage: Callable[[Image], Awaitable[ServicePlan]]
     ) -> None:
-        self._services, self._node, self._stage = services, node, stage
+        self._services = services
+        self._node = node
+        self._stage = stage
         self._copy = NodeCopy(services, node)
         self._settings_file = f"{engine}.yml"
         self._plans: dict[str, ServicePlan] = {}
 
     async def fetch_capacity(self) -> SandboxCapacity:
-        services, container = self._services, await self._services.require_container(self._node.service)
+        services = self._services
+        container = await self._services.require_container(self._node.service)
         await services.pull_helper_image()
         response = await services.make_helper(self._node, container).run_verb("room", "-")
         disk, free = (int(one) * 1024 for one in response.get_row("disk_kib", 2))
         release = (await services.images.read_contents(container.image_id, self._node.home)).release
-        memory, repositories = int(response.get_value("memory_kib")) * 1024, await self._list_repositories(container)
+        memory = int(response.get_value("memory_kib")) * 1024
+        repositories = await self._list_repositories(container)
         return SandboxCapacity("", release, memory, free, disk, beside_data=True, repositories=repositories)
 
     async def stage_release(self, image: Image) -> None:
@@ -59,7 +64,10 @@ class ComposeSandbox(Sandbox):
     async def start(
         self, release: str, *, heap_mib: int, deadline_s: int, free_mib: int, keeps_data: bool
     ) -> str | None:
-        services, node, plan, name = self._services, self._node, self._plans.get(release), self._settings_file
+        services = self._services
+        node = self._node
+        plan = self._plans.get(release)
+        name = self._settings_file
         container = await services.require_container(node.service)
         image = plan.staged if plan else container.image_id
         files = {file: encode_config(edit.after) for file, edit in plan.settings.files.items()} if plan else {}

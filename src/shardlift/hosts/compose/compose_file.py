@@ -36,7 +36,8 @@ class ComposeFile:
 
     def __init__(self, name: str, text: str) -> None:
         require_within_size_limit(text, name)
-        self.name, self.text = name, text
+        self.name = name
+        self.text = text
         self._root, self._aliases = parse_nodes(name, text)
 
     def find(self, *path: str) -> Node | None:
@@ -58,8 +59,10 @@ class ComposeFile:
 
     def set_value(self, path: Path, value: str | None) -> str:
         """Set a value directly in the service, overriding any inherited value. None unsets a variable."""
-        parent, name = self._require_own_block(path[:-1]), path[-1]
-        is_list, is_service = isinstance(parent, SequenceNode), parent is self.find(*path[:2])
+        parent = self._require_own_block(path[:-1])
+        name = path[-1]
+        is_list = isinstance(parent, SequenceNode)
+        is_service = parent is self.find(*path[:2])
         if value is None:
             entry = f"- {name}" if is_list else f"{name}: null"
         else:
@@ -95,7 +98,8 @@ class ComposeFile:
 
     def ensure_own_block(self, service: str, name: str) -> str:
         """Give the service its own editable block if possible, with a merge key for the mapping that it shared."""
-        parent, shared = self._require_own_block(("services", service)), self.find("services", service, name)
+        parent = self._require_own_block(("services", service))
+        shared = self.find("services", service, name)
         key, own = self._find_own_entry(parent, name)
         if shared is None:
             return self._insert(parent, f"{name}:")
@@ -135,7 +139,8 @@ class ComposeFile:
 
     def list_changed_services(self, text: str) -> set[str]:
         """Return the services whose definitions differ between this file and `text`."""
-        before, after = self.resolve("services") or {}, ComposeFile(self.name, text).resolve("services") or {}
+        before = self.resolve("services") or {}
+        after = ComposeFile(self.name, text).resolve("services") or {}
         return {name for name in {*before, *after} if before.get(name) != after.get(name)}
 
     def _require_own_block(self, path: Path) -> MappingNode | SequenceNode:

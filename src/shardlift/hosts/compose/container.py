@@ -55,7 +55,9 @@ class Container:
 
     @classmethod
     def parse(cls, found: Mapping[str, Any]) -> Container:
-        config, state, host = found["Config"], found["State"], found["HostConfig"]
+        config = found["Config"]
+        state = found["State"]
+        host = found["HostConfig"]
         mounts = [
             ContainerMount(one["Type"], one.get("Name") or one["Source"], one["Destination"].rstrip("/"))
             for one in found["Mounts"]
@@ -134,7 +136,8 @@ class Container:
 
 def list_sidecars(containers: Sequence[Container], service: str) -> list[Container]:
     """Return the active containers attached to the service, directly or indirectly, in dependency order."""
-    parents, sidecars = [one for one in containers if one.service == service], list[Container]()
+    parents = [one for one in containers if one.service == service]
+    sidecars = list[Container]()
     while parents:
         candidates = (one for one in containers if one.is_active and one not in sidecars)
         parents = [one for one in candidates if any(map(one.is_attached_to, parents))]

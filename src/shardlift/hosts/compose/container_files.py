@@ -23,7 +23,8 @@ async def check_node_files(
     services: Services, sources: Sources, node: ComposeNode, container: Container
 ) -> Finding | None:
     """Return a finding for certificates, word lists, plugins and keystore entries that a new container would lack."""
-    plugins, changed = f"{node.home}/plugins", await list_changed_files(services, sources, container)
+    plugins = f"{node.home}/plugins"
+    changed = await list_changed_files(services, sources, container)
     lost = {path for path in changed if path.startswith((f"{node.config}/", f"{plugins}/"))}
     lost -= await select_demo_files(services, node, container, lost)
     if container.environment.get("ES_LOG_STYLE") == "file":  # each start overwrites it
@@ -60,7 +61,8 @@ def report_lost_files(
     if not lost:
         return None
     names = sorted({posixpath.relpath(path, plugins).partition("/")[0] for path in lost if is_below(path, plugins)})
-    evidence, copies = [f"the plugin {name}" for name in names], []
+    evidence = [f"the plugin {name}" for name in names]
+    copies = []
     for directory, suffix in directories.items():
         if files := sorted(posixpath.relpath(path, directory) for path in lost if is_below(path, directory)):
             evidence += files

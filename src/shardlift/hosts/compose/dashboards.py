@@ -35,14 +35,17 @@ _NAMES = {
 }
 _READY = frozenset({"available", "degraded", "green", "yellow"})
 _LOG_LINES = 200
-_STOP_TIMEOUT_S, _REQUEST_TIMEOUT_S, _POLL_S = 60, 15, 1.0
+_STOP_TIMEOUT_S = 60
+_REQUEST_TIMEOUT_S = 15
+_POLL_S = 1.0
 
 
 def list_dashboards(sources: Sources, engine: EngineKind) -> list[str]:
     """Return the services that run Kibana or Dashboards, by the name of their image, build context or service."""
     found = []
     for service, resolved in sources.services.items():
-        image, context = split_image(resolved.get("image", ""))[0], resolved.get("build", {}).get("context", "")
+        image = split_image(resolved.get("image", ""))[0]
+        context = resolved.get("build", {}).get("context", "")
         if {posixpath.basename(image), posixpath.basename(context), service} & {*_NAMES[engine]}:
             found.append(service)
     return found
@@ -74,7 +77,8 @@ async def start_dashboards(services: Services, timeout_s: float) -> None:
 
 async def resume_dashboards(services: Services, service: str) -> None:
     """Start a stopped dashboard service without waiting. Its container is reused if the version is unchanged."""
-    state, container = await services.state.read(), await services.find_container(service)
+    state = await services.state.read()
+    container = await services.find_container(service)
     if container is None or container.status == "created":
         await services.replace_container(service, force=False)
         return
@@ -91,12 +95,14 @@ async def _wait_until_ready(services: Services, service: str, timeout_s: float) 
 
     The service is left running after a timeout, because an interrupted migration blocks the next start.
     """
-    deadline, first = Deadline(timeout_s), await services.require_container(service)
+    deadline = Deadline(timeout_s)
+    first = await services.require_container(service)
     while not await _is_ready(services, container := await services.require_container(service)):
         crashed = container.status != "running" or container.restart_count > first.restart_count
         if crashed or deadline.has_expired():
             if crashed:
-                problem, cause = "has exited", await explain_container_exit(services, container)
+                problem = "has exited"
+                cause = await explain_container_exit(services, container)
             else:
                 log = await services.read_log(container, _LOG_LINES, f"--since={container.started_at_s:.6f}")
                 problem, cause = f"is not ready after {timeout_s:.0f} s", find_cause(log, has_exited=False)
@@ -110,7 +116,8 @@ async def _wait_until_ready(services: Services, service: str, timeout_s: float) 
 async def _is_ready(services: Services, container: Container) -> bool:
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE  # no credentials are sent
-    environment, timeout = container.environment, aiohttp.ClientTimeout(_REQUEST_TIMEOUT_S)
+    environment = container.environment
+    timeout = aiohttp.ClientTimeout(_REQUEST_TIMEOUT_S)
     base = environment.get("SERVER_BASEPATH", "") if environment.get("SERVER_REWRITEBASEPATH") == "true" else ""
     connector = RelayConnector(lambda _host, port: services.docker.connect(container.service, port), tls)
     node_ports = {node.port for node in services.docker.project.nodes.values()}  # it can share a node's network

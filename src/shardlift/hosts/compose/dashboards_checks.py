@@ -14,7 +14,8 @@ from shardlift.hosts.compose.settings_edits import parse_settings
 from shardlift.model import Finding, Version
 from shardlift.text.remedy import advise
 
-_KIBANA, _DASHBOARDS = "/usr/share/kibana", "/usr/share/opensearch-dashboards"
+_KIBANA = "/usr/share/kibana"
+_DASHBOARDS = "/usr/share/opensearch-dashboards"
 _CONFIG_VARIABLES = {_KIBANA: "KBN_PATH_CONF", _DASHBOARDS: "OSD_PATH_CONF"}
 # The data directory holds the enrollment CA and, in older versions, the keystore. Everything else is regenerated.
 _PERSISTENT_SUFFIXES = (".keystore", ".crt", ".pem", ".key", ".p12")
@@ -30,7 +31,9 @@ async def check_dashboards_files(services: Services, sources: Sources, container
     """
     changed = await list_changed_files(services, sources, container)
     for home in (_KIBANA, _DASHBOARDS):
-        config, data, plugins = _find_config(container, home), f"{home}/data", f"{home}/plugins"
+        config = _find_config(container, home)
+        data = f"{home}/data"
+        plugins = f"{home}/plugins"
         lost = {path for path in changed if path.startswith((f"{config}/", f"{plugins}/"))}
         lost |= {path for path in changed if path.startswith(f"{data}/") and path.endswith(_PERSISTENT_SUFFIXES)}
         settings = f"{config}/opensearch_dashboards.yml"
@@ -45,13 +48,15 @@ async def check_dashboards_user(services: Services, container: Container, target
     """Return a finding if Kibana connects as `elastic` and the target version rejects that user."""
     if target.major < _REJECTS_SUPERUSER:
         return None
-    environment, path = container.environment, f"{_find_config(container, _KIBANA)}/kibana.yml"
+    environment = container.environment
+    path = f"{_find_config(container, _KIBANA)}/kibana.yml"
     remedy = advise(
         "set a password for the built-in user kibana_system, configure Kibana with that user and password, and run "
         "`docker compose up -d`. If security is disabled, remove Kibana's user and password instead"
     )
     if option := _USER_OPTION.search(container.command):
-        user, place = option[1], "--elasticsearch.username"
+        user = option[1]
+        place = "--elasticsearch.username"
     elif user := environment.get("ELASTICSEARCH_USERNAME", ""):
         place = "ELASTICSEARCH_USERNAME"
     else:

@@ -47,7 +47,8 @@ def list_changed_services(before: Model, after: Model) -> set[str]:
 
 def list_dependencies(model: Model, services: Iterable[str]) -> set[str]:
     """Return the direct and indirect dependencies of the given services."""
-    found, pending = set[str](), list(services)
+    found = set[str]()
+    pending = list(services)
     while pending:
         new = {*model["services"].get(pending.pop(), {}).get("depends_on", ())} - found
         found |= new

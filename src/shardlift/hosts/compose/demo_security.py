@@ -18,7 +18,8 @@ from shardlift.hosts.compose.settings_edits import list_settings, parse_settings
 from shardlift.model import Finding
 from shardlift.model.access import ComposeNode
 
-_SETTINGS, _CA = "opensearch.yml", "root-ca.pem"
+_SETTINGS = "opensearch.yml"
+_CA = "root-ca.pem"
 _DISABLED = "plugins.security.disabled"
 _CERTIFICATES = {_CA: (), "esnode.pem": ("esnode-key.pem",), "kirk.pem": ("kirk-key.pem",)}  # each with its key
 _OTHER_FILES = re.compile(
@@ -36,7 +37,8 @@ async def select_demo_files(
     services: Services, node: ComposeNode, container: Container, changed: Collection[str]
 ) -> set[str]:
     """Return the changed paths that the demo installer would recreate in a new container of the same image."""
-    settings, found = f"{node.config}/{_SETTINGS}", set[str]()
+    settings = f"{node.config}/{_SETTINGS}"
+    found = set[str]()
     certificates = [name for name in _CERTIFICATES if f"{node.config}/{name}" in changed]
     fresh = await _run_installer(services, node, container, container.image_id) if certificates else {}
     for name in certificates:
@@ -97,7 +99,8 @@ async def _run_installer(
     """Return the settings file and the certificates that a new container would have. A missing file is empty."""
     if container.environment.get("DISABLE_INSTALL_DEMO_CONFIG") == "true":
         return {}
-    settings, names = f"{node.config}/{_SETTINGS}", (_SETTINGS, *_CERTIFICATES)
+    settings = f"{node.config}/{_SETTINGS}"
+    names = (_SETTINGS, *_CERTIFICATES)
     mounted = await services.read_file(container, settings) if container.find_mount(settings) else None
     output = await services.images.run_script(image_id, _INSTALL, node.home, node.config, *names, stdin=mounted or b"")
     return dict(zip(names, output.split(b"\0"), strict=False))

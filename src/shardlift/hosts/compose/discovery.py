@@ -98,7 +98,8 @@ async def probe_node(docker: Docker, container: Container) -> ComposeNode | None
             f"the node in the service {container.service} is not listening on an HTTP port yet",
             remedy="wait until it has started. For a port outside 9200 to 9299, set http.port in its environment",
         )
-    config, data_paths = paths.get("conf", f"{paths['home']}/config"), tuple(sorted({path for _, path in locks}))
+    config = paths.get("conf", f"{paths['home']}/config")
+    data_paths = tuple(sorted({path for _, path in locks}))
     return ComposeNode(container.service, ports[0], paths["home"], config, data_paths, locks[0][0])
 
 

@@ -24,7 +24,8 @@ from shardlift.system.deadlines import Stopwatch
 LONG_TIMEOUT_S = 3600.0
 _TIMEOUT_S = 120.0
 _RETRY_PAUSE_S = 1.0
-_ERROR_LINES, _ERROR_LENGTH = 3, 500
+_ERROR_LINES = 3
+_ERROR_LENGTH = 500
 _DAEMON_DOWN = re.compile(
     r"(?i)(cannot|failed to) connect to the docker|error during connect|docker\.sock.{0,200}(EOF|reset)"
 )

@@ -22,7 +22,8 @@ _INJECTION_DIRECTORIES = {"configs": "/", "secrets": "/run/secrets"}
 
 async def check_drift(services: Services, sources: Sources, container: Container) -> Finding | None:
     """Return a finding if a new container would differ, because of a pending edit or a missing variable."""
-    service, docker = container.service, services.docker
+    service = container.service
+    docker = services.docker
     if service not in sources.services:
         remedy = "restore its definition, or start the nodes from the same files and adopt the project again"
         return make_blocker(service, _DRIFT_REASON, f"{format_names(docker.project.files)} does not define it", remedy)
@@ -74,11 +75,13 @@ async def _check_injected_files(services: Services, sources: Sources, container:
 
     Compose copies them into each new container, but its dry run ignores them.
     """
-    service, project = container.service, services.docker.project
+    service = container.service
+    project = services.docker.project
     for kind, directory in _INJECTION_DIRECTORIES.items():
         for reference in sources.services[service].get(kind, ()):
             name = reference["source"]
-            source, path = sources.model[kind][name], posixpath.join(directory, reference.get("target") or name)
+            source = sources.model[kind][name]
+            path = posixpath.join(directory, reference.get("target") or name)
             if variable := source.get("environment"):
                 if missing := list_missing_variables([variable], sources.env_files.values(), project):
                     evidence = f"{path} needs variables that no file sets: {', '.join(missing)}"

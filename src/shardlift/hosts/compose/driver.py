@@ -81,7 +81,8 @@ class ComposeDriver(ComposeInspection, RevertDriver):
 
     async def check_installation(self, node: Node, image: Image, *, key: str) -> None:
         """Record the plan, stage its images, and repeat the checks: the files may have changed since the request."""
-        services, spec = self._services, self._get_compose_node(node)
+        services = self._services
+        spec = self._get_compose_node(node)
         async with services.planning:
             if not self._has_planned:
                 await self._record_plan(image, key)
@@ -140,7 +141,8 @@ class ComposeDriver(ComposeInspection, RevertDriver):
 
         Plugins that the target image lacks are omitted, because the check has already reported them.
         """
-        services, spec = self._services, self._get_compose_node(node)
+        services = self._services
+        spec = self._get_compose_node(node)
         saved = await (await services.open_helper(spec)).run_verb("backup", key, timeout_s=300)
         plan = (await services.state.read()).find_plan(spec.service)
         plugins = await self.list_plugins(node)
@@ -150,7 +152,8 @@ class ComposeDriver(ComposeInspection, RevertDriver):
         return Backup(saved.get_value("digest"), saved.get_values("file"), plugins)
 
     async def fetch_image_id(self, node: Node) -> str | None:
-        state, service = await self._services.state.read(), self._get_compose_node(node).service
+        state = await self._services.state.read()
+        service = self._get_compose_node(node).service
         if service in state.incomplete:
             return None
         if state.upgrade is None or service not in state.upgrade.nodes:
@@ -162,8 +165,10 @@ class ComposeDriver(ComposeInspection, RevertDriver):
 
         A restart keeps the container and its image. A new container gets the image that the tag currently refers to.
         """
-        services, spec = self._services, self._get_compose_node(node)
-        state, container = await services.state.read(), await services.find_container(spec.service)
+        services = self._services
+        spec = self._get_compose_node(node)
+        state = await services.state.read()
+        container = await services.find_container(spec.service)
         if container is not None and not container.is_placeholder and spec.service not in state.data_sources:
             return await services.images.read_version(container.image_id, spec.home)
         if state.upgrade is not None and spec.service in state.upgrade.nodes:
@@ -173,7 +178,8 @@ class ComposeDriver(ComposeInspection, RevertDriver):
         return await services.images.read_version(image, spec.home)
 
     async def switch_image(self, node: Node, image: Image, *, key: str, fresh_data: bool) -> bool:
-        services, spec = self._services, self._get_compose_node(node)
+        services = self._services
+        spec = self._get_compose_node(node)
         helper = services.make_helper(spec, await services.put_on_hold(spec))
         if fresh_data:
             await self._remove_bootstrap_setting(node)
@@ -204,7 +210,8 @@ class ComposeDriver(ComposeInspection, RevertDriver):
         )
 
     async def list_plugins(self, node: Node) -> tuple[ObservedPlugin, ...]:
-        services, spec = self._services, self._get_compose_node(node)
+        services = self._services
+        spec = self._get_compose_node(node)
         state = await services.state.read()
         if (plan := state.find_plan(spec.service)) is None:
             image = (await services.require_container(spec.service)).image_id
@@ -248,7 +255,8 @@ class ComposeDriver(ComposeInspection, RevertDriver):
                 await verification.verify_result(services, upgrade.plans)
 
     async def _switch_dashboards(self, upgrade: Upgrade) -> None:
-        services, waiting = self._services, sorted(upgrade.dashboards.keys() - upgrade.switched)
+        services = self._services
+        waiting = sorted(upgrade.dashboards.keys() - upgrade.switched)
         await self._stage_images(upgrade)
         await verification.verify_dashboards(services, waiting)
         for service in waiting:
@@ -259,10 +267,12 @@ class ComposeDriver(ComposeInspection, RevertDriver):
 
     async def revert(self, node: Node, *, key: str) -> str:
         """Restore the old image, unless the new version has already written the node's metadata."""
-        services, spec = self._services, self._get_compose_node(node)
+        services = self._services
+        spec = self._get_compose_node(node)
         upgrade = await self._require_upgrade(key)
         await self.stop(node, timeout_s=_REVERT_STOP_S)
-        helper, before = await services.open_helper(spec), upgrade.fingerprints.get(spec.service)
+        helper = await services.open_helper(spec)
+        before = upgrade.fingerprints.get(spec.service)
         if spec.service in upgrade.switched and before != await helper.run_operation("fingerprint", key):
             raise CannotRevertError("the new version has already upgraded its data")
         helper = services.make_helper(spec, await services.put_on_hold(spec))
@@ -274,7 +284,8 @@ class ComposeDriver(ComposeInspection, RevertDriver):
 
     async def prepare_rejection(self, node: Node, image: Image, *, upgrade: str) -> None:
         del image
-        services, service = self._services, self._get_compose_node(node).service
+        services = self._services
+        service = self._get_compose_node(node).service
         plan = (await self._require_upgrade(upgrade)).nodes[service]
         await services.pull_helper_image()
         await services.images.require_old_image(plan.old_image, plan.old_image_id)
@@ -284,7 +295,8 @@ class ComposeDriver(ComposeInspection, RevertDriver):
 
     async def revert_canary(self, node: Node, image: Image, *, key: str, upgrade: str) -> ConfigRestoreResult:
         del image
-        services, spec = self._services, self._get_compose_node(node)
+        services = self._services
+        spec = self._get_compose_node(node)
         helper = services.make_helper(spec, await services.put_on_hold(spec))
         async with services.state.update() as state:
             state.incomplete.add(spec.service)
@@ -338,8 +350,10 @@ class ComposeDriver(ComposeInspection, RevertDriver):
         return upgrade
 
     async def _plan_bootstrap_removal(self, node: Node) -> SettingsChange:
-        services, spec = self._services, self._get_compose_node(node)
-        container, name = await services.require_container(spec.service), f"{self._get_release(node).engine}.yml"
+        services = self._services
+        spec = self._get_compose_node(node)
+        container = await services.require_container(spec.service)
+        name = f"{self._get_release(node).engine}.yml"
         content = await services.read_file(container, f"{spec.config}/{name}") or b""
         sources = await services.project.load()
         change = await remove_bootstrap_variables(services.project, sources, spec.service, self._get_release(node))

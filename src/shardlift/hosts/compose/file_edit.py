@@ -40,7 +40,8 @@ class FileEdit:
     @property
     def diff(self) -> str:
         """A unified diff without context lines, which could contain a password under any name."""
-        before, after = redact_config(self.before).splitlines(), redact_config(self.after).splitlines()
+        before = redact_config(self.before).splitlines()
+        after = redact_config(self.after).splitlines()
         return "\n".join(unified_diff(before, after, str(self.file), f"{self.file} (new)", n=0, lineterm=""))
 
     def apply(self, text: str) -> str:
@@ -54,7 +55,9 @@ class FileEdit:
     def _patch_text(self, text: str, *, forward: bool) -> str:
         if text in {self.before, self.after}:
             return self.after if forward else self.before
-        before, after, lines = _split_lines(self.before), _split_lines(self.after), _split_lines(text)
+        before = _split_lines(self.before)
+        after = _split_lines(self.after)
+        lines = _split_lines(text)
         positions = {
             old + offset: new + offset
             for old, new, size in _find_matching_blocks(before, lines)

@@ -30,7 +30,8 @@ class HelperContainer(NodeAgent):
 
     def build_options(self) -> tuple[str, ...]:
         """Return the `docker run` options that the agent script needs, except for mounts."""
-        node, container = self._node, self.container
+        node = self._node
+        container = self.container
         variables = {
             "DATA": "\n".join(node.data_paths),
             "CONFIG": node.config if container.find_mount(node.config) else "",

@@ -100,8 +100,10 @@ def split_image(image: str) -> tuple[str, str]:
 
 def plan_image_change(sources: Sources, service: str, old_version: str, new_version: str) -> ImageChange:
     """Plan a service's image change. Raises DriverError if the new image is unknown or cannot be set in the file."""
-    resolved, version = sources.services[service], re.compile(rf"(?<![\d.]){re.escape(old_version)}(?![\d.])")
-    image, builds = resolved.get("image", ""), "build" in resolved
+    resolved = sources.services[service]
+    version = re.compile(rf"(?<![\d.]){re.escape(old_version)}(?![\d.])")
+    image = resolved.get("image", "")
+    builds = "build" in resolved
     if builds:
         candidates: dict[Path, str] = {("image",): image}
         candidates |= {("build", "args", name): value for name, value in resolved["build"].get("args", {}).items()}

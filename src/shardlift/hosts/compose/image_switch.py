@@ -21,7 +21,8 @@ async def switch_to_new_image(services: Services, service: str) -> None:
             upgrade.switched.add(service)
         if upgrade.is_final:
             return
-        plan, before = upgrade.plans[service], await services.project.resolve()
+        plan = upgrade.plans[service]
+        before = await services.project.resolve()
         if plan.image.new_image is None and plan.old_image_id:  # without a name, `image prune` would delete it
             await services.images.tag(plan.old_image_id, services.images.get_staging_name(service, "previous"))
         await services.project.rewrite(apply=plan.edits)
@@ -73,7 +74,8 @@ async def switch_to_old_image(services: Services, service: str) -> None:
 
 async def require_undoable(services: Services, upgrade: Upgrade) -> None:
     """Raise DriverError if the user has edited a line that a rollback must restore."""
-    final, pins = upgrade.final.edits if upgrade.is_final else (), _list_pins(upgrade)
+    final = upgrade.final.edits if upgrade.is_final else ()
+    pins = _list_pins(upgrade)
     await services.project.rewrite(undo=pins, apply=final, dry_run=True)
     await services.project.rewrite(undo=final, apply=pins, dry_run=True)
 

@@ -106,7 +106,9 @@ class ComposeInspection(Hosts):
         self, nodes: Collection[Node], image: Image | None
     ) -> tuple[dict[str, HostReport], Upgrade | None]:
         reports = {node.name: self._build_base_report(node) for node in nodes}
-        first, upgrade, shared = next(iter(reports), ""), None, list[Finding]()
+        first = next(iter(reports), "")
+        upgrade = None
+        shared = list[Finding]()
         try:
             sources = await self._services.project.load()
             for node in nodes:
@@ -127,19 +129,24 @@ class ComposeInspection(Hosts):
         except DriverError as error:
             shared.append(make_blocker("", "the Compose project cannot be changed", error.message, error.remedy or ""))
         if reports:
-            report, diffs = reports[first], _list_diffs(upgrade) if upgrade else ()
+            report = reports[first]
+            diffs = _list_diffs(upgrade) if upgrade else ()
             reports[first] = replace(report, findings=(*report.findings, *shared), diffs=diffs)
         return reports, upgrade
 
     def _build_base_report(self, node: Node) -> HostReport:
-        spec, release = self._get_compose_node(node), self._get_release(node)
+        spec = self._get_compose_node(node)
+        release = self._get_release(node)
         installed = InstalledPackage("compose", str(release.engine), str(release.version), "installed")
         return HostReport(installed, enabled=True, home=spec.home, config=spec.config, unit=spec.service)
 
     async def _inspect_node(self, sources: Sources, node: Node) -> HostReport:
-        spec, report, project = self._get_compose_node(node), self._build_base_report(node), self._services.project
+        spec = self._get_compose_node(node)
+        report = self._build_base_report(node)
+        project = self._services.project
         findings = [one async for one in checks.check_node(self._services, sources, spec, report.installed.version)]
-        container, obstacle = await self._services.find_container(spec.service), None
+        container = await self._services.find_container(spec.service)
+        obstacle = None
         try:
             if spec.service in sources.services:
                 await remove_bootstrap_variables(project, sources, spec.service, self._get_release(node))
@@ -166,7 +173,8 @@ class ComposeInspection(Hosts):
 
         Tags and build arguments are not trusted.
         """
-        findings, images = [], self._services.images
+        findings = []
+        images = self._services.images
         for node in self._nodes:
             spec = self._get_compose_node(node)
             plan = upgrade.nodes.get(spec.service)

@@ -84,7 +84,8 @@ def build_preview_invocation(
     # The texts come first, so that nothing is written through a link.
     script += [f"printf %s {shlex.quote(text)} >{shlex.quote(mirror + path)} || exit" for path, text in texts.items()]
     for directory in directories:
-        source, target = shlex.quote(directory), shlex.quote(mirror + directory)
+        source = shlex.quote(directory)
+        target = shlex.quote(mirror + directory)
         script.append(f"find -H {source} -mindepth 1 -maxdepth 1 -exec ln -s -t {target} {{}} + 2>/dev/null")
     script += [*_generate_setup_commands(project, mirror + project.directory), '"$@"']
     return _wrap_script(script, (*_list_options(project, mirror), *arguments))

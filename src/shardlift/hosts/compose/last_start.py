@@ -31,7 +31,8 @@ async def _read_previous_exit(services: Services, container: Container) -> Proce
     period = f"--since={container.finished_at_s - _EVENT_MARGIN_S:.6f}", f"--until={container.started_at_s:.6f}"
     filters = (f"--filter={one}" for one in (f"container={container.id}", "event=start", "event=oom", "event=die"))
     result = await services.docker.run_unchecked(("docker", "events", *period, *filters, f"--format={_EVENT}"))
-    exit_info, oom_killed = ProcessExit(), False
+    exit_info = ProcessExit()
+    oom_killed = False
     for line in result.stdout.decode(errors="replace").splitlines():
         action, _, code = line.partition(" ")
         if action == "die" and code.isdecimal():

@@ -28,7 +28,9 @@ class PendingEdits:
     """Recorded service definitions, used to detect edits that the user has not applied."""
 
     def __init__(self, docker: Docker, project: ProjectFiles, state: StateFile) -> None:
-        self._docker, self._project, self._state = docker, project, state
+        self._docker = docker
+        self._project = project
+        self._state = state
 
     async def record(self, model: Model, services: Iterable[str]) -> None:
         """Record the definitions of services whose containers match the model."""
@@ -57,7 +59,8 @@ class PendingEdits:
         state = await self._state.read()
         if (recorded := state.definitions.get(service)) is None:
             return
-        model, plan = await self._project.resolve(), state.find_plan(service)
+        model = await self._project.resolve()
+        plan = state.find_plan(service)
         own = plan.edited_keys if plan else set()
         if any(node.service == service for node in self._docker.project.nodes.values()):
             own.add("entrypoint")  # set by the placeholder

@@ -93,7 +93,8 @@ class ProjectFiles:
 
     async def load(self) -> Sources:
         project = self._docker.project
-        model, files = await self.resolve(), await self.read_compose_files()
+        model = await self.resolve()
+        files = await self.read_compose_files()
         paths = project.env_files or (f"{project.directory}/.env",)
         return Sources(model, files, {path: text for path in paths if (text := await self.read(File(path)))})
 
@@ -157,7 +158,9 @@ class ProjectFiles:
         return {min(names, key=lambda name: unused[name]) for service in used if (names := profiles.get(service))}
 
     async def _resolve(self, texts: Mapping[str, str], profiles: Sequence[str]) -> Model:
-        project, mirror, arguments = self._docker.project, make_mirror_path(), (*profiles, "config", "--format", "json")
+        project = self._docker.project
+        mirror = make_mirror_path()
+        arguments = (*profiles, "config", "--format", "json")
         if texts:
             texts = await self._redirect_includes(texts, mirror)
             invocation = build_preview_invocation(project, mirror, texts, arguments)
@@ -179,7 +182,8 @@ class ProjectFiles:
 
     async def read_env_files(self, sources: Sources, service: str) -> dict[str, str]:
         """Return the service's own `env_file` files by path, except those that are missing or unreadable."""
-        project, texts = self._docker.project, {}
+        project = self._docker.project
+        texts = {}
         for file in sources.files:
             entries = file.resolve("services", service, "env_file") or []
             directory = project.directory if file.name in project.files else posixpath.dirname(file.name)

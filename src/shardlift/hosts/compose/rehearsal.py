@@ -22,7 +22,9 @@ from shardlift.model import Image, Rehearsal
 from shardlift.model.access import ComposeNode
 from shardlift.releases.node_storage import limit_caches
 
-_START_TIMEOUT_S, _IDLE_S, _FREE_MIB = 240, 120, 64
+_START_TIMEOUT_S = 240
+_IDLE_S = 120
+_FREE_MIB = 64
 _ALL_INTERFACES = "0.0.0.0"  # noqa: S104 - kept because it enables the bootstrap checks
 _PLACEHOLDER = re.compile(r"\$\{(\w+)(?::([^$}]*))?\}")
 _ADDRESS = re.compile(r"(network|http|transport)\.(host|bind_host|publish_host)")
@@ -65,7 +67,8 @@ class ComposeRehearsal:
 
     async def rehearse_rollback(self, key: str) -> Rehearsal:
         """Test-start the old version. A failure counts only if the current version starts in the same sandbox."""
-        settings, files = self.plan.settings, {}
+        settings = self.plan.settings
+        files = {}
         for name, edit in settings.files.items():
             current = await self.services.read_file(self.container, f"{self.node.config}/{name}")
             files[name] = encode_config(edit.undo(decode_config(current or b"")))
@@ -87,7 +90,8 @@ class ComposeRehearsal:
     ) -> Rehearsal:
         if self.container.is_placeholder:
             return Rehearsal(starts=None, cause="an earlier task has left the service on hold")
-        copy, name = NodeCopy(self.services, self.node), f"{self.engine}.yml"
+        copy = NodeCopy(self.services, self.node)
+        name = f"{self.engine}.yml"
         try:
             content = files.get(name) or await self.services.read_file(self.container, f"{self.node.config}/{name}")
             variables = {**self.container.environment, **dict.fromkeys(self.plan.settings.environment)}

@@ -23,7 +23,8 @@ class ComposeRollbackDriver(ComposeDriver, RollbackDriver):
     """The Compose driver with rollback support. As for other installation types, `shell/kept.sh` handles the data."""
 
     async def check_rollback_support(self, nodes: Collection[Node]) -> Mapping[str, str]:
-        services, problems = self._services, {}
+        services = self._services
+        problems = {}
         exportable: set[str] = set()
         for node in nodes:
             try:
@@ -50,7 +51,9 @@ class ComposeRollbackDriver(ComposeDriver, RollbackDriver):
 
         One node also stores a copy of the image, because `docker system prune` deletes images that no container uses.
         """
-        services, service, data_key = self._services, self._get_compose_node(node).service, make_rollback_key(key, node)
+        services = self._services
+        service = self._get_compose_node(node).service
+        data_key = make_rollback_key(key, node)
         helper = await self._open_helper(node)
         async with services.state.update() as state:
             if any(not other.startswith(key) for other in state.kept.values()):  # of a cluster that was forgotten
@@ -76,7 +79,8 @@ class ComposeRollbackDriver(ComposeDriver, RollbackDriver):
         await (await self._open_helper(node)).run_operation("verify", make_rollback_key(key, node))
         upgrade = await self._require_upgrade(key)
         await require_undoable(self._services, upgrade)
-        spec, state = self._get_compose_node(node), await self._services.state.read()
+        spec = self._get_compose_node(node)
+        state = await self._services.state.read()
         await verify_node_recovery(self._services, spec.service)
         await verify_dashboards(self._services, upgrade.dashboards.keys() & upgrade.switched)
         await self._load_old_image(state, spec.service)
@@ -84,8 +88,10 @@ class ComposeRollbackDriver(ComposeDriver, RollbackDriver):
         return None if plan is None else await self._services.images.read_version(plan.old_image_id, spec.home)
 
     async def rehearse_rollback(self, node: Node, *, key: str) -> Rehearsal:
-        services, spec = self._services, self._get_compose_node(node)
-        plan, engine = (await self._require_upgrade(key)).nodes[spec.service], str(self._get_release(node).engine)
+        services = self._services
+        spec = self._get_compose_node(node)
+        plan = (await self._require_upgrade(key)).nodes[spec.service]
+        engine = str(self._get_release(node).engine)
         async with services.planning:
             with track_activity(node.name, "rehearsing the rollback"):
                 rehearsal = ComposeRehearsal(
@@ -101,8 +107,10 @@ class ComposeRollbackDriver(ComposeDriver, RollbackDriver):
 
     async def restore_rollback_data(self, node: Node, *, key: str, attempt: str) -> None:
         """Restore the node's rollback data, then switch the Compose files back to the old image."""
-        services, spec = self._services, self._get_compose_node(node)
-        state, upgrade = await services.state.read(), await self._require_upgrade(key)
+        services = self._services
+        spec = self._get_compose_node(node)
+        state = await services.state.read()
+        upgrade = await self._require_upgrade(key)
         if state.returned.get(spec.service) == attempt and spec.service not in state.incomplete:
             return
         helper = services.make_helper(spec, await services.put_on_hold(spec))
@@ -117,7 +125,9 @@ class ComposeRollbackDriver(ComposeDriver, RollbackDriver):
             state.returned[spec.service] = attempt
 
     async def delete_rollback_data(self, node: Node, *, key: str) -> None:
-        services, service, data_key = self._services, self._get_compose_node(node).service, make_rollback_key(key, node)
+        services = self._services
+        service = self._get_compose_node(node).service
+        data_key = make_rollback_key(key, node)
         await (await self._open_helper(node, create=False)).run_operation("free", data_key)
         async with services.state.update() as state:
             if state.kept.get(service) != data_key:
@@ -140,7 +150,8 @@ class ComposeRollbackDriver(ComposeDriver, RollbackDriver):
             require_complete_archive(helper.container.image, await helper.list_image(helper.container.image_id))
 
     async def _open_helper(self, node: Node, *, create: bool = True) -> HelperContainer:
-        services, spec = self._services, self._get_compose_node(node)
+        services = self._services
+        spec = self._get_compose_node(node)
         await services.pull_helper_image()
         return (
             await services.open_helper(spec)
@@ -149,13 +160,15 @@ class ComposeRollbackDriver(ComposeDriver, RollbackDriver):
         )
 
     async def _load_old_image(self, state: ProjectState, service: str) -> None:
-        services, plan = self._services, state.find_plan(service)
+        services = self._services
+        plan = state.find_plan(service)
         if plan is None or await services.docker.find_image(plan.old_image_id):
             return
         if plan.old_image_id in state.archives:
             owner, digest = state.archives[plan.old_image_id]
             node = next(one for one in self._nodes if self._get_compose_node(one).service == owner)
-            helper, data_key = await self._open_helper(node), state.kept[owner]
+            helper = await self._open_helper(node)
+            data_key = state.kept[owner]
             # Earlier releases stored archives without layers. Loading one would create an image that cannot start.
             if find_archive_defect(await helper.list_stored_image(data_key, digest)):
                 await helper.run_operation(

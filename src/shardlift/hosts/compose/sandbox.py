@@ -67,7 +67,8 @@ class NodeCopy:
         """Start the supervisor, with empty volumes. An earlier sandbox is removed."""
         await self.remove()
         await self._services.pull_helper_image()
-        label, names = self._filter.removeprefix("label="), self._list_volumes()
+        label = self._filter.removeprefix("label=")
+        names = self._list_volumes()
         mounts = [
             f"--mount=type=volume,source={self._name}-{one},target=/sandbox/{one},volume-label={label}" for one in names
         ]
@@ -101,7 +102,8 @@ class NodeCopy:
 
         Any previous instance is killed first.
         """
-        docker, name = self._docker, f"{self._name}-node"
+        docker = self._docker
+        name = f"{self._name}-node"
         await docker.run_unchecked(("docker", "rm", "--force", "--volumes", name))
         model = self._build_model(launch.model, container, launch, name)
         await docker.run_with_model(self._name, model, "up", "--no-start", action="create the copy of the node")
@@ -138,7 +140,8 @@ class NodeCopy:
     def _build_model(
         self, model: Mapping[str, Any], container: Container, launch: LaunchSpec, name: str
     ) -> dict[str, Any]:
-        node, resolved = self._node, model["services"][self._node.service]
+        node = self._node
+        resolved = model["services"][self._node.service]
         own = {key: path for key, path in self._list_volumes().items() if key != "config" or container.find_mount(path)}
         volumes: dict[str, Any] = {key: {"external": True, "name": f"{self._name}-{key}"} for key in own}
         mounts: list[dict[str, Any]] = [
@@ -152,7 +155,8 @@ class NodeCopy:
             copied = "config" in own and is_below(mount.target, node.config)
             if mount.kind != "tmpfs" and mount.target not in replaced and not copied:
                 volumes |= {mount.source: {"external": True}} if mount.kind == "volume" else {}
-                source, target = _escape_dollars(mount.source), _escape_dollars(mount.target)
+                source = _escape_dollars(mount.source)
+                target = _escape_dollars(mount.target)
                 mounts.append({"type": mount.kind, "source": source, "target": target, "read_only": True})
         changes = {key: value and _escape_dollars(value) for key, value in launch.environment.items()}
         # A setting can have two spellings, and the engine must get only one.

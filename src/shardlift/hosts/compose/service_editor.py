@@ -17,7 +17,8 @@ class ServiceEditor:
     """
 
     def __init__(self, sources: Sources, service: str, earlier: Sequence[FileEdit] = ()) -> None:
-        self._sources, self._service = sources, service
+        self._sources = sources
+        self._service = service
         self._files = {file.name: file for file in sources.files}
         for path, text in {edit.file.path: edit.after for edit in earlier}.items():
             self._files[path] = ComposeFile(path, text)
@@ -37,7 +38,8 @@ class ServiceEditor:
 
         `value`: the resolved value, used as a fallback.
         """
-        file, path = self._ensure_own_block("environment", name), ("services", self._service, "environment", name)
+        file = self._ensure_own_block("environment", name)
+        path = ("services", self._service, "environment", name)
         if text := file.rename(path, new_name):
             self._record_edit(file, text)
         else:

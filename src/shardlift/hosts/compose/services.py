@@ -139,7 +139,8 @@ class Services:
 
     async def start(self, node: ComposeNode) -> Container:
         """Start a node unless it is running. Its container is recreated only if a task has changed the node."""
-        service, state = node.service, await self.state.read()
+        service = node.service
+        state = await self.state.read()
         container = await self.find_container(service)
         if container is None or container.status != "running" or container.is_placeholder:
             if service in state.incomplete:
@@ -176,7 +177,9 @@ class Services:
         service = node.service
         await self.project.recreate(service, "--timeout=0", start=False)
         await self.pending_edits.discard_definition(service)
-        container, plan, problem = await self.require_container(service), state.find_plan(service), None
+        container = await self.require_container(service)
+        plan = state.find_plan(service)
+        problem = None
         found = list_data_sources(node, container)
         if found != (sources := state.data_sources.get(service, found)):
             problem = f"its data was in {', '.join(sources)}", "mount that at its data path again"

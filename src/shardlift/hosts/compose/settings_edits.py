@@ -89,7 +89,8 @@ async def translate_node_settings(
     target: EngineRelease,
 ) -> SettingsChange:
     """Translate a node's environment variables and settings file for the target release."""
-    name, environment = f"{source.engine}.yml", get_environment(sources.model, container.service)
+    name = f"{source.engine}.yml"
+    environment = get_environment(sources.model, container.service)
     before = list_settings(environment)
     if _SECURITY in before or _SECURITY in parse_settings(content, name):  # the translation requires it in each file
         target = replace(target, secured=False)
@@ -161,7 +162,8 @@ def change_environment(
 
     `overrides`: the variables that get this value instead of being removed.
     """
-    environment, editor = get_environment(sources.model, service), ServiceEditor(sources, service)
+    environment = get_environment(sources.model, service)
+    editor = ServiceEditor(sources, service)
     before, overrides = list_settings(environment), overrides or {}
     added = {name: value for name, value in after.items() if name not in before}
     removed = [name for name in _list_obsolete_variables(environment, after) if name not in overrides]

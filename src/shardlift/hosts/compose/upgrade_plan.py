@@ -24,14 +24,17 @@ Nodes = Mapping[str, tuple[ComposeNode, str, EngineRelease]]
 
 async def plan_upgrade(services: Services, nodes: Nodes, target: Image, key: str) -> Upgrade:
     """Plan the upgrade of one or more nodes. Raises DriverError if the user must change something first."""
-    sources, version = await services.project.load(), str(target.version)
+    sources = await services.project.load()
+    version = str(target.version)
     oldest = min((release for _, _, release in nodes.values()), key=lambda release: release.version)
     if oldest.engine is not target.engine:
         raise DriverError(
             f"Shardlift does not migrate a Compose project from {oldest} to {target.reference}",
             remedy="add a service with the new engine, and restore a snapshot there",
         )
-    plans, dashboards, skipped = {}, {}, {}
+    plans = {}
+    dashboards = {}
+    skipped = {}
     for service, (node, release_id, release) in nodes.items():
         container = await services.require_container(service)
         if service not in sources.services:

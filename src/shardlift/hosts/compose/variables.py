@@ -33,7 +33,9 @@ def list_references(definition: object) -> set[str]:
 def list_missing_variables(names: Iterable[str], env_files: Iterable[str], project: ComposeProject) -> list[str]:
     """Return the undefined variables among `names` and the variables that their values refer to."""
     defined = {name: value for text in env_files for name, value in parse_env_file(text).items()}
-    seen, pending, missing = {*project.variables, *INHERITED_VARIABLES}, set(names), []
+    seen = {*project.variables, *INHERITED_VARIABLES}
+    pending = set(names)
+    missing = []
     while pending := pending - seen:
         seen.add(name := pending.pop())
         references = list_references(defined.get(name))

@@ -51,7 +51,8 @@ async def verify_dashboards(services: Services, names: Iterable[str], target: Ve
 
 async def verify_result(services: Services, names: Iterable[str]) -> None:
     """Verify that `up -d` would change none of these services, and none of their sidecars."""
-    containers, affected = await services.docker.list_services(), set(names)
+    containers = await services.docker.list_services()
+    affected = set(names)
     affected |= {sidecar.service for service in affected for sidecar in list_sidecars(containers, service)}
     running = {one.service: one for one in containers if one.service in affected and one.is_active}
     if running and await services.project.needs_recreation(*sorted(running)):

@@ -108,12 +108,14 @@ def _pin_version_references(
     sources: Sources, after: Model, service: str, plan: ServicePlan, source: _VersionSource
 ) -> ServicePlan:
     """Pin the labels and variables that repeat the version, so that the final edits do not change the container."""
-    before, final = flatten_definition(sources.model, service), flatten_definition(after, service)
+    before = flatten_definition(sources.model, service)
+    final = flatten_definition(after, service)
     pinned = {value.key: value.new for value in plan.image.values}
     keys = list_changed_keys(before | pinned, final)
     if pinned.keys() & keys:
         raise _PinsRequiredError(f"the version of {service} is not set in the project's own files")
-    editor, values = ServiceEditor(sources, service, plan.settings.environment_edits), []
+    editor = ServiceEditor(sources, service, plan.settings.environment_edits)
+    values = []
     for key in keys:
         block, _, name = key.partition(".")
         is_copy = block == "labels" or (block == "environment" and decode_setting(name) is None)
@@ -134,7 +136,8 @@ def _is_one_shot(sources: Sources, service: str, containers: Collection[Containe
 
     Exit code 0 is not sufficient, because a stopped server can have it too.
     """
-    definition, own = sources.services.get(service, {}), [one for one in containers if one.service == service]
+    definition = sources.services.get(service, {})
+    own = [one for one in containers if one.service == service]
     has_completed = bool(own) and all(one.status == "exited" and not one.exit_code for one in own)
     is_server = definition.get("restart") in {"always", "unless-stopped"} or bool(definition.get("ports"))
     is_awaited = any(

@@ -21,7 +21,8 @@ from shardlift.hosts.configuration.translation import EngineRelease
 from shardlift.releases.default_java_options import infer_default_jvm_options
 from shardlift.releases.removed_java_options import is_java_option_rejected
 
-JVM_OPTIONS_FILE, LOG4J_FILE = "jvm.options", "log4j2.properties"
+JVM_OPTIONS_FILE = "jvm.options"
+LOG4J_FILE = "log4j2.properties"
 _LINE_END = re.compile("\r\n|\r|\n")  # as Java reads lines
 _JAVA_VERSION_PREFIX = re.compile(r"(\d{1,9})(-)?(\d{1,9})?:(?=-)")
 _HEAP = re.compile(r"-X?m[sx]\d|-XX:(?:(?:Initial|Min|Max)(?:HeapSize|RAMPercentage|RAMFraction)|MaxRAM)=")
@@ -57,7 +58,8 @@ def translate_jvm_options(own: bytes, new: bytes, java: int, old: bytes | Engine
     """
     text = decode_config(own)
     require_within_size_limit(text, JVM_OPTIONS_FILE)
-    mine, theirs = _split_lines(text), _split_lines(decode_config(new))
+    mine = _split_lines(text)
+    theirs = _split_lines(decode_config(new))
     if isinstance(old, bytes):
         defaults = _strip_lines(_split_lines(decode_config(old)))
     else:

@@ -111,7 +111,8 @@ def _strip_bootstrap_settings(text: str, file: str) -> str:
 
 
 def _set_string_values(text: str, file: str, wanted: Mapping[str, str]) -> str:
-    settings, edits = SettingsFile(text.encode(), file), Edits()
+    settings = SettingsFile(text.encode(), file)
+    edits = Edits()
     for name, value in wanted.items():
         if name not in settings.settings:
             edits.added[name] = _quote_yaml_string(value)

@@ -109,7 +109,8 @@ def translate_local_settings(
     `fixed`: settings to overwrite. `defaults`: settings to add if they are missing.
     """
     file = SettingsFile(content, f"{source}.yml")
-    edits, notes = Edits(), list[str]()
+    edits = Edits()
+    notes = list[str]()
     for name in sorted(BOOTSTRAP & file.settings.keys()):
         edits.names[name] = None
         notes.append(f"Shardlift removed {name}: it only bootstraps a new cluster, and this node joins an existing one")

@@ -91,7 +91,8 @@ class SettingsFile:
 
     def apply_edits(self, edits: Edits) -> str:
         """Return the edited text. Raises DriverError if other settings would also change."""
-        text, entries = self._body, self._entries
+        text = self._body
+        entries = self._entries
         first = next(
             (entry for entry in entries if any(one.name in edits.names for one in entry.iter_settings())), None
         )
@@ -180,7 +181,8 @@ def _parse_file(text: str, file: str) -> tuple[Setting, ...]:
     try:
         root = reader.compose(text)
     except (YAMLError, RecursionError, ValueError, OverflowError) as error:  # the last two: `"\\U99999999"`
-        mark, problem = getattr(error, "problem_mark", None), str(getattr(error, "problem", "it is not valid YAML"))
+        mark = getattr(error, "problem_mark", None)
+        problem = str(getattr(error, "problem", "it is not valid YAML"))
         where = f"line {mark.line + 1} of {file}" if mark else file
         if "\\t" in problem:
             problem = "it contains a tab where YAML allows only spaces"
@@ -203,11 +205,13 @@ def _parse_file(text: str, file: str) -> tuple[Setting, ...]:
 
 def _parse_section(section: MappingNode, text: str, prefix: str, file: str) -> Iterator[Setting]:
     for key, value in section.value:
-        start, key_end = key.start_mark.index, key.end_mark.index
+        start = key.start_mark.index
+        key_end = key.end_mark.index
         if not isinstance(key, ScalarNode):
             line = key.start_mark.line + 1
             raise DriverError(f"line {line} of {file} has a key that is not a string", remedy="fix it, then try again")
-        value_start, end = value.start_mark.index, _find_content_end(value, text)
+        value_start = value.start_mark.index
+        end = _find_content_end(value, text)
         content = text[value_start:end]
         parts: tuple[Setting, ...] = ()
         # ruamel reports the anchor's position for an alias, and the next key's position for an empty value.
@@ -253,7 +257,8 @@ def _generate_replacements(text: str, entry: Setting, edits: Edits, top: tuple[i
         yield entry.key_end, entry.end, f": {edits.values[entry.name]}"
     if all(one.name not in edits.names for one in settings):
         return
-    start, end = _find_line_start(text, entry.start), _find_line_end(text, entry.end)
+    start = _find_line_start(text, entry.start)
+    end = _find_line_end(text, entry.end)
     new = edits.names.get(entry.name)
     if new is not None and new.startswith(entry.prefix):
         key = text[entry.start : entry.key_end].replace(entry.key, new.removeprefix(entry.prefix))

@@ -45,7 +45,8 @@ def allocate_endpoints(home: Path, count: int, taken: frozenset[str]) -> tuple[E
 
 def _generate_candidates(state_dir: Path) -> Iterator[str]:
     seed = hashlib.sha256(str(state_dir.resolve()).encode()).digest()
-    second, start = 1 + seed[0] % 254, int.from_bytes(seed[1:3])
+    second = 1 + seed[0] % 254
+    start = int.from_bytes(seed[1:3])
     for step in range(_TRIES_MAX):
         third, fourth = divmod((start + step) % 65_536, 256)
         if fourth not in (0, 255):

@@ -37,11 +37,13 @@ async def plan_default_updates(
     A symlink, such as one to /etc/ssl, counts as the operator's. Neither it nor anything under it is changed.
     """
     files: dict[str, bytes | None] = {}
-    notes, kept = list[str](), {*saved.files} - {MARKER}
+    notes = list[str]()
+    kept = {*saved.files} - {MARKER}
     for name in sorted({*old, *new}):
         if {name, *map(str, PurePosixPath(name).parents)} & {*saved.links}:
             continue
-        current, wanted = await read(name), new.get(name)
+        current = await read(name)
+        wanted = new.get(name)
         if current is None or current in (old.get(name), wanted):
             kept.discard(name)
         else:

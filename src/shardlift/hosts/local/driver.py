@@ -87,7 +87,8 @@ class LocalDriver(AgentRollbackDriver, Provisioner):
             make_dirs(paths.run)
             for directory in (paths.data, paths.logs, paths.tmp):
                 directory.mkdir(mode=0o750, exist_ok=True)
-            user, engine = self._users.assign_ownership(paths), self._store.load_unpacked_image(image.id)
+            user = self._users.assign_ownership(paths)
+            engine = self._store.load_unpacked_image(image.id)
             user.require_access(paths.root, "the node's directory")
             if not paths.state.exists():
                 write_json(paths.state, {"heap_mib": heap_mib, "node_id": node.id})
@@ -116,7 +117,8 @@ class LocalDriver(AgentRollbackDriver, Provisioner):
                     f"the engine of node {paths.root.name} is not installed at {paths.engine}",
                     remedy="run the command on the machine that hosts the node",
                 )
-            image, user = self._store.load_unpacked_image(image_id), self._users.assign_ownership(paths)
+            image = self._store.load_unpacked_image(image_id)
+            user = self._users.assign_ownership(paths)
             program = image.path.absolute() / "bin" / str(image.engine)
             for path, what in ((program, "the engine"), (paths.config, "its configuration"), (paths.data, "its data")):
                 user.require_access(path, what)
@@ -213,11 +215,11 @@ class LocalDriver(AgentRollbackDriver, Provisioner):
         """
         if running := await self.find_process(node):
             raise DriverError(f"{node.name} is still running as process {running.pid}", remedy="stop it and try again")
-        paths, agent, unit = NodePaths.from_node(self._nodes, node), self.get_agent(node), self.get_unit(node)
-        report, done = (
-            paths.backups / validate_path_component(key, "key") / "restored.json",
-            {"image": image.id, "key": key},
-        )
+        paths = NodePaths.from_node(self._nodes, node)
+        agent = self.get_agent(node)
+        unit = self.get_unit(node)
+        report = paths.backups / validate_path_component(key, "key") / "restored.json"
+        done = {"image": image.id, "key": key}
         await self._run_with_node_lock(node, partial(_prepare_restore, key=key))
         marker = parse_marker(await self.read_config_file(node, MARKER))
         already = done.items() <= marker.items()
@@ -256,7 +258,8 @@ class LocalDriver(AgentRollbackDriver, Provisioner):
         files, notes, kept = await plan_default_updates(
             partial(self.read_config_file, node), saved, *await self._run_with_node_lock(node, load_defaults)
         )
-        release, target = initial_config.get_image_release(engine), get_settings_filename(image.engine)
+        release = initial_config.get_image_release(engine)
+        target = get_settings_filename(image.engine)
         source = next((name for name in (target, *_SETTINGS_FILES) if name in saved.files), target)
         settings = await self.read_config_file(node, source) or await self.get_agent(node).read_backup_file(
             key, self.get_unit(node), source

@@ -17,7 +17,8 @@ from shardlift.images.store import UnpackedImage
 from shardlift.model import EngineKind, Node, Version
 
 _MANAGERS = frozenset({"master", "cluster_manager"})
-PATH_REPO, ZONE = "path.repo", "node.attr.zone"
+PATH_REPO = "path.repo"
+ZONE = "node.attr.zone"
 
 
 def get_settings_filename(engine: EngineKind) -> str:

@@ -19,7 +19,8 @@ from shardlift.text.formatting import format_names
 from shardlift.text.quoting import quote_name
 from shardlift.text.remedy import advise
 
-HTTP, TRANSPORT = "http", "transport"
+HTTP = "http"
+TRANSPORT = "transport"
 _PLUGIN = r"(plugins\.security|opendistro_security|searchguard)"
 _LAYER_PREFIX = rf"({_PLUGIN}\.ssl\.LAYER(\.server)?|xpack\.security\.LAYER\.ssl)\."
 _CERTIFICATE = r"(pemcert_filepath|keystore_filepath|certificate|keystore\.path)"
@@ -95,7 +96,9 @@ def check_node_certificates(
 
 
 def _check_layer(node: str, host: str, served: LayerCertificate, peers: TlsPeers, now: datetime) -> Iterator[Finding]:
-    path, old, new = served.path, served.old, served.new
+    path = served.path
+    old = served.old
+    new = served.new
     if new is None:
         yield make_warning(
             host,
@@ -138,15 +141,14 @@ def _check_host_names(
     The name that Shardlift verifies is known. Other nodes could verify any of the names in the old certificate.
     """
     assert served.new is not None, "an unknown certificate has its own finding"
-    names, has = peers.names, _get_subject_names(served.new)
+    names = peers.names
+    has = _get_subject_names(served.new)
     before = [name for name in names if served.old is None or is_name_covered(_get_subject_names(served.old), name)]
     wanted = list(dict.fromkeys(names[name] for name in before))
     missing = [name for name in wanted if not is_name_covered(has, name)]
     if served.layer == HTTP:
-        refused, who = (
-            any(names[name] in missing for name in before if name in peers.checked),
-            "Shardlift and clients",
-        )
+        refused = any(names[name] in missing for name in before if name in peers.checked)
+        who = "Shardlift and clients"
     elif _has_hostname_verification(peers.settings):
         refused, who = missing == wanted, "the other nodes"
     else:
@@ -165,7 +167,8 @@ def _check_host_names(
 
 def _check_nodes_dn(host: str, served: LayerCertificate, peers: TlsPeers, advice: str) -> Iterator[Finding]:
     """Yield a finding if the certificate's subject is not in the `nodes_dn` list that OpenSearch reads at startup."""
-    old, new = served.old, served.new
+    old = served.old
+    new = served.new
     assert new is not None, "an unknown certificate has its own finding"
     refusing = [
         name

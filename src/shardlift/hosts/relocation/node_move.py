@@ -117,7 +117,8 @@ class NodeMove:
         cls, hosts: SystemdDriver, node: Node, host: NewHost, zone: str | None, *, model: Node, access: Access | None
     ) -> NodeMove:
         """Read the files and host names needed for a move. `zone` is the new zone, or None to keep the current one."""
-        files, names = await read_host_config_files(hosts, model), host.name_map
+        files = await read_host_config_files(hosts, model)
+        names = host.name_map
         listens = names
         if host.model or not host.names:
             listens = await map_host_names(hosts, model.address, host.address, model, list_url_hosts(access))
@@ -141,7 +142,8 @@ class NodeMove:
         return {name: rewrite_for_move(content, name, self.names, self.arrival) for name, content in self.files.items()}
 
     async def fetch_footprint(self) -> Footprint:
-        model, queries = self.model, list[Row]()
+        model = self.model
+        queries = list[Row]()
         address = f"[{model.address}]" if ":" in model.address else model.address
         for layer, file in get_certificate_files(self.settings).items():
             queries.append(
@@ -159,7 +161,8 @@ class NodeMove:
         `nodes`: the settings of all nodes, by name. `served`: the certificates that a copy of the node served there, by
         port; available once the host has the node's files.
         """
-        name, host = self.node.name, self.host.name
+        name = self.node.name
+        host = self.host.name
         new = await self.hosts.get_agent(replace_address(self.node, self.host.address)).inspect_spare_host(
             self.model.address, "/", build_spare_host_queries(old)
         )
@@ -182,10 +185,14 @@ class NodeMove:
 
     def _check_stale_references(self, old: Footprint) -> list[Finding]:
         """Return findings for the old zone or address in places that Shardlift does not rewrite."""
-        found, name, host, settings = [], quote_name(self.model.name), self.host.name, self.settings
+        found = []
+        name = quote_name(self.model.name)
+        host = self.host.name
+        settings = self.settings
         setting = ATTRIBUTE + self.arrival.attribute
         if self.arrival.zone and self.model.zone and setting not in settings.settings:
-            reason, evidence = f"Shardlift cannot change the zone of {name}", f"{settings.name} has no {setting}"
+            reason = f"Shardlift cannot change the zone of {name}"
+            evidence = f"{settings.name} has no {setting}"
             found.append(
                 make_blocker(host, reason, evidence, "move that setting from the unit's command line to this file")
             )
@@ -203,14 +210,18 @@ class NodeMove:
 
     async def install_on_new_host(self, key: str) -> None:
         """Install the node's release and files on the new host, skipping archives that are already staged."""
-        hosts, model, moved = self.hosts, self.model, replace_address(self.node, self.host.address)
+        hosts = self.hosts
+        model = self.model
+        moved = replace_address(self.node, self.host.address)
         release = hosts.get_release(self.node)
-        package, version = str(release.engine), str(release.version)
+        package = str(release.engine)
+        version = str(release.version)
         await hosts.stage_package(
             moved, (await hosts.get_agent(model).fetch_installed_package(hosts.get_unit(model))).kind, package, version
         )
         facts, archives = await hosts.get_agent(model).pack_node_files(key, hosts.get_unit(model))
-        rows, staged = list(facts), await hosts.get_agent(moved).list_staged_files(package, version)
+        rows = list(facts)
+        staged = await hosts.get_agent(moved).list_staged_files(package, version)
         for archive in archives:
             replaced = self.new_files if archive.kind == "config" else {}
             file = "piece-" + hashlib.sha256(repr((archive.sha256, replaced)).encode()).hexdigest()[:40]
@@ -231,7 +242,8 @@ class NodeMove:
         await hosts.get_agent(moved).install_node(key, hosts.get_unit(self.node), package, version, rows)
 
     async def _download_archive(self, key: str, archive: NodeArchive, path: Path) -> None:
-        agent, unit = self.hosts.get_agent(self.model), self.hosts.get_unit(self.model)
+        agent = self.hosts.get_agent(self.model)
+        unit = self.hosts.get_unit(self.model)
         try:
             with path.open("wb") as target:
                 for part in range(-(-archive.size_bytes // ARCHIVE_PART_BYTES)):

@@ -87,7 +87,8 @@ def check_spare_host(node: str, host: str, old: Footprint, new: SpareHostReport)
 
 
 def _check_directory(node: str, host: str, user: str, directory: NodeDirectory, found: PathStatus) -> Iterator[Finding]:
-    path, used = directory.path, f"{node} uses {directory.path}"
+    path = directory.path
+    used = f"{node} uses {directory.path}"
     if found.state == "closed":
         chmod = command("chmod o+x {}", found.last)
         yield make_blocker(

@@ -201,7 +201,8 @@ class SshHost:
     ) -> CompletedCommand:
         """Await a command with a timeout, and log its outcome."""
         start_s = time.monotonic()
-        code, output = None, "Shardlift abandoned the command"
+        code = None
+        output = "Shardlift abandoned the command"
         shown = shlex.join(argv)[:_SHOWN_COMMAND_MAX]
         try:
             try:

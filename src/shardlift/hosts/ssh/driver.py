@@ -47,7 +47,8 @@ class RemoteHosts(SystemdDriver, MachineDriver):
     async def inspect_new_host(self, node: Node, host: str) -> NewHost:
         """Inspect a spare host. Raises DriverError if the node cannot move there."""
         model = await self._select_source_node(node)
-        unit, release = self.get_unit(model), self.get_release(node)
+        unit = self.get_unit(model)
+        release = self.get_release(node)
         installed = await self.get_agent(model).fetch_installed_package(unit)
         if installed.package != release.engine:
             raise DriverError(
@@ -109,7 +110,8 @@ class RemoteHosts(SystemdDriver, MachineDriver):
                 return move, await move.check_new_host(await move.fetch_footprint(), _parse_settings_files(before))
 
         found = await map_concurrently(hosts, preview_move)
-        now, left = dict(before), dict[str, Files]()
+        now = dict(before)
+        left = dict[str, Files]()
         for move, _ in found:
             name = move.node.name
             own = now.pop(name, None)
@@ -127,7 +129,8 @@ class RemoteHosts(SystemdDriver, MachineDriver):
         )
 
     async def prepare_new_host(self, node: Node, host: NewHost, *, key: str, zone: str | None) -> None:
-        move, release = await self._plan_move(node, host, zone), self.get_release(node)
+        move = await self._plan_move(node, host, zone)
+        release = self.get_release(node)
         with track_activity(node.name, f"installing {release.version} on {host.name}"):
             await move.install_on_new_host(key)
         with track_activity(node.name, f"starting a copy of {node.name} on {host.name}"):
@@ -217,7 +220,8 @@ class RemoteHosts(SystemdDriver, MachineDriver):
         return None
 
     async def reboot(self, node: Node, *, key: str, timeout_s: float) -> None:
-        unit, deadline = self.get_unit(node), Deadline(timeout_s)
+        unit = self.get_unit(node)
+        deadline = Deadline(timeout_s)
         while True:
             with suppress(HostUnreachableError):
                 if await self.agent_of(node.address).reboot(key, unit):

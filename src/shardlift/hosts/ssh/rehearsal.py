@@ -68,7 +68,8 @@ async def run_upgrade_rehearsal(
     `present`: the node's current version, or None if that is no longer installed. In that case, no control start is
     possible, so a failure always counts.
     """
-    package, target = str(image.engine), str(image.version)
+    package = str(image.engine)
+    target = str(image.version)
     result = await agent.rehearse_start(unit, package, target, files)
     if result.metadata and not result.starts:
         empty = await agent.rehearse_start(unit, package, target, files, metadata=False)

@@ -60,7 +60,8 @@ class UnitSandbox(Sandbox):
         self, release: str, *, heap_mib: int, deadline_s: int, free_mib: int, keeps_data: bool
     ) -> str | None:
         package, _, version = release.partition(":")
-        files, name = dict(self._files.get(release, {})), f"{package}.yml"
+        files = dict(self._files.get(release, {}))
+        name = f"{package}.yml"
         content = files.get(name) or await self._agent.retrying_agent.read_config_file(self._unit, name) or b""
         files[name] = await asyncio.to_thread(select_query_settings, content, name)
         options = (str(heap_mib), str(deadline_s), "yes" if keeps_data else "no", str(free_mib))

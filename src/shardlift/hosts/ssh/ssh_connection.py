@@ -37,10 +37,12 @@ _OUTPUT_MARKER = "shardlift-output:"
 _CONNECT_TIMEOUT_S = 15.0
 _STREAMS_PER_CONNECTION = 8  # sshd allows 10 sessions by default
 # These values detect a host's power loss after 8 s.
-_KEEPALIVE_INTERVAL_S, _KEEPALIVE_COUNT_MAX = 2, 3
+_KEEPALIVE_INTERVAL_S = 2
+_KEEPALIVE_COUNT_MAX = 3
 
 _JUMP = re.compile(r"(?:ssh://)?(?:(?P<user>.+)@)?\[?(?P<host>[^]@]+?)\]?(?::(?P<port>\d+))?")
-_USER_FILES, _GLOBAL_FILES = ("~/.ssh/known_hosts",), ("/etc/ssh/ssh_known_hosts",)
+_USER_FILES = ("~/.ssh/known_hosts",)
+_GLOBAL_FILES = ("/etc/ssh/ssh_known_hosts",)
 _KEY_TYPES = (
     *("ssh-ed25519", "ecdsa-sha2-nistp256", "ecdsa-sha2-nistp384", "ecdsa-sha2-nistp521"),
     *("rsa-sha2-512", "rsa-sha2-256"),
@@ -220,7 +222,9 @@ class _Client(asyncssh.SSHClient):
     refused: asyncssh.SSHKey | None = None
 
     def __init__(self, agent: str, named: Collection[bytes], *, only: bool) -> None:
-        self._path, self._named, self._only = agent, named, only
+        self._path = agent
+        self._named = named
+        self._only = only
         self._agent: asyncssh.SSHAgentClient | None = None
 
     async def public_key_auth_requested(self) -> list[asyncssh.SSHKeyPair] | None:
@@ -379,7 +383,8 @@ class _ConnectionConfig:
             client.close_agent()
 
     def _build_host_key_error(self, key: asyncssh.SSHKey | None, reason: str) -> DriverError:
-        host, ssh_command = self.to.host, self._format_ssh_command()
+        host = self.to.host
+        ssh_command = self._format_ssh_command()
         if key is None:  # revoked, or a certificate that is not valid
             return DriverError(
                 f"Shardlift does not trust the host key of {host}: {reason}",

@@ -113,8 +113,11 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
 
         The other package's scripts may have converted the keystore or edited settings, which only a test start reveals.
         """
-        agent, unit, release = self.get_agent(node), self.get_unit(node), self.get_release(node)
-        package, version = str(release.engine), str(release.version)
+        agent = self.get_agent(node)
+        unit = self.get_unit(node)
+        release = self.get_release(node)
+        package = str(release.engine)
+        version = str(release.version)
         try:
             await agent.require_restorable(unit, version)
             if not rehearse or installed.kind == "archive" or installed.package != package:
@@ -202,7 +205,8 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
         Used by both the rehearsal and the upgrade. Files that are already up to date are omitted. `keeps`: the default
         files that no package manager replaces.
         """
-        source, settings = self.get_release(node), f"{image.engine}.yml"
+        source = self.get_release(node)
+        settings = f"{image.engine}.yml"
         changes: dict[str, ConfigChange] = {}
         for name in (settings, *keeps):
             content = await self.read_config_file(node, name)
@@ -218,18 +222,18 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
     async def _merge_defaults(self, node: Node, image: Image, name: str, content: bytes) -> ConfigChange:
         """Merge the image's defaults into a configuration file, keeping the operator's changes."""
         source = self.get_release(node)
-        old, new = (
-            await self._read_default_config(node, source.version, name),
-            await self._read_default_config(node, image.version, name),
-        )
+        old = await self._read_default_config(node, source.version, name)
+        new = await self._read_default_config(node, image.version, name)
         fit = partial(merge_defaults, name, content, new, old=source if old is None else old)
-        oldest, newest = fit(image.java_min), fit(image.java_max)
+        oldest = fit(image.java_min)
+        newest = fit(image.java_max)
         if oldest == newest:  # query the host's Java version only if it affects the result
             return newest
         return fit(_predict_java_version(await self.get_agent(node).inspect_host(self.get_unit(node)), image))
 
     async def _read_default_config(self, node: Node, version: Version, name: str) -> bytes | None:
-        unit, package = self.get_unit(node), str(self.get_release(node).engine)
+        unit = self.get_unit(node)
+        package = str(self.get_release(node).engine)
         file = node.name, version, name
         content = self._defaults.get(file) or await self.get_agent(node).read_default_config(
             unit, package, str(version), name
@@ -258,7 +262,9 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
         )
 
     async def _stage_release(self, image: Image, node: Node) -> None:
-        package, version, unit = str(image.engine), str(image.version), self.get_unit(node)
+        package = str(image.engine)
+        version = str(image.version)
+        unit = self.get_unit(node)
         with track_activity(node.name, f"downloading {image.reference}"):
             kind = self._kinds[node.name] = (await self.get_agent(node).fetch_installed_package(unit)).kind
             staged = await self.get_agent(node).list_staged_files(package, version)
@@ -356,7 +362,8 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
         installed = await self.get_agent(node).fetch_installed_package(self.get_unit(node))
         if installed.state != "installed":
             return None
-        reference, release = f"{installed.package}:{installed.version}", self.get_release(node)
+        reference = f"{installed.package}:{installed.version}"
+        release = self.get_release(node)
         if (
             installed.package != release.engine
         ):  # such as wazuh-indexer, which has its own versions and is never changed
@@ -397,7 +404,8 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
         """Install a staged version, retrying after a reboot. Return False if it was already installed."""
         install = partial(self.get_agent(node).start_installation, key, self.get_unit(node), package, version)
         is_new = await install()
-        deadline, interrupted = Deadline(_INSTALL_TIMEOUT_S), 0
+        deadline = Deadline(_INSTALL_TIMEOUT_S)
+        interrupted = 0
         while True:
             job = await self.get_agent(node).poll_installation(key)
             if job.state is JobState.DONE:
@@ -470,7 +478,8 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
     async def revert(self, node: Node, *, key: str) -> str:
         """Restore the old release and its configuration. The node keeps its data."""
         release = self.get_release(node)
-        package, version = str(release.engine), str(release.version)
+        package = str(release.engine)
+        version = str(release.version)
         try:
             await self._prepare_restore(node, package, version, key)
         except HostUnreachableError:
@@ -494,7 +503,8 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
 
         If the restore cannot start, nothing changes.
         """
-        agent, unit = self.get_agent(node), self.get_unit(node)
+        agent = self.get_agent(node)
+        unit = self.get_unit(node)
         await self._install_package(node, str(image.engine), str(image.version), upgrade)
         changes = await self.remove_bootstrap_setting(node, image, key=upgrade)
         await agent.move_data_aside(key, unit)

@@ -67,7 +67,8 @@ def format_host_port(url: str) -> str:
     """Return a URL's `host:port` for error messages, with the default port if needed and without credentials."""
     try:
         parts = urlsplit(url)
-        host, port = parts.hostname or "", parts.port or _PORTS.get(parts.scheme)
+        host = parts.hostname or ""
+        port = parts.port or _PORTS.get(parts.scheme)
     except ValueError:
         raise InvalidValueError("this is not a URL", "write it as https://node-1:9200") from None
     return (f"[{host}]" if ":" in host else host) + (f":{port}" if port else "")

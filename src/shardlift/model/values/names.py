@@ -49,7 +49,8 @@ def is_wildcard_match(name: str, pattern: str) -> bool:
     first, *parts = pattern.split("*")
     if not parts or len(name) < len(first) + len(parts[-1]):
         return name == pattern
-    at, end = len(first), len(name) - len(parts[-1])
+    at = len(first)
+    end = len(name) - len(parts[-1])
     for part in filter(None, parts[:-1]):
         at = name.find(part, at, end)
         if at < 0:

@@ -101,7 +101,8 @@ def _parse_window(text: str) -> tuple[WeeklyHours, ...]:
             f"{text!r} has no start and end time",
             f'write "{plain} all day", or "{plain} 01:00-05:00"' if only_days else f"write it as {_EXAMPLE}",
         )
-    before, after = plain[: found.start()], plain[found.end() :].strip(" (),.").split()
+    before = plain[: found.start()]
+    after = plain[found.end() :].strip(" (),.").split()
     if not before:
         count = next((at for at, word in enumerate(after) if word[0] in "+-" or not is_day_token(word)), len(after))
         before, after = " ".join(after[:count]), after[count:]
@@ -157,7 +158,10 @@ def _parse_duration_minutes(text: str) -> int:
 
 
 def _expand_multi_day_range(text: str, typed: WeeklyHours, last: frozenset[int]) -> tuple[WeeklyHours, ...]:
-    on, begin, end, zone = typed.days, typed.begin_min, typed.end_min, typed.zone
+    on = typed.days
+    begin = typed.begin_min
+    end = typed.end_min
+    zone = typed.zone
     if len(on) != 1 or len(last) != 1:
         raise InvalidValueError(
             f"{text!r} has an end day, so it needs exactly one start day and one end day",
@@ -198,11 +202,13 @@ def _parse_time_range(first: str, last: str) -> tuple[int, int]:
     A range such as `1-5` is ambiguous. It needs `am`, `pm`, a leading zero, an hour above 12, or a notation specific to
     the 24-hour clock.
     """
-    begin, end = _parse_time(first, midnight=0), _parse_time(last, midnight=DAY_MIN)
+    begin = _parse_time(first, midnight=0)
+    end = _parse_time(last, midnight=DAY_MIN)
     if (begin.sure and end.sure) or begin.by_24 or end.by_24 or (begin.whole and end.whole):
         return begin.minute, end.minute
     if first == last:
-        typed, both = first, [_format_time(one) for one in begin.interpretations]
+        typed = first
+        both = [_format_time(one) for one in begin.interpretations]
     else:
         pairs = [(one, other) for one in begin.interpretations for other in end.interpretations]
         pairs.sort(key=lambda pair: (pair[1] - pair[0]) % DAY_MIN or DAY_MIN)
@@ -220,7 +226,8 @@ def _parse_time(text: str, *, midnight: int) -> _TimeOfDay:
         raise InvalidValueError(
             f"{text} includes seconds, but a window uses whole minutes", "write times as 22:00-04:00"
         )
-    hour_h, rest_min = int(hour), int(minute or 0)
+    hour_h = int(hour)
+    rest_min = int(minute or 0)
     valid = rest_min < _HOUR_MIN and (1 <= hour_h <= _NOON_H or not am_pm)
     if am_pm:
         hour_h = hour_h % _NOON_H + (_NOON_H if am_pm == "p" else 0)

@@ -9,7 +9,8 @@ from zoneinfo import ZoneInfo, available_timezones
 
 from shardlift.model.values import InvalidValueError, require_short_input, strip_input
 
-_EAST_MAX_H, _WEST_MAX_H = 14, 12
+_EAST_MAX_H = 14
+_WEST_MAX_H = 12
 _OFFSET = re.compile(r"(?:UTC|GMT|Z)?(?:([+-])(\d{1,2})(?::?([0-5]\d))?)?", re.IGNORECASE | re.ASCII)
 # An abbreviation may cover only half of the year, or be used in several countries. CET, EET, WET, EST and MST are IANA
 # zones.

@@ -135,7 +135,8 @@ def report_stuck_copies(
     """
     stuck = [one for one in forecast.stuck if one.held or one.index not in refused]
     stuck.sort(key=lambda one: (not one.held, one.node != canary))
-    shown, more = stuck[:_FINDINGS_MAX], stuck[_FINDINGS_MAX:]
+    shown = stuck[:_FINDINGS_MAX]
+    more = stuck[_FINDINGS_MAX:]
     findings = [_build_finding(rule_input, one, of_canary=one.node == canary) for one in shown]
     held = forecast.unlisted_held + sum(one.copies for one in more if one.held)
     kept = forecast.unlisted_kept + sum(one.copies for one in more if not one.held)

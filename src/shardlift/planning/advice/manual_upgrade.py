@@ -145,7 +145,8 @@ def _describe_nonstandard_upgrade(node: ObservedNode, image: Image) -> str:
             f"upgrade the package that owns {quote_name(node.home)} to a release that contains {image.reference}, and "
             "restart the node. That directory does not belong to the engine vendor's package"
         )
-    old, new = get_vendor_package_name(node, node.version), get_vendor_package_name(node, image.version)
+    old = get_vendor_package_name(node, node.version)
+    new = get_vendor_package_name(node, image.version)
     if old == new:
         return ""
     return (
@@ -222,7 +223,8 @@ def _get_plugin_paths(node: ObservedNode, image: Image) -> dict[str, str]:
 
 
 def _iter_download_commands(node: ObservedNode, image: Image) -> Iterator[str]:
-    version, back = str(image.version), image.version < node.version
+    version = str(image.version)
+    back = image.version < node.version
     download, _ = (_build_apt_commands if node.installed_as == "deb" else _build_dnf_commands)(
         get_vendor_package_name(node, image.version), version, back=back
     )
@@ -238,7 +240,8 @@ def iter_install_commands(node: ObservedNode, image: Image, stopped: Iterable[st
     commands to run right before the installation.
     """
     back = image.version < node.version
-    engine, version = str(image.engine), str(image.version)
+    engine = str(image.engine)
+    version = str(image.version)
     old = [one.name for one in node.plugins if not _is_bundled(node, one.name)]
     tool = f"/usr/share/{engine}/bin/{engine}-plugin"
     package = get_vendor_package_name(node, image.version)
@@ -286,7 +289,8 @@ def _build_dnf_commands(name: str, version: str, *, back: bool) -> tuple[tuple[s
     """Return the dnf commands that download and install the package. dnf prompts before it trusts a new key."""
     # Elastic's installation guide leaves the repository disabled.
     source = '--setopt="*elastic*.enabled=1" ' if name.startswith(EngineKind.ELASTICSEARCH) else ""
-    package, dnf = f"{name}-{version}", "dnf downgrade" if back else "dnf install"
+    package = f"{name}-{version}"
+    dnf = "dnf downgrade" if back else "dnf install"
     download = command(dnf + " --refresh --downloadonly " + source + "{}", package)
     return (download,), command(dnf + " --assumeyes " + source + "{}", package)
 
@@ -298,7 +302,8 @@ def _iter_jvm_options_commands(node: ObservedNode, version: str) -> Iterator[str
     preserved.
     """
     now = "/etc/opensearch/jvm.options"
-    old, new = f"{now}.before-{version}", f"{now}.{'dpkg-dist' if node.installed_as == 'deb' else 'rpmnew'}"
+    old = f"{now}.before-{version}"
+    new = f"{now}.{'dpkg-dist' if node.installed_as == 'deb' else 'rpmnew'}"
     yield command("test -e {} || cp -p {} {}", old, now, old)
     fit = f'grep "$lines" {new} | sed -i -e "\\$r /dev/stdin" -e "/$lines/d" {now}'
     yield f'lines="{_VERSIONED_JVM_OPTIONS}"; test ! -e {new} || {fit}'

@@ -30,10 +30,8 @@ def suggest_allocation_remedy(rule_input: RuleInput, name: str, decider: str) ->
         return _suggest_mounted_index_remedy(rule_input, name)
     if suggest := _REMEDIES.get(decider):
         return suggest(rule_input, name, index)
-    aware_of, or_in_place = (
-        rule_input.seen.settings.get_effective_value(AWARENESS_ATTRIBUTES),
-        _suggest_in_place_strategy(rule_input),
-    )
+    aware_of = rule_input.seen.settings.get_effective_value(AWARENESS_ATTRIBUTES)
+    or_in_place = _suggest_in_place_strategy(rule_input)
     return {
         # Reducing replicas does not help the next three: a last copy still could not move, and another copy would be
         # lost.
@@ -67,7 +65,8 @@ def _suggest_in_place_strategy(rule_input: RuleInput) -> str:
 
 def _suggest_filter_remedy(rule_input: RuleInput, name: str, index: ObservedIndex | None) -> str:
     """Suggest removing the allocation filters that exclude a data node, while keeping the task's own exclusions."""
-    settings, own = rule_input.seen.settings, rule_input.own_tokens
+    settings = rule_input.seen.settings
+    own = rule_input.own_tokens
     index_filters = _find_excluding_filters(
         rule_input, parse_allocation_filters(index.settings if index else {}, "index")
     )
@@ -76,7 +75,8 @@ def _suggest_filter_remedy(rule_input: RuleInput, name: str, index: ObservedInde
         parse_allocation_filters({**settings.defaults, **settings.persistent, **settings.transient}, "cluster"),
     )
     ours = {key: ",".join(word for word in found if word in own) for key, found in cluster_filters.items()}
-    kept, gone = {key: left for key, left in ours.items() if left}, [key for key, left in ours.items() if not left]
+    kept = {key: left for key, left in ours.items() if left}
+    gone = [key for key, left in ours.items() if not left]
     requests = [
         *([format_index_update([name], dict.fromkeys(index_filters))] if index_filters else []),
         *([format_settings_reset(settings, dict.fromkeys(gone, ""))] if gone else []),

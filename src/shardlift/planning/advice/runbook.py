@@ -17,7 +17,8 @@ from shardlift.planning.rules.archived_settings import find_dropped_settings, fo
 from shardlift.planning.rules.rule_input import RuleInput, format_cluster_setting_request
 from shardlift.text.quoting import quote_name, request
 
-_REJOIN_RECOVERIES, _REBUILD_RECOVERIES = 64, 8
+_REJOIN_RECOVERIES = 64
+_REBUILD_RECOVERIES = 8
 _INDEX_EXCLUDE = "index.routing.allocation.exclude._id"
 _GREEN = "GET _cluster/health is green, or yellow only because new replicas are waiting for the next upgraded node"
 
@@ -104,7 +105,8 @@ def _iter_plan_actions(rule_input: RuleInput, plan: Plan) -> Iterator[RunbookAct
 
 def _iter_full_restart_actions(rule_input: RuleInput, plan: Plan) -> Iterator[RunbookAction]:
     """Yield the actions of a full-cluster restart. Master-eligible nodes stop last and start first."""
-    image, members = rule_input.image, rule_input.seen.members
+    image = rule_input.image
+    members = rule_input.seen.members
     lines = {node.name: build_upgrade_command(members[node.name], image) for node in plan.nodes}
     before = {name: build_download_and_stop_commands(members[name], image) for name, line in lines.items() if line}
     snapshot = "take a snapshot of all indices, because these commands save no rollback data"
@@ -148,9 +150,12 @@ def _iter_upgrade_mode_actions(rule_input: RuleInput, name: str, *, on: bool) ->
 
 def _iter_node_actions(rule_input: RuleInput, plan: Plan, node: NodePlan, *, paused: bool) -> Iterator[RunbookAction]:
     """Yield the actions that upgrade one node. `paused` means that ML jobs and transforms are already paused."""
-    name, image, seen = node.name, rule_input.image, rule_input.seen
+    name = node.name
+    image = rule_input.image
+    seen = rule_input.seen
     member = seen.members.get(name)
-    excluded, empty = "", f"GET _cat/shards lists no copy on {quote_name(name)}"
+    excluded = ""
+    empty = f"GET _cat/shards lists no copy on {quote_name(name)}"
     if node.canary:  # excluded by name only, as in a task's own evacuation
         excluded = EXCLUDE_NAME
         yield _build_setting_action(rule_input, name, EXCLUDE_NAME, name, until=empty)

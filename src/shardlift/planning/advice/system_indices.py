@@ -7,7 +7,8 @@ from shardlift.text.quoting import request
 from shardlift.text.remedy import advise
 
 # Older releases do not mark these as system indices in the cluster state.
-_ELASTIC_SECURITY, _PLUGIN_SECURITY = ".security", ".opendistro_security"
+_ELASTIC_SECURITY = ".security"
+_PLUGIN_SECURITY = ".opendistro_security"
 _FIRST_MIGRATION = Version(7, 16, 0)
 
 

@@ -36,7 +36,8 @@ def data_role(_state: AllocationState, constraints: Constraints, place: Allocati
     `data_frozen` nodes.
     """
     if constraints.mounted == "remote_snapshot":
-        fits, needed = not place.roles.isdisjoint(_SNAPSHOT_ROLES), "search or warm"
+        fits = not place.roles.isdisjoint(_SNAPSHOT_ROLES)
+        needed = "search or warm"
     elif constraints.mounted == "partial":
         fits, needed = "data_frozen" in place.roles, "data_frozen"
     else:

@@ -105,7 +105,8 @@ class NodeSelector:
         for decide in COPY_DECIDERS:
             if decide(self._state, copy) is not None:
                 return None
-        high, target = self.get_max_version_rank(copy), self._state.target_rank
+        high = self.get_max_version_rank(copy)
+        target = self._state.target_rank
         return self._select_up_to_rank(high, copy) or (self._select_up_to_rank(target, copy) if high < target else None)
 
     def get_max_version_rank(self, copy: AllocationCopy) -> int:
@@ -114,7 +115,8 @@ class NodeSelector:
         With segment replication, replicas on older nodes may be unable to read what their primary writes. The engine
         does not enforce this, so a primary still moves to a newer node if no other node accepts it.
         """
-        group, target = copy.group, self._state.target_rank
+        group = copy.group
+        target = self._state.target_rank
         if not group.index.segment or group.primary is not copy:
             return target
         return min(
@@ -122,7 +124,8 @@ class NodeSelector:
         )
 
     def _select_up_to_rank(self, high: int, copy: AllocationCopy) -> AllocationNode | None:
-        state, index = self._state, copy.group.index
+        state = self._state
+        index = copy.group.index
         deciders = self._deciders.get(index)
         if deciders is None:
             deciders = self._deciders[index] = select_deciders(state, index, located=self._by_location)
@@ -137,7 +140,9 @@ class NodeSelector:
         self, pool: _Pool, copy: AllocationCopy, deciders: tuple[Decider, ...], best: AllocationNode | None
     ) -> AllocationNode | None:
         """Return the least loaded node in the pool that accepts the copy, if its load is lower than that of `best`."""
-        state, heap, common = self._state, pool.heap, copy.size_bytes <= self._state.common_bytes
+        state = self._state
+        heap = pool.heap
+        common = copy.size_bytes <= self._state.common_bytes
         rejected: list[_Entry] = []
         attempts = len(heap) if self._misses < _MISSES_MAX else _ATTEMPTS_MIN
         found: AllocationNode | None = None
@@ -192,7 +197,8 @@ class NodeSelector:
 
     def _get_pools(self, copy: AllocationCopy, high: int) -> dict[_Location, _Pool]:
         """Return the node pools by location, limited to versions that `node_version` allows, up to rank `high`."""
-        index, primary = copy.group.index, copy.group.primary
+        index = copy.group.index
+        primary = copy.group.primary
         low = 0 if primary is None or primary.place is None else primary.place.rank
         candidates = self._get_candidates(index.constraints)
         found = candidates.pools.get((low, high))

@@ -109,7 +109,8 @@ def _needs_simulation(
     ):
         return True
     for rejoin in rejoins:
-        node, copies = bare.places[rejoin.name], seen.get_node_copies(rejoin.name)
+        node = bare.places[rejoin.name]
+        copies = seen.get_node_copies(rejoin.name)
         _apply_node_changes(bare, node, rejoin)
         counts = Counter(copy.index for copy in copies)
         if 0 < bare.node_limit < len(copies) or not counts.keys() <= bare.indices.keys():
@@ -153,11 +154,13 @@ def _check_allocation_enabled(state: AllocationState, copy: AllocationCopy, _pla
 
 class _RestartSimulation:
     def __init__(self, state: AllocationState, deciders: Mapping[str, Decider]) -> None:
-        self._state, self._deciders = state, deciders
+        self._state = state
+        self._deciders = deciders
         self._eligible: dict[Constraints, list[AllocationNode]] = {}
 
     def restart_node(self, rejoin: PlannedRejoin) -> Iterator[UnassignableCopy]:
-        state, node = self._state, self._state.places[rejoin.name]
+        state = self._state
+        node = self._state.places[rejoin.name]
         # The copy's files already count as used space, but the engine adds its size again. A node above the low
         # watermark is reported by the disk_watermarks rule.
         above = node.most_bytes is not None and node.used_bytes > node.most_bytes
@@ -198,7 +201,8 @@ class _RestartSimulation:
         return last, replicas
 
     def _find_other_node(self, copy: AllocationCopy, own: AllocationNode) -> AllocationNode | None:
-        state, constraints = self._state, copy.group.index.constraints
+        state = self._state
+        constraints = copy.group.index.constraints
         if constraints not in self._eligible:
             self._eligible[constraints] = [
                 one for one in state.places.values() if one.open and is_eligible_node(state, constraints, one)

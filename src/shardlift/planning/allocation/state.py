@@ -175,7 +175,8 @@ class AllocationState:
 
     def move_copy(self, copy: AllocationCopy, place: AllocationNode | None) -> None:
         """Move the copy to a node, or unassign it if `place` is None."""
-        source, weight = copy.place, self.per_copy + self.per_byte * copy.size_bytes
+        source = copy.place
+        weight = self.per_copy + self.per_byte * copy.size_bytes
         if source is not None:
             del source.copies[copy]
             source.load -= weight
@@ -419,8 +420,10 @@ def _place_copy(state: AllocationState, copy: AllocationCopy, seen: ShardCopy) -
         state.unplaced[copy] = None
         return
     arrived = seen.relocating_to is None
-    used, peak = place.used_bytes, place.peak_bytes
+    used = place.used_bytes
+    peak = place.peak_bytes
     state.move_copy(copy, place)
     copy.started = seen.is_serving
     if arrived:
-        place.used_bytes, place.peak_bytes = used, peak
+        place.used_bytes = used
+        place.peak_bytes = peak

@@ -35,22 +35,32 @@ from shardlift.model.wait import WaitKind
 from shardlift.planning.estimates.downtime import DOWNTIME_SPREAD
 from shardlift.planning.estimates.final_balancing import should_wait_for_rebalancing
 
-_DRAIN, _HOLD, _SHUTDOWN = SubStep.DATA_MIGRATION, SubStep.ALLOCATION_HOLD, SubStep.NODE_SHUTDOWN
-_REPLACED, _BOOT = SubStep.NODE_REPLACEMENT, SubStep.NODE_START
-_REJOIN, _LAST = SubStep.CLUSTER_REJOIN, SubStep.TASK_STATUS_UPDATE
+_DRAIN = SubStep.DATA_MIGRATION
+_HOLD = SubStep.ALLOCATION_HOLD
+_SHUTDOWN = SubStep.NODE_SHUTDOWN
+_REPLACED = SubStep.NODE_REPLACEMENT
+_BOOT = SubStep.NODE_START
+_REJOIN = SubStep.CLUSTER_REJOIN
+_LAST = SubStep.TASK_STATUS_UPDATE
 # Work outside the 13 sub-steps: the final rebalancing; the boot, evacuation and stop of a spare node; and the wait for
 # retention leases.
-_BALANCING, _SPARE_BOOT, _SPARE_DRAIN, _LEASES, _SPARE_STOP = 13, 14, 15, 16, 17
+_BALANCING = 13
+_SPARE_BOOT = 14
+_SPARE_DRAIN = 15
+_LEASES = 16
+_SPARE_STOP = 17
 # The overhead per copy, expressed in bytes at the engines' default of 40 MiB/s, and the duration of one round of final
 # rebalancing. Both were measured on three real nodes with 71 small copies each.
-_COPY_BYTES, _ROUND_S = 2_500_000, 0.57
+_COPY_BYTES = 2_500_000
+_ROUND_S = 0.57
 # To allow for small samples, the deviation includes one extra measurement that is off by 50%.
 _PRIOR_DEVIATION = 0.5
 # For independent nodes, 1.28 standard deviations would give an 80% interval, but later nodes hold more copies than
 # earlier ones. This factor achieves 80% in simulated upgrades.
 _CONFIDENCE_FACTOR = 1.64
 _SUB_STEPS = len(SubStep)
-_STATUS, _PROGRESS = attrgetter("status"), attrgetter("progress")
+_STATUS = attrgetter("status")
+_PROGRESS = attrgetter("progress")
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,15 +134,14 @@ def compute_eta(task: Task, now: datetime) -> Eta | None:
         return None
     if task.plan.downtime:
         return _compute_full_restart_eta(task, now)
-    stats, drains = _measure_step_durations(task), _list_finished_drains(task)
+    stats = _measure_step_durations(task)
+    drains = _list_finished_drains(task)
     paces = _EvacuationPace(
         _compute_seconds_per_unit(_get_effective_bytes_moved, drains),
         _compute_seconds_per_unit(_get_copies_moved, drains),
     )
-    balancing, batches = (
-        _estimate_remaining_rebalancing(task, stats.get(_DRAIN), paces, now),
-        _estimate_batches(task, stats, paces, now),
-    )
+    balancing = _estimate_remaining_rebalancing(task, stats.get(_DRAIN), paces, now)
+    batches = _estimate_batches(task, stats, paces, now)
     if balancing is None or batches is None:
         return None
     known = [_RemainingWork.from_items([balancing]), *batches]
@@ -146,7 +155,8 @@ def compute_eta(task: Task, now: datetime) -> Eta | None:
     overdue_s = sum(some.overdue_s for some in known)
     held_s = _get_remaining_hold_s(task, now)
     # An overdue sub-step may overrun by the same amount again.
-    low_s, high_s = max(left_s - margin_s, 0.0), left_s + margin_s + overdue_s
+    low_s = max(left_s - margin_s, 0.0)
+    high_s = left_s + margin_s + overdue_s
     return Eta(held_s + left_s, held_s + low_s, held_s + high_s, tuple(some.left_s for some in batches))
 
 
@@ -159,15 +169,14 @@ def _compute_full_restart_eta(task: Task, now: datetime) -> Eta | None:
 
     Return None if that estimate has been exceeded, or if the task involves manual work, a script or a reboot.
     """
-    total_s, policy = task.plan.downtime_s, task.policy
+    total_s = task.plan.downtime_s
+    policy = task.policy
     if total_s is None or policy.by_hand or policy.script or policy.reboot:
         return None
     stop = min((row.begin for row in task.steps if row.order == _SHUTDOWN and row.begin), default=now)
-    left_s, margin_s, held_s = (
-        total_s - (now - stop).total_seconds(),
-        total_s * DOWNTIME_SPREAD,
-        _get_remaining_hold_s(task, now),
-    )
+    left_s = total_s - (now - stop).total_seconds()
+    margin_s = total_s * DOWNTIME_SPREAD
+    held_s = _get_remaining_hold_s(task, now)
     if left_s + margin_s <= 0:
         return None
     work_s = max(left_s, 0.0)
@@ -181,7 +190,8 @@ def _estimate_batches(
 
     In a large plan most batches are finished or identical, so identical ones are computed only once.
     """
-    batches, completed = [], set(task.completed)
+    batches = []
+    completed = set(task.completed)
     cache: dict[object, _RemainingWork] = {}
     for number, batch in enumerate(task.plan.batches):
         nodes = [(plan, task.get_node_steps(plan.name)) for plan in batch if plan.name not in completed]
@@ -257,7 +267,8 @@ def _estimate_remaining_drain(
     row: StepRow, stats: _DurationStats | None, paces: _EvacuationPace, now: datetime
 ) -> _WorkItem | None:
     if row.status is StepStatus.RUNNING and row.begin is not None:
-        size_bytes, copies = row.progress.get("bytes_left"), row.progress.get("shards_left")
+        size_bytes = row.progress.get("bytes_left")
+        copies = row.progress.get("shards_left")
         left_s = None
         if isinstance(size_bytes, int) and paces.work_s is not None:
             left_s = _add_copy_overhead(size_bytes, copies) * paces.work_s
@@ -379,7 +390,8 @@ def _list_finished_drains(task: Task) -> list[StepRow]:
 
 def _compute_seconds_per_unit(moved: Callable[[StepRow], int], drains: Iterable[StepRow]) -> float | None:
     """Return the seconds per unit of `moved` over the finished evacuations, or None if nothing has moved."""
-    amount, spent_s = 0, 0.0
+    amount = 0
+    spent_s = 0.0
     for row in drains:
         if (some := moved(row)) > 0:
             amount += some

@@ -12,7 +12,8 @@ from shardlift.planning.allocation.deciders import awareness
 from shardlift.planning.allocation.node_selector import NodeSelector
 from shardlift.planning.allocation.state import AllocationCopy, AllocationNode, AllocationState
 
-_CONCURRENCY_SETTING, _DEFAULT_CONCURRENCY = "cluster.routing.allocation.cluster_concurrent_rebalance", 2
+_CONCURRENCY_SETTING = "cluster.routing.allocation.cluster_concurrent_rebalance"
+_DEFAULT_CONCURRENCY = 2
 
 # The engines' balancers accept a difference of one copy.
 _IMBALANCE_MIN = 2
@@ -47,10 +48,8 @@ def estimate_final_rebalancing(state: AllocationState, settings: ClusterSettings
     selector = NodeSelector(state)
     separated = list(_spread_across_zones(state, selector)) if aware else []
     balanced = list(_balance_copy_counts(state, selector)) if settings.get_effective_value(REBALANCE) != "none" else []
-    count, concurrency = (
-        len(separated) + len(balanced),
-        int(settings.get_effective_value(_CONCURRENCY_SETTING) or _DEFAULT_CONCURRENCY),
-    )
+    count = len(separated) + len(balanced)
+    concurrency = int(settings.get_effective_value(_CONCURRENCY_SETTING) or _DEFAULT_CONCURRENCY)
     # -1 is no limit.
     rounds = math.ceil(count / concurrency) if concurrency > 0 else min(count, 1)
     return FinalBalancing(_get_busiest_node_bytes(separated) + _get_busiest_node_bytes(balanced), rounds)

@@ -52,7 +52,9 @@ def estimate_next_renewal_s(copy: RetentionLease) -> float:
 
 def choose_lease_wait_s(copies: Iterable[RetentionLease], bytes_per_s: float) -> float | None:
     """Return the wait in seconds that saves the most time, or None if copying is always cheaper than waiting."""
-    saved_s, best_gain_s, best_s = 0.0, 0.0, None
+    saved_s = 0.0
+    best_gain_s = 0.0
+    best_s = None
     for copy in sorted((one for one in copies if one.needs_file_recovery), key=estimate_next_renewal_s):
         saved_s += estimate_copy_cost_s([copy], bytes_per_s)
         if (gain_s := saved_s - estimate_next_renewal_s(copy)) > best_gain_s:

@@ -22,7 +22,8 @@ _SIZE = re.compile(r"(\d{1,15}(?:\.\d{1,15})?)([a-z]{1,2})")
 # unchanged. Recoveries add load themselves, so it would otherwise oscillate.
 _CALM_SHARE = 0.5
 # Healthy heap usage fluctuates below 75%.
-_HEAP_CALM_PERCENT, _HEAP_BUSY_PERCENT = 75, 85
+_HEAP_CALM_PERCENT = 75
+_HEAP_BUSY_PERCENT = 85
 # The limit is not raised while a latency gate is close to its threshold.
 _LATENCY_CALM_SHARE = 0.8
 _LATENCIES = frozenset({"search_latency_ms", "write_latency_ms"})

@@ -23,7 +23,8 @@ def iter_evacuation_progress(task: Task) -> Iterator[tuple[StepRow, int, int]]:
     for node in task.plan.nodes:
         planned = 0 if node.leaving is None else node.leaving.size_bytes
         for row in task.get_node_steps(node.name)[SubStep.DATA_MIGRATION :][:1]:
-            moved, left = row.evidence.get("bytes_moved"), row.progress.get("bytes_left")
+            moved = row.evidence.get("bytes_moved")
+            left = row.progress.get("bytes_left")
             if row.status is StepStatus.SUCCESS:
                 yield row, moved if isinstance(moved, int) else 0, 0
             elif row.status is StepStatus.RUNNING and isinstance(left, int):
@@ -37,7 +38,9 @@ def estimate_transfer_rate(task: Task, now: datetime) -> float | None:
 
     Until the first copy has moved, return the recovery rate limit, or None if that is unknown too.
     """
-    moved, spent_s, limit = 0, 0.0, None
+    moved = 0
+    spent_s = 0.0
+    limit = None
     for row, gone, _ in iter_evacuation_progress(task):
         if gone and row.begin is not None:
             moved, spent_s = moved + gone, spent_s + ((row.end or now) - row.begin).total_seconds()

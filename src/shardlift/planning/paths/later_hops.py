@@ -44,7 +44,8 @@ def _predict_observation(seen: Observation, planned: tuple[PlannedHop, ...]) -> 
 
 
 def _predict_settings(rule_input: RuleInput, source: Image) -> ClusterSettings:
-    settings, dropped = rule_input.seen.settings, find_dropped_settings(replace(rule_input, image=source))
+    settings = rule_input.seen.settings
+    dropped = find_dropped_settings(replace(rule_input, image=source))
     persistent, transient = (
         {key: value for key, value in layer.items() if key not in dropped}
         for layer in (settings.persistent, {} if rule_input.downtime else settings.transient)

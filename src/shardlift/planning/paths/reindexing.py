@@ -35,7 +35,9 @@ from shardlift.text.quoting import request
 from shardlift.text.remedy import advise, join_remedies
 
 # Documents per second. The minimum is fairly high, because clients may be unable to write until the copy finishes.
-RATE_INITIAL, RATE_MIN, RATE_MAX = 4_000, 1_000, 1_000_000
+RATE_INITIAL = 4_000
+RATE_MIN = 1_000
+RATE_MAX = 1_000_000
 _FIRST_WITHOUT_TYPES = Version(7, 0, 0)  # `_reindex` in 6.8 preserves mapping types, which version 7 removed
 _FIRST_MODIFY = Version(7, 16, 0)  # OpenSearch has no `_data_stream/_modify`
 _NAME_MAX_BYTES = 255
@@ -73,7 +75,8 @@ def plan_rebuilds(seen: Observation, image: Image, bodies: Mapping[str, IndexBod
     """
     old = list_incompatible_indices(seen, image)
     sizes = {index.name: _get_index_size_bytes(seen, index.name) for index in old}
-    rebuilds, findings = [], []
+    rebuilds = []
+    findings = []
     oldest = min(seen.nodes, key=lambda node: node.release)
     for index in sorted(old, key=lambda one: (sizes[one.name] or 0, one.name)):
         body = bodies.get(index.name, IndexBody(index.name))
@@ -254,7 +257,8 @@ def _check_index_state(seen: Observation, index: ObservedIndex) -> Iterator[tupl
             f"shard {shards}",
             "start the node that holds it, or restore the index from a snapshot",
         )
-    size_bytes, free_bytes = _get_index_size_bytes(seen, index.name), _sum_free_bytes(seen)
+    size_bytes = _get_index_size_bytes(seen, index.name)
+    free_bytes = _sum_free_bytes(seen)
     if size_bytes is not None and free_bytes is not None and size_bytes > free_bytes:
         yield (
             "there is not enough disk space for a second copy of it",

@@ -21,7 +21,8 @@ def find_upgrade_path(
     """
     # If a release has several images, use the one with the highest priority.
     stops = {(image.engine, image.version): image for image in sorted(images, key=lambda image: image.priority)}
-    at, path = start, list[Image]()
+    at = start
+    path = list[Image]()
     for goal in (*via, target):
         part = _find_shortest_path(at, goal, stops.values())
         if not part:

@@ -63,7 +63,8 @@ def find_upgrade_problem(
     """Return why a rolling upgrade between the two versions is not supported, or None if it is."""
     if engine is to_engine and to_version < version:
         return f"{to_version} is older than {version}, and an older engine cannot read data written by a newer one"
-    major, minor = to_version.major, to_version.minor
+    major = to_version.major
+    minor = to_version.minor
     sources = _SOURCES.get((to_engine, major, minor)) or _SOURCES.get((to_engine, major))
     if sources is None:
         return f"Shardlift does not support {to_engine} {major}"

@@ -73,7 +73,8 @@ def explain_single_node_batches(rule_input: RuleInput) -> str:
 
 
 def _group_into_batches(rule_input: RuleInput, limit: int) -> Batches:
-    seen, members = rule_input.seen, rule_input.seen.members
+    seen = rule_input.seen
+    members = rule_input.seen.members
     # Ignore indices with a copy on every data node, which any two nodes share. A rule checks that one started copy
     # remains.
     everywhere = {index.name for index in seen.indices if index.is_auto_expanded_to_all}

@@ -159,7 +159,10 @@ class _PlanSimulation:
         on_move: Callable[[Move], None] | None,
         leaves: Callable[[AllocationCopy], bool],
     ) -> None:
-        self._state, self._plan, self._on_move, self._leaves = state, plan, on_move, leaves
+        self._state = state
+        self._plan = plan
+        self._on_move = on_move
+        self._leaves = leaves
         self._selector = NodeSelector(state)
         self._blocked = BlockedCopies(state)
         self._first_moves: list[Move] = []
@@ -196,7 +199,8 @@ class _PlanSimulation:
         )
 
     def _simulate_batch(self, batch: tuple[NodePlan, ...], number: int) -> list[NodeForecast]:
-        state, selector = self._state, self._selector
+        state = self._state
+        selector = self._selector
         self._start_spares(batch)
         stopping = [(node, state.places[node.name], _NodeCounters()) for node in batch]
         for _, place, _ in stopping:
@@ -218,7 +222,8 @@ class _PlanSimulation:
         return [tally.to_forecast(node, number) for node, _, tally in stopping]
 
     def _evacuate_node(self, node: NodePlan, place: AllocationNode, tally: _NodeCounters) -> None:
-        state, selector = self._state, self._selector
+        state = self._state
+        selector = self._selector
         if node.drained:
             freshest = (state.places[node.fills],) if node.fills else self._last_emptied
             self._record_evacuation(place, tally, simulate_evacuation(state, selector, place, tiers=[freshest]))

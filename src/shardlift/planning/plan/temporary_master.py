@@ -28,7 +28,8 @@ def add_temporary_master(plan: Plan, rule_input: RuleInput) -> Plan:
     zone = rule_input.to_zones[order[0]]
 
     def attach_temporary_master(node: NodePlan) -> NodePlan:
-        first, last = node.name == order[0], node.name == order[-1]
+        first = node.name == order[0]
+        last = node.name == order[-1]
         return replace(node, spare=name, spare_zone=zone, fills=name if first else None, empties_spare=last)
 
     batches: list[tuple[NodePlan, ...]] = []

@@ -22,7 +22,8 @@ from shardlift.planning.safety import (
 )
 
 _SHRINK = "cluster.auto_shrink_voting_configuration"
-_EXCLUSIONS_MAX, _EXCLUSIONS_DEFAULT = "cluster.max_voting_config_exclusions", 10
+_EXCLUSIONS_MAX = "cluster.max_voting_config_exclusions"
+_EXCLUSIONS_DEFAULT = 10
 
 
 def predict_electorate(rule_input: RuleInput) -> Electorate:

@@ -33,7 +33,8 @@ def plan_aliases(
         for alias, definition in saved.aliases.get(owner, {}).items():
             if alias not in target.aliases.get(owner, {}):
                 lacking.setdefault(alias, {})[owner] = definition
-    current_members, saved_members = target.group_by_alias(), saved.group_by_alias()
+    current_members = target.group_by_alias()
+    saved_members = saved.group_by_alias()
     for alias, owners in sorted(lacking.items()):
         current = current_members.get(alias, {})
         change = AliasChange(alias, tuple(_iter_alias_actions(alias, owners, current)))

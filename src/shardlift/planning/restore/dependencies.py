@@ -89,7 +89,8 @@ def build_creation_body(kind: ObjectKind, body: Body, *, typeless: bool) -> Body
 
 def list_streams_without_template(names: Iterable[str], saved: ClusterObjects, target: ClusterObjects) -> list[str]:
     """Return the data streams among these names that cannot roll over, even with the saved templates."""
-    current, earlier = Templates(target), Templates(saved)
+    current = Templates(target)
+    earlier = Templates(saved)
     streams = (name for name in names if name in target.data_streams)
     return [name for name in streams if not (current.find_for_stream(name) or earlier.find_for_stream(name))]
 
@@ -102,7 +103,8 @@ def is_internal_object(name: str, body: Body) -> bool:
 def _iter_index_dependencies(
     restored: Mapping[str, str], saved: ClusterObjects, target: ClusterObjects
 ) -> Iterator[Dependency]:
-    current, earlier = Templates(target), Templates(saved)
+    current = Templates(target)
+    earlier = Templates(saved)
     backing = {index for members in target.data_streams.values() for index in members}
     for old, new in restored.items():
         if new in target.data_streams:

@@ -49,7 +49,8 @@ def find_policy_assignments(
 ) -> Iterator[PolicyAssignment]:
     """Yield the lifecycle policy of each restored index that has one. `restored` maps old names to new ones."""
     streams = {index: stream for stream, members in target.data_streams.items() for index in members}
-    write_indices, ism_templates = _find_write_indices(target), _IsmTemplates(target)
+    write_indices = _find_write_indices(target)
+    ism_templates = _IsmTemplates(target)
     for old, new in restored.items():
         if (index := target.indices.get(new)) is None:
             continue
@@ -124,10 +125,12 @@ def _predict_ism_deletion_ms(policy: Body, created_ms: int, rolled_ms: int) -> i
     Conditions other than age are assumed to be met already.
     """
     states = {state["name"]: state for state in policy.get("states", ())}
-    reached, todo = {policy.get("default_state", ""): 0}, [policy.get("default_state", "")]
+    reached = {policy.get("default_state", ""): 0}
+    todo = [policy.get("default_state", "")]
     for name in todo:  # a state is added again only with an earlier time
         for transition in states.get(name, {}).get("transitions", ()):
-            conditions, following = transition.get("conditions") or {}, transition["state_name"]
+            conditions = transition.get("conditions") or {}
+            following = transition["state_name"]
             since = {"min_index_age": created_ms, "min_rollover_age": rolled_ms}
             at_ms = max(
                 [reached[name], *(since[key] + _parse_ms(conditions[key]) for key in since.keys() & conditions)]

@@ -100,7 +100,8 @@ def plan_restore(
     name is in use or an index lacks shards.
     """
     context = context or RestoreContext()
-    options, features = context.options, select_features(contents, context.options)
+    options = context.options
+    features = select_features(contents, context.options)
     only_state = not wanted and bool(features or options.global_state) and _has_no_user_data(contents)
     selection = select_snapshot_indices(
         contents, NO_INDICES if only_state else wanted or "*", (context.saved or ClusterObjects()).data_streams
@@ -252,11 +253,13 @@ def _can_engine_restore_aliases(
 def require_compatible_snapshot(snapshot: ObservedSnapshot, cluster: str, nodes: Sequence[ObservedNode]) -> None:
     """Raise RefusedError if a node is older than the snapshot, or runs an engine that cannot read it."""
     with suppress(ValueError):  # some releases report no version, so leave the check to the engine
-        version, oldest = Version.parse(snapshot.version), min(nodes, key=lambda node: node.release)
+        version = Version.parse(snapshot.version)
+        oldest = min(nodes, key=lambda node: node.release)
         engine = EngineKind.ELASTICSEARCH if version.major >= _FIRST_ELASTICSEARCH else EngineKind.OPENSEARCH
         forked = engine is EngineKind.ELASTICSEARCH and version <= _FORK
         if version > oldest.version if engine is oldest.engine else not forked:
-            taken, runs = format_release(f"{engine}:{version}"), format_release(f"{oldest.engine}:{oldest.version}")
+            taken = format_release(f"{engine}:{version}")
+            runs = format_release(f"{oldest.engine}:{oldest.version}")
             raise RefusedError(
                 f"{quote_name(snapshot.name)} was taken on {taken}, and {cluster} runs {runs}, which cannot read it",
                 remedy=f"restore it into a cluster that runs {taken} or later",
@@ -291,10 +294,8 @@ def _rename_backing_index(index: str, renaming: RenamePattern) -> str:
 def _require_valid_names(names: Collection[str], *, dots: bool = False) -> None:
     for name, count in Counter(names).items():
         if count > 1:
-            problem, remedy = (
-                f"{count} indices would be renamed to {quote_name(name)}",
-                "include the old name in the new one",
-            )
+            problem = f"{count} indices would be renamed to {quote_name(name)}"
+            remedy = "include the old name in the new one"
         elif not name or name.startswith(("_", "-", "+") if dots else ("_", "-", "+", ".")):
             problem, remedy = f"{quote_name(name)} is not a valid index name", "start it with a letter or a digit"
         elif len(name.encode()) > _NAME_BYTES_MAX:

@@ -48,7 +48,8 @@ def select_snapshot_indices(
     streams = _group_backing_indices(contents, saved_streams)
     backing = {index for members in streams.values() for index in members}
     known = [*(one for one in contents.indices if one not in backing), *streams]
-    matched, explicit = set[str](), set[str]()
+    matched = set[str]()
+    explicit = set[str]()
     for pattern in wanted.split(","):
         if pattern.startswith("-"):
             matched -= {name for name in matched if is_pattern_match(pattern[1:], name)}
@@ -102,7 +103,8 @@ def select_features(contents: SnapshotContents, options: RestoreOptions) -> set[
 def _make_empty_selection_error(wanted: str, left_out: Collection[str], contents: SnapshotContents) -> UsageError:
     names = format_names([*map(quote_name, left_out)])
     if not left_out:
-        problem, remedy = "nothing in the snapshot", "specify different indices, or choose a different snapshot"
+        problem = "nothing in the snapshot"
+        remedy = "specify different indices, or choose a different snapshot"
     elif others := [one for one in left_out if not one.startswith(_SECURITY)]:
         problem = f"only system indices: {names}"
         remedy = f"Shardlift restores system indices only if you specify them by name, such as {quote_name(others[0])}"

@@ -27,7 +27,8 @@ def no_archived_settings(rule_input: RuleInput) -> Iterator[Finding]:
     advance about those that you set. It blocks if a setting is already archived, unless the target version is known to
     have removed it.
     """
-    settings, target = rule_input.seen.settings, format_release(rule_input.image.reference)
+    settings = rule_input.seen.settings
+    target = format_release(rule_input.image.reference)
     dropped = find_dropped_settings(rule_input)
     if not dropped.keys() >= {*settings.archived_keys}:
         yield blocks(
@@ -58,7 +59,8 @@ def no_archived_settings(rule_input: RuleInput) -> Iterator[Finding]:
 
 def find_dropped_settings(rule_input: RuleInput) -> dict[str, RemovedSetting]:
     """Return the cluster settings, archived or not, that the target version is known to have removed."""
-    settings, target = rule_input.seen.settings, rule_input.image
+    settings = rule_input.seen.settings
+    target = rule_input.image
     return {
         key: entry
         for key in sorted({*settings.persistent, *settings.transient})
@@ -81,7 +83,8 @@ def describe_setting(key: str, value: str | None, engine: EngineKind, version: V
 
 
 def _describe_settings(rule_input: RuleInput, keys: list[str]) -> str:
-    settings, target = rule_input.seen.settings, rule_input.image
+    settings = rule_input.seen.settings
+    target = rule_input.image
     return format_names(
         [describe_setting(key, settings.get_effective_value(key), target.engine, target.version) for key in keys]
     )

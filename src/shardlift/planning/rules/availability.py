@@ -45,7 +45,8 @@ def nodes_present(rule_input: RuleInput) -> Iterator[Finding]:
         if rule_input.node is not None and node.name in {rule_input.node.name, *rule_input.mates}:
             continue
         if node.name not in repaired:
-            report, then = blocks, "this task does not include it"
+            report = blocks
+            then = "this task does not include it"
             remedy = f"check its log and start it; when {node.url} responds and GET _cat/nodes lists it, try again"
         elif rule_input.kind is TaskKind.REPLACING:
             report, then, remedy = warns, "Shardlift will replace it", "make sure that its old engine stays stopped"
@@ -272,7 +273,8 @@ def writes_go_on(rule_input: RuleInput) -> Iterator[Finding]:
     room = count_evacuation_targets(rule_input) if rule_input.strategy.needs_evacuation else 0
     waiting = []
     for index in rule_input.seen.indices:
-        wanted, copies = index.settings.get(_ACTIVE, "1"), index.replicas + 1
+        wanted = index.settings.get(_ACTIVE, "1")
+        copies = index.replicas + 1
         if copies > max(room, 1) and (wanted == "all" or (wanted.isdecimal() and int(wanted) >= copies)):
             waiting.append(index.name)
     if waiting:

@@ -99,7 +99,8 @@ def check_snapshot_coverage(rule_input: RuleInput, alternative: str) -> Iterator
 
 
 def _check_repository_verification(rule_input: RuleInput, repository: ObservedRepository) -> Iterator[Finding]:
-    result, name = repository.verification, quote_name(repository.name)
+    result = repository.verification
+    name = quote_name(repository.name)
     if result and result.failure:
         yield warns(
             reason=f"repository {name} failed verification, so its snapshots do not count",
@@ -187,7 +188,8 @@ def _explain_missing_backups(seen: Observation, missing: list[str]) -> str:
 
 def _has_own_repository(rule_input: RuleInput) -> bool:
     """Return whether Shardlift can take a snapshot itself. A cluster without an ID is not registered."""
-    cluster, own = rule_input.cluster, _find_own_repository(rule_input)
+    cluster = rule_input.cluster
+    own = _find_own_repository(rule_input)
     if not cluster.id or cluster.driver not in _ADOPTED_DRIVERS:
         return bool(cluster.id) and not (own and (own.unsafe or own.has_failed_verification))
     return own is not None and _is_usable(own)
@@ -205,7 +207,8 @@ def _is_usable(repository: ObservedRepository) -> bool:
 
 def _advise_taking_snapshot(rule_input: RuleInput) -> str:
     """Return instructions for taking a snapshot of all indices in a working repository."""
-    cluster, seen = rule_input.cluster, rule_input.seen
+    cluster = rule_input.cluster
+    seen = rule_input.seen
     working = [one for one in seen.repositories if _is_usable(one)]
     if _has_own_repository(rule_input):
         return advise("run `shardlift snapshot create {}`", cluster.name)

@@ -67,7 +67,8 @@ def cluster_stays_reachable(rule_input: RuleInput) -> Iterator[Finding]:
 
     Usually only one container publishes its port. Shardlift cannot monitor a rolling task while that node is down.
     """
-    ready, cluster = rule_input.seen.readiness, rule_input.cluster
+    ready = rule_input.seen.readiness
+    cluster = rule_input.cluster
     if cluster.id and ready and ready.endpoints == 1 < len(cluster.nodes) and ready.containers:
         yield warns(
             reason="the cluster is unreachable while the node behind its only URL is down",

@@ -205,7 +205,8 @@ def disk_watermarks(rule_input: RuleInput) -> Iterator[Finding]:
     for node in rule_input.seen.nodes:
         if not node.is_data_node or node.is_dedicated_frozen_node:
             continue
-        free, total = node.disk_available_bytes, node.disk_total_bytes
+        free = node.disk_available_bytes
+        total = node.disk_total_bytes
         needed = None if total is None else get_low_watermark_headroom(settings, total)
         if free is not None and needed is not None and free > needed:
             continue
@@ -231,7 +232,8 @@ def disk_watermarks(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def _is_above_watermark(node: ObservedNode, watermark: _Watermark, settings: ClusterSettings) -> bool:
-    free, total = node.disk_available_bytes, node.disk_total_bytes
+    free = node.disk_available_bytes
+    total = node.disk_total_bytes
     needed = watermark(settings, total) if total and is_disk_threshold_enabled(settings) else None
     return free is not None and needed is not None and free <= needed
 
@@ -269,7 +271,9 @@ def _check_disk_after_restart(
     rule_input: RuleInput, node: ObservedNode, settings: ClusterSettings
 ) -> Iterator[Finding]:
     """Yield findings about a full-cluster restart of a node whose disk usage is unknown or above the low watermark."""
-    seen, free, total = rule_input.seen, node.disk_available_bytes, node.disk_total_bytes
+    seen = rule_input.seen
+    free = node.disk_available_bytes
+    total = node.disk_total_bytes
     alone = len(get_expected_data_nodes(rule_input)) == 1
 
     def is_above(watermark: _Watermark, in_force: ClusterSettings = settings) -> bool:
@@ -279,7 +283,8 @@ def _check_disk_after_restart(
         sum(other.is_serving for other in seen.groups[copy.group]) > 1 for copy in seen.get_node_copies(node.name)
     )
     if is_above(get_flood_stage_headroom) and not is_above(get_flood_stage_headroom, seen.settings):
-        report, reason = blocks, "after the restart, the disk would be above the flood stage, which blocks all writes"
+        report = blocks
+        reason = "after the restart, the disk would be above the flood stage, which blocks all writes"
     elif is_above(get_low_watermark_headroom) and replicated:
         report, reason = blocks, "the disk is above the low watermark, so the node's replicas would stay unassigned"
     elif alone and free is not None and total is not None:

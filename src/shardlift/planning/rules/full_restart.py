@@ -61,7 +61,8 @@ def downtime_needed(rule_input: RuleInput) -> Iterator[Finding]:
     """
     if needs_full_restart(rule_input) or any(host.rolling_findings for host in rule_input.hosts.values()):
         return
-    masters, data = len(get_expected_masters(rule_input)), len(get_expected_data_nodes(rule_input))
+    masters = len(get_expected_masters(rule_input))
+    data = len(get_expected_data_nodes(rule_input))
     yield warns(
         reason="all nodes will stop together, although the cluster could stay available if they stopped one at a time",
         evidence=f"it has {masters} master-eligible nodes and {data} data nodes",
@@ -129,7 +130,8 @@ def cluster_can_form(rule_input: RuleInput) -> Iterator[Finding]:
     would ever start. It warns if the master would wait for `gateway.recover_after_time`, which defaults to five
     minutes.
     """
-    ready, masters = rule_input.seen.readiness, get_expected_masters(rule_input)
+    ready = rule_input.seen.readiness
+    masters = get_expected_masters(rule_input)
     counts = {
         "nodes": len(masters | get_expected_data_nodes(rule_input)),
         "data_nodes": len(get_expected_data_nodes(rule_input)),

@@ -124,7 +124,8 @@ def version_hop_allowed(rule_input: RuleInput) -> Iterator[Finding]:
 
 def _check_release_known(rule_input: RuleInput) -> Iterator[Finding]:
     """Warn about an unknown release, because a mistyped version would otherwise fail only after a node has stopped."""
-    image, known = rule_input.image, list_known_releases(rule_input.image.engine)
+    image = rule_input.image
+    known = list_known_releases(rule_input.image.engine)
     offered = any(str(image.version) in host.offered for host in rule_input.hosts.values())
     if image.sha256 or image.version in known or offered or not rule_input.pending_nodes:
         return
@@ -176,7 +177,8 @@ def index_compatible(rule_input: RuleInput) -> Iterator[Finding]:
 
 def _advise_index_rebuild(rule_input: RuleInput, index: ObservedIndex) -> str:
     """Return the remedy for an index that is too old. Shardlift can rebuild indices only in registered clusters."""
-    cluster, name = rule_input.cluster, index.name
+    cluster = rule_input.cluster
+    name = index.name
     if is_system_index(index) and not (cluster.id and is_disposable_index(index)):
         return describe_system_index_rebuild(index, rule_input.seen)
     options = (
@@ -296,7 +298,8 @@ def _iter_rehearsal_results(rehearsal: Rehearsal, current: str) -> Iterator[tupl
         yield "refuses" if rehearsal.refuses_metadata else "fails", f"{rehearsal.cause}{now}"
     if rehearsal.unchecked and rehearsal.starts is not False:
         yield "unchecked", rehearsal.unchecked
-    took_s, limit_s = rehearsal.start_s, rehearsal.start_limit_s
+    took_s = rehearsal.start_s
+    limit_s = rehearsal.start_limit_s
     if took_s and limit_s and took_s > limit_s:
         yield "slow", f"the rehearsal took {took_s:.0f} s at idle CPU priority, and the unit allows {limit_s:.0f} s"
     for change in rehearsal.changes:
@@ -320,7 +323,8 @@ def _check_separate_installations(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def _check_package_available(name: str, host: HostReport, image: Image, running: str) -> Iterator[Finding]:
-    kind, version = host.installed.kind, str(image.version)
+    kind = host.installed.kind
+    version = str(image.version)
     offered = {*host.offered, *(number for number, file in host.sendable if file == kind)}
     if kind == "archive":
         return  # Shardlift uploads the archive

@@ -25,7 +25,8 @@ from shardlift.text.remedy import advise, join_remedies
 _INDEX_ENABLE = "index.routing.allocation.enable"
 READ_ONLY = ("cluster.blocks.read_only", "cluster.blocks.read_only_allow_delete")
 _CREATE_INDEX_BLOCK = "cluster.blocks.create_index"  # OpenSearch only
-_FLOOD_BLOCK, _READ_ONLY_BLOCK = "index.blocks.read_only_allow_delete", "index.blocks.read_only"
+_FLOOD_BLOCK = "index.blocks.read_only_allow_delete"
+_READ_ONLY_BLOCK = "index.blocks.read_only"
 _NEEDED_TO_START = (".kibana", ".opensearch_dashboards", ".security", ".opendistro_security")
 _FREE_DISK = "free up disk space if a node is above the high watermark, then "
 _STORE_MODE = "cluster.remote_store.compatibility_mode"  # OpenSearch only
@@ -49,7 +50,8 @@ def iter_foreign_exclusions(rule_input: RuleInput) -> Iterator[ForeignExclusion]
     for key in sorted({*settings.persistent, *settings.transient, *settings.defaults}):
         if not key.startswith(_EXCLUDE):
             continue
-        attribute, excluded = key.removeprefix(_EXCLUDE), parse_list_setting(settings.get_effective_value(key))
+        attribute = key.removeprefix(_EXCLUDE)
+        excluded = parse_list_setting(settings.get_effective_value(key))
         foreign = {
             word: hit
             for word in excluded
@@ -179,7 +181,8 @@ def cluster_writable(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def _find_write_blocks(rule_input: RuleInput) -> Iterator[Finding]:
-    settings, indices = rule_input.seen.settings, rule_input.seen.indices
+    settings = rule_input.seen.settings
+    indices = rule_input.seen.indices
     after = replace(settings, transient={}) if rule_input.downtime else settings
     if after.get_effective_value(_CREATE_INDEX_BLOCK) == "true":
         yield warns(

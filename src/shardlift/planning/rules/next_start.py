@@ -75,7 +75,8 @@ def _check_keystore_password(name: str, host: HostReport, rule_input: RuleInput)
 
     The vendors' units open the password file even if the keystore does not need it.
     """
-    source, needed = host.password, host.keystore == "password"
+    source = host.password
+    needed = host.keystore == "password"
     variable = f"{'OPENSEARCH' if rule_input.image.engine is EngineKind.OPENSEARCH else 'ES'}_KEYSTORE_PASSPHRASE_FILE"
     edit = command("sudo systemctl edit {}", host.unit or "UNIT")
     in_unit = advise("set a password file in the unit: `{}`, then [Service] Environment={}=FILE", edit, variable)
@@ -116,7 +117,8 @@ def _check_keystore_password(name: str, host: HostReport, rule_input: RuleInput)
 
 def check_host_environment(name: str, host: HostReport, rule_input: RuleInput) -> Iterator[Finding]:
     """Yield findings about the host's unit, other programs, clock and certificates that could prevent a rejoin."""
-    now_s, upgrades = rule_input.seen.at.timestamp(), rule_input.kind is TaskKind.UPGRADING
+    now_s = rule_input.seen.at.timestamp()
+    upgrades = rule_input.kind is TaskKind.UPGRADING
     unit = host.unit or "UNIT"
     # Each unmask command removes only its own kind of mask. A masked unit cannot be enabled.
     unmask = command("sudo systemctl unmask {} && sudo systemctl unmask --runtime {}", unit, unit)

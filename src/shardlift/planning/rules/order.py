@@ -143,7 +143,8 @@ def last_old_master(rule_input: RuleInput) -> Iterator[Finding]:
         for node in rule_input.pending_nodes
         if node.name not in members or members[node.name].release < target
     }
-    masters, others = sum(old.values()), len(old) - sum(old.values())
+    masters = sum(old.values())
+    others = len(old) - sum(old.values())
     for batch in _iter_batches(rule_input):
         in_batch = [old[name] for name in batch.names if name in old]
         masters, others = masters - sum(in_batch), others - (len(in_batch) - sum(in_batch))

@@ -164,7 +164,9 @@ def shard_limit_room(rule_input: RuleInput) -> Iterator[Finding]:
     nodes count. The rule also warns if the limit leaves no room for a new index after the task, or fewer than 10 shards
     for the migration of Kibana or Dashboards.
     """
-    settings, target, all_nodes = rule_input.seen.settings, rule_input.image, len(get_expected_data_nodes(rule_input))
+    settings = rule_input.seen.settings
+    target = rule_input.image
+    all_nodes = len(get_expected_data_nodes(rule_input))
     nodes = all_nodes if rule_input.downtime else count_evacuation_targets(rule_input)
     if nodes < 1:
         return  # reported by data_nodes_minimum
@@ -201,7 +203,8 @@ def _find_exhausted_limit(rule_input: RuleInput, shards: int) -> Iterator[Findin
 
     Transient limits are ignored for a full-cluster restart, which clears them.
     """
-    seen, target = rule_input.seen, rule_input.image
+    seen = rule_input.seen
+    target = rule_input.image
     if target.engine is EngineKind.ELASTICSEARCH and target.version < _FIRST_SHARDS_MAX:
         return
     after = replace(seen.settings, transient={}) if rule_input.downtime else seen.settings

@@ -30,7 +30,8 @@ def wazuh_supported(rule_input: RuleInput) -> Iterator[Finding]:
     version. There is no upgrade from Wazuh 4 to 5, which contains OpenSearch 3. See `shardlift docs
     clusters#wazuh-and-graylog`.
     """
-    seen, target = rule_input.seen, rule_input.image
+    seen = rule_input.seen
+    target = rule_input.image
     indexers = [node for node in seen.nodes if detect_product(node.home) is WAZUH]
     alerts = [index.name for index in seen.indices if index.name.startswith(_WAZUH_INDEX)]
     if any(node.version < _OPENSEARCH_3 <= target.version for node in indexers):
@@ -59,7 +60,8 @@ def graylog_supported(rule_input: RuleInput) -> Iterator[Finding]:
     Graylog 7.0 and earlier do not start with OpenSearch 3. The cluster does not reveal the Graylog version, so the rule
     never blocks.
     """
-    seen, target = rule_input.seen, rule_input.image
+    seen = rule_input.seen
+    target = rule_input.image
     if any(detect_product(node.home) is DATA_NODE for node in seen.nodes):
         yield _warn_about_bundled_engine(rule_input, DATA_NODE, "servers")
         return

@@ -25,8 +25,10 @@ OVERRIDE = "compatibility.override_main_response_version"
 _SECURITY = "/_plugins/_security/api/validate"
 _DEPRECATIONS = "/_migration/deprecations"
 _ELASTIC_PROGRAM = re.compile(r"(beat|logstash|kibana|elasticsearch)[\w-]{0,64}/(\d{1,9})\.", re.IGNORECASE)
-_EXPIRES_NOW, _EXPIRES_SOON = timedelta(days=1), timedelta(days=14)
-_DASHBOARDS, _SECURITY_INDEX = ".kibana", ".opendistro_security"
+_EXPIRES_NOW = timedelta(days=1)
+_EXPIRES_SOON = timedelta(days=14)
+_DASHBOARDS = ".kibana"
+_SECURITY_INDEX = ".opendistro_security"
 _OPENSEARCH_3 = 3
 _FIRST_AFTER_XPACK_PREFIX = 7
 
@@ -57,7 +59,9 @@ def find_known_issues(rule_input: RuleInput, *, assume_authentication: bool) -> 
 
     With `assume_authentication`, include the issues of every authentication method.
     """
-    image, seen, ready = rule_input.image, rule_input.seen, rule_input.seen.readiness
+    image = rule_input.image
+    seen = rule_input.seen
+    ready = rule_input.seen.readiness
     faults = list_release_issues(image.engine, image.version)
     features = {plugin.name for node in seen.nodes for plugin in node.plugins} | {one.name for one in seen.indices}
     for setting in {fault.setting for fault in faults if fault.setting is not None}:
@@ -74,7 +78,8 @@ def find_known_issues(rule_input: RuleInput, *, assume_authentication: bool) -> 
 
 def find_old_releases(rule_input: RuleInput) -> set[tuple[EngineKind, Version]]:
     """Return the releases that the upgrade replaces. A node that is down is assumed to have the recorded release."""
-    cluster, target = rule_input.cluster, rule_input.image
+    cluster = rule_input.cluster
+    target = rule_input.image
     releases = {(node.engine, node.version) for node in rule_input.seen.nodes}
     releases |= {(cluster.engine, cluster.version)} if rule_input.nodes_to_repair else set()
     return releases - {(target.engine, target.version)}
@@ -106,7 +111,8 @@ def deprecations_resolved(rule_input: RuleInput) -> Iterator[Finding]:
     A `critical` deprecation blocks, unless the upgrade itself resolves it. Other deprecations are warnings, and so is a
     rejected request. Old indices are covered by `index_compatible`.
     """
-    ready, target = rule_input.seen.readiness, rule_input.image
+    ready = rule_input.seen.readiness
+    target = rule_input.image
     running = {(node.engine, node.version.major + 1) for node in rule_input.seen.nodes}
     if ready is None or (target.engine, target.version.major) not in running:
         return
@@ -143,7 +149,8 @@ def deprecations_resolved(rule_input: RuleInput) -> Iterator[Finding]:
 
 def _advise_deprecation_fix(rule_input: RuleInput, found: list[Deprecation]) -> str:
     """Return a request that resolves a group of identical deprecations, or a pointer to their documentation."""
-    settings, one = rule_input.seen.settings, found[0]
+    settings = rule_input.seen.settings
+    one = found[0]
     # The engine also reports cluster settings under `node_settings`.
     if not one.subject and {*settings.persistent, *settings.transient}.intersection(one.settings):
         return format_settings_removal(settings, one.settings)
@@ -170,7 +177,8 @@ def security_documents_current(rule_input: RuleInput) -> Iterator[Finding]:
     deletes their index first, so back them up. Only an administrator can check the format. Other accounts get a warning
     with the request to send, unless OpenSearch 2 created the security index.
     """
-    ready, target = rule_input.seen.readiness, rule_input.image
+    ready = rule_input.seen.readiness
+    target = rule_input.image
     if ready is None or target.engine is not EngineKind.OPENSEARCH or target.version.major < _OPENSEARCH_3:
         return
     if all(node.version.major >= _OPENSEARCH_3 for node in rule_input.seen.nodes):
@@ -224,7 +232,9 @@ def clients_supported(rule_input: RuleInput) -> Iterator[Finding]:
     in a node's file. Before a new major version of Elasticsearch, it warns about Beats, Logstash, Kibana and clients
     that are two major versions older. It sees only the recent clients of the node that it queries.
     """
-    ready, target, settings = rule_input.seen.readiness, rule_input.image, rule_input.seen.settings
+    ready = rule_input.seen.readiness
+    target = rule_input.image
+    settings = rule_input.seen.settings
     if find_removed_setting(OVERRIDE, target.engine, target.version) and _is_setting_in_effect(
         rule_input, OVERRIDE, "true"
     ):
@@ -269,7 +279,8 @@ def own_java_fits(rule_input: RuleInput) -> Iterator[Finding]:
     A variable such as `OPENSEARCH_JAVA_HOME` overrides the bundled JVM. Remove it from `/etc/default` or
     `/etc/sysconfig`, or point it to a newer JVM. The rule applies to adopted clusters.
     """
-    ready, target = rule_input.seen.readiness, rule_input.image
+    ready = rule_input.seen.readiness
+    target = rule_input.image
     if ready is None or not rule_input.operated:
         return
     started = {name for name, host in rule_input.hosts.items() if host.rehearsal and host.rehearsal.starts}
@@ -304,7 +315,9 @@ def jvm_options_fit(rule_input: RuleInput) -> Iterator[Finding]:
     the file. Otherwise, move your own lines to `jvm.options.d`, and use the vendor's new file. Containers are only
     affected if you mount the file.
     """
-    ready, target, members = rule_input.seen.readiness, rule_input.image, rule_input.seen.members
+    ready = rule_input.seen.readiness
+    target = rule_input.image
+    members = rule_input.seen.members
     if ready is None or rule_input.can_translate_config:
         return
     for old in list_incompatible_jvm_options(target.engine, target.version):
@@ -338,7 +351,8 @@ def certificates_valid(rule_input: RuleInput) -> Iterator[Finding]:
     upgrade from one day before expiry. For a URL, it only warns, because the certificate may belong to a proxy. Only
     Elasticsearch lists transport certificates; check those of OpenSearch and of the other nodes manually.
     """
-    ready, at = rule_input.seen.readiness, rule_input.seen.at
+    ready = rule_input.seen.readiness
+    at = rule_input.seen.at
     if ready is None:
         return
     for path, end in sorted(ready.expiry.items()):
@@ -367,7 +381,8 @@ def others_in_order(rule_input: RuleInput) -> Iterator[Finding]:
     Upgrade remote clusters first, and a follower before its leader. Stop Kibana or Dashboards before the upgrade, and
     start only the new version, because two versions overwrite each other's saved objects.
     """
-    seen, target = rule_input.seen, rule_input.image
+    seen = rule_input.seen
+    target = rule_input.image
     if seen.readiness is None:
         return
     dashboards = [index.name for index in seen.indices if index.name.startswith(_DASHBOARDS)]

@@ -90,7 +90,8 @@ def _iter_planned_rejoins(rule_input: RuleInput) -> Iterator[PlannedRejoin]:
         yield PlannedRejoin(plan.name, plan.drained, plan.fresh_data, plan.to_zone or "", address)
         return
     for node in rule_input.nodes_to_stop:
-        host, zone = rule_input.new_hosts.get(node.name), rule_input.to_zones.get(node.name, "")
+        host = rule_input.new_hosts.get(node.name)
+        zone = rule_input.to_zones.get(node.name, "")
         yield PlannedRejoin(
             node.name,
             rule_input.strategy.needs_evacuation,
@@ -106,7 +107,8 @@ def _predict_settings_after_stop(rule_input: RuleInput) -> ClusterSettings:
     Before a task starts, the exclusions that `no_leftover_excludes` reports are removed too.
     """
     leftovers = {one.key: one.words for one in iter_foreign_exclusions(rule_input)} if rule_input.node is None else {}
-    settings, layers = rule_input.seen.settings, []
+    settings = rule_input.seen.settings
+    layers = []
     for layer in (settings.persistent, settings.transient, settings.defaults):
         kept = dict(layer)
         for key in [key for key in layer if key.startswith(_EXCLUDE)]:

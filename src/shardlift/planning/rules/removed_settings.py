@@ -123,7 +123,8 @@ def _check_archived_settings(rule_input: RuleInput, indices: Mapping[str, list[s
     )
     for key in sorted(indices):
         if key.startswith(_ARCHIVED):
-            names, every = indices[key], f"{_ARCHIVED}*"
+            names = indices[key]
+            every = f"{_ARCHIVED}*"
             yield warns(
                 format_names(names),
                 reason="an earlier upgrade archived a setting of these indices",
@@ -169,7 +170,8 @@ def _check_node_settings(rule_input: RuleInput, ready: Readiness) -> Iterator[Fi
 
     The settings that a node reports also include those that it added itself.
     """
-    file, translated = f"{rule_input.image.engine}.yml", rule_input.can_translate_config
+    file = f"{rule_input.image.engine}.yml"
+    translated = rule_input.can_translate_config
     files = _group_by_setting((host.node, _list_keys_and_pairs(host.settings)) for host in ready.hosts)
     plugins = {node.name: {plugin.name for plugin in node.plugins} for node in rule_input.seen.nodes}
     for key, listing, removed in _iter_removed_settings(rule_input, files):

@@ -42,7 +42,8 @@ def check_replica_balance(seen: Observation, change: ForcedZones, final: Sequenc
         name: len(parse_list_setting(settings.get_effective_value(get_forced_awareness_key(name))))
         for name in parse_list_setting(settings.get_effective_value(AWARENESS_ATTRIBUTES))
     }
-    before, after = max(sizes.values()), max((sizes | {change.attribute: len(final)}).values())
+    before = max(sizes.values())
+    after = max((sizes | {change.attribute: len(final)}).values())
     if before % after:
         unfit = [
             index.name

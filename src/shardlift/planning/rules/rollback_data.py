@@ -126,7 +126,8 @@ def kept_files_fit(rule_input: RuleInput) -> Iterator[Finding]:
 
 def _check_rollback_space(rule_input: RuleInput, node: ObservedNode, data: int) -> Finding | None:
     settings = replace(rule_input.seen.settings, transient={})  # the restart clears them
-    free, total = node.disk_available_bytes, node.disk_total_bytes
+    free = node.disk_available_bytes
+    total = node.disk_total_bytes
     soon = advise("monitor the disk, and run `shardlift task finalize {}` soon", rule_input.cluster.name)
     if free is None or total is None:
         reason = "Shardlift cannot determine whether there is enough disk space for the rollback data"

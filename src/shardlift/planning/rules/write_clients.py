@@ -28,14 +28,16 @@ def write_clients_supported(rule_input: RuleInput) -> Iterator[Finding]:
     the OpenSearch version number for a very old one. No API shows what clients send, so the rule warns for every
     adopted cluster on these hops, and lists the indices and templates that suggest a shipper.
     """
-    seen, target = rule_input.seen, rule_input.image
+    seen = rule_input.seen
+    target = rule_input.image
     templates = [one.path for one in seen.readiness.templates] if seen.readiness else []
     names = (*templates, *(index.name for index in seen.indices))
     signs = [name for name in names if name.rpartition("/")[2].startswith(_SHIPPERS)]
     if not signs and not rule_input.operated:
         return
     evidence = f"shippers use {format_names(signs)}" if signs else "Shardlift cannot see what your clients send"
-    oldest, opensearch = min(seen.nodes, key=lambda node: node.release), target.engine is EngineKind.OPENSEARCH
+    oldest = min(seen.nodes, key=lambda node: node.release)
+    opensearch = target.engine is EngineKind.OPENSEARCH
     beats = f"for Beats 7.12 or older, set the cluster setting {OVERRIDE} to true"
     if oldest.version.major < _FIRST_WITHOUT_TYPES[oldest.engine] and (
         target.version.major >= _FIRST_WITHOUT_TYPES[target.engine]
@@ -64,7 +66,8 @@ def date_formats_compatible(rule_input: RuleInput) -> Iterator[Finding]:
     and `Z` no longer accepts `+01:00`. Existing indices keep working, so the failure appears with the template's next
     index.
     """
-    ready, target = rule_input.seen.readiness, rule_input.image
+    ready = rule_input.seen.readiness
+    target = rule_input.image
     from_6 = any(
         (node.engine, node.version.major) == (EngineKind.ELASTICSEARCH, _LAST_WITH_JODA)
         for node in rule_input.seen.nodes

@@ -31,7 +31,8 @@ def plan_forced_zones(rule_input: RuleInput) -> ForcedZones | None:
 
     All data nodes count, including those that do not move and those that Shardlift does not manage.
     """
-    settings, attribute = rule_input.seen.settings, rule_input.zone_attribute
+    settings = rule_input.seen.settings
+    attribute = rule_input.zone_attribute
     key = get_forced_awareness_key(attribute)
     forced = parse_list_setting(settings.get_effective_value(key))
     if (
@@ -40,7 +41,8 @@ def plan_forced_zones(rule_input: RuleInput) -> ForcedZones | None:
         or attribute not in parse_list_setting(settings.get_effective_value(AWARENESS_ATTRIBUTES))
     ):
         return None
-    before, after = _count_nodes_by_zone(rule_input, {}), _count_nodes_by_zone(rule_input, rule_input.to_zones)
+    before = _count_nodes_by_zone(rule_input, {})
+    after = _count_nodes_by_zone(rule_input, rule_input.to_zones)
     emptied = tuple(zone for zone in forced if zone in before and zone not in after)
     filled = tuple(zone for zone in sorted(after) if zone not in before and zone not in forced)
     set_by_request = key in settings.persistent or key in settings.transient
@@ -98,7 +100,8 @@ def _can_enable_awareness(rule_input: RuleInput) -> bool:
 
 def _find_awareness_problem(rule_input: RuleInput) -> str | None:
     """Return why copies could not be spread over the zones after the nodes have moved, or None."""
-    attribute, zones = rule_input.zone_attribute, rule_input.to_zones
+    attribute = rule_input.zone_attribute
+    zones = rule_input.to_zones
     later = (
         replace(node, attributes={**node.attributes, attribute: zones[node.name]}) if node.name in zones else node
         for node in rule_input.seen.nodes
@@ -134,7 +137,8 @@ def zone_ceiling(rule_input: RuleInput) -> Iterator[Finding]:
     With the OpenSearch setting `awareness.balance`, a new index's number of copies must be a multiple of the number of
     forced zones. The rule blocks if an index like the current ones could not be created after the task.
     """
-    settings, attribute = rule_input.seen.settings, rule_input.zone_attribute
+    settings = rule_input.seen.settings
+    attribute = rule_input.zone_attribute
     if not rule_input.to_zones:
         return
     if _can_enable_awareness(rule_input):
@@ -143,7 +147,8 @@ def zone_ceiling(rule_input: RuleInput) -> Iterator[Finding]:
     if attribute not in parse_list_setting(settings.get_effective_value(AWARENESS_ATTRIBUTES)):
         return
     forced = parse_list_setting(settings.get_effective_value(get_forced_awareness_key(attribute)))
-    before, after = _count_nodes_by_zone(rule_input, {}), _count_nodes_by_zone(rule_input, rule_input.to_zones)
+    before = _count_nodes_by_zone(rule_input, {})
+    after = _count_nodes_by_zone(rule_input, rule_input.to_zones)
     change = plan_forced_zones(rule_input)
     final = forced if change is None else change.get_final_zones(forced, after)
     for index in rule_input.seen.indices:
@@ -193,10 +198,8 @@ def _check_auto_expanded_indices(
 
 
 def _check_other_awareness_attributes(rule_input: RuleInput) -> Iterator[Finding]:
-    attribute, aware = (
-        rule_input.zone_attribute,
-        parse_list_setting(rule_input.seen.settings.get_effective_value(AWARENESS_ATTRIBUTES)),
-    )
+    attribute = rule_input.zone_attribute
+    aware = parse_list_setting(rule_input.seen.settings.get_effective_value(AWARENESS_ATTRIBUTES))
     for other in aware:
         if other != attribute:
             yield warns(

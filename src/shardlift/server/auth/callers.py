@@ -118,7 +118,8 @@ async def authenticate(
     else:
         # Browsers and probes send no credentials. They are not guessing keys, so this is not a failed sign-in.
         raise ApiError(UNAUTHENTICATED, "Neither Authorization nor X-Auth-Token was sent.")
-    entry, level = get_audit_entry(), get_access_level(key)
+    entry = get_audit_entry()
+    level = get_access_level(key)
     set_access_level(level)
     if entry is not None:
         entry.actor, entry.project_id = key.ak, key.project_id
@@ -199,7 +200,8 @@ async def _authenticate_signature(service: Service, request: Request, header: st
     otherwise, an attacker could tell which keys exist from whether the body is read.
     """
     clock = cast("Clock", request.app.state.clock)
-    ak, project_id = "", ""
+    ak = ""
+    project_id = ""
     try:
         claim = parse_authorization(header)
         ak = claim.ak
@@ -256,7 +258,8 @@ def _reject_sign_in(request: Request, reason: str, ak: str, project_id: str) -> 
     entry = get_audit_entry()
     if entry is not None and not limits.records.take_token(""):
         # An unknown AK may be a secret that someone pasted into the wrong field.
-        entry.action, entry.project_id = SIGN_IN, project_id
+        entry.action = SIGN_IN
+        entry.project_id = project_id
         entry.actor = ak if project_id else f"{ak[:_UNKNOWN_AK_PREFIX_LENGTH]}..." if ak else "token or header"
     return ApiError(UNAUTHENTICATED, add_final_period(reason))
 

@@ -31,7 +31,8 @@ _SIGNED_HEADERS_MAX = 64
 _SCOPE_PARTS = 4  # AK, date, region, service; the old SDK format appends sdk_request
 _AK = re.compile(r"[A-Za-z0-9_-]{1,128}")
 _HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9a-z-]{1,128}")
-_DATE_HEADER, _CONTENT_HEADER = DATE_HEADER.encode(), CONTENT_HEADER.encode()
+_DATE_HEADER = DATE_HEADER.encode()
+_CONTENT_HEADER = CONTENT_HEADER.encode()
 _DATE = re.compile(r"[0-9]{8}T[0-9]{6}Z")
 _SIGNATURE = re.compile(r"[0-9a-f]{64}")
 _EMPTY_SHA256 = hashlib.sha256(b"").hexdigest().encode()
@@ -111,7 +112,8 @@ _parse_header_cached = lru_cache(_CACHE_SIZE)(_parse_header)
 def _parse_credential(algorithm: str, fields: Mapping[str, str]) -> tuple[str, str]:
     """Extract the access key and scope from the `Access` or `Credential` field."""
     if algorithm == SDK and "Access" in fields:
-        ak, scope = fields["Access"], ""
+        ak = fields["Access"]
+        scope = ""
     else:
         ak, _, scope = fields.get("Credential", "").partition("/")
         parts = scope.split("/")

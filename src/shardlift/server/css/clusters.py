@@ -139,7 +139,8 @@ def build_cluster_detail(
     cluster: Cluster, image: Image | None, task: Task | None, presence: ClusterMembership, *, logs_in: bool = False
 ) -> ClusterDetail:
     """Build the CSS API document for a cluster, given its most recent task."""
-    busy, subversion = cluster.busy_with, image.display_name if image else ""
+    busy = cluster.busy_with
+    subversion = image.display_name if image else ""
     busy = TaskKind.UPGRADING if busy in IMAGE_CHANGING_KINDS else busy  # CSS has no action for undoing an upgrade
     urls = [node.url for node in cluster.nodes]
     return ClusterDetail(

@@ -132,7 +132,8 @@ class UpgradeDetailInfo(CssDocument):
     @classmethod
     def from_task(cls, task: Task, image: Image | None) -> Self:
         """Build the document for a task. If `image` is None (no longer in the catalog), only its ID is shown."""
-        detail, change = cls.model_validate(task), task.plan.zones
+        detail = cls.model_validate(task)
+        change = task.plan.zones
         failed = task.status in (TaskStatus.FAILED, TaskStatus.PARTIAL_FAILED)
         detail.fail_message = task.fail_message or "" if failed else None
         if task.kind is TaskKind.UPGRADING:
@@ -154,7 +155,9 @@ class UpgradeDetailInfo(CssDocument):
         Between two nodes, the previous node is reported: its last sub-step ends when "another node starts to be
         replaced".
         """
-        node, current, rows = task.displayed_node, task.current, list_node_steps(task, task.displayed_node)
+        node = task.displayed_node
+        current = task.current
+        rows = list_node_steps(task, task.displayed_node)
         between = task.status is TaskStatus.RUNNING and not current
         if between and task.completed and not any(row.attempts for row in rows if node not in task.completed):
             node = max(reversed(task.completed), key=lambda name: task.get_node_steps(name)[-1].revision)

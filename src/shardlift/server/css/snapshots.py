@@ -42,7 +42,8 @@ router = APIRouter(prefix="/v1.0/{project_id}/clusters/{cluster_id}", tags=["CSS
 
 _STATUS = {SnapshotState.RUNNING: "BUILDING", SnapshotState.SUCCESS: "COMPLETED"}
 _RESTORE_STATUS = {RestoreStatus.RUNNING: "restoring", RestoreStatus.SUCCESS: "success", RestoreStatus.FAILED: "failed"}
-_MANUAL, _AUTOMATIC = ("1", "manual"), ("0", "auto")
+_MANUAL = ("1", "manual")
+_AUTOMATIC = ("0", "auto")
 
 _log = structlog.get_logger(__name__)
 

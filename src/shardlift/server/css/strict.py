@@ -15,7 +15,8 @@ from shardlift.model.values import parse_comma_list
 from shardlift.server.errors import BAD_AZ, BAD_PARAMETER, CHECK_FAILED, NOT_RETRYABLE, ApiError, ErrorSpec
 
 _NODES_PER_ZONE_MIN = 2
-_TWO_ZONES, _ZONES_MAX = 2, 3
+_TWO_ZONES = 2
+_ZONES_MAX = 3
 _DATA_NODE_TYPES = (InstanceType.ESS, InstanceType.COLD)
 
 
@@ -53,7 +54,8 @@ def check_zones(cluster: Cluster, request: MigrateRequest) -> None:
     """Raise ApiError if the request violates the CSS restrictions on adding zones."""
     if request.migrate_type != MULTI_AZ_CHANGE:
         return
-    current, target = {node.zone for node in cluster.nodes}, {*parse_comma_list(request.target)}
+    current = {node.zone for node in cluster.nodes}
+    target = {*parse_comma_list(request.target)}
     if omitted := sorted(current - target):
         raise _make_strict_error(
             BAD_AZ, f"keeps all current zones in a {MULTI_AZ_CHANGE}, and target_az omits {omitted[0]}"

@@ -180,7 +180,9 @@ async def retry_upgrade_task(
 
 async def _start_upgrade(request: Request, found: ClusterCaller, sequential: UpgradeRequest, batch_size: int) -> None:
     """Start the upgrade in batches if possible. Otherwise, upgrade one node at a time and log the reason."""
-    strategy, reason, deadline = found.cluster.strategy, "", create_request_deadline(request)
+    strategy = found.cluster.strategy
+    reason = ""
+    deadline = create_request_deadline(request)
     if strategy is Strategy.DRAIN and request.app.state.emulation is not None:
         strategy = Strategy.AUTO  # in the emulator, `drain` is just the default
     if batch_size > 1 and strategy.should_keep_data:

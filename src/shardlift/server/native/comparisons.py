@@ -173,12 +173,11 @@ class ComparisonReport(Document):
 def _serialize_comparison(
     found: ClusterCaller, job: Job, examples: Sequence[Example] | None = None
 ) -> ComparisonDocument:
-    comparison, name = job.comparison, found.cluster.name
+    comparison = job.comparison
+    name = found.cluster.name
     assert comparison is not None, "each job of this kind has one"
-    outcome, operation = (
-        comparison.outcome or Outcome(queries_left_out=comparison.unread),
-        convert_job_to_operation(job, name),
-    )
+    outcome = comparison.outcome or Outcome(queries_left_out=comparison.unread)
+    operation = convert_job_to_operation(job, name)
     differences = [
         asdict(diff)
         | {

@@ -170,7 +170,8 @@ async def _iter_cluster_events(found: ClusterCaller, last: tuple[str, int]) -> A
     deadline_s = found.clock.elapsed_s() + STREAM_MAX_S
     yield ServerSentEvent(comment="events of a cluster", retry=_RETRY_MS)
     yield _build_cluster_event(found)
-    busy, revisions = found.cluster.busy_with, None
+    busy = found.cluster.busy_with
+    revisions = None
     sent: dict[str, int] | None = None
     follower = found.service.follower
     try:

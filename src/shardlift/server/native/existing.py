@@ -95,7 +95,9 @@ class ExistingAnswer(CheckAnswer):
 
     @classmethod
     def from_report(cls, report: UrlCheckReport) -> ExistingAnswer:
-        seen, image, check = report.seen, report.image, CheckAnswer.model_validate(report.check)
+        seen = report.seen
+        image = report.image
+        check = CheckAnswer.model_validate(report.check)
         running = sorted({(node.release, f"{node.engine}:{node.version}") for node in seen.nodes})
         route = None
         if report.path is not None:

@@ -101,7 +101,8 @@ async def pull_image(caller: CallerDep, image: ImageRef) -> OperationDocument:
 
 async def _build_image_documents(caller: Caller, images: Sequence[Image]) -> list[StoredImageDocument]:
     files = caller.service.image_files
-    pulled, extras = await files.list_pulled_ids(images), await files.list_extras(images)
+    pulled = await files.list_pulled_ids(images)
+    extras = await files.list_extras(images)
     documents = [StoredImageDocument.from_image(image) for image in images]
     return [
         doc.model_copy(update={"pulled": doc.image_id in pulled, "extras": list(extras[doc.image_id])})

@@ -51,10 +51,8 @@ class FinalizeAnswer(KeptAnswer):
 @authorize_as(RollbackService.rollback)
 async def check_rollback(caller: CallerDep, task: TaskDep) -> RollbackCheck:
     """Only for administrators. Contacts neither cluster nor hosts. An error explains why no rollback is possible."""
-    kept, cluster = (
-        await caller.service.rollbacks.load_rollback_data(task),
-        await caller.service.load_cluster(task.cluster_id),
-    )
+    kept = await caller.service.rollbacks.load_rollback_data(task)
+    cluster = await caller.service.load_cluster(task.cluster_id)
     lost = list(describe_rollback_losses(kept, caller.clock.now()))
     return RollbackCheck(cluster_id=cluster.id, cluster_name=cluster.name, kept=kept, losses=lost)
 
@@ -68,7 +66,8 @@ async def check_rollback(caller: CallerDep, task: TaskDep) -> RollbackCheck:
 @authorize_as(RollbackService.rollback)
 async def rollback(caller: CallerDep, task: TaskDep) -> TaskDocument:
     """Only for administrators. All writes since the upgrade stopped the nodes are lost. Returns a new task."""
-    body, cluster = parse_native_body(RollbackBody, caller.body), await caller.service.load_cluster(task.cluster_id)
+    body = parse_native_body(RollbackBody, caller.body)
+    cluster = await caller.service.load_cluster(task.cluster_id)
     if body.confirm != cluster.name:
         lost = describe_rollback_losses(await caller.service.rollbacks.load_rollback_data(task), caller.clock.now())[0]
         raise UsageError(
@@ -85,5 +84,6 @@ async def rollback(caller: CallerDep, task: TaskDep) -> TaskDocument:
 @authorize_as(RollbackService.finalize)
 async def finalize(caller: CallerDep, task: TaskDep) -> FinalizeAnswer:
     """After this, no rollback is possible, and the cluster can be upgraded again."""
-    result, cluster = await caller.service.rollbacks.finalize(task), await caller.service.load_cluster(task.cluster_id)
+    result = await caller.service.rollbacks.finalize(task)
+    cluster = await caller.service.load_cluster(task.cluster_id)
     return FinalizeAnswer(cluster_id=cluster.id, cluster_name=cluster.name, kept=result.kept, left=list(result.left))

@@ -36,7 +36,8 @@ async def make_page_link(request: Request, caller: CallerDep) -> PageLink:
     """The link has the permissions of the requesting key. A shared link is read-only."""
     body = parse_native_body(PageLinkBody, caller.body)
     project_id = None if caller.level > AccessLevel.PROJECT else caller.project_id
-    name, account = format_user_name(body.person or "someone", caller.ak), "" if caller.ak else OWNER
+    name = format_user_name(body.person or "someone", caller.ak)
+    account = "" if caller.ak else OWNER
     user = SessionUser(name, Role.from_level(caller.level), project_id, caller.token, caller.ak, account)
     link = await caller.service.sessions.create_link(user.guest if body.shared else user, shared=body.shared)
     base, local_only = get_public_url(request)

@@ -30,7 +30,9 @@ router = APIRouter(prefix="/api/v1", tags=["native"])
 
 _HEALTHY_LISTED_MAX = 5  # more healthy clusters are collapsed into one line
 # A few clusters are queried on each request. With many, the server's once-a-minute readings are reused.
-_AGE_PER_CLUSTER_S, _LIST_MAX_AGE_S, _MAX_AGE_S = 0.3, STALE_S - 3, 1.0
+_AGE_PER_CLUSTER_S = 0.3
+_LIST_MAX_AGE_S = STALE_S - 3
+_MAX_AGE_S = 1.0
 
 
 class ClusterLine(Document):
@@ -137,8 +139,11 @@ async def status_of_task(caller: CallerDep, task: TaskDep) -> Status:
 
 
 async def _build_status(caller: Caller, state: ClusterState, *, of_task: bool) -> Status:
-    service, cluster, task = caller.service, state.cluster, state.task
-    may_act, may_rebuild = has_permission(Permission.RUN_TASKS), has_permission(Permission.REBUILD_INDICES)
+    service = caller.service
+    cluster = state.cluster
+    task = state.task
+    may_act = has_permission(Permission.RUN_TASKS)
+    may_rebuild = has_permission(Permission.REBUILD_INDICES)
     if of_task or not state.is_idle:
         records = [] if task is None else await summaries.load_task_audit_records(service, task)
         summary = await summaries.summarize_task_or_path(

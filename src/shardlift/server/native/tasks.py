@@ -77,7 +77,8 @@ async def show_cluster(
     ] = None,
 ) -> ClusterDocument:
     """Includes each node's process and reported version, and any spare nodes."""
-    service, cluster = found.service, found.cluster
+    service = found.service
+    cluster = found.cluster
     document = await _fetch_cluster_document(service, cluster) if states else ClusterDocument.from_cluster(cluster)
     if to is not None:  # without an upgrade path, the check of a single hop explains why
         document.hops_needed = len((await service.upgrades.resolve(UpgradeRequest(cluster.id, to))).hops) or 1

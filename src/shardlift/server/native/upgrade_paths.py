@@ -70,7 +70,8 @@ async def begin_route(found: ClusterDep) -> StartedPathDocument:
 
     With `snapshot`, that task starts only after the snapshot has completed.
     """
-    service, body = found.service, parse_native_body(UpgradePathBody, found.body)
+    service = found.service
+    body = parse_native_body(UpgradePathBody, found.body)
     started = await service.upgrades.start(build_upgrade_request(found, body), kind=UpgradeKind.PATH)
     document = await _build_document(
         StartedPathDocument, service, await service.upgrade_paths.load_latest(found.cluster)

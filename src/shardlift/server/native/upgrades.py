@@ -57,8 +57,10 @@ class TargetStateDocument(Document):
 @authorize_as(Service.check)
 async def check(found: CheckClusterDep) -> UpgradeCheckAnswer:
     """Makes no changes. If a finding blocks, `plan` is null; each finding includes its reason and remedy."""
-    service, body = found.service, parse_native_body(CheckBody, found.body)
-    report, named = await service.check(build_upgrade_request(found, body)), bool(body.image)
+    service = found.service
+    body = parse_native_body(CheckBody, found.body)
+    report = await service.check(build_upgrade_request(found, body))
+    named = bool(body.image)
     report = report if named else report.clear_findings_if_up_to_date()
     summary = await summaries.summarize_upgrade_check(
         service, found.cluster, [report], snapshot=body.snapshot, named=named

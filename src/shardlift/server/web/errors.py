@@ -41,7 +41,8 @@ def render_error_page(request: Request, error: Exception, status: int) -> Respon
 
 def render_error_content(request: Request, error: Exception) -> PageContent:
     """Render the main content of an error page."""
-    message, remedy = "page not found", ""
+    message = "page not found"
+    remedy = ""
     if isinstance(error, ShardliftError):
         message, remedy = error.message, error.remedy or ""
     elif isinstance(error, ApiError) and error.detail:

@@ -41,10 +41,12 @@ class Form:
 
         Keyword arguments map the service's field names to the form's.
         """
-        api_error, field_name = to_native_error(error), (error.field or "").lstrip("-").replace("-", "_").lower()
+        api_error = to_native_error(error)
+        field_name = (error.field or "").lstrip("-").replace("-", "_").lower()
         self.status, visit.request.scope[ERROR_CODE_KEY] = api_error.row.status, api_error.row.code
         self.findings = error.findings if isinstance(error, RefusedError) else ()
-        message, remedy = str(api_error.extra["message"]), "" if self.findings else api_error.extra.get("remedy")
+        message = str(api_error.extra["message"])
+        remedy = "" if self.findings else api_error.extra.get("remedy")
         name = other.get(field_name, field_name if field_name in names else "")
         message = message.removeprefix(f"{error.field}: ") if name else message
         if name and message.startswith(f"{error.field} "):

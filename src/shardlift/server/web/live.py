@@ -35,7 +35,10 @@ Route = TypeVar("Route", bound=Callable[..., Awaitable[Response]])
 
 LIVE_PREFIX = "/live"
 # Update intervals: normal, for slow pages, and for many viewers. A page reports itself stale after 15 s.
-_INTERVAL_S, _SLOW_INTERVAL_S, _BUSY_INTERVAL_S, _FEW_VIEWERS = 2.0, 6.0, 8.0, 10
+_INTERVAL_S = 2.0
+_SLOW_INTERVAL_S = 6.0
+_BUSY_INTERVAL_S = 8.0
+_FEW_VIEWERS = 10
 _BACKOFF_FACTOR = 20  # seconds to wait per second spent rendering
 _CACHE_TTL_S = 1.5
 _STREAM_MAX_S, _SESSION_CHECK_S = 3600.0, 2.0  # stream lifetime; interval between session checks
@@ -75,7 +78,8 @@ async def serve_live_page(visit: Visitor, render: Render, events: str = "") -> R
 
     The result is shared between users, so `render` must depend only on the user's permissions and project.
     """
-    renderings, path = cast("RenderCache", visit.request.app.state.renderings), visit.request.scope["path"]
+    renderings = cast("RenderCache", visit.request.app.state.renderings)
+    path = visit.request.scope["path"]
     query = f"?{visit.request.url.query}" if visit.request.url.query else ""
     address = f"{LIVE_PREFIX}{events or path.removeprefix(LIVE_PREFIX)}{query}"
     key = f"{visit.person.project_id} {visit.person.level} {address}"
@@ -100,7 +104,8 @@ class RenderedPage:
 
     def build_update_event(self, before: RenderedPage | None) -> bytes:
         """Return the event that updates a page from the rendering `before`, or replaces it fully if that is None."""
-        key, content = -1 if before is None else before.begun_s, self.shown
+        key = -1 if before is None else before.begun_s
+        content = self.shown
         if before is not None and before.shown == content:
             return _HEARTBEAT
         if key not in self.events:

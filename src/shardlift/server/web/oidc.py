@@ -22,7 +22,9 @@ from shardlift.system.tls import create_client_tls_context
 if TYPE_CHECKING:
     from authlib.integrations.starlette_client import StarletteOAuth2App
 
-_COOKIE, _PATH, _COOKIE_TTL_S = "shardlift-provider", "/sign-in", 600
+_COOKIE = "shardlift-provider"
+_PATH = "/sign-in"
+_COOKIE_TTL_S = 600
 _SCOPES = "openid profile email"
 
 _log = structlog.get_logger(__name__)
@@ -56,7 +58,8 @@ async def complete_sign_in(request: Request) -> Response:
     from authlib.integrations.base_client import OAuthError  # noqa: PLC0415  (as in `_get_oidc_client`)
     from joserfc.errors import JoseError  # noqa: PLC0415  (as in `_get_oidc_client`)
 
-    service, provider = get_app_service(request), await _get_oidc_client(request)
+    service = get_app_service(request)
+    provider = await _get_oidc_client(request)
     try:
         request.scope["session"] = json.loads(base64.urlsafe_b64decode(request.cookies.get(_COOKIE, "")))
         tokens = await provider.authorize_access_token(request)
@@ -99,7 +102,8 @@ def _build_user(claims: Mapping[str, Any], settings: Settings) -> SessionUser:
     name = str(claims.get("preferred_username") or claims.get("email") or claims["sub"])
     claimed = claims.get(settings.oidc_groups_claim) or []
     groups = {str(group) for group in claimed} if isinstance(claimed, list) else {str(claimed)}
-    viewers, role = settings.get_names("oidc_viewers"), Role.VIEWER
+    viewers = settings.get_names("oidc_viewers")
+    role = Role.VIEWER
     if groups & settings.get_names("oidc_administrators"):
         role = Role.ADMINISTRATOR
     elif groups & settings.get_names("oidc_operators"):
@@ -124,7 +128,8 @@ async def _get_oidc_client(request: Request) -> StarletteOAuth2App:
         raise UsageError("no identity provider is configured on this server", remedy="set SHARDLIFT_OIDC_ISSUER")
     state = request.app.state
     if not hasattr(state, "provider"):
-        file, name = settings.oidc_client_secret_file, "SHARDLIFT_OIDC_CLIENT_SECRET_FILE"
+        file = settings.oidc_client_secret_file
+        name = "SHARDLIFT_OIDC_CLIENT_SECRET_FILE"
         secret = parse_secret(read_file_or_stdin(file, name), file, name)
         state.provider = OAuth().register(
             "provider",

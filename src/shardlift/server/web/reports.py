@@ -39,10 +39,8 @@ async def build_task_context(
     service: Service, state: ClusterState, task: Task, *, may_act: bool = False, may_rebuild: bool = False
 ) -> dict[str, Any]:
     """Build the template context shared by a task's page, history and report."""
-    records, changes = (
-        await summaries.load_task_audit_records(service, task),
-        await load_undo_log(service.store.database, task.id),
-    )
+    records = await summaries.load_task_audit_records(service, task)
+    changes = await load_undo_log(service.store.database, task.id)
     interruptions = await list_task_interruptions(service, task)
     estimates_s: tuple[float, ...] = ()
     if state.phase is Phase.WINDOW and task.begun_at is None:

@@ -103,7 +103,8 @@ def get_cookie_name(request: Request) -> str:
 
 def set_session_cookie(request: Request, response: Response, token: str, *, lasts: bool = False) -> None:
     """Set the session cookie, which expires when the browser closes unless `lasts` is set."""
-    secure, age_s = request.url.scheme == "https", _YEAR_S if lasts else None
+    secure = request.url.scheme == "https"
+    age_s = _YEAR_S if lasts else None
     response.set_cookie(get_cookie_name(request), token, age_s, httponly=True, samesite="lax", secure=secure, path="/")
 
 

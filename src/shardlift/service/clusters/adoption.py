@@ -108,7 +108,8 @@ class Adoption:
             from shardlift.service.clusters.compose_adoption import discover_compose_cluster  # noqa: PLC0415  (slow)
 
             found = await discover_compose_cluster(access, self._settings)
-        members, urls = found.members, found.urls
+        members = found.members
+        urls = found.urls
         known = replace(found.access, node_ids={member.name: member.id for member in members})
         other = None
         if before is not None and (evidence := self._describe_mismatch(before, known.cluster_uuid, urls)):
@@ -116,7 +117,8 @@ class Adoption:
                 raise ClusterNameConflictError(name, await self.suggest_unused_name(project_id, name), evidence)
             other, before = before, None
         attribute = detect_zone_attribute(found.settings, members, before.nodes if before else ())
-        driver, site = select_driver(known), self._settings.site
+        driver = select_driver(known)
+        site = self._settings.site
         if get_cluster_type(driver).bound:  # Bound to this state directory, like a cluster created here.
             site = load_state_dir_id(self._settings.home) if self._store.database.shared else ""
         cluster = build_observed_cluster(name, members, attribute, self._clock.now(), self._resolve_image_id)
@@ -150,7 +152,8 @@ class Adoption:
         engine, _ = await connect_to_cluster(access)
         async with engine:
             access = replace(access, cluster_uuid=await engine.fetch_cluster_uuid())
-            members, places = await engine.fetch_nodes(), await engine.fetch_node_locations()
+            members = await engine.fetch_nodes()
+            places = await engine.fetch_node_locations()
             settings = await engine.fetch_settings(defaults=True)
         scheme = "https" if access.urls[0].startswith("https:") else "http"
         if without_http := [member.name for member in members if not places.get(member.name, ("",))[0]]:
@@ -246,7 +249,8 @@ class Adoption:
         """Return the cluster with its current node IDs. A node gets a new ID when its data is wiped."""
         if cluster.access is None:
             return cluster
-        access, names = decrypt_access(self._encryption, cluster), {node.name for node in cluster.nodes}
+        access = decrypt_access(self._encryption, cluster)
+        names = {node.name for node in cluster.nodes}
         ids = {**access.node_ids, **{member.name: member.id for member in members if member.name in names}}
         if ids == access.node_ids:
             return cluster
@@ -294,7 +298,8 @@ class Adoption:
     @needs_permission(Permission.ADOPT)
     async def merge_stored_variables(self, project_id: str, name: str, access: Access) -> Access:
         """Add the stored variables of the same Compose project, for a client that cannot provide them."""
-        before, requested = await self._find_adopted_cluster(project_id, name), access.compose
+        before = await self._find_adopted_cluster(project_id, name)
+        requested = access.compose
         if before is None or requested is None:
             return access
         try:
@@ -433,9 +438,11 @@ class Adoption:
 def _assign_ids(cluster: Cluster, urls: Mapping[str, str], before: Cluster | None) -> Cluster:
     """Return the cluster with IDs and node URLs filled in, reusing the IDs from `before` where possible."""
     known = before or replace(cluster, id=str(uuid.uuid4()), nodes=())
-    ids, nodes = {node.name: node.id for node in known.nodes}, []
+    ids = {node.name: node.id for node in known.nodes}
+    nodes = []
     for node in cluster.nodes:
-        url, node_id = urls[node.name], ids.get(node.name) or str(uuid.uuid4())
+        url = urls[node.name]
+        node_id = ids.get(node.name) or str(uuid.uuid4())
         address, port = _parse_host_and_port(url)
         nodes.append(replace(node, id=node_id, cluster_id=known.id, address=address, http_port=port, rest_url=url))
     return replace(cluster, id=known.id, created_at=known.created_at, nodes=tuple(nodes))

@@ -57,7 +57,8 @@ def add_host_access(access: Access, login: SshAccess | None, *, here: bool, proj
 
 def _validate_variable(name: str, value: str) -> None:
     if not (name.isascii() and name.isidentifier()):
-        problem, remedy = "this is not the name of a shell variable", "use only letters, digits and underscores"
+        problem = "this is not the name of a shell variable"
+        remedy = "use only letters, digits and underscores"
     elif name in DOCKER_CLIENT_VARIABLES:
         problem, remedy = "this variable controls the Docker client", "set it for Shardlift's user on the Docker host"
     elif "\0" in value or value.encode(errors="replace").decode() != value:

@@ -87,7 +87,8 @@ async def check_cluster_by_url(backend: ClusterBackend, access: Access, request:
     async with engine:
         seen = await observe_for_check(engine, SystemClock(), readiness=True)
     upgrade = _resolve_upgrade(backend, name, seen, request)
-    cluster, intent = upgrade.cluster, build_upgrade_intent(upgrade.cluster, request)
+    cluster = upgrade.cluster
+    intent = build_upgrade_intent(upgrade.cluster, request)
     check, _ = await _check_hop(seen, cluster, upgrade.target, intent)
     low_s, high_s = (None, None) if check.forecast is None else _estimate_duration_s(seen, check.forecast)
     if high_s is not None:

@@ -26,7 +26,10 @@ from shardlift.store.copying import copy_rows, count_rows, pause_restored_tasks,
 from shardlift.store.encryption import Encryption, load_used_key_ids
 from shardlift.store.sqlite_schema import is_empty
 
-_DATABASE, _KEY, _ID, _PROFILE = "shardlift.db", "master.key", "home.id", "credentials.toml"
+_DATABASE = "shardlift.db"
+_KEY = "master.key"
+_ID = "home.id"
+_PROFILE = "credentials.toml"
 _REQUIRED_FILES = {_DATABASE, _KEY, _ID}
 _TEXT_MAX = 65536
 

@@ -120,7 +120,8 @@ class Comparisons:
 
         A different comparison is aborted if no process is working on it. Any other active job raises BusyError.
         """
-        jobs, now = JobStore(self._store.database), self._clock.now()
+        jobs = JobStore(self._store.database)
+        now = self._clock.now()
         for job in await jobs.list_active_for_cluster(cluster.id):
             running = job.comparison
             if running is None:
@@ -249,7 +250,8 @@ def _resolve_node(cluster: Cluster, on: str) -> Node:
 
 
 def _require_comparable(cluster: Cluster, node: ObservedNode, image: Image) -> None:
-    source, target = format_release(f"{node.engine}:{node.version}"), format_release(image.reference)
+    source = format_release(f"{node.engine}:{node.version}")
+    target = format_release(image.reference)
     if node.engine is EngineKind.ELASTICSEARCH and node.version.major < _FIRST_WITHOUT_TYPES:
         raise RefusedError(
             f"Shardlift cannot compare {source}, because its indices have mapping types",
@@ -278,10 +280,8 @@ async def _require_readable_indices(
 
     Only the first index is tested for read access.
     """
-    catalog, usable = (
-        index_selection.IndexCatalog(),
-        [one.name for one in seen.indices if not index_selection.describe_index_exclusion(one, patterns)],
-    )
+    catalog = index_selection.IndexCatalog()
+    usable = [one.name for one in seen.indices if not index_selection.describe_index_exclusion(one, patterns)]
     async for index in samples.iter_index_metadata(usable if patterns else ()):
         catalog.add(index)
     for pattern in (one for one in patterns if not one.startswith("-") and not catalog.resolve_patterns([one])):

@@ -68,7 +68,8 @@ def check_migration(
     UsageError for an invalid `inst_type`, `source_az` or `target_az`.
     """
     select_nodes_by_type(cluster, request.inst_type, "inst_type")
-    source, target = _parse_zones(request.source, "source_az"), _parse_zones(request.target, "target_az")
+    source = _parse_zones(request.source, "source_az")
+    target = _parse_zones(request.target, "target_az")
     if _get_migration_type(request, target) == AZ_MIGRATE:
         _require_single_zones(source, target)
     if not known_zones & {*source}:
@@ -112,7 +113,8 @@ def _build_migration_intent(cluster: Cluster, request: MigrateRequest) -> Intent
     The request must have passed `check_migration`. Raises UsageError if no node has to move.
     """
     nodes = select_nodes_by_type(cluster, request.inst_type, "inst_type")
-    source, target = _parse_zones(request.source, "source_az"), _parse_zones(request.target, "target_az")
+    source = _parse_zones(request.source, "source_az")
+    target = _parse_zones(request.target, "target_az")
     current_zones = frozenset(node.zone for node in nodes)
     if not current_zones & {*source}:
         raise _make_empty_zone_error(request, current_zones)
@@ -151,7 +153,8 @@ def _assign_spare_hosts(
     for name, zone in to_zones.items():
         host = next((one for one in free if spare_hosts[one] == zone), None)
         if host is None:
-            needed, available = sum(one == zone for one in to_zones.values()), [*spare_hosts.values()].count(zone)
+            needed = sum(one == zone for one in to_zones.values())
+            available = [*spare_hosts.values()].count(zone)
             raise UsageError(
                 f"{needed} nodes of {cluster.name} would move to {zone}, which has {available} spare hosts",
                 field="cluster",

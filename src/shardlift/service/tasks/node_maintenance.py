@@ -85,7 +85,8 @@ class NodeMaintenance:
 
     async def _validate_host_options(self, cluster: Cluster, intent: Intent) -> None:
         """Raise UsageError if the requested host steps cannot be performed on this cluster."""
-        policy, hosts = intent.policy, self._backend.get_cluster_driver(cluster)
+        policy = intent.policy
+        hosts = self._backend.get_cluster_driver(cluster)
         validate_host_options(cluster, hosts, policy, intent.strategy)
         if policy.script and not policy.is_operator_managed:
             load_script(policy.script)

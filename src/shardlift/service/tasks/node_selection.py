@@ -27,7 +27,8 @@ def resolve_node(cluster: Cluster, ref: str, field: str, error: type[ShardliftEr
         return node
     if node := next((one for one in cluster.nodes if one.id == normalize_keyword(word)), None):
         return node
-    names, hint = [node.name for node in cluster.nodes], ""
+    names = [node.name for node in cluster.nodes]
+    hint = ""
     if re.fullmatch(r"[0-9]{1,6}", word):
         numbered = _find_names_with_number(names, int(word))
         if 1 <= int(word) <= len(names):
@@ -62,7 +63,8 @@ def select_nodes_by_name(cluster: Cluster, refs: Sequence[str], field: str) -> t
     if len(searched) > _SEARCHES_MAX:
         reason = f"specify at most {_SEARCHES_MAX} patterns and positions"
         raise UsageError(reason, field=field, value=len(searched), remedy="use node names instead")
-    found, lenient = [], not exact.keys().isdisjoint(refs)
+    found = []
+    lenient = not exact.keys().isdisjoint(refs)
     errors: list[UsageError] = []
     for ref in refs:
         if len(errors) >= _ERRORS_MAX and ref not in exact and ref not in searched:

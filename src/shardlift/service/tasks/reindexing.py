@@ -21,7 +21,8 @@ from shardlift.store.store import Store, require_not_busy
 from shardlift.system.clock import Clock
 from shardlift.work.old_indices import find_indices_without_backup, find_old_indices
 
-_RETRY_INITIAL_S, _RETRY_MAX_S = 30.0, 300.0
+_RETRY_INITIAL_S = 30.0
+_RETRY_MAX_S = 300.0
 
 _log = structlog.get_logger(__name__)
 
@@ -83,7 +84,8 @@ class IndexRebuilder:
         """
         _, clusters = await self._store.list_clusters(None)
         known = [cluster for cluster in clusters if cluster.status is ClusterStatus.AVAILABLE]
-        pending, pause_s = [cluster.id for cluster in known if site is None or cluster.site == site], _RETRY_INITIAL_S
+        pending = [cluster.id for cluster in known if site is None or cluster.site == site]
+        pause_s = _RETRY_INITIAL_S
         while pending := [cluster_id for cluster_id in pending if not await self._scan_cluster(cluster_id)]:
             await self._clock.sleep(pause_s)
             pause_s = min(2 * pause_s, _RETRY_MAX_S)

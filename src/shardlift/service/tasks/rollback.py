@@ -148,7 +148,8 @@ class RollbackService:
                 await journal.release_rollback_data(idle=True)
                 return await delete_obsolete_rollback_data(journal, self._backend.get_cluster_driver(cluster), cluster)
 
-        left, jobs = await retry_on_late_renewal(finalize_under_lease), JobStore(self._store.database)
+        left = await retry_on_late_renewal(finalize_under_lease)
+        jobs = JobStore(self._store.database)
         for path in await jobs.list_active(JobKind.UPGRADE, cluster.id):  # The next hop is waiting for this.
             await jobs.resume(path.id)
         return FinalizeResult(kept, left)
@@ -166,7 +167,8 @@ class RollbackService:
     async def _find_finalize_blocker(self, cluster: Cluster) -> str | None:
         try:
             async with self._backend.open_engine(cluster) as engine:
-                health, members = await engine.fetch_health(), await engine.fetch_nodes()
+                health = await engine.fetch_health()
+                members = await engine.fetch_nodes()
         except EngineError as error:
             return f"it is not responding ({error.message})"
         if len(releases := sorted({f"{member.engine}:{member.version}" for member in members})) > 1:

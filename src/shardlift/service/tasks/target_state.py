@@ -116,7 +116,8 @@ class _TargetEvaluator:
 
         The recorded image is used for nodes that do not respond.
         """
-        cluster, target = self._needed.cluster, self._needed.target
+        cluster = self._needed.cluster
+        target = self._needed.target
         members: dict[str, ObservedNode] = {}
         try:
             async with self._backend.open_engine(cluster) as engine:
@@ -146,7 +147,8 @@ class _TargetEvaluator:
 
         Upgrades skip unmanaged nodes, with a warning from the `members_known` rule.
         """
-        cluster, target = self._needed.cluster, self._needed.target
+        cluster = self._needed.cluster
+        target = self._needed.target
         names = [one.name for one in members if (one.engine, one.version) != (target.engine, target.version)]
         if not names:
             return ""
@@ -188,7 +190,8 @@ class _TargetEvaluator:
 
     def _is_target(self, image_id: str) -> bool:
         """Return whether an image is the target. For an adopted cluster, any image of the same release matches."""
-        cluster, target = self._needed.cluster, self._needed.target
+        cluster = self._needed.cluster
+        target = self._needed.target
         if image_id == target.id or get_cluster_type(cluster.driver).created:
             return image_id == target.id
         try:

@@ -34,7 +34,9 @@ class UpgradeChecker:
 
         Raises BusyError during a task, and RefusedError if there is no upgrade path or the cluster is unreachable.
         """
-        cluster, request, admission = upgrade.cluster, upgrade.request, self._admission
+        cluster = upgrade.cluster
+        request = upgrade.request
+        admission = self._admission
         images = upgrade.require_hops() if as_path else (upgrade.target,)
         require_checkable(cluster)
         hosts = admission.backend.get_cluster_driver(cluster)
@@ -73,7 +75,8 @@ class UpgradeChecker:
         error = await self._snapshots.find_snapshot_blocker(upgrade.cluster) if upgrade.request.snapshot else None
         if error is None:
             return ()
-        reason, remedy = "the pre-upgrade snapshot cannot start", error.remedy or "repair the repository"
+        reason = "the pre-upgrade snapshot cannot start"
+        remedy = error.remedy or "repair the repository"
         name = upgrade.cluster.name
         return (blocks(name, reason=reason, evidence=error.message, remedy=remedy, rule="snapshot_possible"),)
 
@@ -82,7 +85,9 @@ class UpgradeChecker:
 
         Raises RefusedError if it is blocked.
         """
-        cluster, request, admission = upgrade.cluster, upgrade.request, self._admission
+        cluster = upgrade.cluster
+        request = upgrade.request
+        admission = self._admission
         intent = build_upgrade_intent(
             cluster, request, snapshot_first=request.policy.downtime
         )  # The first runbook step.

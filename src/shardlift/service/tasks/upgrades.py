@@ -114,7 +114,8 @@ class Upgrades:
         self, requests: Sequence[UpgradeRequest], report_progress: Callable[[int], None], *, starting: bool
     ) -> tuple[GroupMemberCheck, ...]:
         clusters = await self._load_group_clusters(requests)
-        slots, done = asyncio.Semaphore(_CONCURRENT_CHECKS), list[str]()
+        slots = asyncio.Semaphore(_CONCURRENT_CHECKS)
+        done = list[str]()
 
         async def check_member(cluster: Cluster, request: UpgradeRequest) -> GroupMemberCheck:
             async with slots:
@@ -222,7 +223,8 @@ class Upgrades:
 
         Returns the group ID, which defaults to the ID of the first job. Each cluster gets an audit record.
         """
-        clusters, jobs = await self._load_group_clusters(requests), list[Job]()
+        clusters = await self._load_group_clusters(requests)
+        jobs = list[Job]()
         for index, (cluster, request) in enumerate(zip(clusters, requests, strict=True)):
             _audit_start(cluster, UpgradeKind.GROUP)
             _authorize_job(request)
@@ -249,7 +251,8 @@ class Upgrades:
         return clusters
 
     async def _require_startable(self, upgrade: ResolvedUpgrade) -> None:
-        cluster, request = upgrade.cluster, upgrade.request
+        cluster = upgrade.cluster
+        request = upgrade.request
         hosts = self._admission.backend.get_cluster_driver(cluster)
         validate_host_options(cluster, hosts, request.policy, request.strategy or cluster.strategy)
         await self._require_no_active_path(cluster)
@@ -259,7 +262,8 @@ class Upgrades:
             raise make_job_conflict_error(JobKind.UPGRADE, cluster.id, cluster.name)
 
     def _make_job(self, upgrade: ResolvedUpgrade) -> Job:
-        cluster, now = upgrade.cluster, self._admission.clock.now()
+        cluster = upgrade.cluster
+        now = self._admission.clock.now()
         images = tuple(image.id for image in upgrade.require_hops())
         return Job(
             str(uuid.uuid4()), cluster.id, cluster.project_id, JobKind.UPGRADE, upgrade.request, now, images=images

@@ -50,12 +50,14 @@ async def check_hops(
     `first` and `rule_input` come from the check of the first hop. `hosts` is None for a cluster that is only known by
     its URL.
     """
-    cluster, checks = rule_input.cluster, [first]
+    cluster = rule_input.cluster
+    checks = [first]
     planned = plan_hops((cluster.engine, cluster.version), images, rule_input.seen.indices)
     for at, image in enumerate(images[1:], 1):
         later = predict_rule_input(rule_input, planned[: at + 1], images[at - 1])
         if hosts is not None:
-            plugins, java_problem = await hosts.list_image_plugins(image), await hosts.find_java_problem(image)
+            plugins = await hosts.list_image_plugins(image)
+            java_problem = await hosts.find_java_problem(image)
             later = replace(later, image_plugins=plugins, java_problem=java_problem)
         known = {_make_key(finding) for check in checks for finding in check.findings}
         checks.append(await run_in_thread_if_large(later.seen, _check_later_hop, later, known))

@@ -60,7 +60,8 @@ class IndexLoader:
 
     async def load_indices(self, choice: IndexSelection) -> list[CopiedIndex]:
         """Copy the selected indices into the sandbox, flush them to disk, and return those that were copied."""
-        copied, end_s = [], self.bench.clock.elapsed_s() + _TIME_BUDGET_S
+        copied = []
+        end_s = self.bench.clock.elapsed_s() + _TIME_BUDGET_S
         described = {one.name: one async for one in self.samples.iter_index_metadata(choice.indices)}
         # Elasticsearch's built-in templates would reserve names such as `logs-*-*` for data streams.
         await self.bench.send_request("PUT", _PLAIN_INDICES, {"index_patterns": choice.indices, "priority": 2**31 - 2})
@@ -140,7 +141,8 @@ class IndexLoader:
         The sandbox has no network, so only file system repositories work.
         """
         if repository not in self._registered:
-            found, address = self.repositories.get(repository, {}), f"/_snapshot/{quote(repository, safe='')}"
+            found = self.repositories.get(repository, {})
+            address = f"/_snapshot/{quote(repository, safe='')}"
             reason = f"its type is {found.get('type')}, and the sandbox has no network"
             if found.get("type") == "fs":
                 body = {"type": "fs", "settings": {**found["settings"], "readonly": True}}

@@ -66,7 +66,8 @@ class SandboxObjects:
         self, hits: Mapping[str, Sequence[Body]], fields: Mapping[str, Collection[str]]
     ) -> list[Query]:
         """Return requests that exercise the stored objects. Both arguments are keyed by index name."""
-        objects, aliases = self.objects, [one for one in self._aliases if format_alias_label(one) not in self.failed]
+        objects = self.objects
+        aliases = [one for one in self._aliases if format_alias_label(one) not in self.failed]
         match_all: Body = {"query": {"match_all": {}}}
         found = [
             *(objects.build_script_query(key, fields) for key in self._list_created_objects(ObjectKind.STORED_SCRIPT)),
@@ -107,7 +108,8 @@ class SandboxObjects:
 
         Without usable input, the request only shows whether the target version accepts the definition.
         """
-        objects, label = self.objects, self.objects.format_label(key)
+        objects = self.objects
+        label = self.objects.format_label(key)
         self.bench.set_progress("choosing input for the ingest pipelines")
         settings = ("index.default_pipeline", "index.final_pipeline")
         users = [index for index in hits if any(objects.get_index_setting(index, one) == key[1] for one in settings)]

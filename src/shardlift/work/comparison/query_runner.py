@@ -43,7 +43,8 @@ from shardlift.work.comparison.sandbox_client import (
 
 _TIME_BUDGET_S = 1800.0  # per version; no new queries start after this
 _GENERATED_BATCH_SIZE, _USER_BATCH_SIZE = 200, 20  # application queries can be slow
-_DOCUMENTS, _RARE_FIELDS = (100, 10, 1), 20
+_DOCUMENTS = (100, 10, 1)
+_RARE_FIELDS = 20
 _RUNS_IF_SLOW = 5
 
 

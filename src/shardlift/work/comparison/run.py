@@ -43,7 +43,8 @@ from shardlift.work.comparison.sandbox_client import SandboxClient, build_index_
 
 SANDBOX_TTL_S = 600
 """The host deletes the sandbox after this many seconds without contact from Shardlift."""
-_CAPTURED_MAX, _PER_SHAPE_MAX = 500, 3
+_CAPTURED_MAX = 500
+_PER_SHAPE_MAX = 3
 _POLL_S, _IDLE_FACTOR = 0.1, 4  # the factor is idle seconds per second spent listing the cluster's searches
 _NO_INDEX = "none of its indices was copied"
 _REHEARSE = "The sandbox may be the cause. A check with --rehearse tests the node's real configuration and metadata."
@@ -67,7 +68,8 @@ class ComparisonRun:
 
     async def compare_versions(self) -> tuple[Outcome, tuple[Example, ...]]:
         """Run the comparison, and return its result with an unmasked example for each difference."""
-        order, client = self.order, self.bench
+        order = self.order
+        client = self.bench
         client.set_progress("choosing the indices")
         observed = await self.engine.observe(backups=True, abandoned=self.abandoned)
         catalog, chosen = await self._choose_indices(observed)
@@ -92,7 +94,8 @@ class ComparisonRun:
             )
         runner = await self._prepare_requests(catalog, copied, captured)
         await runner.query_old_version(format_release(order.source))
-        found, accounts = await self._test_new_version(runner, copied), self._accounts
+        found = await self._test_new_version(runner, copied)
+        accounts = self._accounts
         await asyncio.to_thread(accounts.add_cases, runner.cases, runner.names)
         accounts.count_not_compared(Source.FILE, sum(one.count for one in order.unread if one.reason not in HARMLESS))
         outcome = Outcome(
@@ -111,7 +114,8 @@ class ComparisonRun:
         self, catalog: index_selection.IndexCatalog, copied: Sequence[CopiedIndex], captured: Sequence[Query]
     ) -> QueryRunner:
         """Collect the requests to compare, with the application's own first in case time runs out."""
-        runner, objects = QueryRunner(self.bench), await self._read_objects(catalog)
+        runner = QueryRunner(self.bench)
+        objects = await self._read_objects(catalog)
         for one in copied:
             await runner.generate_queries(one.index)
         runner.names |= {name for bodies in objects.cluster.definitions.values() for name in bodies}
@@ -154,7 +158,8 @@ class ComparisonRun:
 
         Captured searches of system indices, or of indices outside `--indices`, are ignored.
         """
-        selected, routed = catalogue.resolve_patterns(self.order.patterns), []
+        selected = catalogue.resolve_patterns(self.order.patterns)
+        routed = []
         for query in (*self.given, *caught):
             if found := router.route_query(query):
                 routed.append(found)
@@ -213,8 +218,10 @@ class ComparisonRun:
 
     async def _capture_queries(self, starting: asyncio.Task[None]) -> list[Query]:
         """Capture live searches from the cluster, keeping a few examples of each query shape."""
-        clock, listen_s = self.bench.clock, self.order.listen_s
-        end_s, captured = clock.elapsed_s() + (listen_s or 0), defaultdict[str, dict[str, Query]](dict)
+        clock = self.bench.clock
+        listen_s = self.order.listen_s
+        end_s = clock.elapsed_s() + (listen_s or 0)
+        captured = defaultdict[str, dict[str, Query]](dict)
 
         def should_continue() -> bool:
             failed = starting.done() and starting.exception() is not None

@@ -15,8 +15,10 @@ from shardlift.hosts.protocol import Sandbox
 from shardlift.model.comparison import Origin, Query, Reply, Request
 from shardlift.system.clock import Clock
 
-QUERY_TIMEOUT_S, LONG_TIMEOUT_S = 60, 900
-_POLL_INTERVAL_S, _IDLE_POLLS = 5, 3
+QUERY_TIMEOUT_S = 60
+LONG_TIMEOUT_S = 900
+_POLL_INTERVAL_S = 5
+_IDLE_POLLS = 3
 _BUSY = ("initializing_shards", "number_of_in_flight_fetch", "number_of_pending_tasks")
 _ALIVE = Request("GET", "/_cluster/health?filter_path=cluster_name")
 

@@ -65,7 +65,8 @@ async def run_comparison_stage(ctx: JobContext, job: Job) -> None:
 
 
 async def _run_comparison(ctx: JobContext, job: Job, client: SandboxClient) -> tuple[Outcome, tuple[Example, ...]]:
-    order, backend = job.comparison, ctx.admission.backend
+    order = job.comparison
+    backend = ctx.admission.backend
     assert order is not None, "each job of this kind has one"
     values = ctx.private.of_job.get(job.id, SensitiveValues())
     if order.file_digest and not values.queries:

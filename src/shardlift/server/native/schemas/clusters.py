@@ -30,7 +30,8 @@ class NodeDocument(Document):
     @classmethod
     def from_node(cls, node: Node, states: Mapping[str, NodeState] | None) -> Self:
         """Build the document for a node, including its live state if known."""
-        document, state = cls.model_validate(node), (states or {}).get(node.name)
+        document = cls.model_validate(node)
+        state = (states or {}).get(node.name)
         if state is not None:
             document.version, document.pid, document.answers = state.version, state.pid, state.answers
         return document

@@ -172,7 +172,8 @@ class TaskHead(Document):
     @classmethod
     def from_task(cls, task: Task, now: datetime) -> Self:
         """Build the document for a task, with its ETA as of `now`."""
-        document, estimate = cls.model_validate(task), compute_eta(task, now)
+        document = cls.model_validate(task)
+        estimate = compute_eta(task, now)
         document.phase, document.away_nodes = (
             str(get_task_phase(task)),
             {name: str(reason) for name, reason in get_absent_nodes(task).items()},

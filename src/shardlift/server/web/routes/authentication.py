@@ -66,7 +66,8 @@ def _render_sign_in_page(request: Request, next_url: str, problem: str = "", sta
     content = render_content(
         "sign_in.html", next=sanitize_redirect_path(next_url), problem=problem, provider=has_provider, proof=csrf
     )
-    response, secure = render_full_page(None, content, status=status), request.url.scheme == "https"
+    response = render_full_page(None, content, status=status)
+    secure = request.url.scheme == "https"
     response.set_cookie(
         _get_csrf_cookie_name(request), csrf, path="/sign-in", httponly=True, samesite="lax", secure=secure
     )
@@ -87,7 +88,9 @@ def _read_csrf_cookie(request: Request) -> str:
 async def sign_in(request: Request) -> Response:
     """Sign in with an access key's token. The session is valid only as long as the key."""
     require_allowed_host(request)
-    service, form, csrf = get_app_service(request), await read_form(request), _read_csrf_cookie(request)
+    service = get_app_service(request)
+    form = await read_form(request)
+    csrf = _read_csrf_cookie(request)
     next_url = sanitize_redirect_path(form.get("next", ""))
     is_valid = csrf and secrets.compare_digest(form.get("proof", "").encode(), csrf.encode())
     if not is_valid and "origin" in request.headers:  # browsers always send Origin with a form; scripts do not
@@ -140,10 +143,8 @@ def _needs_switch_confirmation(current: SessionUser, incoming: SessionUser) -> b
 async def enter(request: Request, link: str, next: str = "/") -> Response:  # noqa: A002
     """Sign in with a shared link or one from `shardlift open`, prompting before switching users."""
     require_allowed_host(request)
-    current, incoming = (
-        await _find_current_visitor(request),
-        await get_app_service(request).sessions.find_link_user(link),
-    )
+    current = await _find_current_visitor(request)
+    incoming = await get_app_service(request).sessions.find_link_user(link)
     if current is not None and incoming is not None and _needs_switch_confirmation(current.person, incoming):
         change = f"/enter/{link}?{urlencode({'next': sanitize_redirect_path(next)})}"
         return render_full_page(
@@ -162,10 +163,8 @@ async def change_person(visit: VisitorDep, link: str, next: str = "/") -> Respon
 
 
 async def _sign_in_with_link(request: Request, link: str, next_url: str) -> Response:
-    response, session = (
-        RedirectResponse(sanitize_redirect_path(next_url), 303),
-        await get_app_service(request).sessions.redeem_link(link),
-    )
+    response = RedirectResponse(sanitize_redirect_path(next_url), 303)
+    session = await get_app_service(request).sessions.redeem_link(link)
     set_session_cookie(request, response, session.token, lasts=session.lasts)
     return response
 

@@ -41,7 +41,8 @@ router = APIRouter()
 _TASKS_SHOWN = 10
 _RESTORES_SHOWN = 3  # limit for finished restores
 _RESTORABLE = (SnapshotState.SUCCESS, SnapshotState.PARTIAL)
-_JOIN_TIMEOUT_S, _JOIN_POLL_S = 300.0, 1.0
+_JOIN_TIMEOUT_S = 300.0
+_JOIN_POLL_S = 1.0
 
 
 @register_live_route(router, "/clusters/{name}")
@@ -51,9 +52,11 @@ async def show_cluster(visit: VisitorDep, name: str) -> Response:
 
     async def render() -> PageContent:
         state = await state_loader.load_cluster_state(service, await visit.load_cluster(name))
-        cluster, survey = state.cluster, await state_loader.fetch_cluster_details(service, state)
+        cluster = state.cluster
+        survey = await state_loader.fetch_cluster_details(service, state)
         values = await build_card_context(service, state)
-        saved, links = describe_last_snapshot(survey.saved if survey else None, state.now), []
+        saved = describe_last_snapshot(survey.saved if survey else None, state.now)
+        links = []
         summary = await summaries.summarize_cluster(
             service,
             state,
@@ -88,7 +91,8 @@ async def show_cluster(visit: VisitorDep, name: str) -> Response:
 @authorize_as(Repairs.start_nodes)
 async def start_nodes(visit: VisitorDep, name: str, node: str = "") -> Response:
     """Start the given node, or all stopped nodes, and wait for them to join the cluster."""
-    cluster, service = await visit.load_cluster(name), visit.service
+    cluster = await visit.load_cluster(name)
+    service = visit.service
     names = [node] if node else [one.name for one in cluster.nodes]
     await service.repairs.start_nodes(cluster, names)
 
@@ -129,7 +133,9 @@ async def show_choices_of_path(visit: VisitorDep, name: str) -> HTMLResponse:
 @router.post("/clusters/{name}/path/{action}")
 @authorize_as(UpgradePaths.resume)
 async def act_on_path(visit: VisitorDep, name: str, action: str) -> Response:
-    cluster, paths, form = await visit.load_cluster(name), visit.service.upgrade_paths, Form(visit.form)
+    cluster = await visit.load_cluster(name)
+    paths = visit.service.upgrade_paths
+    form = Form(visit.form)
     here = f"/clusters/{cluster.id}"
     changes = {"rebuild": paths.allow_rebuilds, "resume": paths.resume, "abort": paths.abort}
     if action not in changes:
@@ -197,7 +203,8 @@ async def _render_snapshots(
 @router.post("/clusters/{name}/snapshots")
 @authorize_as(SnapshotService.create)
 async def take_snapshot(visit: VisitorDep, name: str) -> Response:
-    cluster, form = await visit.load_cluster(name), Form(visit.form)
+    cluster = await visit.load_cluster(name)
+    form = Form(visit.form)
     snapshot_name = form["name"] or f"snapshot-{visit.service.clock.now():%Y%m%d-%H%M%S}"
     try:
         await visit.service.snapshots.create(cluster, snapshot_name, indices=form["indices"])
@@ -210,7 +217,8 @@ async def take_snapshot(visit: VisitorDep, name: str) -> Response:
 @router.post("/clusters/{name}/restore")
 @authorize_as(RestoreService.start_restore)
 async def restore_snapshot(visit: VisitorDep, name: str) -> Response:
-    cluster, form = await visit.load_cluster(name), Form(visit.form)
+    cluster = await visit.load_cluster(name)
+    form = Form(visit.form)
     try:
         started = await visit.service.restores.start_restore(
             cluster,
@@ -230,7 +238,9 @@ async def restore_snapshot(visit: VisitorDep, name: str) -> Response:
 @router.get("/clusters/{name}/rebuild")
 @authorize_as(Permission.OPEN_PAGE)
 async def plan_rebuilds(visit: VisitorDep, name: str, image: str = "") -> HTMLResponse:
-    cluster, service, plan = await visit.load_cluster(name), visit.service, None
+    cluster = await visit.load_cluster(name)
+    service = visit.service
+    plan = None
     offered = state_loader.list_reachable_releases(service, cluster)
     form = Form({"image": image or (offered[0][0].reference if offered else "")})
     try:
@@ -248,7 +258,8 @@ async def plan_rebuilds(visit: VisitorDep, name: str, image: str = "") -> HTMLRe
 @router.post("/clusters/{name}/rebuild")
 @authorize_as(Permission.OPEN_PAGE)  # operators can see the form, but the service denies them
 async def rebuild(visit: VisitorDep, name: str, image: str = "") -> Response:
-    cluster, query = await visit.load_cluster(name), urlencode({"image": image})
+    cluster = await visit.load_cluster(name)
+    query = urlencode({"image": image})
     target = visit.service.backend.get_target_image(cluster, image)
     # Set the action first, so that a denial is audited with it too.
     set_audit_action("cluster.reindex", project_id=cluster.project_id, cluster_id=cluster.id, subject=target.reference)
@@ -272,14 +283,16 @@ async def ask_to_remove(visit: VisitorDep, name: str) -> HTMLResponse:
 
 
 async def _render_removal_form(visit: Visitor, cluster: Cluster, form: Form) -> HTMLResponse:
-    created, project = get_cluster_type(cluster.driver).created, await visit.load_project_name(cluster)
+    created = get_cluster_type(cluster.driver).created
+    project = await visit.load_project_name(cluster)
     return form.render_page(visit, "remove.html", cluster=cluster, created=created, project=project)
 
 
 @router.post("/clusters/{name}/remove")
 @authorize_as(Permission.SEE)  # the required permission depends on the cluster type
 async def remove(visit: VisitorDep, name: str) -> Response:
-    cluster, form = await visit.load_cluster(name), Form(visit.form)
+    cluster = await visit.load_cluster(name)
+    form = Form(visit.form)
     require_permission(get_removal_permission(cluster))
     created = get_cluster_type(cluster.driver).created
     try:

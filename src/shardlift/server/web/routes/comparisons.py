@@ -33,7 +33,8 @@ async def ask_to_compare(visit: VisitorDep, name: str) -> HTMLResponse:
 @router.post("/clusters/{name}/compare")
 @authorize_as(Comparisons.start)
 async def compare(visit: VisitorDep, name: str) -> Response:
-    cluster, form = await visit.load_cluster(name), Form(visit.form)
+    cluster = await visit.load_cluster(name)
+    form = Form(visit.form)
     try:
         queries = form.values["queries"] if form["queries"] else None
         request = CompareRequest(
@@ -74,7 +75,9 @@ async def _render_form(visit: Visitor, cluster: Cluster, form: Form) -> HTMLResp
 @register_live_route(router, "/clusters/{name}/comparisons/{comparison}")
 @authorize_as(Comparisons.find)
 async def show_comparison(visit: VisitorDep, name: str, comparison: str) -> Response:
-    cluster, service, may_act = await visit.load_cluster(name), visit.service, visit.has_permission(Permission.COMPARE)
+    cluster = await visit.load_cluster(name)
+    service = visit.service
+    may_act = visit.has_permission(Permission.COMPARE)
     project = await visit.load_project_name(cluster)
 
     async def render() -> PageContent:

@@ -29,7 +29,8 @@ from shardlift.summary import group_summary
 
 router = APIRouter()
 
-_SELECTED_PREFIX, _POSITION_PREFIX = "cluster:", "place:"
+_SELECTED_PREFIX = "cluster:"
+_POSITION_PREFIX = "place:"
 _DIGITS_MAX = 6
 
 
@@ -69,7 +70,8 @@ def _sort_by_position(clusters: Sequence[Cluster], form: Form) -> list[Cluster]:
 @router.post("/groups/checks")
 @authorize_as(Operations.start)
 async def check_group(visit: VisitorDep) -> Response:
-    service, clusters = visit.service, await _load_selected_clusters(visit)
+    service = visit.service
+    clusters = await _load_selected_clusters(visit)
     result = GroupCheck(service.backend.get_target_image(clusters[0], visit.form.get("image", "")))
     requests = [parse_upgrade_form(service, one, build_upgrade_form(one, visit.form)) for one in clusters]
 
@@ -141,7 +143,8 @@ async def begin_group(visit: VisitorDep, operation_id: str) -> Response:
     """Queue the upgrades of the selected clusters to run in sequence."""
     if await _has_started(visit, operation_id):
         raise UsageError("this group has already started", remedy="go back and reload the page to see its progress")
-    result, form = _get_check_result(visit, operation_id), Form(visit.form)
+    result = _get_check_result(visit, operation_id)
+    form = Form(visit.form)
     given = {**visit.form, "image": result.image.id, "chosen": "yes", "downtime": ""}
     try:
         requests = [

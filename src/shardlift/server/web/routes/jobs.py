@@ -58,7 +58,8 @@ async def start_task(visit: Visitor, cluster: Cluster, back: str, start: Callabl
 
     Over SSH, this runs as a job, because the hosts first download the release and run the rehearsal.
     """
-    service, started = visit.service, list[Task]()
+    service = visit.service
+    started = list[Task]()
     if not service.backend.get_cluster_driver(cluster).inspects:
         return redirect_after_change(visit, f"/tasks/{(await start()).id}")
 
@@ -91,7 +92,8 @@ def _get_job_cache(visit: Visitor) -> Cache[str, WebJob]:
 @register_live_route(router, "/jobs/{operation_id}")
 @authorize_as(Operations.show_own_operation)
 async def show_job(visit: VisitorDep, operation_id: str) -> Response:
-    job, service = get_web_job(visit, operation_id), visit.service
+    job = get_web_job(visit, operation_id)
+    service = visit.service
 
     async def render() -> PageContent:
         operation = await service.operations.show_own_operation(operation_id)

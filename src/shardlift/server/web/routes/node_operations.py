@@ -70,7 +70,8 @@ def _sign_choices(visit: Visitor, form: Form) -> str:
 async def _render_form(
     visit: Visitor, cluster: Cluster, kind: NodeOperation, form: Form, *, check: bool
 ) -> PageContent:
-    service, hosts = visit.service, visit.service.backend.get_cluster_driver(cluster)
+    service = visit.service
+    hosts = visit.service.backend.get_cluster_driver(cluster)
     state = await state_loader.load_cluster_state(service, cluster)
     values: Mapping[str, Any] = {"summary": None}
     try:
@@ -99,7 +100,8 @@ async def _render_form(
 @authorize_as(Permission.OPEN_PAGE)
 async def ask_for_work(visit: VisitorDep, name: str, kind: NodeOperation, seal: str = "") -> Response:
     """Show the form, and the plan once it has been checked. Using GET lets the back button return to the plan."""
-    cluster, form = await visit.load_cluster(name), Form(visit.request.query_params)
+    cluster = await visit.load_cluster(name)
+    form = Form(visit.request.query_params)
     check = hmac.compare_digest(seal.encode(), _sign_choices(visit, form).encode())
     title = f"Plan for {cluster.name}" if check else cluster.name
     return await serve_check_page(
@@ -110,7 +112,8 @@ async def ask_for_work(visit: VisitorDep, name: str, kind: NodeOperation, seal: 
 @router.post("/clusters/{name}/nodes/{kind}/checks")
 @authorize_as(Service.check_move)
 async def check_work(visit: VisitorDep, name: str, kind: NodeOperation) -> Response:
-    cluster, form = await visit.load_cluster(name), Form(visit.form)
+    cluster = await visit.load_cluster(name)
+    form = Form(visit.form)
     chosen = {**{name: form[name] for name in _FIELDS if form[name]}, "seal": _sign_choices(visit, form)}
     url = f"/clusters/{cluster.id}/nodes/{kind}?{urlencode(chosen)}"
     try:
@@ -127,7 +130,8 @@ async def check_work(visit: VisitorDep, name: str, kind: NodeOperation) -> Respo
 @router.post("/clusters/{name}/nodes/{kind}")
 @authorize_as(Service.start_move)
 async def begin_work(visit: VisitorDep, name: str, kind: NodeOperation) -> Response:
-    cluster, form = await visit.load_cluster(name), Form(visit.form)
+    cluster = await visit.load_cluster(name)
+    form = Form(visit.form)
     try:
         request = _build_request(visit, cluster, kind, form)
         authorize_request_values(visit.service.spare_hosts, cluster, request)  # the task may start after the response

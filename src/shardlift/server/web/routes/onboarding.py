@@ -49,7 +49,8 @@ _SECRETS = ("password", "token", "client_cert", "sudo_password")
 _DRAFT_TTL_S = 900.0
 # Upgrades six nodes in about three minutes.
 _TRIAL = Simulation(data_bytes=2**30, indices=6, speed=0.5)
-_TRIAL_IMAGE, _TRIAL_NODES = "opensearch:2.19.4", 6
+_TRIAL_IMAGE = "opensearch:2.19.4"
+_TRIAL_NODES = 6
 
 
 def render_add_page(visit: Visitor, form: Form | None = None, **more: Any) -> HTMLResponse:
@@ -147,7 +148,8 @@ async def check_by_url(visit: VisitorDep) -> HTMLResponse:
     """Check whether the cluster can be upgraded to the latest release, without changing or storing anything."""
     from shardlift.engine.rest import connect_to_cluster  # noqa: PLC0415  (slow to import)
 
-    form, service = _merge_form_with_draft(visit), visit.service
+    form = _merge_form_with_draft(visit)
+    service = visit.service
     if form["compose"]:  # only an adopted project can be checked
         form.values = {**form.values, "name": form["name"] or PurePosixPath(form["compose"]).name or "compose"}
         return render_add_page(visit, form)
@@ -189,7 +191,8 @@ async def check_by_url(visit: VisitorDep) -> HTMLResponse:
 @router.post("/add")
 @authorize_as(Service.adopt)
 async def adopt(visit: VisitorDep) -> Response:
-    form, service = _merge_form_with_draft(visit), visit.service
+    form = _merge_form_with_draft(visit)
+    service = visit.service
     try:
         access = _parse_access(form)
         if not form["name"]:
@@ -220,7 +223,8 @@ async def _resolve_project_id(visit: Visitor) -> str:
 @authorize_as(Service.start_cluster_creation)
 async def begin_simulation(visit: VisitorDep) -> Response:
     """Create a simulated cluster and redirect to its upgrade plan."""
-    service, project_id = visit.service, await _resolve_project_id(visit)
+    service = visit.service
+    project_id = await _resolve_project_id(visit)
     taken = {one.name for one in (await service.list_clusters(project_id)).items}
     name = next(one for at in itertools.count(1) if (one := f"trial-{at}".removesuffix("-1")) not in taken)
     nodes = (NodeGroup(InstanceType.ESS, _TRIAL_NODES),)

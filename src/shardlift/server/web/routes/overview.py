@@ -40,10 +40,8 @@ async def show_overview(visit: VisitorDep) -> Response:
         return f"/?{urlencode(params)}".removesuffix("?")
 
     async def render() -> PageContent:
-        states, projects = (
-            await state_loader.load_project_states(visit.service, visit.person.project_id),
-            await visit.load_project_names(),
-        )
+        states = await state_loader.load_project_states(visit.service, visit.person.project_id)
+        projects = await visit.load_project_names()
         view = build_overview(states, query, may_act=visit.can_run_tasks, projects=projects)
         return render_content(
             "overview.html",
@@ -78,7 +76,8 @@ async def _render_wall(visit: Visitor, task: Task | None) -> PageContent:
 
     By default, show the most urgent task, or the overview if a cluster without a task has a more urgent problem.
     """
-    service, projects = visit.service, await visit.load_project_names()
+    service = visit.service
+    projects = await visit.load_project_names()
     view = build_overview(
         await state_loader.load_project_states(service, visit.person.project_id), {"group": "none"}, may_act=False
     )

@@ -21,7 +21,8 @@ from shardlift.text.quoting import to_printable
 
 router = APIRouter()
 
-_PAGE_SIZE, _START_MAX = 100, 10**9
+_PAGE_SIZE = 100
+_START_MAX = 10**9
 
 
 @router.get("/activity")
@@ -64,7 +65,8 @@ async def show_releases(visit: VisitorDep) -> HTMLResponse:
 
 
 async def _render_releases(visit: Visitor, form: Form, newer: tuple[str, ...] | None = None) -> HTMLResponse:
-    images, files = visit.service.backend.list_images(), visit.service.image_files
+    images = visit.service.backend.list_images()
+    files = visit.service.image_files
     return form.render_page(
         visit,
         "releases.html",

@@ -32,7 +32,8 @@ async def ask_to_roll_back(visit: VisitorDep, task_id: str) -> HTMLResponse:
 @router.post("/tasks/{task_id}/rollback")
 @authorize_as(RollbackService.rollback)
 async def roll_back(visit: VisitorDep, task_id: str) -> Response:
-    task, form = await visit.load_task(task_id), Form(visit.form)
+    task = await visit.load_task(task_id)
+    form = Form(visit.form)
     set_audit_action("rollback", project_id=task.project_id, cluster_id=task.cluster_id)
     try:
         cluster = await visit.service.load_cluster(task.cluster_id)
@@ -53,7 +54,8 @@ async def ask_to_finalize(visit: VisitorDep, task_id: str) -> HTMLResponse:
 @router.post("/tasks/{task_id}/finalize")
 @authorize_as(RollbackService.finalize)
 async def finalize(visit: VisitorDep, task_id: str) -> Response:
-    task, form = await visit.load_task(task_id), Form(visit.form)
+    task = await visit.load_task(task_id)
+    form = Form(visit.form)
     try:
         left = (await visit.service.rollbacks.finalize(task)).left
     except ShardliftError as error:
@@ -70,10 +72,8 @@ async def finalize(visit: VisitorDep, task_id: str) -> Response:
 
 async def _render_confirmation(visit: Visitor, task: Task, action: str, form: Form) -> HTMLResponse:
     """Render the confirmation page. Raises RefusedError, with the reason, if there is no rollback data."""
-    rollback_data, cluster = (
-        await visit.service.rollbacks.load_rollback_data(task),
-        await visit.service.load_cluster(task.cluster_id),
-    )
+    rollback_data = await visit.service.rollbacks.load_rollback_data(task)
+    cluster = await visit.service.load_cluster(task.cluster_id)
     return form.render_page(
         visit,
         "way_back.html",

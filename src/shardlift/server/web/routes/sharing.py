@@ -43,7 +43,8 @@ async def show_shared(visit: VisitorDep) -> HTMLResponse:
 @authorize_as(SessionService.create_link)
 async def share(visit: VisitorDep, next: str = "/") -> HTMLResponse:  # noqa: A002  (the name in the URL)
     """Create and show two shared links: one to the current page, and one for a wall display."""
-    next_url, base = sanitize_redirect_path(next), get_public_url(visit.request)[0]
+    next_url = sanitize_redirect_path(next)
+    base = get_public_url(visit.request)[0]
     wall = f"{next_url}/wall" if next_url.startswith("/tasks/") else "/wall"
     new_links = []
     for path, is_wall in ((next_url, False), (wall, True)):

@@ -96,7 +96,9 @@ async def show_task(visit: VisitorDep, task_id: str, fails: str = "") -> Respons
 
 async def _build_follow_up_links(visit: Visitor, state: ClusterState) -> list[Button]:
     """Return the links for a finished task: its report and the suggested next step."""
-    task, path, target = state.task, state.path, state.target
+    task = state.task
+    path = state.path
+    target = state.target
     assert task is not None, "it has ended"
     buttons = [Button("Download the report", f"/tasks/{task.id}/report")]
     hop = path.find_hop_number(task.id) if path is not None else None
@@ -131,7 +133,9 @@ async def _build_follow_up_links(visit: Visitor, state: ClusterState) -> list[Bu
 
 async def _build_approval_context(visit: Visitor, state: ClusterState) -> dict[str, Any]:
     """Collect the metrics and log lines that an operator needs to approve or reject the canary."""
-    service, cluster, task = visit.service, state.cluster, state.task
+    service = visit.service
+    cluster = state.cluster
+    task = state.task
     assert task is not None, "it waits"
     node = cluster.get_node(next(one.name for one in task.plan.nodes if one.canary))
     fetch = partial(compare_canary, service.backend, cluster, node.name)
@@ -169,7 +173,8 @@ async def show_node(visit: VisitorDep, task_id: str, number: int) -> HTMLRespons
     state, task = await _load_task_state(visit, task_id)
     if not 1 <= number <= len(task.total):
         raise NotFoundError(f"this task has no node {number}", remedy=f"choose 1 to {len(task.total)}")
-    name, log = task.total[number - 1], tuple[str, ...]()
+    name = task.total[number - 1]
+    log = tuple[str, ...]()
     if visit.can_run_tasks:
         with suppress(ShardliftError, KeyError):
             log = await visit.service.backend.get_cluster_driver(state.cluster).read_log_tail(
@@ -248,7 +253,9 @@ def render_actions_page(visit: Visitor, state: ClusterState, form: Form, back: s
 @router.post("/tasks/{task_id}/do/{action}")
 @authorize_as(Service.pause)
 async def act(visit: VisitorDep, task_id: str, action: str) -> Response:
-    service, form, task = visit.service, Form(visit.form), await visit.load_task(task_id)
+    service = visit.service
+    form = Form(visit.form)
+    task = await visit.load_task(task_id)
     set_audit_action(
         "policy" if action in _POLICY_CHANGES else action[:64], project_id=task.project_id, cluster_id=task.cluster_id
     )
@@ -282,7 +289,8 @@ async def act(visit: VisitorDep, task_id: str, action: str) -> Response:
 
 async def _wait_for_rejection_task(service: Service, task_id: str) -> str:
     """Return the ID of the task that reverts the canary, or the upgrade's ID if it does not start in time."""
-    task, deadline_s = await service.load_task(task_id), service.clock.elapsed_s() + _REJECTION_WAIT_S
+    task = await service.load_task(task_id)
+    deadline_s = service.clock.elapsed_s() + _REJECTION_WAIT_S
     while (
         task.rejected and task.status is TaskStatus.RUNNING and (left_s := deadline_s - service.clock.elapsed_s()) > 0
     ):
@@ -292,8 +300,10 @@ async def _wait_for_rejection_task(service: Service, task_id: str) -> str:
 
 async def _make_stale_page_error(visit: Visitor, task_id: str) -> RefusedError | None:
     """Return an error explaining how the task ended since the page was loaded, or None if it is still running."""
-    task, now = await visit.load_task(task_id), visit.service.clock.now()
-    noun, at = NOUNS[task.kind], task.ended_at or now
+    task = await visit.load_task(task_id)
+    now = visit.service.clock.now()
+    noun = NOUNS[task.kind]
+    at = task.ended_at or now
     if task.aborting:
         records = await summaries.load_task_audit_records(visit.service, task)
         by = next((one for one in reversed(records) if one.action in {"abort", "reject"} and one.accepted), None)
@@ -311,7 +321,8 @@ async def _make_stale_page_error(visit: Visitor, task_id: str) -> RefusedError |
 
 async def _inject_start_failure(service: Service, task: Task) -> str:
     """Make the next node of a simulated cluster fail to start, and return its name."""
-    cluster, node = await service.load_cluster(task.cluster_id), find_next_node(task)
+    cluster = await service.load_cluster(task.cluster_id)
+    node = find_next_node(task)
     if get_cluster_type(cluster.driver).real or not isinstance(service.backend, CompositeBackend) or node is None:
         raise UsageError("a failure can only be injected into a simulated node, before the task reaches it")
     set_audit_action("fault.add", subject=node)

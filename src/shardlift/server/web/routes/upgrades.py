@@ -75,7 +75,8 @@ def parse_upgrade_form(service: Service, cluster: Cluster, form: Form) -> Upgrad
         raise UsageError(
             f"{batch!r} is not a valid number of nodes", field="batch_size", remedy=f"enter 1 to {_BATCH_MAX}"
         )
-    by_hand, downtime = not isinstance(service.backend.get_cluster_driver(cluster), Driver), form["downtime"] == "yes"
+    by_hand = not isinstance(service.backend.get_cluster_driver(cluster), Driver)
+    downtime = form["downtime"] == "yes"
     flags: dict[str, Any] = {name: form[name] == "yes" for name in _FLAGS}
     return UpgradeRequest(
         cluster.id,
@@ -90,8 +91,10 @@ def parse_upgrade_form(service: Service, cluster: Cluster, form: Form) -> Upgrad
 
 async def _build_check_context(visit: Visitor, state: ClusterState, form: Form) -> dict[str, Any]:
     """Check the upgrade specified in the form, and return the template context for its page and report."""
-    service, cluster = visit.service, state.cluster
-    hosts, offered = service.backend.get_cluster_driver(cluster), state_loader.list_reachable_releases(service, cluster)
+    service = visit.service
+    cluster = state.cluster
+    hosts = service.backend.get_cluster_driver(cluster)
+    offered = state_loader.list_reachable_releases(service, cluster)
     unfinished = state.target if state.phase in {Phase.STOPPED, Phase.FAILED} else None
     default = (
         unfinished if unfinished and unfinished.reference in {one.reference for one, _ in offered} else state.newer
@@ -122,10 +125,12 @@ async def _build_check_context(visit: Visitor, state: ClusterState, form: Form) 
     values |= {"strategies": strategies, "over_ssh": hosts.inspects, "by_hand": not isinstance(hosts, Driver)}
     if not hops:
         return values
-    target, node_s = hops[-1].hop.image, await estimate_node_duration_s(service.store, cluster)
+    target = hops[-1].hop.image
+    node_s = await estimate_node_duration_s(service.store, cluster)
     if any(one.id == target.id for one, _ in offered):
         form.values = {**form.values, "image": target.reference}
-    findings, plan = [one for hop in hops for one in hop.check.findings], hops[0].check.plan
+    findings = [one for hop in hops for one in hop.check.findings]
+    plan = hops[0].check.plan
     checks = [hop.check for hop in hops]
     return values | {
         "summary": await summaries.summarize_upgrade_check(
@@ -193,7 +198,8 @@ async def show_commands(visit: VisitorDep, name: str) -> HTMLResponse:
 @authorize_as(Upgrades.start)
 async def begin_upgrade(visit: VisitorDep, name: str) -> Response:
     """Start the upgrade in the form. If its release differs from the displayed plan, show the new plan first."""
-    service, cluster = visit.service, await visit.load_cluster(name)
+    service = visit.service
+    cluster = await visit.load_cluster(name)
     form = build_upgrade_form(cluster, visit.form)
     try:
         request = parse_upgrade_form(service, cluster, form)

@@ -59,7 +59,8 @@ def list_menu_actions(state: ClusterState) -> tuple[MenuAction, ...]:
 
 
 def _iter_task_actions(state: ClusterState, task: Task) -> Iterator[MenuAction]:
-    url, noun = f"/tasks/{task.id}", NOUNS[task.kind]
+    url = f"/tasks/{task.id}"
+    noun = NOUNS[task.kind]
     if state.phase is Phase.WINDOW:
         effect = f"The next node stops within a minute. This {noun}'s maintenance window is removed."
         sure = "Yes, outside the maintenance window"
@@ -132,10 +133,8 @@ def _describe_abort_effect(cluster_state: ClusterState, task: Task) -> str:
         rejecting = task.kind is TaskKind.REJECTING
         kept = "The canary keeps its version, and starts receiving shards." if rejecting else "No nodes are changed."
         return join_text((stays or kept, "Shardlift restores all settings."))
-    left, new = (
-        len(task.total) - done - len(down),
-        cluster_state.target.version if cluster_state.target else "the new version",
-    )
+    left = len(task.total) - done - len(down)
+    new = cluster_state.target.version if cluster_state.target else "the new version"
     state = (
         f"{format_count(done, 'node runs', 'nodes run')} {new}"
         if task.kind is TaskKind.UPGRADING

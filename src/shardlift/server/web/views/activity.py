@@ -36,10 +36,12 @@ def format_audit_records(
     rows: Iterable[AuditRow], clusters: Sequence[Cluster], keys: Mapping[str, str]
 ) -> Iterator[ActivityLine]:
     """Yield a display line for each audit record. `keys` maps access key IDs to their names."""
-    by_id, by_name = {one.id: one for one in clusters}, {(one.project_id, one.name): one for one in clusters}
+    by_id = {one.id: one for one in clusters}
+    by_name = {(one.project_id, one.name): one for one in clusters}
     for row in rows:  # a rejected request records the cluster as the client specified it
         cluster = by_id.get(row.cluster_id) or by_name.get((row.project_id, row.cluster_id))
-        who, request = format_key_label(format_actor(row), keys), describe_audit_action(row.action)
+        who = format_key_label(format_actor(row), keys)
+        request = describe_audit_action(row.action)
         subject = format_key_label(row.subject, keys) or ("" if cluster else row.cluster_id)
         subject = "" if subject == who or (cluster and subject == cluster.name) else subject
         yield ActivityLine(

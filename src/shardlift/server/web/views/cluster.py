@@ -13,8 +13,10 @@ from shardlift.summary.state_loader import ClusterDetails
 from shardlift.summary.wording import as_quantity, format_ms, join_text
 
 _WATERMARKS = ("low", "high", "flood_stage")
-_FULL_PERCENT, _LINES_SHOWN = 80, 10
-_SLOWDOWN_FACTOR, _SLOWDOWN_MARGIN_MS = 2, 20
+_FULL_PERCENT = 80
+_LINES_SHOWN = 10
+_SLOWDOWN_FACTOR = 2
+_SLOWDOWN_MARGIN_MS = 20
 _LEVELS = {"Errors": re.compile(r"\b(ERROR|FATAL)\b"), "Warnings": re.compile(r"\bWARN(ING)?\b")}
 
 
@@ -50,7 +52,8 @@ class NodeRow:
 
 def build_node_rows(state: ClusterState, survey: ClusterDetails | None, elected: str | None = None) -> list[NodeRow]:
     """Return a table row for each node, listing nodes that are down first."""
-    members, rows = {one.name: one for one in state.seen.nodes}, []
+    members = {one.name: one for one in state.seen.nodes}
+    rows = []
     unknown = state.seen.health is None and not state.is_in_downtime
     for node in state.cluster.nodes:
         member = members.get(node.name)
@@ -88,10 +91,8 @@ def compare_canary_metrics(
     new = next((one for one in state.seen.nodes if one.name == canary), None)
     old = [one for one in state.seen.nodes if one.name != canary]
     if comparison is not None and canary in comparison.search_ms:
-        latency, others = (
-            comparison.search_ms[canary],
-            [one for name, one in comparison.search_ms.items() if name != canary and one],
-        )
+        latency = comparison.search_ms[canary]
+        others = [one for name, one in comparison.search_ms.items() if name != canary and one]
         unusual = latency is None or latency > _SLOWDOWN_FACTOR * max(others, default=latency) + _SLOWDOWN_MARGIN_MS
         yield (
             "Test search latency",

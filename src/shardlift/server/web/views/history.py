@@ -55,7 +55,8 @@ def build_timeline(
     state: ClusterState, task: Task, records: Iterable[AuditRecord], interruptions: Sequence[Interruption] = ()
 ) -> list[HistoryEntry]:
     """Return a task's history, newest first: node starts and completions, failures, and operator actions."""
-    noun, entries = NOUNS[task.kind], []
+    noun = NOUNS[task.kind]
+    entries = []
     for record in records:
         action = f"started the {noun}" if record.is_start_request else _ACTIONS.get(record.action)
         attempt = f"tried to {describe_audit_action(record.action)}"

@@ -18,7 +18,8 @@ from shardlift.summary.node_timing import TimelineSegment, build_node_timeline, 
 from shardlift.summary.phase import Phase
 from shardlift.summary.wording import format_bytes, format_count, format_time, format_timespan, text
 
-BARS_MAX, NUMBERS_MAX = 24, 299
+BARS_MAX = 24
+NUMBERS_MAX = 299
 PHASES = {
     "ready": ("preparing", "Preparation"),
     "away": ("down", "Down"),
@@ -93,11 +94,9 @@ def build_task_chart(
     `estimates_s` has the estimated seconds for each batch, used until the task has its own measurements. `over` has
     each node's failed attempts and waits, which are drawn on top.
     """
-    now, expected, done = (
-        state.now.timestamp(),
-        _estimate_node_spans(state, task, estimates_s),
-        set(state.finished_nodes),
-    )
+    now = state.now.timestamp()
+    expected = _estimate_node_spans(state, task, estimates_s)
+    done = set(state.finished_nodes)
     lanes = tuple(
         _build_lane(state, task, node, expected.get(node.name), done=node.name in done) for node in task.plan.nodes
     )
@@ -107,7 +106,8 @@ def build_task_chart(
     spans = [*((part.begin, part.end) for lane in lanes for part in lane.parts), *expected.values()]
     if not spans:
         return ProgressChart(lanes, None, (), zones, shades)
-    begin, end = min(one[0] for one in spans), max(one[1] for one in spans)
+    begin = min(one[0] for one in spans)
+    end = max(one[1] for one in spans)
     is_running = task.status is TaskStatus.RUNNING and task.begun_at is not None
     work = [(part.begin, part.end) for lane in lanes for part in lane.parts if part.phase not in {"hold", "held"}]
     work += expected.values()
@@ -167,7 +167,8 @@ def _build_lane(state: ClusterState, task: Task, node: NodePlan, plan: Span | No
 
 
 def _build_curves(state: ClusterState, task: Task, lanes: Sequence[Lane], axis: Axis) -> Iterator[Curve]:
-    series, until = state.series, min(state.now, task.ended_at or state.now).timestamp()
+    series = state.series
+    until = min(state.now, task.ended_at or state.now).timestamp()
     last = max((lane.plan[1] for lane in lanes if lane.plan), default=None)
     if len(lanes) > BARS_MAX and task.begun_at is not None:
         ends = sorted(lane.parts[-1].end for lane in lanes if lane.state == "done" and lane.parts)
@@ -177,7 +178,8 @@ def _build_curves(state: ClusterState, task: Task, lanes: Sequence[Lane], axis: 
         yield build_cumulative_curve(
             "Nodes done", axis, [*done, (until, len(ends))], expected, now=str(len(ends)), note=f"of {len(lanes)}"
         )
-    moved, left = count_bytes_moved(task), count_bytes_remaining(task) if task.status is TaskStatus.RUNNING else 0
+    moved = count_bytes_moved(task)
+    left = count_bytes_remaining(task) if task.status is TaskStatus.RUNNING else 0
     if (
         task.begun_at is not None
         and series.points

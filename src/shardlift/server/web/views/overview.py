@@ -16,7 +16,8 @@ from shardlift.summary.phase import Phase
 from shardlift.summary.status_line import format_status_line
 from shardlift.summary.wording import format_engine_version
 
-ROWS_MAX, _PAGE_SIZE = 50, 100
+ROWS_MAX = 50
+_PAGE_SIZE = 100
 # The icon, label and matching states of each filter, keyed by its name in the URL.
 FILTERS: Mapping[str, tuple[SummaryState, str, frozenset[SummaryState]]] = {
     "failed": (SummaryState.TROUBLE, "with problems", frozenset({SummaryState.TROUBLE})),
@@ -103,7 +104,8 @@ def build_overview(
     """
     states = Counter(one.state for one in cluster_states)
     counts = {name: number for name, (_, _, shown) in FILTERS.items() if (number := sum(states[one] for one in shown))}
-    terms, wanted = query.get("search", "").lower().split(), FILTERS.get(query.get("filter", ""))
+    terms = query.get("search", "").lower().split()
+    wanted = FILTERS.get(query.get("filter", ""))
     matches = [
         one
         for one in cluster_states
@@ -153,8 +155,11 @@ def get_active_task(state: ClusterState) -> Task | None:
 
 
 def build_cluster_row(state: ClusterState, *, may_act: bool) -> ClusterRow:
-    cluster, task, target = state.cluster, get_active_task(state), state.target
-    url, version = f"/clusters/{cluster.id}", format_engine_version(cluster.engine, cluster.version)
+    cluster = state.cluster
+    task = get_active_task(state)
+    target = state.target
+    url = f"/clusters/{cluster.id}"
+    version = format_engine_version(cluster.engine, cluster.version)
     if task is not None:
         url = f"/tasks/{task.id}"
         if task.kind in {TaskKind.UPGRADING, TaskKind.ROLLING_BACK} and target is not None:

@@ -15,11 +15,16 @@ from shardlift.server.web.views.markup import format_iso_seconds
 from shardlift.summary.wording import format_ms, format_timespan, text
 
 _STEPS_S = (1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 10_800, 21_600, 43_200, 86_400, 604_800)
-_TICKS_MAX, _PHONE_TICKS_MAX = 8, 3
-_NEAR, _NEAR_ON_PHONES, _EDGE = 0.06, 0.2, 0.02
+_TICKS_MAX = 8
+_PHONE_TICKS_MAX = 3
+_NEAR = 0.06
+_NEAR_ON_PHONES = 0.2
+_EDGE = 0.02
 _GAP_SHARE = 0.15  # drawn length of a long wait, as a fraction of the total working time
 _TICK_SPACING_MIN = 0.9  # minimum distance between the ticks around a gap, as a fraction of a step
-_MINUTE_S, _LONG_S, _DAY_S = 60, 21_600, 86_400
+_MINUTE_S = 60
+_LONG_S = 21_600
+_DAY_S = 86_400
 _POINTS_PER_LINE = 10  # short lines keep live updates small, because only changed lines are sent
 
 Points = Sequence[tuple[float, float]]
@@ -33,7 +38,8 @@ def round_up(value: float) -> float:
 
 def _find_gaps(begin: float, end: float, work: Points) -> tuple[Points, float]:
     """Return the waits that exceed the total working time, and the shortened length at which to draw them."""
-    waits, at = [], begin
+    waits = []
+    at = begin
     for first, last in (*sorted(work), (end, end)):
         if first > at:
             waits.append((at, first))
@@ -178,7 +184,8 @@ def build_latency_curve(
         last_s = -math.inf if value is None else at
     if not pieces:
         return None
-    before, current = mean(series.before or LoadCounters()), mean(now or LoadCounters())
+    before = mean(series.before or LoadCounters())
+    current = mean(now or LoadCounters())
     peak_at, peak = max((point for piece in pieces for point in piece), key=lambda point: point[1])
     top = round_up(1.4 * max(peak, before or 0))
     note = "" if before is None else text("{} before", format_ms(before))
