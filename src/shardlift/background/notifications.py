@@ -202,7 +202,7 @@ async def post_signed_request(settings: Settings, url: str, body: bytes, content
 
 
 def _read_signing_secret(file: str) -> bytes:
-    """Read the signing secret. Text in any encoding is converted to UTF-8; binary content is not converted."""
+    """Read the signing secret. Content that decodes as printable text is converted to UTF-8; other bytes are not."""
     content = read_file_or_stdin(file, "SHARDLIFT_NOTIFY_SECRET_FILE")
     try:
         text = decode_text(content)

@@ -35,7 +35,7 @@ _FAULTS = TypeAdapter(tuple[Fault, ...])
 
 @dataclass(slots=True, eq=False)
 class SimulatedCluster:
-    """A simulated cluster and its injected faults. Modify them only inside `world.changing()`."""
+    """A simulated cluster and its injected faults. Modify them only inside `world.lock_for_update()`."""
 
     cluster_id: str
     project_id: str

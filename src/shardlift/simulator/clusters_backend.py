@@ -112,7 +112,7 @@ class ClustersDriver(SimDriver):
                 world.start(one)
 
     async def discard_old_data(self, node: Node, *, key: str) -> None:
-        """Discard the node's old data and its records of the task, which makes no further calls for it."""
+        """Discard the node's old data and its records of the task, because this is the task's last call for it."""
         await super().discard_old_data(node, key=key)
         world = self._get_world(node)
         with world.lock_for_update():

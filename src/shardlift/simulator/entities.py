@@ -159,7 +159,7 @@ class SimNode:
 
 
 def make_handover_key(key: str) -> str:
-    """Return the key under which `hand_over` saves data that is newer than the data saved by `switch`."""
+    """Return the key under which `transfer_data` saves data that is newer than the data saved by `switch_image`."""
     return f"{key}.again"
 
 

@@ -111,7 +111,7 @@ def add_backup_status(
 
 
 def verify_repository(cluster: SimClusterState) -> str:
-    """Return why repository verification fails, or an empty string. A single-node cluster always passes."""
+    """Return why repository verification fails, or an empty string. A single node needs no shared storage."""
     if not cluster.may_verify:
         raise EngineError("the account lacks the privilege cluster:admin/repository/verify", status=_FORBIDDEN)
     others = [node.name for node in cluster.nodes.values() if node.up and node.name != cluster.elected]

@@ -54,8 +54,8 @@ class Database(ABC):
     def write(self, *, alone: bool = True, urgent: bool = False) -> AbstractAsyncContextManager[AsyncConnection]:
         """Open a write transaction.
 
-        With `alone`, no other such transaction runs concurrently, so the data it reads cannot change before it commits.
-        Otherwise, the caller must lock the rows that it relies on (`with_for_update`).
+        With `alone`, no other `alone` transaction runs concurrently, so the data it reads cannot change before it
+        commits. Otherwise, the caller must lock the rows that it relies on (`with_for_update`).
         """
 
     async def wait_for_change(self, seen: int | None, timeout_s: float) -> int:

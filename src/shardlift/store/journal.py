@@ -155,7 +155,7 @@ class Journal:
         await self._update_steps(_REOPEN_STEPS, task_id, of_nodes=list(names), last=last)
 
     async def record_node_revert(self, task_id: str, name: str) -> None:
-        """Record that a node was reverted. All of its sub-steps are reset, except the failed one, until a retry."""
+        """Record that a node was reverted, and reset its sub-steps. The failed one stays FAILED until a retry."""
         await self._update_steps(_RESET_NODE_STEPS, task_id, of_node=name)
 
     async def record_progress(self, task_id: str, name: str, order: int, progress: Mapping[str, object]) -> None:

@@ -404,7 +404,7 @@ def _require_not_retired(connection: psycopg.Connection[Any]) -> None:
 
 
 def migrate(url: str) -> None:
-    """Create or migrate the schema. A newer one is left as is, because each release supports the next one's.
+    """Create or migrate the schema. A newer schema is left as is: each release supports the next release's schema.
 
     Raises BusyError if another process is migrating, and StoreError if the database does not respond.
     """

@@ -154,7 +154,7 @@ def copy_database(path: Path, to: Path, *, alone: bool = False) -> None:
 def _acquire_exclusive_lock(connection: sqlite3.Connection, path: Path) -> None:
     """Lock out all other processes until this connection closes.
 
-    Raises BusyError if a server is running, because a server always has the database open.
+    Raises BusyError if another process has the database open, as a running server always does.
     """
     connection.execute("PRAGMA locking_mode=EXCLUSIVE")
     try:

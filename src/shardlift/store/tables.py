@@ -206,7 +206,7 @@ cluster = Table(
     Column("repository_verifications", Text),
     # Only processes in this site can reach the cluster's hosts.
     Column("site", String(64), nullable=False, server_default=""),
-    # A `model.Kept` as JSON, while a rollback is possible.
+    # A `model.RollbackData` as JSON, while a rollback is possible.
     Column("kept", Text),
     Column("lease_owner", String(128)),
     Column("lease_until", Float, nullable=False, server_default="0"),

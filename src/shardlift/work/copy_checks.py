@@ -32,7 +32,10 @@ async def find_copy_obstacles(indices: IndicesApi, bodies: Sequence[IndexBody]) 
 
 
 async def check_visibility(indices: IndicesApi, index: IndexBody) -> CopyObstacle | None:
-    """Return an obstacle if the account cannot read any of the index. Roles do not show that an index is protected."""
+    """Return an obstacle if none of the index's documents are visible to the account.
+
+    This queries the index, because role definitions do not show that an index is protected.
+    """
     visible = await indices.count(index.name)
     stored = await indices.count_stored_documents(index.name, index.primaries)
     if stored and not visible:  # a client may have just added the first document

@@ -68,7 +68,10 @@ async def _list_existing_snapshots(ctx: JobContext, job: Job) -> list[str]:
 
 
 def _check_maintenance_window(ctx: JobContext, job: Job) -> Wait | None:
-    """Return a wait status if the maintenance window is closed, because a snapshot taken now would be outdated."""
+    """Return a wait status if the maintenance window is closed, or None if it is open.
+
+    A snapshot taken now would be outdated by the time the window opens.
+    """
     now = ctx.get_time_after(0)
     opens = get_next_window_start(job.request.policy.windows, now)
     if opens <= now:

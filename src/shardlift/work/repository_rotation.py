@@ -33,7 +33,7 @@ class Rotation:
 
 
 async def rotate_repositories(engine: Engine, journal: RecoveryJournal) -> tuple[Rotation, ...]:
-    """Move each repository affected by a rollback to an empty location. Safe to repeat.
+    """Point each repository affected by a rollback at an empty location. Safe to repeat.
 
     If one cannot be rotated, RefusedError is raised after the others are done.
     """

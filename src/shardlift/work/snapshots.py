@@ -202,7 +202,7 @@ class SnapshotService:
 
     @needs_permission(Permission.ROLL_BACK)
     async def rotate(self, cluster: Cluster) -> tuple[Rotation, ...]:
-        """Move each repository affected by a rollback to an empty location. Raises BusyError and RefusedError."""
+        """Point each repository affected by a rollback at an empty location. Raises BusyError and RefusedError."""
         set_audit_action("snapshot.rotate", project_id=cluster.project_id, cluster_id=cluster.id)
         async with self._lock_cluster(cluster) as (engine, lease):
             journal = self._create_journal(lease)
@@ -524,7 +524,7 @@ class SnapshotService:
 async def lock_cluster(
     store: Store, backend: ClusterBackend, held: LeaseAcquirer, cluster: Cluster
 ) -> AsyncIterator[tuple[Engine, Lease]]:
-    """Acquire the cluster lease, and yield an engine client with it. Raises BusyError if the cluster is in use."""
+    """Acquire the cluster lease, and yield (engine client, lease). Raises BusyError if the cluster is in use."""
     require_not_busy(cluster)
     async with held(cluster.id) as lease:
         require_not_busy(await store.load_cluster(cluster.id))  # a task may have started while we waited for the lease

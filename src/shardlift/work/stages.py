@@ -1,4 +1,4 @@
-"""The job stages that start the hops of an upgrade path. See `path_snapshots` and `old_indices.py` for the others."""
+"""The job stages that start an upgrade path's hops. See `path_snapshots.py` and `old_indices.py` for the others."""
 
 from __future__ import annotations
 

@@ -18,7 +18,7 @@ _HOST = re.compile(r"\w[\w.-]{0,254}|[\da-fA-F]{0,4}(:[\da-fA-F.]{0,15}){2,7}")
 class DiscoveredCluster:
     """The information collected about a cluster before it is adopted.
 
-    `urls`, `folders` and `kinds` are keyed by node name. For `silent` and `reached`, see `Adopted`.
+    `urls`, `folders` and `kinds` are keyed by node name. For `silent` and `reached`, see `AdoptionResult`.
     """
 
     access: Access

@@ -17,7 +17,7 @@ from shardlift.text.formatting import format_names
 
 
 def get_interrupted_nodes(task: Task | None) -> tuple[str, ...]:
-    """Return the nodes that a task was working on when it failed.
+    """Return the nodes that a task was working on when it failed or was aborted.
 
     Their installation may be incomplete, so they must not simply be started.
     """

@@ -118,7 +118,8 @@ class Comparisons:
     async def _find_identical_job(self, cluster: Cluster, comparison: Comparison, on: str) -> Job | None:
         """Return the running comparison job if it matches the request.
 
-        A different comparison is aborted if no process is working on it. Any other active job raises BusyError.
+        A different comparison is aborted if its reservation has expired and no process holds the cluster lease. Any
+        other active job raises BusyError.
         """
         jobs = JobStore(self._store.database)
         now = self._clock.now()

@@ -82,7 +82,10 @@ class RollbackService:
         deadline_s = self._clock.elapsed_s() + _CHECKS_TIMEOUT_S if rehearse else None
 
         async def start_under_lease() -> Task:
-            """Hold the lease so that no other request finalizes or cleans up the hosts during the long rehearsal."""
+            """Start the rollback while holding the cluster lease.
+
+            The rehearsal takes minutes, and no other request may finalize or clean up the hosts in that time.
+            """
             async with self._held(cluster.id):
                 return await self._start_rollback(driver, *await self._require_rollback_data(task), deadline_s)
 

@@ -30,7 +30,7 @@ async def estimate_node_duration_s(store: Store, cluster: Cluster) -> float | No
 def _has_waited_for_operator(task: Task) -> bool:
     """Return whether most of the task's nodes waited for an operator.
 
-    After a failed full-cluster restart, all of them wait until the retry.
+    This is the case with manual host steps, and when a failed full-cluster restart had to be retried.
     """
     return task.policy.by_hand or (task.plan.downtime and task.execute_times > 1)
 
