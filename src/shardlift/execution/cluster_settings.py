@@ -167,8 +167,8 @@ async def _update_forced_zones(undo_log: UndoLog, engine: Engine, forced: Forced
     data = [node.attributes for node in await engine.fetch_nodes() if node.is_data_node]
     here = {attributes[forced.attribute] for attributes in data if forced.attribute in attributes}
     after = forced.get_final_zones(previous, here)
-    # Leave the list alone if another client removed it, or changed it since the last safety check. `restore` reports
-    # that.
+    # Leave the list alone if another client removed it, or changed it since the last safety check.
+    # `UndoLog.revert_changes` reports that.
     theirs = not previous or (entry is not None and current not in (entry.ours, entry.before, ",".join(after)))
     if theirs or (entry is None and after == previous):
         return ()

@@ -17,7 +17,7 @@ T = TypeVar("T")
 async def run_supervised(work: Coroutine[Any, Any, T], tick: Callable[[], Awaitable[None]]) -> T:
     """Run `work` while calling `tick` every second.
 
-    If `tick` raises, the work is canceled and can clean up. A StoreError is the exception: the next tick tries again.
+    If `tick` raises, the work is canceled and can clean up. A StoreError does not cancel it: the next tick tries again.
     """
     working = asyncio.create_task(work)
     try:

@@ -94,7 +94,7 @@ class TaskFinisher:
         return await self._record_final_status(TaskStatus.FAILED, message, *notes)
 
     async def abort(self, active_nodes: Sequence[str]) -> TaskStatus:
-        """Clean up and end an aborted task. The given nodes had started their sub-steps, but are still unchanged."""
+        """Clean up and end an aborted task. `active_nodes` have started their sub-steps, but are still unchanged."""
         await self._procedure.abort()
         notes = *await self.remove_spare_nodes(), *await self._restore_cluster(timeout_s=0)
         for name in active_nodes:

@@ -426,8 +426,8 @@ class Provisioner(Driver):
         """Move the data directory of `source` to `target`, leaving `source` with an empty one.
 
         Uses a single rename, once per key, and returns False if an earlier call already did it. Raises DriverError if
-        either node is running, or if `switch` with `fresh_data` has not emptied `target`. If `target` has been started
-        since then, its new data also stays on the host until `discard_old_data`.
+        either node is running, or if `switch_image` with `fresh_data` has not emptied `target`. If `target` has been
+        started since then, its new data also stays on the host until `discard_old_data`.
         """
 
     @abstractmethod
@@ -473,7 +473,7 @@ class RollbackDriver(Driver):
     async def save_rollback_release(self, node: Node, *, key: str) -> None:
         """Save the running package or engine, the plugins, the configuration and the keystore. The node may be running.
 
-        Called only before `switch` for this key. Each call replaces what an earlier one saved.
+        Called only before `switch_image` for this key. Each call replaces what an earlier one saved.
         """
 
     @abstractmethod

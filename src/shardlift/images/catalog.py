@@ -176,8 +176,9 @@ class ImageCatalog:
         return image
 
     def _merge_with_builtin(self, image: Image) -> Image:
-        """If a built-in image has the same digest, return it with this image's source, so that it can be pulled
-        offline.
+        """Return the built-in image with the same digest, or `image` if there is none.
+
+        The built-in image takes over the source of `image`, so that it can be pulled offline.
         """
         twin = next((shipped for shipped in self._shipped if shipped.sha256 == image.sha256), None)
         if twin is None:

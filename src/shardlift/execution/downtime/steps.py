@@ -134,7 +134,10 @@ class FullRestartSteps:
         )
 
     async def _record_rollback_data(self, ctx: StepContext) -> None:
-        """Once all nodes have saved their data, verify that it is consistent and record its time and size."""
+        """Record the time and size of the rollback data, once all nodes have saved theirs.
+
+        The data must be from one point in time. Raises StepFailedError if another node has opened its shards since.
+        """
         downtime = self._downtime
         stop = SubStep.NODE_SHUTDOWN
         sizes = {

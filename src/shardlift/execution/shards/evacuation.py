@@ -59,7 +59,7 @@ class _Progress:
 
 
 async def evacuate_node(ctx: StepContext) -> StepResult:
-    """Relocate shard copies off the node as planned: none, only the unreplicated ones, or all."""
+    """Relocate shard copies off the node as planned: none, only the last started copies, or all."""
     await ctx.undo_log.reapply_settings()
     if ctx.plan.repair:
         return StepResult("Not needed: the node is not in the cluster, and other nodes hold its shards.")

@@ -33,7 +33,7 @@ _TRIES_MAX = 3
 class _EvacuationState:
     """Evacuation state carried between polls. If it is lost in a crash, the moves are planned again.
 
-    `everything`: move all copies, not only the unreplicated ones.
+    `everything`: move all copies, not only those without a started copy on a node that stays up.
     `planned`: moves that have not started, with their sizes in bytes.
     `begun`: the sizes in bytes of the copies that the engine has started to move.
     `plan_at_s`: the earliest time to plan again.

@@ -328,9 +328,9 @@ class HostAgent(MoveAgent):
         self._selected.command = ()  # the last task on a host removes the agent that we uploaded
 
     async def _run(self, words: Sequence[str], stdin: bytes, timeout_s: float) -> CompletedCommand:
-        """Run an agent subcommand. If the agent does not respond, select it again and retry once.
+        """Run an agent subcommand, selecting the agent again and retrying once if it could not be run.
 
-        A reboot removes an uploaded agent.
+        This is necessary because a reboot removes an uploaded agent.
         """
         selected = self._selected
         known = bool(self._selected.command)
@@ -394,7 +394,10 @@ class HostAgent(MoveAgent):
 
 
 def _is_agent_error(result: CompletedCommand) -> bool:
-    """Return whether the error came from the agent, not from sudo, whose "command not found" also has its name."""
+    """Return whether the agent itself reported the failure.
+
+    Searching for the agent's name is not enough, because sudo's "command not found" message also contains it.
+    """
     return any(line.startswith(CAUSE_PREFIX) for line in result.stderr.splitlines())
 
 

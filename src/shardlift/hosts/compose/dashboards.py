@@ -67,7 +67,10 @@ async def stop_dashboards(services: Services, names: Sequence[str]) -> None:
 
 
 async def start_dashboards(services: Services, timeout_s: float) -> None:
-    """Restart the stopped dashboard services one at a time, because the first one migrates the saved objects."""
+    """Start the Kibana or Dashboards services that Shardlift stopped.
+
+    Each waits until the previous one is ready, because the first one migrates the saved objects.
+    """
     for service in sorted((await services.state.read()).stopped):
         await resume_dashboards(services, service)
         await _wait_until_ready(services, service, timeout_s)

@@ -19,7 +19,10 @@ _RUN = ("docker", "run", "--rm", "--network=none", "--no-healthcheck", "--entryp
 
 @dataclass(frozen=True, slots=True)
 class ImageContents:
-    """The release, plugins and modules in an image. `release` is like "opensearch:3.5.0", or empty with no engine."""
+    """The release, plugins and modules in an image.
+
+    `release`: for example `opensearch:3.5.0`, or empty if the image contains no engine.
+    """
 
     release: str
     plugins: tuple[str, ...]

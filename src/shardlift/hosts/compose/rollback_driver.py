@@ -106,7 +106,10 @@ class ComposeRollbackDriver(ComposeDriver, RollbackDriver):
         ) == "yes"
 
     async def restore_rollback_data(self, node: Node, *, key: str, attempt: str) -> None:
-        """Restore the node's rollback data, then switch the Compose files back to the old image."""
+        """Restore the node's rollback data, then switch the Compose files back to the old image.
+
+        The files must refer to the new image until the data is fully restored.
+        """
         services = self._services
         spec = self._get_compose_node(node)
         state = await services.state.read()

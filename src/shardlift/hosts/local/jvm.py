@@ -66,7 +66,7 @@ def parse_feature_release(version: str) -> int | None:
 
 
 def probe_jvm(home: Path, source: str) -> Jvm | None:
-    """Return the JVM in a directory, or None. Reads its "release" file, or runs it if there is none."""
+    """Return the JVM in a directory, or None. Reads its `release` file, and falls back to running `java`."""
     java = home / "bin" / "java"
     if not java.is_file() or not os.access(java, os.X_OK):
         return None
