@@ -49,7 +49,7 @@ ISM_MANAGED = Call("GET", "/_plugins/_ism/explain", {"size": str(_SEARCH_SIZE_MA
 class RestObjects:
     """REST implementation of `engine.protocol.ObjectsApi`.
 
-    The callback passed to the constructor reports whether requests may include closed indices.
+    The `closed_count` callback reports whether requests may include closed indices.
     """
 
     def __init__(self, ask: Requester, closed_count: Callable[[], Awaitable[bool]]) -> None:

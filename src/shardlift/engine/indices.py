@@ -22,7 +22,7 @@ _FIRST_BLOCK_API = Version(7, 9, 0)  # `_block/write`, which waits for writes; O
 _WRITES_TIMEOUT_S = 30.0  # matches the engine's own timeout for in-flight writes
 _POLL_INTERVAL_S = 0.2
 _SAMPLE_SIZE = 10
-_REBUILT_PATTERN = "rebuilt-*,.rebuilt-*"  # matches the names from `planning.reindexing.new_name`
+_REBUILT_PATTERN = "rebuilt-*,.rebuilt-*"  # matches the names from `make_rebuilt_index_name`
 
 
 class RestIndices:

@@ -67,7 +67,7 @@ MAY_DELETE = Call("DELETE", f"/_snapshot/{quote(_PROBE_NAME)}", answers=_NON_RET
 class RestRestores:
     """REST implementation of `engine.protocol.RestoresApi`.
 
-    The callback passed to the constructor reports whether requests may include closed indices.
+    The `closed_count` callback reports whether requests may include closed indices.
     """
 
     def __init__(self, ask: Requester, closed_count: Callable[[], Awaitable[bool]]) -> None:

@@ -385,7 +385,10 @@ def build_list_snapshots_call(repository: str) -> Call:
 
 
 def build_snapshot_details_call(repository: str, names: Sequence[str], *, all_of_them: bool = False) -> Call:
-    """Build a request for snapshot details. Unreadable snapshots are skipped, or fail it if `all_of_them` is set."""
+    """Build a request for snapshot details.
+
+    The engine skips unreadable snapshots. With `all_of_them`, the request fails instead.
+    """
     params = {"ignore_unavailable": str(not all_of_them).lower(), "filter_path": join_fields("snapshots.", _DETAILS)}
     return Call(
         "GET",

@@ -60,7 +60,7 @@ class Window:
     def parse(cls, text: str) -> Window:
         """Parse a window such as `mon-fri 01:00-05:00 Europe/Berlin`.
 
-        The time zone defaults to UTC. Raises WrongValueError.
+        The time zone defaults to UTC. Raises InvalidValueError.
         """
         first, *others = cls.parse_all(text)
         if others:
@@ -69,7 +69,7 @@ class Window:
 
     @classmethod
     def parse_all(cls, text: str) -> tuple[Window, ...]:
-        """Parse text that may span several windows, such as `fri 22:00 - mon 06:00`. Raises WrongValueError."""
+        """Parse text that may span several windows, such as `fri 22:00 - mon 06:00`. Raises InvalidValueError."""
         return tuple(cls(one.days, one.begin_min, one.end_min, one.zone or "UTC") for one in parse_weekly_hours(text))
 
     def __str__(self) -> str:

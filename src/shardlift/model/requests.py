@@ -23,7 +23,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Credentials:
-    """The credentials of a project. `sk` and `token` are secrets that may only be stored in credentials.toml."""
+    """The access key of a project. `sk` and `token` are secrets that may only be stored in credentials.toml."""
 
     url: str
     project_id: str

@@ -10,7 +10,7 @@ _FIRST = 8
 
 
 def is_built_in_plugin(plugin: str, image: Image) -> bool:
-    """Return whether the plugin is built into this release. The host agent makes the same check in `is_part`."""
+    """Return whether the plugin is built into this release. The host agent makes the same check in `is_built_in`."""
     return (
         image.engine is EngineKind.ELASTICSEARCH and image.version.major >= _FIRST and plugin in _SINCE_ELASTICSEARCH_8
     )

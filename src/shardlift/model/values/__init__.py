@@ -38,7 +38,7 @@ def strip_input(value: object) -> str:
 def require_short_input(value: object) -> str:
     """Strip a short value, such as a number or a window, like `strip_input`.
 
-    Raises WrongValueError if it is too long.
+    Raises InvalidValueError if it is too long.
     """
     text = strip_input(value)
     if len(text) > _SHORT_MAX:

@@ -23,7 +23,7 @@ _HOST = re.compile(r"[\w.:%-]+")
 
 
 def parse_cluster_urls(value: object) -> tuple[str, ...]:
-    """Parse URLs from a list, or a string separated by commas, semicolons or spaces. Raises WrongValueError."""
+    """Parse URLs from a list, or a string separated by commas, semicolons or spaces. Raises InvalidValueError."""
     return tuple(
         dict.fromkeys(
             parse_cluster_url(word) for part in parse_comma_list(value) for word in _SEPARATOR.split(part) if word
@@ -34,7 +34,7 @@ def parse_cluster_urls(value: object) -> tuple[str, ...]:
 def parse_cluster_url(text: str) -> str:
     """Return the base URL of a REST API, removing any endpoint such as `/_cluster/health?pretty`.
 
-    A proxy's path prefix is kept. Raises WrongValueError.
+    A proxy's path prefix is kept. Raises InvalidValueError.
     """
     parts = urlsplit(parse_http_url(text))
     return f"{parts.scheme}://{parts.netloc}{_API_ENDPOINT.split(parts.path)[0].rstrip('/')}"
@@ -43,7 +43,7 @@ def parse_cluster_url(text: str) -> str:
 def parse_http_url(text: str) -> str:
     """Validate an HTTP URL, lowercase its scheme and remove trailing slashes.
 
-    Raises WrongValueError, whose message omits the URL if it contains credentials.
+    Raises InvalidValueError, whose message omits the URL if it contains credentials.
     """
     url = strip_input(text)
     shown, example = ("this URL", "https://node-1:9200") if "@" in url else (repr(url), f"https://{url}")
@@ -93,7 +93,7 @@ def parse_socket_address(text: str) -> str:
 def parse_fingerprint(text: str) -> str:
     """Return a SHA-256 fingerprint as 64 hex digits, from any form that openssl, browsers and engines print.
 
-    Raises WrongValueError.
+    Raises InvalidValueError.
     """
     digits = re.sub(r"[\s:-]", "", strip_input(_PREFIX.sub("", require_short_input(text), count=1))).lower()
     if re.fullmatch(f"[0-9a-f]{{{_SHA256}}}", digits):

@@ -31,7 +31,7 @@ _EXCEPT = re.compile(r"\b(?:except|but not)\b")
 
 
 def parse_days(text: str) -> frozenset[int]:
-    """Parse days such as `Fri, Sat`, `fri-mon` or `weekdays`. Empty text means every day. Raises WrongValueError."""
+    """Parse days such as `Fri, Sat`, `fri-mon` or `weekdays`. Empty text means every day. Raises InvalidValueError."""
     included, *excluded = _EXCEPT.split(_WEEKDAYS.sub("weekdays", normalize_ranges(text).lower()), maxsplit=1)
     found = _parse_day_list(included).difference(*map(_parse_day_list, excluded))
     if not found:

@@ -22,7 +22,7 @@ def normalize_gate_name(typed: str) -> str:
 
 
 def parse_gate_pairs(text: str) -> list[tuple[str, str]]:
-    """Split text into (gate name, value) pairs, allowing decimal commas as in `85,5`. Raises WrongValueError."""
+    """Split text into (gate name, value) pairs, allowing decimal commas as in `85,5`. Raises InvalidValueError."""
     before, *parts = _NAMED.split(" ".join(require_short_input(text).split()))
     if before or not parts:
         raise InvalidValueError(f"{require_short_input(text)!r} is not NAME=VALUE", "write it as search_latency_ms=200")
@@ -32,7 +32,7 @@ def parse_gate_pairs(text: str) -> list[tuple[str, str]]:
 
 
 def parse_gate_limit(name: str, value: object) -> float:
-    """Parse a gate's limit in the unit given by the suffix of its name. Raises WrongValueError."""
+    """Parse a gate's limit in the unit given by the suffix of its name. Raises InvalidValueError."""
     if name.endswith("_percent"):
         return parse_percent(value)
     return parse_duration(value, name.rpartition("_")[2]) if name.endswith(("_ms", "_s")) else parse_number(value)

@@ -57,7 +57,7 @@ _SECONDS = {
 def parse_number(value: object) -> float:
     """Parse a number such as `50,5`, `10 000` or `1,000,000`.
 
-    Raises WrongValueError if it is invalid or ambiguous, like `1,500`.
+    Raises InvalidValueError if it is invalid or ambiguous, like `1,500`.
     """
     text = " ".join(require_short_input(value).split())
     if _AMBIGUOUS_COMMA.fullmatch(text):
@@ -81,7 +81,7 @@ def parse_number(value: object) -> float:
 def parse_percent(value: object) -> float:
     """Parse a percentage such as `85`, `85%` or `85 percent`.
 
-    Raises WrongValueError if it is invalid or ambiguous, like `0.85` without a percent sign.
+    Raises InvalidValueError if it is invalid or ambiguous, like `0.85` without a percent sign.
     """
     text = require_short_input(value).lower()
     digits = _PERCENT.sub("", text, count=1)
@@ -98,7 +98,7 @@ def parse_percent(value: object) -> float:
 
 
 def parse_rate(value: object) -> float:
-    """Convert a rate such as `5`, `5/s`, `30r/m` or `30 per minute` to events per second. Raises WrongValueError."""
+    """Convert a rate such as `5`, `5/s`, `30r/m` or `30 per minute` to events per second. Raises InvalidValueError."""
     found = _RATE.fullmatch(_normalize_text(value))
     return parse_number(found[1]) / _SECONDS[found[2]] if found and found[2] in _SECONDS else parse_number(value)
 
@@ -106,7 +106,7 @@ def parse_rate(value: object) -> float:
 def parse_size(value: object, unit: str = "b") -> int:
     """Parse a size and convert it to `unit`, rounding down.
 
-    A bare number is already in `unit`. All units are powers of 1024. Raises WrongValueError.
+    A bare number is already in `unit`. All units are powers of 1024. Raises InvalidValueError.
     """
     found = _sum_quantities(_normalize_text(value), _BYTES, unit)
     if found is None:
@@ -115,7 +115,7 @@ def parse_size(value: object, unit: str = "b") -> int:
 
 
 def parse_duration(value: object, unit: str = "s") -> float:
-    """Parse a duration and convert it to `unit`, which also applies to a bare number. Raises WrongValueError."""
+    """Parse a duration and convert it to `unit`, which also applies to a bare number. Raises InvalidValueError."""
     text = _normalize_text(value)
     if (iso := _ISO.fullmatch(text)) and any(iso.groups()):
         counts = zip(iso.groups(), _ISO_UNITS, strict=True)
@@ -140,7 +140,7 @@ def parse_retention_period(value: object, unit: str = "s") -> float:
 
 
 def parse_retention_days(value: object) -> int:
-    """Parse a retention period in whole days. Months and years are rounded up. Raises WrongValueError."""
+    """Parse a retention period in whole days. Months and years are rounded up. Raises InvalidValueError."""
     days = parse_duration(value, "d")
     if days != int(days):  # accept `1440M` as one day, because 120 years is implausible
         days = parse_retention_period(value, "d")

@@ -32,7 +32,7 @@ class RenamePattern:
 
     @classmethod
     def from_template(cls, text: str) -> RenamePattern:
-        """Parse a template such as `restored-*`, where `*` is the original name. Raises WrongValueError."""
+        """Parse a template such as `restored-*`, where `*` is the original name. Raises InvalidValueError."""
         if not text:
             return cls()
         if len(text) > _LENGTH_MAX or not _is_valid_literal(text.replace("*", "")):
@@ -45,7 +45,7 @@ class RenamePattern:
     def from_java_regex(cls, pattern: str, replacement: str) -> RenamePattern:
         """Parse a pattern such as `logs-(.+)` and a replacement such as `old-$1`.
 
-        Dots outside the group are literal. Raises WrongValueError.
+        Dots outside the group are literal. Raises InvalidValueError.
         """
         if not pattern and not replacement:
             return cls()

@@ -75,7 +75,7 @@ class _TimeOfDay:
 
 
 def parse_weekly_hours(text: str) -> tuple[WeeklyHours, ...]:
-    """Parse days (every day by default), times and a time zone into weekly ranges. Raises WrongValueError.
+    """Parse days (every day by default), times and a time zone into weekly ranges. Raises InvalidValueError.
 
     The result has several ranges if they are separated by semicolons, or if a range is longer than a day.
     """

@@ -37,7 +37,7 @@ _ABBREVIATIONS = {
 
 
 def parse_time_zone(name: str) -> tzinfo:
-    """Parse a time zone from a name, city or UTC offset. Raises WrongValueError."""
+    """Parse a time zone from a name, city or UTC offset. Raises InvalidValueError."""
     word = re.sub(r"(?:(?<!\s)\s+)?([+/-])\s*", r"\1", require_short_input(name)).replace(" ", "_")
     offset = _OFFSET.fullmatch(word)
     if word and offset is not None:

@@ -59,7 +59,10 @@ def _suggest_mounted_index_remedy(rule_input: RuleInput, name: str) -> str:
 
 
 def _suggest_in_place_strategy(rule_input: RuleInput) -> str:
-    """Suggest the `in_place` strategy, unless the plan moves only last copies, which that strategy rejects."""
+    """Suggest the `in_place` strategy, unless the plan relocates only unreplicated shards.
+
+    It would not help in that case, because `in_place` refuses to stop a node that holds such shards.
+    """
     return "" if rule_input.should_move_last_copies else rule_input.suggest_strategy(Strategy.IN_PLACE)
 
 

@@ -197,7 +197,7 @@ CAPACITY_DECIDERS: tuple[Decider, ...] = (shards_limit, disk_threshold)
 
 
 def is_eligible_node(state: AllocationState, constraints: Constraints, node: AllocationNode) -> bool:
-    """Return whether the node's roles and attributes satisfy the index constraints."""
+    """Return whether roles, filters and tiers ever allow indices with these constraints on the node."""
     return all(decide(state, constraints, node) is None for decide in NODE_DECIDERS)
 
 

@@ -85,7 +85,7 @@ def _spread_across_zones(state: AllocationState, selector: NodeSelector) -> Iter
 
 
 def _balance_copy_counts(state: AllocationState, selector: NodeSelector) -> Iterator[_Transfer]:
-    """Move copies from the fullest node to the emptiest, as long as the deciders allow it."""
+    """Move copies from the node with the most copies to the one with the fewest, as long as the deciders allow it."""
     light = [node for node in state.places.values() if node.present and node.holds_data]
     counts = {node: len(node.copies) for node in light}
     for _ in range(_MOVES_MAX):

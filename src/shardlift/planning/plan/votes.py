@@ -56,7 +56,7 @@ def count_stoppable_masters(rule_input: RuleInput, masters: Collection[str]) -> 
 
 
 def find_relocating_masters(rule_input: RuleInput) -> frozenset[str]:
-    """Return the names of the dedicated masters that will change zones, and so temporarily lose their vote.
+    """Return the names of the dedicated masters that will change zones. Each is unable to vote while it moves.
 
     Missing nodes are excluded, because the task repairs them before any other node stops.
     """

@@ -27,7 +27,7 @@ Key = tuple[ObjectKind, str]
 class Dependency:
     """A reference to a stored object.
 
-    `user` is the index, data stream or object that refers to it. If `optional` is set, the user also works without it.
+    `user` is the index, data stream or object that refers to it. `optional` means that `user` also works without it.
     """
 
     kind: ObjectKind

@@ -67,7 +67,7 @@ class RestorePlan:
     `bytes`: the size of their primaries, or None if unknown.
     `left_out`: system indices and data streams that match the patterns but are skipped.
     `replaced`: existing indices that are closed and overwritten, which frees `replaced_bytes`.
-    `detached`: for each restored index, the existing data stream that it no longer belongs to.
+    `detached`: the restored indices that no longer belong to their existing data stream, each with that stream.
     """
 
     names: tuple[str, ...]

@@ -218,8 +218,8 @@ def master_quorum(rule_input: RuleInput) -> Iterator[Finding]:
 def _find_quorum_problem(rule_input: RuleInput, masters: frozenset[str]) -> str | None:
     """Return why the remaining nodes could not elect a master, or None if they could.
 
-    For a single node this checks the current state, and for a plan it checks every stop. Repairing a missing node costs
-    no vote, and a plan repairs such nodes first.
+    If `rule_input.node` is set, this checks its batch against the current state. Otherwise it checks the planned stops.
+    Repairing a missing node costs no vote, and a plan repairs such nodes first.
     """
     seen = rule_input.seen
     if rule_input.is_repair:

@@ -46,7 +46,7 @@ def indices_backed_up(rule_input: RuleInput) -> Iterator[Finding]:
 def check_snapshot_coverage(rule_input: RuleInput, alternative: str) -> Iterator[Finding]:
     """Yield findings about anything that prevents restoring every index from a snapshot.
 
-    The second argument is an alternative remedy to offer, or an empty string.
+    `alternative` is another remedy to offer, or an empty string.
     """
     seen = rule_input.seen
     if seen.snapshotted is None:

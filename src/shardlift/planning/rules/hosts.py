@@ -145,7 +145,7 @@ def _advise_downgrade(rule_input: RuleInput) -> str:
 
 
 def _check_mixed_versions(rule_input: RuleInput, running: set[Version]) -> Iterator[Finding]:
-    """Block an upgrade that adds a third version. Elastic supports at most two in a cluster, even briefly."""
+    """Block an upgrade that adds a third version to the cluster. Elastic does not support that, even briefly."""
     image = rule_input.image
     if len(running) > 1 and image.engine is EngineKind.ELASTICSEARCH and image.version not in running:
         newest = f"elasticsearch:{max(running)}"

@@ -165,7 +165,7 @@ def check_node(rule_input: RuleInput) -> tuple[Finding, ...]:
 def check_batches(rule_input: RuleInput, batches: Iterable[Iterable[Node]]) -> tuple[Finding, ...]:
     """Return all findings about a sequence of batches, where the nodes of each batch stop together.
 
-    Nodes of `rule_input.to_stop` that are in no batch are assumed to come last.
+    Nodes of `rule_input.nodes_to_stop` that are in no batch are assumed to come last.
     """
     return _run_rules(BATCH_RULES, replace(rule_input, node=None, batches=tuple(tuple(batch) for batch in batches)))
 

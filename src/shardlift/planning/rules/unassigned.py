@@ -35,8 +35,8 @@ def find_unexpected_unassigned(seen: Observation) -> tuple[ShardCopy, ...]:
 def _is_waiting_for_upgrade(state: AllocationState, group: ReplicationGroup) -> bool:
     """Return whether a replica is unassigned because all suitable nodes run an older version.
 
-    An upgraded node in the wrong zone or tier is not suitable. One that is merely full is, because an operator can fix
-    that.
+    An upgraded node in the wrong zone or tier is not suitable. A node that only lacks capacity still counts as
+    suitable, because an operator can fix that.
     """
     replica = next((copy for copy in group.copies if copy.place is None and copy is not group.primary), None)
     if replica is None:
