@@ -99,7 +99,7 @@ class SessionUser:
     def can_revoke_all_links(self) -> bool:
         """Whether the user can list and revoke links shared by other users.
 
-        Never true for a user who signed in with a key, who can only revoke the other users' keys.
+        Always false after signing in with an access key. Such an administrator can only revoke the other user's key.
         """
         return self.role >= Role.ADMINISTRATOR and not self.key
 

@@ -121,7 +121,10 @@ def _process_choice(process: Callable[..., object], choices: Sequence[str], cont
 
 
 def _normalize_token(word: str) -> str:
-    """Normalize a token's case and underscores. Duplicates `model.values.spelled` to keep `--help` fast."""
+    """Normalize a token's case and underscores.
+
+    Duplicates `model.values.normalize_keyword`, so that `--help` does not have to import that module.
+    """
     return word.lower().replace("_", "-")
 
 

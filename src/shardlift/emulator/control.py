@@ -51,7 +51,7 @@ async def list_requests(
     caller: CallerDep,
     call: Annotated[str | None, Query(description="Only this operation, such as `upgrade_core`")] = None,
 ) -> RequestList:
-    """Includes request bodies and response statuses."""
+    """List the recorded CSS API requests, with their bodies and response statuses."""
     journal = (await _get_emulation(request, caller)).journal
     validate_operation_name(call, (*CALLS, TOKEN_OPERATION))
     entries = [entry for entry in journal.requests if call in {None, entry.call}]
@@ -61,7 +61,7 @@ async def list_requests(
 @router.delete("/requests", summary="Clear recorded requests")
 @authorize_as(Permission.ADD_FAULTS)
 async def clear_requests(request: Request, caller: CallerDep) -> dict[str, str]:
-    """Clusters, tasks and faults are kept."""
+    """Clear the recorded requests. Clusters, tasks and faults are kept."""
     (await _get_emulation(request, caller)).journal.clear()
     return {}
 
@@ -69,6 +69,9 @@ async def clear_requests(request: Request, caller: CallerDep) -> dict[str, str]:
 @router.post("/reset", summary="Reset the emulator")
 @authorize_as(Permission.ADD_FAULTS)
 async def reset(request: Request, caller: CallerDep) -> dict[str, str]:
-    """Resets clusters, tasks, faults, images, keys and the journal. The URL, IDs and secrets are kept."""
+    """Reset the emulator's clusters, tasks, faults, images, keys and request journal.
+
+    The URL, IDs and secrets are kept.
+    """
     await (await _get_emulation(request, caller)).reset()
     return {}

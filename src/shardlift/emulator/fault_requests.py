@@ -52,7 +52,7 @@ def _validate_body_size(body: object) -> object:
 
 
 class FaultRequest(BaseModel):
-    """A fault to add. Which fields count depends on `kind`."""
+    """A fault to add. Which fields apply depends on `kind`."""
 
     model_config = ConfigDict(extra="forbid")
 

@@ -25,7 +25,7 @@ router = APIRouter(prefix="/api/v1/faults", tags=["native"])
 
 
 class FaultBody(FaultRequest):
-    """A fault to add to a simulated cluster. Which fields count depends on `kind`."""
+    """A fault to add to a simulated cluster. Which fields apply depends on `kind`."""
 
     cluster: str = Field(pattern=r"^[A-Za-z0-9._:-]{1,128}$", description="ID or name of a simulated cluster")
 
@@ -65,7 +65,7 @@ ClusterName = Annotated[str, Query(description="ID or name of a simulated cluste
 )
 @authorize_as(FaultService.add)
 async def add_fault(caller: CallerDep) -> FaultDocument:
-    """The fault takes effect immediately. Real clusters cannot have faults."""
+    """Inject a fault into a simulated cluster. The fault takes effect immediately. Real clusters cannot have faults."""
     body = parse_native_body(FaultBody, caller.body)
     found = await resolve_caller_cluster(body.cluster, caller)
     return serialize_fault(await FaultService(caller.service).add(found.cluster.id, body, caller.scope))
@@ -74,7 +74,7 @@ async def add_fault(caller: CallerDep) -> FaultDocument:
 @router.get("", summary="List the faults of a simulated cluster")
 @authorize_as(Permission.READ)
 async def list_faults(caller: CallerDep, cluster: ClusterName) -> FaultList:
-    """All active faults, oldest first."""
+    """List a simulated cluster's active faults, oldest first."""
     found = await resolve_caller_cluster(cluster, caller)
     return serialize_faults(await FaultService(caller.service).list_active(found.cluster.id, caller.scope))
 
@@ -82,7 +82,7 @@ async def list_faults(caller: CallerDep, cluster: ClusterName) -> FaultList:
 @router.delete("", summary="Clear all faults of a simulated cluster")
 @authorize_as(FaultService.clear)
 async def clear_faults(caller: CallerDep, cluster: ClusterName) -> FaultList:
-    """Repairs their effects, and returns the cleared faults."""
+    """Clear all faults of a simulated cluster, undo their effects, and return the cleared faults."""
     found = await resolve_caller_cluster(cluster, caller)
     return serialize_faults(await FaultService(caller.service).clear(found.cluster.id, None, caller.scope))
 
@@ -92,7 +92,7 @@ async def clear_faults(caller: CallerDep, cluster: ClusterName) -> FaultList:
 async def clear_fault(
     caller: CallerDep, cluster: ClusterName, fault_id: Annotated[str, Path(description="Fault ID")]
 ) -> FaultList:
-    """Repairs its effects, and returns the cleared fault."""
+    """Clear one fault, undo its effects, and return the cleared fault."""
     found = await resolve_caller_cluster(cluster, caller)
     if not is_valid_ref(fault_id):
         raise NotFoundError("fault not found", remedy="GET /api/v1/faults lists them")

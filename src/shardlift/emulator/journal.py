@@ -28,7 +28,7 @@ _SECRET_HEADERS = frozenset({"authorization", "x-auth-token", "x-security-token"
 
 
 class RequestDocument(BaseModel):
-    """One request, and the status of its answer."""
+    """A recorded request and its response status."""
 
     at: str = Field(description="When it arrived")
     call: str | None = Field(description="The operation, such as `upgrade_core`; null if Shardlift has no such call")

@@ -110,7 +110,7 @@ def add_cluster_zones(settings: Settings, options: EmulatorOptions) -> Settings:
 
 
 def get_min_data_nodes(zones: Sequence[str]) -> int:
-    """Return the minimum number of data nodes that CSS requires for an upgrade: two per zone, at least three."""
+    """Return the number of data nodes that CSS requires for an upgrade: two per zone, and at least three in total."""
     return max(2 * len(zones), _STRICT_NODES_MIN)
 
 

@@ -78,7 +78,7 @@ def create_bare_app(service: Service, clock: Clock | None = None) -> FastAPI:
     app.state.waiting = ConcurrencyLimiter(
         service.settings.project_streams_max, "event streams and long polls of this project"
     )
-    app.state.is_page = lambda _request: False  # the web UI overrides this and sets `render_error_page`
+    app.state.is_page = lambda _request: False  # the web UI overrides this and sets `error_page`
     app.state.limits = create_rate_limits(service.settings, app.state.clock.elapsed_s)
     app.add_exception_handler(ApiError, handle_api_error)
     app.add_exception_handler(ShardliftError, handle_shardlift_error)

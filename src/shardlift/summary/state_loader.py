@@ -209,7 +209,10 @@ async def fetch_cluster_details(
 
 
 def list_reachable_releases(service: Service, cluster: Cluster) -> list[tuple[Image, int]]:
-    """Return each possible upgrade target with its number of hops, the cluster's own engine and newest first."""
+    """Return each possible upgrade target with its number of hops.
+
+    The latest release of the cluster's own engine comes first.
+    """
     images = service.backend.list_images()
     start = (cluster.engine, cluster.version)
     direct = {image.id for image in service.list_direct_targets(cluster)}

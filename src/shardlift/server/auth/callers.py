@@ -196,8 +196,8 @@ CssCluster = Annotated[ClusterCaller, Depends(resolve_css_cluster)]
 async def _authenticate_signature(service: Service, request: Request, header: str) -> tuple[Key, bytes]:
     """Verify the request signature, and return the signing key and the body.
 
-    The signature covers the body, so the body must be read first. Everything except the key is checked before that;
-    otherwise, an attacker could tell which keys exist from whether the body is read.
+    The signature covers the body, so the body must be read first. Everything except the key is checked before that.
+    Checking the key early would let an attacker tell which keys exist from whether the body is read.
     """
     clock = cast("Clock", request.app.state.clock)
     ak = ""

@@ -106,7 +106,7 @@ async def list_clusters(
     offset: Offset = None,
     limit: Limit = 10,
 ) -> ClusterList:
-    """Returns one page of the clusters in the project."""
+    """Return one page of the project's clusters."""
     page = await caller.service.list_clusters(caller.project_id, start=start or offset or 1, limit=limit)
     return ClusterList(total_size=page.total, clusters=await _fetch_cluster_details(caller.service, page.items))
 
@@ -114,7 +114,7 @@ async def list_clusters(
 @router.get("/clusters/{cluster_id}", summary="ShowCluster: one cluster")
 @authorize_as(Permission.READ)
 async def show_cluster(found: CssCluster) -> ClusterDetail:
-    """A cluster with its nodes. It is idle when `actions` is empty and `actionProgress` is `{}`."""
+    """Return a cluster with its nodes. It is idle when `actions` is empty and `actionProgress` is `{}`."""
     return (await _fetch_cluster_details(found.service, (found.cluster,)))[0]
 
 

@@ -17,7 +17,10 @@ _log = structlog.get_logger(__name__)
 
 
 def resolve_agency(request: Request, agency: str | None) -> str:
-    """Return the request's agency, or an empty string if it has none. The emulator raises ApiError instead."""
+    """Return the request's agency, or an empty string if it has none.
+
+    In the emulator, a missing agency raises ApiError.
+    """
     if agency is not None:
         return agency
     if request.app.state.emulation is not None:

@@ -45,7 +45,7 @@ async def update_az(
     found: CssCluster,
     inst_type: Annotated[str, Path(description="all, ess, ess-cold, ess-client or ess-master")],
 ) -> None:
-    """Runs all checks first. When the empty 200 response is sent, the task exists and is RUNNING."""
+    """Run all checks, then start a zone change. When the empty 200 response is sent, the task exists and is RUNNING."""
     body = parse_css_body(schemas.AzMigrateBody, found.body)
     agency = resolve_agency(http, body.agency)
     if inst_type in {*InstanceType} and all(node.instance_type != inst_type for node in found.cluster.nodes):
@@ -92,7 +92,10 @@ async def replace_node(
         schemas.Agency | None, Query(description="Agency name; must be one of the project's agencies, if it has any")
     ] = None,
 ) -> None:
-    """The new node has the same ID, name and address. You can safely send this request twice."""
+    """Start a node replacement.
+
+    The new node has the same ID, name and address. You can safely send this request twice.
+    """
     node = next((one for one in found.cluster.nodes if one.id == instance_id.lower()), None)
     if node is None:
         raise ApiError(NO_NODE)
@@ -125,7 +128,10 @@ async def _is_replacing_node(found: ClusterCaller, node: str) -> bool:
 
 @authorize_as(Service.start_move)
 async def _restart(http: Request, found: CssCluster) -> None:
-    """Restarts all nodes, or the given ones, one by one. Refused if a shard would have no started copy meanwhile."""
+    """Start a rolling restart of all nodes, or of the given ones.
+
+    Refused if a shard would lose its last started copy during the restart.
+    """
     body = parse_css_body(schemas.RestartBody, found.body, required=False)
     request = RestartRequest(found.cluster.id, by=body.type, value=body.value)
     await _start_task(http, found, request)

@@ -140,13 +140,13 @@ class _Policy(BaseModel):
 
 
 class PolicyBody(_Policy):
-    """When snapshots are taken automatically. With `enable` false, only `delete_auto` counts."""
+    """The automatic snapshot policy. If `enable` is false, only `delete_auto` applies."""
 
     enable: LenientBool = Field(description="Whether snapshots are taken automatically")
 
 
 class SettingBody(_Policy):
-    """Settings of the snapshot function, with the policy of automatic snapshots if `enable` is given."""
+    """The snapshot settings, including the automatic snapshot policy if `enable` is given."""
 
     enable: LenientBool | None = Field(default=None, description="Whether snapshots are taken automatically")
     bucket: str = Field(
@@ -195,7 +195,7 @@ class PolicyAnswer(CssDocument):
 )
 @authorize_as(SnapshotService.create)
 async def create_snapshot(found: CssCluster) -> SnapshotAnswer:
-    """The snapshot is running when the response is sent. The snapshot list shows when it is COMPLETED."""
+    """Start a snapshot. It is still running when the response is sent. The snapshot list shows when it is COMPLETED."""
     body = parse_css_body(CreateSnapshotBody, found.body)
     with _translate_errors():
         snapshot = await found.service.snapshots.create(
@@ -207,7 +207,7 @@ async def create_snapshot(found: CssCluster) -> SnapshotAnswer:
 @router.get("/index_snapshots", summary="ListSnapshots: the cluster's snapshots")
 @authorize_as(Permission.READ)
 async def list_snapshots(found: CssCluster) -> SnapshotList:
-    """All snapshots in the cluster's repository, newest first."""
+    """List all snapshots in the cluster's repository, newest first."""
     with _translate_errors():
         snapshots = await found.service.snapshots.list(found.cluster)
     restored = {}
@@ -230,7 +230,10 @@ async def list_snapshots(found: CssCluster) -> SnapshotList:
 async def restore_snapshot(
     found: CssCluster, snapshot_id: Annotated[str, Path(description="Snapshot ID")], request: Request
 ) -> None:
-    """The restore is running when the response is sent. It also recreates missing templates, pipelines and aliases."""
+    """Start restoring a snapshot.
+
+    The restore is running when the response is sent. It also recreates missing templates, pipelines and aliases.
+    """
     body = parse_css_body(RestoreSnapshotBody, found.body)
     if body.replace_exist_indices and not has_permission(Permission.OVERWRITE):
         raise ApiError(
@@ -262,7 +265,7 @@ async def restore_snapshot(
 @router.delete("/index_snapshot/{snapshot_id}", summary="DeleteSnapshot: deleting a snapshot", response_class=Response)
 @authorize_as(SnapshotService.delete)
 async def delete_snapshot(found: CssCluster, snapshot_id: Annotated[str, Path(description="Snapshot ID")]) -> None:
-    """A running snapshot is stopped first."""
+    """Delete a snapshot. A running snapshot is stopped first."""
     try:
         with _translate_errors():
             await found.service.snapshots.delete(found.cluster, snapshot_id)
@@ -273,7 +276,7 @@ async def delete_snapshot(found: CssCluster, snapshot_id: Annotated[str, Path(de
 @router.get("/index_snapshot/policy", summary="ShowAutoCreatePolicy: the policy of automatic snapshots")
 @authorize_as(Permission.READ)
 async def show_auto_create_policy(found: CssCluster) -> PolicyAnswer:
-    """Includes the snapshot settings."""
+    """Return the automatic snapshot policy and the snapshot settings."""
     return PolicyAnswer.model_validate(found.cluster.snapshots)
 
 
@@ -285,7 +288,7 @@ async def show_auto_create_policy(found: CssCluster) -> PolicyAnswer:
 )
 @authorize_as(SnapshotService.configure)
 async def create_auto_create_policy(found: CssCluster) -> None:
-    """Shardlift takes automatic snapshots while `shardlift serve` is running."""
+    """Set the automatic snapshot policy. Shardlift takes automatic snapshots while `shardlift serve` is running."""
     body = parse_css_body(PolicyBody, found.body)
     await _configure_snapshots(
         found, _apply_policy(found.cluster.snapshots, body), delete=not body.enable and body.delete_auto
@@ -300,7 +303,7 @@ async def create_auto_create_policy(found: CssCluster) -> None:
 )
 @authorize_as(SnapshotService.configure)
 async def update_snapshot_setting(found: CssCluster) -> None:
-    """Also enables snapshots."""
+    """Update the snapshot settings, and enable snapshots."""
     body = parse_css_body(SettingBody, found.body)
     settings = replace(
         found.cluster.snapshots,
@@ -322,14 +325,14 @@ async def update_snapshot_setting(found: CssCluster) -> None:
 )
 @authorize_as(SnapshotService.configure)
 async def start_auto_setting(found: CssCluster) -> None:
-    """Optional, because the first snapshot also enables snapshots."""
+    """Enable snapshots. This is optional, because the first snapshot also enables them."""
     await _configure_snapshots(found, replace(found.cluster.snapshots, enabled=True))
 
 
 @router.delete("/index_snapshots", summary="StopSnapshot: turning the snapshot function off", response_class=Response)
 @authorize_as(SnapshotService.configure)
 async def stop_snapshot(found: CssCluster) -> None:
-    """Stops automatic snapshots. Existing snapshots are kept."""
+    """Stop taking automatic snapshots. Existing snapshots are kept."""
     await _configure_snapshots(found, replace(found.cluster.snapshots, enabled=False, automatic=False))
 
 
@@ -338,7 +341,10 @@ async def stop_snapshot(found: CssCluster) -> None:
 )
 @authorize_as(Permission.READ)
 async def show_vpcep_connection(found: CssCluster) -> Response:
-    """Terraform sends this request whenever it reads a cluster, and expects this error if there is no endpoint."""
+    """Return the error for a disabled VPC endpoint service.
+
+    Terraform sends this request whenever it reads a cluster, and expects this error if there is no endpoint.
+    """
     del found
     raise ApiError(NO_VPC_ENDPOINT)
 

@@ -61,7 +61,7 @@ async def upgrade_detail(
         Query(description="Kind of tasks to show; the last two are specific to Shardlift"),
     ] = "UPGRADING",
 ) -> Response:
-    """The cluster's tasks, newest first, each with the 13 sub-steps of the node being upgraded."""
+    """List the cluster's tasks, newest first, each with the 13 sub-steps of the node being upgraded."""
     if not is_uuid(cluster_id):
         raise ApiError(NOT_FOUND)
     if strict.is_strict(request):
@@ -91,7 +91,10 @@ async def list_images(
     ] = 0,
     limit: Annotated[PageSize, IntegerValidator, Query(description="Images per page")] = _PAGE_MAX,
 ) -> ImageList:
-    """Most recommended first. By default, all are on one page, because Terraform reads only the first."""
+    """List the images that the cluster can be upgraded to, most recommended first.
+
+    By default, all are on one page, because Terraform reads only the first page.
+    """
     if upgrade_type not in UPGRADE_TYPES:
         raise ApiError(BAD_PARAMETER, f"upgrade_type: must be one of {', '.join(UPGRADE_TYPES)}.")
     if upgrade_type == "same" and request.app.state.emulation is not None:
@@ -113,8 +116,10 @@ async def upgrade_core(
     found: CssCluster,
     inst_type: Annotated[str, Path(description="`all`: an upgrade covers every node")],
 ) -> None:
-    """When the empty 200 response is sent, the task exists and is RUNNING. If preparing the hosts takes more than 50 s,
-    the task finishes that.
+    """Start an engine upgrade.
+
+    When the empty 200 response is sent, the task exists and is RUNNING. If preparing the hosts takes more than 50 s,
+    the task completes the preparation.
     """
     if inst_type != "all":
         raise ApiError(BAD_NODE_TYPE, "inst_type must be all: an upgrade covers every node.")
@@ -161,7 +166,10 @@ async def retry_upgrade_task(
         Literal["abort", ""] | None, Query(description="abort: end the task instead; can also be sent in the body")
     ] = None,
 ) -> None:
-    """The task continues at the first sub-step that has not succeeded. You can safely send this request twice."""
+    """Retry a failed task, or abort a task if `retry_mode` is `abort`.
+
+    A retry continues at the first sub-step that has not succeeded. You can safely send this request twice.
+    """
     task = await _load_cluster_task(found, action_id)
     aborts = "abort" in (retry_mode, parse_css_body(schemas.RetryBody, found.body, required=False).retry_mode)
     if strict.is_strict(request):

@@ -33,7 +33,10 @@ async def authorize_native_caller(
         ),
     ] = None,
 ) -> Caller:
-    """Return the caller, scoped to the requested project. Raises a 403 error if it or the route is forbidden."""
+    """Return the caller, scoped to the requested project.
+
+    Raises a 403 error if the caller is not allowed to select that project or to use the route.
+    """
     if project is not None and not (project and project == caller.project_id):  # the owner has no project
         require_permission(Permission.MANAGE_PROJECTS, "access a different project")
         caller = replace(

@@ -105,7 +105,10 @@ class HookAnswer(Document):
 @router.post("", summary="Creates a cluster", status_code=202, openapi_extra=build_body_spec(CreateBody))
 @authorize_as(Service.start_cluster_creation)
 async def create_cluster(caller: CallerDep) -> OperationDocument:
-    """Only for administrators. The operation ends when all nodes have joined and the cluster is green."""
+    """Create a cluster in a background operation.
+
+    Only for administrators. The operation ends when all nodes have joined and the cluster is green.
+    """
     body = parse_native_body(CreateBody, caller.body)
     groups = tuple(NodeGroup(instance_type, count) for instance_type, count in body.nodes.items())
     simulation = None if body.simulation is None else Simulation(**body.simulation.model_dump())
@@ -119,14 +122,17 @@ async def create_cluster(caller: CallerDep) -> OperationDocument:
 @router.delete("/{cluster}", summary="Deletes a cluster", status_code=202)
 @authorize_as(Service.start_cluster_deletion)
 async def delete_cluster(found: ClusterDep) -> OperationDocument:
-    """Only for administrators. Stops all nodes and deletes their data. Refused while a task is running."""
+    """Stop all of a cluster's nodes and delete their data. Only for administrators. Refused while a task is running."""
     return OperationDocument.model_validate(await found.service.start_cluster_deletion(found.cluster))
 
 
 @router.put("/{cluster}/hook", summary="Sets the traffic hook of a cluster", openapi_extra=build_body_spec(HookBody))
 @authorize_as(Service.set_hook)
 async def set_hook(found: ClusterDep) -> HookAnswer:
-    """Only for the owner of the state directory, because the server runs this program or calls this URL."""
+    """Set a cluster's traffic hook.
+
+    Only for the owner of the state directory, because the server runs the hook's program or calls its URL.
+    """
     body = parse_native_body(HookBody, found.body)
     values = body.model_dump(exclude={"command"}) | {"headers": tuple(_parse_header(header) for header in body.headers)}
     hook = TrafficHook(argv=body.command, **values)
@@ -136,7 +142,10 @@ async def set_hook(found: ClusterDep) -> HookAnswer:
 @router.delete("/{cluster}/hook", summary="Removes the traffic hook of a cluster")
 @authorize_as(Service.set_hook)
 async def remove_hook(found: ClusterDep) -> HookAnswer:
-    """Only for the owner of the state directory. Nodes are no longer removed from the load balancer."""
+    """Remove a cluster's traffic hook.
+
+    Only for the owner of the state directory. Nodes are no longer removed from the load balancer.
+    """
     return HookAnswer.model_validate(await found.service.set_hook(found.cluster.id, None))
 
 

@@ -205,7 +205,10 @@ def _serialize_comparison(
 )
 @authorize_as(Comparisons.start)
 async def begin_comparison(found: ClusterDep) -> ComparisonDocument:
-    """Only for the owner of the state directory. The cluster is only read. Follow or abort it as an operation."""
+    """Start comparing query results between the current version and a new one.
+
+    Only for the owner of the state directory. The cluster is only read. Follow or abort the comparison as an operation.
+    """
     body = parse_native_body(CompareBody, found.body)
     request = CompareRequest(
         body.image,
@@ -224,14 +227,17 @@ async def begin_comparison(found: ClusterDep) -> ComparisonDocument:
 @router.get("/{comparison}", summary="A comparison and its result")
 @authorize_as(Comparisons.find)
 async def show_comparison(found: ClusterDep, comparison: Ref, values: WithValues = False) -> ComparisonDocument:
-    """Includes document and query values only if both this request and the one that started it ask for them."""
+    """Return a comparison and its result.
+
+    Includes document and query values only if both this request and the one that started the comparison ask for them.
+    """
     return _serialize_comparison(found, *await _load_comparison(found, comparison, values=values))
 
 
 @router.get("/{comparison}/report", summary="The report for a comparison")
 @authorize_as(Comparisons.find)
 async def show_comparison_report(found: ClusterDep, comparison: Ref, values: WithValues = False) -> ComparisonReport:
-    """The result page, as a file."""
+    """Return the HTML report for a comparison."""
     from shardlift.server.web.reports import render_comparison_report  # noqa: PLC0415 - slow to import, and rarely needed
 
     return ComparisonReport(

@@ -116,7 +116,9 @@ async def _parse_last_event_id(last_event_id: LastEvent = None) -> tuple[str, in
 async def task_events(
     caller: CallerDep, task: TaskDep, seen: Annotated[int, Depends(_parse_last_revision)]
 ) -> EventStream:
-    """Sends `step` for each changed sub-step, then `task` with the ID, and `end` once the task is no longer RUNNING.
+    """Stream a task's changes as server-sent events.
+
+    Sends `step` for each changed sub-step, then `task` with the ID, and `end` once the task is no longer RUNNING.
 
     After 15 seconds without a change, the server sends a comment. A client that reconnects with `Last-Event-ID`
     receives each sub-step that has changed since, once. After an hour, the stream closes without `end`.
@@ -158,7 +160,9 @@ async def _iter_task_events(caller: Caller, task: Task, seen: int) -> AsyncItera
 async def cluster_events(
     found: ClusterDep, last: Annotated[tuple[str, int], Depends(_parse_last_event_id)]
 ) -> EventStream:
-    """Sends `cluster` first and whenever a task starts or ends, and the `step` and `task` events of its tasks.
+    """Stream a cluster's changes as server-sent events.
+
+    Sends `cluster` first and whenever a task starts or ends, and the `step` and `task` events of its tasks.
 
     The stream starts with the latest task and continues with later ones. It closes after an hour: reconnect with
     `Last-Event-ID`.

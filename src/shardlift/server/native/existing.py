@@ -226,7 +226,10 @@ class HostDocument(Document):
 @router.post("/checks", summary="Checks an existing cluster, by its URL", openapi_extra=build_body_spec(ExistingBody))
 @authorize_as(check_cluster_by_url)
 async def check_existing_cluster(caller: CallerDep) -> ExistingAnswer:
-    """Only for the owner of the state directory, because the server connects to this URL. Stores nothing."""
+    """Check an existing cluster by its URL.
+
+    Only for the owner of the state directory, because the server connects to this URL. Stores nothing.
+    """
     body = parse_native_body(ExistingBody, caller.body)
     request = replace(body.build_request(""), policy=Policy(canary=body.canary, downtime=body.downtime))
     report = await check_cluster_by_url(caller.service.backend, body.to_access(), request)
@@ -237,8 +240,9 @@ async def check_existing_cluster(caller: CallerDep) -> ExistingAnswer:
 @router.post("/adoptions", summary="Adopts an existing cluster", openapi_extra=build_body_spec(AdoptBody))
 @authorize_as(Service.adopt)
 async def adopt_cluster(caller: CallerDep) -> AdoptedAnswer:
-    """Only for the owner of the state directory, because the server connects to this URL. Refreshes a cluster that is
-    already adopted.
+    """Adopt an existing cluster by its URL, or refresh one that is already adopted.
+
+    Only for the owner of the state directory, because the server connects to this URL.
     """
     body = parse_native_body(AdoptBody, caller.body)
     adopted = await caller.service.adopt(
@@ -250,7 +254,10 @@ async def adopt_cluster(caller: CallerDep) -> AdoptedAnswer:
 @router.get("/clusters/{cluster}/hosts", summary="Inspects the hosts of an adopted cluster")
 @authorize_as(Service.inspect_hosts)
 async def inspect_hosts(found: ClusterDep) -> dict[str, HostDocument]:
-    """Only for the owner of the state directory. Keyed by node name. Only refreshes the hosts' package indexes."""
+    """Report how the engine is installed on each host of an adopted cluster, keyed by node name.
+
+    Only for the owner of the state directory. Changes nothing except refreshing the hosts' package indexes.
+    """
     reports = await found.service.inspect_hosts(found.cluster)
     return {name: HostDocument.model_validate(report) for name, report in reports.items()}
 
@@ -258,7 +265,7 @@ async def inspect_hosts(found: ClusterDep) -> dict[str, HostDocument]:
 @router.get("/clusters/{cluster}/spare-hosts", summary="Hosts to which nodes of an adopted cluster may move")
 @authorize_as(Permission.READ)
 async def list_spare_hosts(found: ClusterDep) -> dict[str, str]:
-    """The zone of each host."""
+    """List a cluster's spare hosts and their zones."""
     return dict(found.service.spare_hosts.get_host_zones(found.cluster))
 
 
@@ -269,7 +276,10 @@ async def list_spare_hosts(found: ClusterDep) -> dict[str, str]:
 )
 @authorize_as(SpareHosts.add)
 async def add_spare_host(found: ClusterDep, host: Host) -> dict[str, str]:
-    """Only for the owner of the state directory. Returns all of the cluster's spare hosts. Does not change the host."""
+    """Register a spare host.
+
+    Only for the owner of the state directory. Returns all of the cluster's spare hosts. Does not change the host.
+    """
     zone = parse_native_body(SpareHostBody, found.body).zone
     return dict(await found.service.spare_hosts.add(found.cluster, host, zone))
 
@@ -277,7 +287,7 @@ async def add_spare_host(found: ClusterDep, host: Host) -> dict[str, str]:
 @router.delete("/clusters/{cluster}/spare-hosts/{host}", summary="Forgets a spare host")
 @authorize_as(SpareHosts.remove)
 async def remove_spare_host(found: ClusterDep, host: Host) -> dict[str, str]:
-    """Only for the owner of the state directory. Returns the remaining spare hosts."""
+    """Unregister a spare host. Only for the owner of the state directory. Returns the remaining spare hosts."""
     return dict(await found.service.spare_hosts.remove(found.cluster, host))
 
 
@@ -287,6 +297,9 @@ async def forget_cluster(
     found: ClusterDep,
     force: Annotated[bool, Query(description="Proceed even if settings have not been restored yet")] = False,
 ) -> ClusterDocument:
-    """Only for the owner of the state directory. The cluster keeps running. Refused while a task is running."""
+    """Remove an adopted cluster from Shardlift.
+
+    Only for the owner of the state directory. The cluster keeps running. Refused while a task is running.
+    """
     await found.service.forget(found.cluster, force=force)
     return ClusterDocument.from_cluster(found.cluster)

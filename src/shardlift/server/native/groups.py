@@ -50,14 +50,14 @@ class _ClusterFields(Document):
 
 
 class CheckedClusterDocument(_ClusterFields):
-    """One cluster of a possible group."""
+    """The check result for one cluster of a proposed upgrade group."""
 
     ok: bool = Field(description="Whether it could start now")
     hops: list[HopReportDocument] = Field(description="In order; empty if Shardlift could not check the cluster")
 
 
 class GroupCheckDocument(UpgradeResponse):
-    """A possible group. Nothing was changed."""
+    """The check result for a proposed upgrade group. Nothing was changed."""
 
     ok: bool = Field(description="Whether it could start now")
     summary: SummaryDocument = Field(description="The result")
@@ -90,7 +90,7 @@ class StartedGroupDocument(GroupDocument, StartResponse):
 @router.post("/checks", summary="Checks the upgrade of several clusters", openapi_extra=build_body_spec(GroupBody))
 @authorize_as(Upgrades.check_group)
 async def check_group(caller: CallerDep) -> GroupCheckDocument:
-    """Makes no changes."""
+    """Check the upgrade of several clusters. Makes no changes."""
     body, requests = await _parse_requests(caller)
     checks = await caller.service.upgrades.check_group(requests)
     clusters = [
@@ -108,7 +108,10 @@ async def check_group(caller: CallerDep) -> GroupCheckDocument:
 )
 @authorize_as(Upgrades.start_group)
 async def begin_group(caller: CallerDep) -> StartedGroupDocument:
-    """Checks all clusters, and starts none if one is blocked. Each starts after the previous one has succeeded."""
+    """Start upgrading several clusters in sequence.
+
+    Checks all clusters, and starts none if one is blocked. Each starts after the previous one has succeeded.
+    """
     body, requests = await _parse_requests(caller)
     started = await caller.service.upgrades.start_group(requests)
     assert started.group_id is not None, "it is a group"
@@ -122,7 +125,10 @@ async def begin_group(caller: CallerDep) -> StartedGroupDocument:
 @router.get("/{group_id}", summary="A group and the progress of its clusters")
 @authorize_as(Permission.READ)
 async def show_group(group_id: Annotated[str, Path(description="ID of the group")], caller: CallerDep) -> GroupDocument:
-    """To change it, use the upgrade paths and tasks of its clusters."""
+    """Return an upgrade group and the progress of its clusters.
+
+    To change the group, use the upgrade paths and tasks of its clusters.
+    """
     if not is_valid_ref(group_id):
         raise NotFoundError("group not found")
     return GroupDocument.model_validate(await _load_group_fields(caller, group_id))

@@ -59,7 +59,7 @@ class AddImageBody(RequestBody):
 @router.get("", summary="Engine images in the catalog")
 @authorize_as(Permission.READ)
 async def list_images(caller: CallerDep) -> StoredImagePage:
-    """All images, the most recommended first."""
+    """List all engine images, most recommended first."""
     images = await _build_image_documents(caller, caller.service.backend.list_images())
     return StoredImagePage(total=len(images), images=images)
 
@@ -67,14 +67,16 @@ async def list_images(caller: CallerDep) -> StoredImagePage:
 @router.get("/{image}", summary="An engine image")
 @authorize_as(Permission.READ)
 async def show_image(caller: CallerDep, image: ImageRef) -> StoredImageDocument:
-    """404 if it is not in the catalog."""
+    """Return an engine image, or 404 if it is not in the catalog."""
     return (await _build_image_documents(caller, [caller.service.backend.get_image(image)]))[0]
 
 
 @router.post("", summary="Adds an image to the catalog", status_code=201, openapi_extra=build_body_spec(AddImageBody))
 @authorize_as(ImageFiles.add)
 async def add_image(caller: CallerDep) -> StoredImageDocument:
-    """Only for the owner of the state directory, because the server reads this file with its own permissions, and nodes
+    """Add a custom image to the catalog from a file.
+
+    Only for the owner of the state directory, because the server reads this file with its own permissions, and nodes
     run its contents.
     """
     body = parse_native_body(AddImageBody, caller.body)
@@ -86,7 +88,10 @@ async def add_image(caller: CallerDep) -> StoredImageDocument:
 @router.post("/refresh", summary="Checks for new releases")
 @authorize_as(ImageFiles.fetch_newer_releases)
 async def refresh_images(caller: CallerDep) -> NewReleases:
-    """Only for administrators. Queries the Maven repository, and makes no changes. 502 if it does not respond."""
+    """Check the Maven repository for new releases.
+
+    Only for administrators. Makes no changes. Returns 502 if the repository does not respond.
+    """
     return NewReleases(
         releases=list(await caller.service.image_files.fetch_newer_releases(caller.service.backend.list_images()))
     )
@@ -95,7 +100,10 @@ async def refresh_images(caller: CallerDep) -> NewReleases:
 @router.post("/{image}/pull", summary="Downloads an image", status_code=202)
 @authorize_as(Service.start_image_pull)
 async def pull_image(caller: CallerDep, image: ImageRef) -> OperationDocument:
-    """Only for administrators. The operation reports its progress, verifies the digest and unpacks the engine."""
+    """Download an image in a background operation.
+
+    Only for administrators. The operation reports its progress, verifies the digest and unpacks the engine.
+    """
     return OperationDocument.model_validate(caller.service.start_image_pull(image))
 
 

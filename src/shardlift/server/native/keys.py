@@ -121,7 +121,7 @@ class VerifiedDocument(Document):
 
 
 class AuditPage(Document):
-    """Records, newest first."""
+    """One page of audit records, newest first."""
 
     total: int = Field(description="Total count")
     records: list[AuditDocument] = Field(description="The items on this page")
@@ -130,7 +130,7 @@ class AuditPage(Document):
 @router.get("/keys", summary="The project's keys, without secrets")
 @authorize_as(Permission.READ)
 async def list_keys(caller: CallerDep) -> KeyList:
-    """Oldest first."""
+    """List the project's access keys without their secrets, oldest first."""
     keys = await caller.service.keys.list(caller.scope)
     return KeyList(total=len(keys), keys=keys)
 
@@ -138,7 +138,7 @@ async def list_keys(caller: CallerDep) -> KeyList:
 @router.post("/keys", summary="Creates a key", status_code=201, openapi_extra=build_body_spec(KeyBody))
 @authorize_as(KeyService.create)
 async def create_key(request: Request, response: Response, caller: CallerDep) -> CredentialsDocument:
-    """Only for administrators. The secrets are returned only once."""
+    """Create an access key. Only for administrators. The secrets are returned only once."""
     body = parse_native_body(KeyBody, caller.body)
     credentials = await caller.service.keys.create(await resolve_target_project(caller), **body.model_dump())
     return await build_credentials_response(request, response, caller, credentials)
@@ -149,7 +149,10 @@ async def create_key(request: Request, response: Response, caller: CallerDep) ->
 )
 @authorize_as(KeyService.rotate)
 async def rotate_key(request: Request, response: Response, caller: CallerDep, ak: Ak) -> CredentialsDocument:
-    """Only for administrators. Secrets from before the previous rotation are revoked immediately."""
+    """Generate a new secret and token for an access key.
+
+    Only for administrators. Secrets from before the previous rotation are revoked immediately.
+    """
     body = parse_native_body(RotateBody, caller.body)
     credentials = await caller.service.keys.rotate(ak, body.overlap_s, caller.scope)
     return await build_credentials_response(request, response, caller, credentials)
@@ -162,21 +165,24 @@ async def revoke_key(
     ak: Ak,
     last: Annotated[bool, Query(description="Revoke it even if it is the project's last key")] = False,
 ) -> KeyDocument:
-    """Only for administrators. The key is revoked immediately, and its event streams and long polls are closed."""
+    """Revoke an access key immediately, and close its event streams and long polls. Only for administrators."""
     return KeyDocument.model_validate(await caller.service.keys.revoke(ak, caller.scope, last=last))
 
 
 @router.get("/agencies", summary="The project's agencies")
 @authorize_as(Permission.READ)
 async def list_agencies(caller: CallerDep) -> AgencyList:
-    """Sorted by name."""
+    """List the project's agencies, sorted by name."""
     return await _load_agency_list(caller, await resolve_target_project(caller))
 
 
 @router.post("/agencies", summary="Creates an agency", status_code=201, openapi_extra=build_body_spec(AgencyBody))
 @authorize_as(AgencyService.create)
 async def create_agency(caller: CallerDep) -> AgencyList:
-    """Only for administrators. Once an agency exists, CSS requests must specify one. Returns all agencies."""
+    """Create an agency.
+
+    Only for administrators. Once an agency exists, CSS requests must specify one. Returns all agencies.
+    """
     body = parse_native_body(AgencyBody, caller.body)
     project_id = await resolve_target_project(caller)
     await caller.service.agencies.create(project_id, body.name, tuple(body.actions))
@@ -188,7 +194,10 @@ async def create_agency(caller: CallerDep) -> AgencyList:
 async def delete_agency(
     caller: CallerDep, agency: Annotated[str, Path(description="Name of the agency")]
 ) -> AgencyList:
-    """Only for administrators. Returns the remaining agencies. If there are none, CSS requests can specify any name."""
+    """Delete an agency.
+
+    Only for administrators. Returns the remaining agencies. If there are none, CSS requests can specify any name.
+    """
     project_id = await resolve_target_project(caller)
     await caller.service.agencies.delete(project_id, agency)
     return await _load_agency_list(caller, project_id)
@@ -197,7 +206,7 @@ async def delete_agency(
 @router.get("/audit", summary="The project's audit log")
 @authorize_as(Permission.READ)
 async def list_audit(caller: CallerDep, start: Start = 1, limit: Limit = 100) -> AuditPage:
-    """Accepted and rejected changes and failed sign-ins, newest first."""
+    """List the audit records of accepted and rejected changes and of failed sign-ins, newest first."""
     page = await caller.service.audit.list(caller.scope, start=start, limit=limit)
     return AuditPage(total=page.total, records=page.items)
 
@@ -205,7 +214,7 @@ async def list_audit(caller: CallerDep, start: Start = 1, limit: Limit = 100) ->
 @router.get("/audit/verification", summary="Verifies the audit log")
 @authorize_as(AuditLog.verify)
 async def verify_audit(caller: CallerDep) -> VerifiedDocument:
-    """Only for administrators. Compares all records of all projects with their digests."""
+    """Verify the audit records of all projects against their digests. Only for administrators."""
     return VerifiedDocument.model_validate(await caller.service.audit.verify())
 
 

@@ -82,7 +82,7 @@ class RestartBody(RequestBody):
 @router.post("/migrate", summary="Starts a zone change", status_code=202, openapi_extra=build_body_spec(MigrateBody))
 @authorize_as(Service.start_move)
 async def migrate(found: ClusterDep) -> TaskDocument:
-    """Responds after all checks, with the RUNNING task."""
+    """Start a zone change. Responds after all checks, with the RUNNING task."""
     return await _start_task(found, _parse_migrate_request(found))
 
 
@@ -91,7 +91,7 @@ async def migrate(found: ClusterDep) -> TaskDocument:
 )
 @authorize_as(Service.start_move)
 async def replace(found: ClusterDep) -> TaskDocument:
-    """The new node has the same ID, name and address as the old one."""
+    """Start a node replacement. The new node has the same ID, name and address as the old one."""
     return await _start_task(found, _parse_replace_request(found))
 
 
@@ -100,7 +100,7 @@ async def replace(found: ClusterDep) -> TaskDocument:
 )
 @authorize_as(Service.start_move)
 async def restart(found: ClusterDep) -> TaskDocument:
-    """Refused if a shard would lose its last started copy during the restart."""
+    """Start a rolling restart. Refused if a shard would lose its last started copy during the restart."""
     return await _start_task(found, _parse_restart_request(found))
 
 
@@ -109,7 +109,7 @@ async def restart(found: ClusterDep) -> TaskDocument:
 )
 @authorize_as(Service.check_move)
 async def check_migrate(found: ClusterDep) -> CheckAnswer:
-    """Makes no changes."""
+    """Run all checks and a dry run for a zone change. Makes no changes."""
     return await _run_checks(found, _parse_migrate_request(found))
 
 
@@ -118,14 +118,14 @@ async def check_migrate(found: ClusterDep) -> CheckAnswer:
 )
 @authorize_as(Service.check_move)
 async def check_replace(found: ClusterDep) -> CheckAnswer:
-    """Makes no changes."""
+    """Run all checks and a dry run for a node replacement. Makes no changes."""
     return await _run_checks(found, _parse_replace_request(found))
 
 
 @router.post("/restart/checks", summary="All checks of a restart", openapi_extra=build_body_spec(RestartBody))
 @authorize_as(Service.check_move)
 async def check_restart(found: ClusterDep) -> CheckAnswer:
-    """Makes no changes."""
+    """Run all checks for a rolling restart. Makes no changes."""
     return await _run_checks(found, _parse_restart_request(found))
 
 

@@ -29,7 +29,10 @@ class ProposedPlanDocument(PlanDocument, UpgradeResponse):
 @router.post("/clusters/{cluster}/plan", summary="The plan of an upgrade", openapi_extra=build_body_spec(UpgradeBody))
 @authorize_as(Service.check)
 async def plan(found: CheckClusterDep) -> ProposedPlanDocument:
-    """Makes no changes. Refused with the findings if one blocks; `checks` shows more, and never refuses."""
+    """Return the plan for a proposed upgrade, without making changes.
+
+    If a finding blocks, the request is refused with the findings. The `checks` endpoint shows more, and never refuses.
+    """
     body = parse_native_body(UpgradeBody, found.body)
     report = await found.service.check(build_upgrade_request(found, body))
     if report.plan is None:
@@ -43,14 +46,14 @@ async def plan(found: CheckClusterDep) -> ProposedPlanDocument:
 @router.get("/tasks/{task_id}/plan", summary="The plan of a task")
 @authorize_as(Permission.READ)
 async def task_plan(task: TaskDep) -> PlanDocument:
-    """The plan is created with the task, and never changes."""
+    """Return a task's plan, which is created with the task and never changes."""
     return PlanDocument.model_validate(task.plan)
 
 
 @router.get("/tasks/{task_id}/nodes", summary="A task's nodes and their sub-steps")
 @authorize_as(Permission.READ)
 async def task_nodes(task: TaskDep, start: Start = 1, limit: Limit = 10) -> TaskNodePage:
-    """In plan order, each with its 13 sub-steps, their evidence and their progress."""
+    """List a task's nodes in plan order, each with its 13 sub-steps, their evidence and their progress."""
     names = task.total[start - 1 : start - 1 + limit]
     return TaskNodePage(total=len(task.total), nodes=TaskNodeDocument.build_for_nodes(task, names))
 
@@ -58,7 +61,7 @@ async def task_nodes(task: TaskDep, start: Start = 1, limit: Limit = 10) -> Task
 @router.get("/tasks/{task_id}/nodes/{node}", summary="One node of a task")
 @authorize_as(Permission.READ)
 async def task_node(task: TaskDep, node: Annotated[str, Path(description="Name of the node")]) -> TaskNodeDocument:
-    """With its 13 sub-steps, their evidence and their progress."""
+    """Return one node of a task, with its 13 sub-steps, their evidence and their progress."""
     node = node if node in task.total else normalize_node_name(node)
     if not is_valid_ref(node) or node not in task.total:
         remedy = "GET /api/v1/tasks/{task_id}/nodes lists them"

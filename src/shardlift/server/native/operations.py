@@ -54,7 +54,10 @@ async def show_operation(
         Annotated[int, Field(ge=0, le=60)], IntegerValidator, Query(description="Seconds to wait for it to end")
     ] = 0,
 ) -> OperationDocument:
-    """Only for administrators. Except for rebuilds and comparisons, only the server that runs it can show it."""
+    """Return a background operation, optionally waiting for it to end.
+
+    Only for administrators. Except for rebuilds and comparisons, only the server that runs it can show it.
+    """
     operations = caller.service.operations
     operation = await operations.show(operation_id)
     if wait_s > 0 and operation.ended_at is None:
@@ -68,5 +71,8 @@ async def show_operation(
 async def abort_operation(
     caller: CallerDep, operation_id: Annotated[str, Path(description="ID of the operation")]
 ) -> OperationDocument:
-    """Only for administrators. Responds when the operation has cleaned up. Has no effect on a finished operation."""
+    """Abort a background operation.
+
+    Only for administrators. Responds when the operation has cleaned up. Has no effect on a finished operation.
+    """
     return OperationDocument.model_validate(await caller.service.operations.abort(operation_id))

@@ -85,7 +85,7 @@ async def build_credentials_response(
 @router.get("/projects", summary="All projects")
 @authorize_as(Service.list_projects)
 async def list_projects(caller: CallerDep) -> ProjectList:
-    """Only for administrators."""
+    """List all projects. Only for administrators."""
     projects = await caller.service.list_projects()
     return ProjectList(total=len(projects), projects=projects)
 
@@ -95,7 +95,10 @@ async def list_projects(caller: CallerDep) -> ProjectList:
 )
 @authorize_as(Service.create_project)
 async def create_project(request: Request, response: Response, caller: CallerDep) -> CredentialsDocument:
-    """Only for administrators. The key is a regular key of the new project."""
+    """Create a project and its first access key.
+
+    Only for administrators. The key is a regular key of the new project.
+    """
     body = parse_native_body(ProjectBody, caller.body)
     return await build_credentials_response(request, response, caller, await caller.service.create_project(body.name))
 
@@ -103,7 +106,10 @@ async def create_project(request: Request, response: Response, caller: CallerDep
 @router.get("/masterkey", summary="The master key's file and IDs")
 @authorize_as(KeyService.verify_master_key)
 async def show_master_key(caller: CallerDep) -> MasterKeyDocument:
-    """Only for the owner of the state directory. Decrypts every secret, and fails if one cannot be decrypted."""
+    """Return the master key's file path and IDs.
+
+    Only for the owner of the state directory. Decrypts every secret, and fails if one cannot be decrypted.
+    """
     keys = caller.service.keys
     secrets = await keys.verify_master_key()
     file = str(caller.service.settings.master_key_path)
@@ -113,7 +119,7 @@ async def show_master_key(caller: CallerDep) -> MasterKeyDocument:
 @router.post("/masterkey/rotate", summary="Creates a new master key")
 @authorize_as(KeyService.rotate_master_key)
 async def rotate_master_key(caller: CallerDep) -> RotatedDocument:
-    """Only for the owner of the state directory. Encrypts every secret with the new key."""
+    """Generate a new master key and re-encrypt every secret with it. Only for the owner of the state directory."""
     old, new, count = await caller.service.keys.rotate_master_key()
     file = str(caller.service.settings.master_key_path)
     return RotatedDocument(file=file, old_id=old, new_id=new, secrets=count)

@@ -48,7 +48,7 @@ class ReindexPlanDocument(Document):
 )
 @authorize_as(IndexRebuilder.start)
 async def check_reindex(found: ClusterDep) -> ReindexPlanDocument:
-    """Only for administrators. Makes no changes."""
+    """List the indices that the target image cannot open. Only for administrators. Makes no changes."""
     image = found.service.backend.get_target_image(found.cluster, parse_native_body(ReindexBody, found.body).image)
     return ReindexPlanDocument.model_validate(await found.service.rebuilder.plan(found.cluster, image))
 
@@ -56,6 +56,9 @@ async def check_reindex(found: ClusterDep) -> ReindexPlanDocument:
 @router.post("", summary="Rebuilds these indices", status_code=202, openapi_extra=build_body_spec(ReindexBody))
 @authorize_as(IndexRebuilder.start)
 async def begin_reindex(found: ClusterDep) -> OperationDocument:
-    """Only for administrators. Deletes each old index once the new one is verified to be complete."""
+    """Start rebuilding the indices that the target image cannot open.
+
+    Only for administrators. Deletes each old index once the new one is verified to be complete.
+    """
     image = found.service.backend.get_target_image(found.cluster, parse_native_body(ReindexBody, found.body).image)
     return OperationDocument.model_validate(await found.service.rebuilder.start(found.cluster, image))

@@ -34,7 +34,7 @@ class ReportDocument(Document):
 @router.get("/tasks/{task_id}/report", summary="The report for a task")
 @authorize_as(Permission.READ)
 async def show_report(caller: CallerDep, task: TaskDep) -> ReportDocument:
-    """What has happened so far, who requested it, and the cause of each failed attempt."""
+    """Return a task report: what has happened so far, who requested it, and the cause of each failed attempt."""
     from shardlift.server.web.reports import build_task_report  # noqa: PLC0415 - slow to import, and rarely needed
 
     report = await build_task_report(caller.service, task)

@@ -50,7 +50,11 @@ class FinalizeAnswer(KeptAnswer):
 @router.post("/rollback/checks", summary="What a rollback would lose")
 @authorize_as(RollbackService.rollback)
 async def check_rollback(caller: CallerDep, task: TaskDep) -> RollbackCheck:
-    """Only for administrators. Contacts neither cluster nor hosts. An error explains why no rollback is possible."""
+    """Report what a rollback would lose.
+
+    Only for administrators. Contacts neither the cluster nor its hosts. If no rollback is possible, the error explains
+    why.
+    """
     kept = await caller.service.rollbacks.load_rollback_data(task)
     cluster = await caller.service.load_cluster(task.cluster_id)
     lost = list(describe_rollback_losses(kept, caller.clock.now()))
@@ -65,7 +69,10 @@ async def check_rollback(caller: CallerDep, task: TaskDep) -> RollbackCheck:
 )
 @authorize_as(RollbackService.rollback)
 async def rollback(caller: CallerDep, task: TaskDep) -> TaskDocument:
-    """Only for administrators. All writes since the upgrade stopped the nodes are lost. Returns a new task."""
+    """Roll back all nodes to their old version and data.
+
+    Only for administrators. All writes since the upgrade stopped the nodes are lost. Returns a new task.
+    """
     body = parse_native_body(RollbackBody, caller.body)
     cluster = await caller.service.load_cluster(task.cluster_id)
     if body.confirm != cluster.name:
@@ -83,7 +90,7 @@ async def rollback(caller: CallerDep, task: TaskDep) -> TaskDocument:
 @router.post("/finalize", summary="Deletes the rollback data")
 @authorize_as(RollbackService.finalize)
 async def finalize(caller: CallerDep, task: TaskDep) -> FinalizeAnswer:
-    """After this, no rollback is possible, and the cluster can be upgraded again."""
+    """Delete an upgrade's rollback data. After this, no rollback is possible, and the cluster can be upgraded again."""
     result = await caller.service.rollbacks.finalize(task)
     cluster = await caller.service.load_cluster(task.cluster_id)
     return FinalizeAnswer(cluster_id=cluster.id, cluster_name=cluster.name, kept=result.kept, left=list(result.left))

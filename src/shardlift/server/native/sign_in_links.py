@@ -33,7 +33,10 @@ class PageLink(BaseModel):
 )
 @authorize_as(SessionService.create_link)
 async def make_page_link(request: Request, caller: CallerDep) -> PageLink:
-    """The link has the permissions of the requesting key. A shared link is read-only."""
+    """Create a sign-in link for the web UI.
+
+    The link has the permissions of the requesting key. A shared link is read-only.
+    """
     body = parse_native_body(PageLinkBody, caller.body)
     project_id = None if caller.level > AccessLevel.PROJECT else caller.project_id
     name = format_user_name(body.person or "someone", caller.ak)

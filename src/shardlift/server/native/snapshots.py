@@ -148,7 +148,7 @@ class RestorePage(Document):
 @router.get("/snapshots", summary="The cluster's snapshots")
 @authorize_as(Permission.READ)
 async def list_snapshots(found: ClusterDep) -> SnapshotPage:
-    """All snapshots in Shardlift's repository, newest first."""
+    """List all snapshots in Shardlift's repository, newest first."""
     snapshots = await found.service.snapshots.list(found.cluster)
     return SnapshotPage(total=len(snapshots), snapshots=snapshots)
 
@@ -156,7 +156,7 @@ async def list_snapshots(found: ClusterDep) -> SnapshotPage:
 @router.post("/snapshots", summary="Takes a snapshot", status_code=202, openapi_extra=build_body_spec(SnapshotBody))
 @authorize_as(SnapshotService.create)
 async def take_snapshot(found: ClusterDep) -> SnapshotDocument:
-    """Responds while the snapshot is running; the snapshot list shows when it has finished."""
+    """Start a snapshot. Responds while the snapshot is running; the snapshot list shows when it has finished."""
     body = parse_native_body(SnapshotBody, found.body)
     snapshot = await found.service.snapshots.create(
         found.cluster, body.name, description=body.description, indices=body.indices
@@ -167,7 +167,10 @@ async def take_snapshot(found: ClusterDep) -> SnapshotDocument:
 @router.post("/repositories/rotate", summary="Rotates snapshot repositories after a rollback")
 @authorize_as(SnapshotService.rotate)
 async def rotate_repositories(found: ClusterDep) -> RotationPage:
-    """Points each affected repository at an empty subdirectory. Deletes no snapshot."""
+    """Rotate the snapshot repositories after a rollback.
+
+    Points each affected repository at an empty subdirectory. Deletes no snapshot.
+    """
     return RotationPage(rotated=await found.service.snapshots.rotate(found.cluster))
 
 
@@ -176,7 +179,7 @@ async def rotate_repositories(found: ClusterDep) -> RotationPage:
 async def remove_snapshot(
     found: ClusterDep, snapshot: Annotated[str, Path(description="ID of the snapshot, or its name")]
 ) -> SnapshotPage:
-    """Also stops a running snapshot. Returns the remaining snapshots."""
+    """Delete a snapshot, stopping it if it is running, and return the remaining snapshots."""
     await found.service.snapshots.delete(found.cluster, snapshot)
     return await list_snapshots(found)
 
@@ -191,9 +194,10 @@ async def remove_snapshot(
 async def restore_snapshot(
     found: ClusterDep, snapshot: Annotated[str, Path(description="ID of the snapshot, or its name")]
 ) -> BegunDocument:
-    """Recreates missing templates, pipelines, scripts, policies and aliases. Only administrators may replace anything.
+    """Start restoring a snapshot.
 
-    Responds while the engine copies the shards; the target's restores show the end.
+    Recreates missing templates, pipelines, scripts, policies and aliases. Only administrators may replace anything.
+    Responds while the engine copies the shards; the target cluster's restore list shows when it has finished.
     """
     body = parse_native_body(RestoreBody, found.body)
     options = RestoreOptions(
@@ -209,5 +213,5 @@ async def restore_snapshot(
 @router.get("/restores", summary="Status of the restores into the cluster")
 @authorize_as(RestoreService.list_restores)
 async def list_restores(found: ClusterDep) -> RestorePage:
-    """As currently reported by the engine, regardless of who started them."""
+    """List the restores into a cluster as the engine currently reports them, regardless of who started them."""
     return RestorePage.model_validate(await found.service.restores.list_restores(found.cluster))

@@ -92,7 +92,10 @@ async def status_of_all(
         bool, Query(alias="all", description="Whether to list all healthy clusters individually")
     ] = True,
 ) -> AllStatus:
-    """A reading is at most 0.3 seconds old for each cluster in the list, and never older than a minute."""
+    """Return the status of all clusters.
+
+    Readings are cached for up to 0.3 seconds times the number of clusters, and never for more than a minute.
+    """
     clusters = (await caller.service.list_clusters(caller.scope)).items
     states = await state_loader.load_cluster_states(
         caller.service, clusters, min(_AGE_PER_CLUSTER_S * len(clusters), _LIST_MAX_AGE_S)
@@ -123,7 +126,7 @@ def _build_cluster_line(one: ClusterState) -> ClusterLine:
 @router.get("/clusters/{cluster}/status", summary="Status of a cluster and its nodes")
 @authorize_as(Permission.READ)
 async def status_of_cluster(found: ClusterDep) -> Status:
-    """Queries only the cluster, not its hosts."""
+    """Return the status of a cluster and its nodes. Queries only the cluster, not its hosts."""
     state = await state_loader.load_cluster_state(found.service, found.cluster, fresh_s=_MAX_AGE_S)
     return await _build_status(found, state, of_task=False)
 
@@ -131,7 +134,7 @@ async def status_of_cluster(found: ClusterDep) -> Status:
 @router.get("/tasks/{task_id}/status", summary="Status of a task and its cluster's nodes")
 @authorize_as(Permission.READ)
 async def status_of_task(caller: CallerDep, task: TaskDep) -> Status:
-    """Also works for a task that has ended."""
+    """Return the status of a task and its cluster's nodes, even if the task has ended."""
     cluster = await caller.service.load_cluster(task.cluster_id)
     return await _build_status(
         caller, await state_loader.load_cluster_state(caller.service, cluster, task, _MAX_AGE_S), of_task=True

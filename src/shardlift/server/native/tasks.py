@@ -52,7 +52,9 @@ async def list_clusters(
     *,
     states: Annotated[bool, Query(description="Whether to query the clusters, for `now`")] = False,
 ) -> ClusterPage:
-    """Does not include node states; see `GET /api/v1/clusters/{cluster}`.
+    """List the project's clusters.
+
+    Does not include node states; see `GET /api/v1/clusters/{cluster}`.
 
     With `states`, the server queries all clusters in parallel. A cluster that takes more than two seconds has an
     unknown state.
@@ -76,7 +78,7 @@ async def show_cluster(
         ImageRef | None, Query(description="An image, to find out whether it requires an upgrade path")
     ] = None,
 ) -> ClusterDocument:
-    """Includes each node's process and reported version, and any spare nodes."""
+    """Return a cluster, with each node's process and reported version, and any spare nodes."""
     service = found.service
     cluster = found.cluster
     document = await _fetch_cluster_document(service, cluster) if states else ClusterDocument.from_cluster(cluster)
@@ -100,7 +102,10 @@ async def _fetch_cluster_document(service: Service, cluster: Cluster) -> Cluster
 @router.get("/clusters/{cluster}/activities", summary="Host activity for a pending request")
 @authorize_as(Permission.READ)
 async def list_activities(found: ClusterDep) -> ActivityList:
-    """A check or an upgrade over SSH can take minutes. Only the server that handles it has this information."""
+    """List the activity on a cluster's hosts for a pending request.
+
+    A check or an upgrade over SSH can take minutes. Only the server that handles it has this information.
+    """
     return ActivityList.model_validate({"activities": found.service.activities.list_for_cluster(found.cluster.id)})
 
 
@@ -109,7 +114,7 @@ async def list_activities(found: ClusterDep) -> ActivityList:
 async def list_targets(
     found: ClusterDep, upgrade_type: Annotated[UpgradeType, Query(description="Upgrade type")]
 ) -> ImagePage:
-    """The most recommended first."""
+    """List the images that the cluster can be upgraded to, most recommended first."""
     images = await found.service.list_targets(found.cluster.id, UPGRADE_TYPES[upgrade_type], found.scope)
     return ImagePage(total=len(images), images=[ImageDocument.from_image(image) for image in images])
 
@@ -122,7 +127,7 @@ async def list_tasks(
     limit: Limit = 10,
     kind: Annotated[TaskKind | None, Query(description="Only tasks of this kind")] = None,
 ) -> TaskPage:
-    """Includes all sub-steps of all nodes."""
+    """List a cluster's tasks, newest first, with all sub-steps of all nodes."""
     page = await found.service.list_tasks(found.cluster.id, kind=kind, start=start, limit=limit)
     paths = await found.service.upgrade_paths.list_for_cluster(found.cluster)
     tasks = [ListedTask.from_task_and_paths(task, paths, found.clock.now()) for task in page.items]
@@ -148,7 +153,7 @@ async def show_task(
     ] = False,
     summary: Annotated[bool, Query(description="Whether to query the cluster, for `summary`")] = False,
 ) -> TaskDocument:
-    """Responds immediately, or with `after_revision` at the next change.
+    """Return a task immediately, or at its next change if `after_revision` is given.
 
     Each project has a combined limit for event streams and waiting requests; further requests get a 429.
     """
@@ -181,35 +186,40 @@ async def show_task(
 @router.post("/tasks/{task_id}/retry", summary="Retries a failed task")
 @authorize_as(Service.retry)
 async def retry(caller: CallerDep, task: UnfinishedTaskDep) -> TaskDocument:
-    """The task continues at the first sub-step that has not succeeded."""
+    """Retry a failed task, starting at the first sub-step that has not succeeded."""
     return _serialize_task(caller, await caller.service.retry(task.id, caller.scope))
 
 
 @router.post("/tasks/{task_id}/pause", summary="Pauses a task")
 @authorize_as(Service.pause)
 async def pause(caller: CallerDep, task: TaskDep) -> TaskDocument:
-    """The task finishes its current nodes, then waits until it is resumed."""
+    """Pause a task. It finishes its current nodes, then waits until it is resumed."""
     return _serialize_task(caller, await caller.service.pause(task.id, caller.scope))
 
 
 @router.post("/tasks/{task_id}/resume", summary="Resumes a paused task")
 @authorize_as(Service.resume)
 async def resume(caller: CallerDep, task: TaskDep) -> TaskDocument:
-    """Its maintenance windows and gates still apply."""
+    """Resume a paused task. Its maintenance windows and gates still apply."""
     return _serialize_task(caller, await caller.service.resume(task.id, caller.scope))
 
 
 @router.post("/tasks/{task_id}/approve", summary="Approves a task's canary")
 @authorize_as(Service.approve)
 async def approve(caller: CallerDep, task: TaskDep) -> TaskDocument:
-    """The canary starts receiving shards, and the other nodes follow. You can approve it in advance."""
+    """Approve a task's canary.
+
+    The canary starts receiving shards, and the other nodes follow. You can approve it in advance.
+    """
     return _serialize_task(caller, await caller.service.approve(task.id, caller.scope))
 
 
 @router.post("/tasks/{task_id}/reject", summary="Rejects a task's canary")
 @authorize_as(Service.reject)
 async def reject(caller: CallerDep, task: TaskDep) -> TaskDocument:
-    """Responds when the old version is available on the canary's host.
+    """Reject a task's canary, and revert it to the old version.
+
+    Responds when the old version is available on the canary's host.
 
     The upgrade then ends as FAILED, and a task of the kind REJECTING starts: see `undone_by`.
     """
@@ -221,7 +231,10 @@ async def reject(caller: CallerDep, task: TaskDep) -> TaskDocument:
 )
 @authorize_as(Service.set_policy)
 async def change_policy(caller: CallerDep, task: UnfinishedTaskDep) -> TaskDocument:
-    """A RUNNING task applies it starting with the next node, and a FAILED task after its retry."""
+    """Change a task's policy.
+
+    A RUNNING task applies it starting with the next node, and a FAILED task after its retry.
+    """
     body = parse_native_body(PolicyChangeBody, caller.body)
     gates = None if body.gates is None else dump_gates(body.gates)
     change = PolicyChange(body.canary, gates, body.windows)
@@ -231,7 +244,7 @@ async def change_policy(caller: CallerDep, task: UnfinishedTaskDep) -> TaskDocum
 @router.post("/tasks/{task_id}/abort", summary="Aborts a task")
 @authorize_as(Service.abort)
 async def abort(caller: CallerDep, task: UnfinishedTaskDep) -> TaskDocument:
-    """The task ends at the next safe point. Shardlift restores all settings that it has changed."""
+    """Abort a task at the next safe point. Shardlift restores all settings that it has changed."""
     return _serialize_task(caller, await caller.service.abort(task.id, caller.scope))
 
 

@@ -39,7 +39,7 @@ async def show_route(
     *,
     summary: Annotated[bool, Query(description="Whether to query the cluster, for `summary`")] = False,
 ) -> UpgradePathDocument:
-    """The latest one, even if it has ended; 404 if there is none."""
+    """Return the cluster's latest upgrade path, even if it has ended, or 404 if there is none."""
     document = await build_upgrade_path_document(
         found.service, await found.service.upgrade_paths.load_latest(found.cluster)
     )
@@ -55,7 +55,7 @@ async def show_route(
 @router.post("/checks", summary="Finds and checks an upgrade path", openapi_extra=build_body_spec(UpgradePathBody))
 @authorize_as(Upgrades.check)
 async def check_route(found: CheckClusterDep) -> UpgradePathReportDocument:
-    """Makes no changes. Returns a single hop if that is enough."""
+    """Find and check an upgrade path. Makes no changes. Returns a single hop if that is enough."""
     body = parse_native_body(UpgradePathBody, found.body)
     report = await found.service.upgrades.check(build_upgrade_request(found, body), kind=UpgradeKind.PATH)
     checks = [hop.check for hop in report.hops]
@@ -66,7 +66,9 @@ async def check_route(found: CheckClusterDep) -> UpgradePathReportDocument:
 @router.post("", summary="Starts an upgrade path", status_code=202, openapi_extra=build_body_spec(UpgradePathBody))
 @authorize_as(Upgrades.start)
 async def begin_route(found: ClusterDep) -> StartedPathDocument:
-    """Responds after all checks, while the task of the first hop is RUNNING. The other hops follow automatically.
+    """Start an upgrade path.
+
+    Responds after all checks, while the task of the first hop is RUNNING. The other hops follow automatically.
 
     With `snapshot`, that task starts only after the snapshot has completed.
     """
@@ -83,14 +85,14 @@ async def begin_route(found: ClusterDep) -> StartedPathDocument:
 @router.post("/resume", summary="Tries the next hop now")
 @authorize_as(UpgradePaths.resume)
 async def resume_route(found: ClusterDep) -> UpgradePathDocument:
-    """Otherwise Shardlift retries every 30 seconds."""
+    """Retry the next hop of a waiting upgrade path immediately. Otherwise Shardlift retries every 30 seconds."""
     return await build_upgrade_path_document(found.service, await found.service.upgrade_paths.resume(found.cluster))
 
 
 @router.post("/abort", summary="Aborts an upgrade path")
 @authorize_as(UpgradePaths.abort)
 async def abort_route(found: ClusterDep) -> UpgradePathDocument:
-    """Aborts the current task, and starts no further hops."""
+    """Abort an upgrade path and its current task. No further hops are started."""
     return await build_upgrade_path_document(found.service, await found.service.upgrade_paths.abort(found.cluster))
 
 

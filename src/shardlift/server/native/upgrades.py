@@ -56,7 +56,10 @@ class TargetStateDocument(Document):
 @router.post("/checks", summary="All checks and the dry run of an upgrade", openapi_extra=build_body_spec(CheckBody))
 @authorize_as(Service.check)
 async def check(found: CheckClusterDep) -> UpgradeCheckAnswer:
-    """Makes no changes. If a finding blocks, `plan` is null; each finding includes its reason and remedy."""
+    """Run all checks and a dry run for an upgrade.
+
+    Makes no changes. If a finding blocks, `plan` is null; each finding includes its reason and remedy.
+    """
     service = found.service
     body = parse_native_body(CheckBody, found.body)
     report = await service.check(build_upgrade_request(found, body))
@@ -71,7 +74,7 @@ async def check(found: CheckClusterDep) -> UpgradeCheckAnswer:
 @router.post("/runbook", summary="An upgrade as commands for an operator", openapi_extra=build_body_spec(UpgradeBody))
 @authorize_as(Upgrades.build_runbook)
 async def write_runbook(found: ClusterDep) -> RunbookAnswer:
-    """The same requests and commands, in the same order, that an upgrade runs. Makes no changes."""
+    """Return a runbook with the requests and commands that an upgrade runs, in the same order. Makes no changes."""
     body = parse_native_body(UpgradeBody, found.body)
     actions = await found.service.upgrades.build_runbook(build_upgrade_request(found, body))
     return body.add_ignored_fields(RunbookAnswer(actions=[ActionDocument.model_validate(action) for action in actions]))
@@ -80,7 +83,7 @@ async def write_runbook(found: ClusterDep) -> RunbookAnswer:
 @router.post("/upgrade", summary="Starts an upgrade", status_code=202, openapi_extra=build_body_spec(UpgradeBody))
 @authorize_as(Upgrades.start)
 async def upgrade(found: ClusterDep) -> StartedTaskDocument:
-    """Responds after all checks, with the RUNNING task."""
+    """Start an upgrade. Responds after all checks, with the RUNNING task."""
     body = parse_native_body(UpgradeBody, found.body)
     request = build_upgrade_request(found, body)
     with summarize_refusal(found, request):
@@ -96,7 +99,10 @@ async def upgrade(found: ClusterDep) -> StartedTaskDocument:
 async def show_target_state(
     found: ClusterDep, to: Annotated[ImageRef, Query(description="The target image")]
 ) -> TargetStateDocument:
-    """Queries the nodes for their versions. `upgrade --if-needed` starts an upgrade only in the state `needed`."""
+    """Report whether a cluster still needs the upgrade to a target.
+
+    Queries the nodes for their versions. `upgrade --if-needed` starts an upgrade only in the state `needed`.
+    """
     return TargetStateDocument.model_validate(await found.service.upgrades.read_state(found.cluster, to))
 
 
