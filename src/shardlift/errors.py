@@ -44,7 +44,7 @@ class ShardliftError(Exception):
     def as_dict(self) -> dict[str, object]:
         """Serialize the error for JSON, with `error`, `message` and, if set, `field`, `value` and `remedy`.
 
-        `error_of` is the inverse.
+        `deserialize_error` is the inverse.
         """
         out: dict[str, object] = {"error": self.code, "message": self.message}
         if self.field is not None:

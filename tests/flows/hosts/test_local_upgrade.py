@@ -239,7 +239,7 @@ async def test_data_directory_handover_is_idempotent(host: FakeLocalHost) -> Non
 
 
 async def test_data_written_before_handover_is_kept_until_discard(host: FakeLocalHost) -> None:
-    """The node is started between `switch` and `hand_over`. None of its data may be deleted before `discard`."""
+    """The node starts between `switch_image` and `transfer_data`. Only `discard_old_data` may delete its data."""
     spare = replace(host.node, name="spare")
     await host.create_node()
     await host.driver.create_node(spare, host.target, seeds=(host.node,), heap_mib=256)

@@ -8,7 +8,7 @@ import pytest
 
 from shardlift.engine.calls import Call
 from shardlift.model import EngineKind, ObservedPlugin, ObservedRepository
-from shardlift.work.checks.observation import record_missing_privileges
+from shardlift.work.checks.observation import add_missing_privileges
 from tests.support.answers.scene_context import open_replay_context
 from tests.support.clusters.observations import NAMES, make_observation, make_observed_node
 
@@ -20,12 +20,12 @@ async def test_opensearch_privilege_check_needs_security_and_repository() -> Non
     sent: list[tuple[str, Call]] = []
     async with open_replay_context("opensearch:2.19.4", "way_back_privileges", sent) as stage:
         for skipped in (make_observation(nodes=(SECURED,)), make_observation(repositories=REPOSITORIES)):
-            assert ((await record_missing_privileges(stage.upgrader, skipped)).lacking, sent) == (None, [])
+            assert ((await add_missing_privileges(stage.upgrader, skipped)).lacking, sent) == (None, [])
         observation = make_observation(nodes=(SECURED,), repositories=REPOSITORIES)
-        assert (await record_missing_privileges(stage.upgrader, observation)).lacking == (
+        assert (await add_missing_privileges(stage.upgrader, observation)).lacking == (
             "cluster:admin/repository/delete",
         )
-        assert (await record_missing_privileges(stage.restorer, observation)).lacking == ()
+        assert (await add_missing_privileges(stage.restorer, observation)).lacking == ()
 
 
 @pytest.mark.parametrize(("reference", "missing"), [("elasticsearch:8.19.21", 3), ("elasticsearch:9.2.4", 0)])
@@ -34,6 +34,6 @@ async def test_elasticsearch_reports_missing_privileges_only_if_secured(referenc
         nodes=(replace(make_observed_node(NAMES[0]), engine=EngineKind.ELASTICSEARCH),), repositories=REPOSITORIES
     )
     async with open_replay_context(reference, "way_back_privileges", []) as stage:
-        lacking = (await record_missing_privileges(stage.reader, observation)).lacking
+        lacking = (await add_missing_privileges(stage.reader, observation)).lacking
     assert lacking is not None
     assert len(lacking) == missing

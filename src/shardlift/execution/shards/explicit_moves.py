@@ -93,7 +93,7 @@ async def move_last_copies(ctx: StepContext) -> StepResult:
         await ctx.raise_if_aborted("while shards were being relocated off the node")
         start_s = ctx.clock.elapsed_s()
         shards = await ctx.engine.fetch_shards()
-        unreplicated = _find_unreplicated_shards(shards, ctx.node.name, ctx.down_nodes)
+        unreplicated = _find_last_copy_shards(shards, ctx.node.name, ctx.down_nodes)
         moving = _find_relocating_shards(shards, ctx.node.name)
         if not unreplicated and not moving:
             await ctx.count_recoveries()
@@ -180,7 +180,7 @@ def _find_movable_shards(shards: tuple[ShardCopy, ...], node: str) -> frozenset[
     return frozenset(copy.group for copy in shards if copy.node == node and copy.state is CopyState.STARTED) - busy
 
 
-def _find_unreplicated_shards(shards: tuple[ShardCopy, ...], node: str, away: frozenset[str]) -> frozenset[Group]:
+def _find_last_copy_shards(shards: tuple[ShardCopy, ...], node: str, away: frozenset[str]) -> frozenset[Group]:
     """Return the shards started on the node that would have no started copy if all nodes in `away` stopped.
 
     A recovering copy cannot move. If another node of the batch has the started copy, that node moves it.

@@ -39,7 +39,7 @@ from shardlift.planning.rules.availability import find_single_copy_shards
 from shardlift.planning.rules.full_restart import add_full_restart_remedy
 from shardlift.planning.rules.placement import list_overreplicated_indices
 from shardlift.planning.rules.reallocation import copies_can_return, list_unassignable_copies
-from shardlift.planning.rules.registry import check_single_node
+from shardlift.planning.rules.registry import check_one_node_cluster
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.planning.rules.zones import get_settings_during_move
 
@@ -60,7 +60,7 @@ def plan_and_forecast(rule_input: RuleInput) -> tuple[Plan | None, Forecast | No
 def _plan_and_simulate(rule_input: RuleInput) -> tuple[Plan | None, Forecast | None, tuple[Finding, ...]]:
     plan, findings = plan_upgrade(rule_input)
     if len(rule_input.cluster.nodes) == 1 and any(finding.rule == "data_nodes_minimum" for finding in findings):
-        return None, None, check_single_node(rule_input)
+        return None, None, check_one_node_cluster(rule_input)
     draft = plan or build_draft_plan(rule_input)
     if not draft.batches or not rule_input.pending_nodes:
         return plan, None, findings

@@ -244,7 +244,7 @@ def last_started_copy(rule_input: RuleInput) -> Iterator[Finding]:
     it is waiting for a node under repair. With every strategy, it is checked again before each stop. Add a replica, or
     use `auto` or `drain`. Like `auto`, a restart relocates such copies first.
     """
-    if not rule_input.should_keep_all_copies and rule_input.node is None:
+    if not rule_input.should_skip_evacuation and rule_input.node is None:
         return
     other = ", or omit --no-migrate-data" if rule_input.unsaved else rule_input.suggest_strategy(Strategy.AUTO)
     for node in rule_input.nodes_to_stop:

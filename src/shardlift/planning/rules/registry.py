@@ -130,7 +130,7 @@ def check_plan(rule_input: RuleInput) -> tuple[Finding, ...]:
     return _run_rules(PLAN_RULES, rule_input)
 
 
-def check_single_node(rule_input: RuleInput) -> tuple[Finding, ...]:
+def check_one_node_cluster(rule_input: RuleInput) -> tuple[Finding, ...]:
     """Check a rolling upgrade of a single-node cluster.
 
     Report that it needs --downtime, and anything that would block that too. The availability rules are skipped, because
@@ -151,7 +151,7 @@ def check_hosts(rule_input: RuleInput) -> tuple[Finding, ...]:
 def list_passed_rules(rule_input: RuleInput, findings: Iterable[Finding]) -> tuple[str, ...]:
     """Return the IDs of the rules that passed. A rule that is disabled or has no data does not count."""
     rules = (rule for rule in RULES if rule.can_verify(rule_input))
-    if len(rule_input.cluster.nodes) == 1:  # see `check_single_node`
+    if len(rule_input.cluster.nodes) == 1:  # see `check_one_node_cluster`
         rules = (rule for rule in rules if RestartMode.FULL_CLUSTER in rule.mode)
     return tuple(sorted({rule.id for rule in rules} - {finding.rule for finding in findings}))
 

@@ -134,7 +134,7 @@ class RuleInput(RuleOptions):
         return self.strategy is Strategy.AUTO or self.kind is TaskKind.REBOOTING
 
     @property
-    def should_keep_all_copies(self) -> bool:
+    def should_skip_evacuation(self) -> bool:
         """Whether a node stops without any of its shard copies being relocated."""
         return (self.strategy is Strategy.IN_PLACE and not self.should_move_last_copies) or self.unsaved
 

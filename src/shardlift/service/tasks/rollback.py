@@ -180,7 +180,7 @@ class RollbackService:
             return "it is red"
         down = [node for node in cluster.nodes if node.name not in {member.name for member in members}]
         _, tasks = await self._store.list_tasks(cluster.id, limit=_RECENT_TASKS_MAX)
-        changes = (one for one in tasks if one.kind in IMAGE_CHANGING_KINDS and _has_started_node_replacement(one))
+        changes = (one for one in tasks if one.kind in IMAGE_CHANGING_KINDS and _has_started_installation(one))
         if down and (last := next(changes, None)) and last.status is not TaskStatus.SUCCESS:
             return (
                 f"task {last.id} has not finished, "
@@ -205,7 +205,7 @@ class RollbackService:
         return cluster, cluster.kept
 
 
-def _has_started_node_replacement(task: Task) -> bool:
+def _has_started_installation(task: Task) -> bool:
     """Return whether the task may have changed the version of any node."""
     return any(row.begin for row in task.steps if row.order == _VERSION_CHANGE_STEP)
 
@@ -221,7 +221,7 @@ def _make_no_rollback_data_error(cluster: Cluster, last: Task | None) -> Refused
         reason = "a rolling upgrade saves none"
     elif last.kind is TaskKind.UPGRADING and last.plan.keeps is None:
         reason = "its upgrade could not save any, and relies on a snapshot"
-    elif last.kind is TaskKind.UPGRADING and not _has_started_node_replacement(last):
+    elif last.kind is TaskKind.UPGRADING and not _has_started_installation(last):
         reason, remedy = "its upgrade did not change any node", "there is nothing to undo"
     else:
         reason = "`shardlift task finalize` deleted it"

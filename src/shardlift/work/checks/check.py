@@ -33,7 +33,7 @@ from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.store.store import require_not_busy
 from shardlift.system.clock import Clock
 from shardlift.work.checks.move_check import inspect_new_hosts, preview_node_moves
-from shardlift.work.checks.observation import observe_for_check, record_missing_privileges
+from shardlift.work.checks.observation import add_missing_privileges, observe_for_check
 from shardlift.work.checks.reports import CheckReport, FileChange
 from shardlift.work.checks.threads import run_in_thread_if_large
 
@@ -131,7 +131,7 @@ async def _observe_and_plan(
         readiness = intent.kind is TaskKind.UPGRADING or not isinstance(hosts, Provisioner)
         observation = await _observe_cluster(engine, cluster, backend.get_clock(cluster, clock), readiness=readiness)
         if intent.kind is TaskKind.UPGRADING and not get_cluster_type(cluster.driver).created:
-            observation = await record_missing_privileges(engine, observation)
+            observation = await add_missing_privileges(engine, observation)
         rule_input = replace(
             await build_rule_input(observation, hosts, cluster, image, intent),
             new_hosts=new_hosts or await inspect_new_hosts(hosts, cluster, observation, intent),

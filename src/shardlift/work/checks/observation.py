@@ -37,7 +37,7 @@ async def observe_for_check(
     return exclude_new_indices(observation, await read())
 
 
-async def record_missing_privileges(engine: Engine, observation: Observation) -> Observation:
+async def add_missing_privileges(engine: Engine, observation: Observation) -> Observation:
     """Return the observation with the privileges that the account lacks for a rollback or a snapshot restore.
 
     Both need them only if the cluster has a snapshot repository.
