@@ -77,10 +77,10 @@ class BenchmarkServer:
         path = urlsplit(self.url).path
         header_sets = ({"Host": "bench", **self.headers(number)} for number in range(_SIGNED_REQUESTS))
         lines = (
-            f"GET {path} HTTP/1.1\r\n" + "".join(f"{name}: {value}\r\n" for name, value in one.items())
-            for one in header_sets
+            f"GET {path} HTTP/1.1\r\n" + "".join(f"{name}: {value}\r\n" for name, value in headers.items())
+            for headers in header_sets
         )
-        requests = itertools.cycle([f"{one}\r\n".encode() for one in lines])
+        requests = itertools.cycle([f"{head}\r\n".encode() for head in lines])
         connections = [self._connect(next(requests)) for _ in range(_CONNECTIONS)]
         cpu_s = self._get_cpu_time_s()
         start_s = time.monotonic()
@@ -114,7 +114,7 @@ class BenchmarkServer:
         return head.startswith(b"HTTP/1.0") or b"connection: close" in head.lower()
 
     def _get_cpu_time_s(self) -> float:
-        return sum(sum(one.cpu_times()[:2]) for one in (self.process, *self.process.children(recursive=True)))
+        return sum(sum(process.cpu_times()[:2]) for process in (self.process, *self.process.children(recursive=True)))
 
 
 async def populate_database(state_dir: Path, tasks: int, nodes: int) -> tuple[str, str, str]:
@@ -210,7 +210,7 @@ def print_results(servers: Sequence[BenchmarkServer], baseline: BenchmarkServer)
     for server in (*servers, baseline):
         per_s, cpu_us = (statistics.median(result[at] for result in server.results) for at in (0, 1))
         ratio = statistics.median(
-            ours[0] / theirs[0] for ours, theirs in zip(server.results, baseline.results, strict=True)
+            measured[0] / reference[0] for measured, reference in zip(server.results, baseline.results, strict=True)
         )
         table.add_row(server.name, f"{per_s:,.0f}", f"{cpu_us:.0f}", f"{ratio:.1f}")
     Console(highlight=False).print(table)

@@ -64,7 +64,7 @@ def measure_check(nodes: int, *, aware: bool, runs: int) -> dict[str, Any]:
                 "CPU, s": round(time.process_time() - cpu_s, 3),
                 "peak, MiB": resource.getrusage(resource.RUSAGE_SELF).ru_maxrss // 1024,
                 "moves": dry_run.copies,
-                "stuck": sum(one.copies for one in dry_run.stuck),
+                "stuck": sum(stuck.copies for stuck in dry_run.stuck),
             }
         )
     return min(rows, key=lambda row: row["check, s"])

@@ -53,13 +53,13 @@ def main() -> None:
         run_check(url, state_dir)
         runs = []
         for _ in range(args.runs):
-            cluster.asked.clear()
+            cluster.requests.clear()
             runs.append(run_check(url, state_dir))
     requests = Table("request", "asks all nodes", "bytes")
-    for target, size in sorted(cluster.asked, key=lambda request: -request[1]):
+    for target, size in sorted(cluster.requests, key=lambda request: -request[1]):
         path = target.partition("?")[0]
         requests.add_row(path, "yes" if path.startswith(_FAN_OUT_PATHS) else "", f"{size:,}")
-    requests.add_row(f"{len(cluster.asked)} requests", "", f"{sum(size for _, size in cluster.asked):,}")
+    requests.add_row(f"{len(cluster.requests)} requests", "", f"{sum(size for _, size in cluster.requests):,}")
     console = Console(highlight=False, width=None if sys.stdout.isatty() else 120)
     console.print(requests)
     best = min(runs, key=lambda run: run["CPU, s"])

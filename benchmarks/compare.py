@@ -57,7 +57,9 @@ def measure_comparison(state_dir: Path) -> tuple[float, float, float, int]:
 
 
 def measure_slow_log(megabytes: int) -> None:
-    entries = [one for file in sorted(_LOGS.iterdir()) for one in file.read_text().splitlines() if "terms" not in one]
+    entries = [
+        line for file in sorted(_LOGS.iterdir()) for line in file.read_text().splitlines() if "terms" not in line
+    ]
     with tempfile.NamedTemporaryFile() as log:
         for number, entry in enumerate(itertools.cycle(entries)):
             if log.tell() >= megabytes * 10**6:
@@ -71,7 +73,7 @@ def measure_slow_log(megabytes: int) -> None:
 
 
 def add_documents(books: BooksCluster, documents: int) -> None:
-    goods = [{name: one[name] for name in _FIELDS} for one in shop.generate_products(documents)]
+    goods = [{name: product[name] for name in _FIELDS} for product in shop.generate_products(documents)]
     for number in range(_INDICES):
         shop.index_documents(books, f"shop{number}", goods)
 
@@ -91,8 +93,8 @@ def main() -> None:
         os.environ.update(SHARDLIFT_CLUSTER_PASSWORD=UPGRADE_ACCOUNT[1])
         access = ("--user", UPGRADE_ACCOUNT[0], "--ca", str(books.ca), "--ssh", "ops@")
         subprocess.run([sys.executable, "-m", "shardlift", "cluster", "adopt", "books", books.url, *access], check=True)
-        for times, more in ((1, 1), (10, 9)):
-            add_documents(books, args.documents * more)
+        for times, added_factor in ((1, 1), (10, 9)):
+            add_documents(books, args.documents * added_factor)
             took_s, starts_s, mib, queries = measure_comparison(Path(state_dir))
             print(
                 f"{_INDICES * args.documents * times:,} documents, {queries} queries: {took_s:.1f} s beside "

@@ -90,7 +90,7 @@ def main() -> None:
         for name, command in list(_UPGRADE_COMMANDS.items()) * args.rounds:
             results[name].append(measure_downtime(docker, command, args.documents))
     for name, runs in results.items():
-        print(f"{name:<12} {median(runs):6.1f} s   ({', '.join(f'{one:.1f}' for one in runs)})")
+        print(f"{name:<12} {median(runs):6.1f} s   ({', '.join(f'{seconds:.1f}' for seconds in runs)})")
     print(f"ratio: {median(results['Shardlift']) / median(results['up -d']):.2f}")
 
 

@@ -42,12 +42,12 @@ sudo systemctl start opensearch
 """
 
 
-def by_script(books: BooksCluster, _folder: Path) -> list[str]:
+def by_script(books: BooksCluster, _directory: Path) -> list[str]:
     return ["ssh", "-F", f"{books.rack.home}/ssh_config", books.hosts[0], _SCRIPT]
 
 
-def with_downtime(books: BooksCluster, folder: Path) -> list[str]:
-    return by_shardlift(books, folder, "--downtime", "--no-rehearse")
+def with_downtime(books: BooksCluster, directory: Path) -> list[str]:
+    return by_shardlift(books, directory, "--downtime", "--no-rehearse")
 
 
 def index_documents(client: httpx.Client, documents: int) -> None:
@@ -110,7 +110,7 @@ def main() -> None:
             ).items():
                 results[f"{method.__name__}: {part}"].append(took_s)
     for name, runs in results.items():
-        print(f"{name:<50} {median(runs):6.1f} s   ({', '.join(f'{one:.1f}' for one in runs)})")
+        print(f"{name:<50} {median(runs):6.1f} s   ({', '.join(f'{seconds:.1f}' for seconds in runs)})")
     print(f"ratio: {median(results['with_downtime: downtime']) / median(results['by_script: downtime']):.2f}")
 
 

@@ -57,13 +57,13 @@ _REHEARSAL_DURATION = re.compile(
 class UpgradeMeasurement:
     """The measurements of one upgrade.
 
-    `away_s`: how long each node was unreachable.
+    `downtime_s`: how long each node was unreachable.
     `parts_s`: Shardlift's time by phase.
     `rehearsals_s`: the duration of the longest rehearsal. All rehearsals start at the same time.
     """
 
     wall_s: float
-    away_s: tuple[float, ...]
+    downtime_s: tuple[float, ...]
     sent: int
     failed_at_first: int
     failed: int
@@ -104,15 +104,15 @@ def get_peer_urls() -> dict[str, str]:
     return {name: f"https://{get_host_address(peer)}:9200" for name, peer in peers}
 
 
-def by_script(books: BooksCluster, folder: Path) -> list[str]:
+def by_script(books: BooksCluster, directory: Path) -> list[str]:
     """Write curl's configuration, and return the command that runs the upgrade script."""
-    (folder / "curlrc").write_text(f'cacert = "{books.ca}"\nuser = "{ADMIN[0]}:{ADMIN[1]}"\n')
-    variables = [f"CURL_CONFIG={folder}/curlrc", f"SSH_CONFIG={books.rack.home}/ssh_config"]
+    (directory / "curlrc").write_text(f'cacert = "{books.ca}"\nuser = "{ADMIN[0]}:{ADMIN[1]}"\n')
+    variables = [f"CURL_CONFIG={directory}/curlrc", f"SSH_CONFIG={books.rack.home}/ssh_config"]
     nodes = [f"{name}={url}" for name, url in get_peer_urls().items()]
     return ["env", *variables, str(Path(__file__).with_name("rolling_upgrade.sh")), TARGET, *nodes]
 
 
-def by_playbook(books: BooksCluster, folder: Path) -> list[str]:
+def by_playbook(books: BooksCluster, directory: Path) -> list[str]:
     """Write the Ansible inventory and return the command that runs the upgrade playbook."""
     variables = {
         "ansible_ssh_common_args": f"-F {books.rack.home}/ssh_config",
@@ -125,15 +125,15 @@ def by_playbook(books: BooksCluster, folder: Path) -> list[str]:
     hosts = {name: {"other": url} for name, url in get_peer_urls().items()}
     local = {"localhost": {"ansible_connection": "local", "ansible_python_interpreter": sys.executable}}
     inventory = {"all": {"hosts": hosts, "vars": variables}, "ungrouped": {"hosts": local}}
-    (folder / "hosts.json").write_text(json.dumps(inventory))
+    (directory / "hosts.json").write_text(json.dumps(inventory))
     playbook = Path(__file__).with_name("rolling_upgrade.yml")
-    return [str(_BIN / "ansible-playbook"), "-i", str(folder / "hosts.json"), "-l", ",".join(HOSTS), str(playbook)]
+    return [str(_BIN / "ansible-playbook"), "-i", str(directory / "hosts.json"), "-l", ",".join(HOSTS), str(playbook)]
 
 
-def by_shardlift(books: BooksCluster, folder: Path, *options: str) -> list[str]:
+def by_shardlift(books: BooksCluster, directory: Path, *options: str) -> list[str]:
     """Adopt the cluster, and return the command that upgrades it."""
     os.environ |= {
-        "SHARDLIFT_HOME": str(folder / "home"),
+        "SHARDLIFT_HOME": str(directory / "home"),
         "SHARDLIFT_CLUSTER_PASSWORD": UPGRADE_ACCOUNT[1],
         "SHARDLIFT_SSH_CONFIG": f"{books.rack.home}/ssh_config",
     }
@@ -142,8 +142,8 @@ def by_shardlift(books: BooksCluster, folder: Path, *options: str) -> list[str]:
     return [_PROGRAM, "upgrade", "books", "--to", f"opensearch:{TARGET}", "--no-canary", "--watch", *options]
 
 
-def without_rehearsal(books: BooksCluster, folder: Path) -> list[str]:
-    return by_shardlift(books, folder, "--no-rehearse")
+def without_rehearsal(books: BooksCluster, directory: Path) -> list[str]:
+    return by_shardlift(books, directory, "--no-rehearse")
 
 
 def read_sent_bytes(books: BooksCluster) -> int:
@@ -191,9 +191,9 @@ async def measure_upgrade(books: BooksCluster, dataset: Dataset, command: list[s
     tallies = probe.writes, probe.searches
     return UpgradeMeasurement(
         wall_s=wall_s,
-        away_s=tuple([await task for task in watching]),
+        downtime_s=tuple([await task for task in watching]),
         sent=sum(tally.sent for tally in tallies),
-        failed_at_first=sum(tally.met_down + tally.first_try_failed for tally in tallies),
+        failed_at_first=sum(tally.connections_refused + tally.first_try_failed for tally in tallies),
         failed=sum(tally.failed for tally in tallies),
         lost=len(verified.lost),
         sent_bytes=moved,
@@ -227,7 +227,7 @@ def run_upgrade(
             result = asyncio.run(measure_upgrade(books, content, prepare(books, directory), directory / "log"))
         except RuntimeError as error:
             sys.exit(f"{error}: {(directory / 'log').read_text()[-3000:]}")
-        details = f"a node away for {fmean(result.away_s):.1f} s, {result.sent_bytes / 2**20:.0f} MiB sent"
+        details = f"a node away for {fmean(result.downtime_s):.1f} s, {result.sent_bytes / 2**20:.0f} MiB sent"
         print(f"{prepare.__name__}: {result.wall_s:.0f} s, {details}", file=sys.stderr)
         if prepare in (by_script, by_playbook):
             return result
@@ -252,24 +252,30 @@ def print_results(title: str, results: Mapping[str, Sequence[UpgradeMeasurement]
     """Print the medians and their ratios to the first method. Failures are summed, so that none is hidden."""
     table = Table("", *results, title=title)
     metrics: dict[str, Callable[[UpgradeMeasurement], float]] = {
-        "wall, s": lambda one: one.wall_s,
-        "task only, s": lambda one: one.wall_s - one.parts_s.get(_OUTSIDE_TASK, 0.0),
-        "rehearsals, s": lambda one: one.rehearsals_s,
-        "downtime per node, s": lambda one: fmean(one.away_s),
-        "sent by the hosts, MiB": lambda one: one.sent_bytes / 2**20,
-        "requests": lambda one: one.sent,
-        "failed at the first try": lambda one: one.failed_at_first,
+        "wall, s": lambda run: run.wall_s,
+        "task only, s": lambda run: run.wall_s - run.parts_s.get(_OUTSIDE_TASK, 0.0),
+        "rehearsals, s": lambda run: run.rehearsals_s,
+        "downtime per node, s": lambda run: fmean(run.downtime_s),
+        "sent by the hosts, MiB": lambda run: run.sent_bytes / 2**20,
+        "requests": lambda run: run.sent,
+        "failed at the first try": lambda run: run.failed_at_first,
     }
     for name, value in metrics.items():
         medians = {method: median(map(value, runs)) for method, runs in results.items()}
         base = next(iter(medians.values()))
-        table.add_row(name, *(f"{one:,.1f}{f' ({one / base:.2f})' if base else ''}" for one in medians.values()))
+        table.add_row(
+            name,
+            *(
+                f"{median_value:,.1f}{f' ({median_value / base:.2f})' if base else ''}"
+                for median_value in medians.values()
+            ),
+        )
     ratios = (median(map(compute_rehearsal_ratio, runs)) for runs in results.values())
-    table.add_row("rehearsals beside one start", *(f"{one:.1f}" if one else "" for one in ratios))
-    table.add_row("failed after retries", *(str(sum(one.failed for one in runs)) for runs in results.values()))
-    table.add_row("lost writes", *(str(sum(one.lost for one in runs)) for runs in results.values()), end_section=True)
+    table.add_row("rehearsals beside one start", *(f"{ratio:.1f}" if ratio else "" for ratio in ratios))
+    table.add_row("failed after retries", *(str(sum(run.failed for run in runs)) for runs in results.values()))
+    table.add_row("lost writes", *(str(sum(run.lost for run in runs)) for runs in results.values()), end_section=True)
     for part in dict.fromkeys(part for runs in results.values() for part in runs[0].parts_s):
-        spent = ([one.parts_s[part] for one in runs if one.parts_s] for runs in results.values())
+        spent = ([run.parts_s[part] for run in runs if run.parts_s] for runs in results.values())
         table.add_row(f"{part}, s", *(f"{median(values):.1f}" if values else "" for values in spent))
     Console(highlight=False, width=None if sys.stdout.isatty() else 120).print(table)
 

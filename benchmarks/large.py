@@ -65,12 +65,12 @@ def measure_cluster_show(state_dir: Path, nodes: int) -> float:
         run_json_command(state_dir, "cluster", "adopt", name, url)
         spent = []
         for _ in range(3):
-            cluster.asked.clear()
+            cluster.requests.clear()
             before_s = sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
             if code := start_command(state_dir, "cluster", "show", name).wait():
                 sys.exit(f"cluster show ended with exit code {code}")
             spent.append(sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2]) - before_s)
-    print(f"cluster show, {nodes:,} nodes: {median(spent):.1f} s of CPU, {len(cluster.asked)} requests")
+    print(f"cluster show, {nodes:,} nodes: {median(spent):.1f} s of CPU, {len(cluster.requests)} requests")
     return median(spent)
 
 
@@ -93,9 +93,9 @@ def run_watchers(
                 for path in ("/upgrade/detail", "") if on.is_set() else ():
                     client.get(f"{url}{path}").raise_for_status()
 
-    def set_watching(looks: bool) -> None:
-        (on.set if looks else on.clear)()
-        watcher.send_signal(signal.SIGCONT if looks else signal.SIGSTOP)
+    def set_watching(enabled: bool) -> None:
+        (on.set if enabled else on.clear)()
+        watcher.send_signal(signal.SIGCONT if enabled else signal.SIGSTOP)
 
     polling = Thread(target=poll)
     with run_in_background(state_dir, "task", "watch", task["task_id"]) as watcher:
@@ -172,11 +172,11 @@ def serve_clusters(state_dir: Path, python: str, clusters: int) -> Iterator[Call
     Yields a function that runs a command and returns the CPU seconds that the command and the server used.
     """
     with run_in_background(state_dir, "serve", "--port", "0", python=python) as process:
-        while (found := find_local_server(state_dir)) is None:
+        while (connection := find_local_server(state_dir)) is None:
             if process.poll() is not None:
                 sys.exit(f"the server ended with exit code {process.returncode}")
             time.sleep(0.1)
-        client = NativeApiClient(found)
+        client = NativeApiClient(connection)
         server = psutil.Process(process.pid)
         for at in range(clusters):
             body = {"name": f"shop-{at}", "image": "opensearch:2.19.4", "driver": "sim", "simulation": {"speed": 5000}}
@@ -214,9 +214,12 @@ def measure_status(directory: Path, clusters: int, rounds: int) -> None:
         for _ in range(3):
             time.sleep(min(STALE_S, clusters))
             cold.append((old("cluster", "list"), new("status")))
-    for label, found, at in (("status", turns, 1), ("status CLUSTER", turns, 2), ("status, asking all", cold, 1)):
-        ours_s, theirs_s = median(one[at] for one in found), median(one[0] for one in found)
-        print(f"{clusters} clusters, {label}: {ours_s:.2f} s of CPU beside {theirs_s:.2f} s: {ours_s / theirs_s:.2f}")
+    for label, timings, at in (("status", turns, 1), ("status CLUSTER", turns, 2), ("status, asking all", cold, 1)):
+        measured_s, baseline_s = median(timing[at] for timing in timings), median(timing[0] for timing in timings)
+        print(
+            f"{clusters} clusters, {label}: {measured_s:.2f} s of CPU beside {baseline_s:.2f} s: "
+            f"{measured_s / baseline_s:.2f}"
+        )
 
 
 def main() -> None:

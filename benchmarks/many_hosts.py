@@ -58,8 +58,8 @@ async def serve_hosts(count: int, directory: Path, ready: Event) -> None:
     await asyncio.Event().wait()
 
 
-def run_ssh_servers(count: int, folder: Path, ready: Event) -> None:
-    asyncio.run(serve_hosts(count, folder, ready))
+def run_ssh_servers(count: int, directory: Path, ready: Event) -> None:
+    asyncio.run(serve_hosts(count, directory, ready))
 
 
 def write_ssh_files(directory: Path) -> Path:

@@ -106,9 +106,9 @@ def run_benchmark(home: Path, given: argparse.Namespace) -> None:
         turns = [
             asyncio.run(measure_server_load(page, some, given.seconds, process)) for some in ([], cookies, cookies, [])
         ]
-        baseline = fmean(one[0] for one in turns[::3])
-        share = fmean(one[0] for one in turns[1:3])
-        moved = fmean(one[1] for one in turns[1:3])
+        baseline = fmean(turn[0] for turn in turns[::3])
+        share = fmean(turn[0] for turn in turns[1:3])
+        moved = fmean(turn[1] for turn in turns[1:3])
     finally:
         server.terminate()
         server.wait(30)

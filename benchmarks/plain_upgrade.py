@@ -88,7 +88,8 @@ class PlainUpgrade:
 
     async def _has_joined(self, node: Node) -> bool:
         return any(
-            (one.name, one.version) == (node.name, self.image.version) for one in await self.engine.fetch_nodes()
+            (member.name, member.version) == (node.name, self.image.version)
+            for member in await self.engine.fetch_nodes()
         )
 
     async def _is_green(self) -> bool:
@@ -104,4 +105,4 @@ class PlainUpgrade:
 
     async def _record_recoveries(self) -> None:
         """Record the bytes of each shard recovery, because the engine stops reporting it once the shard moves again."""
-        self.recovered |= {one.key: one.bytes for one in await self.engine.fetch_recoveries()}
+        self.recovered |= {recovery.key: recovery.bytes for recovery in await self.engine.fetch_recoveries()}

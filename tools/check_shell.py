@@ -32,7 +32,7 @@ def check_program(parts: Sequence[str]) -> Iterator[str]:
 if __name__ == "__main__":
     programs = systemd.PARTS.split(), local_host.PARTS, helper.PARTS
     try:
-        findings = dict.fromkeys(one for parts in programs for one in check_program(parts))
+        findings = dict.fromkeys(finding for parts in programs for finding in check_program(parts))
     except FileNotFoundError:
         sys.exit("ShellCheck is not installed. Run as root: apt-get install shellcheck")
     sys.exit("\n".join(findings) or None)

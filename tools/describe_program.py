@@ -146,7 +146,9 @@ def describe_commands() -> dict[str, dict[str, Any]]:
     load = "load_command" if hasattr(main, "load_command") else "load"  # its name up to 46806acb
     tops = {name: getattr(main, load)(name) for name in names} or getattr(get_command(main.app), "commands", {})
     return {
-        " ".join(words): parameters for name, top in tops.items() for words, parameters in _walk_commands((name,), top)
+        " ".join(command_path): parameters
+        for name, top in tops.items()
+        for command_path, parameters in _walk_commands((name,), top)
     }
 
 
@@ -184,8 +186,8 @@ def _describe_parameter(parameter: Any) -> dict[str, Any]:
 def _get_enum_choices(annotation: object) -> list[Any]:
     """Return the values of an enum type, even if it is nested in a list or an optional type."""
     if isinstance(annotation, type) and issubclass(annotation, Enum):
-        return [_to_json_value(one) for one in annotation]
-    return [value for one in get_args(annotation) for value in _get_enum_choices(one)]
+        return [_to_json_value(member) for member in annotation]
+    return [value for argument in get_args(annotation) for value in _get_enum_choices(argument)]
 
 
 # ---- command output --------------------------------------------------------------------------------------------------
@@ -236,7 +238,7 @@ def collect_field_paths(document: object) -> set[str]:
 
 def _collect_nested_paths(value: object) -> set[str]:
     if isinstance(value, list):
-        return {f"[].{path}" for one in value for path in collect_field_paths(one)}
+        return {f"[].{path}" for item in value for path in collect_field_paths(item)}
     return {f".{path}" for path in collect_field_paths(value)}
 
 
@@ -266,17 +268,19 @@ def describe_api() -> dict[str, Any]:
 
 def _describe_signature(function: Callable[..., object]) -> list[str]:
     return [
-        f"{name}{'' if one.default is inspect.Parameter.empty else f'={_to_json_value(one.default)}'}"
-        for name, one in inspect.signature(function).parameters.items()
+        f"{name}{'' if param.default is inspect.Parameter.empty else f'={_to_json_value(param.default)}'}"
+        for name, param in inspect.signature(function).parameters.items()
     ]
 
 
 def _describe_route(document: Mapping[str, Any], operation: Mapping[str, Any]) -> dict[str, list[str]]:
     """Return a route's parameter names and response fields. Required parameters are marked with `!`."""
-    inputs = [f"{one['name']}{'!' * one.get('required', False)}" for one in operation.get("parameters", ())]
+    inputs = [f"{param['name']}{'!' * param.get('required', False)}" for param in operation.get("parameters", ())]
     body = _resolve_ref(document, _get_json_schema(operation.get("requestBody", {})))
     inputs += [f"{name}{'!' * (name in body.get('required', ()))}" for name in body.get("properties", ())]
-    success: Mapping[str, Any] = next((one for code, one in operation["responses"].items() if code.startswith("2")), {})
+    success: Mapping[str, Any] = next(
+        (response for code, response in operation["responses"].items() if code.startswith("2")), {}
+    )
     return {
         "takes": sorted(inputs),
         "answers": sorted(_collect_schema_fields(document, _get_json_schema(success), _MAX_DEPTH)),
@@ -284,8 +288,8 @@ def _describe_route(document: Mapping[str, Any], operation: Mapping[str, Any]) -
 
 
 def _get_json_schema(message: Mapping[str, Any]) -> dict[str, Any]:
-    found: dict[str, Any] = message.get("content", {}).get("application/json", {}).get("schema", {})
-    return found
+    schema: dict[str, Any] = message.get("content", {}).get("application/json", {}).get("schema", {})
+    return schema
 
 
 def _resolve_ref(document: Mapping[str, Any], schema: Mapping[str, Any]) -> Mapping[str, Any]:
@@ -298,15 +302,15 @@ def _collect_schema_fields(document: Mapping[str, Any], schema: Mapping[str, Any
     schema = _resolve_ref(document, schema)
     if not depth:
         return set()
-    found: set[str] = set()
-    for one in (*schema.get("anyOf", ()), *schema.get("allOf", ())):
-        found |= _collect_schema_fields(document, one, depth)
+    paths: set[str] = set()
+    for subschema in (*schema.get("anyOf", ()), *schema.get("allOf", ())):
+        paths |= _collect_schema_fields(document, subschema, depth)
     if "items" in schema:
-        found |= {f"[].{path}" for path in _collect_schema_fields(document, schema["items"], depth)}
-    for name, one in schema.get("properties", {}).items():
-        nested = _collect_schema_fields(document, one, depth - 1)
-        found |= {name} | {f"{name}{'' if path.startswith('[') else '.'}{path}" for path in nested}
-    return found
+        paths |= {f"[].{path}" for path in _collect_schema_fields(document, schema["items"], depth)}
+    for name, subschema in schema.get("properties", {}).items():
+        nested = _collect_schema_fields(document, subschema, depth - 1)
+        paths |= {name} | {f"{name}{'' if path.startswith('[') else '.'}{path}" for path in nested}
+    return paths
 
 
 def _to_json_value(value: object) -> Any:

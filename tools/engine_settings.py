@@ -71,10 +71,10 @@ def read_declared_settings(image: Image) -> dict[str, int]:
         maven = MavenContext(repo_cache=_CACHE / "maven")
         parts = (("org.elasticsearch.plugin", "x-pack-core", str(image.version)), *_X_PACK_DEPENDENCIES)
         jars += [maven.project(group, name).at_version(at).artifact().resolve() for group, name, at in parts]
-    jdks = [one for one in jvm.discover_jvms(load_settings()) if "jdk.compiler" in one.modules]
-    java = max(jdks, key=lambda one: one.feature).home / "bin" / "java"
+    jdks = [candidate for candidate in jvm.discover_jvms(load_settings()) if "jdk.compiler" in candidate.modules]
+    java = max(jdks, key=lambda jdk: jdk.feature).home / "bin" / "java"
     argv = [
-        str(one) for one in (java, "-XX:TieredStopAtLevel=1", ROOT / "tools/SettingNames.java", image.engine, *jars)
+        str(arg) for arg in (java, "-XX:TieredStopAtLevel=1", ROOT / "tools/SettingNames.java", image.engine, *jars)
     ]
     lines = subprocess.run(argv, check=True, capture_output=True, text=True, cwd=_CACHE).stdout.splitlines()
     print(*(f"{image.reference}: {line}\n" for line in lines if line.startswith("unread ")), sep="", end="")
@@ -94,12 +94,12 @@ def is_known_setting(node: httpx.Client, name: str) -> bool:
 def probe_node_settings(url: str, given: Iterable[str], names: set[str]) -> dict[str, list[str]]:
     """Return the settings that a node recognizes (`knows`), and those it sets without being configured to (`adds`)."""
     with httpx.Client(base_url=url, timeout=120, trust_env=False) as node:
-        (own,) = node.get("/_nodes/settings?flat_settings=true").json()["nodes"].values()
+        (node_info,) = node.get("/_nodes/settings?flat_settings=true").json()["nodes"].values()
         listed = node.get("/_cluster/settings?include_defaults=true&flat_settings=true").json()["defaults"]
         # The defaults include node-specific keys, such as node.attr.zone, which a pattern already covers.
-        listed = {name for name in listed if name in names or name not in own["settings"]}
+        listed = {name for name in listed if name in names or name not in node_info["settings"]}
         known = listed | {name for name in names - listed if is_known_setting(node, name)}
-    return {"knows": sorted(known), "adds": sorted(own["settings"].keys() - set(given))}
+    return {"knows": sorted(known), "adds": sorted(node_info["settings"].keys() - set(given))}
 
 
 async def probe_release(image: Image, names: set[str]) -> dict[str, list[str]]:
@@ -120,8 +120,8 @@ def load_or_compute(name: str, compute: Callable[[], T]) -> T:
 def group_by_releases(names: Mapping[Image, Iterable[str]]) -> dict[str, list[str]]:
     """Group setting names by the set of releases that have them, which makes the output much shorter."""
     releases_of: dict[str, list[str]] = defaultdict(list)
-    for image, own in names.items():
-        for name in own:
+    for image, image_settings in names.items():
+        for name in image_settings:
             releases_of[name].append(image.reference)
     groups: dict[str, list[str]] = defaultdict(list)
     for name in sorted(releases_of):
@@ -131,9 +131,9 @@ def group_by_releases(names: Mapping[Image, Iterable[str]]) -> dict[str, list[st
 
 def examine_release(image: Image, earlier: set[str]) -> tuple[set[str], set[str], dict[str, list[str]]]:
     file = f"{image.engine}-{image.version}"
-    found = load_or_compute(f"{file}-declared", lambda: read_declared_settings(image))
-    names = set(found)
-    retired = {name for name, major in found.items() if 0 < major <= image.version.major}
+    declared = load_or_compute(f"{file}-declared", lambda: read_declared_settings(image))
+    names = set(declared)
+    retired = {name for name, major in declared.items() if 0 < major <= image.version.major}
     return names, retired, load_or_compute(file, lambda: asyncio.run(probe_release(image, names | earlier)))
 
 
@@ -143,7 +143,7 @@ def main() -> None:
     unverified: dict[Image, set[str]] = {}
     added: dict[str, list[str]] = {}
     for image in list_latest_releases():
-        earlier = {name for one in known if is_predecessor(one, image) for name in known[one] | unverified[one]}
+        earlier = {name for other in known if is_predecessor(other, image) for name in known[other] | unverified[other]}
         names, retired, results = examine_release(image, earlier)
         known[image] = set(results["knows"]) - retired
         added[image.reference] = sorted(set(results["adds"]) - BOOTSTRAP)  # passed as an option on first start

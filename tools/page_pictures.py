@@ -36,7 +36,7 @@ def wait_for_headline(page: Page, text: str) -> None:
     expect(page.locator("h1")).to_contain_text(text, timeout=_TIMEOUT_MS)
 
 
-def take_screenshots(site: WebUiServer, folder: Path) -> None:
+def take_screenshots(site: WebUiServer, directory: Path) -> None:
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=needs.require_chromium(), args=["--disable-dev-shm-usage"])
         page = open_signed_in_page(site, browser, "/clusters/demo")
@@ -47,18 +47,18 @@ def take_screenshots(site: WebUiServer, folder: Path) -> None:
         click_button(page, "Open the upgrade")
         expect(page.locator("#log")).to_be_visible(timeout=_TIMEOUT_MS)
         page.wait_for_timeout(15_000)
-        page.screenshot(path=folder / "page-approval.png", clip={"x": 0, "y": 0, "width": 1280, "height": 640})
+        page.screenshot(path=directory / "page-approval.png", clip={"x": 0, "y": 0, "width": 1280, "height": 640})
         click_button(page, "Approve")
         wait_for_headline(page, "node 3 of 3")
         expect(page.locator("#state")).to_contain_text("is starting with", timeout=_TIMEOUT_MS)
         page.set_viewport_size({"width": 1280, "height": 680})
-        page.screenshot(path=folder / "page-running.png")
+        page.screenshot(path=directory / "page-running.png")
         wait_for_condition(lambda: site.call_api("GET", urlsplit(page.url).path[1:])["status"] == "SUCCESS")
         Gallery(site, 20).create_states(*_SIMULATED)
-        open_signed_in_page(site, browser, "/", dark=True).screenshot(path=folder / "page-list.png")
+        open_signed_in_page(site, browser, "/", dark=True).screenshot(path=directory / "page-list.png")
 
 
-async def run(folder: Path) -> None:
+async def run(directory: Path) -> None:
     def print_progress(text: str) -> None:
         print(text, file=sys.stderr)
 
@@ -67,7 +67,7 @@ async def run(folder: Path) -> None:
         run_demo_server(stage.settings.home) as url,
     ):
         site = WebUiServer(stage.settings.home, urlsplit(url).port or 0)
-        await run_under_load(stage, lambda: asyncio.to_thread(take_screenshots, site, folder), print_progress)
+        await run_under_load(stage, lambda: asyncio.to_thread(take_screenshots, site, directory), print_progress)
 
 
 def main() -> None:

@@ -61,8 +61,8 @@ def list_leaf_commands() -> dict[str, Any]:
     def walk_commands(path: str, command: Any) -> Iterator[tuple[str, Any]]:
         if not hasattr(command, "commands"):
             yield path, command
-        for name, one in getattr(command, "commands", {}).items():
-            yield from walk_commands(f"{path} {name}", one)
+        for name, subcommand in getattr(command, "commands", {}).items():
+            yield from walk_commands(f"{path} {name}", subcommand)
 
     return dict(leaf for name in COMMANDS for leaf in walk_commands(name, load_command(name)))
 
@@ -86,14 +86,14 @@ def settings() -> Iterator[str]:
         return f"`{str(field.default).removesuffix('.0')}`" if field.default != "" else "empty"
 
     rows = (
-        (f"`SHARDLIFT_{name.upper()}`", format_default(one), one.description)
-        for name, one in Settings.model_fields.items()
+        (f"`SHARDLIFT_{name.upper()}`", format_default(field), field.description)
+        for name, field in Settings.model_fields.items()
     )
     return format_table(("Variable", "Default", "Description"), rows)
 
 
 def rules() -> Iterator[str]:
-    for rule in sorted(RULES, key=lambda one: one.id):
+    for rule in sorted(RULES, key=lambda item: item.id):
         *earlier, last = (label for label, stage in _STAGES.items() if stage in rule.stages)
         when = f"{', '.join(earlier)} and {last}" if earlier else last
         text = f"{' '.join((rule.check.__doc__ or '').split())} *Checked {when}.*"
@@ -105,7 +105,7 @@ def rules() -> Iterator[str]:
 
 def known_issues() -> Iterator[str]:
     rows = []
-    for issue in sorted(load_known_issues(), key=lambda one: (one.engine, one.target)):
+    for issue in sorted(load_known_issues(), key=lambda item: (item.engine, item.target)):
         conditions = [f"`{condition}`" for condition in issue.conditions]
         if issue.running:
             conditions.append(f"running ≥ {issue.running[0]}, < {issue.running[1]}")
@@ -124,7 +124,7 @@ def calls() -> Iterator[str]:
             route.summary,
             _CALLERS.get(get_required_permission(route.endpoint).level, "any key"),
         )
-        for route in sorted(routes, key=lambda one: one.path)
+        for route in sorted(routes, key=lambda route: route.path)
         for method in route.methods or ()
         if route.include_in_schema
     )
@@ -149,13 +149,16 @@ def css_errors() -> Iterator[str]:
     for row in vars(http_errors).values():
         if isinstance(row, http_errors.ErrorSpec):
             statuses.setdefault((row.code, row.text), set()).add(row.status)
-    rows = ((f"`{code}`", ", ".join(map(str, sorted(found))), text) for (code, text), found in sorted(statuses.items()))
+    rows = (
+        (f"`{code}`", ", ".join(map(str, sorted(status_codes))), text)
+        for (code, text), status_codes in sorted(statuses.items())
+    )
     return format_table(("`error_code`", "HTTP status", "`error_msg` prefix"), rows)
 
 
 LISTS: dict[str, Callable[[], Iterator[str]]] = {
-    one.__name__.replace("_", "-"): one
-    for one in (commands, settings, rules, known_issues, calls, error_kinds, css_errors)
+    generator.__name__.replace("_", "-"): generator
+    for generator in (commands, settings, rules, known_issues, calls, error_kinds, css_errors)
 }
 
 

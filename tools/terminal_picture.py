@@ -47,7 +47,7 @@ def record_frames(state_dir: Path) -> list[Text]:
         if session.wait_for_exit():
             raise SystemExit(f"the upgrade has failed:\n{session.screen}")
     # Skip partial redraws.
-    whole = [one for one, after in pairwise(seen) if after[0] - one[0] > REDRAW_GAP_S] + seen[-1:]
+    whole = [frame for frame, after in pairwise(seen) if after[0] - frame[0] > REDRAW_GAP_S] + seen[-1:]
     times = [at_s - whole[0][0] for at_s, _ in whole]
     ends = [whole[bisect_right(times, at * FRAME_S) - 1][1] for at in range(int((times[-1] + END_S) / FRAME_S))]
     prompt = f"\x1b[1m$ shardlift {UPGRADE}\x1b[0m\n"

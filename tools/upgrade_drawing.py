@@ -46,8 +46,8 @@ def render_row(world: SimWorld, order: tuple[str, ...], number: int, title: str,
         yield f'<rect class="{kind}" x="{x}" y="{y}" width="{_NODE}" height="{_ROW - 10}" rx="6"/>'
         runs = node.version if node.up else "stopped"
         yield f'<text class="small" x="{x + 8}" y="{y + 17}">node {at + 1}: {runs}</text>'
-        started = [one for one in world.list_node_copies(name) if one.state is CopyState.STARTED and node.up]
-        for position, copy in enumerate(sorted(started, key=lambda one: (one.index, one.shard))):
+        started = [shard for shard in world.list_node_copies(name) if shard.state is CopyState.STARTED and node.up]
+        for position, copy in enumerate(sorted(started, key=lambda shard: (shard.index, shard.shard))):
             label = "S" if copy.index == "single" else "ABC"[copy.shard]
             yield render_shard(x + 8 + position * _CHIP, y + 25, label, primary=copy.primary)
 
@@ -58,7 +58,7 @@ async def draw_diagram(state_dir: Path) -> str:
         await lab.clock.sleep(60)
         order = (await lab.submit_upgrade(Strategy.AUTO)).total
         first, second, third = order
-        assert any(one.index == "single" for one in lab.world.list_node_copies(third)), "as the captions say"
+        assert any(copy.index == "single" for copy in lab.world.list_node_copies(third)), "as the captions say"
         moments = {
             StepEvent("begun", first, SubStep(0)): (
                 f"Before: {OLD.version}",

@@ -90,7 +90,7 @@ def _run_seeds(seeds: range, jobs: int, digests: TextIO) -> int:
         f"sim: {len(seeds)} trials ({counts}), {kills} crashes, {virtual_s / 3600:.0f} virtual hours in "
         f"{time.monotonic() - start_s:.0f} s; {len(failed)} with a violated invariant"
     )
-    for result in sorted(failed, key=lambda one: one.seed)[:_SHOWN_MAX]:
+    for result in sorted(failed, key=lambda item: item.seed)[:_SHOWN_MAX]:
         print(f"repeat with: make sim SEED={result.seed}")
     return 1 if failed else 0
 

@@ -69,7 +69,9 @@ async def _start_nodes_manually(stage: FaultTarget, fault: ScenarioFault) -> Non
     """Simulate an operator who starts one or all stopped nodes. If the value is `briefly`, stop them again."""
     world = stage.world
     world.advance()
-    nodes = [one for one in world.nodes.values() if fault.where in {"", one.name} and one.reachable and not one.pid]
+    nodes = [
+        other for other in world.nodes.values() if fault.where in {"", other.name} and other.reachable and not other.pid
+    ]
     for node in nodes:
         world.start(node)
     if not fault.value:
@@ -83,8 +85,8 @@ async def _start_nodes_manually(stage: FaultTarget, fault: ScenarioFault) -> Non
 
 
 async def _corrupt_rollback_data(stage: FaultTarget, fault: ScenarioFault) -> None:
-    for kept in stage.world.nodes[fault.where].kept.values():
-        kept.damaged = True
+    for rollback_data in stage.world.nodes[fault.where].kept.values():
+        rollback_data.damaged = True
 
 
 async def _restart_node_standalone(stage: FaultTarget, fault: ScenarioFault) -> None:

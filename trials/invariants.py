@@ -140,7 +140,7 @@ class Invariants:
         if not world.has_quorum_without(together):
             self.report_violation(f"{name} is stopped, and the other nodes have no majority")
         eligible = {node.name for node in world.nodes.values() if node.is_master_eligible}
-        remaining = [one for one in sorted(eligible - together) if world.nodes[one].is_active_member]
+        remaining = [other for other in sorted(eligible - together) if world.nodes[other].is_active_member]
         if name in eligible and len(eligible & together) > 1 and len(remaining) < _REMAINING_MASTERS_MIN:
             stopping = ", ".join(sorted(eligible & together))
             self.report_violation(
@@ -180,8 +180,8 @@ class Invariants:
         if task.status is TaskStatus.RUNNING:
             self.report_violation(f"the task has not ended, and waits for: {task.blocked_by or 'nothing'}")
             return
-        made_aware = task.plan.aware and task.status is TaskStatus.SUCCESS
-        if made_aware and world.persistent.get(AWARENESS_ATTRIBUTES) == world.zone_attribute:
+        awareness_enabled = task.plan.aware and task.status is TaskStatus.SUCCESS
+        if awareness_enabled and world.persistent.get(AWARENESS_ATTRIBUTES) == world.zone_attribute:
             self.expected["persistent", AWARENESS_ATTRIBUTES] = world.zone_attribute
         self._check_settings_restored()
         extra = [node for node in world.nodes.values() if node.extra]

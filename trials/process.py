@@ -91,7 +91,7 @@ class SimulatedProcess:
             await service.leases.release_stale_leases(reap)
         self.is_listening = True
         first, *others = (await build_loops(service, runner, loops)).values()
-        await (asyncio.gather(first(), *(one() for one in others)) if others else first())
+        await (asyncio.gather(first(), *(loop() for loop in others)) if others else first())
 
     def kill(self) -> None:
         """Kill the process: roll back its open transactions, and stop all its tasks."""

@@ -131,10 +131,10 @@ class TriggeredFault:
 
     def __str__(self) -> str:
         fault = self.fault
-        what = " ".join(filter(None, (fault.kind, fault.where, fault.value)))
-        what += f" for {fault.for_s:.0f} s" if fault.for_s else ""
-        begun = f"with {self.hops} hops begun, " if self.hops else ""
-        return f"{begun}{self.points} points and {fault.at_s:.0f} s after {self.after}: {what}"
+        description = " ".join(filter(None, (fault.kind, fault.where, fault.value)))
+        description += f" for {fault.for_s:.0f} s" if fault.for_s else ""
+        hops_prefix = f"with {self.hops} hops begun, " if self.hops else ""
+        return f"{hops_prefix}{self.points} points and {fault.at_s:.0f} s after {self.after}: {description}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -175,18 +175,20 @@ class TrialScenario:
     move: ScenarioMove | None = None
 
     def __str__(self) -> str:
-        what = str(self.strategy) if self.move is None else f"{self.move.inst_type} from zone-a to {self.move.target}"
-        head = f"seed {self.seed}: {what}{', canary' if self.canary else ''}, {len(self.nodes)} nodes"
+        description = (
+            str(self.strategy) if self.move is None else f"{self.move.inst_type} from zone-a to {self.move.target}"
+        )
+        head = f"seed {self.seed}: {description}{', canary' if self.canary else ''}, {len(self.nodes)} nodes"
         head += f" in batches of {self.batch_size}" if self.batch_size > 1 else ""
         lines = [f"{head}, a write to each shard every {self.writes_every_s:g} s"]
         for at, node in enumerate(self.nodes, 1):
             lines.append(f"  node {at}: {'+'.join(node.roles)}, {node.zone}, boots in {node.boot_s:g} s")
         for index in self.indices:
-            more = f", expands {index.expand}" if index.expand != "false" else ""
-            more += ", segment replication" if index.segments else ""
-            more += f", not on {index.not_on}" if index.not_on else ""
+            details = f", expands {index.expand}" if index.expand != "false" else ""
+            details += ", segment replication" if index.segments else ""
+            details += f", not on {index.not_on}" if index.not_on else ""
             size = index.copy_bytes // _MIB
-            lines.append(f"  {index.name}: {index.primaries} x {index.replicas + 1} copies of {size} MiB{more}")
+            lines.append(f"  {index.name}: {index.primaries} x {index.replicas + 1} copies of {size} MiB{details}")
         lines += [f"  {layer} {key} = {value}" for layer, key, value in self.settings]
         lines += [f"  control plane {at} dies at its point {point}" for at, point in enumerate(self.kills, 1)]
         for fault in self.faults:
@@ -288,7 +290,7 @@ def _generate_load_changes(seed: int, names: tuple[str, ...]) -> tuple[tuple[flo
     """Generate node load changes. A separate random generator leaves the rest of the scenario unchanged."""
     rng = random.Random(seed ^ 0x10AD)  # noqa: S311  (seeded for reproducibility)
     drawn = [(rng.uniform(5, 200), rng.choice(names), rng.choice(_LOADS)) for _ in range(rng.choice((0, 2, 4, 8)))]
-    return tuple(sorted(drawn, key=lambda one: one[0]))
+    return tuple(sorted(drawn, key=lambda change: change[0]))
 
 
 def _choose_crash_point(rng: random.Random) -> int:

@@ -144,8 +144,8 @@ class Trial:
             self.invariants.report_violation(f"{type(error).__name__}: {error}")
             return self._build_result("broken")
         finally:
-            for one in self._background:
-                one.cancel()
+            for task in self._background:
+                task.cancel()
             await asyncio.gather(*self._background, return_exceptions=True)
             for process in self.processes:
                 await process.close()
@@ -282,7 +282,7 @@ class Trial:
             requests.append((scenario.pause_at_s, "pause", service.pause))
         if scenario.abort_at_s is not None:
             requests.append((scenario.abort_at_s, "abort", service.abort))
-        for at_s, name, request in sorted(requests, key=lambda one: one[0]):
+        for at_s, name, request in sorted(requests, key=lambda item: item[0]):
             await self.clock.sleep(max(at_s - self.clock.elapsed_s(), 0))
             try:
                 await request(task.id)

@@ -46,7 +46,9 @@ class TriggeredFaultTrial(Trial, ABC):
     ) -> None:
         super().__init__(scenario, home, template, images)
         self._waiting = list(mishaps)
-        if any(one.fault.kind == OUTAGE for one in self._waiting):  # outlasts a lease, as with the default settings
+        if any(
+            triggered_fault.fault.kind == OUTAGE for triggered_fault in self._waiting
+        ):  # outlasts a lease, as with the default settings
             self.settings = self.settings.model_copy(update={"cluster_lease_s": 12, "cluster_lease_renew_s": 4})
         self._outage = DatabaseOutage(self.clock)
         self._armed: list[tuple[int, ScenarioFault]] = []
@@ -60,9 +62,9 @@ class TriggeredFaultTrial(Trial, ABC):
     async def _apply_fault(self, fault: ScenarioFault) -> None:
         """Inject a cluster or host fault, or send the operator request that the fault names."""
 
-    def _handle_failure(self, what: str, why: str) -> None:
+    def _handle_failure(self, what: str, reason: str) -> None:
         """Record that a request was refused or has failed."""
-        self.invariants.log_event(f"FAILED {what}: {why}")
+        self.invariants.log_event(f"FAILED {what}: {reason}")
 
     def _handle_step_end(self, event: StepEvent) -> str:
         """Return the event name for the end of a sub-step."""
@@ -76,7 +78,7 @@ class TriggeredFaultTrial(Trial, ABC):
     def spawn(self, *, reap: bool) -> SimulatedProcess:
         name = f"{'serve' if reap else 'worker'}:{len(self.processes)}"
         process = SimulatedProcess(name, self.path, self._build_backend, settings=self.settings, clock=self.clock)
-        process.on_point = lambda what: self._handle_crash_point(process, what)
+        process.on_point = lambda point: self._handle_crash_point(process, point)
         process.on_write = self._outage.block_write
         self.processes.append(process)
 
@@ -103,11 +105,15 @@ class TriggeredFaultTrial(Trial, ABC):
     def _trigger_faults(self, process: SimulatedProcess, event: str) -> None:
         """Start the countdown of the faults that wait for this event, and inject those that are due."""
 
-        def is_triggered(one: TriggeredFault) -> bool:
-            return one.after == event and one.hops <= self._count_started_hops()
+        def is_triggered(triggered_fault: TriggeredFault) -> bool:
+            return triggered_fault.after == event and triggered_fault.hops <= self._count_started_hops()
 
-        self._armed += [(self._points + one.points, one.fault) for one in self._waiting if is_triggered(one)]
-        self._waiting = [one for one in self._waiting if not is_triggered(one)]
+        self._armed += [
+            (self._points + triggered_fault.points, triggered_fault.fault)
+            for triggered_fault in self._waiting
+            if is_triggered(triggered_fault)
+        ]
+        self._waiting = [triggered_fault for triggered_fault in self._waiting if not is_triggered(triggered_fault)]
         due = [fault for point, fault in self._armed if point <= self._points]
         self._armed = [(point, fault) for point, fault in self._armed if point > self._points]
         for fault in due:
@@ -139,7 +145,7 @@ class TriggeredFaultTrial(Trial, ABC):
         """Freeze a process temporarily. If no other process is running, start one, which keeps running afterward."""
         process.freeze()
         self.invariants.log_event(f"FAULT {process.name} is frozen")
-        if not any(one.is_alive and one.thawed is None for one in self.processes):
+        if not any(other.is_alive and other.thawed is None for other in self.processes):
             self.spawn(reap=False)
         await self.clock.sleep(for_s)
         self.invariants.log_event(f"{process.name} wakes up")
@@ -150,7 +156,9 @@ class TriggeredFaultTrial(Trial, ABC):
     async def _send_request(self, name: str, request: Callable[[Service], Awaitable[T]]) -> T | None:
         """Send a request to a random process. Return the response, or None if it was refused or the process died."""
         while not (
-            listening := [one for one in self.processes if one.is_alive and one.is_listening and one.thawed is None]
+            listening := [
+                other for other in self.processes if other.is_alive and other.is_listening and other.thawed is None
+            ]
         ):
             await self.clock.sleep(1)
         process = self.rng.choice(listening)

@@ -9,5 +9,5 @@ def __getattr__(name: str) -> str:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from shardlift.version import detect_version  # noqa: PLC0415 - deferred to speed up startup
 
-    globals()[name] = found = detect_version()
-    return found
+    globals()[name] = version = detect_version()
+    return version

@@ -115,8 +115,8 @@ def generate_invalid_bodies(schema: dict[str, Any], values: Iterator[tuple[str, 
             for other in schema.get("required", ())
             if other != name
         )
-        for what, value in generate_invalid_bodies(properties[name], values):
-            yield f"{name} {what}", b'{"%s": %s%s}' % (name.encode(), value, others)
+        for label, value in generate_invalid_bodies(properties[name], values):
+            yield f"{name} {label}", b'{"%s": %s%s}' % (name.encode(), value, others)
 
 
 def get_example_value(schema: dict[str, Any]) -> object:
@@ -129,7 +129,7 @@ def get_example_value(schema: dict[str, Any]) -> object:
 def test_malformed_requests_cause_no_server_errors(live: LiveServer) -> None:
     """Each API has one body parser, so only the two upgrade endpoints get every malformed body. Others get one each."""
     faults: list[str] = []
-    bodies, values, queries = (itertools.cycle(one) for one in (BODIES.items(), VALUES.items(), QUERIES))
+    bodies, values, queries = (itertools.cycle(items) for items in (BODIES.items(), VALUES.items(), QUERIES))
     with live.create_client(RESPONSE_TIMEOUT_S) as client:
         for method, path, content in list_operations():
             where, every = fill_path_parameters(live, path), path.endswith(("/image/upgrade", "{cluster}/upgrade"))
@@ -137,11 +137,13 @@ def test_malformed_requests_cause_no_server_errors(live: LiveServer) -> None:
                 *(BODIES.items() if every else [next(bodies)]),
                 *generate_invalid_bodies(content.get("schema", {}), values),
             ]
-            requests = [(what, client.build_request(method, where, content=body)) for what, body in invalid]
+            requests = [
+                (description, client.build_request(method, where, content=body)) for description, body in invalid
+            ]
             query = next(queries)
             with_query = (f"?{query[:30]}", client.build_request(method, f"{where}?{query}"))
-            for what, request in [with_query] if method == "GET" else [*requests, with_query]:
-                faults += send_malformed_request(client, f"{method} {path}, {what}", request)
+            for label, request in [with_query] if method == "GET" else [*requests, with_query]:
+                faults += send_malformed_request(client, f"{method} {path}, {label}", request)
             if method != "GET":
                 wait_until_idle(client, live.idle_id)
     assert faults == []

@@ -66,7 +66,7 @@ class ReindexSite:
 
     def adopt(self, account: tuple[str, str]) -> None:
         (password := self.home / "password").write_text(account[1])
-        login = ("--user", account[0], "--password-file", str(password), "--ca", str(self.cluster.authority.file))
+        login = ("--user", account[0], "--password-file", str(password), "--ca", str(self.cluster.ca.file))
         run_cli_command(self.home, "cluster", "adopt", "shop", self.cluster.nodes[0].url, *login)
 
     def grant_role(self, restriction: dict[str, Any], pattern: str = "boo*", *, hidden: bool = False) -> None:
@@ -119,8 +119,8 @@ def test_index_rebuild_requires_unfiltered_account(tmp_path: Path) -> None:
         run_secured_cluster(RUNNING, count=1, before_start=configure_node) as cluster,
         create_engine_state_dir() as home,
     ):
-        tls = make_client_ssl_context(cluster.authority.file)
-        tls.load_cert_chain(cluster.folder / "certs/admin.pem", cluster.folder / "certs/admin.key")
+        tls = make_client_ssl_context(cluster.ca.file)
+        tls.load_cert_chain(cluster.directory / "certs/admin.pem", cluster.directory / "certs/admin.key")
         with httpx.Client(base_url=cluster.nodes[0].url, verify=tls, timeout=60) as root:
             site = ReindexSite(cluster, home, root)
             user = {"password": ACCOUNT[1], "backend_roles": ["admin"]}
@@ -144,4 +144,6 @@ def test_index_rebuild_requires_unfiltered_account(tmp_path: Path) -> None:
             site.adopt(ADMIN)
             code, output, errors = site.run_reindex()
             site.assert_intact("rebuilt-2-books")
-            assert (code, [one["subject"] for one in json.loads(output)["findings"]]) == (3, [PROTECTED]), errors
+            assert (code, [finding["subject"] for finding in json.loads(output)["findings"]]) == (3, [PROTECTED]), (
+                errors
+            )

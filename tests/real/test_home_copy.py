@@ -240,9 +240,9 @@ def test_restore_recovers_deleted_database(books: Shardlift, tmp_path: Path, fas
     with closing(sqlite3.connect(database)) as connection:
         connection.execute("UPDATE cluster SET name = 'lost'")
         connection.commit()
-        left = log.read_bytes()
+        log_bytes = log.read_bytes()
     database.unlink()
-    log.write_bytes(left)
+    log.write_bytes(log_bytes)
     assert books("cluster", "list")[0] == 2
     code, _, err = books("restore", str(tmp_path / "b.tar"))
     assert code == 0, err
@@ -257,10 +257,10 @@ def test_restore_requires_matching_master_key(
     assert books("masterkey", "show")[0] == 0
     (tmp_path / "new" / "shardlift.db").unlink()
     (tmp_path / "new" / "home.id").unlink(missing_ok=True)
-    left = {path: path.read_bytes() for path in (tmp_path / "new").iterdir()}
+    contents = {path: path.read_bytes() for path in (tmp_path / "new").iterdir()}
     code, _, err = books("restore", str(tmp_path / "b.tar"))
     assert (code, "does not contain the master key" in err) == (2, True), err
-    assert {path: path.read_bytes() for path in left} == left
+    assert {path: path.read_bytes() for path in contents} == contents
     assert not (tmp_path / "new" / "home.id").exists()
 
 

@@ -31,11 +31,11 @@ async def test_background_work_restarts_after_unexpected_error(fast_home: Path) 
                 other.execute("ALTER TABLE task RENAME TO away")
                 async with run_all_loops(service):
                     failed = "background work failed, restarting"
-                    while not any(one["event"] == failed for one in logs):  # noqa: ASYNC110  (no event to await)
+                    while not any(entry["event"] == failed for entry in logs):  # noqa: ASYNC110  (no event to await)
                         await asyncio.sleep(0.1)
                     other.execute("ALTER TABLE away RENAME TO task")
                     ended = await wait_for_tasks(service, await submit_upgrades(service, 1, speed=1000))
-            assert [one.status for one in ended] == [TaskStatus.SUCCESS]
+            assert [task.status for task in ended] == [TaskStatus.SUCCESS]
 
 
 async def test_audit_file_is_written_while_other_process_sends_notifications(fast_home: Path, tmp_path: Path) -> None:
@@ -44,10 +44,10 @@ async def test_audit_file_is_written_while_other_process_sends_notifications(fas
         url = server.create_database()
         first = Settings(home=fast_home, database_url=url, notify_url="http://127.0.0.1:1/")
         second = Settings(home=tmp_path, database_url=url, audit_file=str(file))
-        async with open_home_service(first) as one, run_all_loops(one):
+        async with open_home_service(first) as service, run_all_loops(service):
             await asyncio.sleep(1)  # let this process become the notification sender
             async with open_home_service(second) as other, run_all_loops(other):
-                await one.audit.record(AuditEntry("css", actor="me", project_id="mine", action="upgrade"), ACCEPTED)
+                await service.audit.record(AuditEntry("css", actor="me", project_id="mine", action="upgrade"), ACCEPTED)
                 async with asyncio.timeout(20):
                     while not file.exists():  # noqa: ASYNC110  (a thread writes it)
                         await asyncio.sleep(0.1)
@@ -80,8 +80,8 @@ async def test_waiting_for_advisory_lock_does_not_block_vacuum() -> None:
                 "SELECT state, backend_xmin FROM pg_stat_activity WHERE query LIKE '%%advisory_lock%%' AND pid <> %s"
             )
             with psycopg.connect(url, autocommit=True) as other:
-                found = other.execute(query, [other.info.backend_pid])
-                assert set(found) == {("idle", None)}
+                rows = other.execute(query, [other.info.backend_pid])
+                assert set(rows) == {("idle", None)}
             waiting.cancel()
 
 

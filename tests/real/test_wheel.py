@@ -45,8 +45,14 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> zipfile.ZipFile:
 def read_pinned_versions() -> dict[str, str]:
     """Return the packages of `requirements/runtime.txt` for this machine, with their versions."""
     lines = re.findall(r"^([\w.-]+==.+?) \\$", (ROOT / "requirements/runtime.txt").read_text("utf-8"), re.MULTILINE)
-    wanted = (one for one in map(Requirement, lines) if one.marker is None or one.marker.evaluate())
-    return {canonicalize_name(one.name): str(one.specifier).removeprefix("==") for one in wanted}
+    wanted = (
+        requirement
+        for requirement in map(Requirement, lines)
+        if requirement.marker is None or requirement.marker.evaluate()
+    )
+    return {
+        canonicalize_name(requirement.name): str(requirement.specifier).removeprefix("==") for requirement in wanted
+    }
 
 
 def test_wheel_contains_package_docs_monitoring_files_and_version(wheel: zipfile.ZipFile) -> None:
@@ -68,9 +74,17 @@ def test_all_wheel_dependencies_are_pinned(wheel: zipfile.ZipFile) -> None:
     metadata = next(name for name in wheel.namelist() if name.endswith(".dist-info/METADATA"))
     needed = [Requirement(line) for line in message_from_bytes(wheel.read(metadata)).get_all("Requires-Dist", [])]
     versions = read_pinned_versions()
-    always = [one for one in needed if one.marker is None or one.marker.evaluate({"extra": ""})]
+    always = [
+        requirement
+        for requirement in needed
+        if requirement.marker is None or requirement.marker.evaluate({"extra": ""})
+    ]
     assert len(always) > 20
-    assert [one for one in always if not one.specifier.contains(versions.get(canonicalize_name(one.name), "0"))] == []
+    assert [
+        requirement
+        for requirement in always
+        if not requirement.specifier.contains(versions.get(canonicalize_name(requirement.name), "0"))
+    ] == []
 
 
 def test_package_works_with_only_pinned_dependencies(tmp_path: Path) -> None:
@@ -78,9 +92,9 @@ def test_package_works_with_only_pinned_dependencies(tmp_path: Path) -> None:
     site = tmp_path / "site"
     site.mkdir()
     (site / "shardlift").symlink_to(ROOT / "src" / "shardlift")
-    for one in map(distribution, read_pinned_versions()):
-        for top in {file.parts[0] for file in one.files or ()} - {"..", "__pycache__"}:
-            (site / top).symlink_to(one.locate_file(top))
+    for dist in map(distribution, read_pinned_versions()):
+        for top in {file.parts[0] for file in dist.files or ()} - {"..", "__pycache__"}:
+            (site / top).symlink_to(dist.locate_file(top))
 
     def run_python(*words: str) -> str:
         # `-S` excludes this interpreter's site-packages.

@@ -14,13 +14,13 @@ MATCH = Query(Origin.FILE, ("shop",), {"query": {"match": {"title": "zebra"}}}, 
 DOCUMENT = Query(Origin.MADE, ("shop",), {"sent": "05 Dez 2020"}, ("_doc", "k7"), label="a stored document")
 
 
-def make_search_response(*found, total=None, relation="eq", **more) -> Reply:
+def make_search_response(*hit_specs, total=None, relation="eq", **more) -> Reply:
     """Return a search response. Each positional argument is a hit's ID, score and optional sort values."""
     listed = [
         {"_index": "shop", "_id": doc_id, "_score": score} | ({"sort": rest} if rest else {})
-        for doc_id, score, *rest in found
+        for doc_id, score, *rest in hit_specs
     ]
-    counted = {"value": len(found) if total is None else total, "relation": relation}
+    counted = {"value": len(hit_specs) if total is None else total, "relation": relation}
     return Reply(200, {"took": 3, "timed_out": False, "hits": {"total": counted, "hits": listed}, **more})
 
 

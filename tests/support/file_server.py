@@ -15,7 +15,7 @@ class FileServer:
     `requested_paths` records the request paths. The first `busy` requests are rejected with status 429.
     """
 
-    def __init__(self, folder: Path, tls: TlsFiles | None = None, busy: int = 0) -> None:
+    def __init__(self, directory: Path, tls: TlsFiles | None = None, busy: int = 0) -> None:
         served = self
         self.requested_paths: list[str] = []
 
@@ -33,7 +33,7 @@ class FileServer:
                 pass
 
         self._server = http.server.ThreadingHTTPServer(
-            ("127.0.0.1", 0), lambda *args: Handler(*args, directory=str(folder))
+            ("127.0.0.1", 0), lambda *args: Handler(*args, directory=str(directory))
         )
         if tls is not None:
             self._server.socket = create_server_tls_context(tls).wrap_socket(self._server.socket, server_side=True)

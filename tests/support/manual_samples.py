@@ -9,9 +9,9 @@ DOCS = Path(__file__).parents[2] / "docs"
 
 
 def _find_sample(page: str, name: str) -> re.Match[str]:
-    found = re.search(rf"(?ms)^<!-- recorded: {name} -->\n+```text\n(.*?)^```$", (DOCS / page).read_text("utf-8"))
-    assert found, f"docs/{page} has no sample named {name}"
-    return found
+    match = re.search(rf"(?ms)^<!-- recorded: {name} -->\n+```text\n(.*?)^```$", (DOCS / page).read_text("utf-8"))
+    assert match, f"docs/{page} has no sample named {name}"
+    return match
 
 
 def read_sample(page: str, name: str) -> str:
@@ -19,6 +19,6 @@ def read_sample(page: str, name: str) -> str:
 
 
 def write_sample(page: str, name: str, text: str) -> None:
-    found = _find_sample(page, name)
+    match = _find_sample(page, name)
     lines = "".join(f"{line.rstrip()}\n" for line in text.rstrip().splitlines())
-    (DOCS / page).write_text(found.string[: found.start(1)] + lines + found.string[found.end(1) :], "utf-8")
+    (DOCS / page).write_text(match.string[: match.start(1)] + lines + match.string[match.end(1) :], "utf-8")

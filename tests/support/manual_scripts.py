@@ -20,8 +20,8 @@ _BOOKS = "shardlift cluster create books --driver sim --image opensearch:2.19.4 
 
 def extract_shell_blocks(page: Path) -> list[str]:
     """Return a page's shell blocks, except those marked as needing a real site."""
-    found = re.findall(r"^```sh\n(.*?)^```", page.read_text("utf-8"), re.DOTALL | re.MULTILINE)
-    return [block for block in found if not block.startswith(MARK)]
+    blocks = re.findall(r"^```sh\n(.*?)^```", page.read_text("utf-8"), re.DOTALL | re.MULTILINE)
+    return [block for block in blocks if not block.startswith(MARK)]
 
 
 def build_page_script(page: Path) -> str:
@@ -35,7 +35,7 @@ def build_page_script(page: Path) -> str:
     return _SERVE + _BOOKS + text
 
 
-def run_script(text: str, folder: Path, home: Path) -> tuple[int, str]:
+def run_script(text: str, directory: Path, home: Path) -> tuple[int, str]:
     """Run a script and return its exit code and output. Any processes that it leaves running are killed."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith("SHARDLIFT_")} | {
         "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
@@ -44,12 +44,12 @@ def run_script(text: str, folder: Path, home: Path) -> tuple[int, str]:
         "SHARDLIFT_CLUSTER_LEASE_S": "60",  # a busy machine can stall processes for seconds
         "BROWSER": "true",
     }
-    output = folder / "output"
+    output = directory / "output"
     with (
         output.open("w") as sink,
         subprocess.Popen(
             ["bash", "-exo", "pipefail", "-c", f"{text}\nkill $(jobs -p) 2>/dev/null || true; wait"],
-            cwd=folder, env=environment, stdin=subprocess.DEVNULL, stdout=sink, stderr=sink, start_new_session=True,
+            cwd=directory, env=environment, stdin=subprocess.DEVNULL, stdout=sink, stderr=sink, start_new_session=True,
         ) as shell,
     ):  # fmt: skip
         try:

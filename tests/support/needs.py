@@ -50,10 +50,10 @@ class RequiredProgram:
 
     def __call__(self) -> str:
         __tracebackhide__ = True
-        found = self.find()
-        if found is None:
+        path = self.find()
+        if path is None:
             _skip_or_fail(self.name, f"{_INSTALL} {self.packages}")
-        return str(found)
+        return str(path)
 
 
 def _make_path_finder(*names: str) -> Callable[[], str | None]:
@@ -62,8 +62,8 @@ def _make_path_finder(*names: str) -> Callable[[], str | None]:
 
 def _find_postgresql() -> str | None:
     """Return the path of the newest PostgreSQL server. Debian does not install it on the PATH."""
-    found = Path("/usr/lib/postgresql").glob("*/bin/postgres")
-    newest = max(found, key=lambda path: float(path.parent.parent.name), default=None)
+    candidates = Path("/usr/lib/postgresql").glob("*/bin/postgres")
+    newest = max(candidates, key=lambda path: float(path.parent.parent.name), default=None)
     return _make_path_finder("postgres")() if newest is None else str(newest)
 
 
@@ -99,9 +99,9 @@ def require_chromium() -> str:
 def require_micromamba() -> str:
     """Return the path of micromamba, which installs OpenSearch modules and full JDKs from conda-forge."""
     __tracebackhide__ = True
-    if (found := _make_path_finder("micromamba")()) is None:
+    if (path := _make_path_finder("micromamba")()) is None:
         _skip_or_fail("micromamba", "install it from its releases, into a directory of PATH")
-    return str(found)
+    return str(path)
 
 
 def require_root() -> None:

@@ -56,7 +56,9 @@ class StepCountingMatcher:
         try:
             while start <= len(text):
                 ends = self._match_sequence(self._tree.data, start)
-                end = next((one for one in ends if self._method != "fullmatch" or one == len(text)), None)
+                end = next(
+                    (position for position in ends if self._method != "fullmatch" or position == len(text)), None
+                )
                 real = (self._real.fullmatch if self._method == "fullmatch" else self._real.match)(text, start)
                 assert end == (real and real.end()), f"Python matches {self._real} differently on {text!r}"
                 if self._method in {"match", "fullmatch"} or (self._method == "search" and end is not None):
@@ -108,8 +110,8 @@ class StepCountingMatcher:
                 yield at
         else:
             assert kind.name in {*_ONE_CHARACTER, "AT", "ASSERT", "ASSERT_NOT"}, f"teach this matcher {kind}"
-            if found := self._get_node_pattern(kind, value).match(self._text, at):
-                yield found.end()
+            if match := self._get_node_pattern(kind, value).match(self._text, at):
+                yield match.end()
 
     def _match_repeat(self, value: Any, at: int, *, greedy: bool) -> Iterator[int]:
         """Yield the end positions of a repeat.
@@ -149,8 +151,12 @@ class StepCountingMatcher:
             if kind.name == "LITERAL":
                 text += chr(value)
             elif kind.name in _ONE_CHARACTER:
-                own = "".join(chr(one[1]) for one in value if one[0].name == "LITERAL") if kind.name == "IN" else ""
-                fitting = [one for one in _CHARACTERS + own if self._get_node_pattern(kind, value).match(one)] or ["b"]
+                literals = (
+                    "".join(chr(item[1]) for item in value if item[0].name == "LITERAL") if kind.name == "IN" else ""
+                )
+                fitting = [
+                    char for char in _CHARACTERS + literals if self._get_node_pattern(kind, value).match(char)
+                ] or ["b"]
                 text += rng.choice(fitting[: rng.choice((1, len(fitting)))])
             elif kind.name in _REPEATS:
                 text += self._generate_sample(value[2], rng) * max(value[0], rng.randint(0, 1))

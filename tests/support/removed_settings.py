@@ -20,8 +20,8 @@ def parse_release(reference: str) -> tuple[EngineKind, Version]:
 
 
 def _get_recorded_settings(reference: str, part: str) -> set[str]:
-    found = (names for releases, names in _RECORDED[part].items() if reference in releases.split())
-    return {name.replace("*", "x") for names in found for name in names}
+    matches = (names for releases, names in _RECORDED[part].items() if reference in releases.split())
+    return {name.replace("*", "x") for names in matches for name in names}
 
 
 def get_known_settings(reference: str) -> set[str]:

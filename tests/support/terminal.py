@@ -39,14 +39,14 @@ def parse_log_lines(output: str) -> list[str]:
 def split_screens(received: bytes) -> list[str]:
     """Return the screen contents before each redraw and at the end, including color escape sequences."""
     output = _CURSOR.sub("", received.decode("utf-8", "replace")).replace("\r\n", "\n")
-    lines, found = [""], []
+    lines, screens = [""], []
     for at, part in enumerate(parts := _REDRAWN.split(output)):
         if at % 2:
             lines = [*lines[: max(len(lines) - 1 - part.count("1A"), 0)], ""]
         elif part or at == len(parts) - 1 > 0:
             lines[-1:] = part.split("\n")
-            found.append("\n".join(lines).rstrip())
-    return found
+            screens.append("\n".join(lines).rstrip())
+    return screens
 
 
 class TerminalSession:
@@ -92,11 +92,11 @@ class TerminalSession:
     @property
     def frames(self) -> list[Text]:
         """The screen before each redraw and the current screen, with colors."""
-        return [Text.from_ansi(one) for one in split_screens(self.received)]
+        return [Text.from_ansi(screen) for screen in split_screens(self.received)]
 
     @property
     def screen(self) -> str:
-        return "".join(one.plain for one in self.frames[-1:])
+        return "".join(frame.plain for frame in self.frames[-1:])
 
 
 @contextmanager

@@ -12,15 +12,15 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 class WebhookReceiver(BaseHTTPRequestHandler):
     """A handler that records the body and signature of each request that it accepts.
 
-    It responds with the status codes in `answers` in order, and then with 200.
+    It responds with the status codes in `statuses` in order, and then with 200.
     """
 
-    answers: list[int]
+    statuses: list[int]
     got: list[tuple[bytes, str]]
 
     def do_POST(self) -> None:
         body = self.rfile.read(int(self.headers["Content-Length"]))
-        status = self.answers.pop(0) if self.answers else 200
+        status = self.statuses.pop(0) if self.statuses else 200
         if status == 200:
             self.got.append((body, self.headers.get("X-Shardlift-Signature", "")))
         self.send_response(status)
@@ -44,7 +44,7 @@ def serve_in_thread(server: socketserver.BaseServer) -> Iterator[None]:
 @contextmanager
 def run_webhook_receiver(*statuses: int) -> Iterator[str]:
     """Start the webhook receiver and yield its URL."""
-    WebhookReceiver.answers, WebhookReceiver.got = list(statuses), []
+    WebhookReceiver.statuses, WebhookReceiver.got = list(statuses), []
     server = ThreadingHTTPServer(("127.0.0.1", 0), WebhookReceiver)
     with serve_in_thread(server):
         yield f"http://127.0.0.1:{server.server_port}/hook"

@@ -29,7 +29,7 @@ class HostStagingState:
     def __init__(self, world: SimWorld, preparations: Mapping[str, Preparation]) -> None:
         self.world = world
         self.preparations = preparations
-        self.broken = {image_id: one.fails for image_id, one in preparations.items()}
+        self.broken = {image_id: preparation.fails for image_id, preparation in preparations.items()}
         self.arrives_s: dict[tuple[str, str], float] = {}
         self.rehearsed: set[str] = set()
 
@@ -44,7 +44,7 @@ class HostStagingState:
 
     def repair_host(self, message: str) -> bool:
         """Repair the host failure that an error message refers to. Return whether a broken host caused the error."""
-        image_id = next((one for one in self.broken if _format_failure_cause(one) in message), None)
+        image_id = next((candidate for candidate in self.broken if _format_failure_cause(candidate) in message), None)
         if image_id is not None:
             self.broken[image_id] = ""
         return image_id is not None

@@ -81,10 +81,14 @@ class PathInvariants(Invariants):
             self.report_violation(f"hop {number} begins, but the one before it is {before}")
         if self.aborted:
             self.report_violation(f"hop {number} begins after an abort")
-        if number == 1 and self._scenario.asking is PathRequestMode.QUEUE:
-            own = [one.state for name, one in self.world.snapshots.items() if name.startswith("before-")]
-            if own != [SnapshotState.SUCCESS]:
-                self.report_violation(f"the first hop begins without exactly one complete snapshot: {[*map(str, own)]}")
+        if number == 1 and self._scenario.request_mode is PathRequestMode.QUEUE:
+            snapshot_states = [
+                snapshot.state for name, snapshot in self.world.snapshots.items() if name.startswith("before-")
+            ]
+            if snapshot_states != [SnapshotState.SUCCESS]:
+                self.report_violation(
+                    f"the first hop begins without exactly one complete snapshot: {[*map(str, snapshot_states)]}"
+                )
         self.target = str(images[number].version)
         self._check_task_options(decode_plan(json.loads(plan)), decode_policy(json.loads(policy)), agency)
 
@@ -134,16 +138,16 @@ class PathInvariants(Invariants):
                 self.report_violation(f"{name} had {before} documents, and has {now}")
 
     def _find_index(self, name: str) -> SimIndex | None:
-        return next((one for one in self.world.indices.values() if name in {one.name, *one.aliases}), None)
+        return next((index for index in self.world.indices.values() if name in {index.name, *index.aliases}), None)
 
     # Final checks
 
     def check_final_indices(self) -> None:
         """Check that every index has its documents and accepts writes, and that no partially rebuilt index remains."""
         self._check_document_counts()
-        found = {name: self._find_index(name) for name in self._documents}
-        for name, index in found.items():
+        indices = {name: self._find_index(name) for name in self._documents}
+        for name, index in indices.items():
             if index is None or not index.is_writable:
                 self.report_violation(f"{name} accepts no writes at the end")
-        if left := sorted(self.world.indices.keys() - {one.name for one in found.values() if one}):
-            self.report_violation(f"half-built indices are left: {', '.join(left)}")
+        if leftovers := sorted(self.world.indices.keys() - {entry.name for entry in indices.values() if entry}):
+            self.report_violation(f"half-built indices are left: {', '.join(leftovers)}")

@@ -82,7 +82,7 @@ class PathScenario(TrialScenario):
     """
 
     images: tuple[Image, ...]
-    asking: PathRequestMode
+    request_mode: PathRequestMode
     rebuilding: RebuildTrigger
     rehearse: bool
     preparations: tuple[Preparation, ...]
@@ -93,13 +93,13 @@ class PathScenario(TrialScenario):
     @property
     def has_only_database_outages(self) -> bool:
         """Whether database outages are the only faults, in which case only a broken host may cause a failure."""
-        others = any(one.fault.kind != OUTAGE for one in self.mishaps)
+        others = any(triggered_fault.fault.kind != OUTAGE for triggered_fault in self.mishaps)
         return not others and self.rest == Rest() and self.snapshot_due_s is None
 
     def __str__(self) -> str:
-        lines = [f"{' to '.join(image.reference for image in self.images)}, {self.asking}"]
+        lines = [f"{' to '.join(image.reference for image in self.images)}, {self.request_mode}"]
         lines.append(f"old indices: {self.rebuilding}")
-        lines += [f"hop {number}: {one}" for number, one in enumerate(self.preparations, 1)]
+        lines += [f"hop {number}: {preparation}" for number, preparation in enumerate(self.preparations, 1)]
         lines += [] if self.rehearse else ["without rehearsals"]
         lines += ["a second process runs"] if self.second else []
         lines += [] if self.snapshot_due_s is None else [f"at {self.snapshot_due_s:.0f} s: an automatic snapshot"]
@@ -136,7 +136,7 @@ def generate_path_scenario(seed: int) -> PathScenario:
         rest=Rest(0.01, 0.01, 0.01, 0.01) if all_faults and flip_coin(rng, 0.25) else Rest(),
         batch_size=2 if batches else 1,
         images=images,
-        asking=mode,
+        request_mode=mode,
         rebuilding=RebuildTrigger.APART
         if mode is PathRequestMode.SINGLY
         else rng.choice((RebuildTrigger.AT_ONCE, *RebuildTrigger)),

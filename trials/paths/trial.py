@@ -80,17 +80,17 @@ class PathTrial(TriggeredFaultTrial):
         is_request = fault.kind in {"abort", "abort the task", "pause", "resume"}
         await (self._send_control_request(fault.kind) if is_request else inject_fault(self, fault))
 
-    def _handle_failure(self, what: str, why: str) -> None:
+    def _handle_failure(self, what: str, reason: str) -> None:
         """Repair the hosts if they caused the failure. A database outage alone must never cause a failure."""
-        super()._handle_failure(what, why)
-        if not self.staging.repair_host(why) and self.scenario.has_only_database_outages:
-            self.invariants.report_violation(f"{what} has failed, but the work was only delayed: {why}")
+        super()._handle_failure(what, reason)
+        if not self.staging.repair_host(reason) and self.scenario.has_only_database_outages:
+            self.invariants.report_violation(f"{what} has failed, but the work was only delayed: {reason}")
 
     async def _send_control_request(self, kind: str) -> None:
         """Send a pause, resume or abort request. An abort is repeated until it is confirmed or the trial ends."""
         self._wants_abort |= kind.startswith("abort")
         hops = self.invariants.hops
-        singly = self.scenario.asking is PathRequestMode.SINGLY
+        singly = self.scenario.request_mode is PathRequestMode.SINGLY
         if kind == "resume" and not singly:
             await self._send_request("resume the path", lambda service: service.upgrade_paths.resume(self.cluster))
         elif kind == "pause" and hops:
@@ -160,7 +160,7 @@ class PathTrial(TriggeredFaultTrial):
         if task is not None and not task.aborting:
             await self._retry_task(task)
             return ""
-        if self.scenario.asking is not PathRequestMode.SINGLY:
+        if self.scenario.request_mode is not PathRequestMode.SINGLY:
             return await self._poll_path(service)
         if self.invariants.aborted or task is not None:
             return "ABORTED"
@@ -176,7 +176,7 @@ class PathTrial(TriggeredFaultTrial):
         return ""
 
     async def _start_upgrade(self, service: Service, image: Image) -> Task:
-        return await service.upgrade(replace(self.request, image=image.id), patience=RequestDeadline(_CSS_TIMEOUT_S))
+        return await service.upgrade(replace(self.request, image=image.id), deadline=RequestDeadline(_CSS_TIMEOUT_S))
 
     async def _resume_or_approve(self, task: Task) -> None:
         if task.paused and task.status is TaskStatus.RUNNING:
@@ -212,7 +212,7 @@ class PathTrial(TriggeredFaultTrial):
 
     async def _start_path(self, service: Service) -> None:
         request = replace(self.request, reindex=self.scenario.rebuilding is RebuildTrigger.AT_ONCE)
-        if self.scenario.asking is PathRequestMode.QUEUE:
+        if self.scenario.request_mode is PathRequestMode.QUEUE:
             await service.upgrades.enqueue([replace(request, snapshot=True)])
         else:
             await service.upgrades.start(request, kind=UpgradeKind.PATH)
@@ -235,7 +235,8 @@ class PathTrial(TriggeredFaultTrial):
     def _has_incompatible_indices(self, image: Image) -> bool:
         indices = self.world.indices.values()
         return any(
-            find_index_version_problem(image.engine, one.created_by, one.created_on, image.version) for one in indices
+            find_index_version_problem(image.engine, index.created_by, index.created_on, image.version)
+            for index in indices
         )
 
     async def _rebuild_indices(self, service: Service, image: Image) -> None:

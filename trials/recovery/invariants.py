@@ -102,11 +102,17 @@ class RecoveryInvariants(Invariants):
         Only `finalize` or a completed rollback may end it.
         """
         (text,) = self.query_first_row("SELECT kept FROM cluster")
-        kept = None if text is None else from_json(RollbackData, text)
-        before, self.kept = self.kept, kept.task_id if kept else None
-        if kept and self.changed and self._saved_at and kept.since > self._saved_at and not self.clock.jump_s:
+        rollback_data = None if text is None else from_json(RollbackData, text)
+        before, self.kept = self.kept, rollback_data.task_id if rollback_data else None
+        if (
+            rollback_data
+            and self.changed
+            and self._saved_at
+            and rollback_data.since > self._saved_at
+            and not self.clock.jump_s
+        ):
             self.report_violation(
-                f"a rollback would lose the writes since {self._saved_at}, but Shardlift says {kept.since}"
+                f"a rollback would lose the writes since {self._saved_at}, but Shardlift says {rollback_data.since}"
             )
         if before is None or before == self.kept:
             return
@@ -171,10 +177,10 @@ class RecoveryInvariants(Invariants):
             self.report_violation(f"{name} is restarted twice")
         first, self._first_stop = self._first_stop, False
         nodes = self.world.nodes.values()
-        served = [one.name for one in nodes if one.is_data_node and one.name not in self.world.without_clients]
+        served = [node.name for node in nodes if node.is_data_node and node.name not in self.world.without_clients]
         if first and self._scenario.hooked and served and not self.plan.automatic:
             self.report_violation(f"{name} is stopped while the load balancer sends clients to {', '.join(served)}")
-        if first and self.plan.keeps and (bare := [one.name for one in nodes if self.task_id not in one.kept]):
+        if first and self.plan.keeps and (bare := [node.name for node in nodes if self.task_id not in node.kept]):
             self.report_violation(f"{name} is stopped before {', '.join(bare)} has kept its release")
 
     def _record_rollback_baseline(self, name: str) -> None:
@@ -183,7 +189,7 @@ class RecoveryInvariants(Invariants):
             self.report_violation(f"the data of {name} is kept anew after a node has got the new version")
         self._documents_at_stop, self._documents_found = self._count_documents(), None
         self._settings_at_stop, self._saved_at = dict(self.expected), self.clock.now()
-        others = [one for one in self.world.nodes.values() if one.name != name and self.kept in one.kept]
+        others = [node for node in self.world.nodes.values() if node.name != name and self.kept in node.kept]
         self._saved_at_same_stop = not any(map(self._has_writes_since_save, others))
 
     def _check_rollback_data_complete(self, name: str) -> None:
@@ -192,13 +198,13 @@ class RecoveryInvariants(Invariants):
         if not self._saved_at_same_stop:
             self.report_violation(f"{name} gets the new version, but the kept data of the nodes is of different stops")
         for node in self.world.nodes.values():
-            kept = node.kept.get(self.kept or "")
-            if kept is None or kept.tree is None or kept.image_id != OLD.id:
+            rollback_data = node.kept.get(self.kept or "")
+            if rollback_data is None or rollback_data.tree is None or rollback_data.image_id != OLD.id:
                 self.report_violation(f"{name} gets the new version before {node.name} is kept")
 
     def _check_node_rollback(self, node: SimNode) -> None:
         self._returning = self._returned = True
-        if running := [one.name for one in self.world.nodes.values() if one.pid in self._pids]:
+        if running := [other.name for other in self.world.nodes.values() if other.pid in self._pids]:
             self.report_violation(f"{node.name} returns before {', '.join(running)} has stopped")
         if self.plan.automatic and self._has_writes_since_save(node):
             self.report_violation(f"an automatic rollback drops writes that {node.name} has accepted")
@@ -212,15 +218,15 @@ class RecoveryInvariants(Invariants):
         nodes = self.world.nodes.values()
         if not self._returned and len(self._pids) == len(nodes):
             return
-        if newer := [one.name for one in nodes if one.image_id != OLD.id]:
+        if newer := [node.name for node in nodes if node.image_id != OLD.id]:
             self.report_violation(f"{name} is started, but {', '.join(newer)} has not returned")
 
     def _has_writes_since_save(self, node: SimNode) -> bool:
         tree = node.kept[self.kept or ""].tree
-        kept = {group: data.documents for group, data in (tree.disk if tree else ())}
+        saved = {group: data.documents for group, data in (tree.disk if tree else ())}
         now = {group: data.documents for group, data in node.disk.items()}
         now |= {copy.group: copy.documents for copy in self.world.list_node_copies(node.name)}
-        return any(documents > kept.get(group, 0) for group, documents in now.items())
+        return any(documents > saved.get(group, 0) for group, documents in now.items())
 
     def _count_documents(self) -> dict[ShardId, int]:
         return {group: shard.acknowledged for group, shard in self.world.shards.items()}

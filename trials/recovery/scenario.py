@@ -165,10 +165,16 @@ def generate_recovery_scenario(seed: int) -> RecoveryScenario:
         for at in range(rng.choice((1, 2)))
     )
     kinds = rng.choices(list(_KINDS), [weight for weight, _, _ in _KINDS.values()], k=rng.randint(1, 5))
-    tasks = [RequestedAction.UPGRADE] * rejects + [one for one in actions if one is not RequestedAction.FINALIZE]
+    tasks = [RequestedAction.UPGRADE] * rejects + [
+        action for action in actions if action is not RequestedAction.FINALIZE
+    ]
     tasks += [RequestedAction.ROLLBACK] if broken or RequestedAction.ROLLBACK in actions else [first]
     mishaps = (
-        () if no_faults else tuple(one for kind in kinds for one in _generate_triggered_faults(rng, kind, tasks, names))
+        ()
+        if no_faults
+        else tuple(
+            triggered_fault for kind in kinds for triggered_fault in _generate_triggered_faults(rng, kind, tasks, names)
+        )
     )
     if not no_faults and seed % _POLICY_MODULUS == _WITH_POLICY:
         mishaps += (_generate_lifecycle_fault(seed, tasks, names),)

@@ -217,9 +217,11 @@ class RecoveryTrial(TriggeredFaultTrial):
         await self._sleep(_POLL_INTERVAL_S)
         self.world.repair()
         for node in self.world.nodes.values():
-            for kept in node.kept.values():
-                kept.damaged = False
-        for index in [one for one in self.world.indices.values() if PIN in one.settings]:  # a rollback restores the pin
+            for rollback_data in node.kept.values():
+                rollback_data.damaged = False
+        for index in [
+            candidate for candidate in self.world.indices.values() if PIN in candidate.settings
+        ]:  # a rollback restores the pin
             self.world.put_index_setting(index.name, PIN, None)
         self.invariants.log_event("a person repairs the hosts")
         if start and any(node.pid is None for node in self.world.nodes.values()):

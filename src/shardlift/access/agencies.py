@@ -92,9 +92,10 @@ class AgencyService:
 
     @needs_permission(Permission.READ)
     async def list(self, project_id: str) -> tuple[Agency, ...]:
-        found = await self._store.list_agencies(project_id)
+        agencies = await self._store.list_agencies(project_id)
         return tuple(
-            Agency(name, tuple(AgencyAction(action) for action in actions), at) for name, (actions, at) in found.items()
+            Agency(name, tuple(AgencyAction(action) for action in actions), at)
+            for name, (actions, at) in agencies.items()
         )
 
     @needs_permission(Permission.MANAGE_PROJECTS)

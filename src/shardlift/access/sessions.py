@@ -129,10 +129,10 @@ class SharedLink:
 
 @dataclass(frozen=True, slots=True)
 class NewSession:
-    """A newly created session. `lasts` is true for a wall display, whose session survives a browser restart."""
+    """A newly created session. `is_persistent` is true for a wall display, whose session survives a browser restart."""
 
     token: str
-    lasts: bool
+    is_persistent: bool
 
 
 @deny_by_default
@@ -147,17 +147,17 @@ class SessionService:
         self._clock = clock
 
     @needs_permission(Permission.SHARE)
-    async def create_link(self, person: SessionUser, *, shared: bool = False, wall: bool = False) -> str:
+    async def create_link(self, user: SessionUser, *, shared: bool = False, wall: bool = False) -> str:
         """Create a sign-in link and return its token.
 
         A personal link works once, within ten minutes. A `shared` link works for a week and is read-only, because
         anyone who has it can use it. With `wall`, its sessions last until a week after their last use.
         """
-        if shared and person.role is not Role.VIEWER:
+        if shared and user.role is not Role.VIEWER:
             raise UsageError("a shared link is always read-only", remedy="share it with the viewer role")
-        set_audit_action("page.share" if shared else "page.link", subject=person.name)
+        set_audit_action("page.share" if shared else "page.link", subject=user.name)
         kind = ("wall" if wall else "share") if shared else "link"
-        return await self._issue_token(person, kind, SHARED_LINK_TTL_S if shared else LINK_TTL_S)
+        return await self._issue_token(user, kind, SHARED_LINK_TTL_S if shared else LINK_TTL_S)
 
     @needs_permission(Permission.SIGN_IN)
     async def find_link_user(self, link: str) -> SessionUser | None:
@@ -184,12 +184,12 @@ class SessionService:
         token = await self._issue_token(
             _build_user(row), _SESSION_KINDS[row.kind], valid_s, "" if row.kind == "link" else digest
         )
-        return NewSession(token, lasts=row.kind == "wall")
+        return NewSession(token, is_persistent=row.kind == "wall")
 
     @needs_permission(Permission.SIGN_IN)
-    async def create_session(self, person: SessionUser) -> str:
+    async def create_session(self, user: SessionUser) -> str:
         """Create a session for the user and return its token."""
-        return await self._issue_token(person, "session", _SESSION_TTL_S)
+        return await self._issue_token(user, "session", _SESSION_TTL_S)
 
     @needs_permission(Permission.SIGN_IN)
     async def find_user(self, token: str) -> SessionUser | None:
@@ -208,22 +208,22 @@ class SessionService:
         return {by_digest[row.token_sha256]: _build_user(row) for row in rows}
 
     @needs_permission(Permission.SHARE)
-    async def list_shared_links(self, person: SessionUser) -> list[SharedLink]:
+    async def list_shared_links(self, user: SessionUser) -> list[SharedLink]:
         """Return the shared links that the user can revoke, newest first."""
         now = self._clock.now()
         by_link = defaultdict(list)
-        for row in await self._store.list_by_kind(_GUEST_KINDS, _build_creator_filter(person), now):
+        for row in await self._store.list_by_kind(_GUEST_KINDS, _build_creator_filter(user), now):
             by_link[row.link_sha256 or row.token_sha256].append(row)
         links = [_build_shared_link(digest, rows) for digest, rows in by_link.items()]
         return sorted(links, key=lambda link: link.until or now, reverse=True)
 
     @needs_permission(Permission.SHARE)
-    async def revoke_shared_links(self, person: SessionUser, link_id: str | None = None) -> None:
+    async def revoke_shared_links(self, user: SessionUser, link_id: str | None = None) -> None:
         """Revoke the given shared link, or all that the user can revoke, and end their sessions."""
-        set_audit_action("page.unshare", subject=person.name)
-        if link_id is not None and all(link.id != link_id for link in await self.list_shared_links(person)):
+        set_audit_action("page.unshare", subject=user.name)
+        if link_id is not None and all(link.id != link_id for link in await self.list_shared_links(user)):
             raise NotFoundError("you have no such shared link", remedy="it may have expired already")
-        await self._store.remove_all(_GUEST_KINDS, _build_creator_filter(person), link_id)
+        await self._store.remove_all(_GUEST_KINDS, _build_creator_filter(user), link_id)
 
     @needs_permission(Permission.SIGN_OUT)
     async def end_session(self, token: str) -> None:

@@ -133,17 +133,21 @@ class Notifier:
             return
         known = await self._store.list_recorded_events([task.id for task in recent])
         returned = {task.plan.undoes for task in recent if task.plan.automatic}
-        events = ((task, *one) for task in recent for one in iter_task_events(task, now, returned=task.id in returned))
+        events = (
+            (task, *task_event)
+            for task in recent
+            for task_event in iter_task_events(task, now, returned=task.id in returned)
+        )
         new_events = [(task, kind, event) for task, kind, event in events if (task.id, event) not in known]
-        clusters = {one.id: one for one in (await self._service.list_clusters()).items} if new_events else {}
+        clusters = {entry.id: entry for entry in (await self._service.list_clusters()).items} if new_events else {}
         rows = []
         for task, kind, event in new_events:
             if (cluster := clusters.get(task.cluster_id)) is not None:
                 content = build_notification(
                     kind, task, cluster, await summarize_task_offline(self._service, cluster, task)
                 )
-                channels = (one for one in self.channels if one != "traces" or kind in _FINAL_EVENTS)
-                rows += [NoticeRow(task.id, event, one, content, now, next_at=now) for one in channels]
+                channels = (channel for channel in self.channels if channel != "traces" or kind in _FINAL_EVENTS)
+                rows += [NoticeRow(task.id, event, channel, content, now, next_at=now) for channel in channels]
         if rows:
             await self._store.add(rows)
             await self._store.prune(now - _RETENTION)

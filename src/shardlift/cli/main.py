@@ -108,17 +108,17 @@ def _install_custom_help(name: str, command: Any) -> Any:
     command.format_help = lambda _context, _formatter: print_help(name, command)
     for param in command.params:
         if choices := param.type_descriptor.choices:
-            param.process_value = partial(_process_choice, param.process_value, [str(one) for one in choices])
-    for word, subcommand in getattr(command, "commands", {}).items():
-        _install_custom_help(f"{name} {word}", subcommand)
+            param.process_value = partial(_process_choice, param.process_value, [str(choice) for choice in choices])
+    for subcommand_name, subcommand in getattr(command, "commands", {}).items():
+        _install_custom_help(f"{name} {subcommand_name}", subcommand)
     return command
 
 
 def _process_choice(process: Callable[..., object], choices: Sequence[str], context: object, value: object) -> object:
     from shardlift.model.values import match_keyword  # noqa: PLC0415 - `--help` must not import the model
 
-    found = match_keyword(value, choices) if isinstance(value, str) else None
-    return process(context, found if found in choices else value)
+    choice = match_keyword(value, choices) if isinstance(value, str) else None
+    return process(context, choice if choice in choices else value)
 
 
 def _normalize_token(word: str) -> str:
@@ -137,8 +137,8 @@ for _name, (_, _summary) in COMMANDS.items():
     app.command(_name, help=_summary)(lambda: None)  # enough for `shardlift --help`
 
 
-def _print_version(asked: bool) -> None:
-    if asked:
+def _print_version(requested: bool) -> None:
+    if requested:
         from shardlift import __version__  # noqa: PLC0415 - runs git in a source checkout
 
         typer.echo(f"shardlift {__version__}")

@@ -71,7 +71,7 @@ class ComparisonTracker:
 
     @property
     def notes(self) -> list[str]:
-        lines = [str(one) for one in self._without_hits]
+        lines = [str(line) for line in self._without_hits]
         return [f"Line {format_names(lines)} matched no document in the sandbox, so only the syntax was tested"] * bool(
             lines
         )
@@ -92,9 +92,11 @@ class ComparisonTracker:
         counts = self._counts[case.query.source]
         self.compared[query.origin] += 1
         counts["compared"] += 1
-        counts["different"] += any(one.change.alters_results and not one.is_score_change for one in case.seen)
-        counts["rescored"] += any(one.is_score_change for one in case.seen)
-        counts["warned"] += any(one.change in {Change.WARNING, Change.SLOWER} for one in case.seen)
+        counts["different"] += any(
+            difference.change.alters_results and not difference.is_score_change for difference in case.seen
+        )
+        counts["rescored"] += any(difference.is_score_change for difference in case.seen)
+        counts["warned"] += any(difference.change in {Change.WARNING, Change.SLOWER} for difference in case.seen)
         if query.line and not case.seen and case.old.runs[0].total == 0 and "suggest" not in query.body:
             self._without_hits.append(query.line)
         if not query.is_validation_only:

@@ -44,31 +44,31 @@ def make_repeatable(query: Query, now: datetime) -> Query:
 
 def compute_shape_key(query: Query) -> str:
     """Return a key that is equal for queries that differ only in values, pagination and digits in index names."""
-    body = {key: one for key, one in extract_query_shape(query).items() if key not in {"from", "size"}}
-    return json.dumps([sorted({_DIGITS.sub("", one) for one in query.indices}), body])
+    body = {key: value for key, value in extract_query_shape(query).items() if key not in {"from", "size"}}
+    return json.dumps([sorted({_DIGITS.sub("", index) for index in query.indices}), body])
 
 
 def _transform_clauses(value: Any, name: str, change: _Transform) -> Any:
     """Return a copy of the JSON value with `change` applied to every object under the key `name`."""
     if isinstance(value, list):
-        return [_transform_clauses(one, name, change) for one in value]
+        return [_transform_clauses(item, name, change) for item in value]
     if not isinstance(value, dict):
         return value
     return {
-        key: change(one) if key == name and isinstance(one, dict) else _transform_clauses(one, name, change)
-        for key, one in value.items()
+        key: change(item) if key == name and isinstance(item, dict) else _transform_clauses(item, name, change)
+        for key, item in value.items()
     }
 
 
 def _freeze_range_time(clause: Mapping[str, Any], moment: str) -> dict[str, Any]:
     def freeze_bounds(bounds: dict[str, Any]) -> dict[str, Any]:
-        given = {key: _NOW.fullmatch(str(bounds[key])) for key in _BOUNDS if bounds.get(key) is not None}
-        times = {key: f"{moment}||{found[1]}" for key, found in given.items() if found}
-        if not times or (len(times) < len(given) and "format" not in bounds):  # other bound is in the field's format
+        matches = {key: _NOW.fullmatch(str(bounds[key])) for key in _BOUNDS if bounds.get(key) is not None}
+        times = {key: f"{moment}||{match[1]}" for key, match in matches.items() if match}
+        if not times or (len(times) < len(matches) and "format" not in bounds):  # other bound is in the field's format
             return bounds
         return bounds | times | {"format": "||".join((_ISO, *filter(None, [str(bounds.get("format", ""))])))}
 
-    return {name: freeze_bounds(one) if isinstance(one, dict) else one for name, one in clause.items()}
+    return {name: freeze_bounds(value) if isinstance(value, dict) else value for name, value in clause.items()}
 
 
 def _normalize_range(clause: Mapping[str, Any]) -> dict[str, Any]:
@@ -85,7 +85,7 @@ def _normalize_range(clause: Mapping[str, Any]) -> dict[str, Any]:
             rest |= {} if value is None else {f"{new}e" if includes else new: value}
         return rest
 
-    return {name: convert_bounds(one) if isinstance(one, dict) else one for name, one in clause.items()}
+    return {name: convert_bounds(value) if isinstance(value, dict) else value for name, value in clause.items()}
 
 
 def _remove_default_type(clause: Mapping[str, Any]) -> dict[str, Any]:

@@ -39,7 +39,7 @@ class VersionResults:
 
     @property
     def fastest_ms(self) -> int | None:
-        return min((one.took_ms for one in self.runs if one.is_successful and one.took_ms is not None), default=None)
+        return min((run.took_ms for run in self.runs if run.is_successful and run.took_ms is not None), default=None)
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +78,7 @@ class ComparisonCase:
 
 def has_baseline(old: VersionResults) -> bool:
     """Return whether the query ran on the old version and succeeded every time."""
-    return bool(old.runs) and all(one.is_successful for one in old.runs)
+    return bool(old.runs) and all(run.is_successful for run in old.runs)
 
 
 def compare_results(query: Query, old: VersionResults, new: VersionResults) -> list[QueryDifference]:
@@ -87,40 +87,45 @@ def compare_results(query: Query, old: VersionResults, new: VersionResults) -> l
     The old results must satisfy `has_baseline`.
     """
     first = old.runs[0]
-    known = [one for one in new.runs if one.known]
-    noise = {seen.change for again in old.runs[1:] for seen in _compare_runs(query, first, again)}
+    known = [run for run in new.runs if run.known]
+    noise = {seen.change for rerun in old.runs[1:] for seen in _compare_runs(query, first, rerun)}
     if query.volatile or noise & {Change.TOTAL, Change.MATCHES}:
         noise |= _CONTENT
     if noise & _RANKING:
         noise |= _RANKING
-    found = [seen for one in known for seen in _compare_runs(query, first, one)]
-    found += _compare_match_summaries(old.matches, new.matches)
-    found += [seen for one in known for seen in _compare_pipeline_output(old.runs, one)]
-    found = sorted((one for one in found if one.change not in noise), key=lambda one: one.change.rank)
-    worst = [one for one in found if not one.is_score_change][:1]
-    if not any(one.change.breaks for one in worst):
-        worst += [one for one in found if one.is_score_change][:1]
-    warnings = {text for one in known if one.is_successful for text in one.warnings}.difference(
+    differences = [seen for run in known for seen in _compare_runs(query, first, run)]
+    differences += _compare_match_summaries(old.matches, new.matches)
+    differences += [seen for run in known for seen in _compare_pipeline_output(old.runs, run)]
+    differences = sorted(
+        (difference for difference in differences if difference.change not in noise),
+        key=lambda difference: difference.change.rank,
+    )
+    worst = [difference for difference in differences if not difference.is_score_change][:1]
+    if not any(difference.change.breaks for difference in worst):
+        worst += [difference for difference in differences if difference.is_score_change][:1]
+    warnings = {text for run in known if run.is_successful for text in run.warnings}.difference(
         *(x.warnings for x in old.runs)
     )
-    warned = [QueryDifference(Change.WARNING, "no such warning", "", said=one) for one in sorted(warnings)]
+    warned = [QueryDifference(Change.WARNING, "no such warning", "", said=warning) for warning in sorted(warnings)]
     return [*worst, *warned]
 
 
 def _compare_pipeline_output(old: Sequence[QueryResult], new: QueryResult) -> Iterator[QueryDifference]:
     """Compare the output of an ingest pipeline, ignoring fields that vary between the old runs, such as timestamps."""
     rows = zip(old[0].documents, old[-1].documents, new.documents, strict=False)
-    usable = [(first, again, one) for first, again, one in rows if isinstance(first, dict) and isinstance(again, dict)]
-    if errors := [one for _, _, one in usable if isinstance(one, str)]:
+    usable = [
+        (first, rerun, output) for first, rerun, output in rows if isinstance(first, dict) and isinstance(rerun, dict)
+    ]
+    if errors := [output for _, _, output in usable if isinstance(output, str)]:
         yield QueryDifference(
             Change.WRITE, f"accepts {pluralize(len(usable), 'document')}", f"rejects {len(errors)}", said=errors[0]
         )
-    noise = {name for first, again, _ in usable for name in first | again if first.get(name) != again.get(name)}
-    for first, _, one in usable:
-        if isinstance(one, dict):
-            for name in sorted((first.keys() | one.keys()) - noise):
-                if any(_diff_json(first.get(name), one.get(name), name, 0)):
-                    yield _build_value_difference(Change.FORMAT, name, first.get(name), one.get(name), "output")
+    noise = {name for first, rerun, _ in usable for name in first | rerun if first.get(name) != rerun.get(name)}
+    for first, _, new_output in usable:
+        if isinstance(new_output, dict):
+            for name in sorted((first.keys() | new_output.keys()) - noise):
+                if any(_diff_json(first.get(name), new_output.get(name), name, 0)):
+                    yield _build_value_difference(Change.FORMAT, name, first.get(name), new_output.get(name), "output")
 
 
 def _build_value_difference(change: Change, name: str, before: Any, after: Any, kind: str = "") -> QueryDifference:
@@ -139,7 +144,7 @@ def detect_slowdown(old: VersionResults, new: VersionResults, usual_factor: floa
     """
     before = old.fastest_ms
     after = new.fastest_ms
-    if before is not None and new.runs and not any(one.known or one.error or one.too_large for one in new.runs):
+    if before is not None and new.runs and not any(run.known or run.error or run.too_large for run in new.runs):
         return QueryDifference(Change.SLOWER, f"{before:,} ms", "timed out in the sandbox")
     if before is None or after is None or after - before < _SLOWER_MS * max(usual_factor, 1):
         return None
@@ -152,9 +157,9 @@ def _compare_runs(query: Query, old: QueryResult, new: QueryResult) -> Iterator[
     if new.documents:
         return
     if new.error:
-        fine = "succeeds" if old.total is None else _format_total(old)
+        old_outcome = "succeeds" if old.total is None else _format_total(old)
         yield QueryDifference(
-            Change.WRITE if query.is_write else Change.FAILS, fine, f"status {new.status}", said=new.error
+            Change.WRITE if query.is_write else Change.FAILS, old_outcome, f"status {new.status}", said=new.error
         )
         return
     if (old.total, old.exact) != (new.total, new.exact):
@@ -162,7 +167,7 @@ def _compare_runs(query: Query, old: QueryResult, new: QueryResult) -> Iterator[
         yield QueryDifference(
             Change.FORMAT if bound else Change.TOTAL, _format_total(old), _format_total(new), kind="total" * bound
         )
-    elif old.has_all_hits and {one.id for one in old.hits} != {one.id for one in new.hits}:
+    elif old.has_all_hits and {entry.id for entry in old.hits} != {entry.id for entry in new.hits}:
         yield QueryDifference(
             Change.MATCHES,
             _format_total(old),
@@ -176,10 +181,10 @@ def _compare_runs(query: Query, old: QueryResult, new: QueryResult) -> Iterator[
             f"a page of {_format_hit_count(len(new.hits))}",
         )
     yield from _compare_ranking(query, old.hits, new.hits)
-    again = {one.id: one for one in new.hits[:FULL_CONTENT_HITS]}
-    for hit in (one for one in old.hits if one.id in again):
+    new_hits = {new_hit.id: new_hit for new_hit in new.hits[:FULL_CONTENT_HITS]}
+    for hit in (old_hit for old_hit in old.hits if old_hit.id in new_hits):
         for name, part in hit.content.items():
-            for key, before, after in _diff_json(part, again[hit.id].content.get(name), name, 0):
+            for key, before, after in _diff_json(part, new_hits[hit.id].content.get(name), name, 0):
                 yield _build_value_difference(
                     Change.FORMAT, key if key == name else f"{name}.{key}", before, after, name
                 )
@@ -187,8 +192,8 @@ def _compare_runs(query: Query, old: QueryResult, new: QueryResult) -> Iterator[
         yield from _compare_response_part(query, name, part, new.parts.get(name))
 
 
-def _can_totals_be_equal(one: QueryResult, other: QueryResult) -> bool:
-    return not other.exact or (one.total or 0) <= (other.total or 0)
+def _can_totals_be_equal(result: QueryResult, other: QueryResult) -> bool:
+    return not other.exact or (result.total or 0) <= (other.total or 0)
 
 
 def _compare_match_summaries(old: tuple[int, float] | None, new: tuple[int, float] | None) -> Iterator[QueryDifference]:
@@ -204,10 +209,10 @@ def _compare_ranking(query: Query, old: Sequence[SearchHit], new: Sequence[Searc
     if not old or not new:
         return
     by_score = old[0].sort is None or "_score" in json.dumps([query.body.get("sort"), query.params.get("sort")])
-    same_keys = by_score or not any(_diff_json([one.sort for one in old], [one.sort for one in new], "", 0))
+    same_keys = by_score or not any(_diff_json([hit.sort for hit in old], [hit.sort for hit in new], "", 0))
     skips = bool(query.body.get("from") or query.params.get("from") or query.body.get("search_after"))
     if not _has_same_order(old, new, skips=skips):
-        moved = sum(one.id != other.id for one, other in zip(old, new, strict=False))
+        moved = sum(hit.id != other.id for hit, other in zip(old, new, strict=False))
         description = f"{moved} of them moved or disappeared"
         kind = "score" if by_score else "sort"
         page = f"the first {pluralize(len(old), 'hit')}"
@@ -215,18 +220,18 @@ def _compare_ranking(query: Query, old: Sequence[SearchHit], new: Sequence[Searc
             Change.ORDER, page, description, (_format_hit_ids(old), _format_hit_ids(new)), kind=kind, reordered=True
         )
     elif not same_keys:
-        values = _format_json([one.sort for one in old[:_SHOWN]]), _format_json([one.sort for one in new[:_SHOWN]])
+        values = _format_json([hit.sort for hit in old[:_SHOWN]]), _format_json([hit.sort for hit in new[:_SHOWN]])
         yield QueryDifference(Change.FORMAT, "sort values", "others", values, kind="sort")
-    scores = {one.id: one.score for one in new}
-    if scores.keys().isdisjoint(one.id for one in old):  # for example, tied hits from a different shard
+    scores = {hit.id: hit.score for hit in new}
+    if scores.keys().isdisjoint(hit.id for hit in old):  # for example, tied hits from a different shard
         scores = {old[0].id: new[0].score}
-    pairs = [(one.score, after) for one in old if one.score and (after := scores.get(one.id))]
+    pairs = [(hit.score, after) for hit in old if hit.score and (after := scores.get(hit.id))]
     factors = [after / before for before, after in pairs]
-    if any(abs(one - 1) > _SCORE_TOLERANCE for one in factors):
+    if any(abs(factor - 1) > _SCORE_TOLERANCE for factor in factors):
         constant = all(after == 1 for _, after in pairs)
         common = max(factors) - min(factors) <= _SCORE_TOLERANCE * factors[0]
         kind = "constant" if constant else f"{factors[0]:.2g}" if common else ""
-        reordered = [one.id for one in old] != [one.id for one in new]
+        reordered = [hit.id for hit in old] != [hit.id for hit in new]
         yield QueryDifference(
             Change.SCORES, f"score {pairs[0][0]:.4g}", f"score {pairs[0][1]:.4g}", kind=kind, reordered=reordered
         )
@@ -251,18 +256,18 @@ def _compare_response_part(query: Query, name: str, old: Any, new: Any) -> Itera
         after = _extract_tokens(new)
         if before != after:
             values = (
-                _format_json([one for one in before if one not in after]),
+                _format_json([token for token in before if token not in after]),
                 _format_json([x for x in after if x not in before]),
             )
             yield QueryDifference(
                 Change.TOKENS, pluralize(len(before), "token"), f"{len(after)}, with different members", values
             )
         return
-    estimated = any(f'"{one}"' in json.dumps(query.body) for one in _ESTIMATES)
+    estimated = any(f'"{keyword}"' in json.dumps(query.body) for keyword in _ESTIMATES)
     for key, before, after in _diff_json(old, new, name, _ESTIMATE_TOLERANCE * estimated):
-        place = f"{name}, {key}" if key in _RESULT_KEYS else name  # other keys may contain user data
+        location = f"{name}, {key}" if key in _RESULT_KEYS else name  # other keys may contain user data
         if key.endswith("_as_string") or after is _MISSING:
-            yield _build_value_difference(Change.FORMAT, place, before, after, name if after is _MISSING else "text")
+            yield _build_value_difference(Change.FORMAT, location, before, after, name if after is _MISSING else "text")
         elif isinstance(before, list | dict) and isinstance(after, list | dict):
             thing = "bucket" if key == "buckets" else "item"
             values = _format_json(before), _format_json(after)
@@ -270,11 +275,11 @@ def _compare_response_part(query: Query, name: str, old: Any, new: Any) -> Itera
         elif key == "doc_count" and isinstance(before, int) and isinstance(after, int):
             yield QueryDifference(Change.BUCKETS, f"a bucket of {before:,} documents", f"{after:,} documents")
         else:
-            yield _build_value_difference(Change.BUCKETS, place, before, after)
+            yield _build_value_difference(Change.BUCKETS, location, before, after)
 
 
 def _extract_tokens(part: Any) -> list[tuple[str, int]]:
-    return [(one["token"], one["position"]) for one in part or () if isinstance(one, dict)]
+    return [(token["token"], token["position"]) for token in part or () if isinstance(token, dict)]
 
 
 def _diff_json(old: Any, new: Any, key: str, tolerance: float) -> Iterator[tuple[str, Any, Any]]:
@@ -283,7 +288,7 @@ def _diff_json(old: Any, new: Any, key: str, tolerance: float) -> Iterator[tuple
     `tolerance` is the relative tolerance for approximate values.
     """
     if isinstance(old, Mapping) and isinstance(new, Mapping) and (key != "buckets" or old.keys() == new.keys()):
-        spread = max((abs(one) for one in old.values() if isinstance(one, float)), default=0)
+        spread = max((abs(value) for value in old.values() if isinstance(value, float)), default=0)
         for name, inner in old.items():
             other = new.get(name, _MISSING)
             close = isinstance(inner, float) and isinstance(other, float) and abs(inner - other) <= tolerance * spread
@@ -313,7 +318,7 @@ def _format_total(result: QueryResult) -> str:
 
 
 def _format_hit_ids(hits: Sequence[SearchHit]) -> str:
-    return ", ".join(one.id for one in hits[: 2 * _SHOWN])
+    return ", ".join(hit.id for hit in hits[: 2 * _SHOWN])
 
 
 def _format_json(value: Any) -> str:

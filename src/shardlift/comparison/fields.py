@@ -33,12 +33,14 @@ class Field:
     @property
     def kind(self) -> str:
         """A key that is equal for fields that handle queries the same way."""
-        own = {key: value for key, value in self.mapping.items() if key not in _INDEX_TIME_ONLY}
-        return json.dumps([own, bool(self.nested)], sort_keys=True)
+        search_options = {key: value for key, value in self.mapping.items() if key not in _INDEX_TIME_ONLY}
+        return json.dumps([search_options, bool(self.nested)], sort_keys=True)
 
     def extract_values(self, sources: Iterable[Mapping[str, Any]]) -> list[Any]:
         """Return the field's non-empty values in the given documents."""
-        return [one for source in sources for one in _iter_values_at(source, self.source) if one not in (None, "", {})]
+        return [
+            value for source in sources for value in _iter_values_at(source, self.source) if value not in (None, "", {})
+        ]
 
 
 def list_leaf_fields(mappings: Mapping[str, Any]) -> list[Field]:
@@ -49,10 +51,10 @@ def list_leaf_fields(mappings: Mapping[str, Any]) -> list[Field]:
 def collect_mapping_names(mappings: Mapping[str, Any]) -> set[str]:
     """Return the identifiers in a mapping: field paths, their parent objects, types, formats and analyzers."""
     names: set[str] = set()
-    for one in list_leaf_fields(mappings):
-        parts = one.path.split(".")
+    for field in list_leaf_fields(mappings):
+        parts = field.path.split(".")
         names |= {".".join(parts[: at + 1]) for at in range(len(parts))}
-        names |= {str(one.mapping[key]) for key in ("type", "format", "analyzer") if key in one.mapping}
+        names |= {str(field.mapping[key]) for key in ("type", "format", "analyzer") if key in field.mapping}
     return names
 
 
@@ -60,11 +62,11 @@ def select_representative_fields(fields: Iterable[Field], sources: list[Mapping[
     """Select a few fields for each distinct set of mapping parameters, preferring fields that have values."""
     seen = Counter[str]()
     ranked = []
-    for one in sorted(fields, key=lambda field: not field.extract_values(sources)):
-        seen[kind := one.kind] += 1
+    for field in sorted(fields, key=lambda field: not field.extract_values(sources)):
+        seen[kind := field.kind] += 1
         if seen[kind] <= _SAME_KIND_MAX:
-            ranked.append((seen[kind], one))
-    return [one for _, one in sorted(ranked, key=lambda pair: pair[0])[:_FIELDS_MAX]]
+            ranked.append((seen[kind], field))
+    return [candidate for _, candidate in sorted(ranked, key=lambda pair: pair[0])[:_FIELDS_MAX]]
 
 
 def _iter_fields(node: Mapping[str, Any], prefix: str, nested: str) -> Iterator[Field]:
@@ -82,8 +84,8 @@ def _iter_fields(node: Mapping[str, Any], prefix: str, nested: str) -> Iterator[
 def _iter_values_at(value: Any, path: str) -> Iterator[Any]:
     """Yield the values at a dotted path. Documents may contain lists at any level, and keys with dots."""
     if isinstance(value, list):
-        for one in value:
-            yield from _iter_values_at(one, path)
+        for item in value:
+            yield from _iter_values_at(item, path)
     elif not path:
         yield value
     elif isinstance(value, dict):

@@ -63,18 +63,18 @@ def build_findings(
 ) -> list[tuple[Difference, Example]]:
     """Return one finding per cause. Those that affect the application come first, sorted by severity."""
     pairs = sorted(seen, key=lambda pair: (list(Source).index(pair[0].source), pair[1].change.rank))
-    scoring = _summarize_score_changes([(query, one) for query, one in pairs if one.is_score_change])
+    scoring = _summarize_score_changes([(query, diff) for query, diff in pairs if diff.is_score_change])
     causes = [
-        (scoring if one.is_score_change else _identify_cause(query, one, names), query, one) for query, one in pairs
+        (scoring if diff.is_score_change else _identify_cause(query, diff, names), query, diff) for query, diff in pairs
     ]
-    same = {cause.key: key for cause, query, one in causes if (key := _get_rejection_key(query, one, names))}
+    same = {cause.key: key for cause, query, diff in causes if (key := _get_rejection_key(query, diff, names))}
     groups: dict[tuple[object, ...], tuple[_Cause, list[tuple[Query, QueryDifference]]]] = {}
-    for cause, query, one in causes:
-        groups.setdefault(same.get(cause.key, cause.key), (cause, []))[1].append((query, one))
+    for cause, query, difference in causes:
+        groups.setdefault(same.get(cause.key, cause.key), (cause, []))[1].append((query, difference))
     # Warnings that affect the same queries, such as those for `from` and `to`, share one cause.
     distinct = {(group[0][1].change, *(id(query) for query, _ in group)): key for key, (_, group) in groups.items()}
-    found = [_build_finding(*groups[key], names) for key in distinct.values()]
-    return sorted(found, key=lambda x: (not x[0].affects_application, not x[0].alters_results, x[0].change.rank))
+    findings = [_build_finding(*groups[key], names) for key in distinct.values()]
+    return sorted(findings, key=lambda x: (not x[0].affects_application, not x[0].alters_results, x[0].change.rank))
 
 
 def _identify_cause(query: Query, seen: QueryDifference, names: Collection[str]) -> _Cause:
@@ -110,11 +110,13 @@ def _summarize_score_changes(group: Sequence[tuple[Query, QueryDifference]]) -> 
 
     Only observations are reported, because the order of tied scores in the sandbox proves nothing about the cluster.
     """
-    factors = Counter(one.kind for _, one in group if one.change is Change.SCORES and one.kind)
+    factors = Counter(
+        difference.kind for _, difference in group if difference.change is Change.SCORES and difference.kind
+    )
     parts = ["Some queries now give every hit a score of 1."] * bool(factors.pop("constant", 0))
     common = [factor for factor, queries in factors.most_common(1) if queries >= _COMMON_MIN]
-    if reordered := [query for query, one in group if one.reordered]:
-        lines = [str(line) for line in sorted({one.line for one in reordered if one.line})]
+    if reordered := [query for query, difference in group if difference.reordered]:
+        lines = [str(line) for line in sorted({query.line for query in reordered if query.line})]
         where = f", including line {format_names(lines)}" * bool(lines)
         parts.append(f"The top hits changed for {len(reordered):,} of these queries{where}.")
     parts.append("Review your top hits, boosts and score thresholds.")
@@ -143,52 +145,52 @@ def _describe_query(query: Query, names: Collection[str]) -> str:
         return query.label
     if query.is_pipeline_simulation:
         return f"the {query.objects[0]}" if query.objects else "an ingest pipeline"
-    if called := [one for one in query.objects if one.startswith(("stored script", "search template"))]:
+    if called := [label for label in query.objects if label.startswith(("stored script", "search template"))]:
         return f"a search with the {called[0]}"
     if query.endpoint[0] not in {"_search", "_count"}:
         return "a search with a type in its path"
-    words = [one for one in dict.fromkeys(privacy.iter_json_keys(extract_query_shape(query))) if one not in names]
-    parts = [one for one in words if one not in _STRUCTURAL_KEYS and not one.startswith(HIDDEN)]
+    keys = [key for key in dict.fromkeys(privacy.iter_json_keys(extract_query_shape(query))) if key not in names]
+    parts = [key for key in keys if key not in _STRUCTURAL_KEYS and not key.startswith(HIDDEN)]
     return f"a search with {', '.join(parts[:4])}" if parts else "a search"
 
 
 def _list_affected_fields(query: Query, seen: QueryDifference, names: Collection[str]) -> list[str]:
     if query.field:
         return [query.field]
-    found = (
+    candidates = (
         re.findall(r"field \[([^\[\]]{1,200})\]", seen.said)
         if query.is_write
         else privacy.iter_json_keys(extract_query_shape(query))
     )
-    return [one for one in found if one in names and one not in _STRUCTURAL_KEYS]
+    return [name for name in candidates if name in names and name not in _STRUCTURAL_KEYS]
 
 
 def _build_finding(
     cause: _Cause, group: Sequence[tuple[Query, QueryDifference]], names: Collection[str]
 ) -> tuple[Difference, Example]:
     query, seen = group[0]
-    words, remedy = _CHANGE_MESSAGES.get(seen.change, ("", ""))
+    message, remedy = _CHANGE_MESSAGES.get(seen.change, ("", ""))
     if seen.change.breaks and (query.is_pipeline_simulation or query.creates_index):
-        words, remedy = _PIPELINE_FAILURE if query.is_pipeline_simulation else _TEMPLATE_FAILURE
-    labels = (one.label for one, _ in group if one.source is Source.GENERATED and not query.objects)
+        message, remedy = _PIPELINE_FAILURE if query.is_pipeline_simulation else _TEMPLATE_FAILURE
+    labels = (member.label for member, _ in group if member.source is Source.GENERATED and not query.objects)
     subject = next(labels, "") or _describe_query(query, names)
     named = subject.split()[0] not in {"a", "an", "the"}  # query DSL keywords are not capitalized
     located = [pair for pair in group if pair[0].source is not Source.GENERATED] or group
     difference = Difference(
-        min((one.change for _, one in group), key=lambda change: change.rank),
-        cause.title or f"{subject if named else subject[0].upper() + subject[1:]} {words}",
+        min((diff.change for _, diff in group), key=lambda change: change.rank),
+        cause.title or f"{subject if named else subject[0].upper() + subject[1:]} {message}",
         seen.old,
         ": ".join(filter(None, (seen.new, privacy.mask_values(seen.said, query, names)))),
         cause.remedy or remedy,
         format_query_shape(query),
-        dict(Counter(one.origin for one, _ in group)),
-        tuple(dict.fromkeys(index for one, _ in located for index in one.indices))[:_NAMES_MAX],
-        tuple(dict.fromkeys(field for one, its in located for field in _list_affected_fields(one, its, names)))[
+        dict(Counter(member.origin for member, _ in group)),
+        tuple(dict.fromkeys(index for member, _ in located for index in member.indices))[:_NAMES_MAX],
+        tuple(dict.fromkeys(field for member, its in located for field in _list_affected_fields(member, its, names)))[
             :_NAMES_MAX
         ],
-        tuple(sorted({one.line for one, _ in group if one.line}))[:_LINES_MAX],
-        tuple(dict.fromkeys(label for one, _ in group for label in one.objects))[:_LINES_MAX],
-        dict(Counter(one.source for one, _ in group)),
+        tuple(sorted({member.line for member, _ in group if member.line}))[:_LINES_MAX],
+        tuple(dict.fromkeys(label for member, _ in group for label in member.objects))[:_LINES_MAX],
+        dict(Counter(member.source for member, _ in group)),
         seen.is_score_change,
     )
     old, new = seen.values or (seen.old, ": ".join(filter(None, (seen.new, seen.said))))

@@ -25,7 +25,7 @@ def parse_selectors(words: Iterable[str], field: str = "fail_on") -> tuple[str, 
 
 def list_gate_failures(selectors: Collection[str], outcome: Outcome) -> list[str]:
     """Return the reasons why the comparison fails. If no source is selected, check the application's requests."""
-    sources = {one for one in Source if one in selectors}
+    sources = {source for source in Source if source in selectors}
     total = outcome.sum_tallies(sources | APPLICATION if "application" in selectors or not sources else sources)
     counts = {
         "failed or returned different results": total.different,
@@ -33,7 +33,7 @@ def list_gate_failures(selectors: Collection[str], outcome: Outcome) -> list[str
         "got a new warning or ran much slower": total.warned * ("warnings" in selectors),
         "could not be compared": total.not_compared,
     }
-    failures = [f"{pluralize(count, 'request')} {what}" for what, count in counts.items() if count]
+    failures = [f"{pluralize(count, 'request')} {description}" for description, count in counts.items() if count]
     if outcome.has_startup_failure:
         failures.append("the target did not open all data in the sandbox")
     return failures or ([] if total.compared else ["none of the selected requests ran"])

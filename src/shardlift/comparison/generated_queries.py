@@ -49,10 +49,10 @@ class Coverage:
 
     def admit_query(self, query: Query, *kind: object) -> bool:
         places = self._places[query.label, *kind]
-        place = (query.indices[0], query.field)
+        location = (query.indices[0], query.field)
         if len(places) < _PLACES_MAX:
-            places.add(place)
-        return place in places
+            places.add(location)
+        return location in places
 
 
 def generate_queries(index: IndexMetadata, hits: Hits, coverage: Coverage) -> list[Query]:
@@ -67,14 +67,14 @@ def generate_queries(index: IndexMetadata, hits: Hits, coverage: Coverage) -> li
     queries = [build_query("match_all", {"_source": True, "track_total_hits": True})]
     general = (build_query(label, body) for label, body in _generate_index_queries(fields, sources))
     queries += [each for each in general if coverage.admit_query(each, settings, bool(sources))]
-    for one in fields:
-        values = one.extract_values(sources)
-        by_type = _GENERATORS_BY_TYPE[one.type](one.path, values) if one.type in _GENERATORS_BY_TYPE else ()
-        generated = [*by_type, *_generate_special_field_queries(one, values, sources)]
+    for field in fields:
+        values = field.extract_values(sources)
+        by_type = _GENERATORS_BY_TYPE[field.type](field.path, values) if field.type in _GENERATORS_BY_TYPE else ()
+        generated = [*by_type, *_generate_special_field_queries(field, values, sources)]
         # Run `exists` on every field, because its result depends on the data, such as text without tokens.
-        for label, plain in [("exists", _build_search({"exists": {"field": one.path}})), *generated]:
-            each = build_query(label, body, one.path) if (body := _wrap_in_nested(one.nested, plain)) else None
-            if each and (label == "exists" or coverage.admit_query(each, settings, one.kind, bool(values))):
+        for label, plain in [("exists", _build_search({"exists": {"field": field.path}})), *generated]:
+            each = build_query(label, body, field.path) if (body := _wrap_in_nested(field.nested, plain)) else None
+            if each and (label == "exists" or coverage.admit_query(each, settings, field.kind, bool(values))):
                 queries.append(each)
     return [
         *queries,
@@ -116,29 +116,29 @@ def _wrap_in_nested(nested: str, body: Body) -> Body | None:
 
 def _extract_words(values: Sequence[Any]) -> list[str]:
     """Return the distinct words in the string values, most frequent first."""
-    texts = (one[:_TEXT_MAX].lower() for one in values if isinstance(one, str))
+    texts = (value[:_TEXT_MAX].lower() for value in values if isinstance(value, str))
     return [word for word, _ in Counter(word for text in texts for word in _WORD.findall(text)).most_common()]
 
 
 def _extract_terms(values: Sequence[Any]) -> list[Any]:
     """Return the distinct scalar values, most frequent first."""
-    plain = (one for one in values if isinstance(one, str | int | float) and len(str(one)) <= _TERM_MAX)
-    return [one for one, _ in Counter(plain).most_common()]
+    plain = (value for value in values if isinstance(value, str | int | float) and len(str(value)) <= _TERM_MAX)
+    return [term for term, _ in Counter(plain).most_common()]
 
 
 def _generate_index_queries(fields: Sequence[Field], sources: Sequence[Mapping[str, Any]]) -> _LabeledBodies:
     yield "a sort by _id", {"sort": ["_id"]}
     yield "the query type", _build_search({"type": {"value": "_doc"}})
-    plain = [one for one in fields if not one.nested]
+    plain = [field for field in fields if not field.nested]
     texts = {
-        one.path: words
-        for one in plain
-        if one.type == "text" and (words := _extract_words(one.extract_values(sources)))
+        field.path: words
+        for field in plain
+        if field.type == "text" and (words := _extract_words(field.extract_values(sources)))
     }
     tags = {
-        one.path: terms
-        for one in plain
-        if one.type == "keyword" and (terms := _extract_terms(one.extract_values(sources)))
+        field.path: terms
+        for field in plain
+        if field.type == "keyword" and (terms := _extract_terms(field.extract_values(sources)))
     }
     if not texts:
         return
@@ -165,7 +165,7 @@ def _generate_text_queries(path: str, values: Sequence[Any]) -> _LabeledBodies:
     common = words[0]
     rare = words[len(words) // 2]
     both = f"{common} {rare}"
-    phrase = " ".join(next(str(one) for one in values if _extract_words([one]))[:_TERM_MAX].split()[:2])
+    phrase = " ".join(next(str(value) for value in values if _extract_words([value]))[:_TERM_MAX].split()[:2])
     match = {"match": {path: both}}
     yield MATCH, _build_search(match)
     yield "match with the operator and", _build_search({"match": {path: {"query": both, "operator": "and"}}})
@@ -224,7 +224,7 @@ def _generate_keyword_queries(path: str, values: Sequence[Any]) -> _LabeledBodie
 def _generate_numeric_queries(path: str, values: Sequence[Any]) -> _LabeledBodies:
     yield from _generate_term_queries(path, values)
     yield "stats", _build_aggregation({"stats": {"field": path}})
-    numbers = sorted({one for one in values if type(one) in {int, float} and math.isfinite(one)})
+    numbers = sorted({value for value in values if type(value) in {int, float} and math.isfinite(value)})
     if not numbers:
         return
     low = numbers[0]
@@ -246,21 +246,21 @@ def _generate_date_queries(path: str, values: Sequence[Any]) -> _LabeledBodies:
     yield from _generate_sort_queries(path)
     yield "docvalue_fields", {"docvalue_fields": [path]}
     yield "max of a date", _build_aggregation({"max": {"field": path}})
-    for label, more in (
+    for label, options in (
         ("date_histogram", {"calendar_interval": "month"}),
         ("date_histogram with a time zone", {"calendar_interval": "quarter", "time_zone": "America/New_York"}),
         ("date_histogram with names of months", {"calendar_interval": "month", "format": "MMMM yyyy"}),
         ("date_histogram with weeks", {"calendar_interval": "year", "format": "YYYY-ww EEE"}),
         ("date_histogram with interval", {"interval": "month"}),
     ):
-        yield label, _build_aggregation({"date_histogram": {"field": path, "min_doc_count": 1, **more}})
+        yield label, _build_aggregation({"date_histogram": {"field": path, "min_doc_count": 1, **options}})
     for name in ("strict_date_optional_time", "strictDateOptionalTime"):
         yield f"the format {name}", _build_search({"range": {path: {"gte": "2000-01-01", "format": name}}})
     terms = _extract_terms(values)
-    for one in terms[:3]:  # some month names are the same in most languages
-        yield "a range of dates", _build_search({"range": {path: {"gte": one}}})
-    for one in terms[:1]:
-        yield "a range with date math", _build_search({"range": {path: {"gt": f"{one}||-1M/d", "lte": f"{one}||/M"}}})
+    for term in terms[:3]:  # some month names are the same in most languages
+        yield "a range of dates", _build_search({"range": {path: {"gte": term}}})
+    for term in terms[:1]:
+        yield "a range with date math", _build_search({"range": {path: {"gt": f"{term}||-1M/d", "lte": f"{term}||/M"}}})
 
 
 def _generate_geo_queries(path: str, _values: Sequence[Any]) -> _LabeledBodies:
@@ -276,7 +276,7 @@ def _generate_completion_queries(path: str, values: Sequence[Any]) -> _LabeledBo
 
 
 def _generate_flat_object_queries(path: str, values: Sequence[Any]) -> _LabeledBodies:
-    leaves = (pair for one in values if isinstance(one, dict) for pair in flatten_dict(one, f"{path}."))
+    leaves = (pair for item in values if isinstance(item, dict) for pair in flatten_dict(item, f"{path}."))
     for key, term in [(key, str(leaf)) for key, leaf in leaves if _extract_terms([leaf])][:1]:
         yield "term on a flat object", _build_search({"term": {path: term}})
         yield "exists on a flat object's key", _build_search({"exists": {"field": key}})
@@ -296,7 +296,7 @@ def _generate_special_field_queries(
     if field.type in {"knn_vector", "dense_vector"} and values:
         length = field.mapping.get("dimension", field.mapping.get("dims"))
         yield from _generate_vector_queries(
-            field, next(filter(None, (field.extract_values([one]) for one in sources)))[:length]
+            field, next(filter(None, (field.extract_values([source]) for source in sources)))[:length]
         )
     for parent, children in list(field.mapping.get("relations", {}).items())[:_PLACES_MAX]:
         child = children if isinstance(children, str) else children[0]
@@ -327,8 +327,8 @@ def _generate_vector_queries(field: Field, vector: Sequence[Any]) -> _LabeledBod
 
 def _iter_matching_fields(clause: Any, kind: str = "") -> Iterator[tuple[str, Any]]:
     """Yield the fields of a document that is likely to match a stored query."""
-    for one in clause if isinstance(clause, list) else ():
-        yield from _iter_matching_fields(one)
+    for item in clause if isinstance(clause, list) else ():
+        yield from _iter_matching_fields(item)
     for key, value in clause.items() if isinstance(clause, dict) else ():
         if kind in {"term", "terms", "match", "match_phrase", "prefix", "range"}:
             options = value if isinstance(value, dict) else {"value": value}
@@ -353,20 +353,22 @@ def _generate_analyze_requests(
     index: str, fields: Sequence[Field], analyzers: Sequence[str], sources: Sequence[Mapping[str, Any]]
 ) -> Iterator[Query]:
     def sample_texts(of: Sequence[Field]) -> list[str]:
-        found = dict.fromkeys(
-            one[:_TEXT_MAX] for field in of for one in field.extract_values(sources) if isinstance(one, str)
+        texts = dict.fromkeys(
+            value[:_TEXT_MAX] for field in of for value in field.extract_values(sources) if isinstance(value, str)
         )
-        return list(found)[:_TEXTS_MAX] or [_FALLBACK_TEXT]
+        return list(texts)[:_TEXTS_MAX] or [_FALLBACK_TEXT]
 
     analyzed = [
-        one
-        for one in fields
-        if _GENERATORS_BY_TYPE.get(one.type) is _generate_text_queries or "normalizer" in one.mapping
+        candidate
+        for candidate in fields
+        if _GENERATORS_BY_TYPE.get(candidate.type) is _generate_text_queries or "normalizer" in candidate.mapping
     ]
-    named = {str(one.mapping["search_analyzer"]) for one in analyzed if "search_analyzer" in one.mapping}
-    for one in analyzed:
-        body = {"field": one.path, "text": sample_texts([one])}
-        yield Query(Origin.MADE, (index,), body, ("_analyze",), label="the analyzer of a field", field=one.path)
+    named = {
+        str(candidate.mapping["search_analyzer"]) for candidate in analyzed if "search_analyzer" in candidate.mapping
+    }
+    for field in analyzed:
+        body = {"field": field.path, "text": sample_texts([field])}
+        yield Query(Origin.MADE, (index,), body, ("_analyze",), label="the analyzer of a field", field=field.path)
     for name in sorted({*analyzers, *named}):
         body = {"analyzer": name, "text": sample_texts(analyzed)}
         yield Query(Origin.MADE, (index,), body, ("_analyze",), label=f"the analyzer {name}")
@@ -375,7 +377,7 @@ def _generate_analyze_requests(
 def _generate_write_requests(index: str, fields: Sequence[Field], hits: Hits) -> Iterator[Query]:
     """Yield index requests for sample documents, including at least one for each field that has values."""
     stored = [hit for hit in hits if "_source" in hit]
-    first = (next((hit for hit in stored if one.extract_values([hit["_source"]])), None) for one in fields)
+    first = (next((hit for hit in stored if field.extract_values([hit["_source"]])), None) for field in fields)
     chosen = {hit["_id"]: hit for hit in (*filter(None, first), *stored[:_WRITTEN_MAX])}
     for hit in chosen.values():
         params = {"routing": hit["_routing"]} if "_routing" in hit else {}

@@ -109,8 +109,8 @@ def get_shape_settings(index: IndexMetadata) -> dict[str, Any]:
 
 def _get_logical_name(index: str) -> str:
     """Return the data stream name for a backing index, or the index name otherwise."""
-    found = _STREAM.fullmatch(index)
-    return found[1] if found else index
+    match = _STREAM.fullmatch(index)
+    return match[1] if match else index
 
 
 @dataclass(slots=True)
@@ -132,26 +132,28 @@ class IndexCatalog:
 
     def resolve_patterns(self, patterns: Sequence[str]) -> set[str]:
         """Resolve index, alias and data stream patterns to index names. An empty list matches all indices."""
-        found: set[str] = set()
+        resolved: set[str] = set()
         for pattern in patterns or ("*",):
             plain = "*" if pattern == "_all" else pattern.removeprefix("-")
-            matching = [one for one in self.names if is_wildcard_match(one, plain)] if "*" in plain else [plain]
+            matching = [name for name in self.names if is_wildcard_match(name, plain)] if "*" in plain else [plain]
             indices = {index for name in matching for index in self.names.get(name, ())}
-            found = found - indices if pattern.startswith("-") else found | indices
-        return found
+            resolved = resolved - indices if pattern.startswith("-") else resolved | indices
+        return resolved
 
     def find_queried_indices(self, queries: Iterable[Query]) -> set[str]:
         return {
-            index for names in {one.indices for one in queries if one.indices} for index in self.resolve_patterns(names)
+            index
+            for names in {query.indices for query in queries if query.indices}
+            for index in self.resolve_patterns(names)
         }
 
     def resolve_to_copies(self, patterns: Sequence[str], copied: Collection[str]) -> tuple[str, ...]:
         """Resolve patterns to copied indices. An index that was not copied is replaced by one of the same shape."""
         matched = self.resolve_patterns(patterns)
-        own = matched.intersection(copied)
-        lacking = {self.shapes[one] for one in matched} - {self.shapes[one] for one in own}
-        others = {self.shapes[one]: one for one in sorted(copied) if self.shapes[one] in lacking}
-        return tuple(sorted({*own, *others.values()}))
+        matched_copies = matched.intersection(copied)
+        lacking = {self.shapes[index] for index in matched} - {self.shapes[index] for index in matched_copies}
+        others = {self.shapes[index]: index for index in sorted(copied) if self.shapes[index] in lacking}
+        return tuple(sorted({*matched_copies, *others.values()}))
 
 
 @dataclass(frozen=True, slots=True)
@@ -168,32 +170,34 @@ class IndexSelection:
 
 
 def select_indices(
-    seen: Observation, catalogue: IndexCatalog, patterns: Sequence[str], asked: Collection[str], disk_bytes: int
+    seen: Observation, catalog: IndexCatalog, patterns: Sequence[str], queried: Collection[str], disk_bytes: int
 ) -> IndexSelection:
     """Select all indices that match `patterns`, or by default one index of each shape.
 
-    Indices in `asked`, which the operator's queries refer to, are preferred.
+    Indices in `queried`, which the operator's queries refer to, are preferred.
     """
     sizes = defaultdict[str, int](int)
     for copy in seen.shards:
         sizes[copy.index] += (copy.size_bytes or 0) * copy.primary
-    matched = catalogue.resolve_patterns(patterns)
+    matched = catalog.resolve_patterns(patterns)
     left_out = (
-        {} if patterns else {one.name: reason for one in seen.indices if (reason := describe_index_exclusion(one))}
+        {}
+        if patterns
+        else {index.name: reason for index in seen.indices if (reason := describe_index_exclusion(index))}
     )
     groups = defaultdict[str, list[str]](list)
     for name in sorted(matched, reverse=True):
-        groups[name if patterns else catalogue.shapes[name]].append(name)
+        groups[name if patterns else catalog.shapes[name]].append(name)
     room = disk_bytes // 2 if patterns else min(disk_bytes // 2, _DATA_MAX)  # the engines need space to write too
     share = room // max(1, min(len(groups), INDICES_MAX))
 
     def rank_index(name: str) -> tuple[bool, bool, int]:
-        return name in asked, name in seen.backups and sizes[name] <= share, min(sizes[name], share)
+        return name in queried, name in seen.backups and sizes[name] <= share, min(sizes[name], share)
 
     best = [max(names, key=rank_index) for names in groups.values()]
     left_out |= dict.fromkeys(matched.difference(best), "another index has the same shape")
     chosen: list[str] = []
-    for name in sorted(_interleave_series(best), key=lambda one: one not in asked):
+    for name in sorted(_interleave_series(best), key=lambda index: index not in queried):
         if len(chosen) < INDICES_MAX and room >= min(sizes[name], SAMPLE_BYTES):
             chosen.append(name)
             room -= min(sizes[name], SAMPLE_BYTES)
@@ -201,13 +205,13 @@ def select_indices(
             left_out[name] = "the size budget is used up"
     whole = set()
     shards = _SHARDS_MAX
-    primaries = {one.name: one.primaries for one in seen.indices}
+    primaries = {index.name: index.primaries for index in seen.indices}
     unknown = {copy.index for copy in seen.shards if copy.primary and copy.size_bytes is None}
     for name in sorted((seen.backups.keys() & chosen) - unknown, key=sizes.__getitem__):
-        more = max(0, sizes[name] - SAMPLE_BYTES)
-        if more <= room and primaries[name] <= shards:
+        extra_bytes = max(0, sizes[name] - SAMPLE_BYTES)
+        if extra_bytes <= room and primaries[name] <= shards:
             whole.add(name)
-            room, shards = room - more, shards - primaries[name]
+            room, shards = room - extra_bytes, shards - primaries[name]
     return IndexSelection(tuple(chosen), frozenset(whole), left_out)
 
 
@@ -216,7 +220,7 @@ def describe_index_exclusion(index: ObservedIndex, patterns: Sequence[str] = ())
     if is_private_index(index):
         return "system indices are never copied"
     if index.name.startswith(_PLUGIN_LOGS) and not any(
-        one != "*" and is_wildcard_match(index.name, one) for one in patterns
+        pattern != "*" and is_wildcard_match(index.name, pattern) for pattern in patterns
     ):
         return "audit logs and query insights are not application data"
     if index.closed:
@@ -249,6 +253,6 @@ def group_omissions(reasons: Iterable[tuple[Any, str]]) -> tuple[Omission, ...]:
     for name, reason in sorted(reasons):
         groups[str(reason)].append(name)
     return tuple(
-        Omission(reason, len(names), tuple(dict.fromkeys(str(one) for one in names if one))[:_NAMES_MAX])
+        Omission(reason, len(names), tuple(dict.fromkeys(str(index) for index in names if index))[:_NAMES_MAX])
         for reason, names in groups.items()
     )

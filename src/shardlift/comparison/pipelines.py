@@ -16,7 +16,7 @@ from shardlift.model.cluster_objects import Body
 TRIAL_PARAMS = {
     "verbose": "true",
     "filter_path": ",".join(
-        f"docs.processor_results.{one}" for one in ("status", "doc._index", "error.type", "ignored_error.error.type")
+        f"docs.processor_results.{path}" for path in ("status", "doc._index", "error.type", "ignored_error.error.type")
     ),
 }
 _DOCUMENTS_MAX = 100
@@ -40,7 +40,7 @@ def select_pipeline_input(
         for index in hits
         for hit in hits[index]
         if "_source" in hit
-        if (present := sum(bool(one.extract_values([hit["_source"]])) for one in fields)) or not fields
+        if (present := sum(bool(field.extract_values([hit["_source"]])) for field in fields)) or not fields
     ]
     ranked.sort(key=lambda pair: pair[0], reverse=True)
     return limit_documents(document for _, document in ranked)
@@ -49,9 +49,9 @@ def select_pipeline_input(
 def limit_documents(documents: Iterable[Body]) -> list[Body]:
     chosen: list[Body] = []
     left_bytes = _BYTES_MAX
-    for one in documents:
-        if len(chosen) < _DOCUMENTS_MAX and (size_bytes := len(json.dumps(one))) <= left_bytes:
-            chosen.append(one)
+    for document in documents:
+        if len(chosen) < _DOCUMENTS_MAX and (size_bytes := len(json.dumps(document))) <= left_bytes:
+            chosen.append(document)
             left_bytes -= size_bytes
     return chosen
 
@@ -61,21 +61,21 @@ def filter_usable_input(documents: Sequence[Body], trial: Body) -> list[Body]:
 
     `trial` is the response of a verbose simulation, which also shows the errors that `on_failure` hides.
     """
-    results = [one["processor_results"] for one in trial.get("docs", ())]
+    results = [document["processor_results"] for document in trial.get("docs", ())]
     if len(results) != len(documents):  # before 7.9, a document that skips every processor has no result
         return list(documents) if results else []
     return [
         document
         for document, steps in zip(documents, results, strict=True)
-        if not any("error" in one for one in steps)
-        and any(("doc" in one and "ignored_error" not in one) or one.get("status") == "dropped" for one in steps)
+        if not any("error" in step for step in steps)
+        and any(("doc" in step and "ignored_error" not in step) or step.get("status") == "dropped" for step in steps)
     ]
 
 
 def _iter_input_fields(part: Any, written: set[str], parent: str = "") -> Iterator[str]:
     """Yield the fields that processors read, unless an earlier one has set them."""
-    for one in part if isinstance(part, list) else ():
-        yield from _iter_input_fields(one, written, parent)
+    for item in part if isinstance(part, list) else ():
+        yield from _iter_input_fields(item, written, parent)
     for key, value in part.items() if isinstance(part, Mapping) else ():
         if not isinstance(value, str):
             yield from () if key == "on_failure" else _iter_input_fields(value, written, key)

@@ -48,23 +48,31 @@ def describe_value(value: Any) -> str:
     return types.get(type(value), "no value")
 
 
-def _describe_token(found: re.Match[str]) -> str:
-    run = found[0]
+def _describe_token(match: re.Match[str]) -> str:
+    run = match[0]
     return f"<{pluralize(len(run), 'digit') if run.isdigit() else _CALENDAR.get(run.lower(), 'word')}>"
 
 
 def mask_values(text: str, query: Query, names: Collection[str]) -> str:
     """Mask all query and document values in an engine message about the query."""
-    kept = set(_iter_json_strings(extract_query_shape(query)))
-    values = {*_iter_json_strings([query.body, list(query.params.values()), query.endpoint[1:]])} - kept - {*names}
-    words = {*_WORD.findall(" ".join(values).casefold())} - {*_WORD.findall(" ".join(kept).casefold())} - _COMMON_WORDS
+    shape_strings = set(_iter_json_strings(extract_query_shape(query)))
+    values = (
+        {*_iter_json_strings([query.body, list(query.params.values()), query.endpoint[1:]])} - shape_strings - {*names}
+    )
+    words = (
+        {*_WORD.findall(" ".join(values).casefold())}
+        - {*_WORD.findall(" ".join(shape_strings).casefold())}
+        - _COMMON_WORDS
+    )
 
-    def mask_word(found: re.Match[str]) -> str:
-        return HIDDEN if found[0].casefold() in words or any(map(str.isdigit, found[0])) else found[0]
+    def mask_word(match: re.Match[str]) -> str:
+        return HIDDEN if match[0].casefold() in words or any(map(str.isdigit, match[0])) else match[0]
 
     def mask_quoted_text(part: str) -> str:
-        harmless = (_SETTING.fullmatch(part) or _JAVA_MEMBER.fullmatch(part)) and not any(part in one for one in values)
-        return part if part in names or part in kept or harmless else HIDDEN
+        harmless = (_SETTING.fullmatch(part) or _JAVA_MEMBER.fullmatch(part)) and not any(
+            part in value for value in values
+        )
+        return part if part in names or part in shape_strings or harmless else HIDDEN
 
     return "".join(
         f"{part[0]}{mask_quoted_text(part[1:-1])}{_CLOSING[part[0]]}" if enclosed else _WORD.sub(mask_word, part)
@@ -74,11 +82,11 @@ def mask_values(text: str, query: Query, names: Collection[str]) -> str:
 
 def normalize_error(text: str, query: Query, names: Collection[str]) -> str:
     """Normalize an engine error so that the same cause can be grouped across queries and fields."""
-    kept = set(iter_json_keys(extract_query_shape(query))) - {*names}
+    shape_keys = set(iter_json_keys(extract_query_shape(query))) - {*names}
     return "".join(
-        (part if part[1:-1] in kept or _JAVA_MEMBER.fullmatch(part[1:-1]) else HIDDEN)
+        (part if part[1:-1] in shape_keys or _JAVA_MEMBER.fullmatch(part[1:-1]) else HIDDEN)
         if enclosed
-        else "".join(one for one in part if not one.isdigit())
+        else "".join(char for char in part if not char.isdigit())
         for part, enclosed in _split_quoted_parts(text[:_TEXT_MAX])
     )
 
@@ -117,7 +125,7 @@ def _iter_json_strings(value: Any) -> Iterator[str]:
     if isinstance(value, dict):
         value = [*value, *value.values()]
     if isinstance(value, list | tuple):
-        for one in value:
-            yield from _iter_json_strings(one)
+        for item in value:
+            yield from _iter_json_strings(item)
     else:
         yield str(value)

@@ -81,8 +81,8 @@ class QueryResult:
 
 
 def build_query_path(query: Query, **more: str) -> str:
-    parts = (",".join(quote(one, safe="", errors="surrogatepass") for one in query.indices),)
-    rest = (quote(one, safe="", errors="surrogatepass") for one in query.endpoint)
+    parts = (",".join(quote(index, safe="", errors="surrogatepass") for index in query.indices),)
+    rest = (quote(segment, safe="", errors="surrogatepass") for segment in query.endpoint)
     params = urlencode({**query.params, **more}, errors="surrogatepass")
     return f"/{'/'.join(filter(None, (*parts, *rest)))}{'?' * bool(params)}{params}"
 
@@ -105,7 +105,7 @@ def build_query_request(query: Query, *, may_write: bool = False) -> Request:
 
 def disable_source(query: Query) -> Query:
     """Return a copy of the search with `_source` disabled, to reduce the response size."""
-    params = {key: one for key, one in query.params.items() if not key.startswith("_source")}
+    params = {key: value for key, value in query.params.items() if not key.startswith("_source")}
     return replace(query, body={**query.body, "_source": False}, params=params)
 
 
@@ -115,7 +115,7 @@ def build_match_summary_query(query: Query, result: QueryResult) -> Query | None
     Return None if the result already contains every hit, or if the matches cannot be aggregated.
     """
     body = query.body
-    params = {key: one for key, one in query.params.items() if key not in {"size", "from", "sort"}}
+    params = {key: value for key, value in query.params.items() if key not in {"size", "from", "sort"}}
     limited = "terminate_after" in body or "terminate_after" in params or "knn" in body
     if not result.is_successful or result.has_all_hits or query.volatile or limited or query.endpoint != ("_search",):
         return None
@@ -129,8 +129,8 @@ def build_match_summary_query(query: Query, result: QueryResult) -> Query | None
 
 def parse_match_summary(result: QueryResult) -> tuple[int, float] | None:
     """Extract the match count and the sum of sequence numbers from a `build_match_summary_query` result."""
-    found = next(iter(result.parts.get("aggregations", {}).values()), None) if result.is_successful else None
-    numbers = next((one for one in (found or {}).values() if isinstance(one, dict)), None)
+    aggregation = next(iter(result.parts.get("aggregations", {}).values()), None) if result.is_successful else None
+    numbers = next((value for value in (aggregation or {}).values() if isinstance(value, dict)), None)
     return None if numbers is None else (numbers["count"], numbers["sum"])
 
 
@@ -154,7 +154,7 @@ def parse_query_result(query: Query, reply: Reply) -> QueryResult:
         total=total["value"] if isinstance(total, dict) else total,
         exact=not isinstance(total, dict) or total["relation"] == "eq",
         hits=tuple(
-            _parse_hit(one, whole=at < FULL_CONTENT_HITS) for at, one in enumerate(hits.get("hits", ())[:_HITS_MAX])
+            _parse_hit(hit, whole=at < FULL_CONTENT_HITS) for at, hit in enumerate(hits.get("hits", ())[:_HITS_MAX])
         ),
         parts={
             name: _limit_size(_normalize_json(body[name]))
@@ -168,17 +168,17 @@ def parse_query_result(query: Query, reply: Reply) -> QueryResult:
 
 def _is_sandbox_failure(response: Mapping[str, Any] | None) -> bool:
     errors = json.dumps([(response or {}).get(key) for key in ("error", "_shards")])
-    return any(one in errors for one in _SANDBOX_ERRORS)
+    return any(error in errors for error in _SANDBOX_ERRORS)
 
 
 def _parse_pipeline_simulation(reply: Reply) -> QueryResult:
     """Parse the response of an ingest pipeline simulation, in which a dropped document is null."""
-    results = [one or {} for one in reply.body.get("docs", ())]
+    results = [doc or {} for doc in reply.body.get("docs", ())]
     documents = tuple(
-        format_engine_error(one["error"]) if "error" in one else _flatten_pipeline_output(one.get("doc", {}))
-        for one in results
+        format_engine_error(result["error"]) if "error" in result else _flatten_pipeline_output(result.get("doc", {}))
+        for result in results
     )
-    errors = [one for one in documents if isinstance(one, str)]
+    errors = [document for document in documents if isinstance(document, str)]
     known = not any(map(_is_sandbox_failure, results))
     error = errors[0] if errors and (len(errors) == len(documents) or not known) else ""
     return QueryResult(known, reply.status, error, warnings=frozenset(reply.warnings), documents=documents)
@@ -191,7 +191,7 @@ def _flatten_pipeline_output(document: Mapping[str, Any]) -> dict[str, Any]:
     """
     now = document.get("_ingest", {}).get("timestamp")
     fields = flatten_dict(document.get("_source", {}))
-    output = {key: now if now and now[:16] in str(one).replace(" ", "T") else one for key, one in fields}
+    output = {key: now if now and now[:16] in str(value).replace(" ", "T") else value for key, value in fields}
     return {key: document.get(key) for key in ("_index", "_id", "_routing")} | output
 
 
@@ -221,7 +221,7 @@ def format_engine_error(error: Any) -> str:
 
 
 def _parse_hit(hit: Mapping[str, Any], *, whole: bool) -> SearchHit:
-    content = _normalize_json({key: one for key, one in hit.items() if key not in _POSITION_KEYS}) if whole else {}
+    content = _normalize_json({key: value for key, value in hit.items() if key not in _POSITION_KEYS}) if whole else {}
     sort = tuple(hit["sort"]) if "sort" in hit else None
     return SearchHit(f"{hit.get('_index')}/{hit.get('_id')}", hit.get("_score"), sort, content)
 
@@ -229,8 +229,8 @@ def _parse_hit(hit: Mapping[str, Any], *, whole: bool) -> SearchHit:
 def _normalize_json(value: Any) -> Any:
     if isinstance(value, dict):
         return {
-            key: _compute_digest(one) if key == "_source" else _normalize_json(one)
-            for key, one in value.items()
+            key: _compute_digest(item) if key == "_source" else _normalize_json(item)
+            for key, item in value.items()
             if key not in _IGNORED_KEYS
         }
     return list(map(_normalize_json, value)) if isinstance(value, list) else value
@@ -243,7 +243,7 @@ def _limit_size(part: Any) -> Any:
 
 def _truncate_lists(value: Any, items: int = 20) -> Any:
     if isinstance(value, dict):
-        return {key: _truncate_lists(one) for key, one in value.items()}
+        return {key: _truncate_lists(item) for key, item in value.items()}
     return (
         [*map(_truncate_lists, value[:items]), *[len(value)] * (len(value) > items)]
         if isinstance(value, list)

@@ -23,35 +23,37 @@ class QueryRouter:
     `filters` maps each filtered alias to its filter for each copied index. None matches all documents.
     """
 
-    def __init__(self, catalogue: IndexCatalog, copied: Collection[str], objects: StoredObjects, now: datetime) -> None:
-        self._resolve_patterns, self._objects, self._now = cache(catalogue.resolve_patterns), objects, now
-        self._resolve_to_copies = cache(lambda names: catalogue.resolve_to_copies(names, copied))
+    def __init__(self, catalog: IndexCatalog, copied: Collection[str], objects: StoredObjects, now: datetime) -> None:
+        self._resolve_patterns, self._objects, self._now = cache(catalog.resolve_patterns), objects, now
+        self._resolve_to_copies = cache(lambda names: catalog.resolve_to_copies(names, copied))
         members = defaultdict[str, dict[str, Body | None]](dict)
         # A copied index's own definition comes last, so that it overrides that of any index it substitutes for.
         for owner, aliases in sorted(objects.cluster.aliases.items(), key=lambda pair: pair[0] in copied):
             for alias, definition in aliases.items():
                 members[alias] |= dict.fromkeys(self._resolve_to_copies((owner,)), (definition or {}).get("filter"))
-        self.filters = {alias: found for alias, found in sorted(members.items()) if any(found.values())}
+        self.filters = {alias: filters for alias, filters in sorted(members.items()) if any(filters.values())}
 
     def route_query(self, query: Query) -> Query | None:
         """Rewrite the query for the sandbox. Return None if none of its indices was copied."""
         if query.is_pipeline_simulation:
             return self._objects.attach_objects(query)
-        aliases = tuple(one for one in query.indices if one in self.filters)
-        others = tuple(one for one in query.indices if one not in self.filters)
+        aliases = tuple(name for name in query.indices if name in self.filters)
+        others = tuple(name for name in query.indices if name not in self.filters)
         if not (indices := (*aliases, *(self._resolve_to_copies(others) if others or not aliases else ()))):
             return None
         routed = replace(query, indices=indices, params={**self._get_default_pipeline_params(query), **query.params})
         linked = self._objects.attach_objects(replace(routed, objects=tuple(map(format_alias_label, aliases))))
-        found = make_repeatable(linked, self._now)
+        repeatable = make_repeatable(linked, self._now)
         volatile = any(
-            self._build_filter_query(one).volatile for alias in aliases for one in self.filters[alias].values()
+            self._build_filter_query(alias_filter).volatile
+            for alias in aliases
+            for alias_filter in self.filters[alias].values()
         )
-        return replace(found, volatile=found.volatile or volatile)
+        return replace(repeatable, volatile=repeatable.volatile or volatile)
 
     def choose_aliases(self, queries: Iterable[Query]) -> list[str]:
         """Return the filtered aliases that these queries use, and a few others of each shape."""
-        used = {name for one in queries for name in one.indices}
+        used = {name for query in queries for name in query.indices}
         shapes = Counter[str]()
         chosen = []
         for alias, members in self.filters.items():
@@ -65,9 +67,13 @@ class QueryRouter:
 
     def build_alias_actions(self, alias: str) -> list[Body]:
         filters = {
-            index: one and self._build_filter_query(one).body["query"] for index, one in self.filters[alias].items()
+            index: alias_filter and self._build_filter_query(alias_filter).body["query"]
+            for index, alias_filter in self.filters[alias].items()
         }
-        return [{"add": {"index": x, "alias": alias, **({"filter": one} if one else {})}} for x, one in filters.items()]
+        return [
+            {"add": {"index": x, "alias": alias, **({"filter": alias_filter} if alias_filter else {})}}
+            for x, alias_filter in filters.items()
+        ]
 
     def _build_filter_query(self, clause: Body | None) -> Query:
         return make_repeatable(Query(Origin.MADE, (), {"query": clause}), self._now)
@@ -80,8 +86,10 @@ class QueryRouter:
         if "_search" not in query.endpoint or "search_pipeline" in query.body or query.logged:
             return {}
         indices = self._resolve_patterns(query.indices)
-        found = {self._objects.get_index_setting(one, "index.search.default_pipeline") for one in indices} - {""}
-        return {"search_pipeline": found.pop()} if len(found) == 1 else {}
+        pipelines = {self._objects.get_index_setting(index, "index.search.default_pipeline") for index in indices} - {
+            ""
+        }
+        return {"search_pipeline": pipelines.pop()} if len(pipelines) == 1 else {}
 
 
 def format_alias_label(name: str) -> str:

@@ -63,22 +63,22 @@ def format_query_shape(query: Query) -> str:
     """Format the request on one line, with values masked and index names omitted."""
     if query.is_write or query.creates_index:
         return ""
-    params = "&".join(f"{key}={one}" for key, one in _mask_object(query.params, ("", "")).items())
-    body = {key: one for key, one in extract_query_shape(query).items() if not (query.label and key == "_source")}
+    params = "&".join(f"{key}={value}" for key, value in _mask_object(query.params, ("", "")).items())
+    body = {key: value for key, value in extract_query_shape(query).items() if not (query.label and key == "_source")}
     return f"{'/'.join(query.endpoint)}{'?' * bool(params)}{params} {json.dumps(body, ensure_ascii=False)}"[:_TEXT_MAX]
 
 
 def _mask_object(value: Mapping[str, Any], path: tuple[str, ...]) -> dict[str, Any]:
-    found = {}
+    masked = {}
     for number, (name, inner) in enumerate(value.items(), 1):
         if path[-1] in _AGGREGATIONS or path[-2:] == ("filters", "filters"):
-            found[f"{HIDDEN}{number}"] = _mask_value(
+            masked[f"{HIDDEN}{number}"] = _mask_value(
                 inner, (*path[-2:], _LABEL if path[-1] == "filters" else _AGGREGATION)
             )
         else:
             is_field = path[-1] in _KEYED_BY_FIELD and path[-2] != _AGGREGATION
-            found[name] = _mask_value(inner, (*path[-2:], _FIELD if is_field else name))
-    return found
+            masked[name] = _mask_value(inner, (*path[-2:], _FIELD if is_field else name))
+    return masked
 
 
 def _mask_value(value: Any, path: tuple[str, ...]) -> Any:
@@ -87,7 +87,7 @@ def _mask_value(value: Any, path: tuple[str, ...]) -> Any:
         return HIDDEN
     if isinstance(value, list):
         inner = (*path[1:], _LABEL) if path[-1] == "filters" else path  # anonymous filters
-        return list({json.dumps(one): one for one in [_mask_value(one, inner) for one in value]}.values())
+        return list({json.dumps(item): item for item in [_mask_value(masked, inner) for masked in value]}.values())
     if isinstance(value, dict):
         return _mask_object(value, path)
     if isinstance(value, str):
@@ -107,19 +107,19 @@ def _mask_text(text: str, grandparent: str, parent: str, key: str) -> str:
         return " ".join(_SCRIPT.sub(_mask_script_token, text).split())
     if (parent, key) in {("query_string", "query"), ("simple_query_string", "query"), ("", "q")}:
         has_fields = parent != "simple_query_string"
-        return _REPEATED.sub(HIDDEN, _QUERY_STRING.sub(lambda one: _mask_term(one, has_fields=has_fields), text))
+        return _REPEATED.sub(HIDDEN, _QUERY_STRING.sub(lambda match: _mask_term(match, has_fields=has_fields), text))
     if {grandparent, parent} & {"regexp", "wildcard"} or key in {"include", "exclude"}:
         return _PATTERN_LITERAL.sub(HIDDEN, text)
     return HIDDEN
 
 
-def _mask_script_token(found: re.Match[str]) -> str:
-    return "" if found["comment"] else found[0] if found["code"] or found[0] in _SCRIPT_WORDS else HIDDEN
+def _mask_script_token(match: re.Match[str]) -> str:
+    return "" if match["comment"] else match[0] if match["code"] or match[0] in _SCRIPT_WORDS else HIDDEN
 
 
-def _mask_term(found: re.Match[str], *, has_fields: bool) -> str:
-    if found["pattern"]:
-        return f"/{_PATTERN_LITERAL.sub(HIDDEN, found['pattern'])}/"
-    if (found["field"] and has_fields) or found[0] in {"AND", "OR", "NOT", "TO"}:
-        return found[0]
-    return f'"{HIDDEN}"' if found["phrase"] else HIDDEN
+def _mask_term(match: re.Match[str], *, has_fields: bool) -> str:
+    if match["pattern"]:
+        return f"/{_PATTERN_LITERAL.sub(HIDDEN, match['pattern'])}/"
+    if (match["field"] and has_fields) or match[0] in {"AND", "OR", "NOT", "TO"}:
+        return match[0]
+    return f'"{HIDDEN}"' if match["phrase"] else HIDDEN

@@ -33,7 +33,7 @@ class StoredObjects:
 
     def iter_application_objects(self, *kinds: ObjectKind) -> Iterator[Key]:
         """Yield the application's objects in creation order, skipping those that the engine manages itself."""
-        for kind in kinds or (one for one in ObjectKind if one not in _POLICIES):
+        for kind in kinds or (candidate for candidate in ObjectKind if candidate not in _POLICIES):
             for name, body in sorted(self.cluster.get_definitions(kind).items()):
                 meta = body.get("_meta") or {}
                 if not is_internal_object(name, body) and (meta.get("managed") is not True or "managed_by" in meta):
@@ -41,16 +41,18 @@ class StoredObjects:
 
     def resolve_dependencies(self, keys: Collection[Key]) -> list[Key]:
         """Return the given objects that exist, and all objects that they refer to, recursively."""
-        found: dict[Key, None] = {}
+        resolved: dict[Key, None] = {}
         pending = list(keys)
         for key in pending:  # the list grows during iteration
-            if key not in found and key[1] in self.cluster.get_definitions(key[0]):
-                found[key] = None
-                pending += [(ObjectKind.COMPONENT_TEMPLATE, one) for one in self.get_body(key).get("composed_of", ())]
+            if key not in resolved and key[1] in self.cluster.get_definitions(key[0]):
+                resolved[key] = None
+                pending += [(ObjectKind.COMPONENT_TEMPLATE, name) for name in self.get_body(key).get("composed_of", ())]
                 pending += (
-                    [] if key[0] in TEMPLATES else [one.key for one in iter_object_references(self.get_body(key), "")]
+                    []
+                    if key[0] in TEMPLATES
+                    else [reference.key for reference in iter_object_references(self.get_body(key), "")]
                 )
-        return list(found)
+        return list(resolved)
 
     def get_body(self, key: Key) -> Body:
         return self.cluster.get_definitions(key[0])[key[1]]
@@ -83,15 +85,15 @@ class StoredObjects:
         if query.is_pipeline_simulation:
             keys.append((ObjectKind.INGEST_PIPELINE, query.endpoint[2]))
         else:
-            keys += [one.key for one in iter_object_references(query.body, "")]
+            keys += [reference.key for reference in iter_object_references(query.body, "")]
             keys.append((ObjectKind.STORED_SCRIPT, str(query.body.get("id"))))
         used = self.resolve_dependencies(keys)
         scripts = " ".join(str(self.get_body(key).get("script", {}).get("source", "")) for key in used)
         return replace(query, objects=(*query.objects, *map(self.format_label, used)), scripts=scripts)
 
     def get_index_setting(self, index: str, name: str) -> str:
-        found = self.cluster.indices[index].settings.get(name, "") if index in self.cluster.indices else ""
-        return "" if found == "_none" else found
+        value = self.cluster.indices[index].settings.get(name, "") if index in self.cluster.indices else ""
+        return "" if value == "_none" else value
 
     def build_template_query(self, key: Key) -> Query:
         endpoint = ("_data_stream",) * ("data_stream" in self.get_body(key)) + (_make_test_index_name(key),)
@@ -105,18 +107,18 @@ class StoredObjects:
         """
         script = self.get_body(key)["script"]
         read = sorted({quoted or plain for quoted, plain in _DOC_FIELD.findall(script["source"])})
-        index = next((name for name, has in fields.items() if all(one in has for one in read)), None)
+        index = next((name for name, has in fields.items() if all(field in has for field in read)), None)
         if script["lang"] == "mustache" or not read or index is None:
             return None
         body = {
-            "query": {"bool": {"filter": [{"exists": {"field": one}} for one in read]}},
+            "query": {"bool": {"filter": [{"exists": {"field": field}} for field in read]}},
             "script_fields": {"result": {"script": {"id": key[1]}}},
         }
         return self.attach_objects(Query(Origin.MADE, (index,), body, label=f"the {self.format_label(key)}"))
 
     def build_search_pipeline_query(self, key: Key, indices: Collection[str]) -> Query:
         """Build a search of an index that uses the pipeline by default, or of all indices if there is none."""
-        users = [one for one in indices if self.get_index_setting(one, "index.search.default_pipeline") == key[1]]
+        users = [index for index in indices if self.get_index_setting(index, "index.search.default_pipeline") == key[1]]
         body: dict[str, Any] = {"query": {"match_all": {}}}
         query = Query(Origin.MADE, tuple(users[:1] or indices), body, params={"search_pipeline": key[1]})
         return self.attach_objects(replace(query, label=f"the {self.format_label(key)}"))
@@ -128,4 +130,4 @@ def _make_test_index_name(key: Key) -> str:
 
 def _adapt_to_single_node(template: Body) -> Body:
     settings = flatten_dict(template.get("settings", {}))
-    return {**template, "settings": {key: one for key, one in settings if not key.startswith(_NEEDS_OTHER_NODES)}}
+    return {**template, "settings": {key: value for key, value in settings if not key.startswith(_NEEDS_OTHER_NODES)}}

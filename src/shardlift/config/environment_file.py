@@ -24,13 +24,13 @@ def parse_environment_file(content: bytes) -> Mapping[str, str]:
 
     A value consists of any number of quoted parts followed by an unquoted part, in which quotes are literal.
     """
-    found: dict[str, str] = {}
+    variables: dict[str, str] = {}
     for entry in _ENTRY.finditer(decode_text(content, "#")):
         name = (entry["name"] or "").strip()
         if entry["plain"] is not None and _NAME.fullmatch(name):
             quoted = "".join(map(_unquote, _PART.findall(entry["quoted"])))
-            found[name] = quoted + _UNQUOTED_ESCAPE.sub(r"\1", entry["plain"].rstrip())
-    return found
+            variables[name] = quoted + _UNQUOTED_ESCAPE.sub(r"\1", entry["plain"].rstrip())
+    return variables
 
 
 def find_exported_variables(content: bytes) -> list[str]:

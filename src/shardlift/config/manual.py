@@ -56,12 +56,12 @@ def get_manual_text(known: dict[str, str], page: str) -> str:
         raise NotFoundError(f"page {name} not found", field="page", value=page, remedy="`shardlift docs` lists them")
     if not section:
         return text.rstrip()
-    found = parse_headings(text)
-    for at, (line, level, title) in enumerate(found):
+    headings = parse_headings(text)
+    for at, (line, level, title) in enumerate(headings):
         if make_heading_anchor(title) == section:
-            end = next((later for later, deep, _ in found[at + 1 :] if deep <= level), None)
+            end = next((later for later, deep, _ in headings[at + 1 :] if deep <= level), None)
             return "\n".join(text.splitlines()[line:end]).rstrip()
-    sections = ", ".join(make_heading_anchor(title) for _, _, title in found[1:])
+    sections = ", ".join(make_heading_anchor(title) for _, _, title in headings[1:])
     raise NotFoundError(
         f"the page {name} has no section {section}", field="page", value=page, remedy=f"use: {sections}"
     )
@@ -69,14 +69,14 @@ def get_manual_text(known: dict[str, str], page: str) -> str:
 
 def parse_headings(text: str) -> list[tuple[int, int, str]]:
     """Return the line number, level and title of each Markdown heading, ignoring code blocks."""
-    found = []
+    headings = []
     code = False
     for number, line in enumerate(text.splitlines()):
         code ^= line.lstrip().startswith("```")
         match = None if code else _HEADING.match(line)
         if match:
-            found.append((number, len(match[1]), match[2].strip()))
-    return found
+            headings.append((number, len(match[1]), match[2].strip()))
+    return headings
 
 
 def make_heading_anchor(title: str) -> str:

@@ -405,13 +405,13 @@ def load_settings(**overrides: object) -> Settings:
     )
     in_file = _load_service_settings() if is_service and SYSTEM_SETTINGS.exists() else {}
     warn_about_unknown_settings((*os.environ, *in_file))
-    given: dict[str, object] = {
+    values: dict[str, object] = {
         name.removeprefix("SHARDLIFT_").lower(): value
         for name, value in in_file.items()
         if value and name.startswith("SHARDLIFT_") and not os.environ.get(name)
     }
     try:
-        return Settings(**(given | overrides))  # type: ignore[arg-type]  # pydantic checks them
+        return Settings(**(values | overrides))  # type: ignore[arg-type]  # pydantic checks them
     except ValidationError as error:
         first = error.errors()[0]
         field = first["loc"][0] if first["loc"] else "*"

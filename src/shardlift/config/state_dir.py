@@ -166,10 +166,10 @@ def hold_server_lock(state_dir: Path) -> Iterator[None]:
 
 def _describe_lock_holder(state_dir: Path) -> str:
     try:
-        held = json.loads((state_dir / "serve.json").read_text())
+        holder = json.loads((state_dir / "serve.json").read_text())
         return (
-            f"{state_dir} has been served by process {held['pid']} on {held['host']} since {held['since']}, "
-            f"at {held['url']}"
+            f"{state_dir} has been served by process {holder['pid']} on {holder['host']} since {holder['since']}, "
+            f"at {holder['url']}"
         )
     except (OSError, ValueError, KeyError, TypeError):
         return f"{state_dir} is being served by another process"
@@ -246,8 +246,8 @@ def _drop_privileges(state_dir: Path) -> None:
 
 
 def _find_non_root_owner(state_dir: Path) -> os.stat_result | None:
-    found = state_dir.stat() if os.geteuid() == 0 and state_dir.exists() else None
-    return None if found is None or found.st_uid == 0 else found
+    file_stat = state_dir.stat() if os.geteuid() == 0 and state_dir.exists() else None
+    return None if file_stat is None or file_stat.st_uid == 0 else file_stat
 
 
 def prepare_state_dir(home: Path) -> None:
@@ -299,27 +299,30 @@ def retire_database(database: Path, now: datetime) -> None:
     rename_durably(database, database.with_name(f"{_RETIRED_DB_PREFIX}{now:%Y%m%d-%H%M%S}"))
 
 
-def make_missing_database_error(database: Path, found: tuple[str, ...], *, shared: bool = False) -> UsageError:
+def make_missing_database_error(database: Path, existing_files: tuple[str, ...], *, shared: bool = False) -> UsageError:
     """Build the error for a previously used state directory whose database is missing or empty.
 
-    `found`: the files that show earlier use.
+    `existing_files`: the files that show earlier use.
     `shared`: the database is in PostgreSQL and has no project.
     """
     state_dir = database.parent
     start_over = f"to start over without the old clusters, move the old state directory: mv {state_dir} {state_dir}.old"
     if shared:
         message = (
-            f"the PostgreSQL database is empty, but this state directory is not new: it contains {', '.join(found)}"
+            "the PostgreSQL database is empty, but this state directory is not new: "
+            f"it contains {', '.join(existing_files)}"
         )
         remedy = (
             "correct SHARDLIFT_DATABASE_URL; or fill that database, with `shardlift home copy --to postgresql` from "
             f"this state directory or with `shardlift restore FILE` from a backup; or, {start_over}"
         )
-    elif any(name.startswith(_RETIRED_DB_PREFIX) for name in found):
+    elif any(name.startswith(_RETIRED_DB_PREFIX) for name in existing_files):
         message = f"the database of {state_dir} was copied to PostgreSQL, and the old one is no longer used"
         remedy = "set SHARDLIFT_DATABASE_URL; to switch back, then run `shardlift home copy --to sqlite`"
     else:
-        message = f"the database {database} is missing or empty, but the state directory contains {', '.join(found)}"
+        message = (
+            f"the database {database} is missing or empty, but the state directory contains {', '.join(existing_files)}"
+        )
         remedy = f"restore a backup with `shardlift restore FILE`; or, {start_over}"
     return UsageError(message, field="SHARDLIFT_HOME", value=str(state_dir), remedy=remedy)
 
@@ -364,7 +367,11 @@ def _is_dedicated_dir(state_dir: Path) -> bool:
     """Return whether only Shardlift uses the directory. Other users may need to list a shared one such as /srv."""
     names = {path.name for path in state_dir.iterdir()}
     shared = state_dir.stat().st_mode & stat.S_ISVTX
-    return not shared and "shardlift.db" in names and all(any(fnmatch(name, ours) for ours in _NAMES) for name in names)
+    return (
+        not shared
+        and "shardlift.db" in names
+        and all(any(fnmatch(name, pattern) for pattern in _NAMES) for name in names)
+    )
 
 
 def _restrict_dir(directory: Path, max_mode: int) -> None:
@@ -388,8 +395,10 @@ def _is_too_permissive(path: Path, max_mode: int) -> bool:
     Symlinks and hard-linked files are excluded, because an archive can be a hard link to the user's own copy.
     """
     try:
-        found = path.lstat()
+        file_stat = path.lstat()
     except (FileNotFoundError, NotADirectoryError):
         return False
-    alone = stat.S_ISDIR(found.st_mode) or (not stat.S_ISLNK(found.st_mode) and found.st_nlink == 1)
-    return alone and found.st_uid == os.geteuid() and bool(stat.S_IMODE(found.st_mode) & ~max_mode & 0o077)
+    is_not_link = stat.S_ISDIR(file_stat.st_mode) or (not stat.S_ISLNK(file_stat.st_mode) and file_stat.st_nlink == 1)
+    return (
+        is_not_link and file_stat.st_uid == os.geteuid() and bool(stat.S_IMODE(file_stat.st_mode) & ~max_mode & 0o077)
+    )

@@ -22,12 +22,12 @@ _PAUSE_MAX_S = 1.0
 
 @dataclass(frozen=True, slots=True)
 class ClientRequest:
-    """An HTTP request that can be sent to any node. Retries use `again_path` instead of `path`."""
+    """An HTTP request that can be sent to any node. Retries use `retry_path` instead of `path`."""
 
     method: str
     path: str
     body: bytes | None = None
-    again_path: str | None = None
+    retry_path: str | None = None
     content_type: str = "application/json"
 
 
@@ -119,7 +119,7 @@ class ClusterClient:
 
     async def send_to_node(self, url: str, call: ClientRequest, *, again: bool = False) -> RequestResult:
         """Send a request once to the given node. `again` marks it as a retry."""
-        path = call.again_path if again and call.again_path is not None else call.path
+        path = call.retry_path if again and call.retry_path is not None else call.path
         headers = {"Content-Type": call.content_type} if call.body is not None else {}
         try:
             async with self._http.request(call.method, url + path, data=call.body, headers=headers) as response:
@@ -150,6 +150,6 @@ def _is_retryable(status: int, call: ClientRequest) -> bool:
     """Return whether a retry may help: after no response, an overload or a server error.
 
     A conflict on an ID that only this request uses is also retried. If a primary stops during a create, the engine
-    resends it to the next primary, which may already have the document. The retry with `again_path` then succeeds.
+    resends it to the next primary, which may already have the document. The retry with `retry_path` then succeeds.
     """
-    return status == 0 or status in _RETRIED_STATUS or (status == HTTPStatus.CONFLICT and call.again_path is not None)
+    return status == 0 or status in _RETRIED_STATUS or (status == HTTPStatus.CONFLICT and call.retry_path is not None)

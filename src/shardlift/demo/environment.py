@@ -201,14 +201,14 @@ async def run_under_load(
             await running
         echo("reading every acknowledged document from every copy")
         verified = await verify_probe(client, stage.urls, probe)
-        found = [await count_documents(client, index, {"term": {"run.keyword": "loaded"}}) for index in INDICES]
+        counts = [await count_documents(client, index, {"term": {"run.keyword": "loaded"}}) for index in INDICES]
         return LoadTestResult(
             result=result,
             wall_s=wall_s,
             probe=probe,
             verified=verified,
             loaded=stage.documents,
-            loaded_found=sum(found),
+            loaded_found=sum(counts),
             versions=await fetch_node_versions(client, stage.cluster),
         )
 
@@ -222,11 +222,11 @@ async def _wait_for_warmup(probe: Probe) -> None:
 
 
 async def fetch_node_versions(client: ClusterClient, cluster: Cluster) -> dict[str, str]:
-    found: dict[str, str] = {}
+    versions: dict[str, str] = {}
     for node in cluster.nodes:
         outcome = await client.send_to_node(
             node.url, ClientRequest("GET", "/_nodes/_local?filter_path=nodes.*.version")
         )
         known = outcome.body.get("nodes", {}) if outcome.ok else {}
-        found[node.name] = next((str(seen["version"]) for seen in known.values()), "no response")
-    return found
+        versions[node.name] = next((str(seen["version"]) for seen in known.values()), "no response")
+    return versions

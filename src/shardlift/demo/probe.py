@@ -33,13 +33,13 @@ class Rates:
 class RequestStats:
     """Statistics for one request type: writes or searches.
 
-    `met_down`: first attempts whose connection was refused, as happens while a node is upgraded.
+    `connections_refused`: first attempts whose connection was refused, as happens while a node is upgraded.
     `first_try_failed`: first attempts that failed for another reason, such as a broken connection.
     """
 
     sent: int = 0
     good: int = 0
-    met_down: int = 0
+    connections_refused: int = 0
     first_try_failed: int = 0
     failed: int = 0
     longest_gap_s: float = 0.0
@@ -54,7 +54,7 @@ class RequestStats:
 
     def record_result(self, outcome: RequestResult, due: float, now: float) -> None:
         if outcome.unsent:
-            self.met_down += 1
+            self.connections_refused += 1
         elif not outcome.is_first_try_success:
             self.first_try_failed += 1
             if len(self.errors) < _KEPT_ERRORS_MAX and str(outcome) not in self.errors:
@@ -149,7 +149,7 @@ class Probe:
         written = ProbeDocument(self._indices[number % len(self._indices)], f"{self.run_id}-{number}", number)
         path = f"/{written.index}/_doc/{written.id}"
         body = json.dumps({"run": self.run_id, "number": number, "body": f"probe {number} of a client"}).encode()
-        outcome = await self._client.send_request(ClientRequest("PUT", path + "?op_type=create", body, again_path=path))
+        outcome = await self._client.send_request(ClientRequest("PUT", path + "?op_type=create", body, retry_path=path))
         (self.acknowledged if outcome.ok else self.doubtful).append(written)
         if len(self.acknowledged) >= _WARMUP_WRITES:
             self.warm.set()
@@ -163,10 +163,10 @@ class Probe:
         )
 
 
-def _is_complete_response(answer: Any) -> bool:
+def _is_complete_response(response: Any) -> bool:
     """Return whether all shards responded to the search. Otherwise documents may be missing."""
-    shards = answer.get("_shards", {}) if isinstance(answer, dict) else {}
-    return bool(shards.get("total")) and shards.get("failed") == 0 and not answer.get("timed_out")
+    shards = response.get("_shards", {}) if isinstance(response, dict) else {}
+    return bool(shards.get("total")) and shards.get("failed") == 0 and not response.get("timed_out")
 
 
 async def _wait_until(due: float, stop: asyncio.Event) -> None:

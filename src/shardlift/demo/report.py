@@ -23,15 +23,15 @@ class DemoReport:
     @property
     def problems(self) -> tuple[str, ...]:
         """One line per problem; empty after a successful run."""
-        found = []
+        problems = []
         if self.status != "SUCCESS":
-            found.append(f"the task ended as {self.status}: {self.task.fail_message}")
-        wrong = {
+            problems.append(f"the task ended as {self.status}: {self.task.fail_message}")
+        mismatched = {
             node: version for node, version in self.results.versions.items() if version != str(self.target.version)
         }
-        if wrong:
-            found.append(f"these nodes do not run {self.target.version}: {wrong}")
-        return (*found, *_list_client_problems(self.results))
+        if mismatched:
+            problems.append(f"these nodes do not run {self.target.version}: {mismatched}")
+        return (*problems, *_list_client_problems(self.results))
 
     @property
     def sentence(self) -> str:
@@ -71,17 +71,17 @@ def sum_boot_times_s(task: Task) -> float:
 
 
 def _list_client_problems(results: LoadTestResult[str]) -> list[str]:
-    found = []
+    problems = []
     if results.verified.lost:
-        found.append(f"lost acknowledged documents: {len(results.verified.lost)}, e.g. {results.verified.lost[:3]}")
+        problems.append(f"lost acknowledged documents: {len(results.verified.lost)}, e.g. {results.verified.lost[:3]}")
     if results.verified.surplus:
-        found.append(f"duplicate documents: {results.verified.surplus}")
+        problems.append(f"duplicate documents: {results.verified.surplus}")
     if results.loaded_found != results.loaded:
-        found.append(f"only {results.loaded_found} of {results.loaded} loaded documents exist")
+        problems.append(f"only {results.loaded_found} of {results.loaded} loaded documents exist")
     for kind, tally in (("writes", results.probe.writes), ("searches", results.probe.searches)):
         if tally.failed:
-            found.append(f"{kind} that failed on every node: {tally.failed}, e.g. {tally.failures[:2]}")
-    return found
+            problems.append(f"{kind} that failed on every node: {tally.failed}, e.g. {tally.failures[:2]}")
+    return problems
 
 
 def _list_client_metrics(results: LoadTestResult[str]) -> list[tuple[str, str, object]]:
@@ -90,7 +90,7 @@ def _list_client_metrics(results: LoadTestResult[str]) -> list[tuple[str, str, o
     both = (writes, searches)
     return [
         ("requests", "client requests", sum(tally.sent for tally in both)),
-        ("met_down", "first attempts sent to the stopped node", sum(tally.met_down for tally in both)),
+        ("met_down", "first attempts sent to the stopped node", sum(tally.connections_refused for tally in both)),
         (
             "failed_first_try",
             "first attempts that failed for other reasons",

@@ -42,9 +42,11 @@ async def load_documents(client: ClusterClient, image: Image, documents: int) ->
     """Index the given number of documents across the indices, then flush. Raises EngineError on rejection."""
     for index, body in _generate_batches(documents):
         await write_documents(client, image, index, body)
-    for what in ("_refresh", "_flush"):
+    for endpoint in ("_refresh", "_flush"):
         await require_response(
-            client, ClientRequest("POST", f"/{','.join(INDICES)}/{what}"), f"{what} of the loaded indices failed"
+            client,
+            ClientRequest("POST", f"/{','.join(INDICES)}/{endpoint}"),
+            f"{endpoint} of the loaded indices failed",
         )
 
 

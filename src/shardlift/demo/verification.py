@@ -60,8 +60,8 @@ async def verify_probe(client: ClusterClient, urls: Sequence[str], probe: Probe)
 async def count_documents(client: ClusterClient, index: str, query: Mapping[str, object]) -> int:
     """Count the matching documents in an index. Raises EngineError if a shard does not respond."""
     call = ClientRequest("POST", f"/{index}/_count", json.dumps({"query": query}).encode())
-    what = f"the documents of {index} could not be counted"
-    counted = await require_response(client, call, what, good=lambda response: response["_shards"]["failed"] == 0)
+    message = f"the documents of {index} could not be counted"
+    counted = await require_response(client, call, message, good=lambda response: response["_shards"]["failed"] == 0)
     return int(counted["count"])
 
 

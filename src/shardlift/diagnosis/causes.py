@@ -157,7 +157,9 @@ def _check_release(node: NodeEvidence, installed: NodeRelease) -> Iterator[Start
         yield StartProblem(CauseKind.OLD_INDEX, f"these indices are too old for {installed}: {names}")
     if settings := list_removed_settings(node, installed):
         yield StartProblem(CauseKind.REMOVED_SETTING, f"{installed} rejects these settings: {format_names(settings)}")
-    if plugins := [f"{one.name} ({one.built_for})" for one in node.plugins if one.built_for != installed.version]:
+    if plugins := [
+        f"{plugin.name} ({plugin.built_for})" for plugin in node.plugins if plugin.built_for != installed.version
+    ]:
         yield StartProblem(CauseKind.OUTDATED_PLUGIN, f"{installed} rejects these plugins: {format_names(plugins)}")
     if needs_other_jvm_options(node, installed):
         yield StartProblem(CauseKind.JVM_OPTIONS, "jvm.options is from a different major version")

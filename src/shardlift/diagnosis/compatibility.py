@@ -55,7 +55,9 @@ def has_old_indices(node: NodeEvidence, release: NodeRelease) -> bool:
     if not is_supported(release) or release >= _FIRST_READ_ONLY_SUPPORT or release == node.written_by:
         return False
     oldest = (path.oldest_index for path in node.data_paths if path.oldest_index)
-    return any(find_index_version_problem(release.engine, one.engine, one.version, release.version) for one in oldest)
+    return any(
+        find_index_version_problem(release.engine, index.engine, index.version, release.version) for index in oldest
+    )
 
 
 def can_open_data(node: NodeEvidence, release: NodeRelease) -> bool:

@@ -53,7 +53,9 @@ async def plan_project_edits(project: ProjectFiles, targets: Targets) -> Project
     image_edits, dashboards = await _plan_image_edits(project, sources, changes, targets)
     return ProjectEdits(
         _merge_edits((*edits, *image_edits)),
-        images=tuple(dict.fromkeys(one.new_image for one in changes.values() if one.new_image and not one.builds)),
+        images=tuple(
+            dict.fromkeys(change.new_image for change in changes.values() if change.new_image and not change.builds)
+        ),
         built=tuple(service for service, change in changes.items() if change.builds),
         dashboards=dashboards,
     )
@@ -66,7 +68,9 @@ async def _plan_image_edits(
 
     A shared variable is edited only if that changes no other service, such as a node that is already upgraded.
     """
-    needed = {name: one for name, one in changes.items() if any(value.old != value.new for value in one.values)}
+    needed = {
+        name: change for name, change in changes.items() if any(value.old != value.new for value in change.values)
+    }
     pins = [pin for change in needed.values() for pin in change.pins]
     has_one_target = len({target for _, target in targets}) == 1
     if not has_one_target or not (shared := plan_version_source_edits(sources, needed)):

@@ -61,9 +61,15 @@ async def find_node_containers(host: SshHost, requested: ComposeProject) -> tupl
         )
     adopted = {node.service for node in requested.nodes.values()}
     containers = [
-        one for one in containers if requested.name in {"", one.get_label("project")} and find_container_engine(one)
+        container
+        for container in containers
+        if requested.name in {"", container.get_label("project")} and find_container_engine(container)
     ]
-    containers = [one for one in containers if (one.service in adopted if adopted else is_node_container(one))]
+    containers = [
+        container
+        for container in containers
+        if (container.service in adopted if adopted else is_node_container(container))
+    ]
     if not containers:
         raise UsageError(
             f"no container of a project in {requested.directory} on {host.name} has Elasticsearch or OpenSearch "
@@ -74,7 +80,7 @@ async def find_node_containers(host: SshHost, requested: ComposeProject) -> tupl
         )
     require_single_project(containers, requested.directory)
     project = read_project_labels(docker.project, containers[0])
-    return Docker(host, project, retry_s=0), sorted(containers, key=lambda one: one.service)
+    return Docker(host, project, retry_s=0), sorted(containers, key=lambda container: container.service)
 
 
 async def examine_container(services: Services, container: Container) -> ContainerEvidence:

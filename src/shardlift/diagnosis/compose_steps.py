@@ -40,19 +40,19 @@ class ComposeRunbook:
         self._stamp = stamp
 
     async def list_steps(self, decisions: Sequence[tuple[ContainerEvidence, RecoveryDecision]]) -> list[RecoveryStep]:
-        found: list[RecoveryStep] = []
+        recovery_steps: list[RecoveryStep] = []
         recreated = []
         for node, decision in decisions:
             if not steps.is_only_stopped(node, decision):
-                found += self._iter_preparation_steps(node, decision)
+                recovery_steps += self._iter_preparation_steps(node, decision)
             if (target := decision.target) is None:
                 continue
-            found += self._iter_repair_steps(node, target)
+            recovery_steps += self._iter_repair_steps(node, target)
             if target == node.installed == node.written_by and not list_removed_settings(node, target):
-                found.append(self._make_restart_step(node, decision))
+                recovery_steps.append(self._make_restart_step(node, decision))
             else:
                 recreated.append((node, target))
-        return found + (await self._list_recreation_steps(recreated) if recreated else [])
+        return recovery_steps + (await self._list_recreation_steps(recreated) if recreated else [])
 
     def _iter_preparation_steps(self, node: ContainerEvidence, decision: RecoveryDecision) -> Iterator[RecoveryStep]:
         stop = self._run_docker("stop", node.container.name)
@@ -118,14 +118,14 @@ class ComposeRunbook:
             text = f"Edit the project yourself: {goal}. Shardlift cannot plan that, because {error.message}"
             edit = RecoveryStep(StepKind.INSTALL, host, text, warning=warning)
             return [edit, self._make_recreation_step(targets, ProjectEdits())]
-        found = (
+        recovery_steps = (
             [RecoveryStep(StepKind.INSTALL, host, f"Edit the project: {goal}", commands, warning)] if commands else []
         )
         for image in plan.images:
             if await self._services.docker.find_image(image) is None:
                 pull = self._run_docker("pull", image)
-                found.append(RecoveryStep(StepKind.DOWNLOAD, host, f"Pull {image}", (pull,)))
-        return [*found, self._make_recreation_step(targets, plan)]
+                recovery_steps.append(RecoveryStep(StepKind.DOWNLOAD, host, f"Pull {image}", (pull,)))
+        return [*recovery_steps, self._make_recreation_step(targets, plan)]
 
     def _make_recreation_step(self, targets: Targets, plan: ProjectEdits) -> RecoveryStep:
         """Return a step that creates the containers, and starts them only if they have the right version and data."""

@@ -51,7 +51,7 @@ class Examination:
                 return [UnitEvidence(host, unit or "", gaps=(error.explanation,))]
 
         try:
-            nodes = [node for found in await map_concurrently(units, examine) for node in found]
+            nodes = [node for host_nodes in await map_concurrently(units, examine) for node in host_nodes]
         finally:
             await agents.close()
         if len(errors) == len(units):

@@ -41,7 +41,7 @@ class NodeDiagnosis:
     def compatible_releases(self) -> list[NodeRelease]:
         """The releases that open the data. The next major version also depends on the indices of other nodes."""
         releases = list_compatible_releases(self.node)
-        has_unseen_index = any(one.kind is CauseKind.OLD_INDEX and not one.is_in_files for one in self.causes)
+        has_unseen_index = any(cause.kind is CauseKind.OLD_INDEX and not cause.is_in_files for cause in self.causes)
         if self.node.indices and not has_unseen_index:
             return releases
         return [release for release in releases if release.version.major == releases[0].version.major]
@@ -55,7 +55,7 @@ class Diagnosis:
 
     @property
     def is_healthy(self) -> bool:
-        return all(one.decision.way_out is WayOut.NONE for one in self.nodes)
+        return all(result.decision.way_out is WayOut.NONE for result in self.nodes)
 
 
 def decide_all(nodes: Sequence[NodeEvidence], scope: DiagnosisScope) -> list[RecoveryDecision]:
@@ -72,7 +72,7 @@ def build_diagnosis(
 ) -> Diagnosis:
     """Add Shardlift's own commands to the steps on the hosts."""
     steps = sort_steps(host_steps)
-    if any(one.decision.way_out is WayOut.SNAPSHOT for one in results):
+    if any(result.decision.way_out is WayOut.SNAPSHOT for result in results):
         steps.append(RecoveryStep(StepKind.RESTORE, "", _RESTORE, ("shardlift docs restore",)))
     elif steps:
         text = "Repeat the diagnosis until every node is running. One cause can hide another"
@@ -89,8 +89,11 @@ def _iter_final_steps(
     scope: DiagnosisScope, results: Sequence[NodeDiagnosis], images: Sequence[Image]
 ) -> Iterator[RecoveryStep]:
     """Yield the upgrade commands, if all nodes form one cluster and will then be running."""
-    nodes = [one.node for one in results]
-    running = [one.node.written_by if one.decision.way_out is WayOut.NONE else one.decision.target for one in results]
+    nodes = [result.node for result in results]
+    running = [
+        result.node.written_by if result.decision.way_out is WayOut.NONE else result.decision.target
+        for result in results
+    ]
     known = [release for release in running if release is not None]
     if len(known) < len(nodes) or len(_list_members(nodes[0], nodes, scope)) < len(nodes):
         return
@@ -100,7 +103,7 @@ def _iter_final_steps(
 
 
 def _iter_notes(scope: DiagnosisScope, results: Sequence[NodeDiagnosis]) -> Iterator[str]:
-    nodes = [one.node for one in results]
+    nodes = [result.node for result in results]
     for node in nodes:
         if node.state.is_down and not scope.is_adopted and has_unexamined_members(list_cluster_members(node, nodes)):
             how = "Diagnose them too" if node.kind == "compose" else "Repeat --ssh USER@HOST for each host"

@@ -51,7 +51,11 @@ async def examine_host(agent: HostAgent, host: str) -> list[UnitEvidence]:
     nodes = [await examine_unit(agent, host, unit) for unit in units]
     active = [node for node in nodes if node.is_enabled or node.state is not ServiceState.STOPPED]
     used = {path.path for node in active for path in node.data_paths}
-    with_own_data = [node for node in nodes if any(one.written_by and one.path not in used for one in node.data_paths)]
+    with_own_data = [
+        node
+        for node in nodes
+        if any(data_path.written_by and data_path.path not in used for data_path in node.data_paths)
+    ]
     return [*active, *with_own_data] or nodes
 
 

@@ -20,7 +20,10 @@ def _get_operation_name(route: APIRoute) -> str:
 
 
 _ROUTES = tuple(
-    (_get_operation_name(one), one) for router in CSS_ROUTERS for one in router.routes if isinstance(one, APIRoute)
+    (_get_operation_name(route), route)
+    for router in CSS_ROUTERS
+    for route in router.routes
+    if isinstance(route, APIRoute)
 )
 CALLS = tuple(sorted({name for name, _ in _ROUTES}))
 

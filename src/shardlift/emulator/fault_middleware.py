@@ -65,12 +65,12 @@ class FaultInjectionMiddleware:
         call = (
             find_operation_name(scope) if scope["method"] == "GET" or has_permission(Permission.RUN_TASKS) else None
         )  # the route rejects it
-        found = (
+        candidates = (
             faults.consume_call_fault(cluster, call)
             for cluster in faulty
             if call and cluster.project_id == caller.project_id
         )
-        fault = next(filter(None, found), None)
+        fault = next(filter(None, candidates), None)
         if fault is None:
             await self._app(scope, body.replay, send)
         else:

@@ -107,7 +107,7 @@ class FaultService:
         cluster = await self._service.load_cluster(ref, project_id)
         simulated = self._get_simulated_cluster(cluster)
         _validate_request(request)
-        once = request.kind in {FaultKind.STEP, FaultKind.CALL}
+        defaults_to_once = request.kind in {FaultKind.STEP, FaultKind.CALL}
         fault = Fault(
             id=secrets.token_hex(4),
             kind=request.kind,
@@ -117,7 +117,7 @@ class FaultService:
             call=request.call,
             status=_get_error_status(request),
             factor=request.factor,
-            times=1 if request.times is None and once else request.times,
+            times=1 if request.times is None and defaults_to_once else request.times,
             message=request.message,
             lost=bool(request.lost),
             code=request.code,

@@ -67,24 +67,24 @@ ClusterName = Annotated[str, Query(description="ID or name of a simulated cluste
 async def add_fault(caller: CallerDep) -> FaultDocument:
     """Inject a fault into a simulated cluster. The fault takes effect immediately. Real clusters cannot have faults."""
     body = parse_native_body(FaultBody, caller.body)
-    found = await resolve_caller_cluster(body.cluster, caller)
-    return serialize_fault(await FaultService(caller.service).add(found.cluster.id, body, caller.scope))
+    resolved = await resolve_caller_cluster(body.cluster, caller)
+    return serialize_fault(await FaultService(caller.service).add(resolved.cluster.id, body, caller.scope))
 
 
 @router.get("", summary="List the faults of a simulated cluster")
 @authorize_as(Permission.READ)
 async def list_faults(caller: CallerDep, cluster: ClusterName) -> FaultList:
     """List a simulated cluster's active faults, oldest first."""
-    found = await resolve_caller_cluster(cluster, caller)
-    return serialize_faults(await FaultService(caller.service).list_active(found.cluster.id, caller.scope))
+    resolved = await resolve_caller_cluster(cluster, caller)
+    return serialize_faults(await FaultService(caller.service).list_active(resolved.cluster.id, caller.scope))
 
 
 @router.delete("", summary="Clear all faults of a simulated cluster")
 @authorize_as(FaultService.clear)
 async def clear_faults(caller: CallerDep, cluster: ClusterName) -> FaultList:
     """Clear all faults of a simulated cluster, undo their effects, and return the cleared faults."""
-    found = await resolve_caller_cluster(cluster, caller)
-    return serialize_faults(await FaultService(caller.service).clear(found.cluster.id, None, caller.scope))
+    resolved = await resolve_caller_cluster(cluster, caller)
+    return serialize_faults(await FaultService(caller.service).clear(resolved.cluster.id, None, caller.scope))
 
 
 @router.delete("/{fault_id}", summary="Clear one fault")
@@ -93,10 +93,10 @@ async def clear_fault(
     caller: CallerDep, cluster: ClusterName, fault_id: Annotated[str, Path(description="Fault ID")]
 ) -> FaultList:
     """Clear one fault, undo its effects, and return the cleared fault."""
-    found = await resolve_caller_cluster(cluster, caller)
+    resolved = await resolve_caller_cluster(cluster, caller)
     if not is_valid_ref(fault_id):
         raise NotFoundError("fault not found", remedy="GET /api/v1/faults lists them")
-    return serialize_faults(await FaultService(caller.service).clear(found.cluster.id, fault_id, caller.scope))
+    return serialize_faults(await FaultService(caller.service).clear(resolved.cluster.id, fault_id, caller.scope))
 
 
 def serialize_fault(fault: Fault) -> FaultDocument:

@@ -53,8 +53,8 @@ async def version(request: Request) -> dict[str, Any]:
 async def create_token(request: Request) -> JSONResponse:
     sign_in = parse_css_body(_SignIn, await read_body(request))
     account: Account | None = request.app.state.emulation.account
-    given = f"{sign_in.user}\n{sign_in.password}".encode(errors="replace")
-    if account is None or not secrets.compare_digest(given, f"{account.user}\n{account.password}".encode()):
+    credentials = f"{sign_in.user}\n{sign_in.password}".encode(errors="replace")
+    if account is None or not secrets.compare_digest(credentials, f"{account.user}\n{account.password}".encode()):
         message = "The username or password is incorrect."
         raise ApiError(UNAUTHENTICATED, message, {"error": {"code": 401, "title": "Unauthorized", "message": message}})
     now = datetime.now(UTC)

@@ -223,9 +223,9 @@ class Emulation:
         backend = self._service.backend
         requested = self._options.image
         custom = parse_custom_images(self._options.images, backend.list_images())
-        first = next((one for one in custom if requested in {one.id, one.display_name}), None) or backend.get_image(
-            requested
-        )
+        first = next(
+            (candidate for candidate in custom if requested in {candidate.id, candidate.display_name}), None
+        ) or backend.get_image(requested)
         for image in custom:
             await asyncio.to_thread(ImageCatalog(self._service.settings.images_path).save_image, image)
         return first.id
@@ -261,15 +261,15 @@ async def _ensure_snapshot(service: Service, cluster: Cluster) -> None:
 
 async def _find_existing_cluster(service: Service, project_id: str) -> Cluster | None:
     page = await service.list_clusters(project_id)
-    found = next((cluster for cluster in page.items if cluster.name == NAME), None)
-    if found is not None and get_cluster_type(found.driver).real:
+    existing = next((cluster for cluster in page.items if cluster.name == NAME), None)
+    if existing is not None and get_cluster_type(existing.driver).real:
         raise UsageError(
             f"the cluster {NAME} in this state directory has real nodes",
             field="--home",
             value=str(service.settings.home),
             remedy="use a different --home",
         )
-    return found
+    return existing
 
 
 async def load_service_credentials(service: Service) -> Credentials:

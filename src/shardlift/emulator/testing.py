@@ -70,8 +70,8 @@ class Emulator:
         Each has `call`, `method`, `path`, `query`, `headers`, `body`, `at`, and the response `status`.
         """
         query = f"?{urllib.parse.urlencode({'call': call})}" if call else ""
-        found: list[dict[str, Any]] = self.call("GET", f"/api/v1/emulator/requests{query}")["requests"]
-        return found
+        requests: list[dict[str, Any]] = self.call("GET", f"/api/v1/emulator/requests{query}")["requests"]
+        return requests
 
     def clear_requests(self) -> None:
         """Clear the recorded requests."""
@@ -91,10 +91,10 @@ class Emulator:
 
     def faults(self, cluster_id: str | None = None) -> list[dict[str, Any]]:
         """Return the active faults."""
-        found: list[dict[str, Any]] = self.call("GET", f"/api/v1/faults?{self._build_query_string(cluster_id)}")[
+        faults: list[dict[str, Any]] = self.call("GET", f"/api/v1/faults?{self._build_query_string(cluster_id)}")[
             "faults"
         ]
-        return found
+        return faults
 
     def clear_faults(self, cluster_id: str | None = None) -> None:
         """Clear all of the cluster's faults and undo their effects."""

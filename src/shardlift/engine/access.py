@@ -201,8 +201,8 @@ async def fetch_cluster_name(transport: Transport) -> str:
 
 def _unwrap_client_error(error: object) -> BaseException:
     """Return the underlying TLS or OS error of an aiohttp exception."""
-    found = getattr(error, "certificate_error", None) or getattr(error, "os_error", None) or error
-    return found if isinstance(found, BaseException) else OSError(str(found))
+    cause = getattr(error, "certificate_error", None) or getattr(error, "os_error", None) or error
+    return cause if isinstance(cause, BaseException) else OSError(str(cause))
 
 
 def _make_unknown_server_error(url: str) -> UsageError:

@@ -45,7 +45,7 @@ def find_api_prefix(nodes: Iterable[ObservedNode]) -> str | None:
 def build_security_config_call(prefix: str) -> Call:
     """Build the request for the security configuration. It returns 400 if the plugin is disabled or TLS-only."""
     path = f"/{prefix}/_security/api/securityconfig"
-    return Call("GET", path, {"filter_path": ",".join(_FIELDS)}, answers=frozenset({400}))
+    return Call("GET", path, {"filter_path": ",".join(_FIELDS)}, accepted_statuses=frozenset({400}))
 
 
 def parse_domains(body: Json) -> tuple[AuthenticationMethod, ...]:
@@ -106,10 +106,10 @@ def _find_realms(settings: Mapping[str, str]) -> Iterator[AuthenticationMethod]:
     """
     if settings.get("xpack.security.enabled") == "false":
         return
-    own = {key.removeprefix(_REALMS): value for key, value in settings.items() if key.startswith(_REALMS)}
-    keys = [key.split(".") for key in own]
-    realms = {(parts[0], own[".".join(parts)], parts[0]) for parts in keys if parts[1:] == ["type"]}
+    realm_settings = {key.removeprefix(_REALMS): value for key, value in settings.items() if key.startswith(_REALMS)}
+    keys = [key.split(".") for key in realm_settings]
+    realms = {(parts[0], realm_settings[".".join(parts)], parts[0]) for parts in keys if parts[1:] == ["type"]}
     realms = realms or {(parts[1], parts[0], ".".join(parts[:2])) for parts in keys if parts[2:]}
     for name, kind, prefix in realms:
-        if own.get(f"{prefix}.enabled") != "false":
+        if realm_settings.get(f"{prefix}.enabled") != "false":
             yield AuthenticationMethod(name, kind, kind in _INTERNAL_REALMS, frozenset({kind}))

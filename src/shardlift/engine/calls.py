@@ -24,9 +24,9 @@ _NAMES_LENGTH_MAX = 3000  # the HTTP request line is limited to 4096 characters
 class Call:
     """A request to the cluster's REST API.
 
-    `answers`: non-2xx status codes whose body is returned as a result instead of raising an error.
+    `accepted_statuses`: non-2xx status codes whose body is returned as a result instead of raising an error.
     `wait_s`: how long the engine may delay its response (its `timeout` parameter), added to the transport's timeout.
-    `patience_s`: additional timeout for a slow operation.
+    `extra_timeout_s`: additional timeout for a slow operation.
     `master`: the endpoint accepts `master_timeout`.
     `empty`: a successful response has no body.
     """
@@ -35,9 +35,9 @@ class Call:
     path: str
     params: Mapping[str, str] = field(default_factory=dict)
     body: Mapping[str, object] | str | None = None
-    answers: frozenset[int] = frozenset()
+    accepted_statuses: frozenset[int] = frozenset()
     wait_s: float | None = None
-    patience_s: float = 0
+    extra_timeout_s: float = 0
     master: bool = False
     empty: bool = False
 
@@ -193,7 +193,7 @@ JOBS = Call(
     "GET",
     "/_cluster/state/metadata",
     {"filter_path": join_fields("metadata.", _JOB_FIELDS)},
-    patience_s=STATE_TIMEOUT_S,
+    extra_timeout_s=STATE_TIMEOUT_S,
     master=True,
 )
 VOTING = Call("GET", "/_cluster/state/metadata", {"filter_path": "metadata.cluster_coordination"}, master=True)
@@ -249,7 +249,7 @@ def build_metadata_call(*, templates: bool) -> Call:
     # Beats puts about a thousand field names in this setting of each index, and no rule needs it.
     wanted = f"{join_fields('metadata.', fields)},-metadata.indices.*.settings.*default_field"
     params = {"flat_settings": "true", "filter_path": wanted}
-    return Call("GET", "/_cluster/state/metadata", params, patience_s=STATE_TIMEOUT_S, master=True)
+    return Call("GET", "/_cluster/state/metadata", params, extra_timeout_s=STATE_TIMEOUT_S, master=True)
 
 
 def build_node_ping_call(node: str) -> Call:
@@ -278,7 +278,7 @@ def build_health_call(*, wait_stable: bool, wait_status: Health | None, timeout_
         params["wait_for_status"] = str(wait_status)
     if wait_nodes:
         params["wait_for_nodes"] = f">={wait_nodes}"
-    return Call("GET", "/_cluster/health", params, answers=frozenset({408}), wait_s=timeout_s, master=True)
+    return Call("GET", "/_cluster/health", params, accepted_statuses=frozenset({408}), wait_s=timeout_s, master=True)
 
 
 def build_put_setting_call(layer: str, key: str, value: str | None) -> Call:
@@ -297,7 +297,7 @@ def build_upgrade_mode_call(feature: str, *, on: bool) -> Call:
     """Build the request that sets upgrade mode for `ml` or `transform`. It returns once all jobs have paused."""
     path = f"/_{feature}/set_upgrade_mode"
     params = {"enabled": str(on).lower(), "timeout": f"{_UPGRADE_MODE_TIMEOUT_S}s"}
-    return Call("POST", path, params, patience_s=_UPGRADE_MODE_TIMEOUT_S)
+    return Call("POST", path, params, extra_timeout_s=_UPGRADE_MODE_TIMEOUT_S)
 
 
 def build_voting_exclusion_call(by: str, node: str) -> Call:
@@ -328,11 +328,11 @@ def build_flush_call(*, synced: bool) -> Call:
     A synced flush returns 409 if a shard copy is being written to, which only means that the copy gets no sync marker.
     """
     path = "/_flush/synced" if synced else "/_flush"
-    return Call("POST", path, answers=frozenset({409}), patience_s=_FLUSH_TIMEOUT_S)
+    return Call("POST", path, accepted_statuses=frozenset({409}), extra_timeout_s=_FLUSH_TIMEOUT_S)
 
 
 def build_get_index_call(name: str) -> Call:
-    return Call("GET", _format_index_path(name), {"flat_settings": "true"}, answers=_MISSING, master=True)
+    return Call("GET", _format_index_path(name), {"flat_settings": "true"}, accepted_statuses=_MISSING, master=True)
 
 
 def build_index_markers_call(pattern: str) -> Call:
@@ -349,7 +349,7 @@ def build_create_index_call(body: IndexBody) -> Call:
 
 
 def build_delete_index_call(name: str) -> Call:
-    return Call("DELETE", _format_index_path(name), answers=_MISSING, master=True)
+    return Call("DELETE", _format_index_path(name), accepted_statuses=_MISSING, master=True)
 
 
 def build_put_index_settings_call(name: str, settings: Mapping[str, object]) -> Call:
@@ -361,11 +361,11 @@ def build_write_block_call(name: str) -> Call:
 
     The engine waits up to about 30 s for in-flight writes, and reports whether they have finished.
     """
-    return Call("PUT", f"{_format_index_path(name)}/_block/write", patience_s=_FLUSH_TIMEOUT_S, master=True)
+    return Call("PUT", f"{_format_index_path(name)}/_block/write", extra_timeout_s=_FLUSH_TIMEOUT_S, master=True)
 
 
 def build_refresh_call(name: str) -> Call:
-    return Call("POST", f"{_format_index_path(name)}/_refresh", patience_s=_FLUSH_TIMEOUT_S)
+    return Call("POST", f"{_format_index_path(name)}/_refresh", extra_timeout_s=_FLUSH_TIMEOUT_S)
 
 
 def build_test_search_call(name: str) -> Call:
@@ -375,7 +375,7 @@ def build_test_search_call(name: str) -> Call:
 
 
 def build_count_call(name: str) -> Call:
-    return Call("GET", f"{_format_index_path(name)}/_count", patience_s=_FLUSH_TIMEOUT_S)
+    return Call("GET", f"{_format_index_path(name)}/_count", extra_timeout_s=_FLUSH_TIMEOUT_S)
 
 
 def build_reindex_call(old: str, new: str, per_second: int, *, types: bool) -> Call:
@@ -386,7 +386,7 @@ def build_reindex_call(old: str, new: str, per_second: int, *, types: bool) -> C
     dest: dict[str, object] = {"index": new, "op_type": "create", **({"type": "_doc"} if types else {})}
     params = {"wait_for_completion": "false", "slices": "auto", "requests_per_second": str(per_second)}
     body = {"conflicts": "proceed", "source": {"index": old}, "dest": dest}
-    return Call("POST", "/_reindex", params, body=body, answers=frozenset({400, 405}))
+    return Call("POST", "/_reindex", params, body=body, accepted_statuses=frozenset({400, 405}))
 
 
 WRITE_TASKS = Call(
@@ -413,7 +413,7 @@ REINDEX_TASKS = Call(
 
 
 def build_get_task_call(task: str) -> Call:
-    return Call("GET", f"/_tasks/{quote(task, safe='')}", answers=_MISSING)
+    return Call("GET", f"/_tasks/{quote(task, safe='')}", accepted_statuses=_MISSING)
 
 
 def build_reindex_slices_call(task: str) -> Call:
@@ -424,11 +424,11 @@ def build_reindex_slices_call(task: str) -> Call:
 
 def build_rethrottle_call(task: str, per_second: int) -> Call:
     path = f"/_reindex/{quote(task, safe='')}/_rethrottle"
-    return Call("POST", path, {"requests_per_second": str(per_second)}, answers=_MISSING)
+    return Call("POST", path, {"requests_per_second": str(per_second)}, accepted_statuses=_MISSING)
 
 
 def build_cancel_task_call(task: str) -> Call:
-    return Call("POST", f"/_tasks/{quote(task, safe='')}/_cancel", answers=_MISSING)
+    return Call("POST", f"/_tasks/{quote(task, safe='')}/_cancel", accepted_statuses=_MISSING)
 
 
 def build_update_aliases_call(actions: list[dict[str, object]]) -> Call:
@@ -456,16 +456,18 @@ def build_open_scroll_call(old: str, size: int) -> Call:
     """Build the request that opens a scroll and returns its first page."""
     body = {"size": size, "sort": ["_doc"], "track_total_hits": True}
     return Call(
-        "POST", f"{_format_index_path(old)}/_search", {"scroll": _SCROLL}, body=body, patience_s=_FLUSH_TIMEOUT_S
+        "POST", f"{_format_index_path(old)}/_search", {"scroll": _SCROLL}, body=body, extra_timeout_s=_FLUSH_TIMEOUT_S
     )
 
 
 def build_next_page_call(scroll: str) -> Call:
-    return Call("POST", "/_search/scroll", body={"scroll": _SCROLL, "scroll_id": scroll}, patience_s=_FLUSH_TIMEOUT_S)
+    return Call(
+        "POST", "/_search/scroll", body={"scroll": _SCROLL, "scroll_id": scroll}, extra_timeout_s=_FLUSH_TIMEOUT_S
+    )
 
 
 def build_bulk_call(new: str, lines: str) -> Call:
-    return Call("POST", f"{_format_index_path(new)}/_bulk", body=lines, patience_s=_FLUSH_TIMEOUT_S)
+    return Call("POST", f"{_format_index_path(new)}/_bulk", body=lines, extra_timeout_s=_FLUSH_TIMEOUT_S)
 
 
 def _format_index_path(name: str) -> str:

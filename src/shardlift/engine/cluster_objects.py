@@ -38,12 +38,14 @@ STATE = Call(
     "GET",
     "/_cluster/state/metadata",
     {"flat_settings": "true", "filter_path": ",".join(f"metadata.{name}" for name in _STATE_FIELDS)},
-    patience_s=_EXTRA_TIMEOUT_S,
+    extra_timeout_s=_EXTRA_TIMEOUT_S,
     master=True,
 )
 # Without the plugin, OpenSearch responds with 400.
-ISM_POLICIES = Call("GET", "/_plugins/_ism/policies", {"size": str(_SEARCH_SIZE_MAX)}, answers=frozenset({400}))
-ISM_MANAGED = Call("GET", "/_plugins/_ism/explain", {"size": str(_SEARCH_SIZE_MAX)}, patience_s=_EXTRA_TIMEOUT_S)
+ISM_POLICIES = Call(
+    "GET", "/_plugins/_ism/policies", {"size": str(_SEARCH_SIZE_MAX)}, accepted_statuses=frozenset({400})
+)
+ISM_MANAGED = Call("GET", "/_plugins/_ism/explain", {"size": str(_SEARCH_SIZE_MAX)}, extra_timeout_s=_EXTRA_TIMEOUT_S)
 
 
 class RestObjects:
@@ -52,8 +54,8 @@ class RestObjects:
     The `closed_count` callback reports whether requests may include closed indices.
     """
 
-    def __init__(self, ask: Requester, closed_count: Callable[[], Awaitable[bool]]) -> None:
-        self._fetch = ask
+    def __init__(self, fetch: Requester, closed_count: Callable[[], Awaitable[bool]]) -> None:
+        self._fetch = fetch
         self._supports_closed_indices = closed_count
 
     async def read(self, engine: EngineKind) -> ClusterObjects:
@@ -66,13 +68,14 @@ class RestObjects:
                 unreadable.append(what)
                 return None
 
-        found = await self._fetch(STATE, parse_cluster_objects)
+        objects = await self._fetch(STATE, parse_cluster_objects)
         call = build_aliases_call(hidden=await self._supports_closed_indices())
         defined = await fetch_optional(call, parse_alias_definitions, "alias definitions") or {}
         aliases = {
-            owner: {name: defined.get(owner, {}).get(name) for name in names} for owner, names in found.aliases.items()
+            owner: {name: defined.get(owner, {}).get(name) for name in names}
+            for owner, names in objects.aliases.items()
         }
-        definitions = dict(found.definitions)
+        definitions = dict(objects.definitions)
         managed = None
         if engine is EngineKind.OPENSEARCH and (
             policies := await fetch_optional(ISM_POLICIES, parse_ism_policies, "ISM policies")
@@ -80,7 +83,7 @@ class RestObjects:
             definitions[ObjectKind.ISM_POLICY] = policies
             managed = await fetch_optional(ISM_MANAGED, parse_ism_assignments, "ISM assignments")
         return replace(
-            found, definitions=definitions, aliases=aliases, ism_policies=managed or {}, unreadable=tuple(unreadable)
+            objects, definitions=definitions, aliases=aliases, ism_policies=managed or {}, unreadable=tuple(unreadable)
         )
 
     async def create(self, kind: ObjectKind, name: str, body: Body) -> None:
@@ -89,7 +92,8 @@ class RestObjects:
     async def update_aliases(self, actions: Sequence[Body]) -> None:
         await self._apply_change(
             replace(
-                calls.build_update_aliases_call([dict(action) for action in actions]), answers=_NON_RETRYABLE_STATUSES
+                calls.build_update_aliases_call([dict(action) for action in actions]),
+                accepted_statuses=_NON_RETRYABLE_STATUSES,
             )
         )
 
@@ -104,13 +108,13 @@ class RestObjects:
 
 
 def build_aliases_call(*, hidden: bool) -> Call:
-    return Call("GET", "/_alias", {"expand_wildcards": "all"} if hidden else {}, patience_s=_EXTRA_TIMEOUT_S)
+    return Call("GET", "/_alias", {"expand_wildcards": "all"} if hidden else {}, extra_timeout_s=_EXTRA_TIMEOUT_S)
 
 
 def build_create_object_call(kind: ObjectKind, name: str, body: Body) -> Call:
     params = {"create": "true"} if kind in _TEMPLATES else {}
     path = f"/{kind.path.format(quote(name, safe=''))}"
-    return Call("PUT", path, params, body, answers=_NON_RETRYABLE_STATUSES, patience_s=_EXTRA_TIMEOUT_S)
+    return Call("PUT", path, params, body, accepted_statuses=_NON_RETRYABLE_STATUSES, extra_timeout_s=_EXTRA_TIMEOUT_S)
 
 
 def build_ism_assignment_call(index: str, policy: str | None) -> Call:
@@ -148,7 +152,7 @@ def _parse_definitions(metadata: Json) -> dict[ObjectKind, Mapping[str, Body]]:
     Only `policy` is kept from an ILM entry, because the entry also contains its author's credentials.
     """
     policies = metadata.get("index_lifecycle", {}).get("policies", {})
-    found = {
+    definitions = {
         ObjectKind.STORED_SCRIPT: {
             name: {"script": entry} for name, entry in metadata.get("stored_scripts", {}).items()
         },
@@ -161,7 +165,7 @@ def _parse_definitions(metadata: Json) -> dict[ObjectKind, Mapping[str, Body]]:
     }
     return {
         kind: {name: {key: body[key] for key in body if key not in _SYSTEM_FIELDS} for name, body in bodies.items()}
-        for kind, bodies in found.items()
+        for kind, bodies in definitions.items()
         if bodies
     }
 
@@ -172,22 +176,26 @@ def _parse_pipelines(section: Json) -> dict[str, Body]:
 
 def _parse_index_links(index: Json) -> IndexLinks:
     settings = {key: parsers.format_setting_value(value) for key, value in index.get("settings", {}).items()}
-    return IndexLinks(settings, max((one["time"] for one in index.get("rollover_info", {}).values()), default=None))
+    return IndexLinks(
+        settings, max((rollover["time"] for rollover in index.get("rollover_info", {}).values()), default=None)
+    )
 
 
 def parse_alias_definitions(body: Json) -> dict[str, Mapping[str, Body]]:
-    return {owner: one["aliases"] for owner, one in body.items()}
+    return {owner: entry["aliases"] for owner, entry in body.items()}
 
 
 def parse_ism_policies(body: Json) -> dict[str, Body]:
-    return {one["_id"]: {"policy": one["policy"]} for one in body.get("policies", ())}
+    return {entry["_id"]: {"policy": entry["policy"]} for entry in body.get("policies", ())}
 
 
 def parse_ism_assignments(body: Json) -> dict[str, str]:
     """Return the ISM policy ID of each managed index, ignoring the total count in the response."""
-    return {name: one["policy_id"] for name, one in body.items() if isinstance(one, dict) and one.get("policy_id")}
+    return {
+        name: entry["policy_id"] for name, entry in body.items() if isinstance(entry, dict) and entry.get("policy_id")
+    }
 
 
 def parse_ism_failure(body: Json) -> str:
     """Return the failure reasons in an ISM response, whose status is 200 even if nothing changed."""
-    return "; ".join(one["reason"] for one in body["failed_indices"])
+    return "; ".join(failure["reason"] for failure in body["failed_indices"])

@@ -27,13 +27,13 @@ async def fetch_expiry_dates(
     Nothing is sent after the handshake, so the credentials are not exposed.
     """
     pending = (url for url in urls if url.startswith("https:"))
-    found: dict[str, datetime] = {}
+    expiry_dates: dict[str, datetime] = {}
 
     async def run_worker() -> None:
         for url in pending:
             with suppress(OSError, ValueError):
                 async with active_timeout(_HANDSHAKE_TIMEOUT_S):
-                    found[url] = x509.load_der_x509_certificate(
+                    expiry_dates[url] = x509.load_der_x509_certificate(
                         await _fetch_certificate(url, tls, relay)
                     ).not_valid_after_utc
 
@@ -41,7 +41,7 @@ async def fetch_expiry_dates(
         with suppress(TimeoutError):
             async with active_timeout(_TOTAL_TIMEOUT_S):
                 await asyncio.gather(*(run_worker() for _ in range(_CONCURRENCY)))
-    return found
+    return expiry_dates
 
 
 async def _fetch_certificate(url: str, tls: ssl.SSLContext | None, relay: Relay | None) -> bytes:

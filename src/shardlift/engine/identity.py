@@ -58,15 +58,15 @@ class ClusterIdentity:
         ):
             return
         try:
-            found = _parse_cluster_uuid(await self._send(node, calls.IDENTITY, timeout_s=timeout_s))
+            uuid = _parse_cluster_uuid(await self._send(node, calls.IDENTITY, timeout_s=timeout_s))
         except calls.CallError as error:
             if not is_retryable(error.status):
                 return  # the account is not allowed to read the UUID
             raise
-        if found not in {None, expected}:
+        if uuid not in {None, expected}:
             state = (
                 "has not joined the cluster"
-                if found == _NO_CLUSTER
+                if uuid == _NO_CLUSTER
                 else "is responding, but belongs to a different cluster"
             )
             raise calls.CallError(f"{node} {state}")
@@ -81,9 +81,9 @@ class ClusterIdentity:
         uuids: dict[str, str] = {}
 
         async def query_node(node: str) -> None:
-            found = await self._fetch_reported_uuid(node)
-            if found not in {None, _NO_CLUSTER}:
-                uuids[node] = str(found)
+            uuid = await self._fetch_reported_uuid(node)
+            if uuid not in {None, _NO_CLUSTER}:
+                uuids[node] = str(uuid)
 
         tasks = [asyncio.ensure_future(query_node(node)) for node in self._nodes]
         try:
@@ -96,8 +96,8 @@ class ClusterIdentity:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
         cluster = _find_most_common_uuid(uuids)
-        for node, found in uuids.items():
-            if found == cluster:
+        for node, uuid in uuids.items():
+            if uuid == cluster:
                 self.record_response(node)
         return cluster
 
@@ -110,17 +110,17 @@ class ClusterIdentity:
 
 
 def _parse_cluster_uuid(response: object) -> str | None:
-    found = response.get("cluster_uuid") if isinstance(response, Mapping) else None
-    return found if isinstance(found, str) else None
+    uuid = response.get("cluster_uuid") if isinstance(response, Mapping) else None
+    return uuid if isinstance(uuid, str) else None
 
 
 def _find_most_common_uuid(clusters: Mapping[str, str]) -> str | None:
     """Return the cluster UUID reported by the most nodes. Raises EngineError on a tie."""
     counts = Counter(clusters.values()).most_common(2)
     if len(counts) > 1 and counts[0][1] == counts[1][1]:
-        one, other = (next(node for node, found in clusters.items() if found == cluster) for cluster, _ in counts)
+        first, other = (next(node for node, uuid in clusters.items() if uuid == cluster) for cluster, _ in counts)
         raise EngineError(
-            f"{one} and {other} belong to different clusters",
+            f"{first} and {other} belong to different clusters",
             remedy="specify URLs of only one cluster; if these nodes should be in the same cluster, check both logs",
         )
     return counts[0][0] if counts else None

@@ -41,8 +41,8 @@ class RestIndices:
         return parsers.parse_index_body(await self._transport.request(calls.build_get_index_call(name)), name)
 
     async def list_rebuilt_indices(self) -> tuple[IndexBody, ...]:
-        found = await self._transport.request(calls.build_index_markers_call(_REBUILT_PATTERN))
-        return tuple(IndexBody(name, mappings=body["mappings"]) for name, body in found.items())
+        response = await self._transport.request(calls.build_index_markers_call(_REBUILT_PATTERN))
+        return tuple(IndexBody(name, mappings=body["mappings"]) for name, body in response.items())
 
     async def create(self, body: IndexBody) -> None:
         try:
@@ -65,7 +65,7 @@ class RestIndices:
         else:
             response = await self._transport.request(calls.build_write_block_call(name))
             waited = bool(response.get("indices"))  # the engine does not wait if the index was already blocked
-        if not response["acknowledged"] or not all(one["blocked"] for one in response.get("indices", ())):
+        if not response["acknowledged"] or not all(index["blocked"] for index in response.get("indices", ())):
             raise EngineError(f"the engine did not confirm the write block on {name} for every shard")
         if not waited:
             await self._wait_for_writes(name)
@@ -84,19 +84,21 @@ class RestIndices:
             pending &= await self._fetch_write_tasks(name)
 
     async def _fetch_write_tasks(self, name: str) -> frozenset[str]:
-        found = await self._transport.request(calls.WRITE_TASKS)
-        if "node_failures" in found:
+        response = await self._transport.request(calls.WRITE_TASKS)
+        if "node_failures" in response:
             raise EngineError("GET /_tasks: a node did not list its tasks")
-        return parsers.parse_write_tasks(found, name)
+        return parsers.parse_write_tasks(response, name)
 
     async def count(self, name: str) -> int:
         await self._transport.request(calls.build_refresh_call(name))
-        found = await self._transport.request(calls.build_count_call(name))
-        if found["_shards"]["failed"]:
-            raise EngineError(f"{request('GET /{}/_count', name)}: {found['_shards']['failed']} shards did not respond")
-        if not found["_shards"]["successful"]:
+        response = await self._transport.request(calls.build_count_call(name))
+        if response["_shards"]["failed"]:
+            raise EngineError(
+                f"{request('GET /{}/_count', name)}: {response['_shards']['failed']} shards did not respond"
+            )
+        if not response["_shards"]["successful"]:
             raise EngineError(f"{request('GET /{}/_count', name)}: no shard responded", status=_STATUS_REFUSED)
-        return int(found["count"])
+        return int(response["count"])
 
     async def count_stored_documents(self, name: str, primaries: int) -> int:
         stored = parse_document_counts(await self._transport.request(build_document_stats_call(name)))
@@ -128,21 +130,24 @@ class RestIndices:
         return task
 
     async def find_reindex_task(self, new: str) -> str | None:
-        own = next((task for task, one in self._reindexers.items() if one.new == new and one.state.running), None)
-        if own is not None:
-            return own
-        found = await self._transport.request(calls.REINDEX_TASKS)
-        if "node_failures" in found:  # a reindex task may still be running on the failed node
+        own_task = next(
+            (task for task, reindexer in self._reindexers.items() if reindexer.new == new and reindexer.state.running),
+            None,
+        )
+        if own_task is not None:
+            return own_task
+        response = await self._transport.request(calls.REINDEX_TASKS)
+        if "node_failures" in response:  # a reindex task may still be running on the failed node
             raise EngineError("GET /_tasks: a node did not list its tasks")
-        return parsers.find_reindex_task_id(found, new)
+        return parsers.find_reindex_task_id(response, new)
 
     async def fetch_reindex_task(self, task: str) -> ReindexTask:
         if task in self._reindexers:
             return self._reindexers[task].state
-        found = parsers.parse_reindex_task(await self._transport.request(calls.build_get_task_call(task)))
-        if not found.running:
-            return found
-        return parsers.add_slice_progress(found, await self._transport.request(calls.build_reindex_slices_call(task)))
+        state = parsers.parse_reindex_task(await self._transport.request(calls.build_get_task_call(task)))
+        if not state.running:
+            return state
+        return parsers.add_slice_progress(state, await self._transport.request(calls.build_reindex_slices_call(task)))
 
     async def rethrottle(self, task: str, per_second: int) -> None:
         if task in self._reindexers:
@@ -163,8 +168,8 @@ class RestIndices:
         await self._transport.request(calls.build_update_aliases_call([{"remove_index": {"index": old}}, *added]))
 
     async def fetch_write_index(self, data_stream: str) -> str:
-        found = await self._transport.request(calls.build_get_data_stream_call(data_stream))
-        return str(found["data_streams"][0]["indices"][-1]["index_name"])
+        response = await self._transport.request(calls.build_get_data_stream_call(data_stream))
+        return str(response["data_streams"][0]["indices"][-1]["index_name"])
 
     async def rollover(self, name: str, index: str) -> None:
         if await self.fetch_rollover_time_ms(index) is None:
@@ -190,12 +195,12 @@ class RestIndices:
 
     async def _fetch_versions(self) -> frozenset[Version]:
         try:
-            found = parsers.parse_versions(await self._transport.request(calls.VERSIONS))
+            versions = parsers.parse_versions(await self._transport.request(calls.VERSIONS))
         except (LookupError, TypeError, ValueError):
-            found = frozenset()
-        if not found:
+            versions = frozenset()
+        if not versions:
             raise EngineError("GET /_nodes: no node reported its version")
-        return found
+        return versions
 
 
 def build_document_stats_call(name: str) -> calls.Call:

@@ -100,14 +100,14 @@ def parse_node_locations(info: Json) -> dict[str, tuple[str, int, Mapping[str, s
 
     The engine may prefix an address with a host name, as in `node-1/10.0.0.1:9200`.
     """
-    found: dict[str, tuple[str, int, Mapping[str, str]]] = {}
+    locations: dict[str, tuple[str, int, Mapping[str, str]]] = {}
     for node in info["nodes"].values():
         address = str(_get_nested(node, "http").get("publish_address", "")).rpartition("/")[2]
         paths = {
             str(name): format_setting_value(value) for name, value in _get_nested(node, "settings", "path").items()
         }
-        found[str(node["name"])] = address, int(_get_nested(node, "jvm").get("pid", 0)), paths
-    return found
+        locations[str(node["name"])] = address, int(_get_nested(node, "jvm").get("pid", 0)), paths
+    return locations
 
 
 def detect_container_nodes(info: Json) -> frozenset[str]:
@@ -117,7 +117,8 @@ def detect_container_nodes(info: Json) -> frozenset[str]:
         for node in info.get("nodes", {}).values()
         if _get_nested(node, "jvm").get("pid") == 1
         or any(
-            one.endswith(".cgroups.hierarchy.override=/") for one in _get_nested(node, "jvm").get("input_arguments", ())
+            argument.endswith(".cgroups.hierarchy.override=/")
+            for argument in _get_nested(node, "jvm").get("input_arguments", ())
         )
     )
 
@@ -126,8 +127,8 @@ def parse_data_mounts(stats: Json) -> dict[str, tuple[DataMount, ...]]:
     """Return the file system of each data path, by node name. The engine formats mounts as `/ (overlay)`."""
     return {
         str(node["name"]): tuple(
-            DataMount(one["path"], one["mount"].rpartition(" (")[0], one["type"])
-            for one in _get_nested(node, "fs").get("data", ())
+            DataMount(data_path["path"], data_path["mount"].rpartition(" (")[0], data_path["type"])
+            for data_path in _get_nested(node, "fs").get("data", ())
         )
         for node in stats.get("nodes", {}).values()
     }
@@ -154,8 +155,8 @@ def apply_reported_versions(
 
 def add_load_stats(nodes: tuple[ObservedNode, ...], stats: Json) -> tuple[ObservedNode, ...]:
     """Return the nodes with disk and load statistics from `/_nodes/stats`."""
-    found = stats.get("nodes", {})
-    return tuple(_add_node_stats(node, found.get(node.id, {})) for node in nodes)
+    node_stats = stats.get("nodes", {})
+    return tuple(_add_node_stats(node, node_stats.get(node.id, {})) for node in nodes)
 
 
 def _add_node_stats(node: ObservedNode, stats: Json) -> ObservedNode:
@@ -182,16 +183,17 @@ def _add_node_stats(node: ObservedNode, stats: Json) -> ObservedNode:
 
 def add_processor_counts(nodes: tuple[ObservedNode, ...], info: Json) -> tuple[ObservedNode, ...]:
     """Return the nodes with their processor counts from `/_nodes/os`."""
-    found = info.get("nodes", {})
+    node_info = info.get("nodes", {})
     return tuple(
-        replace(node, processors=_parse_processor_count(_get_nested(found.get(node.id, {}), "os"))) for node in nodes
+        replace(node, processors=_parse_processor_count(_get_nested(node_info.get(node.id, {}), "os")))
+        for node in nodes
     )
 
 
 def parse_node_setting(info: Json, key: str) -> dict[str, str | None]:
     """Return a setting's value on each node, or None where unset, from `/_nodes/settings?flat_settings=true`."""
-    found = {node["name"]: _get_nested(node, "settings").get(key) for node in info["nodes"].values()}
-    return {name: None if value is None else str(value) for name, value in found.items()}
+    values = {node["name"]: _get_nested(node, "settings").get(key) for node in info["nodes"].values()}
+    return {name: None if value is None else str(value) for name, value in values.items()}
 
 
 def _parse_processor_count(os: Mapping[str, Any]) -> int | None:
@@ -247,8 +249,8 @@ def parse_index_version(version_id: object) -> tuple[EngineKind, Version] | None
 
 def parse_indices(state: Json) -> tuple[ObservedIndex, ...]:
     """Return all indices, sorted by name, from a cluster state's metadata with flat settings."""
-    found = state.get("metadata", {}).get("indices", {})
-    return tuple(_parse_index(name, found[name]) for name in sorted(found))
+    indices = state.get("metadata", {}).get("indices", {})
+    return tuple(_parse_index(name, indices[name]) for name in sorted(indices))
 
 
 def _parse_index(name: str, entry: Json) -> ObservedIndex:
@@ -282,13 +284,13 @@ def parse_shard_copies(state: Json) -> tuple[ShardCopy, ...]:
     A relocating copy appears once, on its source node. Its target is in `relocating_to`.
     """
     names = parse_node_names(state)
-    found = [
+    copies = [
         _parse_shard_copy(index, int(shard), entry, names)
         for index, table in state.get("routing_table", {}).get("indices", {}).items()
         for shard, entries in table["shards"].items()
         for entry in entries
     ]
-    return tuple(sorted(found, key=lambda copy: (copy.index, copy.shard, not copy.primary, copy.node or "")))
+    return tuple(sorted(copies, key=lambda copy: (copy.index, copy.shard, not copy.primary, copy.node or "")))
 
 
 def _parse_shard_copy(index: str, shard: int, entry: Json, names: Mapping[str, str]) -> ShardCopy:
@@ -323,11 +325,11 @@ def parse_shard_sizes(stats: Json) -> Sizes:
     }
 
 
-def add_shard_sizes(found: tuple[ShardCopy, ...], node_ids: Mapping[str, str], known: Sizes) -> tuple[ShardCopy, ...]:
+def add_shard_sizes(copies: tuple[ShardCopy, ...], node_ids: Mapping[str, str], known: Sizes) -> tuple[ShardCopy, ...]:
     """Return the shard copies with their sizes filled in. `node_ids` maps node names to IDs."""
     return tuple(
         replace(copy, size_bytes=known.get((copy.index, copy.shard, node_ids.get(copy.node or "", ""))))
-        for copy in found
+        for copy in copies
     )
 
 
@@ -377,10 +379,10 @@ def parse_file_settings(info: Json) -> dict[str, str]:
     )
 
 
-def merge_master_awareness(found: ClusterSettings, file: Mapping[str, str]) -> ClusterSettings:
+def merge_master_awareness(settings: ClusterSettings, file: Mapping[str, str]) -> ClusterSettings:
     """Merge the awareness settings from the master's configuration file into the cluster's defaults."""
     aware = {key: value for key, value in file.items() if key.startswith(AWARENESS)}
-    return replace(found, defaults={**found.defaults, **aware})
+    return replace(settings, defaults={**settings.defaults, **aware})
 
 
 def _normalize_settings(layer: Json) -> dict[str, str]:
@@ -390,12 +392,12 @@ def _normalize_settings(layer: Json) -> dict[str, str]:
 
 def parse_voting_config(state: Json) -> VotingConfig | None:
     """Parse the voting configuration in the cluster state metadata. Return None if there is none (6.8)."""
-    found = state.get("metadata", {}).get("cluster_coordination")
-    if found is None or "last_committed_config" not in found:
+    coordination = state.get("metadata", {}).get("cluster_coordination")
+    if coordination is None or "last_committed_config" not in coordination:
         return None
     return VotingConfig(
-        config_ids=frozenset(found["last_committed_config"]),
-        excluded_names=frozenset(entry["node_name"] for entry in found.get("voting_config_exclusions", ())),
+        config_ids=frozenset(coordination["last_committed_config"]),
+        excluded_names=frozenset(entry["node_name"] for entry in coordination.get("voting_config_exclusions", ())),
     )
 
 
@@ -407,7 +409,9 @@ def parse_active_features(state: Json) -> frozenset[str]:
     metadata = state.get("metadata", {})
     # `task` is an object whose only key is the task name.
     tasks = [
-        name for one in _get_nested(metadata, "persistent_tasks").get("tasks", ()) for name in _get_nested(one, "task")
+        name
+        for task in _get_nested(metadata, "persistent_tasks").get("tasks", ())
+        for name in _get_nested(task, "task")
     ]
     return frozenset(
         feature
@@ -463,42 +467,42 @@ def count_client_requests(body: Json) -> int:
 
 def parse_retention_leases(body: Json) -> tuple[RetentionLease, ...]:
     """Return the copies in `_nodes/NODE/stats?level=shards` that have a retention lease."""
-    found = [
+    leases = [
         _parse_retention_lease(node_id, index, int(number), copy, node.get("timestamp"))
         for node_id, node in body.get("nodes", {}).items()
         for index, shards in node.get("indices", {}).get("shards", {}).items()
         for shard in shards
         for number, copy in shard.items()
     ]
-    return tuple(one for one in found if one is not None)
+    return tuple(lease for lease in leases if lease is not None)
 
 
 def _parse_retention_lease(
     node_id: str, index: str, shard: int, copy: Json, now_ms: int | None
 ) -> RetentionLease | None:
     leases = {lease["id"]: lease for lease in copy.get("retention_leases", {}).get("leases", ())}
-    own = leases.get(f"{_PEER_LEASE}{node_id}")
-    if own is None or sum(name.startswith(_PEER_LEASE) for name in leases) == 1:
+    own_lease = leases.get(f"{_PEER_LEASE}{node_id}")
+    if own_lease is None or sum(name.startswith(_PEER_LEASE) for name in leases) == 1:
         return None
     return RetentionLease(
         index=index,
         shard=shard,
         docs=copy["docs"]["count"],
-        behind=max(copy["seq_no"]["global_checkpoint"] + 1 - own["retaining_seq_no"], 0),
+        behind=max(copy["seq_no"]["global_checkpoint"] + 1 - own_lease["retaining_seq_no"], 0),
         bytes=copy["store"]["size_in_bytes"],
-        age_s=(now_ms - own["timestamp"]) / 1000 if now_ms and "timestamp" in own else None,
+        age_s=(now_ms - own_lease["timestamp"]) / 1000 if now_ms and "timestamp" in own_lease else None,
     )
 
 
 def parse_recoveries(body: Json) -> tuple[Recovery, ...]:
     """Parse the peer recoveries in a recovery API response. Reused bytes were not copied, so they are excluded."""
-    found = [
+    recoveries = [
         _parse_recovery(index, entry)
         for index, value in body.items()
         for entry in value["shards"]
         if entry["type"] == "PEER" and entry["source"].get("name")
     ]
-    return tuple(sorted(found, key=lambda recovery: recovery.key))
+    return tuple(sorted(recoveries, key=lambda recovery: recovery.key))
 
 
 def _parse_recovery(index: str, entry: Json) -> Recovery:
@@ -516,16 +520,16 @@ def _parse_recovery(index: str, entry: Json) -> Recovery:
 
 def parse_index_body(body: Json, name: str) -> IndexBody | None:
     """Parse a `GET INDEX` response. Return None for an alias, which the engine resolves to its index."""
-    found = body.get(name)
-    if found is None or "settings" not in found:
+    index = body.get(name)
+    if index is None or "settings" not in index:
         return None
-    return IndexBody(name, found["settings"], found["mappings"], found["aliases"], found.get("data_stream"))
+    return IndexBody(name, index["settings"], index["mappings"], index["aliases"], index.get("data_stream"))
 
 
 def parse_rollover_time_ms(body: Json) -> int | None:
     """Return the latest rollover time in an index's metadata, which records one time per alias."""
     indices = body.get("metadata", {}).get("indices", {})
-    times = [int(one["time"]) for index in indices.values() for one in index["rollover_info"].values()]
+    times = [int(rollover["time"]) for index in indices.values() for rollover in index["rollover_info"].values()]
     return max(times, default=None)
 
 
@@ -552,7 +556,7 @@ def parse_reindex_task(body: Json) -> ReindexTask:
         return ReindexTask(0, 0, running=False, failure="the engine has lost the task")
     status = body["task"].get("status", {})
     failures = [body["error"]] if "error" in body else body.get("response", {}).get("failures", [])
-    failure = next((_describe_failure(one) for one in failures), "")
+    failure = next((_describe_failure(entry) for entry in failures), "")
     return ReindexTask(
         _count_copied_documents(status), status.get("total", 0), running=not body["completed"], failure=failure
     )
@@ -560,9 +564,9 @@ def parse_reindex_task(body: Json) -> ReindexTask:
 
 def add_slice_progress(task: ReindexTask, body: Json) -> ReindexTask:
     """Add the progress of running slices to a reindex task, whose own status counts only finished slices."""
-    slices = [one["status"] for one in body.get("tasks", ())]
+    slices = [subtask["status"] for subtask in body.get("tasks", ())]
     copied = sum(map(_count_copied_documents, slices))
-    total = sum(one["total"] for one in slices)
+    total = sum(status["total"] for status in slices)
     return replace(task, copied=task.copied + copied, total=task.total + total)
 
 

@@ -33,20 +33,22 @@ _OPENSEARCH_FILTERS = {"dls": FilterKind.DOCUMENTS, "fls": FilterKind.FIELDS, "m
 _ELASTICSEARCH_FILTERS = {"query": FilterKind.DOCUMENTS, "field_security": FilterKind.FIELDS}
 
 PLUGINS = Call("GET", "/_nodes/plugins", {"filter_path": "nodes.*.version,nodes.*.plugins.name"})
-PRIVILEGES = Call("GET", "/_security/user/_privileges", answers=_ERRORS)
+PRIVILEGES = Call("GET", "/_security/user/_privileges", accepted_statuses=_ERRORS)
 
 
 def build_account_call(prefix: str) -> Call:
-    return Call("GET", f"{prefix}/authinfo", {"filter_path": "roles"}, answers=_ERRORS)
+    return Call("GET", f"{prefix}/authinfo", {"filter_path": "roles"}, accepted_statuses=_ERRORS)
 
 
 def build_whoami_call(prefix: str) -> Call:
-    return Call("GET", f"{prefix}/whoami", {"filter_path": "is_admin"}, answers=_ERRORS)
+    return Call("GET", f"{prefix}/whoami", {"filter_path": "is_admin"}, accepted_statuses=_ERRORS)
 
 
 def build_roles_call(prefix: str) -> Call:
     """Build the request for role definitions. The response omits hidden roles."""
-    return Call("GET", f"{prefix}/api/roles", {"filter_path": "*.index_permissions,*.static"}, answers=_ERRORS)
+    return Call(
+        "GET", f"{prefix}/api/roles", {"filter_path": "*.index_permissions,*.static"}, accepted_statuses=_ERRORS
+    )
 
 
 async def detect_read_filters(transport: Transport) -> ReadFilters:

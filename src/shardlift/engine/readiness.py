@@ -45,7 +45,7 @@ HOSTS = Call(
 CERTIFICATES = Call("GET", "/_ssl/certificates")
 AGENTS = Call("GET", "/_nodes/_local/stats/http", {"filter_path": "nodes.*.http.clients.agent"})
 # This read-only request reports whether the legacy format can be migrated. It returns 400 if already migrated.
-SECURITY = Call("GET", "/_plugins/_security/api/validate", answers=frozenset({400, 500}))
+SECURITY = Call("GET", "/_plugins/_security/api/validate", accepted_statuses=frozenset({400, 500}))
 
 
 async def fetch_readiness(
@@ -76,7 +76,7 @@ async def fetch_readiness(
         fetch_optional(NESTED, has_nested_documents, wanted=before_bug),
     )
     prefix = find_api_prefix(nodes)
-    found, hosts, expiry, agents, old_security, domains = await asyncio.gather(
+    deprecations, hosts, expiry, agents, old_security, domains = await asyncio.gather(
         fetch_optional(DEPRECATIONS_6, parse_v6_deprecations, wanted=elasticsearch)
         if only_6
         else fetch_optional(DEPRECATIONS, parse_deprecations, wanted=elasticsearch),
@@ -91,7 +91,7 @@ async def fetch_readiness(
     reported = {host.node for host in hosts or () if "path.home" in host.settings}
     return Readiness(
         templates=known,
-        deprecations=found,
+        deprecations=deprecations,
         hosts=hosts or (),
         expiry=expiry or {},
         old_security=old_security,
@@ -113,14 +113,14 @@ async def count_long_lived_searches(fetch: Requester, nodes: tuple[ObservedNode,
     node statistics in `stats` are therefore compared with a second sample.
     """
     first = count_idle_search_contexts(stats)
-    again = await fetch(STATS, count_idle_search_contexts) if first else {}
-    counts = {node.name: min(first.get(node.id, 0), again.get(node.id, 0)) for node in nodes}
+    second = await fetch(STATS, count_idle_search_contexts) if first else {}
+    counts = {node.name: min(first.get(node.id, 0), second.get(node.id, 0)) for node in nodes}
     return {name: count for name, count in counts.items() if count}
 
 
 def count_idle_search_contexts(stats: Json) -> dict[str, int]:
     """Return the number of idle search contexts by node ID, omitting nodes that have none."""
-    found = {}
+    counts = {}
     for node_id, node in stats.get("nodes", {}).items():
         search = node.get("indices", {}).get("search", {})
         contexts = search.get("open_contexts", 0)
@@ -129,31 +129,31 @@ def count_idle_search_contexts(stats: Json) -> dict[str, int]:
         points = search.get("point_in_time_current", max(0, contexts - scrolls - active))
         # OpenSearch keeps counting a point in time indefinitely if its index is deleted.
         if idle := min(scrolls + points, contexts):
-            found[node_id] = idle
-    return found
+            counts[node_id] = idle
+    return counts
 
 
 def parse_templates(state: Json) -> tuple[ObservedTemplate, ...]:
     """Return the legacy, composable and component templates that have settings, from the cluster state metadata."""
     metadata = state.get("metadata", {})
     composable = {
-        f"_{kind}": {name: one["template"] for name, one in metadata.get(kind, {}).get(kind, {}).items()}
+        f"_{kind}": {name: entry["template"] for name, entry in metadata.get(kind, {}).get(kind, {}).items()}
         for kind in ("index_template", "component_template")
     }
     return tuple(
         ObservedTemplate(
             f"{path}/{name}",
-            {**dict(_flatten_settings(found[name].get("settings", {}))), **_extract_vector_engine(found[name])},
+            {**dict(_flatten_settings(templates[name].get("settings", {}))), **_extract_vector_engine(templates[name])},
         )
-        for path, found in ({"_template": metadata.get("templates", {})} | composable).items()
-        for name in sorted(found)
+        for path, templates in ({"_template": metadata.get("templates", {})} | composable).items()
+        for name in sorted(templates)
     )
 
 
 def parse_date_formats(state: Json) -> dict[str, tuple[str, ...]]:
     """Return the date formats in the mappings of each legacy template, by its name."""
-    found = state.get("metadata", {}).get("templates", {})
-    return {name: tuple(sorted({*_collect_formats(one)})) for name, one in sorted(found.items())}
+    templates = state.get("metadata", {}).get("templates", {})
+    return {name: tuple(sorted({*_collect_formats(template)})) for name, template in sorted(templates.items())}
 
 
 def _collect_formats(part: object) -> Iterator[str]:
@@ -169,8 +169,10 @@ def has_nested_documents(stats: Json) -> bool:
 
 def _extract_vector_engine(template: Json) -> dict[str, str]:
     """Return a template's vector engine as a pseudo-setting. A deprecated engine takes precedence."""
-    found = {value for key, value in _flatten_settings(template.get("mappings", {})) if key.endswith(".method.engine")}
-    return {"knn_vector.method.engine": max(found)} if found else {}
+    engines = {
+        value for key, value in _flatten_settings(template.get("mappings", {})) if key.endswith(".method.engine")
+    }
+    return {"knn_vector.method.engine": max(engines)} if engines else {}
 
 
 def _flatten_settings(settings: Json, prefix: str = "") -> Iterator[tuple[str, str]]:
@@ -186,15 +188,18 @@ def parse_deprecations(body: Json) -> tuple[Deprecation, ...]:
     """Parse `_migration/deprecations`. Releases before 7.15 do not report what a rolling upgrade resolves."""
     return tuple(
         _parse_deprecation(group, subject, entry)
-        for group, found in body.items()
-        for subject, entries in (found.items() if isinstance(found, Mapping) else (("", found),))
+        for group, section in body.items()
+        for subject, entries in (section.items() if isinstance(section, Mapping) else (("", section),))
         for entry in entries
     )
 
 
 def parse_v6_deprecations(body: Json) -> tuple[Deprecation, ...]:
     """Parse Elasticsearch 6 deprecations. Those about node settings can be resolved while the node is stopped."""
-    return tuple(replace(one, in_passing=one.group == "node_settings") for one in parse_deprecations(body))
+    return tuple(
+        replace(deprecation, resolved_by_upgrade=deprecation.group == "node_settings")
+        for deprecation in parse_deprecations(body)
+    )
 
 
 def _parse_deprecation(group: str, subject: str, entry: Json) -> Deprecation:
@@ -206,7 +211,7 @@ def _parse_deprecation(group: str, subject: str, entry: Json) -> Deprecation:
         message=entry["message"],
         details=entry.get("details") or "",
         url=entry.get("url") or "",
-        in_passing=bool(entry.get("resolve_during_rolling_upgrade")),
+        resolved_by_upgrade=bool(entry.get("resolve_during_rolling_upgrade")),
         rebuild=bool(meta.get("reindex_required")),
         settings=tuple(
             name
@@ -218,7 +223,7 @@ def _parse_deprecation(group: str, subject: str, entry: Json) -> Deprecation:
 
 
 def parse_hosts(body: Json) -> tuple[ObservedHost, ...]:
-    found = (
+    hosts = (
         ObservedHost(
             node=node["name"],
             settings={key: format_setting_value(value) for key, value in node.get("settings", {}).items()},
@@ -228,7 +233,7 @@ def parse_hosts(body: Json) -> tuple[ObservedHost, ...]:
         )
         for node in body.get("nodes", {}).values()
     )
-    return tuple(sorted(found, key=lambda host: host.node))
+    return tuple(sorted(hosts, key=lambda host: host.node))
 
 
 def _parse_java_release(version: str | None) -> int | None:

@@ -137,7 +137,7 @@ class RestEngine(RestSnapshots, Engine):
                 ready, served=served, open_searches=searches or {}, endpoints=len(self._transport.list_endpoints())
             )
             settings = parsers.merge_master_awareness(
-                settings, next((one.settings for one in ready.hosts if one.node == elected), {})
+                settings, next((host.settings for host in ready.hosts if host.node == elected), {})
             )
         seen = Observation(
             at=at,
@@ -225,11 +225,11 @@ class RestEngine(RestSnapshots, Engine):
     async def fetch_settings(self, *, defaults: bool = False) -> ClusterSettings:
         if not defaults:
             return await self._fetch(calls.SETTINGS, parsers.parse_cluster_settings)
-        found, master_settings = await asyncio.gather(
+        settings, master_settings = await asyncio.gather(
             self._fetch(calls.ALL_SETTINGS, parsers.parse_settings_with_defaults),
             self._fetch_optional(self._fetch(calls.MASTERS_AWARENESS, parsers.parse_file_settings)),
         )
-        return parsers.merge_master_awareness(found, master_settings or {})
+        return parsers.merge_master_awareness(settings, master_settings or {})
 
     async def fetch_node_setting(self, key: str) -> Mapping[str, str | None]:
         return await self._fetch(calls.CONFIGURED, lambda body: parsers.parse_node_setting(body, key))
@@ -334,12 +334,14 @@ class RestEngine(RestSnapshots, Engine):
             return None
 
     async def fetch_recoveries(self) -> tuple[Recovery, ...]:
-        found = await self._fetch(
+        recoveries = await self._fetch(
             calls.build_recoveries_call(hidden_and_closed=await self._supports_closed_indices()),
             parsers.parse_recoveries,
         )
         stored = self._transport.names.to_stored_name
-        return tuple(replace(one, source=stored(one.source), target=stored(one.target)) for one in found)
+        return tuple(
+            replace(recovery, source=stored(recovery.source), target=stored(recovery.target)) for recovery in recoveries
+        )
 
     async def close(self) -> None:
         try:
@@ -362,8 +364,10 @@ class RestEngine(RestSnapshots, Engine):
         ambiguous = [
             name for name in parsers.find_nodes_with_ambiguous_version(nodes) if self._transport.has_endpoint(name)
         ]
-        own = await asyncio.gather(*(self._fetch_optional(self._fetch_node_version(name)) for name in ambiguous))
-        nodes = parsers.apply_reported_versions(nodes, dict(zip(ambiguous, own, strict=True)))
+        reported_versions = await asyncio.gather(
+            *(self._fetch_optional(self._fetch_node_version(name)) for name in ambiguous)
+        )
+        nodes = parsers.apply_reported_versions(nodes, dict(zip(ambiguous, reported_versions, strict=True)))
         return nodes, _parse_response(calls.MEMBERS, parsers.parse_elected_master, state)
 
     async def _identify_recreated_nodes(self, nodes: tuple[ObservedNode, ...]) -> bool:
@@ -373,10 +377,14 @@ class RestEngine(RestSnapshots, Engine):
         unknown = {node.name: node.id for node in nodes if node.is_named_after_container and node.name not in ids}
         missing = [name for name in ids if unknown and name not in present and self._transport.has_endpoint(name)]
         reported = await asyncio.gather(*(_fetch_node_name(self._transport, name, _PING_TIMEOUT_S) for name in missing))
-        found = {name: unknown[own] for name, own in zip(missing, reported, strict=True) if own in unknown}
-        found = {name: node_id for name, node_id in found.items() if node_id not in ids.values()}
-        ids.update(found)
-        return bool(found)
+        recreated = {
+            name: unknown[reported_name]
+            for name, reported_name in zip(missing, reported, strict=True)
+            if reported_name in unknown
+        }
+        recreated = {name: node_id for name, node_id in recreated.items() if node_id not in ids.values()}
+        ids.update(recreated)
+        return bool(recreated)
 
     async def _resolve_node_selector(self, node: str) -> str:
         if node in self._transport.names.ids and not self._has_read_names:
@@ -385,7 +393,7 @@ class RestEngine(RestSnapshots, Engine):
 
     async def _fetch_node_version(self, node: str) -> Version:
         body = await self._transport.query_node(node, calls.OWN_VERSION, timeout_s=_PING_TIMEOUT_S)
-        return _parse_response(calls.OWN_VERSION, lambda found: min(parsers.parse_versions(found)), body)
+        return _parse_response(calls.OWN_VERSION, lambda response: min(parsers.parse_versions(response)), body)
 
     async def _fetch_dangling_indices(self, nodes: tuple[ObservedNode, ...]) -> tuple[str, ...] | None:
         """Return the dangling indices, or None if any node is too old to list them."""
@@ -400,8 +408,8 @@ class RestEngine(RestSnapshots, Engine):
 
     async def _find_oldest_elasticsearch(self) -> Version | None:
         """Return the oldest Elasticsearch version in the cluster, or None if all nodes run OpenSearch."""
-        found = await self._fetch(calls.VERSIONS, parsers.parse_versions)
-        elasticsearch = [version for version in found if parsers.infer_engine(version) is EngineKind.ELASTICSEARCH]
+        versions = await self._fetch(calls.VERSIONS, parsers.parse_versions)
+        elasticsearch = [version for version in versions if parsers.infer_engine(version) is EngineKind.ELASTICSEARCH]
         return min(elasticsearch, default=None)
 
     async def _fetch(self, call: Call, read: Callable[[Any], T]) -> T:

@@ -45,7 +45,7 @@ NAMES = Call(
     "GET",
     "/_cluster/state/metadata",
     {"filter_path": ",".join(f"metadata.{name}" for name in _NAME_FIELDS)},
-    patience_s=STATE_TIMEOUT_S,
+    extra_timeout_s=STATE_TIMEOUT_S,
     master=True,
 )
 WAITING = Call(
@@ -59,9 +59,11 @@ PRIVILEGES = Call(
     "GET",
     "/_security/user/_has_privileges",
     body={"cluster": [*_REQUIRED_PRIVILEGES]},
-    answers=_NON_RETRYABLE_STATUSES | {405},
+    accepted_statuses=_NON_RETRYABLE_STATUSES | {405},
 )
-MAY_DELETE = Call("DELETE", f"/_snapshot/{quote(_PROBE_NAME)}", answers=_NON_RETRYABLE_STATUSES | {403}, master=True)
+MAY_DELETE = Call(
+    "DELETE", f"/_snapshot/{quote(_PROBE_NAME)}", accepted_statuses=_NON_RETRYABLE_STATUSES | {403}, master=True
+)
 
 
 class RestRestores:
@@ -70,31 +72,31 @@ class RestRestores:
     The `closed_count` callback reports whether requests may include closed indices.
     """
 
-    def __init__(self, ask: Requester, closed_count: Callable[[], Awaitable[bool]]) -> None:
-        self._fetch = ask
+    def __init__(self, fetch: Requester, closed_count: Callable[[], Awaitable[bool]]) -> None:
+        self._fetch = fetch
         self._supports_closed_indices = closed_count
 
     async def locate_snapshot(self, snapshot: str, uuid: str = "") -> Mapping[str, str]:
         async def search_repository(repository: str) -> tuple[str, str | None]:
-            call = replace(snapshots.build_list_snapshots_call(repository), answers=_NON_RETRYABLE_STATUSES)
-            one = (await self._fetch(call, snapshots.parse_snapshot_list)).get(snapshot)
-            return repository, None if one is None else one.uuid
+            call = replace(snapshots.build_list_snapshots_call(repository), accepted_statuses=_NON_RETRYABLE_STATUSES)
+            snapshot_info = (await self._fetch(call, snapshots.parse_snapshot_list)).get(snapshot)
+            return repository, None if snapshot_info is None else snapshot_info.uuid
 
         known = await self._fetch(snapshots.REPOSITORIES, snapshots.parse_repositories)
-        found = await asyncio.gather(*(search_repository(one.name) for one in known))
+        results = await asyncio.gather(*(search_repository(repository.name) for repository in known))
         return {
             repository: found_uuid
-            for repository, found_uuid in found
+            for repository, found_uuid in results
             if found_uuid is not None and uuid in {"", found_uuid}
         }
 
     async def fetch_contents(self, repository: str, snapshot: str) -> SnapshotContents:
-        found = await self._fetch(build_contents_call(repository, snapshot), parse_contents)
+        contents = await self._fetch(build_contents_call(repository, snapshot), parse_contents)
         with suppress(EngineError):  # the engine reads a file for each shard, which can take minutes
             return replace(
-                found, sizes=await self._fetch(build_index_sizes_call(repository, snapshot), parse_index_sizes)
+                contents, sizes=await self._fetch(build_index_sizes_call(repository, snapshot), parse_index_sizes)
             )
-        return found
+        return contents
 
     async def list_names(self) -> Mapping[str, NameKind]:
         return await self._fetch(NAMES, parse_names)
@@ -116,11 +118,11 @@ class RestRestores:
             build_recoveries_call(_RECOVERY_FIELDS, hidden_and_closed=await self._supports_closed_indices()),
             parse_snapshot_recoveries,
         )
-        found = []
+        restores = []
         for index, restore in sorted(routing.items()):
             recovery = started.get(index)
             if recovery is not None and restore.snapshot in {"", recovery.snapshot}:
-                found.append(
+                restores.append(
                     replace(
                         restore,
                         snapshot=recovery.snapshot,
@@ -129,8 +131,8 @@ class RestRestores:
                     )
                 )
             elif restore.snapshot:
-                found.append(restore)
-        return ObservedRestores(tuple(found), tuple(sorted(routing)))
+                restores.append(restore)
+        return ObservedRestores(tuple(restores), tuple(sorted(routing)))
 
     async def find_missing_privileges(self, engine: EngineKind) -> tuple[str, ...]:
         """Return the restore and rollback privileges that the account lacks.
@@ -148,13 +150,17 @@ class RestRestores:
 
 def build_contents_call(repository: str, snapshot: str) -> Call:
     params = {"filter_path": ",".join(f"snapshots.{name}" for name in _CONTENT_FIELDS)}
-    return Call("GET", _format_snapshot_path(repository, snapshot), params, patience_s=_EXTRA_TIMEOUT_S, master=True)
+    return Call(
+        "GET", _format_snapshot_path(repository, snapshot), params, extra_timeout_s=_EXTRA_TIMEOUT_S, master=True
+    )
 
 
 def build_index_sizes_call(repository: str, snapshot: str) -> Call:
     params = {"filter_path": "snapshots.indices.*.stats.total.size_in_bytes"}
     path = f"{_format_snapshot_path(repository, snapshot)}/_status"
-    return Call("GET", path, params, answers=_NON_RETRYABLE_STATUSES, patience_s=_EXTRA_TIMEOUT_S, master=True)
+    return Call(
+        "GET", path, params, accepted_statuses=_NON_RETRYABLE_STATUSES, extra_timeout_s=_EXTRA_TIMEOUT_S, master=True
+    )
 
 
 def build_restore_call(order: RestoreSpec) -> Call:
@@ -170,7 +176,9 @@ def build_restore_call(order: RestoreSpec) -> Call:
     if order.pattern:
         body |= {"rename_pattern": order.pattern, "rename_replacement": order.replacement}
     path = f"{_format_snapshot_path(order.repository, order.snapshot)}/_restore"
-    return Call("POST", path, body=body, answers=_NON_RETRYABLE_STATUSES, patience_s=STATE_TIMEOUT_S, master=True)
+    return Call(
+        "POST", path, body=body, accepted_statuses=_NON_RETRYABLE_STATUSES, extra_timeout_s=STATE_TIMEOUT_S, master=True
+    )
 
 
 def build_open_or_close_call(index: str, *, closed: bool, waits: bool) -> Call:
@@ -180,7 +188,9 @@ def build_open_or_close_call(index: str, *, closed: bool, waits: bool) -> Call:
     never gets any.
     """
     path = f"/{quote(index, safe='')}/{'_close' if closed else '_open'}"
-    return Call("POST", path, {"wait_for_active_shards": "0"} if waits else {}, patience_s=STATE_TIMEOUT_S, master=True)
+    return Call(
+        "POST", path, {"wait_for_active_shards": "0"} if waits else {}, extra_timeout_s=STATE_TIMEOUT_S, master=True
+    )
 
 
 def _format_snapshot_path(repository: str, snapshot: str) -> str:
@@ -217,13 +227,13 @@ def parse_names(state: Json) -> dict[str, NameKind]:
     Elasticsearch lists data stream aliases alongside the data streams.
     """
     metadata = state.get("metadata", {})
-    found = {}
+    names = {}
     for name, index in metadata.get("indices", {}).items():
-        found[name] = NameKind.CLOSED if index["state"] == "close" else NameKind.INDEX
-        found |= dict.fromkeys(index.get("aliases", ()), NameKind.ALIAS)
+        names[name] = NameKind.CLOSED if index["state"] == "close" else NameKind.INDEX
+        names |= dict.fromkeys(index.get("aliases", ()), NameKind.ALIAS)
     for kind, listed in metadata.get("data_stream", {}).items():
-        found |= dict.fromkeys(listed, NameKind.DATA_STREAM if kind == "data_stream" else NameKind.ALIAS)
-    return found
+        names |= dict.fromkeys(listed, NameKind.DATA_STREAM if kind == "data_stream" else NameKind.ALIAS)
+    return names
 
 
 def parse_restore_error(body: Json) -> EngineError | None:
@@ -240,14 +250,16 @@ def parse_pending_restores(state: Json) -> dict[str, IndexRestore]:
     The snapshot name is set only while a primary is waiting for it. If a primary cannot be allocated to any node, its
     restore fails permanently.
     """
-    found = {}
+    restores = {}
     for name, index in state.get("routing_table", {}).get("indices", {}).items():
         copies = [copy for shard in index["shards"].values() for copy in shard]
-        pending = [one for one in copies if one["primary"] and one.get("recovery_source", {}).get("type") == "SNAPSHOT"]
-        infos = [one.get("unassigned_info", {}) for one in pending]
+        pending = [
+            copy for copy in copies if copy["primary"] and copy.get("recovery_source", {}).get("type") == "SNAPSHOT"
+        ]
+        infos = [copy.get("unassigned_info", {}) for copy in pending]
         failed = [info for info in infos if info.get("allocation_status") == "deciders_no"]
         details = next((info["details"] for info in failed if "failed_attempts" in info), "")
-        found[name] = IndexRestore(
+        restores[name] = IndexRestore(
             index=name,
             snapshot=pending[0]["recovery_source"]["snapshot"] if pending else "",
             shards=len(index["shards"]),
@@ -256,7 +268,7 @@ def parse_pending_restores(state: Json) -> dict[str, IndexRestore]:
             problem=_extract_root_cause(details),
             node_id=node[1] if (node := re.match(r"failed shard on node \[([\w-]+)\]", details)) else "",
         )
-    return found
+    return restores
 
 
 def _extract_root_cause(details: str) -> str:
@@ -267,17 +279,17 @@ def _extract_root_cause(details: str) -> str:
 
 def parse_snapshot_recoveries(body: Json) -> dict[str, IndexRestore]:
     """Return the indices in a recovery API response that have shards recovered from a snapshot."""
-    found = {}
+    restores = {}
     for name, index in body.items():
         if shards := [shard for shard in index["shards"] if "snapshot" in shard.get("source", {})]:
-            found[name] = IndexRestore(
+            restores[name] = IndexRestore(
                 index=name,
                 snapshot=shards[0]["source"]["snapshot"],
                 shards=len(shards),
                 done_bytes=sum(shard["index"]["size"]["recovered_in_bytes"] for shard in shards),
                 started_at_ms=min(shard["start_time_in_millis"] for shard in shards),
             )
-    return found
+    return restores
 
 
 def parse_missing_privileges(body: Json) -> tuple[str, ...]:

@@ -55,8 +55,8 @@ class RestSamples:
         size = max(1, min(_PAGE_MAX, _PAGE_BYTES * len(first) // len(json.dumps(first))))
         page = await self._transport.request(build_search_call(index, size, scroll=True))
         try:
-            while found := parse_hits(page):  # an empty page ends the scroll
-                yield found
+            while hits := parse_hits(page):  # an empty page ends the scroll
+                yield hits
                 page = await self._transport.request(build_scroll_call(page["_scroll_id"]))
         finally:
             with suppress(EngineError):  # the scroll expires anyway
@@ -69,22 +69,24 @@ class RestSamples:
 def build_index_metadata_call(names: str) -> Call:
     """Build a request for index metadata. It uses the cluster state, which requires no index privileges."""
     params = {"flat_settings": "true", "ignore_unavailable": "true", "filter_path": "metadata.indices"}
-    return Call("GET", f"/_cluster/state/metadata/{names}", params, patience_s=_EXTRA_TIMEOUT_S, master=True)
+    return Call("GET", f"/_cluster/state/metadata/{names}", params, extra_timeout_s=_EXTRA_TIMEOUT_S, master=True)
 
 
 def build_search_call(index: str, size: int, *, scroll: bool) -> Call:
     """Build a search for documents in index order, which is the cheapest sort order."""
     params = {"allow_partial_search_results": "false"} | ({"scroll": _SCROLL} if scroll else {})
     body = {"size": size, "sort": ["_doc"]}
-    return Call("POST", f"/{quote(index, safe='')}/_search", params, body, patience_s=_EXTRA_TIMEOUT_S)
+    return Call("POST", f"/{quote(index, safe='')}/_search", params, body, extra_timeout_s=_EXTRA_TIMEOUT_S)
 
 
 def build_scroll_call(scroll: str) -> Call:
-    return Call("POST", "/_search/scroll", body={"scroll": _SCROLL, "scroll_id": scroll}, patience_s=_EXTRA_TIMEOUT_S)
+    return Call(
+        "POST", "/_search/scroll", body={"scroll": _SCROLL, "scroll_id": scroll}, extra_timeout_s=_EXTRA_TIMEOUT_S
+    )
 
 
 def build_clear_scroll_call(scroll: str) -> Call:
-    return Call("DELETE", "/_search/scroll", body={"scroll_id": scroll}, answers=frozenset({404}))
+    return Call("DELETE", "/_search/scroll", body={"scroll_id": scroll}, accepted_statuses=frozenset({404}))
 
 
 def parse_index_metadata(state: Json) -> list[IndexMetadata]:
@@ -104,12 +106,12 @@ def parse_running_searches(body: Json) -> list[Query]:
 
     A description looks like `indices[a,b], search_type[QUERY_THEN_FETCH], source[{...}]`, and may have trailing text.
     """
-    found = []
+    queries = []
     for task in body.get("tasks", ()):
         head, _, rest = task["description"].partition(_SOURCE)
         names = head.removeprefix("indices[").partition("], ")[0]
         with suppress(ValueError, RecursionError):
             source, _ = json.JSONDecoder().raw_decode(rest)
             if isinstance(source, dict):
-                found.append(Query(Origin.CAUGHT, tuple(filter(None, names.split(","))), source))
-    return found
+                queries.append(Query(Origin.CAUGHT, tuple(filter(None, names.split(","))), source))
+    return queries

@@ -76,7 +76,7 @@ MOUNTS = Call(
     "GET",
     "/_cluster/state/metadata",
     {"flat_settings": "true", "filter_path": "metadata.indices.*.settings.*snapshot*"},
-    patience_s=STATE_TIMEOUT_S,
+    extra_timeout_s=STATE_TIMEOUT_S,
     master=True,
 )
 
@@ -109,7 +109,7 @@ class _RepositoryListing:
             known = _DETAILS_CACHE.get((self.cluster_uuid or "", listed.uuid))
             if known is not None and listed.state is known.state:
                 self.snapshots[name] = replace(known, indices=listed.indices)
-        return [name for name, one in self.snapshots.items() if one.started_at is None]
+        return [name for name, snapshot in self.snapshots.items() if snapshot.started_at is None]
 
     def get_usable_snapshots(self) -> list[ObservedSnapshot]:
         """Return the snapshots to evaluate as backups.
@@ -117,8 +117,8 @@ class _RepositoryListing:
         If the repository has a problem, snapshots known only from the cache may be gone, so their end time is cleared.
         """
         return [
-            replace(one, ended_at=None) if self.problem and one.name not in self.fresh else one
-            for one in self.annotate_snapshots()
+            replace(snapshot, ended_at=None) if self.problem and snapshot.name not in self.fresh else snapshot
+            for snapshot in self.annotate_snapshots()
         ]
 
     def record_details(self, name: str, details: ObservedSnapshot | None) -> None:
@@ -251,26 +251,29 @@ class RestSnapshots(ABC):
         self, seen: Observation, abandoned: tuple[AbandonedHistory, ...], verifications: Verifications
     ) -> Observation:
         """Add each index's backup to the observation. Repositories time out and fail independently."""
-        found = await self._fetch_optional(self.list_repositories())
-        needs_locations = found and (abandoned or verifications.results)
+        repositories = await self._fetch_optional(self.list_repositories())
+        needs_locations = repositories and (abandoned or verifications.results)
         defined = await self._fetch_optional(self.fetch_repository_definitions()) if needs_locations else {}
-        if found is None or defined is None:
+        if repositories is None or defined is None:
             return seen
         cluster_uuid = await self._transport.identity.fetch_cluster_uuid()
         listings = {
-            one.name: _RepositoryListing(
-                one.name,
+            repository.name: _RepositoryListing(
+                repository.name,
                 cluster_uuid,
-                location=get_repository_location(defined.get(one.name, {})),
+                location=get_repository_location(defined.get(repository.name, {})),
                 abandoned=abandoned,
                 verifications=verifications,
             )
-            for one in found
-            if not one.read_only
+            for repository in repositories
+            if not repository.read_only
         }
         restored = (await self._fetch_optional(self._fetch_restores()) if listings else None) or {}
         await asyncio.gather(*(self._scan_repository(listing, seen, restored) for listing in listings.values()))
-        evaluated = [listings[one.name].to_repository() if one.name in listings else one for one in found]
+        evaluated = [
+            listings[repository.name].to_repository() if repository.name in listings else repository
+            for repository in repositories
+        ]
         proven = {listing.name: listing.get_usable_snapshots() for listing in listings.values()}
         return await asyncio.to_thread(add_backups, seen, evaluated, proven, restored)
 
@@ -288,12 +291,12 @@ class RestSnapshots(ABC):
             async with active_timeout(self.repository_s):
                 await self._find_latest_snapshots(listing, seen, restored)
         except TimeoutError:
-            what = (
+            detail = (
                 f"only {len(listing.fresh)} of its {len(listing.snapshots)} snapshots"
                 if listing.snapshots
                 else "nothing"
             )
-            listing.problem = f"the engine read {what} within {self.repository_s:.0f} s"
+            listing.problem = f"the engine read {detail} within {self.repository_s:.0f} s"
         except EngineError as error:
             listing.problem = error.message
             if error.status == HTTPStatus.FORBIDDEN:
@@ -309,15 +312,17 @@ class RestSnapshots(ABC):
         await self._fetch_listing(listing)
         existing = {index.name for index in seen.indices}
         listing.snapshots = {
-            name: one for name, one in listing.snapshots.items() if not existing.isdisjoint(one.indices)
+            name: snapshot for name, snapshot in listing.snapshots.items() if not existing.isdisjoint(snapshot.indices)
         }
-        finished = {name for name, one in listing.snapshots.items() if one.state in _FINISHED}
+        finished = {name for name, snapshot in listing.snapshots.items() if snapshot.state in _FINISHED}
         unknown = finished.intersection(listing.load_cached_details())
         while True:  # terminates because each iteration fetches new snapshots
             evaluated = await asyncio.to_thread(
                 add_backups, seen, (), {listing.name: listing.annotate_snapshots()}, restored
             )
-            pending = {one.snapshot for one in evaluated.backups.values()} - listing.fresh or unknown - listing.fresh
+            pending = {
+                backup.snapshot for backup in evaluated.backups.values()
+            } - listing.fresh or unknown - listing.fresh
             if not pending:
                 break
             await self._fetch_details(listing, pending)
@@ -338,12 +343,12 @@ class RestSnapshots(ABC):
 
         async def run_worker() -> None:
             for page in pages:
-                found = await self._query_repository(
+                details = await self._query_repository(
                     build_snapshot_details_call(listing.name, page),
                     lambda body: parse_snapshot_details(body, listing.cluster_uuid),
                 )
                 for name in page:
-                    listing.record_details(name, found.get(name))
+                    listing.record_details(name, details.get(name))
 
         for result in await asyncio.gather(*(run_worker() for _ in range(_CONCURRENCY)), return_exceptions=True):
             if result is not None:
@@ -352,7 +357,7 @@ class RestSnapshots(ABC):
     async def _query_repository(self, call: Call, read: Callable[[Any], T]) -> T:
         """Send a request that reads a repository. Repository errors are not retried, because all nodes would fail."""
         response: T | str = await self._fetch(
-            replace(call, answers=_FAILED),
+            replace(call, accepted_statuses=_FAILED),
             lambda body: format_engine_error(body, "") if "error" in body else read(body),
         )
         if not isinstance(response, str):
@@ -381,7 +386,9 @@ def _sort_by_likely_recency(names: Iterable[str]) -> list[str]:
 def build_list_snapshots_call(repository: str) -> Call:
     """Build the request for the names, states and indices of all snapshots."""
     params = {"verbose": "false", "filter_path": join_fields("snapshots.", ("snapshot", "uuid", "state", "indices"))}
-    return Call("GET", f"{_format_repository_path(repository)}/_all", params, patience_s=_EXTRA_TIMEOUT_S, master=True)
+    return Call(
+        "GET", f"{_format_repository_path(repository)}/_all", params, extra_timeout_s=_EXTRA_TIMEOUT_S, master=True
+    )
 
 
 def build_snapshot_details_call(repository: str, names: Sequence[str], *, all_of_them: bool = False) -> Call:
@@ -394,7 +401,7 @@ def build_snapshot_details_call(repository: str, names: Sequence[str], *, all_of
         "GET",
         f"{_format_repository_path(repository)}/{join_names(names)}",
         params,
-        patience_s=_EXTRA_TIMEOUT_S,
+        extra_timeout_s=_EXTRA_TIMEOUT_S,
         master=True,
     )
 
@@ -406,7 +413,12 @@ def build_add_repository_call(name: str, settings: Mapping[str, str]) -> Call:
     """
     body = {"type": "fs", "settings": dict(settings)}
     return Call(
-        "PUT", _format_repository_path(name), body=body, answers=_FAILED, patience_s=_EXTRA_TIMEOUT_S, master=True
+        "PUT",
+        _format_repository_path(name),
+        body=body,
+        accepted_statuses=_FAILED,
+        extra_timeout_s=_EXTRA_TIMEOUT_S,
+        master=True,
     )
 
 
@@ -421,8 +433,8 @@ def build_register_call(name: str, definition: Mapping[str, object], *, verify: 
         _format_repository_path(name),
         params,
         definition,
-        answers=_NON_RETRYABLE_STATUSES,
-        patience_s=_EXTRA_TIMEOUT_S,
+        accepted_statuses=_NON_RETRYABLE_STATUSES,
+        extra_timeout_s=_EXTRA_TIMEOUT_S,
         master=True,
     )
 
@@ -433,7 +445,11 @@ def build_verify_call(name: str) -> Call:
     The master writes a test file, and each master-eligible and data node reads it and writes its own.
     """
     return Call(
-        "POST", f"{_format_repository_path(name)}/_verify", answers=_FAILED, patience_s=_EXTRA_TIMEOUT_S, master=True
+        "POST",
+        f"{_format_repository_path(name)}/_verify",
+        accepted_statuses=_FAILED,
+        extra_timeout_s=_EXTRA_TIMEOUT_S,
+        master=True,
     )
 
 
@@ -442,8 +458,8 @@ def build_unregister_call(name: str) -> Call:
     return Call(
         "DELETE",
         _format_repository_path(name),
-        answers=_NON_RETRYABLE_STATUSES,
-        patience_s=_EXTRA_TIMEOUT_S,
+        accepted_statuses=_NON_RETRYABLE_STATUSES,
+        extra_timeout_s=_EXTRA_TIMEOUT_S,
         master=True,
     )
 
@@ -469,12 +485,12 @@ def build_resolve_indices_call(indices: str, *, closed: bool) -> Call:
     """Build a request that resolves index patterns. It uses the cluster state, which requires no index privileges."""
     params = {"expand_wildcards": "all" if closed else "open", "filter_path": "metadata.indices.*.state"}
     path = f"/_cluster/state/metadata/{quote(indices, safe=',*')}"
-    return Call("GET", path, params, patience_s=STATE_TIMEOUT_S, master=True)
+    return Call("GET", path, params, extra_timeout_s=STATE_TIMEOUT_S, master=True)
 
 
 def build_delete_snapshot_call(repository: str, name: str) -> Call:
     path = f"{_format_repository_path(repository)}/{quote(name, safe='')}"
-    return Call("DELETE", path, answers=frozenset({404}), patience_s=_EXTRA_TIMEOUT_S, master=True)
+    return Call("DELETE", path, accepted_statuses=frozenset({404}), extra_timeout_s=_EXTRA_TIMEOUT_S, master=True)
 
 
 def _format_repository_path(name: str) -> str:
@@ -507,7 +523,10 @@ def parse_verification_failure(body: Json) -> str:
 def parse_repository_definitions(body: Json) -> dict[str, dict[str, object]]:
     """Return the registration body of each repository. OpenSearch expects encryption settings under another key."""
     keys = {"type": "type", "settings": "settings", "crypto_metadata": "crypto_settings"}
-    return {name: {keys[key]: one[key] for key in keys if key in one} for name, one in sorted(body.items())}
+    return {
+        name: {keys[key]: definition[key] for key in keys if key in definition}
+        for name, definition in sorted(body.items())
+    }
 
 
 def parse_snapshot_list(body: Json) -> dict[str, ObservedSnapshot]:
@@ -564,17 +583,17 @@ def parse_restores(body: Json) -> dict[str, Restore]:
 
     A shard copy loses its snapshot source when it relocates or its node restarts.
     """
-    found = {}
+    restores = {}
     for index, value in body.items():
-        for entry in sorted(value["shards"], key=lambda one: -one["start_time_in_millis"]):
+        for entry in sorted(value["shards"], key=lambda shard: -shard["start_time_in_millis"]):
             source, at = entry.get("source", {}), _parse_timestamp(entry["start_time_in_millis"])
             if "snapshot" in source and at is not None:
-                found[index] = Restore(at, source["repository"], source["snapshot"], source["index"])
-    return found
+                restores[index] = Restore(at, source["repository"], source["snapshot"], source["index"])
+    return restores
 
 
 def parse_mounted_indices(state: Json) -> tuple[Mount, ...]:
     """Return the mounted indices, from a cluster state's metadata with flat settings."""
     return find_mounted_indices(
-        {name: one["settings"] for name, one in state.get("metadata", {}).get("indices", {}).items()}
+        {name: index["settings"] for name, index in state.get("metadata", {}).get("indices", {}).items()}
     )

@@ -20,7 +20,7 @@ from shardlift.model.system_indices import DELETE_TIMEOUT_S, IndexDocument
 _EXTRA_TIMEOUT_S = 60.0
 _REQUEST_MAX_BYTES = 10 << 20  # by default, engines reject requests over 100 MB
 
-FLUSH_SECURITY_CACHE = Call("DELETE", "/_plugins/_security/api/cache", patience_s=_EXTRA_TIMEOUT_S)
+FLUSH_SECURITY_CACHE = Call("DELETE", "/_plugins/_security/api/cache", extra_timeout_s=_EXTRA_TIMEOUT_S)
 SECURITY_HEALTH = Call("GET", "/_plugins/_security/health")  # 503 until the node can authenticate users
 
 
@@ -51,15 +51,15 @@ class RestSystemIndices:
                         page, size_bytes = [], 0
 
     async def fetch_documents(self, index: str, wanted: Sequence[IndexDocument]) -> list[IndexDocument | None]:
-        found = (await self._transport.request(build_multi_get_call(index, wanted)))["docs"]
-        if any("found" not in one for one in found):
+        docs = (await self._transport.request(build_multi_get_call(index, wanted)))["docs"]
+        if any("found" not in doc for doc in docs):
             raise EngineError(f"a shard of {index} did not return its documents")
-        return [parse_document(one) if one["found"] else None for one in found]
+        return [parse_document(doc) if doc["found"] else None for doc in docs]
 
     async def create_documents(self, index: str, documents: Sequence[IndexDocument]) -> dict[str, str]:
         response = await self._transport.request(build_create_documents_call(index, documents))
         rejected = {}
-        for item in (one["create"] for one in response["items"]):
+        for item in (entry["create"] for entry in response["items"]):
             if item["status"] == HTTPStatus.BAD_REQUEST:
                 rejected[item["_id"]] = item["error"]["type"]  # the reason can quote a value
             elif item["status"] not in {HTTPStatus.CREATED, HTTPStatus.CONFLICT}:
@@ -96,26 +96,30 @@ class RestSystemIndices:
 
 
 def build_multi_get_call(index: str, documents: Sequence[IndexDocument]) -> Call:
-    body = {"docs": [_build_reference(one) for one in documents]}
-    return Call("POST", f"/{quote(index, safe='')}/_mget", body=body, patience_s=_EXTRA_TIMEOUT_S)
+    body = {"docs": [_build_reference(document) for document in documents]}
+    return Call("POST", f"/{quote(index, safe='')}/_mget", body=body, extra_timeout_s=_EXTRA_TIMEOUT_S)
 
 
 def build_create_documents_call(index: str, documents: Sequence[IndexDocument]) -> Call:
     """Build a bulk request that bypasses the index's default pipeline."""
-    lines = (line for one in documents for line in ({"create": _build_reference(one)}, one.source))
+    lines = (line for document in documents for line in ({"create": _build_reference(document)}, document.source))
     body = "".join(f"{json.dumps(line)}\n" for line in lines)
-    return Call("POST", f"/{quote(index, safe='')}/_bulk", {"pipeline": "_none"}, body, patience_s=_EXTRA_TIMEOUT_S)
+    return Call(
+        "POST", f"/{quote(index, safe='')}/_bulk", {"pipeline": "_none"}, body, extra_timeout_s=_EXTRA_TIMEOUT_S
+    )
 
 
 def build_create_with_aliases_call(index: IndexBody) -> Call:
     """Build a create index request. A conflict between write aliases returns 500, and no retry would resolve it."""
     body = {"settings": index.settings, "mappings": index.mappings, "aliases": index.aliases}
     path = f"/{quote(index.name, safe='')}"
-    return Call("PUT", path, body=body, answers=frozenset({500}), patience_s=_EXTRA_TIMEOUT_S, master=True)
+    return Call(
+        "PUT", path, body=body, accepted_statuses=frozenset({500}), extra_timeout_s=_EXTRA_TIMEOUT_S, master=True
+    )
 
 
 def build_flush_index_call(index: str) -> Call:
-    return Call("POST", f"/{quote(index, safe='')}/_flush", patience_s=_EXTRA_TIMEOUT_S)
+    return Call("POST", f"/{quote(index, safe='')}/_flush", extra_timeout_s=_EXTRA_TIMEOUT_S)
 
 
 def parse_document(hit: Json) -> IndexDocument:

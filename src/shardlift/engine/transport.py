@@ -137,7 +137,7 @@ class Transport:
             if success:
                 raise CallError(f"{name} returned a response that is not JSON") from None
             body = None
-        if success or (status in call.answers and isinstance(body, Mapping)):
+        if success or (status in call.accepted_statuses and isinstance(body, Mapping)):
             self.names.translate_names(body)
             return body
         if status == HTTPStatus.UNAUTHORIZED and not self.sends_credentials:
@@ -200,7 +200,7 @@ class _FailoverRequest:
         self._call = call
         self._stopwatch = stopwatch
         self._wait_until = call.wait_s or 0.0
-        self._deadline_s = self._wait_until + call.patience_s + transport.timeout_s
+        self._deadline_s = self._wait_until + call.extra_timeout_s + transport.timeout_s
         self._failures: dict[str, str] = {}
         self._status: int | None = None
         self._remedy: str | None = None
@@ -236,12 +236,12 @@ class _FailoverRequest:
     def _allocate_timeouts(self) -> Iterator[tuple[str, float]]:
         """Yield each node with its timeout in seconds: half of the remaining time, or all of it for the last node.
 
-        `wait_s` and `patience_s` are added on top, and the first node may use them in full.
+        `wait_s` and `extra_timeout_s` are added on top, and the first node may use them in full.
         """
         order = self._transport.list_endpoints()
         for position, name in enumerate(order):
             now = self._stopwatch.elapsed_s()
-            extra_s = max(0.0, self._wait_until - now) + self._call.patience_s
+            extra_s = max(0.0, self._wait_until - now) + self._call.extra_timeout_s
             remaining_s = max(0.1, self._get_remaining_s() - extra_s)
             yield name, extra_s + (remaining_s if position == len(order) - 1 else remaining_s / 2)
 
@@ -274,8 +274,10 @@ class _FailoverRequest:
 
 def _normalize_base_url(url: str) -> str:
     """Normalize a base URL. Plain HTTP without an explicit port defaults to 9200."""
-    found = URL(url)
-    return str(found.with_port(9200) if (found.scheme, found.explicit_port) == ("http", None) else found).rstrip("/")
+    parsed = URL(url)
+    return str(parsed.with_port(9200) if (parsed.scheme, parsed.explicit_port) == ("http", None) else parsed).rstrip(
+        "/"
+    )
 
 
 def _is_connection_refused(cause: Exception | None) -> bool:
@@ -321,8 +323,8 @@ def advise_on_status(status: int | None, *, sent_credentials: bool = True) -> st
 
 def extract_missing_privilege(reason: str) -> str | None:
     """Return the denied action in an error message, such as `cluster:monitor/state`, or None."""
-    found = re.search(r"(?:action|no permissions for) \[((?:[^\[\]]|\[\w+\])+)\]", reason)
-    return found[1] if found else None
+    match = re.search(r"(?:action|no permissions for) \[((?:[^\[\]]|\[\w+\])+)\]", reason)
+    return match[1] if match else None
 
 
 def _describe_connection_failure(cause: Exception, timeout_s: float) -> str:

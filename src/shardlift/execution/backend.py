@@ -30,7 +30,7 @@ class ImageLookup(Protocol):
 class ClusterBackend(ABC):
     """Access to external systems for the runner and the service. The default methods suit real clusters."""
 
-    catalogue: ImageLookup
+    catalog: ImageLookup
 
     @abstractmethod
     def open_engine(self, cluster: Cluster) -> Engine:
@@ -46,15 +46,15 @@ class ClusterBackend(ABC):
 
     def list_images(self) -> tuple[Image, ...]:
         """Return all images in order of preference."""
-        return self.catalogue.list_images()
+        return self.catalog.list_images()
 
     def get_image(self, ref: str) -> Image:
         """Return an image by its ID, display name or `engine:version`. Raises NotFoundError."""
-        return self.catalogue.find(ref)
+        return self.catalog.find(ref)
 
     def get_target_image(self, cluster: Cluster, ref: str) -> Image:
         """Look up a target image. A bare version such as `3.4.0` refers to the cluster's current engine."""
-        return self.get_image(self.catalogue.normalize_reference(ref, cluster.engine))
+        return self.get_image(self.catalog.normalize_reference(ref, cluster.engine))
 
     def register_cluster(self, cluster: Cluster, simulation: Simulation | None) -> None:
         """Prepare for a new cluster, before its first node exists. Raises UsageError if that is impossible.

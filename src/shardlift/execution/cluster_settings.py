@@ -115,8 +115,8 @@ async def apply_final_zone_settings(undo_log: UndoLog, engine: Engine, plan: Pla
 def describe_empty_forced_zones(plan: Plan, nodes: Iterable[Node], done: Collection[str]) -> tuple[str, ...]:
     """Return a warning if an aborted task leaves forced zones empty. `done` lists the finished nodes."""
     moved = {node.name for node in plan.nodes if node.to_zone and node.name in done}
-    kept = {node.zone for node in nodes if is_data_node(node, None) and node.name not in moved}
-    if plan.forced is None or not (empty := [zone for zone in plan.forced.emptied if zone not in kept]):
+    remaining_zones = {node.zone for node in nodes if is_data_node(node, None) and node.name not in moved}
+    if plan.forced is None or not (empty := [zone for zone in plan.forced.emptied if zone not in remaining_zones]):
         return ()
     return (
         (f"remove {format_names(empty)} from {plan.forced.setting}: the engine reserves shard copies for empty zones"),
@@ -169,8 +169,10 @@ async def _update_forced_zones(undo_log: UndoLog, engine: Engine, forced: Forced
     after = forced.get_final_zones(previous, here)
     # Leave the list alone if another client removed it, or changed it since the last safety check.
     # `UndoLog.revert_changes` reports that.
-    theirs = not previous or (entry is not None and current not in (entry.ours, entry.before, ",".join(after)))
-    if theirs or (entry is None and after == previous):
+    is_operator_value = not previous or (
+        entry is not None and current not in (entry.ours, entry.before, ",".join(after))
+    )
+    if is_operator_value or (entry is None and after == previous):
         return ()
     refused = await _set_permanently(undo_log, key, ",".join(after))
     return refused or (f"{key} is now {','.join(after)}",)

@@ -144,7 +144,7 @@ class StepContext:
     `control`: returns the current operator requests for the task.
     `check_lease`: raises FencedError if the lease is lost. Call it before each change to the cluster or a host.
     `relocate`: records the node's new address.
-    `also_away`: other nodes that are down at the same time, such as the rest of the batch.
+    `also_down`: other nodes that are down at the same time, such as the rest of the batch.
     `other_program`: a host command that may still be running; see `get_host_command_progress`.
     `approval_wait`: the approval wait that an earlier process recorded in this sub-step.
     `upgraded_batches`: the names of the nodes that this task has upgraded, by batch.
@@ -173,7 +173,7 @@ class StepContext:
     check_lease: Callable[[], None]
     relocate: Callable[[str], Awaitable[None]]
     policy: Policy = field(default_factory=Policy)
-    also_away: frozenset[str] = frozenset()
+    also_down: frozenset[str] = frozenset()
     other_program: Mapping[str, object] = field(default_factory=dict)
     approval_wait: Wait | None = None
     upgraded_batches: tuple[frozenset[str], ...] = ()
@@ -218,7 +218,7 @@ class StepContext:
     @property
     def down_nodes(self) -> frozenset[str]:
         """The names of all nodes that are down at the same time, including this one."""
-        return self.also_away | {self.node.name}
+        return self.also_down | {self.node.name}
 
     @property
     def needs_replacement(self) -> bool:
@@ -243,9 +243,14 @@ class StepContext:
         return (before | (running if len(running) < len(observation.nodes) else frozenset())) - self.down_nodes
 
     async def build_rule_input(self, seen: Observation) -> RuleInput:
-        own = await self.undo_log.load_own_exclusions()
+        own_exclusions = await self.undo_log.load_own_exclusions()
         return RuleInput(
-            seen=seen, cluster=self.cluster, image=self.image, strategy=self.strategy, node=self.node, own_tokens=own
+            seen=seen,
+            cluster=self.cluster,
+            image=self.image,
+            strategy=self.strategy,
+            node=self.node,
+            own_tokens=own_exclusions,
         )
 
     async def raise_if_aborted(self, when: str) -> None:

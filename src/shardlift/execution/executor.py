@@ -197,7 +197,9 @@ class Executor:
             with suppress(StopRun):
                 await self._fail_unstarted_step(name, SubStep.DATA_MIGRATION, error)
         if errors:
-            raise StopRun(next(iter(errors)), SubStep.DATA_MIGRATION, "; ".join(one.message for one in errors.values()))
+            raise StopRun(
+                next(iter(errors)), SubStep.DATA_MIGRATION, "; ".join(failure.message for failure in errors.values())
+            )
         for plan in plans[1:]:
             if self._run.rows[
                 plan.name, SubStep.DATA_MIGRATION
@@ -269,7 +271,7 @@ class Executor:
         )
         errors = [end for end in results if isinstance(end, BaseException)]
         # Losing the cluster lease or the database takes precedence over a failed sub-step.
-        for error in sorted(errors, key=lambda one: isinstance(one, StopRun)):
+        for error in sorted(errors, key=lambda failure: isinstance(failure, StopRun)):
             raise error
 
     async def _run_step(self, plan: NodePlan, step: SubStep, *, resuming: bool) -> None:

@@ -95,7 +95,7 @@ class ClusterLoadBalancer:
         notes = []
         members = {member.name for member in await self.engine.fetch_nodes()}
         for name in dict.fromkeys(change.ours for change in changes):
-            node = next((one for one in self.cluster.nodes if one.name == name), None)
+            node = next((candidate for candidate in self.cluster.nodes if candidate.name == name), None)
             if node is None or name not in members or not await self.engine.is_reachable(name):
                 notes.append(f"{name} is down, and stays out of the load balancer until it is up")
                 continue

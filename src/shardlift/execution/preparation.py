@@ -68,8 +68,8 @@ async def prepare_task(context: ClusterContext, task: Task) -> None:
         reboots=task.policy.reboot,
         downtime=task.policy.downtime,
     )
-    if blocking := tuple(one for one in check_hosts(rule_input) if one.severity is Severity.BLOCK):
-        remedies = join_remedies("; ", dict.fromkeys(one.remedy for one in blocking))
+    if blocking := tuple(finding for finding in check_hosts(rule_input) if finding.severity is Severity.BLOCK):
+        remedies = join_remedies("; ", dict.fromkeys(finding.remedy for finding in blocking))
         raise StepFailedError(
             "the hosts are not ready", findings=blocking, remedy=advise("{}; then try again", remedies)
         )
@@ -99,6 +99,6 @@ async def run_with_host_progress(context: ClusterContext, task: Task, work: Coro
 def describe_preparation_wait(activities: Iterable[Activity] = ()) -> Wait:
     """Build the wait status of a task whose hosts are being prepared, listing their current activities."""
     current = {activity.node: activity.what for activity in activities if not activity.ended}
-    by_work = {what: [name for name in current if current[name] == what] for what in current.values()}
-    listed = "; ".join(f"{format_names(names)}: {what}" for what, names in by_work.items())
+    by_work = {activity: [name for name in current if current[name] == activity] for activity in current.values()}
+    listed = "; ".join(f"{format_names(names)}: {activity}" for activity, names in by_work.items())
     return Wait(WaitKind.PREPARE, f"its hosts to be prepared{f' ({listed})' if listed else ''}", {"hosts": current})

@@ -26,10 +26,11 @@ async def delete_obsolete_rollback_data(journal: RecoveryJournal, hosts: Hosts, 
             return f"the host of {node.name} still has rollback data: {error.message}"
         return ""
 
-    left: list[str] = []
+    leftovers: list[str] = []
     for change in await journal.list_unrestored_changes():
         if change.kind != ROLLBACK_DATA or (
-            (kept := await journal.load_rollback_data()) is not None and kept.task_id == change.task_id
+            (rollback_data := await journal.load_rollback_data()) is not None
+            and rollback_data.task_id == change.task_id
         ):
             continue
         failed = [
@@ -37,5 +38,5 @@ async def delete_obsolete_rollback_data(journal: RecoveryJournal, hosts: Hosts, 
         ]
         if not failed:
             await journal.mark_change_restored(change.id, "")
-        left += failed
-    return tuple(left)
+        leftovers += failed
+    return tuple(leftovers)

@@ -113,7 +113,7 @@ class TaskRun:
 
     async def record_recoveries(self) -> None:
         recoveries = await self.context.engine.fetch_recoveries()
-        recent = [(one.key, one.bytes) for one in recoveries if one.started_at_ms >= self._since_ms]
+        recent = [(recovery.key, recovery.bytes) for recovery in recoveries if recovery.started_at_ms >= self._since_ms]
         if recent:
             await self.context.journal.add_recoveries(self.task.id, recent)
 
@@ -158,7 +158,7 @@ class TaskRun:
             check_lease=context.journal.lease.check,
             relocate=partial(self.record_node_address, plan),
             policy=self.task.policy,
-            also_away=self._also_down[plan.name],
+            also_down=self._also_down[plan.name],
             other_program=get_host_command_progress(row.progress),
             approval_wait=row.waits if row.waits is not None and row.waits.kind is WaitKind.APPROVAL else None,
             restarts=self.task.kind is TaskKind.REBOOTING,

@@ -60,7 +60,7 @@ class UndoLog:
         no note.
         """
         notes: list[str] = []
-        changes = [one for one in await self._journal.list_unrestored_changes() if one.kind == VALUE]
+        changes = [candidate for candidate in await self._journal.list_unrestored_changes() if candidate.kind == VALUE]
         settings = await self._engine.fetch_settings() if changes else ClusterSettings()
         await self._remove_archived(settings, self._task_id)
         for change in changes:
@@ -122,7 +122,11 @@ class UndoLog:
 
         Two open changes to one key mean the same: Shardlift crashed while recording the conflict.
         """
-        entry = [one for one in await self._journal.list_unrestored_changes() if (one.kind, one.key) == (VALUE, key)]
+        entry = [
+            change
+            for change in await self._journal.list_unrestored_changes()
+            if (change.kind, change.key) == (VALUE, key)
+        ]
         return len(entry) > 1 or await self._journal.has_setting_conflict(self._task_id, key)
 
     async def set_final_value(self, key: str, value: str) -> None:
@@ -281,7 +285,9 @@ class UndoLog:
 
         `changes` must be ordered oldest first.
         """
-        for change in {(one.kind, one.key): one for one in changes if one.kind in {VALUE, JOBS}}.values():
+        for change in {
+            (candidate.kind, candidate.key): candidate for candidate in changes if candidate.kind in {VALUE, JOBS}
+        }.values():
             if await self._find_open_change(change.kind, change.key) is None:
                 await self._add_change(change.kind, change.layer, change.key, before=change.before, ours=change.ours)
 
@@ -365,10 +371,10 @@ class UndoLog:
             items = _get_list_items(settings, change.layer, change.key)
             if change.ours not in items:
                 return ""
-            left = [item for item in items if item != change.ours]
+            remaining = [item for item in items if item != change.ours]
             # If the list was set but empty before, make it empty again. Otherwise remove the key.
             empty = "" if change.before == "" else None
-            await self._restore_and_verify(change, ",".join(left) or empty)
+            await self._restore_and_verify(change, ",".join(remaining) or empty)
             return ""
         return await self._undo_value(change, current)
 
@@ -394,13 +400,13 @@ class UndoLog:
         settings = await self._engine.fetch_settings()
         await self._remove_archived(settings, change.task_id)  # this very update may have archived them
         current = settings.get_layer(change.layer).get(change.key)
-        ours = _get_applied_values(change)
-        left = (
+        applied = _get_applied_values(change)
+        is_still_set = (
             change.ours in _get_list_items(settings, change.layer, change.key)
             if change.kind == TOKEN
-            else value not in ours and current in ours
+            else value not in applied and current in applied
         )
-        if left:
+        if is_still_set:
             raise EngineError(f"{change.key} is still {current!r}, although the cluster accepted a new value")
 
     async def _put_setting(self, layer: str, key: str, value: str | None, task_id: str = "") -> None:

@@ -15,7 +15,7 @@ class Activity:
 
     node: str
     what: str
-    begun_s: float = field(default_factory=time.monotonic)
+    started_s: float = field(default_factory=time.monotonic)
     ended_s: float | None = None
 
     @property
@@ -24,7 +24,7 @@ class Activity:
 
     @property
     def took_s(self) -> float:
-        return round((time.monotonic() if self.ended_s is None else self.ended_s) - self.begun_s, 1)
+        return round((time.monotonic() if self.ended_s is None else self.ended_s) - self.started_s, 1)
 
 
 _recorded: ContextVar[list[Activity] | None] = ContextVar("activities", default=None)

@@ -14,7 +14,7 @@ class ClusterType:
     `created`: Shardlift creates and deletes these clusters, with up to `nodes_max` nodes. All others are adopted.
     `real`: they have real engines and data.
     `canary`: by default, the first node waits for approval.
-    `sited`: only servers in the same network can reach the hosts.
+    `is_site_bound`: only servers in the same network can reach the hosts.
     `by_hand`: only an operator can work on the hosts.
     `bound`: adopted on this machine, so no other machine may operate on it.
     `compose`: the nodes are Docker Compose services.
@@ -24,7 +24,7 @@ class ClusterType:
     nodes_max: int = 0
     real: bool = True
     canary: bool = False
-    sited: bool = False
+    is_site_bound: bool = False
     by_hand: bool = False
     bound: bool = False
     compose: bool = False
@@ -39,10 +39,10 @@ KINDS = {
     "local": ClusterType(created=True, nodes_max=200),
     "sim": ClusterType(created=True, nodes_max=1000, real=False),
     ADOPTED: ClusterType(canary=True, by_hand=True),
-    SSH: ClusterType(canary=True, sited=True),
+    SSH: ClusterType(canary=True, is_site_bound=True),
     HERE: ClusterType(canary=True, bound=True),
     COMPOSE: ClusterType(canary=True, bound=True, compose=True),
-    COMPOSE_SSH: ClusterType(canary=True, sited=True, compose=True),
+    COMPOSE_SSH: ClusterType(canary=True, is_site_bound=True, compose=True),
 }
 CREATED_KINDS = tuple(name for name, kind in KINDS.items() if kind.created)
 LOCAL_KINDS = tuple(name for name, kind in KINDS.items() if kind.is_local)

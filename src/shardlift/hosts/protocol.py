@@ -78,9 +78,9 @@ class EngineProcess:
 
 @dataclass(frozen=True, slots=True)
 class StopResult:
-    """The result of stopping a process. `already`: it was not running. `killed`: it timed out after SIGTERM."""
+    """The result of stopping a process. `already_done`: it was not running. `killed`: it timed out after SIGTERM."""
 
-    already: bool
+    already_done: bool
     killed: bool
     took_s: float
 
@@ -99,13 +99,13 @@ class Backup:
 class ConfigRestoreResult:
     """The result of restoring a node's configuration.
 
-    `already`: an earlier call had already done the work.
+    `already_done`: an earlier call had already done the work.
     `translated`: one line per setting that was renamed or removed for the target.
     `kept`: files that the operator had modified, which were kept instead of the image's defaults.
     `diffs`: the changes to the operator's files, with passwords masked.
     """
 
-    already: bool
+    already_done: bool
     translated: tuple[str, ...]
     kept: tuple[str, ...]
     diffs: tuple[str, ...] = ()
@@ -156,7 +156,7 @@ class Sandbox(ABC):
         """
 
     @abstractmethod
-    async def remove(self, *, tidy: bool) -> None:
+    async def remove(self, *, cleanup: bool) -> None:
         """Delete the sandbox and its data, and optionally the releases and the agent that Shardlift uploaded."""
 
 
@@ -373,7 +373,7 @@ class Driver(Hosts):
         """
         changed = await self.switch_image(node, image, key=key, fresh_data=False)
         changed |= await self.switch_image(node, image, key=key, fresh_data=True)
-        return ConfigRestoreResult(already=not changed, translated=(), kept=())
+        return ConfigRestoreResult(already_done=not changed, translated=(), kept=())
 
 
 class MachineDriver(Driver):

@@ -26,8 +26,10 @@ async def exchange_requests(
 
     The callback runs the relay script with the given input and timeout, and returns its output.
     """
-    relayed = await relay(b"".join(_serialize_request(one) + b"\0" for one in requests), each_s * len(requests) + 60)
-    replies = await asyncio.to_thread(lambda: [_parse_response(one) for one in relayed.split(b"\0")[:-1]])
+    relayed = await relay(
+        b"".join(_serialize_request(request) + b"\0" for request in requests), each_s * len(requests) + 60
+    )
+    replies = await asyncio.to_thread(lambda: [_parse_response(response) for response in relayed.split(b"\0")[:-1]])
     if not bool(requests) <= len(replies) <= len(requests):
         raise DriverError(
             f"{host}: the sandbox responded to {len(replies)} of {len(requests)} requests",
@@ -38,8 +40,12 @@ async def exchange_requests(
 
 def select_query_settings(own: bytes, name: str) -> bytes:
     """Return a settings file with only the node settings that affect query results. The agent adds the rest."""
-    found = {key: one for key, one in SettingsFile(own, name).settings.items() if can_affect_results(key)}
-    values = {key: one.words[0] if len(one.words) == 1 else list(one.words) for key, one in found.items() if one.words}
+    settings = {key: setting for key, setting in SettingsFile(own, name).settings.items() if can_affect_results(key)}
+    values = {
+        key: setting.words[0] if len(setting.words) == 1 else list(setting.words)
+        for key, setting in settings.items()
+        if setting.words
+    }
     return "".join(f"{key}: {json.dumps(value)}\n" for key, value in values.items()).encode() or b"{}\n"
 
 
@@ -67,8 +73,8 @@ class _ResponseCollector:
         self.is_complete = False
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        if name.lower() == b"warning" and (found := _WARNING.match(value.decode(errors="replace"))):
-            self.warnings.append(_ESCAPE.sub(r"\1", found[1]))
+        if name.lower() == b"warning" and (match := _WARNING.match(value.decode(errors="replace"))):
+            self.warnings.append(_ESCAPE.sub(r"\1", match[1]))
 
     def on_body(self, body: bytes) -> None:
         self.body += body

@@ -101,9 +101,11 @@ class ImageCatalog:
         if any(ref in (image.id, image.display_name, image.reference) for image in images):
             return ref
         named = normalize_release(ref, engine)
-        word = normalize_keyword(ref)
+        keyword = normalize_keyword(ref)
         return (
-            next((image.id for image in images if normalize_keyword(image.id) == word), ref) if named == ref else named
+            next((image.id for image in images if normalize_keyword(image.id) == keyword), ref)
+            if named == ref
+            else named
         )
 
     def find(self, ref: str) -> Image:
@@ -118,7 +120,8 @@ class ImageCatalog:
             if ref in (image.id, image.display_name, image.reference):
                 return image
         line = sorted(
-            (image for image in images[::-1] if is_release_match(ref, image.reference)), key=lambda one: one.version
+            (image for image in images[::-1] if is_release_match(ref, image.reference)),
+            key=lambda candidate: candidate.version,
         )
         newest = [*{image.engine: image for image in line}.values()]
         if len(newest) == 1:
@@ -126,7 +129,7 @@ class ImageCatalog:
         if newest:
             both = " or ".join(sorted(image.reference for image in newest))
             raise UsageError(f"{ref!r} could mean {both}", field="image", value=ref, remedy="also specify the engine")
-        names = [*dict.fromkeys(image.reference for image in sorted(images, key=lambda one: one.version))]
+        names = [*dict.fromkeys(image.reference for image in sorted(images, key=lambda candidate: candidate.version))]
         near = find_similar_releases(ref, names)
         hint = f"did you mean {' or '.join(near)}? " if near else ""
         hint = f"this unreadable entry may be the one you mean: {added.problems[0]}. " if added.problems else hint
@@ -194,7 +197,7 @@ class ImageCatalog:
         except ValueError as error:
             remedy = "repair the file, or remove it and add its images again"
             return _AddedImages(problems=(DriverError(f"{self._added_path} is corrupt: {error}", remedy=remedy),))
-        found = _AddedImages(tables=tables)
+        added = _AddedImages(tables=tables)
         problems = list[ShardliftError]()
         for table in tables:
             try:
@@ -204,9 +207,9 @@ class ImageCatalog:
                 continue
             if not is_safe_path_component(image.id):  # earlier releases accepted any text
                 image = replace(image, id=str(uuid.uuid5(uuid.NAMESPACE_OID, image.id)))
-                found.old_ids[str(table["id"])] = image.id
-            found.images[image.id] = image
-        return replace(found, problems=tuple(problems))
+                added.old_ids[str(table["id"])] = image.id
+            added.images[image.id] = image
+        return replace(added, problems=tuple(problems))
 
 
 def back_up_added_images(images_path: Path) -> bytes:
@@ -239,10 +242,10 @@ def _parse_tables(content: bytes) -> list[dict[str, object]]:
     return tables
 
 
-def _convert_escape(found: re.Match[str]) -> str:
+def _convert_escape(match: re.Match[str]) -> str:
     """Return a JSON escape as a TOML escape. Earlier releases wrote surrogates, which TOML forbids."""
-    character = "\N{REPLACEMENT CHARACTER}" if found["lone"] else json.loads(f'"{found[0]}"')
-    return found[0] if character == "\\" else f"\\U{ord(character):08x}"
+    character = "\N{REPLACEMENT CHARACTER}" if match["lone"] else json.loads(f'"{match[0]}"')
+    return match[0] if character == "\\" else f"\\U{ord(character):08x}"
 
 
 def _format_toml(table: Mapping[str, object]) -> str:

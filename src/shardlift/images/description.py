@@ -67,16 +67,16 @@ def load_image_from_toml(file: Path, priority: int) -> Image:
                 value=where,
                 remedy="correct `path`; it is relative to the directory of the .toml file",
             )
-        found = load_image_from_archive(archive, None, priority)
-        wanted = table.get("sha256", found.sha256)
-        if wanted != found.sha256:
+        archive_image = load_image_from_archive(archive, None, priority)
+        wanted = table.get("sha256", archive_image.sha256)
+        if wanted != archive_image.sha256:
             raise UsageError(
-                f"{archive} has the sha256 {found.sha256}, but {file} specifies {wanted}",
+                f"{archive} has the sha256 {archive_image.sha256}, but {file} specifies {wanted}",
                 field="sha256",
                 value=wanted,
                 remedy="download the archive again; if you trust this one, correct `sha256`",
             )
-        table = serialize_image(found) | table | {"path": found.path}
+        table = serialize_image(archive_image) | table | {"path": archive_image.path}
     for field in ("engine", "version", "sha256"):
         if not isinstance(table.get(field), str):
             number = isinstance(table.get(field), int | float)
@@ -156,7 +156,7 @@ def _parse_version(text: str) -> str:
 
 def _parse_digest(text: str) -> str:
     """Parse a SHA-256 digest. Also accepts `sha256sum` and `shasum --tag` output, which includes the file name."""
-    return found[0].lower() if (found := re.search(r"\b[0-9a-fA-F]{64}\b", text)) else parse_fingerprint(text)
+    return match[0].lower() if (match := re.search(r"\b[0-9a-fA-F]{64}\b", text)) else parse_fingerprint(text)
 
 
 def _parse_release(table: Mapping[str, object], source: str) -> tuple[EngineKind, Version]:
@@ -222,4 +222,6 @@ def parse_image_table(table: Mapping[str, object], source: str) -> Image:
 
 def serialize_image(image: Image) -> dict[str, object]:
     fields = {name: getattr(image, name) for name in Image.__slots__}
-    return {name: one if isinstance(one, int) else str(one) for name, one in fields.items() if one is not None}
+    return {
+        name: value if isinstance(value, int) else str(value) for name, value in fields.items() if value is not None
+    }

@@ -62,8 +62,8 @@ def create_http_client() -> httpx.Client:
 
 def link_or_copy(source: Path, target: Path) -> None:
     """Hard-link the file to save space if no other user can modify it. Otherwise, copy it."""
-    found = source.lstat()
-    if stat.S_ISREG(found.st_mode) and found.st_uid == os.geteuid() and not found.st_mode & 0o022:
+    source_stat = source.lstat()
+    if stat.S_ISREG(source_stat.st_mode) and source_stat.st_uid == os.geteuid() and not source_stat.st_mode & 0o022:
         with suppress(OSError):  # another file system
             os.link(source, target)
             return

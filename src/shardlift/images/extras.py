@@ -41,10 +41,10 @@ def identify_extra_file(file: Path) -> Extra | None:
             )
         _require_package(file, match[3])
         return Extra(f"{match[1]}:{match[2]}", match[3])
-    found = read_plugin(file) if zipfile.is_zipfile(file) else None
-    if found is None:
+    plugin = read_plugin(file) if zipfile.is_zipfile(file) else None
+    if plugin is None:
         return None
-    dir_name, engine, version = found
+    dir_name, engine, version = plugin
     if not _PLUGIN_NAME.fullmatch(dir_name):
         raise UsageError(f"{file} contains a plugin with an invalid name: {dir_name}", field="file", value=str(file))
     return Extra(f"{engine}:{version}", dir_name)

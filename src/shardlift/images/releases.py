@@ -37,13 +37,13 @@ def select_newer_releases(listed: Iterable[Version], known: Iterable[Version]) -
     """
     known = tuple(known)
     newest = {(release.major, release.minor): release for release in sorted(listed)}
-    found = []
+    newer = []
     for (major, minor), release in newest.items():
-        line = [one for one in known if (one.major, one.minor) == (major, minor)]
-        baseline = line or [one for one in known if one.major == major] or known
+        line = [version for version in known if (version.major, version.minor) == (major, minor)]
+        baseline = line or [version for version in known if version.major == major] or known
         if release > max(baseline):
-            found.append(release)
-    return tuple(sorted(found, reverse=True))
+            newer.append(release)
+    return tuple(sorted(newer, reverse=True))
 
 
 def _build_listing_error(engine: EngineKind, reason: str) -> DriverError:

@@ -233,13 +233,13 @@ def _read_marker(path: Path) -> dict[str, object]:
 
 
 def _verify_digest(image: Image, file: Path) -> None:
-    found = compute_file_sha256(file)
-    if found == image.sha256:
+    actual = compute_file_sha256(file)
+    if actual == image.sha256:
         return
     file.unlink()
     raise DriverError(
-        f"the archive of {image.reference} has the sha256 {found} instead of {image.sha256}, so Shardlift deleted it",
+        f"the archive of {image.reference} has the sha256 {actual} instead of {image.sha256}, so Shardlift deleted it",
         field="sha256",
-        value=found,
+        value=actual,
         remedy="pull again; if the digest still differs, the source does not have the catalog's file",
     )

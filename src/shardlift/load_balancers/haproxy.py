@@ -75,7 +75,7 @@ class Haproxy:
                 server for server in self._find_node_servers(node, known) if pools is None or server.backend in pools
             ]
             for server in () if downtime else servers:
-                if not any(one.is_serving for one in known if one.backend == server.backend and one != server):
+                if not any(other.is_serving for other in known if other.backend == server.backend and other != server):
                     raise HookError(
                         f"{node.name} is the last working server in the HAProxy backend {server.backend}",
                         remedy=advise("find out why the others are down (`show servers state`), then try again"),
@@ -113,7 +113,7 @@ class Haproxy:
             return sum(_count_sessions(response, paths) for response in responses)
 
     def _find_node_servers(self, node: Node, known: Iterable[HaproxyServer]) -> list[HaproxyServer]:
-        found = []
+        node_servers = []
         for backend in self._backends:
             here = [server for server in known if server.backend == backend]
             servers = [server for server in here if (server.address, server.port) == (node.address, node.http_port)]
@@ -124,14 +124,14 @@ class Haproxy:
                     f"{node.name}",
                     remedy="add the node to the backend, or use --types to specify the node types that serve clients",
                 )
-            found += servers
-        return found
+            node_servers += servers
+        return node_servers
 
     async def _fetch_servers(self) -> tuple[HaproxyServer, ...]:
-        found: list[HaproxyServer] = []
+        servers: list[HaproxyServer] = []
         for backend in self._backends:
-            found += _parse_server_states(await self._send_command(f"show servers state {backend}"), backend)
-        return tuple(found)
+            servers += _parse_server_states(await self._send_command(f"show servers state {backend}"), backend)
+        return tuple(servers)
 
     async def _set_server_state(self, server: HaproxyServer, state: str) -> None:
         refusal = (await self._send_command(f"set server {server.path} state {state}")).strip()

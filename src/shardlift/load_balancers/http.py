@@ -59,6 +59,6 @@ class HttpHook(WriteOnlyLoadBalancer):
                 remedy=f"check that {endpoint} is reachable from this machine, then try again",
             ) from None
         if not httpx.codes.is_success(status):
-            more = ", but Shardlift does not follow redirects" if httpx.codes.is_redirect(status) else ""
-            raise HookError(f"{failed}: it returned {status}{more}", remedy="check its log, then try again")
+            hint = ", but Shardlift does not follow redirects" if httpx.codes.is_redirect(status) else ""
+            raise HookError(f"{failed}: it returned {status}{hint}", remedy="check its log, then try again")
         return f"{hook.target} returned {status}"

@@ -73,7 +73,9 @@ def find_unsafe_period_start(
 
 def list_snapshots_since(since: datetime, snapshots: Collection[ObservedSnapshot]) -> list[str]:
     """Return the names of the snapshots that started at or after `since`, or whose start time is unknown."""
-    return sorted(one.name for one in snapshots if one.started_at is None or one.started_at >= since)
+    return sorted(
+        snapshot.name for snapshot in snapshots if snapshot.started_at is None or snapshot.started_at >= since
+    )
 
 
 def mark_unsafe_snapshots(
@@ -85,5 +87,6 @@ def mark_unsafe_snapshots(
     """
     since = find_unsafe_period_start(histories, location, snapshots)
     return [
-        replace(one, unsafe=True) if since and one.started_at and one.started_at >= since else one for one in snapshots
+        replace(snapshot, unsafe=True) if since and snapshot.started_at and snapshot.started_at >= since else snapshot
+        for snapshot in snapshots
     ]

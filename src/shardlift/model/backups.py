@@ -86,27 +86,27 @@ def add_backups(
     uncounted: dict[str, str] = {}
     partial: dict[str, str] = {}
     unverified: set[str] = set()
-    found = [(repository, one) for repository, listed in snapshots.items() for one in listed]
-    for repository, one in sorted(found, key=lambda pair: _get_sort_key(pair[1]), reverse=True):
-        for name in remaining.keys() & one.indices:
-            problem = _find_exclusion_reason(one) or _find_index_mismatch(
-                repository, one, remaining[name], restores.get(name)
+    pairs = [(repository, entry) for repository, listed in snapshots.items() for entry in listed]
+    for repository, snapshot in sorted(pairs, key=lambda pair: _get_sort_key(pair[1]), reverse=True):
+        for name in remaining.keys() & snapshot.indices:
+            problem = _find_exclusion_reason(snapshot) or _find_index_mismatch(
+                repository, snapshot, remaining[name], restores.get(name)
             )
-            if problem is None and one.state is SnapshotState.SUCCESS:
-                backups[name] = ObservedBackup(one.name, one.ended_at, repository, partial.get(name, ""))
-                if one.verification is VerificationStatus.UNVERIFIED:
+            if problem is None and snapshot.state is SnapshotState.SUCCESS:
+                backups[name] = ObservedBackup(snapshot.name, snapshot.ended_at, repository, partial.get(name, ""))
+                if snapshot.verification is VerificationStatus.UNVERIFIED:
                     unverified.add(repository)
                 del remaining[name]
                 continue
-            if problem is None and one.state is SnapshotState.PARTIAL:
-                partial.setdefault(name, one.name)
-            uncounted.setdefault(name, f"{one.name} {problem or f'is {one.state}'}")
+            if problem is None and snapshot.state is SnapshotState.PARTIAL:
+                partial.setdefault(name, snapshot.name)
+            uncounted.setdefault(name, f"{snapshot.name} {problem or f'is {snapshot.state}'}")
     return replace(
         seen,
         snapshotted=frozenset(backups),
         backups=backups,
         uncounted={name: reason for name, reason in uncounted.items() if name in remaining},
-        repositories=tuple(replace(one, unverified=one.name in unverified) for one in repositories),
+        repositories=tuple(replace(repo, unverified=repo.name in unverified) for repo in repositories),
     )
 
 

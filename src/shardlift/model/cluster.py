@@ -134,10 +134,10 @@ class Cluster:
 
     def find_node(self, ref: str) -> Node | None:
         """Return the node with the given ID or name, or None. Legacy node names are also accepted."""
-        found = (
+        matches = (
             node for name in (ref, normalize_node_name(ref)) for node in self.nodes if name in (node.id, node.name)
         )
-        return next(found, None)
+        return next(matches, None)
 
 
 def normalize_node_name(name: str) -> str:

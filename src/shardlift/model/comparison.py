@@ -275,11 +275,11 @@ class Outcome:
     @property
     def ok(self) -> bool:
         """Whether queries were compared and no breaking change was found. This ignores any configured gate."""
-        return bool(self.compared) and not any(one.change.breaks for one in self.differences)
+        return bool(self.compared) and not any(difference.change.breaks for difference in self.differences)
 
     @property
     def has_startup_failure(self) -> bool:
-        return any(one.change is Change.START for one in self.differences)
+        return any(difference.change is Change.START for difference in self.differences)
 
     def sum_tallies(self, sources: Collection[Source]) -> Tally:
         rows = [astuple(tally) for source, tally in self.tallies.items() if source in sources]

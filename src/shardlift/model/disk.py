@@ -23,10 +23,10 @@ def parse_size_setting(text: str) -> int | None:
     Units are powers of 1024.
     """
     try:
-        found = parse_size(text)
+        size = parse_size(text)
     except InvalidValueError:
         return None
-    return found if found >= 0 else None
+    return size if size >= 0 else None
 
 
 def is_disk_threshold_enabled(settings: ClusterSettings) -> bool:

@@ -116,4 +116,4 @@ class Forecast:
     @property
     def ends(self) -> bool:
         """Whether every node evacuation can finish."""
-        return not self.unlisted_held and not any(one.held for one in self.stuck)
+        return not self.unlisted_held and not any(group.held for group in self.stuck)

@@ -50,11 +50,11 @@ class Finding:
         object.__setattr__(self, "commands", get_commands(self.remedy) or self.commands)
 
     @classmethod
-    def from_dict(cls, found: Mapping[str, Any]) -> Finding:
+    def from_dict(cls, data: Mapping[str, Any]) -> Finding:
         """Deserialize the output of `as_dict`, ignoring unknown fields that a newer server may send."""
-        remedy = Remedy(found["remedy"], found.get("commands", ()))
-        severity = Severity(found["severity"])
-        return cls(found["rule"], severity, found["subject"], found["reason"], found["evidence"], remedy)
+        remedy = Remedy(data["remedy"], data.get("commands", ()))
+        severity = Severity(data["severity"])
+        return cls(data["rule"], severity, data["subject"], data["reason"], data["evidence"], remedy)
 
     def as_dict(self, *, commands: bool = True) -> dict[str, Any]:
         return {

@@ -86,7 +86,7 @@ class TrafficHook:
         return {
             "kind": str(self.kind),
             **details[self.kind],
-            "types": [str(one) for one in self.types],
+            "types": [str(node_type) for node_type in self.types],
             "timeout_s": self.timeout_s,
             "in_flight_timeout_s": self.in_flight_timeout_s,
             "leftovers": str(self.leftovers),
@@ -99,4 +99,4 @@ def get_placeholder_values(node: Node, action: TrafficAction) -> dict[str, str]:
 
 def fill_placeholders(template: str, values: dict[str, str], encode: Callable[[str], str] = str) -> str:
     """Replace the placeholders in a template. Placeholders inside the substituted values are not expanded."""
-    return _PLACEHOLDER.sub(lambda found: encode(values[found[1]]), template)
+    return _PLACEHOLDER.sub(lambda match: encode(values[match[1]]), template)

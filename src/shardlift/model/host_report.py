@@ -121,7 +121,7 @@ class HostReport:
     A report for a restart includes only what affects startup.
     `transport_certificates`: the files that authenticate the node to other nodes.
     `scripted`: an operator's script runs before startup, and may fix any problem.
-    `unasked`: why the host did not respond. If set, all other fields are empty.
+    `unreachable_reason`: why the host did not respond. If set, all other fields are empty.
     """
 
     installed: InstalledPackage = InstalledPackage("", "", "", "")
@@ -151,7 +151,7 @@ class HostReport:
     untried: tuple[str, ...] = ()
     transport_certificates: tuple[str, ...] = ()
     scripted: bool = False
-    unasked: str = ""
+    unreachable_reason: str = ""
     unit: str = ""
     linked: tuple[str, ...] = ()
     package_lock: str = ""

@@ -363,19 +363,19 @@ class Observation:
     @cached_property
     def copies_by_node(self) -> Mapping[str, tuple[ShardCopy, ...]]:
         """The shard copies by node name, omitting empty nodes. A relocating copy is listed under its source."""
-        found: dict[str, list[ShardCopy]] = {}
+        by_node: dict[str, list[ShardCopy]] = {}
         for copy in self.shards:
             if copy.node is not None:
-                found.setdefault(copy.node, []).append(copy)
-        return {name: tuple(copies) for name, copies in found.items()}
+                by_node.setdefault(copy.node, []).append(copy)
+        return {name: tuple(copies) for name, copies in by_node.items()}
 
     @cached_property
     def groups(self) -> Mapping[tuple[str, int], tuple[ShardCopy, ...]]:
         """All copies of each shard, including unassigned ones, by index and shard number."""
-        found: dict[tuple[str, int], list[ShardCopy]] = {}
+        groups: dict[tuple[str, int], list[ShardCopy]] = {}
         for copy in self.shards:
-            found.setdefault(copy.group, []).append(copy)
-        return {group: tuple(copies) for group, copies in found.items()}
+            groups.setdefault(copy.group, []).append(copy)
+        return {group: tuple(copies) for group, copies in groups.items()}
 
     def find_node(self, name: str) -> ObservedNode | None:
         return self.members.get(name)

@@ -70,7 +70,9 @@ class Window:
     @classmethod
     def parse_all(cls, text: str) -> tuple[Window, ...]:
         """Parse text that may span several windows, such as `fri 22:00 - mon 06:00`. Raises InvalidValueError."""
-        return tuple(cls(one.days, one.begin_min, one.end_min, one.zone or "UTC") for one in parse_weekly_hours(text))
+        return tuple(
+            cls(hours.days, hours.begin_min, hours.end_min, hours.zone or "UTC") for hours in parse_weekly_hours(text)
+        )
 
     def __str__(self) -> str:
         return str(WeeklyHours(self.days, self.begin_min, self.end_min, self.zone))
@@ -82,7 +84,7 @@ class Window:
         """
         tz = parse_time_zone(self.zone)
         today = now.astimezone(tz).date()
-        found = []
+        occurrences = []
         for offset in range(-1, 2 * len(DAYS) + 1):
             day = today + timedelta(days=offset)
             if day.weekday() in self.days:
@@ -90,8 +92,8 @@ class Window:
                 length_min = (self.end_min - self.begin_min) % DAY_MIN or DAY_MIN
                 # Use wall-clock arithmetic, so that the window follows local time across daylight saving changes.
                 begin = midnight + timedelta(minutes=self.begin_min)
-                found.append((begin.astimezone(UTC), (begin + timedelta(minutes=length_min)).astimezone(UTC)))
-        return found
+                occurrences.append((begin.astimezone(UTC), (begin + timedelta(minutes=length_min)).astimezone(UTC)))
+        return occurrences
 
 
 @dataclass(frozen=True, slots=True)

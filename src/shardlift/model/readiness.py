@@ -26,7 +26,7 @@ class Deprecation:
 
     `group`: the engine's category, such as `cluster_settings`.
     `subject`: the index, template or policy, or empty for the cluster and its nodes.
-    `in_passing`: the rolling upgrade itself resolves the issue.
+    `resolved_by_upgrade`: the rolling upgrade itself resolves the issue.
     `rebuild`: the index is too old and must be rebuilt.
     `settings`: the settings to remove to resolve the issue.
     """
@@ -37,7 +37,7 @@ class Deprecation:
     message: str
     details: str
     url: str
-    in_passing: bool = False
+    resolved_by_upgrade: bool = False
     rebuild: bool = False
     settings: tuple[str, ...] = ()
 

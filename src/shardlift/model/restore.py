@@ -115,7 +115,11 @@ class RestoreReport:
     @property
     def commands(self) -> tuple[str, ...]:
         """The commands and requests in the report's remedies and warnings."""
-        texts = (*(one.remedy for one in self.missing), *(one.resume for one in self.suspended), *self.warnings)
+        texts = (
+            *(dependency.remedy for dependency in self.missing),
+            *(suspension.resume for suspension in self.suspended),
+            *self.warnings,
+        )
         return join_remedies(" ", texts).commands
 
 

@@ -146,8 +146,8 @@ class SnapshotSettings:
 
 def parse_period(text: str) -> tuple[int, timezone]:
     """Parse `HH:00 GMT+HH:MM` into an hour and a time zone. Raises ValueError for any other format."""
-    found = _PERIOD.fullmatch(text)
-    if found is None:
+    match = _PERIOD.fullmatch(text)
+    if match is None:
         raise ValueError("expected a full hour with a time zone, such as 02:00 GMT+08:00")
-    offset = timedelta(hours=int(found[3]), minutes=int(found[4]))
-    return int(found[1]), timezone(-offset if found[2] == "-" else offset)
+    offset = timedelta(hours=int(match[3]), minutes=int(match[4]))
+    return int(match[1]), timezone(-offset if match[2] == "-" else offset)

@@ -58,7 +58,7 @@ class SavedIndex:
 
     @property
     def pages(self) -> tuple[int, ...]:
-        return tuple(page for one in (self.documents, *self.interim) if one for page in one.pages)
+        return tuple(page for documents in (self.documents, *self.interim) if documents for page in documents.pages)
 
 
 @dataclass(frozen=True, slots=True)

@@ -306,10 +306,10 @@ class Task:
 
     @cached_property
     def _steps_by_node(self) -> Mapping[str, list[StepRow]]:
-        found: dict[str, list[StepRow]] = defaultdict(list)
+        by_node: dict[str, list[StepRow]] = defaultdict(list)
         for node, rows in groupby(self.steps, _NODE):
-            found[node] += rows
-        return found
+            by_node[node] += rows
+        return by_node
 
     @cached_property
     def _node_states(self) -> Mapping[str, tuple[bool, bool]]:

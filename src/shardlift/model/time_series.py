@@ -25,7 +25,7 @@ class LoadCounters:
     refused: int = 0
 
     def __add__(self, other: LoadCounters) -> LoadCounters:
-        return LoadCounters(*(mine + theirs for mine, theirs in zip(self._counts, other._counts, strict=True)))
+        return LoadCounters(*(left + right for left, right in zip(self._counts, other._counts, strict=True)))
 
     @property
     def _counts(self) -> tuple[int, ...]:
@@ -118,8 +118,8 @@ class TimeSeries:
 
 
 def _get_search_latency_ms(point: Point | None) -> float:
-    found = None if point is None or point.load is None else point.load.search_ms
-    return -1 if found is None else found
+    latency_ms = None if point is None or point.load is None else point.load.search_ms
+    return -1 if latency_ms is None else latency_ms
 
 
 def _merge_points(points: Iterable[Point], step_s: float) -> tuple[Point, ...]:

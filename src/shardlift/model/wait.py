@@ -107,14 +107,14 @@ class Wait:
     @property
     def commands(self) -> tuple[str, ...]:
         """The commands listed in the evidence, followed by those for the available actions."""
-        own = found if isinstance(found := self.evidence.get("commands"), list) else []
-        return tuple(dict.fromkeys((*own, *build_wait_commands(self.actions, self.evidence))))
+        commands = value if isinstance(value := self.evidence.get("commands"), list) else []
+        return tuple(dict.fromkeys((*commands, *build_wait_commands(self.actions, self.evidence))))
 
     @property
     def rules(self) -> tuple[str, ...]:
         """The distinct names of the rules that are blocking the task."""
         findings = self.evidence.get("findings")
-        return tuple(dict.fromkeys(str(one["rule"]) for one in findings)) if isinstance(findings, list) else ()
+        return tuple(dict.fromkeys(str(finding["rule"]) for finding in findings)) if isinstance(findings, list) else ()
 
     def __str__(self) -> str:
         commands = " or ".join(f"`{command}`" for command in build_wait_commands(self.actions, self.evidence))

@@ -40,7 +40,7 @@ async def compare_canary(
 ) -> CanaryComparison:
     """Time a search through the canary and similar old nodes, and read their logs. Raises EngineError."""
     new = cluster.get_node(canary)
-    old = sorted((one for one in cluster.nodes if one is not new), key=lambda one: one.roles != new.roles)
+    old = sorted((other for other in cluster.nodes if other is not new), key=lambda other: other.roles != new.roles)
     nodes = (new, *old[:_MAX_OLD_NODES])
     logs = {}
     for node in nodes:
@@ -66,8 +66,16 @@ def select_logs_since_start(log: Sequence[str]) -> tuple[str, ...]:
 
 async def _choose_probe_index(engine: Engine) -> str | None:
     """Return an open user index with few shards, or None if there is none."""
-    found = [one for one in (await engine.observe()).indices if not (one.closed or one.system or one.name[:1] == ".")]
-    return min(found, key=lambda one: (one.is_searchable_snapshot, one.primaries, one.name)).name if found else None
+    indices = [
+        index
+        for index in (await engine.observe()).indices
+        if not (index.closed or index.system or index.name[:1] == ".")
+    ]
+    return (
+        min(indices, key=lambda index: (index.is_searchable_snapshot, index.primaries, index.name)).name
+        if indices
+        else None
+    )
 
 
 async def _measure_search_latencies(engine: Engine, index: str, nodes: Sequence[str]) -> dict[str, float | None] | None:

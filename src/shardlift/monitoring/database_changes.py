@@ -28,10 +28,10 @@ class SignedOutError(ShardliftError):
 
 @dataclass(eq=False, slots=True)
 class _Waiter:
-    """A waiting client. `news` tests whether the revisions contain the change that it is waiting for."""
+    """A waiting client. `has_changed` tests whether the revisions contain the change that it is waiting for."""
 
     wanted: Subscription
-    news: Callable[[Revisions], bool]
+    has_changed: Callable[[Revisions], bool]
     woken: asyncio.Event = field(default_factory=asyncio.Event)
     error: Exception | None = None
 
@@ -41,7 +41,7 @@ class _Waiter:
             return  # the client registered after this read, so it gets the next one
         if not seen.is_token_valid(self.wanted.token, now):
             self.fail(SignedOutError("the key is no longer valid", remedy="sign in with a valid key"))
-        elif self.news(seen):
+        elif self.has_changed(seen):
             self.woken.set()
 
     def fail(self, error: Exception) -> None:

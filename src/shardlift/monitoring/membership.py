@@ -30,13 +30,13 @@ _MEMBERSHIP_STEPS = (SubStep.NODE_SHUTDOWN, SubStep.CLUSTER_REJOIN)
 class ClusterMembership:
     """The nodes in a cluster at one point in time.
 
-    `there`: the nodes that are up, or None if the cluster was not queried.
-    `problem`: why the cluster is not responding. If set, `there` lists the nodes that respond individually, and
+    `up_nodes`: the nodes that are up, or None if the cluster was not queried.
+    `problem`: why the cluster is not responding. If set, `up_nodes` lists the nodes that respond individually, and
     `members` is empty.
     `disk_bytes`: disk sizes by node, including nodes that have left since this process saw them.
     """
 
-    there: frozenset[str] | None = None
+    up_nodes: frozenset[str] | None = None
     members: tuple[ObservedNode, ...] = ()
     problem: str = ""
     disk_bytes: Mapping[str, int] = field(default_factory=dict)
@@ -92,11 +92,11 @@ class MembershipCache:
             except (EngineError, TimeoutError) as error:
                 problem = error.message if isinstance(error, EngineError) else f"no response within {_TIMEOUT_S:.0f} s"
                 return replace(
-                    entry.presence, there=await _find_responding_nodes(engine, cluster), members=(), problem=problem
+                    entry.presence, up_nodes=await _find_responding_nodes(engine, cluster), members=(), problem=problem
                 )
-            names = frozenset(one.name for one in members)
+            names = frozenset(member.name for member in members)
             disks = dict(entry.presence.disk_bytes)
-            arrived = names - {one.name for one in entry.presence.members}
+            arrived = names - {member.name for member in entry.presence.members}
             if arrived or self._clock.elapsed_s() >= entry.disks_until_s:
                 disks |= _get_disk_sizes(members) or await _fetch_disk_sizes(
                     engine
@@ -106,7 +106,7 @@ class MembershipCache:
 
 
 def _get_disk_sizes(members: tuple[ObservedNode, ...]) -> dict[str, int]:
-    return {one.name: one.disk_total_bytes for one in members if one.disk_total_bytes}
+    return {member.name: member.disk_total_bytes for member in members if member.disk_total_bytes}
 
 
 async def _fetch_disk_sizes(engine: Engine) -> dict[str, int]:

@@ -67,7 +67,7 @@ class _CacheEntry:
     """A cached query result, with its start time, the minimum refresh interval and any refresh in progress."""
 
     value: Any = None
-    asked_s: float = -math.inf
+    requested_s: float = -math.inf
     rest_s: float = 0.0
     work: asyncio.Task[None] | None = None
 
@@ -86,17 +86,19 @@ class Monitor:
         self._semaphore = asyncio.Semaphore(_CONCURRENCY)
 
     async def read(
-        self, cluster: Cluster, *, fresh_s: float = FRESH_S, patience_s: float = READ_WAIT_S
+        self, cluster: Cluster, *, fresh_s: float = FRESH_S, timeout_s: float = READ_WAIT_S
     ) -> ClusterReading:
         """Return a cluster reading, refreshed if older than `fresh_s`. Readings older than a minute are discarded."""
-        found = await self.fetch_cached(cluster.id, lambda last: self._read_cluster(cluster, last), fresh_s, patience_s)
-        return found or ClusterReading(self._clock.now())
+        reading = await self.fetch_cached(
+            cluster.id, lambda last: self._read_cluster(cluster, last), fresh_s, timeout_s
+        )
+        return reading or ClusterReading(self._clock.now())
 
     def get_cached_reading(self, cluster_id: str) -> ClusterReading:
         """Return the latest reading without querying the cluster. Readings older than a minute are discarded."""
         entry = self._cache.get(cluster_id, _CacheEntry())
-        found: ClusterReading | None = entry.value if self._clock.elapsed_s() - entry.asked_s <= STALE_S else None
-        return found or ClusterReading(self._clock.now())
+        reading: ClusterReading | None = entry.value if self._clock.elapsed_s() - entry.requested_s <= STALE_S else None
+        return reading or ClusterReading(self._clock.now())
 
     def get_baseline_load(self, cluster_id: str, until: datetime) -> LoadCounters | None:
         """Return the load that this process observed in the ten minutes before `until`."""
@@ -104,7 +106,7 @@ class Monitor:
         return sum(loads, LoadCounters()) if loads else None
 
     async def fetch_cached(
-        self, key: object, fetch: Callable[[T | None], Awaitable[T]], fresh_s: float, patience_s: float = READ_WAIT_S
+        self, key: object, fetch: Callable[[T | None], Awaitable[T]], fresh_s: float, timeout_s: float = READ_WAIT_S
     ) -> T | None:
         """Return a query's cached result, refreshing it if needed. Returns None while there is no current result.
 
@@ -113,29 +115,31 @@ class Monitor:
         """
         self._evict_stale_entries()
         entry = self._cache.setdefault(key, _CacheEntry())
-        if entry.work is None and self._clock.elapsed_s() >= entry.asked_s + max(fresh_s, entry.rest_s):
+        if entry.work is None and self._clock.elapsed_s() >= entry.requested_s + max(fresh_s, entry.rest_s):
             entry.work = asyncio.create_task(self._refresh_entry(entry, fetch))
         if entry.work is not None:
-            await asyncio.wait({entry.work}, timeout=patience_s)
-        found: T | None = entry.value
-        return found if self._clock.elapsed_s() - entry.asked_s <= max(STALE_S, 2 * fresh_s) else None
+            await asyncio.wait({entry.work}, timeout=timeout_s)
+        value: T | None = entry.value
+        return value if self._clock.elapsed_s() - entry.requested_s <= max(STALE_S, 2 * fresh_s) else None
 
     def _evict_stale_entries(self) -> None:
         """Periodically evict cache entries that have not been requested recently."""
         now_s = self._clock.elapsed_s()
         if now_s > self._evicted_s + STALE_S:
             self._cache = {
-                key: one for key, one in self._cache.items() if one.work or now_s - one.asked_s < _CACHE_TTL_S
+                key: entry
+                for key, entry in self._cache.items()
+                if entry.work or now_s - entry.requested_s < _CACHE_TTL_S
             }
             self._spans = {key: spans for key, spans in self._spans.items() if key in self._cache}
-            self._watermarks = {key: one for key, one in self._watermarks.items() if key in self._cache}
+            self._watermarks = {key: watermarks for key, watermarks in self._watermarks.items() if key in self._cache}
             self._evicted_s = now_s
 
-    async def _refresh_entry(self, kept: _CacheEntry, ask: Callable[[Any], Awaitable[object]]) -> None:
+    async def _refresh_entry(self, kept: _CacheEntry, fetch: Callable[[Any], Awaitable[object]]) -> None:
         async with self._semaphore:
             started_s = self._clock.elapsed_s()
             try:
-                kept.value = await ask(kept.value)
+                kept.value = await fetch(kept.value)
             except ShardliftError:
                 kept.value = None
             except Exception:  # noqa: BLE001  (nobody awaits this task)
@@ -143,7 +147,7 @@ class Monitor:
                 _log.exception("cluster_not_read")
             finally:
                 rest_s = (1 + _BACKOFF_FACTOR) * (self._clock.elapsed_s() - started_s)
-                kept.asked_s, kept.rest_s, kept.work = started_s, min(rest_s, STALE_S / 2), None
+                kept.requested_s, kept.rest_s, kept.work = started_s, min(rest_s, STALE_S / 2), None
 
     async def _read_cluster(self, cluster: Cluster, last: ClusterReading | None) -> ClusterReading:
         at = self._clock.now()

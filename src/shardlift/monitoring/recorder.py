@@ -57,18 +57,22 @@ class TimeSeriesRecorder:
         started = [task for task in await self._store.list_recent_tasks(since) if task.begun_at is not None]
         if self._clock.elapsed_s() >= self._polled_s + STALE_S - STEP_S / 2:
             await self._poll_clusters(down={task.cluster_id for task in started if is_in_downtime(task)})
-        found = await asyncio.gather(*map(self._extend_series, started))
-        self._known = {task.id: one for task, one in zip(started, found, strict=True) if one is not None}
+        results = await asyncio.gather(*map(self._extend_series, started))
+        self._known = {task.id: result for task, result in zip(started, results, strict=True) if result is not None}
         if self._known:
             await write_series(self._store.database, {name: series for name, (series, _) in self._known.items()})
 
     async def _poll_clusters(self, down: Collection[str]) -> None:
         self._polled_s = self._clock.elapsed_s()
         _, clusters = await self._store.list_clusters(None)
-        self._clusters = {one.id: one for one in clusters}
-        for one in (one for one in clusters if one.id not in down):
-            if self._is_in_site(one) and one.status is ClusterStatus.AVAILABLE and get_cluster_type(one.driver).real:
-                await self._monitor.read(one, fresh_s=STALE_S / 2, patience_s=0)
+        self._clusters = {candidate.id: candidate for candidate in clusters}
+        for cluster in (candidate for candidate in clusters if candidate.id not in down):
+            if (
+                self._is_in_site(cluster)
+                and cluster.status is ClusterStatus.AVAILABLE
+                and get_cluster_type(cluster.driver).real
+            ):
+                await self._monitor.read(cluster, fresh_s=STALE_S / 2, timeout_s=0)
 
     def _is_in_site(self, cluster: Cluster) -> bool:
         return self._site in {None, cluster.site}

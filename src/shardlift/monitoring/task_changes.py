@@ -65,17 +65,17 @@ class TaskChangeFeed:
 
         Returns immediately if `seen` is None. Raises NotFoundError if the cluster was deleted.
         """
-        found: TaskRevisions | None = None
+        revisions: TaskRevisions | None = None
 
         def has_changed(now: Revisions) -> bool:
-            nonlocal found
-            found = tuple(now.newest[cluster_id]) if cluster_id in now.newest else None
-            return found is None or found != seen
+            nonlocal revisions
+            revisions = tuple(now.newest[cluster_id]) if cluster_id in now.newest else None
+            return revisions is None or revisions != seen
 
         await self._watcher.wait_until(has_changed, Subscription(cluster=cluster_id, token=token), timeout_s)
-        if found is None:
+        if revisions is None:
             raise NotFoundError(f"cluster {cluster_id} no longer exists", field="cluster", value=cluster_id)
-        return found
+        return revisions
 
     async def load_task(self, task_id: str, revision: int) -> Task:
         """Return the task at the given revision or later. Raises NotFoundError if it was deleted."""

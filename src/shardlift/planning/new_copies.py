@@ -60,8 +60,8 @@ def _is_recent(index: ObservedIndex, seen: Observation) -> bool:
 def _try_allocate_index(state: AllocationState, selector: NodeSelector, index: AllocationIndex) -> bool:
     """Allocate the index's unassigned copies in the model, and return whether all of them found a node."""
     waiting = [copy for group in index.groups for copy in group.copies if copy.place is None]
-    for copy in sorted(waiting, key=lambda one: not one.is_primary):
-        if (place := selector.select_node(copy)) is None:
+    for copy in sorted(waiting, key=lambda candidate: not candidate.is_primary):
+        if (node := selector.select_node(copy)) is None:
             return False
-        state.move_copy(copy, place)
+        state.move_copy(copy, node)
     return True

@@ -42,14 +42,14 @@ def choose_recovery_method(
         return RecoveryMethod.SNAPSHOT
     if not _can_revert(rule_input, forecast.nodes[0].name):
         return RecoveryMethod.SNAPSHOT
-    lacking = {one.subject for one in findings if one.tag is FindingTag.NO_OLD_PACKAGE}
+    lacking = {finding.subject for finding in findings if finding.tag is FindingTag.NO_OLD_PACKAGE}
     return RecoveryMethod.NO_OLD_PACKAGE if forecast.nodes[0].name in lacking else RecoveryMethod.REJECT
 
 
 def _can_revert(rule_input: RuleInput, canary: str) -> bool:
     """Return whether the observed cluster would allow a rejection of this canary."""
     member = rule_input.seen.find_node(canary)
-    others = [one for one in rule_input.seen.nodes if one.name != canary]
+    others = [node for node in rule_input.seen.nodes if node.name != canary]
     if member is None or list_closed_indices_at_risk(canary, rule_input):
         return False
     return find_version_obstacle(others, member.engine, member.version, str(rule_input.image.version)) is None

@@ -74,13 +74,13 @@ def find_version_obstacle(
 ) -> RejectionObstacle | None:
     """Return why the versions of the other nodes rule out reverting the canary to this release, or None."""
     release = engine is EngineKind.OPENSEARCH, version
-    if upgraded := [one.name for one in others if one.release > release and str(one.version) == new_version]:
+    if upgraded := [node.name for node in others if node.release > release and str(node.version) == new_version]:
         return RejectionObstacle(
             f"{new_version} is also running on {format_names(upgraded)}, which cannot be reverted",
             FINISH_UPGRADE_REMEDY,
         )
     # A new index gets the version of the oldest data node, and no older node can join then.
-    if all(one.release > release for one in others if one.is_data_node):
+    if all(node.release > release for node in others if node.is_data_node):
         return RejectionObstacle(
             f"no other data node is as old as {engine}:{version}, so the cluster may not let the canary rejoin",
             FINISH_UPGRADE_REMEDY,
@@ -110,9 +110,10 @@ def _find_missing_node_obstacle(
 
 
 def _find_data_loss_obstacle(canary: str, seen: RejectionContext) -> RejectionObstacle | None:
-    if held := format_shard_names({copy.group for copy in seen.shards if copy.node == canary}):
+    if shard_names := format_shard_names({copy.group for copy in seen.shards if copy.node == canary}):
         return RejectionObstacle(
-            f"the canary holds {pluralize(len(held), 'shard copy', 'shard copies')} ({format_names(held)})",
+            f"the canary holds {pluralize(len(shard_names), 'shard copy', 'shard copies')} "
+            f"({format_names(shard_names)})",
             f"if GET _cluster/allocation/explain shows that no old node can hold them, {FINISH_UPGRADE_REMEDY}",
         )
     if seen.health is Health.RED:
@@ -124,15 +125,15 @@ def _find_data_loss_obstacle(canary: str, seen: RejectionContext) -> RejectionOb
 
 
 def _find_closed_index_obstacle(cluster: Cluster, canary: str, seen: RejectionContext) -> RejectionObstacle | None:
-    member = next((one for one in seen.members if one.name == canary), None)
+    member = next((node for node in seen.members if node.name == canary), None)
     unrouted = list_unrouted_indices(seen.closed, seen.shards)
     if not unrouted or not is_data_node(cluster.get_node(canary), member):
         return None
-    more = (
+    suffix = (
         f" or of {pluralize(len(unrouted) - 1, 'other closed index', 'other closed indices')}" if unrouted[1:] else ""
     )
     return RejectionObstacle(
-        f"its disk may have the only copy of the closed index {quote_name(unrouted[0])}{more}",
+        f"its disk may have the only copy of the closed index {quote_name(unrouted[0])}{suffix}",
         advise(
             "open the index with {}, then try again; or {}",
             request("POST {}/_open", unrouted[0]),

@@ -32,12 +32,12 @@ def is_data_node(node: Node, member: ObservedNode | None) -> bool:
 
 def get_tier_rank(node: Node, member: ObservedNode | None) -> int:
     """Return the rank of the node's coldest tier: 0 frozen to 3 hot, 4 other data, 5 no data, 6 dedicated master."""
-    found = get_node_roles(node, member)
+    roles = get_node_roles(node, member)
     if node.instance_type is InstanceType.COLD:
         return TIERS.index("data_cold")
     if not is_data_node(node, member):
         return _DEDICATED_MASTER if node.instance_type is InstanceType.MASTER else _NO_DATA
-    return next((at for at, name in enumerate(TIERS) if name in found), _OTHER_DATA)
+    return next((at for at, name in enumerate(TIERS) if name in roles), _OTHER_DATA)
 
 
 def get_expected_data_nodes(rule_input: RuleInput) -> frozenset[str]:

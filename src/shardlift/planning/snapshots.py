@@ -31,17 +31,21 @@ class SnapshotCoverage:
 def summarize_snapshot_coverage(seen: Observation) -> SnapshotCoverage:
     """Summarize the snapshots that the cluster could be restored from."""
     names = {index.name for index in seen.indices}
-    unread = any(one.problem for one in seen.repositories)
+    unread = any(repository.problem for repository in seen.repositories)
     if seen.snapshotted is None or (unread and not names <= seen.snapshotted):
         return SnapshotCoverage(len(names), None)
-    ended = [(one.ended_at, name) for name, one in seen.backups.items() if one.ended_at is not None and name in names]
+    ended = [
+        (backup.ended_at, name)
+        for name, backup in seen.backups.items()
+        if backup.ended_at is not None and name in names
+    ]
     at, oldest = min(ended, default=(None, None))
     return SnapshotCoverage(
         len(names),
         tuple(sorted(names - seen.snapshotted)),
         oldest,
         at,
-        unsafe=any(one.unsafe for one in seen.repositories),
-        failed=tuple(one.name for one in seen.repositories if one.has_failed_verification),
-        unverified=tuple(one.name for one in seen.repositories if one.unverified),
+        unsafe=any(repository.unsafe for repository in seen.repositories),
+        failed=tuple(repository.name for repository in seen.repositories if repository.has_failed_verification),
+        unverified=tuple(repository.name for repository in seen.repositories if repository.unverified),
     )

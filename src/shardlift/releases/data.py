@@ -12,8 +12,8 @@ from shardlift.model import EngineKind, Version
 
 def load_toml_tables(file: str, name: str) -> list[dict[str, Any]]:
     """Return the array of tables with the given name from a bundled TOML file."""
-    found: list[dict[str, Any]] = load_toml_file(file)[name]
-    return found
+    tables: list[dict[str, Any]] = load_toml_file(file)[name]
+    return tables
 
 
 def load_toml_file(file: str) -> dict[str, Any]:

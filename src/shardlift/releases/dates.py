@@ -38,10 +38,10 @@ def _estimate_release_date(engine: EngineKind, version: Version, *, latest: bool
     days = _load_release_dates(engine)
     if version in days:
         return days[version]
-    line = [one for one in days if (one.major, one.minor) == (version.major, version.minor)]
+    line = [release for release in days if (release.major, release.minor) == (version.major, version.minor)]
     if latest:
-        return min((days[one] - _PATCH_INTERVAL_MIN for one in line if one > version), default=None)
-    return max((days[one] + _PATCH_INTERVAL_MIN for one in line if one < version), default=None)
+        return min((days[release] - _PATCH_INTERVAL_MIN for release in line if release > version), default=None)
+    return max((days[release] + _PATCH_INTERVAL_MIN for release in line if release < version), default=None)
 
 
 @cache

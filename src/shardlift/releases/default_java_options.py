@@ -22,11 +22,12 @@ def infer_default_jvm_options(engine: EngineKind, version: Version, lines: Itera
     """
     older = [file for (kind, release), file in _load_default_files().items() if kind is engine and release <= version]
     known = frozenset[str]().union(*older)
-    theirs = {line: _normalize_paths(line, engine) for line in lines}
-    defaults = {line: archived for line, archived in theirs.items() if archived in known}
+    normalized = {line: _normalize_paths(line, engine) for line in lines}
+    defaults = {line: archived for line, archived in normalized.items() if archived in known}
     edited = min(older, key=lambda file: len(file.symmetric_difference(defaults.values())), default=frozenset[str]())
     return edited.union(
-        defaults, (line for line in theirs if line.startswith("#") and _hash_comment(line) in _load_comment_hashes())
+        defaults,
+        (line for line in normalized if line.startswith("#") and _hash_comment(line) in _load_comment_hashes()),
     )
 
 

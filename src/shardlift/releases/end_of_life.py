@@ -27,7 +27,9 @@ class EndOfLife:
 
 def find_end_of_life(engine: EngineKind, version: Version) -> EndOfLife | None:
     """Return the end-of-life dates for the release's major version, or None if the vendor has published none."""
-    return next((one for one in _load_end_of_life_dates() if (one.engine, one.major) == (engine, version.major)), None)
+    return next(
+        (entry for entry in _load_end_of_life_dates() if (entry.engine, entry.major) == (engine, version.major)), None
+    )
 
 
 @cache

@@ -22,7 +22,7 @@ class IncompatibleJvmOptions:
 
 def list_incompatible_jvm_options(engine: EngineKind, version: Version) -> tuple[IncompatibleJvmOptions, ...]:
     """Return the kinds of old `jvm.options` files that prevent this release from starting."""
-    return tuple(one for one in _load_entries() if engine in one.refused and version >= one.refused[engine])
+    return tuple(option for option in _load_entries() if engine in option.refused and version >= option.refused[engine])
 
 
 @cache

@@ -57,7 +57,9 @@ class KnownIssue:
 def list_release_issues(engine: EngineKind, version: Version) -> tuple[KnownIssue, ...]:
     """Return the known issues of the target version, in file order."""
     return tuple(
-        one for one in load_known_issues() if one.engine is engine and one.target[0] <= version < one.target[1]
+        issue
+        for issue in load_known_issues()
+        if issue.engine is engine and issue.target[0] <= version < issue.target[1]
     )
 
 

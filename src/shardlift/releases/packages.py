@@ -18,7 +18,7 @@ class Product:
     """
 
     name: str
-    maker: str
+    vendor: str
     package: str
     config: str
     guide: str
@@ -48,7 +48,9 @@ def detect_product(home: str) -> Product | None:
     Path components are matched by prefix, because an archive's directory name ends with a version.
     """
     parts = PurePosixPath(home).parts
-    return next((one for one in (WAZUH, DATA_NODE) if any(part.startswith(one.package) for part in parts)), None)
+    return next(
+        (product for product in (WAZUH, DATA_NODE) if any(part.startswith(product.package) for part in parts)), None
+    )
 
 
 def is_vendor_packaged(node: ObservedNode) -> bool:

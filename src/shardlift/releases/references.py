@@ -15,11 +15,11 @@ _REFERENCE = re.compile(r"(elasticsearch|opensearch):(\d+(?:\.\d+){0,2}|latest)"
 
 def parse_release_reference(reference: str) -> Image | None:
     """Convert `engine:major.minor.patch` to an image with that reference as its ID. Return None for other input."""
-    found = _REFERENCE.fullmatch(reference)
-    if found is None or found[2].count(".") != 2:  # noqa: PLR2004  (a full version)
+    match = _REFERENCE.fullmatch(reference)
+    if match is None or match[2].count(".") != 2:  # noqa: PLR2004  (a full version)
         return None
-    engine = EngineKind(found[1])
-    version = Version.parse(found[2])
+    engine = EngineKind(match[1])
+    version = Version.parse(match[2])
     low, high = get_supported_java_range(engine, version)
     return Image(
         id=reference, display_name=reference, description="", engine=engine, version=version, sha256="", size_bytes=0,
@@ -32,14 +32,16 @@ def resolve_release_reference(reference: str, images: Iterable[Image]) -> Image 
 
     A partial version, or `latest`, selects the newest known release that matches.
     """
-    found = _REFERENCE.fullmatch(reference)
-    if found is None:
+    match = _REFERENCE.fullmatch(reference)
+    if match is None:
         return None
-    if found[2].count(".") != 2:  # noqa: PLR2004
+    if match[2].count(".") != 2:  # noqa: PLR2004
         line = [
-            one for one in list_known_releases(EngineKind(found[1])) if is_release_match(reference, f"{found[1]}:{one}")
+            release
+            for release in list_known_releases(EngineKind(match[1]))
+            if is_release_match(reference, f"{match[1]}:{release}")
         ]
         if not line:
             return None
-        reference = f"{found[1]}:{max(line)}"
+        reference = f"{match[1]}:{max(line)}"
     return next((image for image in images if image.reference == reference), None) or parse_release_reference(reference)

@@ -21,9 +21,9 @@ class RemovedSetting:
     source: str
     back: Version | None = None
     new: str | None = None
-    why: str = "it was removed"
-    instead: str | None = None
-    harm: str | None = None
+    reason: str = "it was removed"
+    alternative: str | None = None
+    consequence: str | None = None
     usual: bool = False
     decide: bool = False
     automatic: bool = False
@@ -37,10 +37,10 @@ class RemovedSetting:
 
     def rename_key(self, key: str) -> str:
         """Return the new name for a matching key, or the key itself if the setting was not renamed."""
-        found = _compile_name_pattern(self.name).fullmatch(key)
-        if self.new is None or found is None:
+        match = _compile_name_pattern(self.name).fullmatch(key)
+        if self.new is None or match is None:
             return key
-        return _add_trailing_wildcard(self.new).replace("*", "{}").format(*found.groups())
+        return _add_trailing_wildcard(self.new).replace("*", "{}").format(*match.groups())
 
 
 def _add_trailing_wildcard(name: str) -> str:
@@ -54,7 +54,7 @@ def _compile_name_pattern(name: str) -> re.Pattern[str]:
 
 def find_removed_setting(key: str, engine: EngineKind, version: Version) -> RemovedSetting | None:
     """Return the entry for a setting that this release has removed, or None if it is supported or not listed."""
-    return next((one for one in _list_removed_settings(engine, version) if one.is_match(key)), None)
+    return next((setting for setting in _list_removed_settings(engine, version) if setting.is_match(key)), None)
 
 
 def find_removed_setting_value(key: str, value: str, engine: EngineKind, version: Version) -> RemovedSetting | None:
@@ -64,7 +64,7 @@ def find_removed_setting_value(key: str, value: str, engine: EngineKind, version
 
 @lru_cache(maxsize=64)
 def _list_removed_settings(engine: EngineKind, version: Version) -> tuple[RemovedSetting, ...]:
-    return tuple(one for one in load_removed_settings() if one.is_removed_in(engine, version))
+    return tuple(setting for setting in load_removed_settings() if setting.is_removed_in(engine, version))
 
 
 @cache
@@ -78,5 +78,5 @@ def load_removed_settings() -> tuple[RemovedSetting, ...]:
 def _parse_entries(table: Mapping[str, Any]) -> tuple[RemovedSetting, ...]:
     rest = {name: value for name, value in table.items() if name not in {"names", "back", *EngineKind}}
     gone = parse_engine_versions(table)
-    back = Version.parse(table["back"]) if "back" in table else None
-    return tuple(RemovedSetting(name=name, gone=gone, back=back, **rest) for name in table["names"])
+    reintroduced = Version.parse(table["back"]) if "back" in table else None
+    return tuple(RemovedSetting(name=name, gone=gone, back=reintroduced, **rest) for name in table["names"])

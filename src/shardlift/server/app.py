@@ -57,7 +57,7 @@ def create_app(service: Service, *, clock: Clock | None = None) -> FastAPI:
     app.state.pages = ConcurrencyLimiter(_OPEN_PAGES_MAX, "pages for this user")
     app.state.is_page, app.state.error_page = page_errors.is_web_request, page_errors.render_error_page
     app.add_exception_handler(PageError, _handle_page_error)
-    app.state.patience_s = PREPARATION_TIMEOUT_S
+    app.state.preparation_timeout_s = PREPARATION_TIMEOUT_S
     app.state.detail_pages = UpgradeDetailCache(service)
     app.state.renderings = RenderCache(service.sessions)
     app.state.jobs, app.state.drafts = Cache(_CACHE_SIZE), Cache(_CACHE_SIZE)  # for `web.routes.jobs` and `onboarding`

@@ -29,8 +29,8 @@ class CompositeBackend(ClusterBackend):
     def __init__(self, settings: Settings, simulated: SimulatedClusters) -> None:
         self.simulated = simulated
         self._settings = settings
-        self.catalogue: ImageCatalog = ImageCatalog(settings.images_path)
-        self._sim = ClustersBackend(simulated, self.catalogue)
+        self.catalog: ImageCatalog = ImageCatalog(settings.images_path)
+        self._sim = ClustersBackend(simulated, self.catalog)
         self._real: ClusterBackend | None = None
 
     def open_engine(self, cluster: Cluster) -> Engine:
@@ -72,7 +72,7 @@ class CompositeBackend(ClusterBackend):
             return self._sim
         from shardlift.server.real_backend import RealBackend  # noqa: PLC0415  (slow to import)
 
-        self._real = self._real or RealBackend(self.catalogue, self._settings)
+        self._real = self._real or RealBackend(self.catalog, self._settings)
         return self._real
 
     def replace_node_address(self, cluster: Cluster, name: str, address: str, host: NewHost | None) -> Cluster:

@@ -60,13 +60,13 @@ def _find_invalid_field(field: str, value: object) -> tuple[str, object]:
     """
     for _ in range(_FIELDS_DEPTH):
         fields = value.items() if isinstance(value, dict) else ()
-        found = next(
+        invalid = next(
             ((key, item) for key, item in fields if _is_json_serializable(key) and not _is_json_serializable(item)),
             None,
         )
-        if found is None:
+        if invalid is None:
             break
-        field, value = found
+        field, value = invalid
     return field, value
 
 

@@ -286,7 +286,7 @@ class ConnectionLimiter:
         Returns False if no connection is waiting.
         """
         now_s = self._loop.time()
-        for site in sorted(sites, key=lambda one: len(one.waiting), reverse=True):
+        for site in sorted(sites, key=lambda candidate: len(candidate.waiting), reverse=True):
             while site.waiting:
                 connection = site.waiting.popleft()
                 since_s = connection.since_s
@@ -320,7 +320,7 @@ class ConnectionLimiter:
             # Allow extra time for the API to send its own error response when a body is late.
             if connection.waits and now_s - connection.since_s > self._timeout_s + self._sweep_s:
                 connection.abort()
-        for connection in sorted(self._connections, key=lambda one: one.since_s):
+        for connection in sorted(self._connections, key=lambda candidate: candidate.since_s):
             if connection.waits:
                 self._sites[connection.site].waiting.append(connection)
         if self._closed:

@@ -55,12 +55,12 @@ async def render_metrics(service: Service, project_id: str | None) -> bytes:
     names = {cluster.id: (projects[cluster.project_id], cluster.name) for cluster in clusters}
     tasks = await service.load_latest_tasks(list(names), brief=True)
     watched = [(names[cluster_id], task) for cluster_id, task in tasks.items()]
-    held = await list_unrestored_settings(service.store.database)
+    unrestored = await list_unrestored_settings(service.store.database)
     return generate_latest(
         _StaticCollector(
             [
                 *_build_task_metrics(watched, now),
-                _build_held_settings_metric(names, tasks, held),
+                _build_held_settings_metric(names, tasks, unrestored),
                 _build_rollback_data_metric(names, clusters),
             ]
         )

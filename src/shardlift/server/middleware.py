@@ -45,8 +45,8 @@ class RequestContextMiddleware:
         structlog.contextvars.clear_contextvars()
         structlog.contextvars.bind_contextvars(request_id=request_id)
         client = scope.get("client")
-        door = "native" if scope["path"].startswith("/api/") else "css"
-        entry = AuditEntry(door, address=client[0] if client else "", request_id=request_id)
+        interface = "native" if scope["path"].startswith("/api/") else "css"
+        entry = AuditEntry(interface, address=client[0] if client else "", request_id=request_id)
 
         async def audit_and_send(message: Message) -> None:
             nonlocal started

@@ -30,8 +30,8 @@ from shardlift.system.machine import read_machine_id
 class RealBackend(ClusterBackend):
     """Backend for local clusters, and for adopted clusters whose credentials are encrypted in the database."""
 
-    def __init__(self, catalogue: ImageCatalog, settings: Settings) -> None:
-        self.catalogue: ImageCatalog = catalogue
+    def __init__(self, catalog: ImageCatalog, settings: Settings) -> None:
+        self.catalog: ImageCatalog = catalog
         self._encryption = Encryption(settings.master_key_path)
         self._settings = settings
         self._machine = read_machine_id()
@@ -53,7 +53,7 @@ class RealBackend(ClusterBackend):
             return self.local
         if (
             self._settings.database_url
-            and get_cluster_type(cluster.driver).sited
+            and get_cluster_type(cluster.driver).is_site_bound
             and cluster.site != self._settings.site
         ):
             raise DriverError(
@@ -66,12 +66,12 @@ class RealBackend(ClusterBackend):
         if ssh is None:
             return RestOnlyHosts(lambda: self.open_engine(cluster))
         if access.compose is not None:
-            return ComposeRollbackDriver(self._get_compose_connection(access).services, cluster.nodes, self.catalogue)
+            return ComposeRollbackDriver(self._get_compose_connection(access).services, cluster.nodes, self.catalog)
         key = ssh.user, ssh.sudo_password, ssh.machine
         if key not in self._host_agents:  # clusters with the same SSH credentials share connections
             self._host_agents[key] = HostAgents(ssh, self._settings)
         return RemoteHosts(
-            cluster.nodes, ssh.units, self._host_agents[key].get_agent, self.catalogue, self._images, access=access
+            cluster.nodes, ssh.units, self._host_agents[key].get_agent, self.catalog, self._images, access=access
         )
 
     def _decrypt_access(self, cluster: Cluster) -> Access:
@@ -110,7 +110,7 @@ class RealBackend(ClusterBackend):
         names = {} if host is None else host.name_map if address == host.address else host.reverse_name_map
         urls = dict.fromkeys(url if known == old.url else _replace_hostname(known, names) for known in access.urls)
         spare_hosts = {
-            one: zone for one, zone in access.spare_hosts.items() if one not in {host and host.name, address}
+            spare: zone for spare, zone in access.spare_hosts.items() if spare not in {host and host.name, address}
         }
         sealed = encrypt_access(self._encryption, cluster, replace(access, urls=tuple(urls), spare_hosts=spare_hosts))
         return replace(moved, nodes=nodes, access=sealed)
@@ -127,7 +127,7 @@ class RealBackend(ClusterBackend):
 
     def get_target_image(self, cluster: Cluster, ref: str) -> Image:
         """Resolve a target image. Adopted clusters can also use releases that are not in the catalog."""
-        named = self.catalogue.normalize_reference(ref, cluster.engine)
+        named = self.catalog.normalize_reference(ref, cluster.engine)
         return (
             not get_cluster_type(cluster.driver).created and resolve_release_reference(named, self.list_images())
         ) or self.get_image(named)

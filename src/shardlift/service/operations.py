@@ -156,14 +156,14 @@ class Operations:
     @needs_permission(Permission.RUN_TASKS)
     def start(self, action: str, subject: str, work: Work) -> Operation:
         """Start an operation in the background. Raises BusyError if too many are already running."""
-        running = sum(not one.ended.is_set() for one in self._progress_by_id.values())
+        running = sum(not entry.ended.is_set() for entry in self._progress_by_id.values())
         if running >= _RUNNING_MAX:
             raise BusyError(f"{running} operations are already running on this server", remedy="wait for one to finish")
         progress = Progress(Operation(str(uuid.uuid4()), action, subject, self._clock.now()))
         self._progress_by_id[progress.operation.id] = progress
         act = get_audit_entry()
         progress.task = asyncio.create_task(self._run(progress, work, None if act is None else replace(act)))
-        ended = [key for key, one in self._progress_by_id.items() if one.ended.is_set()]
+        ended = [key for key, entry in self._progress_by_id.items() if entry.ended.is_set()]
         for old in ended[: max(0, len(self._progress_by_id) - _HISTORY_MAX)]:
             del self._progress_by_id[old]
         return progress.operation
@@ -193,9 +193,9 @@ class Operations:
         end_s = self._clock.elapsed_s() + wait_s
         mark = None
         while (job := await self._jobs.get(job_id)) is not None and job.kind in _ACTIONS:
-            found = convert_job_to_operation(job, (await self._store.load_cluster(job.cluster_id)).name)
-            if found.ended_at is not None or (left_s := end_s - self._clock.elapsed_s()) <= 0:
-                return found
+            operation = convert_job_to_operation(job, (await self._store.load_cluster(job.cluster_id)).name)
+            if operation.ended_at is not None or (left_s := end_s - self._clock.elapsed_s()) <= 0:
+                return operation
             mark = await self._store.database.wait_for_change(mark, left_s)
         raise NotFoundError(
             f"no operation {job_id!r} on this server",
@@ -221,7 +221,9 @@ class Operations:
     @needs_permission(Permission.INTERNAL)
     async def close(self) -> None:
         """Cancel all running operations and wait for their cleanup."""
-        tasks = [one.task for one in self._progress_by_id.values() if one.task is not None and not one.ended.is_set()]
+        tasks = [
+            entry.task for entry in self._progress_by_id.values() if entry.task is not None and not entry.ended.is_set()
+        ]
         for progress in self._progress_by_id.values():
             progress.stopped = True
         for task in tasks:

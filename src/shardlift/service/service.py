@@ -194,9 +194,9 @@ class Service:
     async def resolve_project_id(self, ref: str) -> str:
         """Look up a project by ID or name and return its ID. Raises NotFoundError."""
         projects = await self.list_projects()
-        found = [project for project in projects if ref in {project.id, project.name}]
-        if found := found or [project for project in projects if project.id == ref.lower()]:
-            return found[0].id
+        matches = [project for project in projects if ref in {project.id, project.name}]
+        if matches := matches or [project for project in projects if project.id == ref.lower()]:
+            return matches[0].id
         remedy = format_name_suggestion(ref, [project.name for project in projects]) + advise(
             "`shardlift project list` lists them"
         )
@@ -364,21 +364,21 @@ class Service:
 
     @needs_permission(Permission.RUN_TASKS)
     async def upgrade(
-        self, request: UpgradeRequest, project_id: str | None = None, *, patience: RequestDeadline | None = None
+        self, request: UpgradeRequest, project_id: str | None = None, *, deadline: RequestDeadline | None = None
     ) -> Task:
         """Start an upgrade that must be a single task (see `Upgrades.start`)."""
-        started = await self.upgrades.start(request, project_id, kind=UpgradeKind.TASK, patience=patience)
+        started = await self.upgrades.start(request, project_id, kind=UpgradeKind.TASK, deadline=deadline)
         assert started.task is not None, "only a group has none"
         return started.task
 
     @needs_permission(Permission.RUN_TASKS)
     async def start_move(
-        self, request: Move, project_id: str | None = None, *, patience: RequestDeadline | None = None
+        self, request: Move, project_id: str | None = None, *, deadline: RequestDeadline | None = None
     ) -> Task:
         """Check a zone migration, node replacement or restart, then store it as a RUNNING task."""
         cluster = await self.load_cluster(request.cluster_id, project_id)
         authorize_request_values(self.spare_hosts, cluster, request)
-        return await self._node_work.start(cluster, request, patience)
+        return await self._node_work.start(cluster, request, deadline)
 
     @needs_permission(Permission.RUN_TASKS)
     async def check_move(self, request: Move, project_id: str | None = None) -> CheckReport:
@@ -424,8 +424,8 @@ class Service:
     @needs_permission(Permission.SEE)
     async def load_latest_tasks(self, cluster_ids: Sequence[str], *, brief: bool = False) -> dict[str, Task]:
         """Return the latest task of each cluster, with queue positions. See `Store.load_latest_tasks`."""
-        found = await self.store.load_latest_tasks(cluster_ids, brief=brief)
-        return dict(zip(found, await self._control.add_queue_positions(tuple(found.values())), strict=True))
+        tasks = await self.store.load_latest_tasks(cluster_ids, brief=brief)
+        return dict(zip(tasks, await self._control.add_queue_positions(tuple(tasks.values())), strict=True))
 
     @needs_permission(Permission.INTERNAL)
     async def list_recent_tasks(self, since: datetime) -> tuple[Task, ...]:

@@ -81,7 +81,7 @@ def build_extra_node(world: SimWorld, node: Node, image: Image) -> SimNode:
 def _allocate_copy(world: SimWorld, copy: SimShardCopy, data_nodes: list[SimNode], first: int) -> None:
     for offset in range(len(data_nodes)):
         node = data_nodes[(first + offset) % len(data_nodes)]
-        if not [one for one in find_allocation_blockers(world, copy, node) if one.verdict == "NO"]:
+        if not [decision for decision in find_allocation_blockers(world, copy, node) if decision.verdict == "NO"]:
             world.routing.put(copy, CopyState.STARTED, node.name)
             copy.aid = world.allocate_number()
             world.shards[copy.group].in_sync.add(copy.aid)

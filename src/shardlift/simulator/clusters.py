@@ -47,8 +47,8 @@ class SimulatedCluster:
 class SimulatedClusters:
     """The simulated clusters of a state directory. If no directory is given, they exist only in memory."""
 
-    def __init__(self, folder: Path | None) -> None:
-        self._directory = folder
+    def __init__(self, directory: Path | None) -> None:
+        self._directory = directory
         self._loaded: dict[str, SimulatedCluster] = {}
         self._last_address = 0
 
@@ -70,7 +70,7 @@ class SimulatedClusters:
     def create(self, cluster: Cluster, simulation: Simulation) -> None:
         """Create a cluster with its data on disk and all nodes stopped. Raises UsageError."""
         specs, disk_bytes = plan_data_layout(
-            sum(not one.roles or "data" in one.roles for one in cluster.nodes), simulation
+            sum(not node.roles or "data" in node.roles for node in cluster.nodes), simulation
         )
         clock = ClusterClock(simulation.speed)
         clock.start_work()
@@ -217,7 +217,7 @@ def _build_empty_cluster(document: dict[str, Any]) -> SimulatedCluster:
 def _populate_cluster(cluster: SimulatedCluster, document: dict[str, Any]) -> None:
     serialization.load_document(cluster.world, document["world"])
     cluster.clock.advance_to(cluster.world.now_s)  # another process may be ahead
-    cluster.faults = {one.id: one for one in _FAULTS.validate_python(document["faults"])}
+    cluster.faults = {fault.id: fault for fault in _FAULTS.validate_python(document["faults"])}
 
 
 def _get_cluster_path(directory: Path, cluster_id: str) -> Path:

@@ -26,7 +26,7 @@ class ClustersBackend(ClusterBackend):
 
     def __init__(self, clusters: SimulatedClusters, images: ImageLookup) -> None:
         self.simulated = clusters
-        self.catalogue = images
+        self.catalog = images
         self._driver = ClustersDriver(clusters)
 
     def open_engine(self, cluster: Cluster) -> Engine:
@@ -60,7 +60,9 @@ class _Client(SimEngine):
         self.restores = SimRestores(
             self._simulate_call,
             lambda: {
-                one.cluster_id: one.world for one in clusters.list_loaded() if one.project_id == cluster.project_id
+                other.cluster_id: other.world
+                for other in clusters.list_loaded()
+                if other.project_id == cluster.project_id
             },
         )
         self._clock = cluster.clock
@@ -105,11 +107,11 @@ class ClustersDriver(SimDriver):
     def _start_all_nodes(world: SimWorld) -> None:
         """Start all nodes of a new cluster in a single change, because each change rewrites the cluster's file."""
         world.advance()
-        waiting = [one for one in world.nodes.values() if one.pid is None and not one.extra]
+        waiting = [other for other in world.nodes.values() if other.pid is None and not other.extra]
         with world.lock_for_update():
-            for one in waiting:
-                world.effects.append(("start", one.name))
-                world.start(one)
+            for sim_node in waiting:
+                world.effects.append(("start", sim_node.name))
+                world.start(sim_node)
 
     async def discard_old_data(self, node: Node, *, key: str) -> None:
         """Discard the node's old data and its records of the task, because this is the task's last call for it."""
@@ -138,5 +140,5 @@ class ClustersDriver(SimDriver):
         except DriverError:
             self._clusters.delete(node.cluster_id)
             return
-        if all(one.extra for one in world.nodes.values()):
+        if all(other.extra for other in world.nodes.values()):
             self._clusters.delete(node.cluster_id)

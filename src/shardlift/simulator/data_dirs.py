@@ -44,14 +44,20 @@ def recover_cluster_state(cluster: SimClusterState, node: SimNode) -> None:
 
     Loading it from disk discards transient settings.
     """
-    if not any(one.is_master_eligible and one.is_responsive and one.remembers for one in cluster.nodes.values()):
+    if not any(
+        member.is_master_eligible and member.is_responsive and member.remembers for member in cluster.nodes.values()
+    ):
         cluster.transient.clear()
         cluster.recovers_at_s = None
         if delay := cluster.configured.get("gateway.recover_after_time"):
             cluster.recovers_at_s = cluster.now_s + parse_duration(delay)
             cluster.schedule_event(parse_duration(delay), "state_recovered")
         if node.folder.returned:
-            states = [one.folder.state for one in cluster.nodes.values() if one.folder.returned and one.folder.state]
+            states = [
+                member.folder.state
+                for member in cluster.nodes.values()
+                if member.folder.returned and member.folder.state
+            ]
             _restore_metadata(cluster, max(states, key=lambda state: state.number))
     sync_cluster_state(node)
 
@@ -102,12 +108,14 @@ def _restore_metadata(cluster: SimClusterState, state: PersistedMetadata) -> Non
     cluster.indices, cluster.shards = {index.name: index for index in state.indices}, dict(state.shards)
     cluster.moves, cluster.reindexing, cluster.copies = [], {}, []
     for group, shard in cluster.shards.items():
-        found = [node.disk[group] for node in cluster.nodes.values() if group in node.disk]
-        shard.acknowledged = max([shard.acknowledged, *(one.documents for one in found if one.aid in shard.in_sync)])
+        disk_copies = [node.disk[group] for node in cluster.nodes.values() if group in node.disk]
+        shard.acknowledged = max(
+            [shard.acknowledged, *(copy.documents for copy in disk_copies if copy.aid in shard.in_sync)]
+        )
         reason = "CLUSTER_RECOVERED" if shard.in_sync else "INDEX_CREATED"
         cluster.copies += cluster.indices[group[0]].build_copies(group[1], reason)
     cluster.rebuild_routing_table()
     cluster.returns += 1
     for group, shard in before.items():
-        left = cluster.shards[group].acknowledged if group in cluster.shards else 0
-        cluster.undone_writes += max(shard.acknowledged - left, 0)
+        remaining = cluster.shards[group].acknowledged if group in cluster.shards else 0
+        cluster.undone_writes += max(shard.acknowledged - remaining, 0)

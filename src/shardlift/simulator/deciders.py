@@ -141,20 +141,24 @@ def _awareness(cluster: SimClusterState, index: SimIndex, copy: SimShardCopy, no
     ):
         return
     for name, forced in cluster.effective_settings.awareness.items():
-        own = cluster.get_node_attribute(node, name)
-        if own is None:
+        node_value = cluster.get_node_attribute(node, name)
+        if node_value is None:
             yield "awareness", "NO", f"node does not contain the awareness attribute [{name}]"
             return
-        found = {cluster.get_node_attribute(one, name) for one in cluster.nodes.values() if one.up and one.is_data_node}
-        values = len({*forced, *found} - {None})
+        observed_values = {
+            cluster.get_node_attribute(member, name)
+            for member in cluster.nodes.values()
+            if member.up and member.is_data_node
+        }
+        values = len({*forced, *observed_values} - {None})
         copies = index.replicas + 1
         limit = math.ceil(copies / max(values, 1))
         count = sum(
-            cluster.get_node_attribute(cluster.nodes[place], name) == own
+            cluster.get_node_attribute(cluster.nodes[node_name], name) == node_value
             for other in cluster.get_shard_copies(copy.group)
             if other is not copy
-            for place in [other.target or other.node]
-            if place is not None
+            for node_name in [other.target or other.node]
+            if node_name is not None
         )
         if count + 1 > limit:
             yield (
@@ -168,7 +172,9 @@ def _awareness(cluster: SimClusterState, index: SimIndex, copy: SimShardCopy, no
 def _shards_limit(cluster: SimClusterState, index: SimIndex, copy: SimShardCopy, node: SimNode) -> Iterator[Objection]:
     limit = int(index.settings.get("index.routing.allocation.total_shards_per_node", "-1"))
     if limit > 0:
-        count = sum(one.index == copy.index and one is not copy for one in cluster.get_allocated_copies(node.name))
+        count = sum(
+            other.index == copy.index and other is not copy for other in cluster.get_allocated_copies(node.name)
+        )
         if count >= limit:
             setting = f"index setting [index.routing.allocation.total_shards_per_node={limit}]"
             yield "shards_limit", "NO", f"too many shards [{count}] of index [{copy.index}], {setting}"

@@ -89,13 +89,13 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
         """Stop the node's process. A hung process ignores SIGTERM and is killed after `timeout_s`."""
         simulated = self._get_sim_node(node)
         if simulated.pid is None:
-            return StopResult(already=True, killed=False, took_s=0)
+            return StopResult(already_done=True, killed=False, took_s=0)
         hung = simulated.hung
         async with self._change_host("stop", node):
             self._get_world(node).stop(simulated)
         took_s = timeout_s if hung else _STOP_S
         await self._get_world(node).clock.sleep(took_s)
-        return StopResult(already=False, killed=hung, took_s=took_s)
+        return StopResult(already_done=False, killed=hung, took_s=took_s)
 
     async def back_up_config(self, node: Node, *, key: str) -> Backup:
         simulated = self._get_sim_node(node)
@@ -157,7 +157,7 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
             async with self._change_host("restore", node):
                 simulated.restored.add(key)
                 simulated.zone = zone or simulated.zone
-        return ConfigRestoreResult(already=already, translated=(), kept=())
+        return ConfigRestoreResult(already_done=already, translated=(), kept=())
 
     async def list_plugins(self, node: Node) -> tuple[ObservedPlugin, ...]:
         return ()
@@ -165,10 +165,10 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
     async def discard_old_data(self, node: Node, *, key: str) -> None:
         simulated = self._get_sim_node(node)
         simulated.errands.discard(key)
-        keys = [one for one in (key, make_handover_key(key)) if simulated.set_aside.get(one)]
+        keys = [data_key for data_key in (key, make_handover_key(key)) if simulated.set_aside.get(data_key)]
         if keys:
             async with self._change_host("discard", node):
-                simulated.set_aside |= {one: {} for one in keys}
+                simulated.set_aside |= {data_key: {} for data_key in keys}
 
     async def check_rollback_support(self, nodes: Collection[Node]) -> Mapping[str, str]:
         return {node.name: problem for node in nodes if (problem := self._get_sim_node(node).keep_problem)}
@@ -206,8 +206,8 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
         return Rehearsal(starts=True)
 
     async def is_data_untouched(self, node: Node, *, key: str) -> bool:
-        kept = self._get_sim_node(node).kept.get(key)
-        return kept is not None and kept.tree is not None and not kept.touched
+        rollback_data = self._get_sim_node(node).kept.get(key)
+        return rollback_data is not None and rollback_data.tree is not None and not rollback_data.touched
 
     async def restore_rollback_data(self, node: Node, *, key: str, attempt: str) -> None:
         simulated = self._get_sim_node(node)
@@ -230,14 +230,14 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
         """Return the node's rollback data. Raises DriverError if it is missing, corrupt or from another node."""
         simulated = self._get_sim_node(node)
         remedy = "restore a snapshot into a new cluster"
-        kept = simulated.kept.get(key)
-        if kept is None or kept.tree is None:
+        rollback_data = simulated.kept.get(key)
+        if rollback_data is None or rollback_data.tree is None:
             raise DriverError(f"the host of {node.name} has no rollback data", remedy=remedy)
-        if kept.damaged:
+        if rollback_data.damaged:
             raise DriverError(f"the rollback data of {node.name} has changed", remedy=remedy)
-        if kept.tree.node_id != simulated.node_id:
+        if rollback_data.tree.node_id != simulated.node_id:
             raise DriverError(f"the rollback data on the host of {node.name} belongs to another node", remedy=remedy)
-        return kept.tree
+        return rollback_data.tree
 
     async def inspect_new_host(self, node: Node, host: str) -> NewHost:
         return NewHost(

@@ -215,7 +215,9 @@ class _BaseSimEngine(Engine):
 
     async def explain_allocation(self, copy: ShardCopy) -> Explanation:
         async with self._simulate_call("explain", f"{copy.index}[{copy.shard}]") as world:
-            known = next((one for one in world.get_shard_copies(copy.group) if one.node == copy.node), None)
+            known = next(
+                (candidate for candidate in world.get_shard_copies(copy.group) if candidate.node == copy.node), None
+            )
             if known is None:
                 raise EngineError(f"explain: no copy of {copy.index}[{copy.shard}] on {copy.node}", status=_NOT_FOUND)
             return _explain_allocation(world, known)
@@ -511,14 +513,17 @@ def _explain_allocation(world: SimWorld, copy: SimShardCopy) -> Explanation:
         if node.up and node.is_data_node and node.name != copy.node:
             decisions = find_allocation_blockers(world, copy, node)
             against_moving += decisions
-            kinds = {one.verdict for one in decisions}
+            kinds = {decision.verdict for decision in decisions}
             results.append("no" if "NO" in kinds else "throttled" if kinds else "yes")
-    result = next((one for one in ("yes", "throttled") if one in results), "no")
+    result = next((candidate for candidate in ("yes", "throttled") if candidate in results), "no")
     return Explanation(copy.index, copy.shard, copy.primary, result, (*against_staying, *against_moving))
 
 
 def _evaluate_move(world: SimWorld, move: Move) -> MoveVerdict:
-    copy = next((one for one in world.get_shard_copies((move.index, move.shard)) if one.node == move.source), None)
+    copy = next(
+        (candidate for candidate in world.get_shard_copies((move.index, move.shard)) if candidate.node == move.source),
+        None,
+    )
     target = world.nodes.get(move.target)
     if copy is None:
         decisions = [Decision("move_allocation_command", "NO", f"no such shard on {move.source}", move.target)]
@@ -526,4 +531,6 @@ def _evaluate_move(world: SimWorld, move: Move) -> MoveVerdict:
         decisions = [Decision("move_allocation_command", "NO", "no such node", move.target)]
     else:
         decisions = find_allocation_blockers(world, copy, target)
-    return MoveVerdict(move, allowed=all(one.verdict != "NO" for one in decisions), decisions=tuple(decisions))
+    return MoveVerdict(
+        move, allowed=all(decision.verdict != "NO" for decision in decisions), decisions=tuple(decisions)
+    )

@@ -154,8 +154,8 @@ class SimNode:
 
     def mark_data_modified(self) -> None:
         """Record that the node opened or created a shard copy, so its data no longer matches its rollback data."""
-        for kept in self.kept.values():
-            kept.touched = True
+        for rollback_data in self.kept.values():
+            rollback_data.touched = True
 
 
 def make_handover_key(key: str) -> str:

@@ -62,24 +62,35 @@ def clear_faults(cluster: SimulatedCluster, fault_id: str | None) -> tuple[Fault
 def trigger_step_fault(cluster: SimulatedCluster, node: str, order: int) -> None:
     """Raise DriverError if an injected fault matches this sub-step."""
     cluster.world.advance()
-    fault = next((one for one in cluster.faults.values() if _is_fault_for_step(one, node, order)), None)
+    fault = next(
+        (candidate for candidate in cluster.faults.values() if _is_fault_for_step(candidate, node, order)), None
+    )
     if fault is None:
         return
     with cluster.world.lock_for_update():
         remaining = _consume_fault(cluster, fault)
-    more = "each time" if remaining is None else f"{remaining} more times"
+    frequency = "each time" if remaining is None else f"{remaining} more times"
     raise DriverError(
         fault.message or f"fault {fault.id} failed this sub-step",
         remedy="retry the task: this fault has expired"
         if remaining == 0
-        else advise("run `shardlift fault clear CLUSTER {}`, then try again; otherwise it fails {}", fault.id, more),
+        else advise(
+            "run `shardlift fault clear CLUSTER {}`, then try again; otherwise it fails {}", fault.id, frequency
+        ),
     )
 
 
 def consume_call_fault(cluster: SimulatedCluster, call: str) -> Fault | None:
     """Return the fault injected into a CSS API call and count it as triggered, or return None if there is none."""
     cluster.world.advance()
-    fault = next((one for one in cluster.faults.values() if one.kind is FaultKind.CALL and one.call == call), None)
+    fault = next(
+        (
+            candidate
+            for candidate in cluster.faults.values()
+            if candidate.kind is FaultKind.CALL and candidate.call == call
+        ),
+        None,
+    )
     if fault is not None:
         with cluster.world.lock_for_update():
             _consume_fault(cluster, fault)
@@ -88,7 +99,14 @@ def consume_call_fault(cluster: SimulatedCluster, call: str) -> Fault | None:
 
 def record_start_attempt(cluster: SimulatedCluster, node: str) -> None:
     """Count a start attempt against the node's startup fault, and remove the fault once it is exhausted."""
-    fault = next((one for one in cluster.faults.values() if one.kind is FaultKind.NO_START and one.node == node), None)
+    fault = next(
+        (
+            candidate
+            for candidate in cluster.faults.values()
+            if candidate.kind is FaultKind.NO_START and candidate.node == node
+        ),
+        None,
+    )
     if fault is not None and fault.times is not None:
         with cluster.world.lock_for_update():
             if _consume_fault(cluster, fault) == 0:
@@ -140,7 +158,7 @@ def _apply_fault(cluster: SimulatedCluster, fault: Fault) -> None:
 def _revert_fault(cluster: SimulatedCluster, fault: Fault) -> None:
     world = cluster.world
     name = fault.node or ""
-    others = [one for one in cluster.faults.values() if one.kind is fault.kind and one.node == name]
+    others = [other for other in cluster.faults.values() if other.kind is fault.kind and other.node == name]
     if (node := world.nodes.get(name)) is None or (others and fault.kind is not FaultKind.SLOW):
         return
     match fault.kind:

@@ -37,7 +37,9 @@ class SimIndices:
     async def list_rebuilt_indices(self) -> tuple[IndexBody, ...]:
         async with self._call("marked_indices") as world:
             return tuple(
-                _build_index_body(one) for one in world.indices.values() if "shardlift" in one.mappings.get("_meta", {})
+                _build_index_body(index)
+                for index in world.indices.values()
+                if "shardlift" in index.mappings.get("_meta", {})
             )
 
     async def create(self, body: IndexBody) -> None:
@@ -79,16 +81,16 @@ class SimIndices:
 
     async def find_reindex_task(self, new: str) -> str | None:
         async with self._call("find_reindex", new) as world:
-            found = (task for task, one in world.reindexing.items() if one.running and one.new == new)
-            return next(found, None)
+            task_ids = (task for task, reindex in world.reindexing.items() if reindex.running and reindex.new == new)
+            return next(task_ids, None)
 
     async def fetch_reindex_task(self, task: str) -> ReindexTask:
         async with self._call("reindex_task", task) as world:
-            found = world.reindexing.get(task)
-            if found is None:
+            reindex = world.reindexing.get(task)
+            if reindex is None:
                 return ReindexTask(0, 0, running=False, failure="the engine has lost the task")
             return ReindexTask(
-                int(reindexing.count_copied_documents(world, found)), found.total, found.running, found.failure
+                int(reindexing.count_copied_documents(world, reindex)), reindex.total, reindex.running, reindex.failure
             )
 
     async def rethrottle(self, task: str, per_second: int) -> None:
@@ -101,9 +103,9 @@ class SimIndices:
 
     async def replace(self, old: str, new: str, aliases: Mapping[str, Mapping[str, Any]]) -> None:
         async with self._call("replace_index", f"{old} {new}", effect=True) as world:
-            taken = [name for name in aliases if name in world.indices and name != old]
-            if old not in world.indices or taken:
-                raise EngineError(f"POST /_aliases: no index [{old}], or an index [{taken}]", status=_BAD_REQUEST)
+            conflicts = [name for name in aliases if name in world.indices and name != old]
+            if old not in world.indices or conflicts:
+                raise EngineError(f"POST /_aliases: no index [{old}], or an index [{conflicts}]", status=_BAD_REQUEST)
             if any(index == old for index, _ in world.snapshotting):
                 raise EngineError(f"POST /_aliases: snapshot_in_progress_exception: [{old}]", status=_BAD_REQUEST)
             world.delete_index(old)
@@ -118,7 +120,11 @@ class SimIndices:
         async with self._call("rollover", name, effect=True) as world:
             if world.indices[index].rolled_over_ms is not None:
                 return
-            written = (one for one in world.indices.values() if one.aliases.get(name, {}).get("is_write_index"))
+            written = (
+                candidate
+                for candidate in world.indices.values()
+                if candidate.aliases.get(name, {}).get("is_write_index")
+            )
             newest = next(written, None) or _get_write_index(world, name)
             stem, _, generation = newest.name.rpartition("-")
             next_name = f"{stem}-{int(generation) + 1:06}"
@@ -155,10 +161,16 @@ def _create_index(world: SimWorld, body: IndexBody) -> None:
 
 def _get_write_index(world: SimWorld, data_stream: str) -> SimIndex:
     """Return the write index of a data stream. Indices added to it later lack the `.ds-` prefix and are ignored."""
-    found = [one for one in world.indices.values() if one.data_stream == data_stream and one.name.startswith(".ds-")]
-    return max(found, key=lambda one: one.name)
+    backing_indices = [
+        index for index in world.indices.values() if index.data_stream == data_stream and index.name.startswith(".ds-")
+    ]
+    return max(backing_indices, key=lambda index: index.name)
 
 
 def _build_index_body(index: SimIndex) -> IndexBody:
-    own = {_SHARDS: str(index.primaries), _REPLICAS: str(index.replicas), "index.uuid": f"uuid-of-{index.name}"}
-    return IndexBody(index.name, {**index.settings, **own}, index.mappings, index.aliases, index.data_stream)
+    base_settings = {
+        _SHARDS: str(index.primaries),
+        _REPLICAS: str(index.replicas),
+        "index.uuid": f"uuid-of-{index.name}",
+    }
+    return IndexBody(index.name, {**index.settings, **base_settings}, index.mappings, index.aliases, index.data_stream)

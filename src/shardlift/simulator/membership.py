@@ -108,7 +108,9 @@ def reconfigure_voters(cluster: SimClusterState) -> None:
     if cluster.elected is None or not _can_publish(cluster):
         return
     by_id = {node.node_id: node for node in cluster.nodes.values() if node.is_master_eligible}
-    remaining = [one for one in cluster.voters if one not in by_id or by_id[one].name not in cluster.voting_excluded]
+    remaining = [
+        voter for voter in cluster.voters if voter not in by_id or by_id[voter].name not in cluster.voting_excluded
+    ]
     live = [
         node
         for node in cluster.nodes.values()
@@ -116,11 +118,11 @@ def reconfigure_voters(cluster: SimClusterState) -> None:
     ]
     size = max(_round_down_to_odd(len(live)), min(_VOTERS_MIN, _round_down_to_odd(len(remaining))))
     ids = [node.node_id for node in live]
-    first = [one for one in ids if one == cluster.nodes[cluster.elected].node_id]
-    order = [*first, *(one for one in remaining if one in ids), *ids, *remaining]
+    first = [node_id for node_id in ids if node_id == cluster.nodes[cluster.elected].node_id]
+    order = [*first, *(voter for voter in remaining if voter in ids), *ids, *remaining]
     wanted = list(dict.fromkeys(order))[:size]
     # The master commits a new configuration only if a majority of it is alive.
-    if wanted and 2 * sum(one in ids for one in wanted) > len(wanted):
+    if wanted and 2 * sum(voter in ids for voter in wanted) > len(wanted):
         cluster.voters = tuple(wanted)
 
 
@@ -201,8 +203,8 @@ def _join_cluster(cluster: SimClusterState, name: str, pid: int) -> str:
         _elect_master(cluster)
     if cluster.elected is None or not cluster.has_responsive_quorum():
         return ""
-    others = [one for one in cluster.nodes.values() if one.up and one is not node]
-    if others and _can_publish(cluster) and all(_has_newer_major_version(one, node) for one in others):
+    others = [other for other in cluster.nodes.values() if other.up and other is not node]
+    if others and _can_publish(cluster) and all(_has_newer_major_version(other, node) for other in others):
         node.log.append(f"refused to join: all other nodes are newer than {node.version}")
         return f"{node.name} is refused: the cluster is newer"
     node.up = node.serving = True

@@ -68,19 +68,21 @@ def find_relocation_candidates(cluster: SimClusterState) -> list[SimShardCopy]:
     rules = cluster.effective_settings
     if rules.low_percent > rules.high_percent or rules.get(AWARENESS_ATTRIBUTES):
         return [*cluster.copies]
-    found = {
+    candidates = {
         copy for node in iter_nodes_to_evacuate(cluster) for copy in cluster.routing.get_allocated_copies(node.name)
     }
     for index in cluster.indices.values():
         if get_index_filters(index):
             for shard in range(index.primaries):
-                found.update(cluster.get_shard_copies((index.name, shard)))
-    return sorted(found, key=lambda copy: copy.number)
+                candidates.update(cluster.get_shard_copies((index.name, shard)))
+    return sorted(candidates, key=lambda copy: copy.number)
 
 
 def handle_node_left(cluster: SimClusterState, node: SimNode) -> None:
     """Unassign a departed node's shard copies, promote replicas of its primaries, and cancel its recoveries."""
-    for move in [one for one in cluster.moves if node.name in (one.source, one.target, one.copy.node)]:
+    for move in [
+        recovery for recovery in cluster.moves if node.name in (recovery.source, recovery.target, recovery.copy.node)
+    ]:
         _cancel_recovery(cluster, move)
     for copy in cluster.list_node_copies(node.name):
         cluster.routing.put(copy, CopyState.UNASSIGNED, reason="NODE_LEFT")
@@ -119,7 +121,9 @@ def _promote_replica(cluster: SimClusterState, lost: SimShardCopy) -> None:
     ranked = sorted(eligible, key=lambda copy: (cluster.nodes[copy.node or ""].release, copy.node or ""))
     chosen = ranked[0 if segments else -1]
     cluster.routing.promote(chosen, lost)
-    for move in [one for one in cluster.moves if one.copy.group == lost.group and one.copy is not chosen]:
+    for move in [
+        recovery for recovery in cluster.moves if recovery.copy.group == lost.group and recovery.copy is not chosen
+    ]:
         _cancel_recovery(cluster, move)
 
 
@@ -151,11 +155,11 @@ def _assign_primary(cluster: SimClusterState, copy: SimShardCopy) -> None:
 
 def _find_nodes_with_data(cluster: SimClusterState) -> dict[ShardId, list[SimNode]]:
     """Return, by shard, the nodes that have its data on disk but do not serve it."""
-    found: dict[ShardId, list[SimNode]] = {}
+    nodes_by_shard: dict[ShardId, list[SimNode]] = {}
     for node in cluster.nodes.values():
         for group in node.disk if node.up else ():
-            found.setdefault(group, []).append(node)
-    return found
+            nodes_by_shard.setdefault(group, []).append(node)
+    return nodes_by_shard
 
 
 def _assign_replica(cluster: SimClusterState, copy: SimShardCopy, holders: Sequence[SimNode]) -> None:
@@ -170,7 +174,9 @@ def _assign_replica(cluster: SimClusterState, copy: SimShardCopy, holders: Seque
 
 def start_manual_move(cluster: SimClusterState, move: Wish) -> None:
     """Start an explicitly requested shard relocation, ignoring the concurrent recovery limits."""
-    copy = next(one for one in cluster.get_shard_copies((move.index, move.shard)) if one.node == move.source)
+    copy = next(
+        candidate for candidate in cluster.get_shard_copies((move.index, move.shard)) if candidate.node == move.source
+    )
     _start_recovery(cluster, copy, cluster.nodes[move.target])
     _schedule_transfer_event(cluster)
 
@@ -290,10 +296,10 @@ def _finish_recovery(cluster: SimClusterState, move: SimRecovery) -> str:
         cluster.routing.put(copy, CopyState.STARTED, move.target)
         if primary is not None and not copy.primary:
             copy.documents = primary.documents
-        shard.in_sync = {*(one for one in shard.in_sync if one != old), copy.aid}
+        shard.in_sync = {*(allocation_id for allocation_id in shard.in_sync if allocation_id != old), copy.aid}
         if copy.primary:
             # After a primary has moved, the recoveries of its replicas start again.
-            for other in [one for one in cluster.moves if one.copy.group == copy.group]:
+            for other in [recovery for recovery in cluster.moves if recovery.copy.group == copy.group]:
                 other.left_bytes, other.source = float(other.total_bytes), move.target
                 other.known_s = cluster.now_s + _ASSIGNMENT_DELAY_S
         return f"{copy.label} moved {source} -> {move.target}"
@@ -339,7 +345,8 @@ def set_replicas(
 
 def _is_excluded(cluster: SimClusterState, node: SimNode) -> bool:
     ids, names = (
-        cluster.effective_settings.get(f"cluster.routing.allocation.exclude.{one}") for one in ("_id", "_name")
+        cluster.effective_settings.get(f"cluster.routing.allocation.exclude.{attribute}")
+        for attribute in ("_id", "_name")
     )
     return node.node_id in ids.split(",") or node.name in names.split(",")
 
@@ -351,7 +358,7 @@ def _resize_shard_group(
     while len(copies) > wanted:
         replicas = [copy for copy in copies if not copy.primary]
         removed = min(replicas, key=lambda copy: (copy.node is not None, copy.node in eligible, copy.node or ""))
-        for move in [one for one in cluster.moves if one.copy is removed]:
+        for move in [recovery for recovery in cluster.moves if recovery.copy is removed]:
             cluster.moves.remove(move)
         copies.remove(removed)
         cluster.copies.remove(removed)

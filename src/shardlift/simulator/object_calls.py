@@ -23,8 +23,8 @@ class SimObjects:
         async with self._call("objects", engine) as world:
             indices = world.indices.values()
             return ClusterObjects(
-                aliases={one.name: deepcopy(one.aliases) for one in indices if one.aliases},
-                indices={one.name: IndexLinks(dict(one.settings), one.rolled_over_ms) for one in indices},
+                aliases={index.name: deepcopy(index.aliases) for index in indices if index.aliases},
+                indices={index.name: IndexLinks(dict(index.settings), index.rolled_over_ms) for index in indices},
             )
 
     async def create(self, kind: ObjectKind, name: str, body: Body) -> None:

@@ -43,8 +43,8 @@ def count_copied_documents(cluster: SimClusterState, reindex: SimReindexTask) ->
     """Return the number of documents that a reindex task has copied so far."""
     if not reindex.running:
         return reindex.copied
-    more = (cluster.now_s - reindex.since_s) * min(reindex.per_second, _MAX_DOCS_PER_S)
-    return min(reindex.copied + more, reindex.total)
+    newly_copied = (cluster.now_s - reindex.since_s) * min(reindex.per_second, _MAX_DOCS_PER_S)
+    return min(reindex.copied + newly_copied, reindex.total)
 
 
 def _schedule_completion(cluster: SimClusterState, task: str) -> None:

@@ -29,12 +29,12 @@ class SimRestores:
     async def locate_snapshot(self, snapshot: str, uuid: str = "") -> Mapping[str, str]:
         async with self._call("holders", snapshot) as world:
             worlds = {**dict.fromkeys((REPOSITORY.name, *world.archives), world), **(self._others() if uuid else {})}
-            found = {
-                name: held.uuid
-                for name, one in worlds.items()
-                if (held := get_stored_snapshots(one, name).get(snapshot))
+            uuids = {
+                name: stored.uuid
+                for name, source_world in worlds.items()
+                if (stored := get_stored_snapshots(source_world, name).get(snapshot))
             }
-            return {name: found_uuid for name, found_uuid in found.items() if uuid in {"", found_uuid}}
+            return {name: found_uuid for name, found_uuid in uuids.items() if uuid in {"", found_uuid}}
 
     async def fetch_contents(self, repository: str, snapshot: str) -> SnapshotContents:
         async with self._call("contents", snapshot) as world:
@@ -63,8 +63,8 @@ class SimRestores:
         return ()
 
     def _get_saved_indices(self, world: SimWorld, repository: str, snapshot: str) -> Mapping[str, SavedIndex]:
-        found = self._others().get(repository, world).saved_indices.get(snapshot)
-        if found is None:
+        saved = self._others().get(repository, world).saved_indices.get(snapshot)
+        if saved is None:
             remedy = "take a new snapshot: an earlier release of Shardlift has simulated this one"
             raise EngineError(f"the snapshot {snapshot} has only the names of indices", status=_REFUSED, remedy=remedy)
-        return found
+        return saved

@@ -22,19 +22,19 @@ _UNASSIGNED_REASON = "NEW_INDEX_RESTORED"
 def summarize_snapshot(saved: Mapping[str, SavedIndex]) -> SnapshotContents:
     return SnapshotContents(
         indices=tuple(sorted(saved)),
-        incomplete=frozenset(name for name, one in saved.items() if not one.complete),
-        failures=tuple("primary shard is not allocated" for one in saved.values() if not one.complete),
-        sizes={name: one.index.copy_bytes * one.index.primaries for name, one in saved.items()},
+        incomplete=frozenset(name for name, saved_index in saved.items() if not saved_index.complete),
+        failures=tuple("primary shard is not allocated" for saved_index in saved.values() if not saved_index.complete),
+        sizes={name: saved_index.index.copy_bytes * saved_index.index.primaries for name, saved_index in saved.items()},
     )
 
 
 def list_used_names(cluster: SimClusterState) -> dict[str, NameKind]:
-    found = {}
+    names = {}
     for index in cluster.indices.values():
-        found[index.name] = NameKind.CLOSED if index.closed else NameKind.INDEX
-        found |= dict.fromkeys(index.aliases, NameKind.ALIAS)
-        found |= {index.data_stream: NameKind.DATA_STREAM} if index.data_stream else {}
-    return found
+        names[index.name] = NameKind.CLOSED if index.closed else NameKind.INDEX
+        names |= dict.fromkeys(index.aliases, NameKind.ALIAS)
+        names |= {index.data_stream: NameKind.DATA_STREAM} if index.data_stream else {}
+    return names
 
 
 def start_restore(
@@ -42,31 +42,33 @@ def start_restore(
 ) -> None:
     """Create all requested indices, or none of them. They are restored sequentially and replace closed indices."""
     renaming = RenamePattern.from_java_regex(order.pattern, order.replacement)
-    taken = list_used_names(cluster)
+    used_names = list_used_names(cluster)
     new = {renaming.apply(name): deepcopy(saved[name]) for name in order.names}
     replaced = {
         name: cluster.indices[name]
-        for name, one in new.items()
-        if taken.get(name) is NameKind.CLOSED and cluster.indices[name].primaries == one.index.primaries
+        for name, entry in new.items()
+        if used_names.get(name) is NameKind.CLOSED and cluster.indices[name].primaries == entry.index.primaries
     }
-    if conflicts := sorted(new.keys() & taken.keys() - replaced.keys()):
+    if conflicts := sorted(new.keys() & used_names.keys() - replaced.keys()):
         raise EngineError(f"snapshot_restore_exception: cannot restore index [{conflicts[0]}]", status=_REFUSED)
-    aliases = {alias for one in new.values() for alias in one.index.aliases if order.aliases}
+    aliases = {alias for entry in new.values() for alias in entry.index.aliases if order.aliases}
     if conflicts := sorted(alias for alias in aliases if alias in cluster.indices):
         raise EngineError(f"index, alias, and data stream names need to be unique [{conflicts[0]}]", status=_REFUSED)
     rate = _BYTES_PER_S * max(sum(node.up and node.is_data_node for node in cluster.nodes.values()), 1)
     from_s = cluster.now_s
-    for name, one in new.items():
+    for name, saved_index in new.items():
         if name in replaced:
             delete(name)
-        index = cluster.indices[name] = replace(one.index, name=name, closed=False, data_stream=None, used=False)
+        index = cluster.indices[name] = replace(
+            saved_index.index, name=name, closed=False, data_stream=None, used=False
+        )
         index.aliases = index.aliases if order.aliases else replaced[name].aliases if name in replaced else {}
         for shard in range(index.primaries):
             cluster.shards[name, shard] = Shard()
             cluster.copies += index.build_copies(shard, _UNASSIGNED_REASON)
         until_s = from_s + max(index.copy_bytes * index.primaries / rate, _DURATION_MIN_S / len(new))
         cluster.restores[name] = SimIndexRestore(
-            order.snapshot, one.documents, from_s, until_s, cluster.to_wall_time_ms(from_s)
+            order.snapshot, saved_index.documents, from_s, until_s, cluster.to_wall_time_ms(from_s)
         )
         cluster.schedule_event(until_s - cluster.now_s, "restore_ended", name)
         from_s = until_s
@@ -74,7 +76,7 @@ def start_restore(
 
 
 def observe_restores(cluster: SimClusterState) -> ObservedRestores:
-    found = []
+    restores = []
     for name in sorted(cluster.restores.keys() & cluster.indices.keys()):
         restore = cluster.restores[name]
         index = cluster.indices[name]
@@ -82,10 +84,10 @@ def observe_restores(cluster: SimClusterState) -> ObservedRestores:
         fraction = min(max((cluster.now_s - restore.from_s) / (restore.until_s - restore.from_s), 0), 1)
         failed = remaining if cluster.now_s >= restore.until_s else 0
         done_bytes = int(index.copy_bytes * (index.primaries - failed) * fraction)
-        found.append(
+        restores.append(
             IndexRestore(name, restore.snapshot, index.primaries, remaining, failed, done_bytes, restore.started_at_ms)
         )
-    return ObservedRestores(tuple(found), tuple(sorted(cluster.indices)))
+    return ObservedRestores(tuple(restores), tuple(sorted(cluster.indices)))
 
 
 def _finish_restore(cluster: SimClusterState, name: str) -> str:

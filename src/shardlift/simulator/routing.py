@@ -91,23 +91,23 @@ class RoutingTable:
 
     def get_node_usage(self, name: str, indices: Mapping[str, SimIndex]) -> NodeShardUsage:
         """Return the number and total size of the shard copies that are on the node or relocating to it."""
-        found = self._tallies.get(name)
-        if found is None:
+        usage = self._tallies.get(name)
+        if usage is None:
             placed = self.get_allocated_copies(name)
-            found = self._tallies[name] = NodeShardUsage(
+            usage = self._tallies[name] = NodeShardUsage(
                 len(placed), sum(indices[copy.index].copy_bytes for copy in placed)
             )
-        return found
+        return usage
 
     def observe_copies(
         self, copies: Sequence[SimShardCopy], indices: Mapping[str, SimIndex], *, sizes: bool
     ) -> tuple[ShardCopy, ...]:
         """Return the routing table as the engine's API reports it. `copies` must be the list that was last indexed."""
-        found = self._observed.get(sizes)
-        if found is None:
+        observed = self._observed.get(sizes)
+        if observed is None:
             show = _observe_with_size if sizes else _observe_without_size
-            found = self._observed[sizes] = tuple([show(copy, indices) for copy in copies])
-        return found
+            observed = self._observed[sizes] = tuple([show(copy, indices) for copy in copies])
+        return observed
 
     # Index maintenance
 

@@ -51,7 +51,7 @@ class _Host:
     reachable: bool = True
 
 
-_HOST_FIELDS = tuple(one.name for one in fields(_Host))
+_HOST_FIELDS = tuple(attribute.name for attribute in fields(_Host))
 
 
 @cache
@@ -75,7 +75,9 @@ def trim_history(world: SimWorld) -> None:
 def to_document(world: SimWorld) -> Document:
     """Return the simulation as JSON-serializable data. Raises TypeError if an unnamed event is scheduled."""
     positions = {id(copy): at for at, copy in enumerate(world.copies)}
-    hosts = {name: _Host(*(getattr(node, one) for one in _HOST_FIELDS)) for name, node in world.nodes.items()}
+    hosts = {
+        name: _Host(*(getattr(node, field_name) for field_name in _HOST_FIELDS)) for name, node in world.nodes.items()
+    }
     return {
         "format": FORMAT,
         **{name: getattr(world, name) for name in _WORLD_FIELDS},
@@ -93,12 +95,14 @@ def to_document(world: SimWorld) -> Document:
         "snapshots": _SNAPSHOTS.dump_python(tuple(world.snapshots.values()), mode="json"),
         "repository_location": world.repository_location,
         "archives": world.archives,
-        "archived": {at: _SNAPSHOTS.dump_python(tuple(one), mode="json") for at, one in world.archived.items()},
+        "archived": {
+            at: _SNAPSHOTS.dump_python(tuple(snapshots), mode="json") for at, snapshots in world.archived.items()
+        },
         "saved_indices": _get_saved_indices_adapter().dump_python(
             world.saved_indices, mode="json", exclude_defaults=True
         ),
-        "restores": {name: asdict(one) for name, one in world.restores.items()},
-        "reindexing": {task: asdict(one) for task, one in world.reindexing.items()},
+        "restores": {name: asdict(restore) for name, restore in world.restores.items()},
+        "reindexing": {task: asdict(reindex) for task, reindex in world.reindexing.items()},
         "nodes": [_serialize_node(node) for node in world.nodes.values()],
         "hosts": _get_hosts_adapter().dump_python(hosts, mode="json", exclude_defaults=True),
         "returns": world.returns,
@@ -143,38 +147,44 @@ def _load_document(world: SimWorld, document: Mapping[str, Any]) -> None:
     world.attributes, world.configured = dict(document.get("attributes", {})), dict(document.get("configured", {}))
     world.voting_excluded, world.voters = set(document["voting_excluded"]), tuple(document["voters"])
     world.jobs, world.upgrade_modes = set(document.get("jobs", ())), set(document.get("upgrade_modes", ()))
-    world.effects = [(what, where) for what, where in document["effects"]]
+    world.effects = [(effect, where) for effect, where in document["effects"]]
     world.snapshotting = frozenset((index, shard) for index, shard in document["snapshotting"])
     # Files from earlier releases have no snapshots or reindex tasks.
-    world.snapshots = {one.name: one for one in _SNAPSHOTS.validate_python(document.get("snapshots", ()))}
+    world.snapshots = {
+        snapshot.name: snapshot for snapshot in _SNAPSHOTS.validate_python(document.get("snapshots", ()))
+    }
     world.repository_location = document.get("repository_location", "snapshots")
     world.archives = dict(document.get("archives", {}))
-    world.archived = {at: list(_SNAPSHOTS.validate_python(one)) for at, one in document.get("archived", {}).items()}
+    world.archived = {
+        at: list(_SNAPSHOTS.validate_python(snapshots)) for at, snapshots in document.get("archived", {}).items()
+    }
     world.saved_indices = _get_saved_indices_adapter().validate_python(document.get("saved_indices", {}))
-    world.restores = {name: SimIndexRestore(**one) for name, one in document.get("restores", {}).items()}
-    world.reindexing = {task: SimReindexTask(**one) for task, one in document.get("reindexing", {}).items()}
-    world.nodes = {one["name"]: _deserialize_node(world.nodes.get(one["name"]), one) for one in document["nodes"]}
+    world.restores = {name: SimIndexRestore(**entry) for name, entry in document.get("restores", {}).items()}
+    world.reindexing = {task: SimReindexTask(**entry) for task, entry in document.get("reindexing", {}).items()}
+    world.nodes = {
+        entry["name"]: _deserialize_node(world.nodes.get(entry["name"]), entry) for entry in document["nodes"]
+    }
     for name, host in _get_hosts_adapter().validate_python(document.get("hosts", {})).items():
-        for one in _HOST_FIELDS:
-            setattr(world.nodes[name], one, getattr(host, one))
+        for field_name in _HOST_FIELDS:
+            setattr(world.nodes[name], field_name, getattr(host, field_name))
     world.returns, world.undone_writes = document.get("returns", 0), document.get("undone_writes", 0)
     world.repository_disabled = document.get("repository_disabled", False)
     world.repository_shared = document.get("repository_shared", True)
     world.may_verify = document.get("may_verify", True)
     world.recovers_at_s = document.get("recovers_at_s")
-    world.indices = {one["name"]: _deserialize_index(one) for one in document["indices"]}
-    world.copies = [SimShardCopy(**{**one, "state": CopyState(one["state"])}) for one in document["copies"]]
+    world.indices = {entry["name"]: _deserialize_index(entry) for entry in document["indices"]}
+    world.copies = [SimShardCopy(**{**entry, "state": CopyState(entry["state"])}) for entry in document["copies"]]
     world.shards = {
         (index, shard): Shard(acknowledged, set(in_sync)) for index, shard, acknowledged, in_sync in document["shards"]
     }
     world.rebuild_routing_table()
     # Format 1 uses different keys: `at` and `group` for a recovery's shard copy, and `release` for a node's version.
     world.moves = [
-        _deserialize_recovery(one, world.copies[one.pop("at", one.get("copy"))]) for one in document["moves"]
+        _deserialize_recovery(entry, world.copies[entry.pop("at", entry.get("copy"))]) for entry in document["moves"]
     ]
     world.recovered = [
-        _deserialize_recovery(one, _make_placeholder_copy(*one.pop("group", one.get("copy"))))
-        for one in document["recovered"]
+        _deserialize_recovery(entry, _make_placeholder_copy(*entry.pop("group", entry.get("copy"))))
+        for entry in document["recovered"]
     ]
     world.flow = None if document["rates"] is None else _deserialize_rates(document["rates"], world.moves)
     world.due = [(at_s, number, world.make_event(name, arguments)) for at_s, number, name, arguments in document["due"]]
@@ -183,8 +193,8 @@ def _load_document(world: SimWorld, document: Mapping[str, Any]) -> None:
 
 def _serialize_fields(part: SimNode | SimIndex | SimShardCopy | SimRecovery) -> Document:
     """Return a dataclass's fields as a dict, converting sets to sorted lists."""
-    found = {one.name: getattr(part, one.name) for one in fields(part) if one.init}
-    return {name: sorted(value) if isinstance(value, (set, frozenset)) else value for name, value in found.items()}
+    values = {attribute.name: getattr(part, attribute.name) for attribute in fields(part) if attribute.init}
+    return {name: sorted(value) if isinstance(value, (set, frozenset)) else value for name, value in values.items()}
 
 
 def _serialize_rates(world: SimWorld) -> Document | None:
@@ -230,13 +240,17 @@ def _deserialize_node(known: SimNode | None, document: Document) -> SimNode:
             "version": Version.parse(version),
             "disk": _deserialize_disk(document["disk"]),
             "set_aside": {key: _deserialize_disk(rows) for key, rows in document["set_aside"].items()},
-            **{one.name: set(document.get(one.name, ())) for one in fields(SimNode) if one.default_factory is set},
+            **{
+                node_field.name: set(document.get(node_field.name, ()))
+                for node_field in fields(SimNode)
+                if node_field.default_factory is set
+            },
         }
     )
     if known is None:
         return node
-    for one in fields(node):
-        setattr(known, one.name, getattr(node, one.name))
+    for attribute in fields(node):
+        setattr(known, attribute.name, getattr(node, attribute.name))
     return known
 
 

@@ -91,7 +91,7 @@ class EffectiveSettings:
 
 
 def split_list(text: str) -> tuple[str, ...]:
-    return tuple(word.strip() for word in text.split(",") if word.strip())
+    return tuple(item.strip() for item in text.split(",") if item.strip())
 
 
 def get_index_filters(index: SimIndex) -> Filters:
@@ -102,9 +102,9 @@ def get_index_filters(index: SimIndex) -> Filters:
 def parse_allocation_filters(settings: Mapping[str, str], prefix: str) -> Filters:
     """Return the non-empty allocation filters under a settings prefix, preserving their order."""
     keys = [key for key, value in settings.items() if value and key.startswith(prefix)]
-    found = []
+    filters = []
     for kind in _KINDS if keys else ():
         wanted = {key[len(prefix) :]: settings[key] for key in keys if key.startswith(f"{prefix}{kind}.")}
         if wanted:
-            found.append((kind, wanted))
-    return tuple(found)
+            filters.append((kind, wanted))
+    return tuple(filters)

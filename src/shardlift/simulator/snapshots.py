@@ -48,8 +48,10 @@ def start_snapshot(cluster: SimClusterState, name: str, indices: str, *, may_be_
     snapshot = ObservedSnapshot(name, SnapshotState.RUNNING, names, _to_datetime(start_ms), None, shards, 0, version)
     cluster.snapshots[name] = replace(snapshot, uuid=f"{next(iter(cluster.nodes.values())).node_id}-{start_ms}")
     cluster.saved_indices[name] = {
-        one.name: SavedIndex(deepcopy(one), [cluster.shards[one.name, at].acknowledged for at in range(one.primaries)])
-        for one in chosen
+        index.name: SavedIndex(
+            deepcopy(index), [cluster.shards[index.name, at].acknowledged for at in range(index.primaries)]
+        )
+        for index in chosen
     }
     cluster.snapshotting = frozenset(group for group in cluster.shards if group[0] in names)
     data_nodes = sum(node.up and node.is_data_node for node in cluster.nodes.values())
@@ -74,7 +76,7 @@ def register_repository(cluster: SimClusterState, name: str, definition: Definit
         cluster.archives[name] = location
         return
     cluster.archived[cluster.repository_location] = list(cluster.snapshots.values())
-    cluster.snapshots = {one.name: one for one in cluster.archived.pop(location, ())}
+    cluster.snapshots = {snapshot.name: snapshot for snapshot in cluster.archived.pop(location, ())}
     cluster.repository_location = location
     cluster.repository_disabled = False
 
@@ -82,7 +84,7 @@ def register_repository(cluster: SimClusterState, name: str, definition: Definit
 def get_repository_definitions(cluster: SimClusterState) -> dict[str, Definition]:
     settings = {name: {"location": location, "readonly": "true"} for name, location in cluster.archives.items()}
     settings[REPOSITORY.name] = {"location": cluster.repository_location}
-    return {name: {"type": "fs", "settings": one} for name, one in settings.items()}
+    return {name: {"type": "fs", "settings": repo_settings} for name, repo_settings in settings.items()}
 
 
 def list_read_only_repositories(cluster: SimClusterState) -> tuple[ObservedRepository, ...]:
@@ -92,7 +94,7 @@ def list_read_only_repositories(cluster: SimClusterState) -> tuple[ObservedRepos
 def get_stored_snapshots(cluster: SimClusterState, repository: str) -> dict[str, ObservedSnapshot]:
     """Return a repository's snapshots by name. An unknown repository name refers to the writable repository."""
     archived = cluster.archived.get(cluster.archives.get(repository, ""))
-    return cluster.snapshots if archived is None else {one.name: one for one in archived}
+    return cluster.snapshots if archived is None else {snapshot.name: snapshot for snapshot in archived}
 
 
 def add_backup_status(
@@ -100,14 +102,16 @@ def add_backup_status(
 ) -> Observation:
     """Return the observation with the backup status of each index added."""
     location = cluster.repository_location
-    found = cluster.snapshots.values()
-    own = replace(
+    snapshots = cluster.snapshots.values()
+    repository = replace(
         REPOSITORY,
-        unsafe=find_unsafe_period_start(abandoned, location, found) is not None,
+        unsafe=find_unsafe_period_start(abandoned, location, snapshots) is not None,
         verification=verifications.find_result(REPOSITORY.name, location),
     )
-    marked = verifications.mark_snapshots(own.name, location, mark_unsafe_snapshots(abandoned, location, found))
-    return backups.add_backups(seen, (own, *list_read_only_repositories(cluster)), {own.name: marked}, {})
+    marked = verifications.mark_snapshots(
+        repository.name, location, mark_unsafe_snapshots(abandoned, location, snapshots)
+    )
+    return backups.add_backups(seen, (repository, *list_read_only_repositories(cluster)), {repository.name: marked}, {})
 
 
 def verify_repository(cluster: SimClusterState) -> str:
@@ -125,15 +129,20 @@ def list_snapshots(
 ) -> tuple[ObservedSnapshot, ...]:
     """List a repository's snapshots. As in the engines, timestamps and shard counts are included only on request."""
     return tuple(
-        one
+        snapshot
         if detailed is None or name in detailed
-        else ObservedSnapshot(name, one.state, one.indices, None, None, 0, 0, uuid=one.uuid)
-        for name, one in get_stored_snapshots(cluster, repository).items()
+        else ObservedSnapshot(name, snapshot.state, snapshot.indices, None, None, 0, 0, uuid=snapshot.uuid)
+        for name, snapshot in get_stored_snapshots(cluster, repository).items()
     )
 
 
 def _get_snapshotted_indices(cluster: SimClusterState) -> set[str]:
-    return {index for one in cluster.snapshots.values() if one.state is SnapshotState.SUCCESS for index in one.indices}
+    return {
+        index
+        for snapshot in cluster.snapshots.values()
+        if snapshot.state is SnapshotState.SUCCESS
+        for index in snapshot.indices
+    }
 
 
 def _resolve_indices(cluster: SimClusterState, indices: str) -> list[SimIndex]:

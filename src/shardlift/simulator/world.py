@@ -121,7 +121,7 @@ class SimWorld(SimClusterState):
         self.advance()
         if value is not None and not key.startswith(_KNOWN_SETTING_PREFIXES):
             raise EngineError(f"PUT /_cluster/settings: unknown setting [{key}]", status=_BAD_REQUEST)
-        archived = sorted(one for one in {*self.persistent, *self.transient} if one.startswith("archived."))
+        archived = sorted(name for name in {*self.persistent, *self.transient} if name.startswith("archived."))
         if archived and not key.startswith("archived."):
             raise EngineError(f"PUT /_cluster/settings: unknown setting [{archived[0]}]", status=_BAD_REQUEST)
         settings = {"persistent": self.persistent, "transient": self.transient}[layer]
@@ -129,7 +129,7 @@ class SimWorld(SimClusterState):
             settings[key] = value
         else:
             for match in [
-                one for one in settings if one == key or (key == "archived.*" and one.startswith("archived."))
+                name for name in settings if name == key or (key == "archived.*" and name.startswith("archived."))
             ]:
                 del settings[match]
         self.reroute()

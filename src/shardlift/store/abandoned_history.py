@@ -26,15 +26,15 @@ async def read_histories(connection: AsyncConnection, cluster_id: str) -> tuple[
     Automatic rollbacks abandon nothing, because the new version never opened a shard.
     """
     rollbacks = select(task.c.id, task.c.plan).where(task.c.cluster_id == cluster_id, IS_ROLLBACK)
-    found = {}
+    histories = {}
     for row in (await connection.execute(rollbacks.order_by(task.c.sequence))).all():
         if row.plan.get("automatic") or (until := await _find_first_change_time(connection, row.id)) is None:
             continue
         since = await load_upgrade_time(connection, row.plan["undoes"])
         evidence = await connection.scalar(select(step.c.evidence).where(_filter_first_step(row.id))) or {}
         clean = frozenset(evidence.get(_CLEAN, ()))
-        found[row.plan["undoes"]] = AbandonedHistory(row.id, since, until, evidence.get(_EXPOSED), clean)
-    return tuple(found.values())
+        histories[row.plan["undoes"]] = AbandonedHistory(row.id, since, until, evidence.get(_EXPOSED), clean)
+    return tuple(histories.values())
 
 
 async def load_upgrade_time(connection: AsyncConnection, upgrade_id: str) -> datetime:

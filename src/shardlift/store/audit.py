@@ -172,11 +172,11 @@ async def lock_audit_log(connection: AsyncConnection, chain: str = _LOG) -> tupl
 
     Returns the latest record ID, and the latest digest of `chain` (None for a new chain).
     """
-    found = {mark.name: mark for mark in await connection.execute(_CHAIN_HEADS, {"names": (_LOG, chain)})}
-    if chain not in found:  # Another process may have created it while this one waited for the lock.
-        found |= {mark.name: mark for mark in await connection.execute(_CHAIN_HEADS, {"names": (chain,)})}
-    newest = max(found[_LOG].record_id, found[_LOG].highest or 0)
-    return newest, found[chain].digest if chain in found else None
+    heads = {mark.name: mark for mark in await connection.execute(_CHAIN_HEADS, {"names": (_LOG, chain)})}
+    if chain not in heads:  # Another process may have created it while this one waited for the lock.
+        heads |= {mark.name: mark for mark in await connection.execute(_CHAIN_HEADS, {"names": (chain,)})}
+    newest = max(heads[_LOG].record_id, heads[_LOG].highest or 0)
+    return newest, heads[chain].digest if chain in heads else None
 
 
 async def _delete_expired_records(connection: AsyncConnection, before: datetime, newest: int) -> None:

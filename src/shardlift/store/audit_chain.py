@@ -103,7 +103,9 @@ def verify_lines(lines: Iterable[str]) -> AuditVerificationResult:
 
 def _parse_record(line: str) -> dict[str, Any] | None:
     try:
-        found = json.loads(line[line.index("{") :])
+        record = json.loads(line[line.index("{") :])
     except (ValueError, RecursionError):  # Unrelated or truncated. A truncated record shows up as an ID gap.
         return None
-    return found if isinstance(found, dict) and found.keys() >= _REQUIRED_FIELDS and type(found["id"]) is int else None
+    return (
+        record if isinstance(record, dict) and record.keys() >= _REQUIRED_FIELDS and type(record["id"]) is int else None
+    )

@@ -78,9 +78,9 @@ class Revisions:
 
 async def read_revisions(database: Database, wanted: Collection[Subscription]) -> Revisions:
     """Read the current state for all subscriptions, using at most three SQL statements."""
-    tasks = {one.task for one in wanted} - {""}
-    clusters = {one.cluster for one in wanted} - {""}
-    digests = {one.token for one in wanted} - {""}
+    tasks = {subscription.task for subscription in wanted} - {""}
+    clusters = {subscription.cluster for subscription in wanted} - {""}
+    digests = {subscription.token for subscription in wanted} - {""}
     revisions: dict[str, int] = {}
     newest: dict[str, list[tuple[str, int]]] = defaultdict(list)
     tokens: dict[str, datetime | None] = {}

@@ -69,7 +69,7 @@ def to_json(value: object) -> str:
 
 def select_with_raw_json(column: Column[Any]) -> Select[Any]:
     """Select all columns, but return this JSON column as text, so that readers with a cached value skip parsing."""
-    return select(*(cast(one, Text).label(one.name) if one is column else one for one in column.table.columns))
+    return select(*(cast(col, Text).label(col.name) if col is column else col for col in column.table.columns))
 
 
 @lru_cache(maxsize=_NODE_CACHE_SIZE)

@@ -122,8 +122,10 @@ def pause_restored_tasks(connection: Connection, now: datetime) -> tuple[str, ..
     for task_id in ids:
         reason = "an operator to check it against the cluster, because it was restored from a backup"
         waits = encode_wait(Wait(WaitKind.PAUSE, reason, {"task_id": task_id}))
-        held = {"paused": True, "at_rest": True, "aborting": False, "hold_until": None, "waiting_for": waits}
-        connection.execute(update(task).where(task.c.id == task_id).values(**held, revision=task.c.revision + 1))
+        paused_values = {"paused": True, "at_rest": True, "aborting": False, "hold_until": None, "waiting_for": waits}
+        connection.execute(
+            update(task).where(task.c.id == task_id).values(**paused_values, revision=task.c.revision + 1)
+        )
     # Abort all other jobs, which would start a hop or rebuild an index unattended.
     waiting = select(task.c.id).where(running | (task.c.status == str(TaskStatus.FAILED)))
     convert_routes_to_jobs(connection)

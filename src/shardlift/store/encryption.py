@@ -228,8 +228,8 @@ _ENCRYPTED = (access_key.c.secret, access_key.c.previous_secret, cluster.c.traff
 
 def load_used_key_ids(connection: Connection) -> frozenset[str]:
     """Return the IDs of all master keys that the secrets in the database are encrypted with."""
-    found: set[str] = set()
+    key_ids: set[str] = set()
     for column in _ENCRYPTED:
         for encrypted in connection.execute(select(column).where(column.is_not(None))).scalars():
-            found |= {key_id} if (key_id := parse_key_id(encrypted)) is not None else set()
-    return frozenset(found)
+            key_ids |= {key_id} if (key_id := parse_key_id(encrypted)) is not None else set()
+    return frozenset(key_ids)

@@ -41,7 +41,7 @@ async def prune_history(database: Database, before: datetime) -> int:
     async with database.write() as connection:
         await connection.execute(delete(job).where(job.c.ended_at < before, job.c.status != "RUNNING"))
         rollbacks = (await connection.execute(select(task.c.id, task.c.plan).where(IS_ROLLBACK))).all()
-    needed = [one for row in rollbacks if not row.plan.get("automatic") for one in (row.id, row.plan["undoes"])]
+    needed = [task_id for row in rollbacks if not row.plan.get("automatic") for task_id in (row.id, row.plan["undoes"])]
     old = old.where(task.c.id.not_in(needed))
     count = 0
     while True:  # Until no old tasks remain.

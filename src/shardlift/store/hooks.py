@@ -93,13 +93,13 @@ def format_access_label(cluster_id: str) -> str:
     return f"cluster/{cluster_id}/access"
 
 
-def decrypt_access(encryption: Encryption, found: Cluster) -> Access:
+def decrypt_access(encryption: Encryption, target: Cluster) -> Access:
     """Decrypt the connection settings and credentials of an adopted cluster. Raises EngineError if it has none."""
-    if found.access is None:
-        adopt_command = advise_adoption(found)
-        raise EngineError(f"Shardlift has no credentials for {found.name}", remedy=f"run `{adopt_command}`")
-    return from_json(Access, encryption.decrypt(found.access, format_access_label(found.id)))
+    if target.access is None:
+        adopt_command = advise_adoption(target)
+        raise EngineError(f"Shardlift has no credentials for {target.name}", remedy=f"run `{adopt_command}`")
+    return from_json(Access, encryption.decrypt(target.access, format_access_label(target.id)))
 
 
-def encrypt_access(encryption: Encryption, found: Cluster, access: Access) -> str:
-    return encryption.encrypt(to_json(access), format_access_label(found.id))
+def encrypt_access(encryption: Encryption, target: Cluster, access: Access) -> str:
+    return encryption.encrypt(to_json(access), format_access_label(target.id))

@@ -18,7 +18,7 @@ from shardlift.text.quoting import to_printable
 async def add_failure(
     connection: AsyncConnection, task_id: str, node: str, order: int, *, cause: str, at: datetime
 ) -> None:
-    begun_at = await connection.scalar(
+    started_at = await connection.scalar(
         select(func.min(step.c.begin)).where(step.c.task_id == task_id, step.c.node == node)
     )
     values = {
@@ -27,7 +27,7 @@ async def add_failure(
         "at": at,
         "node": node,
         "order": order,
-        "begun_at": begun_at,
+        "begun_at": started_at,
     }
     await connection.execute(insert(interruption).values(task_id=task_id, **values))
 

@@ -53,8 +53,8 @@ class JobStore:
             async with self._database.write() as connection:
                 if first is not None:
                     await insert_task(connection, first)
-                for one in jobs:
-                    await _insert_job(connection, one)
+                for new_job in jobs:
+                    await _insert_job(connection, new_job)
         except IntegrityError as error:
             if "job" not in str(error.orig).partition("\n")[0]:
                 raise make_task_conflict_error(new.cluster_id) from None
@@ -131,7 +131,7 @@ class JobJournal(Journal):
 
         Call this before the first index changes, and with an empty list afterwards.
         """
-        return await self._update_active_job(job_id, rebuilds=[encode_rebuild(one) for one in rebuilds])
+        return await self._update_active_job(job_id, rebuilds=[encode_rebuild(rebuild) for rebuild in rebuilds])
 
     async def record_job_comparison(self, job_id: str, comparison: Comparison) -> None:
         await self._update_active_job(job_id, comparison=to_json(comparison))
@@ -199,7 +199,7 @@ async def _insert_job(connection: AsyncConnection, new: Job) -> None:
     await require_still_available(connection, new.cluster_id)
     if new.kind is not JobKind.UPGRADE and await find_running_task(connection, new.cluster_id) is not None:
         raise make_task_conflict_error(new.cluster_id)
-    rebuilds = [encode_rebuild(one) for one in new.rebuilds]
+    rebuilds = [encode_rebuild(rebuild) for rebuild in new.rebuilds]
     values = to_row(job, new, request=encode_request(new.request), rebuilds=rebuilds)
     # A worker of an earlier release must not rebuild for such a request, because it would copy protected indices.
     values |= {"snapshot": new.request.snapshot, "reindex": new.request.reindex and not new.request.system_indices}

@@ -121,11 +121,11 @@ class Journal:
     async def _open_fenced_transaction(self, *, alone: bool = False) -> AsyncIterator[AsyncConnection]:
         async with self._database.write(alone=alone) as connection:
             lease = self.lease
-            own = await connection.scalar(
+            lease_match = await connection.scalar(
                 _CHECK_LEASE,
                 {"lease_cluster": lease.cluster_id, "lease_epoch": lease.epoch, "lease_owner": lease.owner},
             )
-            if own is None:
+            if lease_match is None:
                 lease.lost = lease.taken = True
                 raise lease.make_error()
             yield connection

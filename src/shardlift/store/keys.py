@@ -257,10 +257,10 @@ class KeyStore:
         if row is None:
             return None
         digest = _compute_stored_digest(token, viewer=row.viewer)
-        found = Key(row.ak, row.project_id, "", None, None, digest, None, row.administrator, row.viewer)
+        key = Key(row.ak, row.project_id, "", None, None, digest, None, row.administrator, row.viewer)
         if row.token_sha256 == digest:
-            return found, None
-        return (found, row.previous_until) if at < row.previous_until else None
+            return key, None
+        return (key, row.previous_until) if at < row.previous_until else None
 
     async def record_use(self, ak: str, at: datetime, every: timedelta) -> None:
         """Update the key's last-used time, at most once per `every`."""

@@ -89,7 +89,7 @@ class Lease:
 
     `trusted_until_s`: the local deadline, in the clock's `elapsed_s`. Each renewal extends it.
     `wait_s`: how long the previous owner may still be acting.
-    `still_ours`: checks ownership in the database without blocking.
+    `is_still_held`: checks ownership in the database without blocking.
     `lost`: no further side effects are allowed.
     `taken`: the database has shown that this process no longer owns it.
     `over`: the owner has finished, so a failed renewal cancels nothing.
@@ -102,7 +102,7 @@ class Lease:
     trusted_until_s: float
     clock: Clock
     wait_s: float = 0.0
-    still_ours: Callable[[], bool] | None = None
+    is_still_held: Callable[[], bool] | None = None
     lost: bool = False
     taken: bool = False
     over: bool = False
@@ -117,7 +117,9 @@ class Lease:
         """Return whether this process is certain to still hold the lease."""
         if self.lost:
             return False
-        return self.clock.elapsed_s() < self.trusted_until_s or (self.still_ours is not None and self.still_ours())
+        return self.clock.elapsed_s() < self.trusted_until_s or (
+            self.is_still_held is not None and self.is_still_held()
+        )
 
     def check(self) -> None:
         """Raise FencedError if another process may hold the lease. Call this before each side effect."""
@@ -217,11 +219,11 @@ class Leases:
         # Keep the observations of other clusters, because `claim` may be waiting for a dead owner's lease to expire.
         self._observations |= {row.id: self._observe_lease(row) for row in rows}
         free = {row.id: row.begun for row in rows if self._is_claimable(row)}
-        held = [self._observations[row.id].since_s for row in rows if row.id not in free]
+        held_since = [self._observations[row.id].since_s for row in rows if row.id not in free]
         return PendingWork(
-            interrupted=tuple(one for one, begun in free.items() if begun),
-            others=tuple(one for one, begun in free.items() if not begun),
-            next_end_s=min(held, default=math.inf) + self._lease_s,
+            interrupted=tuple(cluster_id for cluster_id, started in free.items() if started),
+            others=tuple(cluster_id for cluster_id, started in free.items() if not started),
+            next_end_s=min(held_since, default=math.inf) + self._lease_s,
             with_job=frozenset(row.id for row in rows if row.job_due),
             unstarted=frozenset(row.id for row in rows if row.unstarted and not row.job_due),
         )
@@ -284,21 +286,21 @@ class Leases:
     async def renew(self, *leases: Lease) -> None:
         """Renew leases in one transaction. A lease whose epoch or owner has changed is marked as lost."""
         epochs = {lease.cluster_id: lease.epoch for lease in leases}
-        mine = (cluster.c.id.in_(epochs), cluster.c.lease_owner == self.owner)
+        owned_filter = (cluster.c.id.in_(epochs), cluster.c.lease_owner == self.owner)
         # Read the clock before the write, so that a slow renewal does not make the leases look longer than they are.
         before_s = self._clock.elapsed_s()
         async with self._database.write(alone=False, urgent=True) as connection:
             # This lock blocks claims, but not journal writes.
-            query = select(cluster.c.id, cluster.c.epoch).where(*mine).order_by(cluster.c.id)
+            query = select(cluster.c.id, cluster.c.epoch).where(*owned_filter).order_by(cluster.c.id)
             rows = (await connection.execute(query.with_for_update(key_share=True))).all()
-            ours = [row.id for row in rows if row.epoch == epochs[row.id]]
+            owned_ids = [row.id for row in rows if row.epoch == epochs[row.id]]
             until = self._clock.now().timestamp() + self._lease_s
-            await connection.execute(update(cluster).where(cluster.c.id.in_(ours)).values(lease_until=until))
-        if late := sum(lease.cluster_id in ours and self._is_late(lease) for lease in leases):
+            await connection.execute(update(cluster).where(cluster.c.id.in_(owned_ids)).values(lease_until=until))
+        if late := sum(lease.cluster_id in owned_ids and self._is_late(lease) for lease in leases):
             self._renewed_late_s = self._clock.elapsed_s()
             _log.warning("leases renewed late", clusters=late)
         for lease in leases:
-            if lease.cluster_id not in ours:
+            if lease.cluster_id not in owned_ids:
                 lease.lost = lease.taken = True
             elif lease.gate is not None and not lease.can_stay_paused():
                 lease.lost = True
@@ -351,7 +353,7 @@ class Leases:
         body = asyncio.current_task()
         assert body is not None, "a coroutine runs in a task"
         self._held_leases[lease.cluster_id] = lease, body
-        lease.still_ours = partial(self._is_still_owner, lease)
+        lease.is_still_held = partial(self._is_still_owner, lease)
         lease.gate = self._create_gate(lease, body)
         if self._renewal_task is None:
             self._renewal_task = asyncio.create_task(self._run_renewal_loop(renew_s), context=create_ungated_context())

@@ -90,13 +90,13 @@ def build_conninfo(url: str) -> str:
     Raises UsageError for an invalid URL. The message omits the URL, which can contain a password.
     """
     try:
-        given = conninfo_to_dict(url)
+        params = conninfo_to_dict(url)
     except psycopg.ProgrammingError:
         raise UsageError(
             "SHARDLIFT_DATABASE_URL is not a PostgreSQL URL",
             remedy="write it as postgresql://USER:PASSWORD@HOST:5432/DATABASE",
         ) from None
-    return make_conninfo("", **{**_CONNECTION, **given})  # type: ignore[arg-type]  # libpq parameters
+    return make_conninfo("", **{**_CONNECTION, **params})  # type: ignore[arg-type]  # libpq parameters
 
 
 def _build_session_setup(lock_timeout_s: float) -> str:
@@ -122,9 +122,11 @@ async def open_connection(url: str, *, autocommit: bool = False) -> psycopg.Asyn
     return connection
 
 
-def require_session_pooling(one: psycopg.Connection[Any], other: psycopg.Connection[Any]) -> None:
+def require_session_pooling(connection: psycopg.Connection[Any], other: psycopg.Connection[Any]) -> None:
     """Raise UsageError if two connections share a server session, which would break locks and notifications."""
-    sessions = [connection.execute("SELECT pg_backend_pid()").fetchone() for connection in (one, other, one)]
+    sessions = [
+        connection.execute("SELECT pg_backend_pid()").fetchone() for connection in (connection, other, connection)
+    ]
     if sessions[0] != sessions[2] or sessions[0] == sessions[1]:
         raise UsageError(
             "the PostgreSQL connection pooler uses transaction pooling, but Shardlift requires session pooling",
@@ -158,8 +160,8 @@ class PostgresqlDatabase(Database):
         super().__init__(engine)
         self._urgent = urgent
         self._reader, self._urgent_reader = (
-            one.execution_options(isolation_level="REPEATABLE READ", postgresql_readonly=True)
-            for one in (engine, urgent)
+            db_engine.execution_options(isolation_level="REPEATABLE READ", postgresql_readonly=True)
+            for db_engine in (engine, urgent)
         )
         self._url = url
         self._name = uuid.uuid4().hex

@@ -35,9 +35,12 @@ async def resolve_task_id(database: Database, ref: str, project_id: str | None, 
         is_named = (cluster.c.name == ref) | (cluster.c.id == prefix)
         query = select(cluster.c.id, cluster.c.name).where(is_named, *filter_project(cluster, project_id))
         clusters = (await connection.execute(query.order_by(cluster.c.id).limit(_SHOWN_MAX))).all()
-        matches = [(one.name, await _find_cluster_task(connection, one.id, unfinished=unfinished)) for one in clusters]
+        matches = [
+            (candidate.name, await _find_cluster_task(connection, candidate.id, unfinished=unfinished))
+            for candidate in clusters
+        ]
         if len(matches) > 1:
-            ids = ", ".join(one.id for one in clusters)
+            ids = ", ".join(candidate.id for candidate in clusters)
             raise UsageError(
                 f"several projects have a cluster named {ref!r}",
                 field="task",
@@ -48,17 +51,17 @@ async def resolve_task_id(database: Database, ref: str, project_id: str | None, 
             by_prefix = select(cluster.c.name, task.c.id).join_from(task, cluster).where(task.c.id.startswith(prefix))
             by_prefix = by_prefix.where(*filter_project(task, project_id)).order_by(task.c.sequence.desc())
             matches += [(row.name, row.id) for row in await connection.execute(by_prefix.limit(_SHOWN_MAX))]
-    found = {task_id: name for name, task_id in matches if task_id is not None}
-    if len(found) > 1:
-        choices = " or ".join(f"{task_id} of {quote_name(name)}" for task_id, name in found.items())
+    cluster_names = {task_id: name for name, task_id in matches if task_id is not None}
+    if len(cluster_names) > 1:
+        choices = " or ".join(f"{task_id} of {quote_name(name)}" for task_id, name in cluster_names.items())
         raise UsageError(
             f"{ref!r} could mean the task {choices}",
             field="task",
             value=ref,
             remedy="specify more characters of the ID",
         )
-    if found:
-        return next(iter(found))
+    if cluster_names:
+        return next(iter(cluster_names))
     if clusters:
         name = clusters[0].name
         remedy: str = advise("`shardlift status {}` shows its status", name)

@@ -55,7 +55,9 @@ class SavedIndexJournal(Journal):
         return [IndexDocument(*values) for values in json.loads(text)]
 
     async def save_page(self, name: str, page: int, documents: Sequence[IndexDocument]) -> None:
-        await self._save_text(name, page, json.dumps([(one.id, one.source, one.routing) for one in documents]))
+        await self._save_text(
+            name, page, json.dumps([(document.id, document.source, document.routing) for document in documents])
+        )
 
     async def discard(self, name: str) -> None:
         """Delete the state and all documents of an index."""

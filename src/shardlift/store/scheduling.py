@@ -44,19 +44,19 @@ def build_queue_params(now: datetime) -> dict[str, object]:
 
 
 def _build_task_queue() -> Subquery[Any]:
-    """Build the subquery that ranks runnable tasks: (task ID, cluster ID, project ID, `begun`, `place`).
+    """Build the subquery that ranks runnable tasks: (task ID, cluster ID, project ID, `started`, `place`).
 
     `place` starts at 1 for each project and site. Tasks in progress come first, so that no node is left half upgraded,
     followed by the oldest tasks. Tasks that are paused or waiting for a maintenance window are excluded.
     """
-    begun = or_(task.c.aborting, task.c.at_rest.is_(False), cluster.c.lease_until >= _NOW_S)
-    order = (case((begun, 0), else_=1), task.c.sequence)
+    started = or_(task.c.aborting, task.c.at_rest.is_(False), cluster.c.lease_until >= _NOW_S)
+    order = (case((started, 0), else_=1), task.c.sequence)
     return (
         select(
             task.c.id.label("task_id"),
             task.c.cluster_id,
             task.c.project_id,
-            begun.label("begun"),
+            started.label("begun"),
             func.row_number().over(partition_by=(task.c.project_id, cluster.c.site), order_by=order).label("place"),
         )
         .join(cluster, cluster.c.id == task.c.cluster_id)

@@ -42,10 +42,12 @@ class SnapshotObjectStore:
         `listed` holds the UUIDs of the cluster's other snapshots. Of the entries not in it, only the newest are kept.
         """
         packed = base64.b64encode(zlib.compress(to_json(replace(objects, indices={})).encode())).decode()
-        own = select(table.c.snapshot_uuid).where(table.c.cluster_id == cluster.id).order_by(table.c.saved_at.desc())
+        query = select(table.c.snapshot_uuid).where(table.c.cluster_id == cluster.id).order_by(table.c.saved_at.desc())
         async with self._database.write() as connection:
             self._encryption.prepare(await connection.run_sync(load_used_key_ids))
-            unlisted = [one for one in await connection.scalars(own) if one not in listed]
+            unlisted = [
+                snapshot_uuid for snapshot_uuid in await connection.scalars(query) if snapshot_uuid not in listed
+            ]
             for old in (uuid, *unlisted[_UNLISTED_MAX:]):
                 await connection.execute(delete(table).where(_filter_snapshot(cluster.project_id, old)))
             encrypted = self._encryption.encrypt(packed, _format_row_label(cluster.project_id, uuid))

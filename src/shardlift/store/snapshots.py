@@ -65,10 +65,10 @@ class SnapshotStore:
             cluster.c.snapshots_until.is_not(None), filter_site(site)
         )
         rows = await fetch_rows(self._database, query)
-        found = [
+        schedules = [
             AutomaticSnapshots(row.id, SnapshotSettings(**row.snapshot_settings), row.snapshots_until) for row in rows
         ]
-        return tuple(one for one in found if one.settings.automatic)
+        return tuple(schedule for schedule in schedules if schedule.settings.automatic)
 
     async def load_notes(self, cluster_id: str) -> dict[str, SnapshotNote]:
         """Return the metadata of a cluster's snapshots, by snapshot name."""

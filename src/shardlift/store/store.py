@@ -120,7 +120,7 @@ class Store:
                     await _require_idle(connection, instead_of)
                     await connection.execute(delete(cluster).where(cluster.c.id == instead_of.id))
                 await connection.execute(insert(cluster).values(to_row(cluster, new, version=str(new.version))))
-                rows = [to_row(node, one, position=position) for position, one in enumerate(new.nodes)]
+                rows = [to_row(node, new_node, position=position) for position, new_node in enumerate(new.nodes)]
                 await connection.execute(insert(node), rows)
         except IntegrityError as error:
             # SQLite reports the column names, and PostgreSQL a constraint name that contains them.
@@ -146,7 +146,7 @@ class Store:
             values = {name: value for name, value in values.items() if name not in preserved}
             await connection.execute(update(cluster).where(cluster.c.id == new.id).values(values))
             await connection.execute(delete(node).where(node.c.cluster_id == new.id))
-            rows = [to_row(node, one, position=position) for position, one in enumerate(new.nodes)]
+            rows = [to_row(node, new_node, position=position) for position, new_node in enumerate(new.nodes)]
             await connection.execute(insert(node), rows)
 
     async def is_leased(self, cluster_id: str, now: datetime) -> bool:
@@ -243,8 +243,8 @@ class Store:
         if not cluster_ids:
             return {}
         newest = select(func.max(task.c.sequence)).where(task.c.cluster_id.in_(cluster_ids)).group_by(task.c.cluster_id)
-        found = await self._select_tasks(task.c.sequence.in_(newest), brief=brief)
-        return {one.cluster_id: one for one in found}
+        tasks = await self._select_tasks(task.c.sequence.in_(newest), brief=brief)
+        return {loaded.cluster_id: loaded for loaded in tasks}
 
     async def list_recent_tasks(self, since: datetime) -> tuple[Task, ...]:
         """Return the tasks that are running or have ended since the given time."""
@@ -263,8 +263,8 @@ class Store:
 
     async def load_task(self, task_id: str, project_id: str | None = None) -> Task:
         """Load a task by ID. Raises the same NotFoundError whether it is missing or belongs to another project."""
-        for found in await self._select_tasks(task.c.id == task_id, *filter_project(task, project_id)):
-            return found
+        for loaded in await self._select_tasks(task.c.id == task_id, *filter_project(task, project_id)):
+            return loaded
         raise NotFoundError(
             f"task {task_id!r} not found",
             field="task",
@@ -432,10 +432,10 @@ async def _load_cluster_details(connection: AsyncConnection, rows: Sequence[Row[
         members[row.cluster_id].append(decode_node(row))
     tasks = (await connection.execute(_RUNNING_AND_ROLLBACKS, {"clusters": ids})).all()
     busy = {row.cluster_id: row.kind for row in tasks if row.status == TaskStatus.RUNNING}
-    found = {row.id: decode_cluster(row, members[row.id], busy.get(row.id)) for row in rows}
-    for one in sorted({row.cluster_id for row in tasks if row.kind == TaskKind.ROLLING_BACK}):
-        found[one] = replace(found[one], abandoned=await read_histories(connection, one))
-    return tuple(found.values())
+    clusters = {row.id: decode_cluster(row, members[row.id], busy.get(row.id)) for row in rows}
+    for cluster_id in sorted({row.cluster_id for row in tasks if row.kind == TaskKind.ROLLING_BACK}):
+        clusters[cluster_id] = replace(clusters[cluster_id], abandoned=await read_histories(connection, cluster_id))
+    return tuple(clusters.values())
 
 
 _REMOVING = "it is being deleted"
@@ -450,20 +450,20 @@ async def mark_cluster_available(database: Database, cluster_id: str, at: dateti
     await write_rows(database, _build_status_update(cluster_id, ClusterStatus.AVAILABLE, None, at))
 
 
-async def require_idle(database: Database, found: Cluster) -> None:
+async def require_idle(database: Database, target: Cluster) -> None:
     """Raise BusyError while a task or an upgrade path runs on the cluster."""
     async with database.read() as connection:
-        await _require_idle(connection, found)
+        await _require_idle(connection, target)
 
 
-async def start_cluster_removal(database: Database, found: Cluster, at: datetime) -> None:
+async def start_cluster_removal(database: Database, target: Cluster, at: datetime) -> None:
     """Mark a cluster as being deleted, so that no task can start. Raises BusyError if it is not idle.
 
     The caller must hold the cluster lease.
     """
     async with database.write() as connection:
-        await _require_idle(connection, found)
-        await connection.execute(_build_status_update(found.id, ClusterStatus.UNAVAILABLE, _REMOVING, at))
+        await _require_idle(connection, target)
+        await connection.execute(_build_status_update(target.id, ClusterStatus.UNAVAILABLE, _REMOVING, at))
 
 
 def require_available(name: str, status: ClusterStatus) -> None:
@@ -515,22 +515,22 @@ async def find_running_task(connection: AsyncConnection, cluster_id: str) -> str
     return await connection.scalar(running)
 
 
-async def _require_idle(connection: AsyncConnection, found: Cluster) -> None:
-    task_id = await find_running_task(connection, found.id)
+async def _require_idle(connection: AsyncConnection, target: Cluster) -> None:
+    task_id = await find_running_task(connection, target.id)
     if task_id is not None:
         raise BusyError(
-            f"cluster {found.name} is busy: task {task_id} is running",
+            f"cluster {target.name} is busy: task {task_id} is running",
             field="cluster",
-            value=found.name,
+            value=target.name,
             remedy=advise("wait for the task to finish, or run `shardlift task abort {} --watch`", task_id),
         )
-    kinds = set(await connection.scalars(select(job.c.kind).where(job.c.cluster_id == found.id, ACTIVE_JOB)))
+    kinds = set(await connection.scalars(select(job.c.kind).where(job.c.cluster_id == target.id, ACTIVE_JOB)))
     if JobKind.UPGRADE in kinds:
         raise BusyError(
-            f"cluster {found.name} is busy: an upgrade path is running",
+            f"cluster {target.name} is busy: an upgrade path is running",
             field="cluster",
-            value=found.name,
-            remedy=advise("wait for it to finish, or run `shardlift route abort {}`", found.name),
+            value=target.name,
+            remedy=advise("wait for it to finish, or run `shardlift route abort {}`", target.name),
         )
 
 

@@ -31,15 +31,15 @@ class TaskReader:
         self, connection: AsyncConnection, rows: Sequence[Row[Any]], *, brief: bool = False
     ) -> tuple[Task, ...]:
         """Build tasks from rows, as this transaction sees them. With `brief`, successful tasks have no sub-steps."""
-        found = {row.id: decode_task(row, ()) for row in rows if brief and row.status == str(TaskStatus.SUCCESS)}
-        wanted = [(row, self._cache.get(row.id)) for row in rows if row.id not in found]
+        tasks = {row.id: decode_task(row, ()) for row in rows if brief and row.status == str(TaskStatus.SUCCESS)}
+        wanted = [(row, self._cache.get(row.id)) for row in rows if row.id not in tasks]
         new = [row for row, cached in wanted if cached is None or cached.revision > row.revision]
-        found |= {one.id: one for one in await load_tasks_uncached(connection, new)}
+        tasks |= {task.id: task for task in await load_tasks_uncached(connection, new)}
         for row, cached in wanted:
-            if cached is not None and row.id not in found:
-                found[row.id] = await _refresh_task(connection, row, cached)
-            self._cache.put(row.id, found[row.id], 1 + len(found[row.id].steps))
-        return tuple(found[row.id] for row in rows)
+            if cached is not None and row.id not in tasks:
+                tasks[row.id] = await _refresh_task(connection, row, cached)
+            self._cache.put(row.id, tasks[row.id], 1 + len(tasks[row.id].steps))
+        return tuple(tasks[row.id] for row in rows)
 
 
 async def load_tasks_uncached(connection: AsyncConnection, rows: Sequence[Row[Any]]) -> tuple[Task, ...]:

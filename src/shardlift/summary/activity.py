@@ -68,7 +68,7 @@ _REQUESTS = {
     "sign in": f"{SIGN_IN} change_person",
     "sign out": "sign_out",
 }
-_ACTION_DESCRIPTIONS = {name: words for words, names in _REQUESTS.items() for name in names.split()}
+_ACTION_DESCRIPTIONS = {name: description for description, names in _REQUESTS.items() for name in names.split()}
 _INTERFACE_LABELS = {"page": "web UI", "native": "API", "css": "CSS API", "command": "command line"}
 _CODES = {
     "invalid value": "CSS.0001 CSS.0006 CSS.0076 CSS.5011 CSS.5012 CSS.5130",
@@ -79,7 +79,7 @@ _CODES = {
     "an index is not in any snapshot": "CSS.0083",
     "unknown key or invalid signature": "APIGW.0301",
 }
-_REASONS = {code: words for words, codes in _CODES.items() for code in codes.split()}
+_REASONS = {code: reason for reason, codes in _CODES.items() for code in codes.split()}
 
 
 def describe_audit_action(action: str) -> str:

@@ -58,15 +58,15 @@ def build_upgrade_verdict(
     `causes`: the failure cause of each node in the last task.
     """
     target = format_engine_version(goal.engine, goal.version)
-    left = sum(node.image_id != goal.id for node in cluster.nodes)
-    if not left or not (named or hops[0].plan or hops[0].findings):
+    remaining = sum(node.image_id != goal.id for node in cluster.nodes)
+    if not remaining or not (named or hops[0].plan or hops[0].findings):
         headline = "All nodes of {} already run {}" if named else "{} is up to date with {}"
         detail = "" if named else "There is no known newer version within one upgrade."
         return Summary(
             SummaryState.OK, text(headline, cluster.name, target), detail, facts=describe_end_of_life(cluster, now)
         )
     intent = describe_upgrade_request(goal, len(hops), downtime=hops[0].downtime)
-    findings = [one for hop in hops for one in hop.findings]
+    findings = [finding for hop in hops for finding in hop.findings]
     facts = (
         *cost_facts,
         *describe_recovery_options(cluster, hops, now, snapshot=snapshot),
@@ -75,15 +75,15 @@ def build_upgrade_verdict(
     summary = build_check_verdict(cluster, intent, findings, facts, goal.reference)
     if not any(hop.blocking for hop in hops):
         summary = _add_repair_warning(summary, cluster, intent, hops[0], causes or {})
-    if left < len(cluster.nodes):
-        more = f"It is partially upgraded: {left} of {len(cluster.nodes)} nodes remain."
+    if remaining < len(cluster.nodes):
+        note = f"It is partially upgraded: {remaining} of {len(cluster.nodes)} nodes remain."
     else:
-        more = "" if named else f"{goal.version} is the latest version within one upgrade."
-    if len(hops) > 1 and hops[0].way_back is RecoveryMethod.ROLLBACK:
+        note = "" if named else f"{goal.version} is the latest version within one upgrade."
+    if len(hops) > 1 and hops[0].recovery_method is RecoveryMethod.ROLLBACK:
         finalize = command("shardlift task finalize {}", cluster.name)
-        more = join_text((more, as_message(f"After each hop, the upgrade waits until you run `{finalize}`")))
+        note = join_text((note, as_message(f"After each hop, the upgrade waits until you run `{finalize}`")))
         summary = replace(summary, detail_commands=(finalize,))
-    return replace(summary, detail=join_text((summary.detail, more)))
+    return replace(summary, detail=join_text((summary.detail, note)))
 
 
 def describe_upgrade_request(goal: Image, hops: int = 1, *, downtime: bool = False) -> str:
@@ -101,8 +101,8 @@ def build_move_verdict(
     """Build the verdict for a restart, replacement or zone change. The cost facts come from `estimate_plan_costs`."""
     intent = describe_move_request(cluster, request, len(report.plan.nodes) if report.plan else 0)
     if request.policy.downtime and (request.policy.script or request.policy.reboot):
-        more = f"; excluding the time for the {'reboot' if request.policy.reboot else 'script'}"
-        cost_facts = [replace(one, why=one.why + more) if one.label == DOWNTIME else one for one in cost_facts]
+        suffix = f"; excluding the time for the {'reboot' if request.policy.reboot else 'script'}"
+        cost_facts = [replace(fact, why=fact.why + suffix) if fact.label == DOWNTIME else fact for fact in cost_facts]
     summary = build_check_verdict(
         cluster, intent, report.findings, (*cost_facts, describe_last_snapshot(report.snapshots, now))
     )
@@ -122,8 +122,8 @@ def describe_move_request(cluster: Cluster, request: Move, nodes: int = 0) -> st
 
 def _format_zones(names: str) -> str:
     zones = parse_comma_list(names)
-    word = "zone " if len(zones) == 1 else "zones "
-    return text("{}{}", "" if names.lower().startswith("zone") else word, format_node_list(zones))
+    noun = "zone " if len(zones) == 1 else "zones "
+    return text("{}{}", "" if names.lower().startswith("zone") else noun, format_node_list(zones))
 
 
 def build_url_check_verdict(report: UrlCheckReport, *, named: bool = True) -> Summary:
@@ -165,10 +165,10 @@ def build_check_verdict(
     """
     blocks, host_issues, warnings = classify_findings(cluster, findings)
     name = cluster.name
-    steps = tuple(_build_finding_step(cluster, one, image) for one in blocks or host_issues)
+    steps = tuple(_build_finding_step(cluster, finding, image) for finding in blocks or host_issues)
     if blocks:
         headline = text("{} cannot {} yet. Fix {} first", name, intent, format_count(len(blocks), "issue"))
-        small = any(one["tag"] == FindingTag.DOWNTIME_POSSIBLE for one in blocks)
+        small = any(finding["tag"] == FindingTag.DOWNTIME_POSSIBLE for finding in blocks)
         return Summary(
             SummaryState.NEEDS_OPERATOR, headline, _TOO_SMALL * small + _NOT_STARTED, (), tuple(facts), steps
         )
@@ -176,7 +176,7 @@ def build_check_verdict(
         headline = text("{} can {} after you fix {}", name, intent, format_count(len(host_issues), "host issue"))
         detail = f"Otherwise a node will fail to start. {_NOT_STARTED}"
         return Summary(SummaryState.NEEDS_OPERATOR, headline, detail, (), tuple(facts), steps)
-    if alive := next((one for one in warnings if one["rule"] == _NOT_DEAD), None):
+    if alive := next((finding for finding in warnings if finding["rule"] == _NOT_DEAD), None):
         headline = text("{} can {}, but the node is still running", name, intent)
         step = _build_finding_step(cluster, {**alive, "remedy": "to evacuate it first, do not mark it as dead"}, image)
         return Summary(SummaryState.NEEDS_OPERATOR, headline, _NOT_STARTED, (), tuple(facts), (step,))
@@ -206,9 +206,9 @@ def _add_repair_warning(
     follow = f", followed by {format_count(others, 'other node')}" if others else ""
     detail = f"Fix {'that' if cause else 'the'} cause first. Shardlift then repairs {them}{follow}. {_NOT_STARTED}"
     steps = (
-        _build_finding_step(cluster, one, "")
-        for one in classify_findings(cluster, report.findings)[2]
-        if one["rule"] == NODE_DOWN
+        _build_finding_step(cluster, finding, "")
+        for finding in classify_findings(cluster, report.findings)[2]
+        if finding["rule"] == NODE_DOWN
     )
     return replace(
         summary, state=SummaryState.NEEDS_OPERATOR, sentence=headline, detail=detail, steps=(*steps, *summary.steps)
@@ -219,26 +219,32 @@ def classify_findings(
     cluster: Cluster, findings: Iterable[Finding]
 ) -> tuple[list[FindingDict], list[FindingDict], list[FindingDict]]:
     """Split findings into blocking issues, host issues and other warnings, merging duplicates."""
-    tagged = ({**one.as_dict(), "tag": one.tag or ""} for one in findings)
-    found = merge_repeated_findings(collapse_findings(tagged, "`shardlift check --json`"))
+    tagged = ({**finding.as_dict(), "tag": finding.tag or ""} for finding in findings)
+    merged = merge_repeated_findings(collapse_findings(tagged, "`shardlift check --json`"))
     by_hand = (
         not cluster.driver or get_cluster_type(cluster.driver).by_hand
     )  # otherwise Shardlift fixes host issues itself
-    warnings = [one for one in found if one["severity"] == Severity.WARN]
-    host_issues = [one for one in warnings if by_hand and one["tag"] == FindingTag.NODE_WOULD_NOT_START]
-    blocks = [one for one in found if one["severity"] == Severity.BLOCK]
-    return blocks, host_issues, [one for one in warnings if one not in host_issues]
+    warnings = [finding for finding in merged if finding["severity"] == Severity.WARN]
+    host_issues = [finding for finding in warnings if by_hand and finding["tag"] == FindingTag.NODE_WOULD_NOT_START]
+    blocks = [finding for finding in merged if finding["severity"] == Severity.BLOCK]
+    return blocks, host_issues, [finding for finding in warnings if finding not in host_issues]
 
 
 def list_other_warnings(cluster: Cluster, findings: Iterable[Finding]) -> list[tuple[str, FindingDict]]:
     """Return the warnings that the verdict does not cover, each with its title."""
     warnings = classify_findings(cluster, findings)[2]
-    return [(_format_finding_title(cluster, one), one) for one in warnings if one["rule"] not in {_NOT_DEAD, NODE_DOWN}]
+    return [
+        (_format_finding_title(cluster, finding), finding)
+        for finding in warnings
+        if finding["rule"] not in {_NOT_DEAD, NODE_DOWN}
+    ]
 
 
 def _format_finding_title(cluster: Cluster, finding: FindingDict) -> str:
-    own = finding["subject"] == cluster.name
-    return as_message(to_sentence(finding["reason"]) if own else f"{finding['subject']}: {finding['reason']}.")
+    is_cluster_wide = finding["subject"] == cluster.name
+    return as_message(
+        to_sentence(finding["reason"]) if is_cluster_wide else f"{finding['subject']}: {finding['reason']}."
+    )
 
 
 def _build_finding_step(cluster: Cluster, finding: FindingDict, image: str) -> Step:

@@ -101,8 +101,8 @@ class ClusterState:
             early = get_task_phase(task) is Phase.RUNS and task.begun_at is None and self.window_opens_at is not None
             return Phase.WINDOW if early else get_task_phase(task)
         between = task is None or task.status is TaskStatus.SUCCESS or (path is not None and not path.begun)
-        left = path is not None and path.status is UpgradePathStatus.RUNNING and path.begun < len(path.hops)
-        if path is not None and left and between and not self.superseded:
+        has_more_hops = path is not None and path.status is UpgradePathStatus.RUNNING and path.begun < len(path.hops)
+        if path is not None and has_more_hops and between and not self.superseded:
             blocked = path.waits is not None and path.waits.kind is WaitKind.HOP_BLOCKED
             return Phase.PATH_BLOCKED if blocked else Phase.PATH_WAITS
         phase = Phase.NONE if task is None else get_task_phase(task)
@@ -177,13 +177,13 @@ class ClusterState:
         task = self.task
         if not self.unattended or task is None:
             return ()
-        away = [name for name in task.total if name in self.expected_down_nodes]
+        down = [name for name in task.total if name in self.expected_down_nodes]
         if self.seen.health is None:  # rely on the journal alone
             return tuple(
-                name for name in away if get_absent_nodes(task).get(name) not in {Absence.DUE, Absence.JOINING}
+                name for name in down if get_absent_nodes(task).get(name) not in {Absence.DUE, Absence.JOINING}
             )
         members = {node.name for node in self.seen.nodes}
-        return tuple(name for name in away if name not in members)
+        return tuple(name for name in down if name not in members)
 
     @cached_property
     def is_in_downtime(self) -> bool:
@@ -241,8 +241,8 @@ class ClusterState:
     @property
     def systemd_unit(self) -> str | None:
         """The systemd unit of the nodes that are down, or None if it is unknown or differs between them."""
-        found = {unit for name, unit in self.units.items() if name in self.down_nodes or not self.down_nodes}
-        return _get_single_value(found or set(map(find_systemd_unit, self.seen.nodes or self.seen.earlier)))
+        units = {unit for name, unit in self.units.items() if name in self.down_nodes or not self.down_nodes}
+        return _get_single_value(units or set(map(find_systemd_unit, self.seen.nodes or self.seen.earlier)))
 
     @property
     def config_dir(self) -> str | None:
@@ -253,8 +253,14 @@ class ClusterState:
         if self.task is None:
             return False
         rows = self.task.get_node_steps(node)
-        back = rows[SubStep.CLUSTER_REJOIN] if len(rows) == len(SubStep) else None
-        at = self.task.ended_at if back is None else back.end if back.status is StepStatus.SUCCESS else None
+        rejoin_step = rows[SubStep.CLUSTER_REJOIN] if len(rows) == len(SubStep) else None
+        at = (
+            self.task.ended_at
+            if rejoin_step is None
+            else rejoin_step.end
+            if rejoin_step.status is StepStatus.SUCCESS
+            else None
+        )
         return at is not None and self.seen.at < at
 
     @cached_property

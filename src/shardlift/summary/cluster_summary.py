@@ -44,54 +44,56 @@ _AUTO_UNBLOCK_VERSION = Version.parse("7.4.0")  # the first Elasticsearch versio
 _JOURNAL_COMMAND = "sudo journalctl --unit '*search*' --unit wazuh-indexer --unit graylog-datanode --since '1 hour ago'"
 
 
-def summarize_idle_cluster(standing: ClusterState, *more: Fact) -> Summary:
+def summarize_idle_cluster(cluster_state: ClusterState, *more: Fact) -> Summary:
     """Summarize a cluster that has no active task and no problem."""
-    cluster = standing.cluster
-    health = standing.seen.health
-    newer = standing.newer
-    if standing.phase is Phase.INCOMPLETE:
-        return _summarize_incomplete_cluster(standing)
+    cluster = cluster_state.cluster
+    health = cluster_state.seen.health
+    newer = cluster_state.newer
+    if cluster_state.phase is Phase.INCOMPLETE:
+        return _summarize_incomplete_cluster(cluster_state)
     if health is None:
         return _summarize_pending_cluster(cluster)
     how = "is healthy" if health.status is Health.GREEN else f"is {health.status}"
     missing = f"{format_count(health.unassigned, 'copy is', 'copies are')} missing" if health.unassigned else ""
-    load = standing.seen.load
-    mixed = standing.has_mixed_versions
+    load = cluster_state.seen.load
+    mixed = cluster_state.has_mixed_versions
     speed = Fact("Latency", "No searches", "in the last few seconds") if load else Fact("Latency", "Not measured yet")
     if load is not None and load.search_ms is not None:
         writes = "" if load.write_ms is None else text("{} per write", format_ms(load.write_ms))
         speed = Fact("Latency", text("{} per search", format_ms(load.search_ms)), writes)
     runs = (
-        ("Two versions", describe_node_versions(standing))
+        ("Two versions", describe_node_versions(cluster_state))
         if mixed
         else (format_engine_version(cluster.engine, cluster.version),)
     )
     copies = missing or format_count(health.active_shards, "shard copy", "shard copies")
     facts = (Fact("Health", health.status.capitalize(), copies), Fact("Version", *runs), speed, *more)
-    failed = _describe_last_failure(standing)
-    if mixed and (rest := _suggest_new_upgrade(standing, "Upgrade the remaining nodes")):
+    failed = _describe_last_failure(cluster_state)
+    if mixed and (rest := _suggest_new_upgrade(cluster_state, "Upgrade the remaining nodes")):
         detail = join_text(
             (failed, "Both versions can run together, but shards cannot relocate from a new node to an old one.")
         )
         return Summary(
-            standing.state,
-            text("{} {}: {}", cluster.name, how, describe_node_versions(standing)),
+            cluster_state.state,
+            text("{} {}: {}", cluster.name, how, describe_node_versions(cluster_state)),
             detail,
             (rest,),
             facts,
         )
-    if (kept := cluster.kept) is not None:
-        headline = text("{} {}. Rollback to {} is available", cluster.name, how, format_release(kept.release))
+    if (rollback_data := cluster.kept) is not None:
+        headline = text("{} {}. Rollback to {} is available", cluster.name, how, format_release(rollback_data.release))
         keeps = text(
-            "Its hosts have {} from {}.", format_rollback_data_size(kept), format_time(kept.since, standing.now)
+            "Its hosts have {} from {}.",
+            format_rollback_data_size(rollback_data),
+            format_time(rollback_data.since, cluster_state.now),
         )
-        return Summary(standing.state, headline, join_text((failed, keeps)), (), facts)
+        return Summary(cluster_state.state, headline, join_text((failed, keeps)), (), facts)
     if newer is None:
-        return Summary(standing.state, text("{} {} and up to date", cluster.name, how), failed, (), facts)
+        return Summary(cluster_state.state, text("{} {} and up to date", cluster.name, how), failed, (), facts)
     headline = text("{} {}. {} is available", cluster.name, how, format_engine_version(newer.engine, newer.version))
     plan = make_check_upgrade_action(cluster, "Show the plan", newer.reference)
     detail = join_text((failed, "Run a check to see whether it can be upgraded now. The check makes no changes."))
-    return Summary(standing.state, headline, detail, (plan,), facts)
+    return Summary(cluster_state.state, headline, detail, (plan,), facts)
 
 
 def _summarize_pending_cluster(cluster: Cluster) -> Summary:
@@ -102,13 +104,13 @@ def _summarize_pending_cluster(cluster: Cluster) -> Summary:
     return Summary(SummaryState.UNKNOWN, headline, detail, detail_commands=(diagnose,))
 
 
-def _describe_last_failure(standing: ClusterState) -> str:
+def _describe_last_failure(cluster_state: ClusterState) -> str:
     """Describe why the last task failed, because the same cause would also affect the next one."""
-    row = standing.failure
-    task = standing.task
-    if task is not None and task.plan.automatic and standing.phase is Phase.DONE:
-        return explain_automatic_rollback(standing)
-    if row is None or task is None or standing.phase is not Phase.STOPPED:
+    row = cluster_state.failure
+    task = cluster_state.task
+    if task is not None and task.plan.automatic and cluster_state.phase is Phase.DONE:
+        return explain_automatic_rollback(cluster_state)
+    if row is None or task is None or cluster_state.phase is not Phase.STOPPED:
         return ""
     return text(
         "Its last {} failed at {}: {}",
@@ -118,8 +120,8 @@ def _describe_last_failure(standing: ClusterState) -> str:
     )
 
 
-def _summarize_incomplete_cluster(standing: ClusterState) -> Summary:
-    cluster = standing.cluster
+def _summarize_incomplete_cluster(cluster_state: ClusterState) -> Summary:
+    cluster = cluster_state.cluster
     creating = cluster.status is ClusterStatus.CREATING
     headline = text("{} {}", cluster.name, "is still being created" if creating else "is being deleted")
     delete = command("shardlift cluster delete {}", cluster.name)
@@ -132,22 +134,26 @@ def _summarize_incomplete_cluster(standing: ClusterState) -> Summary:
     return Summary(SummaryState.NEEDS_OPERATOR, headline, as_message(detail), (action,), detail_commands=(delete,))
 
 
-def summarize_cluster_problem(standing: ClusterState, *, may_act: bool) -> Summary:
+def summarize_cluster_problem(cluster_state: ClusterState, *, may_act: bool) -> Summary:
     """Summarize a cluster that is unreachable, red, missing nodes or out of disk space."""
-    cluster = standing.cluster
-    seen = standing.seen
-    down = text("{} down", format_nodes_with_verb(standing.down_nodes))
-    failure = standing.failure if standing.failure and standing.failure.node in standing.down_nodes else None
-    if standing.problem is ClusterProblem.SILENT:
+    cluster = cluster_state.cluster
+    seen = cluster_state.seen
+    down = text("{} down", format_nodes_with_verb(cluster_state.down_nodes))
+    failure = (
+        cluster_state.failure
+        if cluster_state.failure and cluster_state.failure.node in cluster_state.down_nodes
+        else None
+    )
+    if cluster_state.problem is ClusterProblem.SILENT:
         headline = text(
-            "{} has been unreachable since {}", cluster.name, format_time(seen.since or seen.at, standing.now)
+            "{} has been unreachable since {}", cluster.name, format_time(seen.since or seen.at, cluster_state.now)
         )
         detail: str = as_message(to_sentence(truncate_cause(seen.problem)))
-    elif standing.problem is ClusterProblem.RED:
-        headline = text("{} is red: {}", cluster.name, describe_lost_shards(standing))
-        also = text(" {}.", down) if standing.down_nodes else ""
+    elif cluster_state.problem is ClusterProblem.RED:
+        headline = text("{} is red: {}", cluster.name, describe_lost_shards(cluster_state))
+        also = text(" {}.", down) if cluster_state.down_nodes else ""
         detail = text("Searches on the affected indices fail. All other indices are available.{}", also)
-    elif standing.problem is ClusterProblem.FLOODED:
+    elif cluster_state.problem is ClusterProblem.FLOODED:
         headline = text("{}: {} above the flood-stage watermark", cluster.name, format_nodes_with_verb(seen.flooded))
         detail = "The engine blocks writes to every index with a shard on a full disk. Searches still work."
     else:
@@ -156,21 +162,27 @@ def summarize_cluster_problem(standing: ClusterState, *, may_act: bool) -> Summa
         )
         headline = text("{}: {}{}", cluster.name, down, cause)
         detail = f"The other {format_count(len(seen.nodes), 'node is', 'nodes are')} serving all searches."
-    if failure is not None and standing.problem is not ClusterProblem.DOWN:
-        detail = join_text((detail, _describe_last_failure(standing)))
-    if (task := standing.task) and cluster.busy_with is not None and standing.problem is not ClusterProblem.FLOODED:
+    if failure is not None and cluster_state.problem is not ClusterProblem.DOWN:
+        detail = join_text((detail, _describe_last_failure(cluster_state)))
+    if (
+        (task := cluster_state.task)
+        and cluster.busy_with is not None
+        and cluster_state.problem is not ClusterProblem.FLOODED
+    ):
         detail = text("{} The {} will not stop another node until this is resolved.", detail, NOUNS[task.kind])
     facts = (
-        build_action_required_fact(standing, may_act=may_act),
-        describe_client_impact(standing),
+        build_action_required_fact(cluster_state, may_act=may_act),
+        describe_client_impact(cluster_state),
         Fact(
             "Version",
             format_engine_version(cluster.engine, cluster.version),
-            describe_node_versions(standing) if standing.has_mixed_versions else "",
+            describe_node_versions(cluster_state) if cluster_state.has_mixed_versions else "",
         ),
     )
     steps = (
-        _iter_disk_space_steps(standing) if standing.problem is ClusterProblem.FLOODED else _iter_repair_steps(standing)
+        _iter_disk_space_steps(cluster_state)
+        if cluster_state.problem is ClusterProblem.FLOODED
+        else _iter_repair_steps(cluster_state)
     )
     summary = Summary(SummaryState.TROUBLE, headline, detail, facts=facts, steps=tuple(steps))
     return (
@@ -180,16 +192,19 @@ def summarize_cluster_problem(standing: ClusterState, *, may_act: bool) -> Summa
     )
 
 
-def describe_lost_shards(standing: ClusterState) -> str:
-    return f"{format_count(sum(standing.seen.lost.values()), 'shard has', 'shards have')} no started copy"
+def describe_lost_shards(cluster_state: ClusterState) -> str:
+    return f"{format_count(sum(cluster_state.seen.lost.values()), 'shard has', 'shards have')} no started copy"
 
 
-def _iter_disk_space_steps(standing: ClusterState) -> Iterator[Step]:
+def _iter_disk_space_steps(cluster_state: ClusterState) -> Iterator[Step]:
     yield Step(
-        text("Free up disk space on {}", format_node_list(standing.seen.flooded)),
+        text("Free up disk space on {}", format_node_list(cluster_state.seen.flooded)),
         "Enlarge the disk, add a data node, or delete unneeded indices.",
     )
-    if standing.cluster.engine is EngineKind.ELASTICSEARCH and standing.cluster.version < _AUTO_UNBLOCK_VERSION:
+    if (
+        cluster_state.cluster.engine is EngineKind.ELASTICSEARCH
+        and cluster_state.cluster.version < _AUTO_UNBLOCK_VERSION
+    ):
         yield Step(
             as_message("Then remove `index.blocks.read_only_allow_delete`"),
             "This version does not remove the block automatically.",
@@ -198,10 +213,10 @@ def _iter_disk_space_steps(standing: ClusterState) -> Iterator[Step]:
         yield Step("Then wait", "The engine allows writes again when usage is below the high watermark.")
 
 
-def _iter_repair_steps(standing: ClusterState) -> Iterator[Step]:
-    cluster = standing.cluster
-    task = standing.task
-    half = [name for name in standing.down_nodes if name in get_interrupted_nodes(task)]
+def _iter_repair_steps(cluster_state: ClusterState) -> Iterator[Step]:
+    cluster = cluster_state.cluster
+    task = cluster_state.task
+    half = [name for name in cluster_state.down_nodes if name in get_interrupted_nodes(task)]
     if (
         task is not None
         and has_left_cluster_down(task)
@@ -213,20 +228,20 @@ def _iter_repair_steps(standing: ClusterState) -> Iterator[Step]:
         half
         and task is not None
         and task.kind is TaskKind.UPGRADING
-        and (again := _suggest_new_upgrade(standing, "Repair"))
+        and (upgrade_action := _suggest_new_upgrade(cluster_state, "Repair"))
     ):
-        if standing.failure is not None:
+        if cluster_state.failure is not None:
             yield Step(
-                text("Fix the cause on {}", as_node_name(standing.failure.node)), "Otherwise it will fail again."
+                text("Fix the cause on {}", as_node_name(cluster_state.failure.node)), "Otherwise it will fail again."
             )
-        others = len(task.total) - len(standing.finished_nodes) - len(half)
+        others = len(task.total) - len(cluster_state.finished_nodes) - len(half)
         follow = f", and then upgrades {format_count(others, 'more node')}" if others > 0 else ""
         reason = f"It may be partially upgraded. A new upgrade repairs it first{follow}. You can review its plan."
-        title = "Then repair {}" if standing.failure else "The upgrade ended at {}"
-        yield Step(text(title, format_node_list(half)), reason, actions=(again,))
+        title = "Then repair {}" if cluster_state.failure else "The upgrade ended at {}"
+        yield Step(text(title, format_node_list(half)), reason, actions=(upgrade_action,))
         return
-    nodes = standing.down_nodes or (
-        tuple(node.name for node in cluster.nodes) if standing.problem is ClusterProblem.SILENT else ()
+    nodes = cluster_state.down_nodes or (
+        tuple(node.name for node in cluster.nodes) if cluster_state.problem is ClusterProblem.SILENT else ()
     )
     if not nodes:
         yield Step("Find out why these shards are unassigned", command="GET _cluster/allocation/explain")
@@ -239,25 +254,27 @@ def _iter_repair_steps(standing: ClusterState) -> Iterator[Step]:
         show_logs = command("docker compose logs --tail 100")
         yield Step("In the project directory, check why the engine exited", command=show_logs)
     else:
-        where = format_node_list(nodes) if standing.down_nodes else "a host"
+        where = format_node_list(nodes) if cluster_state.down_nodes else "a host"
         show_logs = (
-            command("sudo journalctl --unit {} --since '1 hour ago'", standing.systemd_unit)
-            if standing.systemd_unit
+            command("sudo journalctl --unit {} --since '1 hour ago'", cluster_state.systemd_unit)
+            if cluster_state.systemd_unit
             else _JOURNAL_COMMAND
         )
         yield Step(text("On {}, check why the engine exited", where), command=show_logs)
     if get_cluster_type(cluster.driver).by_hand or cluster.busy_with is not None or half:
-        start = command("sudo systemctl start {}", standing.systemd_unit) if standing.systemd_unit else ""
+        start = command("sudo systemctl start {}", cluster_state.systemd_unit) if cluster_state.systemd_unit else ""
         yield Step("Fix the cause, then start the engine", command=start)
     else:
         single = [(text("Start {}", as_node_name(name)), name) for name in nodes]
-        offers = single if standing.down_nodes and len(nodes) <= _MAX_SUGGESTIONS else [(text("Start the nodes"), "")]
+        offers = (
+            single if cluster_state.down_nodes and len(nodes) <= _MAX_SUGGESTIONS else [(text("Start the nodes"), "")]
+        )
         actions = tuple(
             SummaryAction(ActionKind.START_NODES, label, main=not at, cluster_id=cluster.id, node=node)
             for at, (label, node) in enumerate(offers)
         )
         yield Step("Fix the cause, then start the engine", actions=actions)
-    if standing.down_nodes and not get_cluster_type(cluster.driver).created and cluster.busy_with is None:
+    if cluster_state.down_nodes and not get_cluster_type(cluster.driver).created and cluster.busy_with is None:
         how = advise_adoption(cluster)
         adopt = SummaryAction(ActionKind.ADOPT_AGAIN, "Adopt again", how, cluster_id=cluster.id)
         yield Step(
@@ -265,14 +282,16 @@ def _iter_repair_steps(standing: ClusterState) -> Iterator[Step]:
         )
 
 
-def _suggest_new_upgrade(standing: ClusterState, label: str) -> SummaryAction | None:
-    task = standing.task
-    if standing.cluster.kept is not None:  # a rule blocks upgrades while there is rollback data
+def _suggest_new_upgrade(cluster_state: ClusterState, label: str) -> SummaryAction | None:
+    task = cluster_state.task
+    if cluster_state.cluster.kept is not None:  # a rule blocks upgrades while there is rollback data
         return None
-    if task is not None and standing.phase is Phase.STOPPED and task.kind is not TaskKind.REJECTING:
-        return make_check_upgrade_action(standing.cluster, label, standing.reference or task.image_id)
+    if task is not None and cluster_state.phase is Phase.STOPPED and task.kind is not TaskKind.REJECTING:
+        return make_check_upgrade_action(cluster_state.cluster, label, cluster_state.reference or task.image_id)
     return (
-        None if standing.newer is None else make_check_upgrade_action(standing.cluster, label, standing.newer.reference)
+        None
+        if cluster_state.newer is None
+        else make_check_upgrade_action(cluster_state.cluster, label, cluster_state.newer.reference)
     )
 
 
@@ -289,29 +308,35 @@ def create_finding_step(finding: Mapping[str, Any]) -> Step:
     return Step(title, as_message(to_sentence(remedy)), commands=remedy.commands)
 
 
-def is_blocked_by_old_indices(standing: ClusterState) -> bool:
+def is_blocked_by_old_indices(cluster_state: ClusterState) -> bool:
     """Return whether old indices are the only thing blocking the upgrade path's next hop."""
-    waits = standing.path.waits if standing.path else None
-    return waits is not None and standing.phase is Phase.PATH_BLOCKED and waits.rules == ("index_compatible",)
+    waits = cluster_state.path.waits if cluster_state.path else None
+    return waits is not None and cluster_state.phase is Phase.PATH_BLOCKED and waits.rules == ("index_compatible",)
 
 
 def summarize_upgrade_path(
-    standing: ClusterState, goal: Image | None, *, may_act: bool, may_rebuild: bool, old_indices: int | None = None
+    cluster_state: ClusterState, goal: Image | None, *, may_act: bool, may_rebuild: bool, old_indices: int | None = None
 ) -> Summary:
     """Summarize an upgrade path that has no running task. `goal` is the target of its next hop."""
-    cluster = standing.cluster
-    path = standing.path
+    cluster = cluster_state.cluster
+    path = cluster_state.path
     assert path is not None, "the caller has looked"
     waits = path.waits
     audience = "you" if may_act else "an operator"
     target = "its next version" if goal is None else format_engine_version(goal.engine, goal.version)
     so_far = f"Hop {path.begun} of {len(path.hops)} is done. " if path.begun else "No node has been changed. "
     version = Fact("Version", f"{cluster.version} to {goal.version if goal else 'the next one'}")
-    if standing.phase is Phase.PATH_WAITS:
-        facts = (build_action_required_fact(standing, may_act=may_act), describe_client_impact(standing), version)
-        return Summary(SummaryState.WAITING, *_describe_path_wait(standing, path, target, so_far), facts=facts)
-    act = build_action_required_fact(standing, may_act=may_act, answer="Yes", why="The upgrade can wait indefinitely")
-    facts = (act, describe_client_impact(standing), version)
+    if cluster_state.phase is Phase.PATH_WAITS:
+        facts = (
+            build_action_required_fact(cluster_state, may_act=may_act),
+            describe_client_impact(cluster_state),
+            version,
+        )
+        return Summary(SummaryState.WAITING, *_describe_path_wait(cluster_state, path, target, so_far), facts=facts)
+    act = build_action_required_fact(
+        cluster_state, may_act=may_act, answer="Yes", reason="The upgrade can wait indefinitely"
+    )
+    facts = (act, describe_client_impact(cluster_state), version)
     resume = command("shardlift route resume {}", cluster.name)
     retry = SummaryAction(ActionKind.RESUME_PATH, "Try again", resume, main=True, cluster_id=cluster.id)
     summary = Summary(SummaryState.NEEDS_OPERATOR, "", actions=(retry,), facts=facts)
@@ -322,12 +347,14 @@ def summarize_upgrade_path(
             summary, sentence=headline, detail=f"{so_far}A rollback ends the whole upgrade path.", actions=()
         )
     findings = waits.evidence.get("findings")
-    found = findings if isinstance(findings, list) else []
-    if is_blocked_by_old_indices(standing) and not path.reindex:
-        indices = format_count(old_indices or len(found), "index is", "indices are")
+    finding_list = findings if isinstance(findings, list) else []
+    if is_blocked_by_old_indices(cluster_state) and not path.reindex:
+        indices = format_count(old_indices or len(finding_list), "index is", "indices are")
         who = "you" if may_rebuild else "an administrator"
         can = "Shardlift can" if may_rebuild else "An administrator can have Shardlift"
-        admin_fact = build_action_required_fact(standing, may_act=may_act, answer="Yes", why="Ask an administrator")
+        admin_fact = build_action_required_fact(
+            cluster_state, may_act=may_act, answer="Yes", reason="Ask an administrator"
+        )
         image = goal.reference if goal else path.hops[path.begun].image_id
         how = command("shardlift reindex {} --for {}", cluster.name, image)
         rebuild = SummaryAction(
@@ -340,21 +367,23 @@ def summarize_upgrade_path(
             actions=(rebuild,) if may_rebuild else (),
             facts=facts if may_rebuild else (admin_fact, *facts[1:]),
         )
-    retry_at = None if standing.unattended else path.look_at
-    again = text("Shardlift will retry {}.", format_time_phrase(retry_at, standing.now)) if retry_at else ""
-    todo = tuple(create_finding_step(one) for one in found)
+    retry_at = None if cluster_state.unattended else path.look_at
+    retry_note = text("Shardlift will retry {}.", format_time_phrase(retry_at, cluster_state.now)) if retry_at else ""
+    todo = tuple(create_finding_step(finding) for finding in finding_list)
     return replace(
         summary,
         sentence=text("{} is waiting for {}: it cannot be upgraded to {} yet", cluster.name, audience, target),
-        detail=text("{}{}{}", so_far, "" if found else text("{} ", as_message(to_sentence(waits.reason))), again),
+        detail=text(
+            "{}{}{}", so_far, "" if finding_list else text("{} ", as_message(to_sentence(waits.reason))), retry_note
+        ),
         steps=todo[:_MAX_SUGGESTIONS],
-        detail_commands=() if found else tuple(one for one in waits.commands if one in waits.reason),
+        detail_commands=() if finding_list else tuple(cmd for cmd in waits.commands if cmd in waits.reason),
     )
 
 
-def _describe_path_wait(standing: ClusterState, path: UpgradePath, target: str, so_far: str) -> tuple[str, str]:
+def _describe_path_wait(cluster_state: ClusterState, path: UpgradePath, target: str, so_far: str) -> tuple[str, str]:
     """Return the sentence and the detail for an upgrade path that continues automatically."""
-    name = standing.cluster.name
+    name = cluster_state.cluster.name
     waits = path.waits
     if waits is None:
         return text("{} is about to be upgraded to {}", name, target), f"{so_far}Shardlift checks it first."
@@ -368,6 +397,6 @@ def _describe_path_wait(standing: ClusterState, path: UpgradePath, target: str, 
         )
     headline = text("{} will be upgraded to {} automatically", name, target)
     if path.look_at is not None and "window_opens" in waits.evidence:
-        opens = format_time_phrase(path.look_at, standing.now)
+        opens = format_time_phrase(path.look_at, cluster_state.now)
         return headline, text("{}Its maintenance window opens {}. The snapshot is taken then.", so_far, opens)
     return headline, text("{}Waiting for {}.", so_far, as_message(waits.reason))

@@ -75,7 +75,7 @@ def summarize_comparison_job(job: Job, operation: Operation) -> Summary:
 
 def summarize_comparison_result(name: str, comparison: Comparison, outcome: Outcome) -> Summary:
     """Summarize a finished comparison. `name` is the cluster name."""
-    is_fine, verdict = _evaluate_outcome(outcome)
+    is_ok, verdict = _evaluate_outcome(outcome)
     headline = text("{} on {}: {}", name, format_release(comparison.target), verdict)
     details = []
     if comparison.fail_on:
@@ -83,7 +83,7 @@ def summarize_comparison_result(name: str, comparison: Comparison, outcome: Outc
         details.append(f"The gate ({', '.join(comparison.fail_on)}) {f'failed: {failures}' if failures else 'passed'}.")
     if outcome.compared.keys() == {Origin.MADE} and not comparison.file_digest:
         details.append("Shardlift has seen none of your application's searches. Provide a slow log or a query file.")
-    state = SummaryState.OK if is_fine else SummaryState.NEEDS_OPERATOR
+    state = SummaryState.OK if is_ok else SummaryState.NEEDS_OPERATOR
     return Summary(state, headline, " ".join(details), facts=tuple(_iter_comparison_facts(comparison, outcome)))
 
 
@@ -101,7 +101,9 @@ def _evaluate_outcome(outcome: Outcome) -> tuple[bool, str]:
         return False, f"{total.different:,} of {requests} {verb} different results{gap}"
     if outcome.has_startup_failure:
         return False, "some indices were not compared, because the target did not open them in the sandbox"
-    if findings := sum(one.affects_application and one.alters_results for one in outcome.differences):
+    if findings := sum(
+        difference.affects_application and difference.alters_results for difference in outcome.differences
+    ):
         return False, f"{format_count(findings, 'finding affects', 'findings affect')} your application{gap}"
     if not total.compared:
         return not missed, f"no application request ran{gap}" if outcome.tallies else "no application request differs"
@@ -110,8 +112,14 @@ def _evaluate_outcome(outcome: Outcome) -> tuple[bool, str]:
 
 
 def _describe_tally(tally: Tally) -> str:
-    more = {"with different scores": tally.rescored, "with warnings": tally.warned, "not compared": tally.not_compared}
-    counts = {"compared": tally.compared, "different": tally.different} | {key: x for key, x in more.items() if x}
+    extra_counts = {
+        "with different scores": tally.rescored,
+        "with warnings": tally.warned,
+        "not compared": tally.not_compared,
+    }
+    counts = {"compared": tally.compared, "different": tally.different} | {
+        key: x for key, x in extra_counts.items() if x
+    }
     return ", ".join(f"{number:,} {phrase}" for phrase, number in counts.items())
 
 
@@ -121,15 +129,17 @@ def _iter_comparison_facts(comparison: Comparison, outcome: Outcome) -> Iterator
     yield from (Fact(_SOURCES[source][0], _describe_tally(tally)) for source, tally in outcome.tallies.items())
     if not outcome.tallies:  # records written by release 1f3a1b29 have no tallies
         yield Fact(
-            "Queries", _format_source_counts({SOURCES[key]: one for key, one in outcome.compared.items()}) or "None"
+            "Queries", _format_source_counts({SOURCES[key]: count for key, count in outcome.compared.items()}) or "None"
         )
-    for snapshot in dict.fromkeys(one.snapshot for one in outcome.copied):
-        copied = [one for one in outcome.copied if one.snapshot == snapshot]
-        what = f"{format_names([one.index for one in copied])}: {sum(one.documents for one in copied):,} documents"
+    for snapshot in dict.fromkeys(index.snapshot for index in outcome.copied):
+        copied = [index for index in outcome.copied if index.snapshot == snapshot]
+        description = (
+            f"{format_names([index.index for index in copied])}: {sum(index.documents for index in copied):,} documents"
+        )
         if snapshot:
-            yield Fact(f"From {snapshot}", what, "This also verifies that the snapshot can be restored")
+            yield Fact(f"From {snapshot}", description, "This also verifies that the snapshot can be restored")
         else:
-            yield Fact("Sample", what, "A sample contains no segments from older versions")
+            yield Fact("Sample", description, "A sample contains no segments from older versions")
     if outcome.notes:
         yield Fact("Note", as_message(". ".join(outcome.notes[:_SHOWN])), warns=True)
     if outcome.indices_left_out:
@@ -143,15 +153,20 @@ def _iter_comparison_facts(comparison: Comparison, outcome: Outcome) -> Iterator
 
 def _build_skipped_fact(label: str, omitted: Sequence[Omission], prefix: str = "") -> Fact:
     reasons = (
-        f"{prefix * bool(one.names)}{_format_truncated_list(one.names, one.count)} ({one.reason})" for one in omitted
+        f"{prefix * bool(omission.names)}{_format_truncated_list(omission.names, omission.count)} ({omission.reason})"
+        for omission in omitted
     )
-    return Fact(label, f"{sum(one.count for one in omitted):,} in total", as_message("; ".join(reasons)))
+    return Fact(label, f"{sum(omission.count for omission in omitted):,} in total", as_message("; ".join(reasons)))
 
 
 def _format_truncated_list(names: Sequence[object], total: int = 0) -> str:
     shown = ", ".join(map(str, names[:_SHOWN]))
-    more = max(total, len(names)) - len(names[:_SHOWN])
-    return f"{shown}{f' and {more:,} more' * bool(more)}" if shown else f"{more:,}" * bool(more)
+    hidden_count = max(total, len(names)) - len(names[:_SHOWN])
+    return (
+        f"{shown}{f' and {hidden_count:,} more' * bool(hidden_count)}"
+        if shown
+        else f"{hidden_count:,}" * bool(hidden_count)
+    )
 
 
 def _format_source_counts(counts: Mapping[Source, int]) -> str:
@@ -160,13 +175,13 @@ def _format_source_counts(counts: Mapping[Source, int]) -> str:
 
 def describe_difference_locations(difference: Difference) -> dict[str, str]:
     """Return the lines, objects, fields and queries in which a difference was found, by label."""
-    found = {
+    locations = {
         "Lines": _format_truncated_list(difference.lines),
         "Objects": _format_truncated_list(difference.objects),
         "Where": " in ".join(filter(None, (format_names(difference.fields), format_names(difference.indices)))),
         "Queries": _format_source_counts(difference.counts_by_source),
     }
-    return {label: phrase for label, phrase in found.items() if phrase}
+    return {label: phrase for label, phrase in locations.items() if phrase}
 
 
 def describe_running_comparisons(jobs: Sequence[Job], now: datetime) -> Iterator[Fact]:
@@ -180,17 +195,22 @@ def describe_running_comparisons(jobs: Sequence[Job], now: datetime) -> Iterator
 
 def describe_last_comparison(cluster: Cluster, goal: Image, jobs: Sequence[Job], now: datetime) -> Fact:
     """Describe the latest comparison with the target release, or suggest one. `jobs` is sorted newest first."""
-    again = command("shardlift compare {} --to {}", cluster.name, goal.version)
+    compare_command = command("shardlift compare {} --to {}", cluster.name, goal.version)
     for job in jobs:
         if job.comparison and job.comparison.target == goal.reference and (outcome := job.comparison.outcome):
             age = text("Compared {} ago", format_rounded_duration((now - (job.ended_at or now)).total_seconds()))
-            is_fine, verdict = _evaluate_outcome(outcome)
-            changes = sum(not one.affects_application for one in outcome.differences)
+            is_ok, verdict = _evaluate_outcome(outcome)
+            changes = sum(not difference.affects_application for difference in outcome.differences)
             verdict += f"; generated queries show {format_count(changes, 'engine change')}" * bool(changes)
             result = to_sentence(verdict).removesuffix(".")
-            if is_fine and (outcome.ok or outcome.compared.keys() != {Origin.MADE}):
+            if is_ok and (outcome.ok or outcome.compared.keys() != {Origin.MADE}):
                 return Fact("Query results", result, age)
             return Fact(
-                "Query results", result, join_text((text("{}.", age), as_message(f"Run again: `{again}`"))), warns=True
+                "Query results",
+                result,
+                join_text((text("{}.", age), as_message(f"Run again: `{compare_command}`"))),
+                warns=True,
             )
-    return Fact("Query results", "Not compared", as_message(f"Run `{again}` to test your data and queries with it"))
+    return Fact(
+        "Query results", "Not compared", as_message(f"Run `{compare_command}` to test your data and queries with it")
+    )

@@ -92,8 +92,8 @@ def _describe_data_movement(plans: Sequence[Plan], reports: Sequence[CheckReport
             if all(node.canary for node in evacuated)
             else format_count(len({n.name for n in evacuated}), "node")
         )
-        more = any(plan.balancing is not None and plan.balancing.rounds for plan in plans)
-        detail: str = f"From {source}{'; rebalancing moves more afterwards' if more else ''}"
+        rebalances = any(plan.balancing is not None and plan.balancing.rounds for plan in plans)
+        detail: str = f"From {source}{'; rebalancing moves more afterwards' if rebalances else ''}"
     elif empty:
         who = text("{} rejoins", as_node_name(empty[0])) if len(empty) == 1 else f"{len(empty)} nodes rejoin"
         detail = text("{} empty{}", who, rebuilt and f"; {rebuilt}")
@@ -109,15 +109,20 @@ def describe_end_of_life(cluster: Cluster, now: datetime) -> tuple[Fact, ...]:
         return ()
     today = now.date()
     last = format_engine_version(cluster.engine, line.last)
-    own = f"{cluster.version.major}.{cluster.version.minor}"
+    current_minor = f"{cluster.version.major}.{cluster.version.minor}"
     detail = f"The vendor {'no longer supports' if line.ends < today else 'then stops supporting'} {last}"
     if line.fixes_end is not None and today <= line.ends:
         detail += f"; fixes {'ended' if line.fixes_end < today else 'end'} on {_format_date(line.fixes_end)}"
-    if own != line.last:
-        detail += f". Fixes for {own} ended earlier"
+    if current_minor != line.last:
+        detail += f". Fixes for {current_minor} ended earlier"
     value = f"Since {_format_date(line.ends)}" if line.ends < today else _format_date(line.ends)
     return (
-        Fact("End of life", value + ("" if own == line.last else " at the latest"), detail, warns=line.ends < today),
+        Fact(
+            "End of life",
+            value + ("" if current_minor == line.last else " at the latest"),
+            detail,
+            warns=line.ends < today,
+        ),
     )
 
 

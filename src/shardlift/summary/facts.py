@@ -27,44 +27,46 @@ _SLOWDOWN_FACTOR = 1.5  # relative to the baseline latency
 _MIN_SLOWDOWN_MS = 20  # the latency must also rise by this much
 
 
-def build_action_required_fact(standing: ClusterState, *, may_act: bool, answer: str = "No", why: str = "") -> Fact:
+def build_action_required_fact(
+    cluster_state: ClusterState, *, may_act: bool, answer: str = "No", reason: str = ""
+) -> Fact:
     """Return the "Action required" fact. A cluster problem overrides the given value and reason."""
     label = "Action required" if may_act else "Operator action required"
-    if standing.problem is ClusterProblem.SILENT:
+    if cluster_state.problem is ClusterProblem.SILENT:
         return Fact(label, "Yes", "The cluster is unreachable")
-    if standing.down_nodes:
-        return Fact(label, "Yes", text("{} down", format_nodes_with_verb(standing.down_nodes)))
-    if standing.problem is ClusterProblem.RED:
+    if cluster_state.down_nodes:
+        return Fact(label, "Yes", text("{} down", format_nodes_with_verb(cluster_state.down_nodes)))
+    if cluster_state.problem is ClusterProblem.RED:
         return Fact(label, "Yes", "The cluster is red")
-    if standing.seen.flooded:
-        return Fact(label, "Yes", text("{} out of disk space", format_nodes_with_verb(standing.seen.flooded)))
+    if cluster_state.seen.flooded:
+        return Fact(label, "Yes", text("{} out of disk space", format_nodes_with_verb(cluster_state.seen.flooded)))
     if (
-        standing.seen.health is None
+        cluster_state.seen.health is None
         and answer == "No"
-        and not (standing.expected_down_nodes or standing.is_in_downtime)
+        and not (cluster_state.expected_down_nodes or cluster_state.is_in_downtime)
     ):
         return Fact(label, "Unknown", "Querying the cluster")
-    return Fact(label, answer, why)
+    return Fact(label, answer, reason)
 
 
-def describe_client_impact(standing: ClusterState) -> Fact:
+def describe_client_impact(cluster_state: ClusterState) -> Fact:
     """Return the fact that reports whether the cluster's clients are affected."""
     label = "Clients affected"
-    seen = standing.seen
-    if standing.is_serving_without_data:
+    seen = cluster_state.seen
+    if cluster_state.is_serving_without_data:
         return Fact(label, "Yes", "They can reach an empty node, and their writes to it will be lost")
     if seen.health is None:
-        return Fact(label, *_describe_unreachable_impact(standing))
-    if standing.problem is ClusterProblem.RED or seen.flooded:
+        return Fact(label, *_describe_unreachable_impact(cluster_state))
+    if cluster_state.problem is ClusterProblem.RED or seen.flooded:
         lost = f"Searches fail on {format_count(len(seen.lost), 'index', 'indices')}"
         full = Fact(label, "Possibly", "Writes fail on every index with a shard on a full disk")
         return Fact(label, "Yes", lost) if seen.lost else full
-    before = None if standing.is_idle else standing.series.before
-    if concern := _describe_load_balancer_risk(standing) or (
+    before = None if cluster_state.is_idle else cluster_state.series.before
+    if concern := _describe_load_balancer_risk(cluster_state) or (
         seen.load is not None and _describe_slowdown(seen.load, before)
     ):
         return Fact(label, "Possibly", concern)
-    if standing.down_nodes and seen.health.unassigned:
+    if cluster_state.down_nodes and seen.health.unassigned:
         return Fact(
             label,
             "No",
@@ -73,22 +75,22 @@ def describe_client_impact(standing: ClusterState) -> Fact:
     return Fact(label, "No", _describe_search_latency(seen.load, before))
 
 
-def _describe_unreachable_impact(standing: ClusterState) -> tuple[str, str]:
-    if standing.is_in_downtime:
+def _describe_unreachable_impact(cluster_state: ClusterState) -> tuple[str, str]:
+    if cluster_state.is_in_downtime:
         return "Yes", "They get no response until the cluster is back"
-    if standing.seen.since is None:
+    if cluster_state.seen.since is None:
         return "Unknown", "Querying the cluster"
-    if standing.task is not None and has_left_cluster_down(standing.task) and not standing.superseded:
+    if cluster_state.task is not None and has_left_cluster_down(cluster_state.task) and not cluster_state.superseded:
         return "Yes", "They get no response"
     return "Unknown", "Shardlift cannot reach the cluster, so clients may not be able to either"
 
 
-def _describe_load_balancer_risk(standing: ClusterState) -> str:
-    task = standing.task
+def _describe_load_balancer_risk(cluster_state: ClusterState) -> str:
+    task = cluster_state.task
     out = (
         task is not None
-        and standing.phase is Phase.FAILED
-        and standing.cluster.traffic_hook
+        and cluster_state.phase is Phase.FAILED
+        and cluster_state.cluster.traffic_hook
         and has_left_cluster_down(task)
     )
     return "The restart has not finished, so the load balancer may have no nodes" if out else ""
@@ -98,7 +100,7 @@ def _describe_slowdown(now: LoadCounters, before: LoadCounters | None) -> str:
     if now.refused:
         return f"Nodes recently rejected {format_count(now.refused, 'request')}"
     usual = before or LoadCounters()
-    for what, latency, baseline in (
+    for label, latency, baseline in (
         ("Searches", now.search_ms, usual.search_ms),
         ("Writes", now.write_ms, usual.write_ms),
     ):
@@ -107,7 +109,7 @@ def _describe_slowdown(now: LoadCounters, before: LoadCounters | None) -> str:
             and baseline is not None
             and latency > max(baseline * _SLOWDOWN_FACTOR, baseline + _MIN_SLOWDOWN_MS)
         ):
-            return text("{} take {} instead of {}", what, format_ms(latency), format_ms(baseline))
+            return text("{} take {} instead of {}", label, format_ms(latency), format_ms(baseline))
     return ""
 
 
@@ -126,11 +128,11 @@ def _describe_search_latency(now: LoadCounters | None, before: LoadCounters | No
     return text("Searches take {}, {}", format_ms(latency), earlier)
 
 
-def build_version_fact(standing: ClusterState) -> Fact:
+def build_version_fact(cluster_state: ClusterState) -> Fact:
     """Return the cluster's release, or the source and target versions if the task changes it."""
-    cluster = standing.cluster
-    task = standing.task
-    target = standing.target
+    cluster = cluster_state.cluster
+    task = cluster_state.task
+    target = cluster_state.target
     if task is None or task.kind not in IMAGE_CHANGING_KINDS or target is None:
         return Fact("Version", format_engine_version(cluster.engine, cluster.version))
     before = next((node.from_version for node in task.plan.nodes if node.from_version), str(cluster.version))
@@ -139,11 +141,11 @@ def build_version_fact(standing: ClusterState) -> Fact:
     return Fact("Version", f"{before} to {target.version}", engines)
 
 
-def describe_node_versions(standing: ClusterState) -> str:
+def describe_node_versions(cluster_state: ClusterState) -> str:
     """Describe the versions that the nodes report, such as "2 nodes run 3.8.0, and 4 nodes run 2.19.4"."""
-    found = sorted({node.release for node in standing.seen.nodes}, reverse=True)
-    counts = [(sum(node.release == one for node in standing.seen.nodes), one[1]) for one in found]
-    return ", and ".join(f"{format_count(number, 'node runs', 'nodes run')} {one}" for number, one in counts)
+    releases = sorted({node.release for node in cluster_state.seen.nodes}, reverse=True)
+    counts = [(sum(node.release == release for node in cluster_state.seen.nodes), release[1]) for release in releases]
+    return ", and ".join(f"{format_count(number, 'node runs', 'nodes run')} {version}" for number, version in counts)
 
 
 def describe_last_snapshot(snapshots: SnapshotCoverage | None, now: datetime) -> Fact:
@@ -169,8 +171,8 @@ def describe_last_snapshot(snapshots: SnapshotCoverage | None, now: datetime) ->
     if snapshots.missing:
         none = len(snapshots.missing) == snapshots.indices
         lacking = f"{format_count(len(snapshots.missing), 'index', 'indices')} of {snapshots.indices:,}"
-        why = "No index is in a snapshot" if none else f"Not in any snapshot: {lacking}"
-        return Fact(label, "None" if none else "Incomplete", why, warns=True)
+        reason = "No index is in a snapshot" if none else f"Not in any snapshot: {lacking}"
+        return Fact(label, "None" if none else "Incomplete", reason, warns=True)
     every = "the only index" if snapshots.indices == 1 else f"all {snapshots.indices:,} indices"
     last = format_time(snapshots.oldest_at, now) if snapshots.oldest_at else "Complete"
     return Fact(label, last, f"It contains {every}{format_unverified_note(snapshots)}")

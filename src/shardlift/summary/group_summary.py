@@ -69,8 +69,8 @@ def describe_member_check(checked: GroupMemberCheck, *, snapshot: bool = False) 
 
 def _describe_first_finding(cluster: Cluster, findings: Sequence[FindingDict]) -> str:
     subject = "" if findings[0]["subject"] == cluster.name else f"{findings[0]['subject']}: "
-    more = f"; and {format_count(len(findings) - 1, 'more issue')}" if len(findings) > 1 else ""
-    return as_message(f"{subject}{findings[0]['reason']}{more}.")
+    suffix = f"; and {format_count(len(findings) - 1, 'more issue')}" if len(findings) > 1 else ""
+    return as_message(f"{subject}{findings[0]['reason']}{suffix}.")
 
 
 def _describe_hops(checked: GroupMemberCheck) -> str:
@@ -87,7 +87,7 @@ def _describe_downtime(checked: GroupMemberCheck) -> str:
     check = checked.hops[0].check
     if not check.downtime:
         return ""
-    if check.way_back is not RecoveryMethod.ROLLBACK:
+    if check.recovery_method is not RecoveryMethod.ROLLBACK:
         return "All nodes stop together, and there is no rollback."
     waits = "; each hop must be finalized" if len(checked.hops) > 1 else ""
     return f"All nodes stop together. You can roll back until you finalize{waits}."
@@ -105,9 +105,11 @@ def _describe_snapshot_coverage(snapshots: SnapshotCoverage | None) -> str:
 
 def build_group_verdict(checks: Sequence[GroupMemberCheck], *, snapshot: bool = False) -> Summary:
     """Build the combined check verdict for all clusters in a group."""
-    ready = [one for one in checks if one.is_ready]
-    goal = _format_target_release([one.hops[-1].hop.image for one in checks if one.hops])
-    unsaved = 0 if snapshot else sum(bool(_describe_snapshot_coverage(one.hops[0].check.snapshots)) for one in ready)
+    ready = [check for check in checks if check.is_ready]
+    goal = _format_target_release([check.hops[-1].hop.image for check in checks if check.hops])
+    unsaved = (
+        0 if snapshot else sum(bool(_describe_snapshot_coverage(check.hops[0].check.snapshots)) for check in ready)
+    )
     risk = f"{format_count(unsaved, 'cluster has', 'clusters have')} no complete snapshot to fall back on." * (
         unsaved > 0
     )
@@ -119,7 +121,7 @@ def build_group_verdict(checks: Sequence[GroupMemberCheck], *, snapshot: bool = 
 
 
 def _format_target_release(images: Sequence[Image | None]) -> str:
-    names = {format_engine_version(one.engine, one.version) for one in images if one is not None}
+    names = {format_engine_version(image.engine, image.version) for image in images if image is not None}
     return names.pop() if len(names) == 1 else "the new version"
 
 
@@ -134,47 +136,56 @@ async def summarize_group_progress(
     service: Service, members: Sequence[GroupMember], *, may_act: bool
 ) -> tuple[Summary, list[GroupMemberLine]]:
     """Return the summary of a started group, and a status line for each cluster."""
-    running = [one.cluster for one in members if one.path.status is UpgradePathStatus.RUNNING]
-    now = {one.cluster.id: one for one in await state_loader.load_cluster_states(service, running, _FRESH_S)}
-    goals = [state_loader.find_target_image(service, one.cluster, one.path.hops[-1].image_id) for one in members]
+    running = [member.cluster for member in members if member.path.status is UpgradePathStatus.RUNNING]
+    now = {
+        cluster_state.cluster.id: cluster_state
+        for cluster_state in await state_loader.load_cluster_states(service, running, _FRESH_S)
+    }
+    goals = [
+        state_loader.find_target_image(service, member.cluster, member.path.hops[-1].image_id) for member in members
+    ]
     lines = [
-        _describe_member_progress(one, now.get(one.cluster.id), _format_target_release([goal]), may_act=may_act)
-        for one, goal in zip(members, goals, strict=True)
+        _describe_member_progress(member, now.get(member.cluster.id), _format_target_release([goal]), may_act=may_act)
+        for member, goal in zip(members, goals, strict=True)
     ]
     return _summarize_members(lines, _format_target_release(goals), "you" if may_act else "an operator"), lines
 
 
 def _describe_member_progress(
-    member: GroupMember, standing: ClusterState | None, goal: str, *, may_act: bool
+    member: GroupMember, cluster_state: ClusterState | None, goal: str, *, may_act: bool
 ) -> GroupMemberLine:
-    """Return a group member's status line. `standing` is None once its upgrade path has ended.
+    """Return a group member's status line. `cluster_state` is None once its upgrade path has ended.
 
     The task is checked too, because the runner ends a path shortly after its last task.
     """
     cluster = member.cluster
     path = member.path
-    task = standing.task if standing is not None and standing.task and standing.task.id == path.task_id else None
+    task = (
+        cluster_state.task
+        if cluster_state is not None and cluster_state.task and cluster_state.task.id == path.task_id
+        else None
+    )
     is_upgraded = task is not None and task.status is TaskStatus.SUCCESS and path.begun == len(path.hops)
     if path.status is UpgradePathStatus.SUCCESS or is_upgraded:
         return GroupMemberLine(cluster, SummaryState.OK, f"Upgraded to {goal}")
-    if standing is None or standing.is_idle:
+    if cluster_state is None or cluster_state.is_idle:
         return GroupMemberLine(cluster, SummaryState.UNKNOWN, "Upgrade aborted" if path.begun else "Unchanged")
-    strong, words = format_status_line(standing, may_act=may_act)
-    return GroupMemberLine(cluster, standing.state, words, strong, standing.is_interrupted)
+    strong, detail = format_status_line(cluster_state, may_act=may_act)
+    return GroupMemberLine(cluster, cluster_state.state, detail, strong, cluster_state.is_interrupted)
 
 
 def _summarize_members(lines: Sequence[GroupMemberLine], goal: str, audience: str) -> Summary:
     done = sum(line.state is SummaryState.OK for line in lines)
-    left = [line for line in lines if line.state not in {SummaryState.OK, SummaryState.UNKNOWN}]
+    unfinished = [line for line in lines if line.state not in {SummaryState.OK, SummaryState.UNKNOWN}]
     so_far = f"{done} of {format_count(len(lines), 'cluster')} {'is' if done == 1 else 'are'} upgraded to {goal}"
     if done == len(lines):
         who = {1: text("{} is", lines[0].cluster.name), 2: "Both clusters are"}.get(done, f"All {done} clusters are")
         return Summary(SummaryState.OK, text("{} upgraded to {}", who, goal))
-    if not left:
+    if not unfinished:
         return Summary(SummaryState.UNKNOWN, f"The group was aborted: {so_far}")
-    first = left[0]
-    others = format_count(len(left) - 1, "cluster is waiting", "clusters are waiting")
-    detail = join_text((f"{others} for it to succeed." * (len(left) > 1), f"{so_far}." * (done > 0)))
+    first = unfinished[0]
+    others = format_count(len(unfinished) - 1, "cluster is waiting", "clusters are waiting")
+    detail = join_text((f"{others} for it to succeed." * (len(unfinished) > 1), f"{so_far}." * (done > 0)))
     if first.is_interrupted:
         return Summary(first.state, text("No process is running the upgrade of {}", first.cluster.name), detail)
     if first.state in {SummaryState.TROUBLE, SummaryState.NEEDS_OPERATOR}:

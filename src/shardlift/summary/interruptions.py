@@ -17,14 +17,20 @@ from shardlift.summary.wording import as_message, as_node_name, format_timespan,
 
 async def list_task_interruptions(service: Service, task: Task) -> list[Interruption]:
     """Return a task's interruptions, oldest first. Failures that older releases did not store come from the journal."""
-    found = list(await load_interruptions(service.store.database, task.id))
-    known = {(one.node, one.at) for one in found}
+    interruptions = list(await load_interruptions(service.store.database, task.id))
+    known = {(interruption.node, interruption.at) for interruption in interruptions}
     for row in task.steps:
         if row.status is StepStatus.FAILED and row.end is not None and (row.node, row.end) not in known:
             cause = get_failure_cause(row.desc, row.evidence)
-            found.append(Interruption(FAILURE, cause, row.end, node=row.node, order=row.order, begun_at=row.begin))
+            interruptions.append(
+                Interruption(FAILURE, cause, row.end, node=row.node, order=row.order, begun_at=row.begin)
+            )
     return sorted(
-        (one if one.until else replace(one, until=_find_end_time(one, task)) for one in found), key=lambda one: one.at
+        (
+            interruption if interruption.until else replace(interruption, until=_find_end_time(interruption, task))
+            for interruption in interruptions
+        ),
+        key=lambda interruption: interruption.at,
     )
 
 
@@ -63,29 +69,38 @@ def build_interruption_segments(
     only stretch the time axis.
     """
     begins = [(row.begin, row.node) for row in task.steps if row.order == 0 and row.begin is not None]
-    begins += [(one.begun_at, one.node) for one in interruptions if one.begun_at is not None and one.node]
+    begins += [(entry.begun_at, entry.node) for entry in interruptions if entry.begun_at is not None and entry.node]
     parts: dict[str, list[TimelineSegment]] = {}
-    for one in interruptions:
-        at = one.at.timestamp()
-        until = (one.until or now).timestamp()
-        if one.kind == FAILURE:
-            if one.node and one.until is not None:
-                own = parts.setdefault(one.node, [])
-                begin = max((one.begun_at or one.at).timestamp(), own[-1].end if own else 0)
-                own += [TimelineSegment("fail", min(begin, at), at), TimelineSegment("hold", at, until)]
-        elif any(begin < one.at for begin, _ in begins):
-            left = (name for name in task.total if name not in task.completed)
-            if node := min((pair for pair in begins if pair[0] >= one.at), default=(now, next(left, "")))[1]:
+    for interruption in interruptions:
+        at = interruption.at.timestamp()
+        until = (interruption.until or now).timestamp()
+        if interruption.kind == FAILURE:
+            if interruption.node and interruption.until is not None:
+                node_segments = parts.setdefault(interruption.node, [])
+                begin = max(
+                    (interruption.begun_at or interruption.at).timestamp(),
+                    node_segments[-1].end if node_segments else 0,
+                )
+                node_segments += [TimelineSegment("fail", min(begin, at), at), TimelineSegment("hold", at, until)]
+        elif any(begin < interruption.at for begin, _ in begins):
+            remaining = (name for name in task.total if name not in task.completed)
+            if node := min((pair for pair in begins if pair[0] >= interruption.at), default=(now, next(remaining, "")))[
+                1
+            ]:
                 parts.setdefault(node, []).append(
-                    TimelineSegment("hold" if one.kind == WaitKind.PAUSE else "held", at, until)
+                    TimelineSegment("hold" if interruption.kind == WaitKind.PAUSE else "held", at, until)
                 )
     return parts
 
 
 def overlay_segments(parts: Sequence[TimelineSegment], over: Sequence[TimelineSegment]) -> tuple[TimelineSegment, ...]:
     """Merge two lists of timeline segments in time order. Where they overlap, `over` takes precedence."""
-    left = list(parts)
+    remaining = list(parts)
     for top in over:
-        before = [replace(one, end=min(one.end, top.begin)) for one in left if one.begin < top.begin]
-        left = before + [replace(one, begin=max(one.begin, top.end)) for one in left if one.end > top.end]
-    return tuple(sorted((*left, *over), key=lambda one: one.begin))
+        before = [
+            replace(segment, end=min(segment.end, top.begin)) for segment in remaining if segment.begin < top.begin
+        ]
+        remaining = before + [
+            replace(segment, begin=max(segment.begin, top.end)) for segment in remaining if segment.end > top.end
+        ]
+    return tuple(sorted((*remaining, *over), key=lambda segment: segment.begin))

@@ -32,91 +32,104 @@ class LiveStatus:
     notes: str
 
 
-def build_live_status(standing: ClusterState) -> LiveStatus:
-    task = standing.task
-    target = standing.target
+def build_live_status(cluster_state: ClusterState) -> LiveStatus:
+    task = cluster_state.task
+    target = cluster_state.target
     now = (
         ("", "", "")
-        if standing.superseded
-        else (_describe_health(standing), _describe_clients(standing), _describe_mixed_versions(standing))
+        if cluster_state.superseded
+        else (
+            _describe_health(cluster_state),
+            _describe_clients(cluster_state),
+            _describe_mixed_versions(cluster_state),
+        )
     )
     if task is None:
         return LiveStatus("", "", *now, "", "")
-    end = _describe_success(standing, task) if task.status is TaskStatus.SUCCESS else "", _extract_notes(standing, task)
+    end = (
+        _describe_success(cluster_state, task) if task.status is TaskStatus.SUCCESS else "",
+        _extract_notes(cluster_state, task),
+    )
     version = str(target.version) if task.kind in IMAGE_CHANGING_KINDS and target is not None else ""
-    return LiveStatus(choose_wording(standing, task).title, version, *now, *end)
+    return LiveStatus(choose_wording(cluster_state, task).title, version, *now, *end)
 
 
-def _describe_health(standing: ClusterState) -> str:
-    health = standing.seen.health
-    if standing.is_in_downtime:
-        down = "down" if standing.unattended else "down as planned"
-        return "a node is running without its data" if standing.is_serving_without_data else down
+def _describe_health(cluster_state: ClusterState) -> str:
+    health = cluster_state.seen.health
+    if cluster_state.is_in_downtime:
+        down = "down" if cluster_state.unattended else "down as planned"
+        return "a node is running without its data" if cluster_state.is_serving_without_data else down
     if health is None:
-        return "" if standing.seen.since is None else "not responding"
-    if missing := (*standing.stranded_nodes, *standing.down_nodes):
+        return "" if cluster_state.seen.since is None else "not responding"
+    if missing := (*cluster_state.stranded_nodes, *cluster_state.down_nodes):
         return f"{health.status}; {format_node_list(missing)} {'is' if len(missing) == 1 else 'are'} down"
-    present = {node.name for node in standing.seen.nodes}
+    present = {node.name for node in cluster_state.seen.nodes}
     if (
         health.status is Health.YELLOW
         and health.unassigned
-        and (away := sorted(standing.expected_down_nodes - present))
+        and (down_nodes := sorted(cluster_state.expected_down_nodes - present))
     ):
-        return f"yellow as expected: {format_count(health.unassigned, 'replica')} waiting for {format_node_list(away)}"
+        return (
+            f"yellow as expected: {format_count(health.unassigned, 'replica')} "
+            f"waiting for {format_node_list(down_nodes)}"
+        )
     copies = (
         (health.unassigned, "copy is unassigned", "copies are unassigned"),
         (health.initializing, "copy is recovering", "copies are recovering"),
         (health.relocating, "copy is relocating", "copies are relocating"),
     )
-    busy = ", ".join(format_count(*one) for one in copies if one[0])
+    busy = ", ".join(format_count(*entry) for entry in copies if entry[0])
     return f"{health.status}: {busy}" if busy else str(health.status)
 
 
-def _describe_clients(standing: ClusterState) -> str:
-    if standing.seen.health is None and not standing.is_serving_without_data:
-        return "get no response until the cluster is back" if standing.is_in_downtime else ""
-    fact = describe_client_impact(standing)
+def _describe_clients(cluster_state: ClusterState) -> str:
+    if cluster_state.seen.health is None and not cluster_state.is_serving_without_data:
+        return "get no response until the cluster is back" if cluster_state.is_in_downtime else ""
+    fact = describe_client_impact(cluster_state)
     return f"{fact.why[:1].lower()}{fact.why[1:]}"
 
 
-def _describe_mixed_versions(standing: ClusterState) -> str:
+def _describe_mixed_versions(cluster_state: ClusterState) -> str:
     """List the nodes by version if they differ, such as "es-2 runs 3.8.0; es-1 and es-3 run 2.19.4"."""
     by_version: dict[str, list[str]] = {}
-    for node in sorted(standing.seen.nodes, key=lambda one: one.name) if standing.has_mixed_versions else ():
+    for node in (
+        sorted(cluster_state.seen.nodes, key=lambda member: member.name) if cluster_state.has_mixed_versions else ()
+    ):
         by_version.setdefault(str(node.version), []).append(node.name)
     return "; ".join(
-        f"{format_node_list(names)} {'runs' if len(names) == 1 else 'run'} {one}" for one, names in by_version.items()
+        f"{format_node_list(names)} {'runs' if len(names) == 1 else 'run'} {version}"
+        for version, names in by_version.items()
     )
 
 
-def _extract_notes(standing: ClusterState, task: Task) -> str:
+def _extract_notes(cluster_state: ClusterState, task: Task) -> str:
     """Return the task message's notes on recovery and unrestored settings, without the cause that the summary shows."""
-    row = standing.failure
+    row = cluster_state.failure
     message = task.fail_message or ""
-    if standing.undone_by is not None and task.status is not TaskStatus.SUCCESS:
+    if cluster_state.undone_by is not None and task.status is not TaskStatus.SUCCESS:
         return ""  # the summary describes the recovery
     cause = describe_failure(row.node, row.order, row.name, row.evidence.get("error")) if row else ""
     return _OFFER.sub("", message.removeprefix(cause).removeprefix("; "))
 
 
-def _describe_success(standing: ClusterState, task: Task) -> str:
+def _describe_success(cluster_state: ClusterState, task: Task) -> str:
     """Describe a successful task, including the cluster health only if it was read after the task ended.
 
     A successful task has a message only if something was not restored.
     """
-    ended = task.ended_at or standing.now
+    ended = task.ended_at or cluster_state.now
     took = format_timespan((ended - (task.begun_at or task.created_at)).total_seconds())
-    seen = standing.seen
+    seen = cluster_state.seen
     details = (
         [str(seen.health.status)]
-        if seen.health and not standing.superseded and seen.at >= get_last_membership_change(task)
+        if seen.health and not cluster_state.superseded and seen.at >= get_last_membership_change(task)
         else []
     )
     details += (
         [f"down for {format_timespan(down_s)}"]
-        if (down_s := measure_downtime_s(task, standing.undone)) is not None
+        if (down_s := measure_downtime_s(task, cluster_state.undone)) is not None
         else []
     )
     details += [] if task.fail_message else ["all settings restored"]
-    wording = choose_wording(standing, task)
-    return ", ".join((f"{standing.cluster.name} {wording.result}{wording.describe_duration(took)}", *details))
+    wording = choose_wording(cluster_state, task)
+    return ", ".join((f"{cluster_state.cluster.name} {wording.result}{wording.describe_duration(took)}", *details))

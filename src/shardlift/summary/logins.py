@@ -10,7 +10,7 @@ from shardlift.summary.wording import text
 def format_login_test_reminder(upgrade: Task | None, when: str) -> str:
     """Return a reminder to test the authentication methods that the check could not, or an empty string."""
     findings = () if upgrade is None else upgrade.plan.findings
-    finding = next((one for one in findings if one.rule == logins_tested.id), None)
+    finding = next((candidate for candidate in findings if candidate.rule == logins_tested.id), None)
     if finding is None:
         return ""
     if finding.evidence.startswith(UNTESTED):

@@ -24,8 +24,8 @@ class RollingWording:
     can_pause = True
     is_node_by_node = True
 
-    def __init__(self, standing: ClusterState, task: Task) -> None:
-        self._standing = standing
+    def __init__(self, cluster_state: ClusterState, task: Task) -> None:
+        self._standing = cluster_state
         self._task = task
         self._nodes = format_count(len(task.total), "node")
 
@@ -131,5 +131,5 @@ _WORDINGS = {
 }
 
 
-def choose_wording(standing: ClusterState, task: Task) -> RollingWording:
-    return _WORDINGS[task.mode](standing, task)
+def choose_wording(cluster_state: ClusterState, task: Task) -> RollingWording:
+    return _WORDINGS[task.mode](cluster_state, task)

@@ -12,7 +12,7 @@ from shardlift.summary.data import SummaryState
 
 def format_overview_headline(standings: Sequence[ClusterState], *, may_act: bool) -> str:
     """Return a sentence on how many clusters need attention, or otherwise how many have running tasks."""
-    states = Counter(one.state for one in standings if not one.is_interrupted)
+    states = Counter(cluster_state.state for cluster_state in standings if not cluster_state.is_interrupted)
     total = len(standings)
     audience = "you" if may_act else "an operator"
     urgent = (
@@ -24,14 +24,14 @@ def format_overview_headline(standings: Sequence[ClusterState], *, may_act: bool
         (states[SummaryState.RUNNING] + states[SummaryState.WAITING], "has a running task", "have running tasks"),
         (states[SummaryState.UNKNOWN], "has not responded yet", "have not responded yet"),
     )
-    rolled_back = sum(one.has_recent_auto_rollback for one in standings)
-    keeping = sum(bool(one.cluster.kept) for one in standings)
+    rolled_back = sum(cluster_state.has_recent_auto_rollback for cluster_state in standings)
+    keeping = sum(bool(cluster_state.cluster.kept) for cluster_state in standings)
     notable = (
         (rolled_back, "was rolled back after a failed upgrade", "were rolled back after a failed upgrade"),
         (keeping, "has rollback data", "have rollback data"),
     )
     for kinds in (urgent, in_progress, notable):
-        if parts := [(number, one if number == 1 else many) for number, one, many in kinds if number]:
+        if parts := [(number, singular if number == 1 else many) for number, singular, many in kinds if number]:
             first = f"{f'{parts[0][0]} of {total} clusters' if total > 1 else 'Your cluster'} {parts[0][1]}"
             return ", and ".join((first, *(f"{number} {phrase}" for number, phrase in parts[1:])))
     if total <= 1:
@@ -40,16 +40,20 @@ def format_overview_headline(standings: Sequence[ClusterState], *, may_act: bool
     return f"None of the {total} clusters needs action{f', and {newer} can be upgraded' if newer else ''}"
 
 
-def needs_no_attention(standing: ClusterState) -> bool:
+def needs_no_attention(cluster_state: ClusterState) -> bool:
     """Return whether a cluster is healthy and unremarkable, so that a list can count it instead of showing it."""
-    green = standing.seen.health is not None and standing.seen.health.status is Health.GREEN
-    is_notable = standing.has_mixed_versions or standing.has_recent_auto_rollback or standing.cluster.kept is not None
-    return standing.state in {SummaryState.UPGRADABLE, SummaryState.OK} and green and not is_notable
+    green = cluster_state.seen.health is not None and cluster_state.seen.health.status is Health.GREEN
+    is_notable = (
+        cluster_state.has_mixed_versions
+        or cluster_state.has_recent_auto_rollback
+        or cluster_state.cluster.kept is not None
+    )
+    return cluster_state.state in {SummaryState.UPGRADABLE, SummaryState.OK} and green and not is_notable
 
 
 def describe_healthy_clusters(healthy: Sequence[ClusterState], *, more: bool) -> str:
     """Return one line for the clusters that need no attention. `more` means that others are listed above it."""
     if not more:
         return f"All {len(healthy)} are green"
-    newer = sum(one.state is SummaryState.UPGRADABLE for one in healthy)
+    newer = sum(cluster_state.state is SummaryState.UPGRADABLE for cluster_state in healthy)
     return f"{len(healthy)} more are green{f'; {newer} can be upgraded' if newer else ''}"

@@ -107,8 +107,10 @@ def get_absent_nodes(task: Task) -> dict[str, Absence]:
         return {}
     repaired = {node.name for node in task.plan.nodes if node.repair}
     names = (repaired | {*task.current}) - {*task.completed}
-    found = ((name, _find_absence_reason(task, name, repair=name in repaired)) for name in task.total if name in names)
-    return {name: absence for name, absence in found if absence is not None}
+    absences = (
+        (name, _find_absence_reason(task, name, repair=name in repaired)) for name in task.total if name in names
+    )
+    return {name: absence for name, absence in absences if absence is not None}
 
 
 def _find_absence_reason(task: Task, node: str, *, repair: bool) -> Absence | None:

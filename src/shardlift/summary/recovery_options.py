@@ -37,14 +37,14 @@ def _describe_rollback_option(cluster: Cluster, hops: Sequence[CheckReport]) -> 
     each = " for each hop" if len(hops) > 1 else ""
     if check.needs_downtime:
         return Fact(_ROLLBACK_LABEL, "Unknown", "Run the check with --downtime")
-    if check.way_back is RecoveryMethod.ROLLBACK:
+    if check.recovery_method is RecoveryMethod.ROLLBACK:
         each += " with --downtime," if hops[0].with_downtime else ""
         return Fact(
             _ROLLBACK_LABEL, f"Available{each} until you finalize", "It loses all writes since the nodes stopped"
         )
-    if check.way_back is RecoveryMethod.REJECT:
+    if check.recovery_method is RecoveryMethod.REJECT:
         return Fact(_ROLLBACK_LABEL, f"Reject the canary{each} before approving it", "No data is lost")
-    if check.way_back is RecoveryMethod.NO_OLD_PACKAGE:
+    if check.recovery_method is RecoveryMethod.NO_OLD_PACKAGE:
         return Fact(
             _ROLLBACK_LABEL, "Not available for the canary", "Its host cannot reinstall the old package", warns=True
         )
@@ -122,8 +122,12 @@ def list_snapshot_warnings(checks: Mapping[str, CheckReport], *, snapshot: bool)
     """Return a warning for each cluster, by name, that starts an upgrade without rollback data or a snapshot."""
     warnings = []
     for name, check in checks.items():
-        gap = "" if snapshot or check.way_back is RecoveryMethod.ROLLBACK else describe_snapshot_gap(check.snapshots)
+        gap = (
+            ""
+            if snapshot or check.recovery_method is RecoveryMethod.ROLLBACK
+            else describe_snapshot_gap(check.snapshots)
+        )
         if gap:
-            when = " after you approve the canary" if check.way_back is RecoveryMethod.REJECT else ""
+            when = " after you approve the canary" if check.recovery_method is RecoveryMethod.REJECT else ""
             warnings.append(f"{name}: {gap}, so this upgrade cannot be undone{when}. --snapshot takes one first.")
     return warnings

@@ -35,20 +35,20 @@ def summarize_restore(
     snapshot: str, cluster: str, indices: Sequence[IndexRestore], total_bytes: int | None = None
 ) -> RestoreSummary:
     """Summarize the restore of the given indices. `total_bytes` is known only to the caller that started it."""
-    shards = sum(one.shards for one in indices)
-    left = sum(one.left for one in indices)
-    done_bytes = sum(one.done_bytes for one in indices)
-    failed = [one for one in indices if one.failed]
+    shards = sum(index.shards for index in indices)
+    remaining = sum(index.left for index in indices)
+    done_bytes = sum(index.done_bytes for index in indices)
+    failed = [index for index in indices if index.failed]
     of_all = f" of {format_size(total_bytes)}" if total_bytes else ""
-    amount = f"{shards - left} of {pluralize(shards, 'shard')}, {format_size(done_bytes)}{of_all}"
-    part = done_bytes / total_bytes if total_bytes else (shards - left) / max(shards, 1)
-    what = f"{pluralize(len(indices), 'index', 'indices')} from the snapshot {quote_name(snapshot)}"
-    if any(one.left > one.failed for one in indices):
-        return RestoreSummary("running", f"{cluster} is restoring {what}.", amount, part)
+    amount = f"{shards - remaining} of {pluralize(shards, 'shard')}, {format_size(done_bytes)}{of_all}"
+    part = done_bytes / total_bytes if total_bytes else (shards - remaining) / max(shards, 1)
+    description = f"{pluralize(len(indices), 'index', 'indices')} from the snapshot {quote_name(snapshot)}"
+    if any(index.left > index.failed for index in indices):
+        return RestoreSummary("running", f"{cluster} is restoring {description}.", amount, part)
     if not failed:
-        return RestoreSummary("ok", f"Restored {what} into {cluster}.", amount, 1)
-    lost = format_names([quote_name(one.index) for one in failed])
-    problem = next((one.problem for one in failed if one.problem), "")
+        return RestoreSummary("ok", f"Restored {description} into {cluster}.", amount, 1)
+    lost = format_names([quote_name(index.index) for index in failed])
+    problem = next((index.problem for index in failed if index.problem), "")
     cause = (
         f"The engine reports: {problem.rstrip('.')}."
         if problem
@@ -67,22 +67,22 @@ def summarize_restore(
 def iter_restore_problems(report: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     """Yield each problem of a `RestoreReport` in JSON form, with its remedy. Equal problems are grouped."""
     groups: dict[tuple[str, str], list[Mapping[str, str]]] = {}
-    for one in report.get("missing", ()):
+    for obj in report.get("missing", ()):
         # Each refusal mentions its own request, but they share one remedy.
-        groups.setdefault((one["kind"] if one["kind"] in _ABOUT_INDICES else "", one["remedy"]), []).append(one)
+        groups.setdefault((obj["kind"] if obj["kind"] in _ABOUT_INDICES else "", obj["remedy"]), []).append(obj)
     for (kind, remedy), missing in groups.items():
         subject = (
-            format_names([quote_name(one["name"]) for one in missing])
+            format_names([quote_name(entry["name"]) for entry in missing])
             if kind
             else f"Missing {format_object_names(missing)}"
         )
         yield f"{subject}: {missing[0]['reason']}", remedy
-    for one in report.get("suspended", ()):
+    for obj in report.get("suspended", ()):
         problem = (
-            f"Suspended the policy {quote_name(one['policy'])} for {quote_name(one['index'])}, "
+            f"Suspended the policy {quote_name(obj['policy'])} for {quote_name(obj['index'])}, "
             "which it would have deleted."
         )
-        yield problem, f"To resume it, send {one['resume']}"
+        yield problem, f"To resume it, send {obj['resume']}"
     for warning in report.get("warnings", ()):
         yield warning[0].upper() + warning[1:], ""
 
@@ -90,6 +90,6 @@ def iter_restore_problems(report: Mapping[str, Any]) -> Iterator[tuple[str, str]
 def format_object_names(objects: Iterable[Mapping[str, str]]) -> str:
     """Format object names grouped by kind, such as "ingest pipeline a, b; alias c"."""
     kinds: dict[str, list[str]] = {}
-    for one in objects:
-        kinds.setdefault(one["kind"], []).append(quote_name(one["name"]))
+    for obj in objects:
+        kinds.setdefault(obj["kind"], []).append(quote_name(obj["name"]))
     return "; ".join(f"{format_object_kind(kind)} {format_names(names)}" for kind, names in kinds.items())

@@ -39,20 +39,20 @@ def describe_rollback_data(kept: RollbackData, now: datetime) -> str:
     return text("{} for {}, since {}", format_rollback_data_size(kept), old, format_time(kept.since, now))
 
 
-def build_rollback_data_fact(standing: ClusterState) -> Fact | None:
+def build_rollback_data_fact(cluster_state: ClusterState) -> Fact | None:
     """Return a reminder of any rollback data, except while the upgrade or its rollback is running."""
-    kept = standing.cluster.kept
-    task = standing.task
-    if kept is None or (
-        standing.cluster.busy_with is not None and task is not None and task.kind in _ROLLBACK_DATA_TASKS
+    rollback_data = cluster_state.cluster.kept
+    task = cluster_state.task
+    if rollback_data is None or (
+        cluster_state.cluster.busy_with is not None and task is not None and task.kind in _ROLLBACK_DATA_TASKS
     ):
         return None
-    return Fact("rollback", describe_rollback_data(kept, standing.now))
+    return Fact("rollback", describe_rollback_data(rollback_data, cluster_state.now))
 
 
-def explain_automatic_rollback(standing: ClusterState) -> str:
+def explain_automatic_rollback(cluster_state: ClusterState) -> str:
     """Describe the failure that triggered an automatic rollback."""
-    row = find_first_failure(standing.undone)
+    row = find_first_failure(cluster_state.undone)
     where = (
         text(" at {}: {}", as_node_name(row.node), as_message(to_sentence(get_short_failure_cause(row))))
         if row
@@ -61,27 +61,31 @@ def explain_automatic_rollback(standing: ClusterState) -> str:
     return text("The upgrade failed{} {}", where, NOTHING_LOST)
 
 
-def list_rollback_options(standing: ClusterState, upgrade: Task | None) -> tuple[Step, ...]:
+def list_rollback_options(cluster_state: ClusterState, upgrade: Task | None) -> tuple[Step, ...]:
     """Return the finalize and rollback steps that are currently allowed.
 
     `upgrade` is the task that saved the rollback data.
     """
-    cluster = standing.cluster
-    task = standing.task
-    kept = standing.cluster.kept
-    if kept is None or task is None or cluster.busy_with is not None:
+    cluster = cluster_state.cluster
+    task = cluster_state.task
+    rollback_data = cluster_state.cluster.kept
+    if rollback_data is None or task is None or cluster.busy_with is not None:
         return ()
-    if standing.superseded and (task.id != kept.task_id or standing.undone_by is not None):
+    if cluster_state.superseded and (task.id != rollback_data.task_id or cluster_state.undone_by is not None):
         return ()
-    if task.kind is TaskKind.ROLLING_BACK and standing.phase is Phase.FAILED and not task.plan.automatic:
+    if task.kind is TaskKind.ROLLING_BACK and cluster_state.phase is Phase.FAILED and not task.plan.automatic:
         return ()  # the failed rollback must be retried instead
 
     def make_action(kind: ActionKind, label: str) -> tuple[SummaryAction, ...]:
         cli_command = command("shardlift task {} {}", kind, task.id)
         return (SummaryAction(kind, label, cli_command, cluster_id=cluster.id, task_id=task.id),)
 
-    healthy = standing.problem is None and not standing.has_mixed_versions and standing.phase is not Phase.FAILED
-    healthy = healthy and (task.status is TaskStatus.SUCCESS or standing.seen.health is not None)
+    healthy = (
+        cluster_state.problem is None
+        and not cluster_state.has_mixed_versions
+        and cluster_state.phase is not Phase.FAILED
+    )
+    healthy = healthy and (task.status is TaskStatus.SUCCESS or cluster_state.seen.health is not None)
     logins = format_login_test_reminder(upgrade, "first")
     finalize = Step(
         "To keep the new version, finalize the upgrade",
@@ -89,9 +93,12 @@ def list_rollback_options(standing: ClusterState, upgrade: Task | None) -> tuple
         actions=make_action(ActionKind.FINALIZE, "Finalize"),
     )
     rollback = Step(
-        join_text(("Or roll back" if healthy or standing.phase is Phase.FAILED else "You can roll back",
-                text("all nodes to {}", format_release(kept.release)))),
-        text("This loses all writes since {}, and requires an administrator.", format_time(kept.since, standing.now)),
+        join_text(("Or roll back" if healthy or cluster_state.phase is Phase.FAILED else "You can roll back",
+                text("all nodes to {}", format_release(rollback_data.release)))),
+        text(
+            "This loses all writes since {}, and requires an administrator.",
+            format_time(rollback_data.since, cluster_state.now),
+        ),
         actions=make_action(ActionKind.ROLLBACK, "Roll back"),
     )  # fmt: skip
     return (finalize, rollback) if healthy else (rollback,)

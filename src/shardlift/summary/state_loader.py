@@ -43,7 +43,7 @@ class ClusterDetails:
 
     @classmethod
     def from_observation(cls, seen: Observation) -> ClusterDetails:
-        copies = {name: len(held) for name, held in seen.copies_by_node.items()}
+        copies = {name: len(node_copies) for name, node_copies in seen.copies_by_node.items()}
         return cls(copies, seen.settings, summarize_snapshot_coverage(seen))
 
 
@@ -59,23 +59,31 @@ async def load_cluster_states(
 
     A cluster that has not responded yet has an unknown state.
     """
-    tasks = await service.load_latest_tasks([one.id for one in clusters], brief=True)
+    tasks = await service.load_latest_tasks([cluster.id for cluster in clusters], brief=True)
     paths = await service.upgrade_paths.list_running()
     releases = _ReleaseCache(service)
-    await asyncio.gather(*(_refresh_reading(service, one, tasks.get(one.id), fresh_s) for one in clusters))
+    await asyncio.gather(*(_refresh_reading(service, cluster, tasks.get(cluster.id), fresh_s) for cluster in clusters))
     # Build the states only now, because with many clusters, even the first responses can arrive late.
-    states = [_build_cluster_state(service, releases, one, tasks.get(one.id), tasks.get(one.id)) for one in clusters]
-    states = [replace(one, path=paths[one.cluster.id]) if one.cluster.id in paths else one for one in states]
-    return [await _mark_if_unattended(service, one) for one in states]
+    states = [
+        _build_cluster_state(service, releases, cluster, tasks.get(cluster.id), tasks.get(cluster.id))
+        for cluster in clusters
+    ]
+    states = [
+        replace(cluster_state, path=paths[cluster_state.cluster.id])
+        if cluster_state.cluster.id in paths
+        else cluster_state
+        for cluster_state in states
+    ]
+    return [await _mark_if_unattended(service, cluster_state) for cluster_state in states]
 
 
-async def _mark_if_unattended(service: Service, standing: ClusterState) -> ClusterState:
-    if not standing.needs_runner or await service.attendance.has_runner(standing.cluster):
-        return standing
-    if standing.is_in_downtime:  # the journal is out of date if the nodes have started since the process ended
-        seen = await service.monitor.read(standing.cluster, fresh_s=0)
-        standing = standing if seen.health is None else replace(standing, seen=seen)
-    return replace(standing, unattended=True)
+async def _mark_if_unattended(service: Service, cluster_state: ClusterState) -> ClusterState:
+    if not cluster_state.needs_runner or await service.attendance.has_runner(cluster_state.cluster):
+        return cluster_state
+    if cluster_state.is_in_downtime:  # the journal is out of date if the nodes have started since the process ended
+        seen = await service.monitor.read(cluster_state.cluster, fresh_s=0)
+        cluster_state = cluster_state if seen.health is None else replace(cluster_state, seen=seen)
+    return replace(cluster_state, unattended=True)
 
 
 async def load_cluster_state(
@@ -86,9 +94,9 @@ async def load_cluster_state(
     superseded = task is not None and newest is not None and task.id != newest.id
     paths = await service.upgrade_paths.list_for_cluster(cluster)
     if task is None:
-        path = next((one for one in paths if one.status is UpgradePathStatus.RUNNING), None)
+        path = next((candidate for candidate in paths if candidate.status is UpgradePathStatus.RUNNING), None)
     else:
-        path = next((one for one in paths if one.find_hop_number(task.id)), None)
+        path = next((candidate for candidate in paths if candidate.find_hop_number(task.id)), None)
     task = task if superseded else newest
     await _refresh_reading(service, cluster, newest, fresh_s)
     state = replace(
@@ -106,18 +114,20 @@ async def load_cluster_state(
     return state if task is None else replace(state, series=await load_series(service.store.database, task.id))
 
 
-async def attach_recovery_task(service: Service, standing: ClusterState) -> ClusterState:
+async def attach_recovery_task(service: Service, cluster_state: ClusterState) -> ClusterState:
     """Add the task that undoes the state's upgrade, or the upgrade that the state's task undoes."""
-    task = standing.task
+    task = cluster_state.task
     if task is None:
-        return standing
+        return cluster_state
     if task.plan.undoes is not None:
-        return replace(standing, undone=await service.load_task(task.plan.undoes))
+        return replace(cluster_state, undone=await service.load_task(task.plan.undoes))
     if task.status is TaskStatus.RUNNING or not (task.plan.keeps or task.rejected):
-        return standing
+        return cluster_state
     kind = TaskKind.REJECTING if task.rejected else TaskKind.ROLLING_BACK
-    found = (await service.list_tasks(task.cluster_id, kind=kind, limit=_MAX_RECOVERY_TASKS)).items
-    return replace(standing, undone_by=next((one for one in found if one.plan.undoes == task.id), None))
+    tasks = (await service.list_tasks(task.cluster_id, kind=kind, limit=_MAX_RECOVERY_TASKS)).items
+    return replace(
+        cluster_state, undone_by=next((candidate for candidate in tasks if candidate.plan.undoes == task.id), None)
+    )
 
 
 async def _refresh_reading(service: Service, cluster: Cluster, task: Task | None, fresh_s: float) -> None:
@@ -144,7 +154,7 @@ def _is_reading_stale(seen: ClusterReading, task: Task) -> bool:
     if is_in_downtime(task):
         return True
     ended = task.ended_at if task.plan.downtime else None  # the task failed, or was loaded without its sub-steps
-    return (back := find_downtime_end(task) or ended) is not None and seen.at < back
+    return (downtime_end := find_downtime_end(task) or ended) is not None and seen.at < downtime_end
 
 
 class _ReleaseCache:
@@ -163,11 +173,11 @@ class _ReleaseCache:
         """Return the latest release of the cluster's engine that a single upgrade can reach."""
         key = cluster.engine, cluster.version, cluster.image_id, frozenset(node.image_id for node in cluster.nodes)
         if key not in self._newer:
-            found = (
+            targets = (
                 *filter_upgrade_targets(cluster, "cross", self._images),
                 *filter_upgrade_targets(cluster, "same", self._images),
             )
-            self._newer[key] = max(found, key=lambda image: image.version, default=None)
+            self._newer[key] = max(targets, key=lambda image: image.version, default=None)
         return self._newer[key]
 
 
@@ -177,34 +187,34 @@ def find_target_image(service: Service, cluster: Cluster, image_id: str) -> Imag
     return None
 
 
-async def fetch_elected_master(service: Service, standing: ClusterState) -> str | None:
+async def fetch_elected_master(service: Service, cluster_state: ClusterState) -> str | None:
     """Return the name of the elected master, or None if there is none or it is unknown."""
 
     async def query_master(_last: str | None) -> str | None:
-        async with service.backend.open_engine(standing.cluster) as engine:
+        async with service.backend.open_engine(cluster_state.cluster) as engine:
             return await engine.fetch_elected_master()
 
-    if standing.seen.health is None:
+    if cluster_state.seen.health is None:
         return None
-    return await service.monitor.fetch_cached(("elected", standing.cluster.id), query_master, 1)
+    return await service.monitor.fetch_cached(("elected", cluster_state.cluster.id), query_master, 1)
 
 
 async def fetch_cluster_details(
-    service: Service, standing: ClusterState, timeout_s: float = READ_WAIT_S
+    service: Service, cluster_state: ClusterState, timeout_s: float = READ_WAIT_S
 ) -> ClusterDetails | None:
     """Fetch a cluster's shard counts, settings and snapshots through a cache. None while it is unreachable."""
 
     async def query_details(_last: ClusterDetails | None) -> ClusterDetails:
-        async with service.backend.open_engine(standing.cluster) as engine:
-            cluster = standing.cluster
+        async with service.backend.open_engine(cluster_state.cluster) as engine:
+            cluster = cluster_state.cluster
             seen = await engine.observe(backups=True, abandoned=cluster.abandoned, verifications=cluster.verifications)
             return ClusterDetails.from_observation(seen)
 
-    if standing.seen.health is None:
+    if cluster_state.seen.health is None:
         return None
-    members = frozenset(node.ephemeral_id for node in standing.seen.nodes)
+    members = frozenset(node.ephemeral_id for node in cluster_state.seen.nodes)
     return await service.monitor.fetch_cached(
-        ("survey", standing.cluster.id, hash(members)), query_details, STALE_S / 2, timeout_s
+        ("survey", cluster_state.cluster.id, hash(members)), query_details, STALE_S / 2, timeout_s
     )
 
 
@@ -216,9 +226,11 @@ def list_reachable_releases(service: Service, cluster: Cluster) -> list[tuple[Im
     images = service.backend.list_images()
     start = (cluster.engine, cluster.version)
     direct = {image.id for image in service.list_direct_targets(cluster)}
-    found: dict[str, tuple[Image, int]] = {}
+    releases: dict[str, tuple[Image, int]] = {}
     for image in images:  # the most recommended image of a release comes first
         hops = 1 if image.id in direct else len(find_upgrade_path(start, image, images))
         if image.id in direct or hops > 1:
-            found.setdefault(image.reference, (image, hops))
-    return sorted(found.values(), key=lambda one: (one[0].engine is cluster.engine, one[0].version), reverse=True)
+            releases.setdefault(image.reference, (image, hops))
+    return sorted(
+        releases.values(), key=lambda entry: (entry[0].engine is cluster.engine, entry[0].version), reverse=True
+    )

@@ -44,17 +44,17 @@ class NodeLine:
     now: str
 
 
-def iter_status_facts(standing: ClusterState, records: Sequence[AuditRecord], *, of_task: bool) -> Iterator[Fact]:
+def iter_status_facts(cluster_state: ClusterState, records: Sequence[AuditRecord], *, of_task: bool) -> Iterator[Fact]:
     """Yield the known status facts of a cluster. With `of_task`, include the task even if it has ended."""
-    seen = standing.seen
-    task = standing.task
+    seen = cluster_state.seen
+    task = cluster_state.task
     if (health := seen.health) is not None:
         numbers = (
             (health.unassigned, "unassigned"),
             (health.initializing, "initializing"),
             (health.relocating, "relocating"),
         )
-        copies = [f"{number:,} {what}" for number, what in numbers if number]
+        copies = [f"{number:,} {label}" for number, label in numbers if number]
         used = sum(node.disk_used_bytes or 0 for node in seen.nodes if node.is_data_node)
         parts = (
             format_count(len(seen.nodes), "node"),
@@ -63,62 +63,70 @@ def iter_status_facts(standing: ClusterState, records: Sequence[AuditRecord], *,
         )
         expected = (
             health.status is Health.YELLOW
-            and standing.expected_down_nodes
-            and not (standing.down_nodes or standing.unattended)
+            and cluster_state.expected_down_nodes
+            and not (cluster_state.down_nodes or cluster_state.unattended)
         )
         yield Fact(
             "health",
             f"{health.status}{' as expected' if expected else ''}",
             join_text((*parts, used and text("{} used on the data disks", format_bytes(used))), ", "),
         )
-        clients = describe_client_impact(standing)
-        is_healthy = health.status is Health.GREEN and not seen.flooded and standing.is_idle
+        clients = describe_client_impact(cluster_state)
+        is_healthy = health.status is Health.GREEN and not seen.flooded and cluster_state.is_idle
         if not is_healthy or (seen.load is not None and (seen.load.searches or seen.load.refused)):
             yield Fact("clients", f"{clients.why[:1].lower()}{clients.why[1:]}")
-    elif standing.is_serving_without_data:
+    elif cluster_state.is_serving_without_data:
         yield from (
             Fact("health", "a node is running without its data"),
-            Fact("clients", describe_client_impact(standing).why),
+            Fact("clients", describe_client_impact(cluster_state).why),
         )
-    elif standing.is_in_downtime:
+    elif cluster_state.is_in_downtime:
         yield from (
-            Fact("health", "down" if standing.unattended else "down as planned"),
+            Fact("health", "down" if cluster_state.unattended else "down as planned"),
             Fact("clients", "get no response until the cluster is back"),
         )
-    if task is not None and (of_task or not standing.is_idle) and standing.phase not in _NO_TASK:
-        first = next((one for one in reversed(records) if one.accepted), None)
+    if task is not None and (of_task or not cluster_state.is_idle) and cluster_state.phase not in _NO_TASK:
+        first = next((record for record in reversed(records) if record.accepted), None)
         by = f" by {first.who}" if first is not None and first.is_start_request else ""
-        changes = task.kind in {TaskKind.UPGRADING, TaskKind.ROLLING_BACK} and standing.target is not None
-        what = f"{NOUNS[task.kind]} from {build_version_fact(standing).answer}" if changes else NOUNS[task.kind]
-        yield Fact("task", what, text("started {}{}", format_time_phrase(task.created_at, standing.now), by))
-    if (path := standing.path) is not None and len(path.hops) > 1:
+        changes = task.kind in {TaskKind.UPGRADING, TaskKind.ROLLING_BACK} and cluster_state.target is not None
+        description = (
+            f"{NOUNS[task.kind]} from {build_version_fact(cluster_state).answer}" if changes else NOUNS[task.kind]
+        )
+        yield Fact(
+            "task", description, text("started {}{}", format_time_phrase(task.created_at, cluster_state.now), by)
+        )
+    if (path := cluster_state.path) is not None and len(path.hops) > 1:
         step = (path.find_hop_number(task.id) if task else None) or path.begun
         yield Fact("path", f"hop {step} of {len(path.hops)}" if step else format_count(len(path.hops), "hop"))
-    in_summary = standing.is_idle and standing.problem is None and not of_task
-    if not in_summary and (kept := build_rollback_data_fact(standing)) is not None:
-        yield kept
+    in_summary = cluster_state.is_idle and cluster_state.problem is None and not of_task
+    if not in_summary and (rollback_fact := build_rollback_data_fact(cluster_state)) is not None:
+        yield rollback_fact
 
 
 _NO_TASK = frozenset({Phase.INCOMPLETE, Phase.PATH_WAITS, Phase.PATH_BLOCKED})
 
 
-def build_node_lines(standing: ClusterState, elected: str | None) -> list[NodeLine]:
+def build_node_lines(cluster_state: ClusterState, elected: str | None) -> list[NodeLine]:
     """Return a row for each registered node in order, followed by other members such as a spare node."""
-    members = {one.name: one for one in standing.seen.nodes}
-    known = {one.name: one for one in standing.cluster.nodes}
-    task = None if standing.is_idle or standing.phase in _NO_TASK else standing.task
-    work = {} if task is None else _describe_node_progress(standing, task)
+    members = {observed.name: observed for observed in cluster_state.seen.nodes}
+    known = {stored.name: stored for stored in cluster_state.cluster.nodes}
+    task = None if cluster_state.is_idle or cluster_state.phase in _NO_TASK else cluster_state.task
+    work = {} if task is None else _describe_node_progress(cluster_state, task)
     lines = []
     for name in known | members:
         member = members.get(name)
         node = known.get(name)
         state, now = work.get(name, (None, ""))
-        if name in standing.down_nodes or name in standing.stranded_nodes:
+        if name in cluster_state.down_nodes or name in cluster_state.stranded_nodes:
             state, now = SummaryState.TROUBLE, join_text(("down", now if state is SummaryState.TROUBLE else ""), ", ")
-        elif name in standing.seen.flooded:
+        elif name in cluster_state.seen.flooded:
             state, now = SummaryState.TROUBLE, join_text(("above the flood stage", now), ", ")
         elif node is None:
-            now = "spare node" if task and any(one.spare == name for one in task.plan.nodes) else "not adopted"
+            now = (
+                "spare node"
+                if task and any(node_plan.spare == name for node_plan in task.plan.nodes)
+                else "not adopted"
+            )
         roles = sorted(member.roles) if member else node.roles if node else ()
         lines.append(
             NodeLine(
@@ -136,36 +144,38 @@ def build_node_lines(standing: ClusterState, elected: str | None) -> list[NodeLi
     return lines
 
 
-def _describe_node_progress(standing: ClusterState, task: Task) -> dict[str, tuple[SummaryState | None, str]]:
+def _describe_node_progress(cluster_state: ClusterState, task: Task) -> dict[str, tuple[SummaryState | None, str]]:
     """Return the state and activity of each finished, current and next node of a task."""
-    progress: dict[str, tuple[SummaryState | None, str]] = dict.fromkeys(standing.finished_nodes, (None, "done"))
+    progress: dict[str, tuple[SummaryState | None, str]] = dict.fromkeys(cluster_state.finished_nodes, (None, "done"))
     leaving = {
-        row.node: (gone, left) for row, gone, left in iter_evacuation_progress(task) if row.status is StepStatus.RUNNING
+        row.node: (gone, pending)
+        for row, gone, pending in iter_evacuation_progress(task)
+        if row.status is StepStatus.RUNNING
     }
     canaries = {node.name for node in task.plan.nodes if node.canary and not task.approved}
-    for name in (one for one in task.current if one not in progress):
+    for name in (node for node in task.current if node not in progress):
         rows = task.get_node_steps(name)
-        row = next((one for one in rows if one.status is not StepStatus.SUCCESS), rows[-1])
-        gone, left = leaving.get(name, (0, 0))
+        row = next((candidate for candidate in rows if candidate.status is not StepStatus.SUCCESS), rows[-1])
+        gone, remaining = leaving.get(name, (0, 0))
         if row.status is StepStatus.FAILED:
             progress[name] = SummaryState.TROUBLE, f"{row.name.lower()} failed"
         elif task.status is not TaskStatus.RUNNING:
             progress[name] = None, "not finished"
-        elif name in canaries and standing.phase in {Phase.APPROVAL, Phase.PAUSED}:
+        elif name in canaries and cluster_state.phase in {Phase.APPROVAL, Phase.PAUSED}:
             progress[name] = SummaryState.NEEDS_OPERATOR, "canary, gets no shards"
-        elif standing.is_interrupted:
+        elif cluster_state.is_interrupted:
             progress[name] = SummaryState.NEEDS_OPERATOR, f"interrupted at {row.name.lower()}"
-        elif standing.phase is Phase.BY_HAND:
+        elif cluster_state.phase is Phase.BY_HAND:
             progress[name] = SummaryState.NEEDS_OPERATOR, "waiting for work on its host"
         else:
             progress[name] = (
                 SummaryState.RUNNING,
-                text("evacuating, {}", format_byte_progress(gone, gone + left))
-                if left
+                text("evacuating, {}", format_byte_progress(gone, gone + remaining))
+                if remaining
                 else describe_node_activity(row),
             )
     following = next((name for name in task.total if name not in progress), None)
-    if following and task.status is TaskStatus.RUNNING and choose_wording(standing, task).is_node_by_node:
+    if following and task.status is TaskStatus.RUNNING and choose_wording(cluster_state, task).is_node_by_node:
         progress[following] = None, "next"
     return progress
 

@@ -26,69 +26,73 @@ from shardlift.summary.wording import (
 )
 
 
-def format_status_line(standing: ClusterState, *, may_act: bool) -> tuple[str, str]:
+def format_status_line(cluster_state: ClusterState, *, may_act: bool) -> tuple[str, str]:
     """Return a cluster's one-line status as a highlight and the rest. The highlight is empty if no action is needed."""
-    if standing.is_interrupted:
-        noun, down = describe_unattended_task(standing)
+    if cluster_state.is_interrupted:
+        noun, down = describe_unattended_task(cluster_state)
         return f"No process is running its {noun}", down and text("and {}", down)
     return (
-        _describe_problem(standing)
-        if standing.problem is not None and standing.phase is not Phase.FAILED
-        else _describe_progress(standing, may_act)
+        _describe_problem(cluster_state)
+        if cluster_state.problem is not None and cluster_state.phase is not Phase.FAILED
+        else _describe_progress(cluster_state, may_act)
     )
 
 
-def _describe_problem(standing: ClusterState) -> tuple[str, str]:
-    if standing.problem is ClusterProblem.SILENT:
-        return "Unreachable", text("since {}", format_time(standing.seen.since or standing.seen.at, standing.now))
-    if standing.problem is ClusterProblem.FLOODED:
-        return "Disk full:", text("{} above the flood-stage watermark", format_nodes_with_verb(standing.seen.flooded))
-    if standing.problem is ClusterProblem.RED:
-        return "Red:", f"{describe_lost_shards(standing)}, so some searches fail"
+def _describe_problem(cluster_state: ClusterState) -> tuple[str, str]:
+    if cluster_state.problem is ClusterProblem.SILENT:
+        return "Unreachable", text(
+            "since {}", format_time(cluster_state.seen.since or cluster_state.seen.at, cluster_state.now)
+        )
+    if cluster_state.problem is ClusterProblem.FLOODED:
+        return "Disk full:", text(
+            "{} above the flood-stage watermark", format_nodes_with_verb(cluster_state.seen.flooded)
+        )
+    if cluster_state.problem is ClusterProblem.RED:
+        return "Red:", f"{describe_lost_shards(cluster_state)}, so some searches fail"
     cause = (
-        text("({})", as_message(get_short_failure_cause(standing.failure)))
-        if standing.failure and standing.failure.node in standing.down_nodes
+        text("({})", as_message(get_short_failure_cause(cluster_state.failure)))
+        if cluster_state.failure and cluster_state.failure.node in cluster_state.down_nodes
         else ""
     )
-    return text("{} down", format_nodes_with_verb(standing.down_nodes)), cause
+    return text("{} down", format_nodes_with_verb(cluster_state.down_nodes)), cause
 
 
-def _describe_progress(standing: ClusterState, may_act: bool) -> tuple[str, str]:
-    task = standing.task
-    path = standing.path
-    if standing.is_idle:
-        return "", _describe_idle_cluster(standing)
-    if path is not None and standing.phase in {Phase.PATH_WAITS, Phase.PATH_BLOCKED}:
+def _describe_progress(cluster_state: ClusterState, may_act: bool) -> tuple[str, str]:
+    task = cluster_state.task
+    path = cluster_state.path
+    if cluster_state.is_idle:
+        return "", _describe_idle_cluster(cluster_state)
+    if path is not None and cluster_state.phase in {Phase.PATH_WAITS, Phase.PATH_BLOCKED}:
         step = f"hop {path.begun} of {len(path.hops)} is done" if path.begun else "no node has been changed"
-        if standing.phase is Phase.PATH_BLOCKED:
-            reason = "indices are too old" if is_blocked_by_old_indices(standing) else "an issue must be fixed"
-            reason = "must be finalized" if path.begun and standing.cluster.kept is not None else reason
+        if cluster_state.phase is Phase.PATH_BLOCKED:
+            reason = "indices are too old" if is_blocked_by_old_indices(cluster_state) else "an issue must be fixed"
+            reason = "must be finalized" if path.begun and cluster_state.cluster.kept is not None else reason
             return f"Waiting for {'you' if may_act else 'an operator'}:", f"{step}, and {reason}"
         queued = path.waits is not None and path.waits.kind is WaitKind.QUEUE and path.waits.evidence.get("before")
         if queued:
             return "", f"Starts after {queued}"
         return "", f"Continues automatically; {step}" if path.begun else "Starts automatically"
-    if task is None or standing.phase is Phase.INCOMPLETE:
+    if task is None or cluster_state.phase is Phase.INCOMPLETE:
         return "Incomplete:", "its creation or deletion is in progress, or was interrupted"
-    node = as_node_name(standing.failure.node if standing.failure else task.displayed_node or "")
-    left_s = estimate_remaining_s(standing)
-    activity = choose_wording(standing, task).activity.capitalize()
+    node = as_node_name(cluster_state.failure.node if cluster_state.failure else task.displayed_node or "")
+    left_s = estimate_remaining_s(cluster_state)
+    activity = choose_wording(cluster_state, task).activity.capitalize()
     verb = "Continues" if task.begun_at else "Starts"
     if left_s is not None:
         activity = text(
             "{}, {} remaining ({})",
             activity,
             format_time_estimate(left_s),
-            format_time(standing.now + timedelta(seconds=left_s), standing.now),
+            format_time(cluster_state.now + timedelta(seconds=left_s), cluster_state.now),
         )
-    if standing.is_in_downtime:
-        activity = text("Down as planned for the {}{}", NOUNS[task.kind], describe_remaining_downtime(standing))
+    if cluster_state.is_in_downtime:
+        activity = text("Down as planned for the {}{}", NOUNS[task.kind], describe_remaining_downtime(cluster_state))
     opens = (
-        format_time_phrase(at, standing.now)
-        if standing.phase is Phase.WINDOW and (at := standing.window_opens_at)
+        format_time_phrase(at, cluster_state.now)
+        if cluster_state.phase is Phase.WINDOW and (at := cluster_state.window_opens_at)
         else ""
     )
-    cause = as_message(get_short_failure_cause(standing.failure)) if standing.failure else ""
+    cause = as_message(get_short_failure_cause(cluster_state.failure)) if cluster_state.failure else ""
     gates = ", ".join(list_closed_gates(task.waits))
     return {
         Phase.FAILED: (text("Failed at {}:", node), cause),
@@ -102,21 +106,27 @@ def _describe_progress(standing: ClusterState, may_act: bool) -> tuple[str, str]
         Phase.LIMITS: ("", f"{verb} automatically when its gates open{gates and f' ({gates})'}"),
         Phase.QUEUE: ("", "Queued"),
         Phase.UNREACHED: ("", "Waiting: the cluster or a host is unreachable"),
-    }.get(standing.phase, ("", activity))
+    }.get(cluster_state.phase, ("", activity))
 
 
-def _describe_idle_cluster(standing: ClusterState) -> str:
-    health = standing.seen.health
+def _describe_idle_cluster(cluster_state: ClusterState) -> str:
+    health = cluster_state.seen.health
     if health is None:
         return "No response yet"
-    if standing.has_mixed_versions:
+    if cluster_state.has_mixed_versions:
         return "Running two versions"
-    kept = "" if standing.cluster.kept is None else describe_rollback_data(standing.cluster.kept, standing.now)
+    rollback_note = (
+        ""
+        if cluster_state.cluster.kept is None
+        else describe_rollback_data(cluster_state.cluster.kept, cluster_state.now)
+    )
     if health.status is not Health.GREEN:
         missing = format_count(health.unassigned + health.initializing, "copy is", "copies are")
-        return text("{}: {} missing{}", health.status.capitalize(), missing, kept and text("; has {}", kept))
-    if kept:
-        return text("Has {}", kept)
-    if standing.has_recent_auto_rollback:
-        return f"The upgrade failed, and was rolled back to {standing.cluster.version}"
-    return "Up to date" if standing.newer is None else f"{standing.newer.version} is available"
+        return text(
+            "{}: {} missing{}", health.status.capitalize(), missing, rollback_note and text("; has {}", rollback_note)
+        )
+    if rollback_note:
+        return text("Has {}", rollback_note)
+    if cluster_state.has_recent_auto_rollback:
+        return f"The upgrade failed, and was rolled back to {cluster_state.cluster.version}"
+    return "Up to date" if cluster_state.newer is None else f"{cluster_state.newer.version} is available"

@@ -37,73 +37,84 @@ _RECORDS_MAX = 200
 
 
 async def summarize_cluster(
-    service: Service, standing: ClusterState, *more: Fact, may_act: bool, may_rebuild: bool
+    service: Service, cluster_state: ClusterState, *more: Fact, may_act: bool, may_rebuild: bool
 ) -> Summary:
     """Summarize a cluster's active work, or else the cluster itself. `more` are extra facts for a healthy cluster."""
-    if not standing.is_idle:
-        return await summarize_task_or_path(service, standing, may_act=may_act, may_rebuild=may_rebuild)
+    if not cluster_state.is_idle:
+        return await summarize_task_or_path(service, cluster_state, may_act=may_act, may_rebuild=may_rebuild)
     summary = (
-        summarize_idle_cluster(standing, *more)
-        if standing.problem is None
-        else summarize_cluster_problem(standing, may_act=may_act)
+        summarize_idle_cluster(cluster_state, *more)
+        if cluster_state.problem is None
+        else summarize_cluster_problem(cluster_state, may_act=may_act)
     )
     return replace(
-        summary, way_back=list_rollback_options(standing, await _find_unfinalized_upgrade(service, standing))
+        summary, way_back=list_rollback_options(cluster_state, await _find_unfinalized_upgrade(service, cluster_state))
     )
 
 
 async def summarize_task_or_path(
     service: Service,
-    standing: ClusterState,
+    cluster_state: ClusterState,
     *,
     may_act: bool,
     may_rebuild: bool = False,
     records: Sequence[AuditRecord] | None = None,
 ) -> Summary:
     """Summarize a task or upgrade path. A cluster problem takes priority, unless the task explains it."""
-    summary = await _select_summary(service, standing, records, may_act=may_act, may_rebuild=may_rebuild)
-    if standing.is_interrupted:
-        summary = summarize_unattended_task(standing, summary.actions)
-    elif standing.unattended:
-        noun, _ = describe_unattended_task(standing)
+    summary = await _select_summary(service, cluster_state, records, may_act=may_act, may_rebuild=may_rebuild)
+    if cluster_state.is_interrupted:
+        summary = summarize_unattended_task(cluster_state, summary.actions)
+    elif cluster_state.unattended:
+        noun, _ = describe_unattended_task(cluster_state)
         summary = replace(summary, detail=join_text((f"No process is running this {noun}.", summary.detail)))
     return replace(
-        summary, way_back=list_rollback_options(standing, await _find_unfinalized_upgrade(service, standing))
+        summary, way_back=list_rollback_options(cluster_state, await _find_unfinalized_upgrade(service, cluster_state))
     )
 
 
-async def _find_unfinalized_upgrade(service: Service, standing: ClusterState) -> Task | None:
+async def _find_unfinalized_upgrade(service: Service, cluster_state: ClusterState) -> Task | None:
     """Return the upgrade whose rollback data the hosts have. A restart may have followed it."""
-    kept = standing.cluster.kept
-    task = standing.task
-    if kept is None:
+    rollback_data = cluster_state.cluster.kept
+    task = cluster_state.task
+    if rollback_data is None:
         return None
-    return task if task is not None and task.id == kept.task_id else await service.load_task(kept.task_id)
+    return (
+        task
+        if task is not None and task.id == rollback_data.task_id
+        else await service.load_task(rollback_data.task_id)
+    )
 
 
 async def _select_summary(
-    service: Service, standing: ClusterState, records: Sequence[AuditRecord] | None, *, may_act: bool, may_rebuild: bool
+    service: Service,
+    cluster_state: ClusterState,
+    records: Sequence[AuditRecord] | None,
+    *,
+    may_act: bool,
+    may_rebuild: bool,
 ) -> Summary:
-    phase = standing.phase
-    task = standing.task
-    path = standing.path
+    phase = cluster_state.phase
+    task = cluster_state.task
+    path = cluster_state.path
     if phase is Phase.INCOMPLETE:
-        return summarize_idle_cluster(standing)
-    is_explained = phase in {Phase.FAILED, Phase.DONE, Phase.BY_HAND} or standing.superseded
-    if standing.problem is not None and not is_explained:
-        summary = summarize_cluster_problem(standing, may_act=may_act)
+        return summarize_idle_cluster(cluster_state)
+    is_explained = phase in {Phase.FAILED, Phase.DONE, Phase.BY_HAND} or cluster_state.superseded
+    if cluster_state.problem is not None and not is_explained:
+        summary = summarize_cluster_problem(cluster_state, may_act=may_act)
         if phase is Phase.APPROVAL and task is not None and task.kind is TaskKind.UPGRADING:
-            warning = describe_point_of_no_return(standing.snapshots, standing.now)
+            warning = describe_point_of_no_return(cluster_state.snapshots, cluster_state.now)
             return replace(summary, detail=join_text((summary.detail, warning)))
         return summary
     if path is not None and phase in {Phase.PATH_WAITS, Phase.PATH_BLOCKED}:
-        goal = find_target_image(service, standing.cluster, path.hops[path.begun].image_id)
-        old = await plan_old_index_rebuild(service, standing)
+        goal = find_target_image(service, cluster_state.cluster, path.hops[path.begun].image_id)
+        old = await plan_old_index_rebuild(service, cluster_state)
         indices = len(old.rebuilds) + len(old.findings) if old else None
-        return summarize_upgrade_path(standing, goal, may_act=may_act, may_rebuild=may_rebuild, old_indices=indices)
+        return summarize_upgrade_path(
+            cluster_state, goal, may_act=may_act, may_rebuild=may_rebuild, old_indices=indices
+        )
     assert task is not None, "all other phases have one"
     summary = summarize_task(
-        standing, await load_task_audit_records(service, task) if records is None else records, may_act=may_act
+        cluster_state, await load_task_audit_records(service, task) if records is None else records, may_act=may_act
     )
     if phase is Phase.APPROVAL and (logins := format_login_test_reminder(task, "on the canary before you approve it")):
         return replace(summary, detail=join_text((summary.detail, logins)))
@@ -113,8 +124,10 @@ async def _select_summary(
 async def summarize_task_offline(service: Service, cluster: Cluster, task: Task) -> Summary:
     """Summarize a task without querying its cluster."""
     now = service.clock.now()
-    standing = ClusterState(cluster, ClusterReading(now), now, task, find_target_image(service, cluster, task.image_id))
-    return await summarize_task_or_path(service, await attach_recovery_task(service, standing), may_act=True)
+    cluster_state = ClusterState(
+        cluster, ClusterReading(now), now, task, find_target_image(service, cluster, task.image_id)
+    )
+    return await summarize_task_or_path(service, await attach_recovery_task(service, cluster_state), may_act=True)
 
 
 async def summarize_upgrade_check(
@@ -153,11 +166,11 @@ async def load_task_audit_records(service: Service, task: Task) -> list[AuditRec
     return [AuditRecord(row.at, format_actor(row), row.action, row.outcome == ACCEPTED) for row in rows]
 
 
-async def plan_old_index_rebuild(service: Service, standing: ClusterState) -> ReindexPlan | None:
+async def plan_old_index_rebuild(service: Service, cluster_state: ClusterState) -> ReindexPlan | None:
     """Return the rebuild plan for the old indices that block the upgrade path's next hop, if any."""
-    path = standing.path
-    cluster = standing.cluster
-    if path is None or not is_blocked_by_old_indices(standing):
+    path = cluster_state.path
+    cluster = cluster_state.cluster
+    if path is None or not is_blocked_by_old_indices(cluster_state):
         return None
     image_id = path.hops[path.begun].image_id
 

@@ -67,28 +67,34 @@ _HOSTS_MAX = 3
 _LATE_S = 60
 
 
-def summarize_task(standing: ClusterState, records: Sequence[AuditRecord], *, may_act: bool) -> Summary:
+def summarize_task(cluster_state: ClusterState, records: Sequence[AuditRecord], *, may_act: bool) -> Summary:
     """Summarize a task. `records` are its audit records, newest first."""
-    assert standing.task is not None, "the caller has looked"
-    summarizer = _TaskSummarizer(standing, standing.task, records, may_act)
-    return _SUMMARIES[standing.phase](summarizer) if standing.undone_by is None else summarizer.summarize_undone_task()
+    assert cluster_state.task is not None, "the caller has looked"
+    summarizer = _TaskSummarizer(cluster_state, cluster_state.task, records, may_act)
+    return (
+        _SUMMARIES[cluster_state.phase](summarizer)
+        if cluster_state.undone_by is None
+        else summarizer.summarize_undone_task()
+    )
 
 
-def estimate_remaining_s(standing: ClusterState) -> float | None:
+def estimate_remaining_s(cluster_state: ClusterState) -> float | None:
     """Return the estimated seconds remaining, or None if that depends on an operator or an external event."""
-    task = standing.task
-    if task is None or standing.phase not in {Phase.RUNS, Phase.WINDOW} or standing.problem is not None:
+    task = cluster_state.task
+    if task is None or cluster_state.phase not in {Phase.RUNS, Phase.WINDOW} or cluster_state.problem is not None:
         return None
     is_unpredictable = task.policy.by_hand or task.plan.downtime or (task.policy.canary and not task.approved)
-    return None if is_unpredictable or standing.eta is None else standing.eta.left_s
+    return None if is_unpredictable or cluster_state.eta is None else cluster_state.eta.left_s
 
 
-def describe_remaining_downtime(standing: ClusterState) -> str:
+def describe_remaining_downtime(cluster_state: ClusterState) -> str:
     """Return a suffix such as ", and should be back in about 2 minutes". Empty if the plan has no estimate."""
-    task = standing.task
-    if task is None or task.plan.downtime_s is None or task.policy.by_hand or standing.phase is not Phase.RUNS:
+    task = cluster_state.task
+    if task is None or task.plan.downtime_s is None or task.policy.by_hand or cluster_state.phase is not Phase.RUNS:
         return ""
-    left_s = task.plan.downtime_s - (standing.now - (find_downtime_start(task) or standing.now)).total_seconds()
+    left_s = (
+        task.plan.downtime_s - (cluster_state.now - (find_downtime_start(task) or cluster_state.now)).total_seconds()
+    )
     if left_s > 0:
         return text(", and should be back in {}", format_time_estimate(left_s))
     return (
@@ -121,14 +127,14 @@ def _describe_closed_gate(finding: Mapping[str, str]) -> str:
 class _TaskSummarizer:
     """Builds a task's summary, with one method per phase."""
 
-    standing: ClusterState
+    cluster_state: ClusterState
     task: Task
     records: Sequence[AuditRecord]
     may_act: bool
 
     @property
     def _cluster_name(self) -> str:
-        return self.standing.cluster.name
+        return self.cluster_state.cluster.name
 
     @property
     def _audience(self) -> str:
@@ -140,54 +146,56 @@ class _TaskSummarizer:
 
     @property
     def _wording(self) -> RollingWording:
-        return choose_wording(self.standing, self.task)
+        return choose_wording(self.cluster_state, self.task)
 
     @property
     def _remaining_nodes(self) -> int:
-        return len(self.task.total) - len(self.standing.finished_nodes)
+        return len(self.task.total) - len(self.cluster_state.finished_nodes)
 
     def _make_action(self, kind: ActionKind, label: str = "", *, main: bool = False) -> SummaryAction:
         how = command("shardlift task {} {}", kind, self.task.id)
         return SummaryAction(kind, label or kind.capitalize(), how, main, self.task.cluster_id, task_id=self.task.id)
 
     def _find_audit_record(self, action: str) -> AuditRecord | None:
-        return next((one for one in self.records if one.action == action and one.accepted), None)
+        return next((record for record in self.records if record.action == action and record.accepted), None)
 
     def _get_requester(self, action: str) -> str:
         return record.who if (record := self._find_audit_record(action)) else "an operator"
 
     def _build_summary(
-        self, headline: str, detail: str, phase_fact: Fact, *actions: SummaryAction, act: str = "No", why: str = ""
+        self, headline: str, detail: str, phase_fact: Fact, *actions: SummaryAction, act: str = "No", reason: str = ""
     ) -> Summary:
-        standing = self.standing
-        first = build_action_required_fact(standing, may_act=self.may_act, answer=act, why=why)
+        cluster_state = self.cluster_state
+        first = build_action_required_fact(cluster_state, may_act=self.may_act, answer=act, reason=reason)
         return Summary(
-            standing.state,
+            cluster_state.state,
             headline,
             detail,
             actions,
-            (first, describe_client_impact(standing), phase_fact, build_version_fact(standing)),
+            (first, describe_client_impact(cluster_state), phase_fact, build_version_fact(cluster_state)),
         )
 
-    def _build_remaining_time_fact(self, label: str, why: str) -> Fact:
-        eta = self.standing.eta
-        return Fact(label, text("{} remaining", format_time_estimate(eta.left_s)), why) if eta else Fact(label, why)
+    def _build_remaining_time_fact(self, label: str, reason: str) -> Fact:
+        eta = self.cluster_state.eta
+        return (
+            Fact(label, text("{} remaining", format_time_estimate(eta.left_s)), reason) if eta else Fact(label, reason)
+        )
 
     # Active phases
 
     def summarize_preparation(self) -> Summary:
         waits = self.task.waits
         assert waits is not None, "that is this phase"
-        hosts = found if isinstance(found := waits.evidence.get("hosts"), dict) else {}
-        busy = [text("{}: {}", as_node_name(node), what) for node, what in list(hosts.items())[:_HOSTS_MAX]]
-        more = format_count(len(hosts) - len(busy), "more host") if len(hosts) > len(busy) else ""
-        now = text("{}.", join_text((*busy, more), "; ")) if hosts else as_message(f"Waiting for {waits.reason}.")
+        hosts = raw_hosts if isinstance(raw_hosts := waits.evidence.get("hosts"), dict) else {}
+        busy = [text("{}: {}", as_node_name(node), activity) for node, activity in list(hosts.items())[:_HOSTS_MAX]]
+        suffix = format_count(len(hosts) - len(busy), "more host") if len(hosts) > len(busy) else ""
+        now = text("{}.", join_text((*busy, suffix), "; ")) if hosts else as_message(f"Waiting for {waits.reason}.")
         phase_fact = Fact("Nodes remaining", str(self._remaining_nodes), "No node stops until all hosts are ready")
         headline = text("{}: preparing the hosts for the {}", self._cluster_name, self._kind_label)
         return self._build_summary(headline, now, phase_fact, self._make_action(ActionKind.PAUSE))
 
     def summarize_running_task(self) -> Summary:
-        standing = self.standing
+        cluster_state = self.cluster_state
         if not self._wording.is_node_by_node:
             return self._summarize_full_restart()
         if self.task.rejected:
@@ -198,49 +206,52 @@ class _TaskSummarizer:
             )
             return self._build_summary(headline, "", Fact("Next", "It rejoins empty", "with its old version"))
         headline = text("{}: {}", self._cluster_name, self._wording.activity)
-        if (left_s := estimate_remaining_s(standing)) is not None:
-            end = format_time(standing.now + timedelta(seconds=left_s), standing.now)
+        if (left_s := estimate_remaining_s(cluster_state)) is not None:
+            end = format_time(cluster_state.now + timedelta(seconds=left_s), cluster_state.now)
             headline = text("{}, {} remaining ({})", headline, format_time_estimate(left_s), end)
         elif (moving_s := self._estimate_relocation_s()) is not None:
             headline = text("{}. Relocating its data will take {}", headline, format_time_estimate(moving_s))
         needs_approval = self.task.policy.canary and not self.task.approved
-        why = "The canary will need approval soon" if needs_approval else ""
+        reason = "The canary will need approval soon" if needs_approval else ""
         pause = (self._make_action(ActionKind.PAUSE),) if self._wording.can_pause else ()
         return self._build_summary(
-            headline, self._describe_current_step(), self._build_progress_fact(), *pause, why=why
+            headline, self._describe_current_step(), self._build_progress_fact(), *pause, reason=reason
         )
 
     def _summarize_full_restart(self) -> Summary:
         """Summarize a running full-cluster restart. It cannot be paused, because all nodes are in one batch."""
-        standing = self.standing
+        cluster_state = self.cluster_state
         task = self.task
         headline = text("{}: {}", self._cluster_name, self._wording.activity)
-        if standing.is_in_downtime:
+        if cluster_state.is_in_downtime:
             to = f" to {self._target}" if task.kind in IMAGE_CHANGING_KINDS else ""
             headline = text(
                 "{} is down as planned for the {}{}{}",
                 self._cluster_name,
                 self._kind_label,
                 to,
-                describe_remaining_downtime(standing),
+                describe_remaining_downtime(cluster_state),
             )
         expected = "" if task.plan.downtime_s is None else text("{} expected", format_timespan(task.plan.downtime_s))
         since = find_downtime_start(task)
-        took_s = measure_downtime_s(task, standing.undone)
-        so_far = "Not yet" if since is None else text("Since {}", format_time(since, standing.now))
+        took_s = measure_downtime_s(task, cluster_state.undone)
+        so_far = "Not yet" if since is None else text("Since {}", format_time(since, cluster_state.now))
         phase_fact = Fact("Downtime", so_far if took_s is None else format_timespan(took_s), expected)
         return self._build_summary(
             headline,
             join_text(
-                (explain_automatic_rollback(standing) if task.plan.automatic else "", self._describe_current_step())
+                (
+                    explain_automatic_rollback(cluster_state) if task.plan.automatic else "",
+                    self._describe_current_step(),
+                )
             ),
             phase_fact,
         )
 
     def _estimate_relocation_s(self) -> float | None:
-        speed = estimate_transfer_rate(self.task, self.standing.now)
-        left = count_bytes_remaining(self.task)
-        return left / speed if speed and left >= 60 * speed else None
+        speed = estimate_transfer_rate(self.task, self.cluster_state.now)
+        remaining_bytes = count_bytes_remaining(self.task)
+        return remaining_bytes / speed if speed and remaining_bytes >= 60 * speed else None
 
     def _describe_current_step(self) -> str:
         rows = [row for row in self.task.steps if row.status is StepStatus.RUNNING]
@@ -250,27 +261,34 @@ class _TaskSummarizer:
         waits = text(" Waiting for {}.", as_message(row.waits.reason)) if row.waits is not None else ""
         if row.is_work_done:
             return text("All nodes are done. Restoring the cluster settings.{}", waits)
-        moved, left = next(
-            ((gone, left) for one, gone, left in iter_evacuation_progress(self.task) if one is row), (0, 0)
+        moved, remaining_bytes = next(
+            (
+                (gone, remaining)
+                for candidate, gone, remaining in iter_evacuation_progress(self.task)
+                if candidate is row
+            ),
+            (0, 0),
         )
-        if left:
-            so_far = format_byte_progress(moved, moved + left)
+        if remaining_bytes:
+            so_far = format_byte_progress(moved, moved + remaining_bytes)
             return text("Evacuating {}: {}. The node is still serving requests.", as_node_name(row.node), so_far)
         activity = describe_node_activity(row, self._target if self.task.kind in IMAGE_CHANGING_KINDS else "")
-        more = f", along with {format_count(len(rows) - 1, 'other node')}" if len(rows) > 1 else ""
-        return text("{} is {}{}.{}", as_node_name(row.node), activity, more, waits)
+        suffix = f", along with {format_count(len(rows) - 1, 'other node')}" if len(rows) > 1 else ""
+        return text("{} is {}{}.{}", as_node_name(row.node), activity, suffix, waits)
 
     def _build_progress_fact(self) -> Fact:
         task = self.task
-        now = self.standing.now
-        if left := count_bytes_remaining(task):
+        now = self.cluster_state.now
+        if remaining_bytes := count_bytes_remaining(task):
             speed = estimate_transfer_rate(task, now)
             pace = text(", at {}/s", format_bytes(speed)) if speed else ""
             return Fact(
-                "Data moved", format_bytes(count_bytes_moved(task)), text("{} remaining{}", format_bytes(left), pace)
+                "Data moved",
+                format_bytes(count_bytes_moved(task)),
+                text("{} remaining{}", format_bytes(remaining_bytes), pace),
             )
-        each_s = estimate_node_duration_s(task, self.standing.finished_nodes, now)
-        done = format_count(len(self.standing.finished_nodes), "node")
+        each_s = estimate_node_duration_s(task, self.cluster_state.finished_nodes, now)
+        done = format_count(len(self.cluster_state.finished_nodes), "node")
         if each_s is None or task.begun_at is None:
             return Fact("Speed", "Unknown", "Available after the first node")
         return Fact(
@@ -308,8 +326,8 @@ class _TaskSummarizer:
 
     def summarize_window_wait(self) -> Summary:
         task = self.task
-        now = self.standing.now
-        opens = format_time_phrase(at, now) if (at := self.standing.window_opens_at) else "later"
+        now = self.cluster_state.now
+        opens = format_time_phrase(at, now) if (at := self.cluster_state.window_opens_at) else "later"
         hours = " or ".join(map(str, task.policy.windows))
         phase_fact = Fact("Nodes remaining", str(self._remaining_nodes), "Each starts only during a maintenance window")
         headline = text("{} will {} automatically {}", self._cluster_name, self._resume_verb, opens)
@@ -326,8 +344,8 @@ class _TaskSummarizer:
         return self._build_summary(headline, self._describe_closed_gates(), phase_fact)
 
     def _describe_closed_gates(self) -> str:
-        found = self.task.waits.evidence.get("findings") if self.task.waits else None
-        return join_text(map(_describe_closed_gate, found[:3])) if isinstance(found, list) else ""
+        findings = self.task.waits.evidence.get("findings") if self.task.waits else None
+        return join_text(map(_describe_closed_gate, findings[:3])) if isinstance(findings, list) else ""
 
     def summarize_queued_task(self) -> Summary:
         before = format_count(self.task.queue_position or 1, "cluster")
@@ -341,20 +359,20 @@ class _TaskSummarizer:
         reason = as_message(f"Waiting for {self.task.between_nodes.reason}.")
         headline = text("{} is waiting, because the cluster or one of its hosts is unreachable", self._cluster_name)
         act = "If this persists"
-        why = "Shardlift retries automatically"
-        if self.standing.is_in_downtime:
-            act, why = "Yes", "The cluster stays down until then"
+        explanation = "Shardlift retries automatically"
+        if self.cluster_state.is_in_downtime:
+            act, explanation = "Yes", "The cluster stays down until then"
         return self._build_summary(
-            headline, reason, Fact("Nodes remaining", str(self._remaining_nodes)), act=act, why=why
+            headline, reason, Fact("Nodes remaining", str(self._remaining_nodes)), act=act, reason=explanation
         )
 
     # Waits for an operator
 
     def summarize_pending_approval(self) -> Summary:
-        standing = self.standing
+        cluster_state = self.cluster_state
         node = next(node.name for node in self.task.plan.nodes if node.canary)
         canary = as_node_name(node)
-        since = self.task.get_node_steps(node)[SubStep.CLUSTER_REJOIN].begin or standing.now
+        since = self.task.get_node_steps(node)[SubStep.CLUSTER_REJOIN].begin or cluster_state.now
         evidence = {} if self.task.waits is None else self.task.waits.evidence
         empty = evidence.get("copies_held") == 0
         risk = (
@@ -362,7 +380,7 @@ class _TaskSummarizer:
             if empty
             else "It receives no shards until then."
         )
-        detail = text("{} It has been waiting since {}.", risk, format_time(since, standing.now))
+        detail = text("{} It has been waiting since {}.", risk, format_time(since, cluster_state.now))
         then = format_count(self._remaining_nodes - 1, "more node")
         approve = self._make_action(ActionKind.APPROVE, text("Approve {}", as_node_name(node)), main=True)
         phase_fact = self._build_remaining_time_fact("After approval", then)
@@ -373,19 +391,21 @@ class _TaskSummarizer:
         if missing:
             detail = text("{} {}", detail, to_sentence(missing))
         can_reject = self.task.waits is not None and WaitAction.REJECT in self.task.waits.actions and empty
-        why = "Approve or reject the canary" if can_reject else "Approve the canary"
-        why += " soon, because replicas are missing" * bool(missing)
+        reason = "Approve or reject the canary" if can_reject else "Approve the canary"
+        reason += " soon, because replicas are missing" * bool(missing)
         is_final = self.task.kind is TaskKind.UPGRADING
-        gap = describe_snapshot_gap(standing.snapshots) if is_final else ""
+        gap = describe_snapshot_gap(cluster_state.snapshots) if is_final else ""
         actions = [replace(approve, confirmation=gap and f"{gap}, and approval cannot be undone")]
         if can_reject:
             actions.append(self._make_action(ActionKind.REJECT, text("Reject {}", canary)))
             detail = text("{} Rejecting it reverts it to its old version, and ends the upgrade.", detail)
         if not is_final:
-            return self._build_summary(headline, detail, phase_fact, *actions, act="Yes", why=why)
-        detail = join_text((detail, describe_point_of_no_return(standing.snapshots, standing.now)))
-        summary = self._build_summary(headline, detail, phase_fact, *actions, act="Yes", why=why)
-        return replace(summary, facts=(*summary.facts, describe_last_snapshot(standing.snapshots, standing.now)))
+            return self._build_summary(headline, detail, phase_fact, *actions, act="Yes", reason=reason)
+        detail = join_text((detail, describe_point_of_no_return(cluster_state.snapshots, cluster_state.now)))
+        summary = self._build_summary(headline, detail, phase_fact, *actions, act="Yes", reason=reason)
+        return replace(
+            summary, facts=(*summary.facts, describe_last_snapshot(cluster_state.snapshots, cluster_state.now))
+        )
 
     def summarize_manual_step(self) -> Summary:
         waits = self.task.waits
@@ -400,30 +420,30 @@ class _TaskSummarizer:
             problem = str(waits.evidence.get("problem", ""))
             headline = text("{}: {}", prefix, as_message(truncate_cause(problem))) if problem else prefix
             detail = as_message(to_sentence(problem or f"Waiting for {waits.reason}"))
-            return self._build_summary(headline, detail, phase_fact, act="Yes", why="Immediately")
+            return self._build_summary(headline, detail, phase_fact, act="Yes", reason="Immediately")
         instruction = todo if len(commands) != 1 else todo.replace(f"`{commands[0]}`", "the command below")
         came_back = "came_back_as" in waits.evidence
         if get_absent_nodes(self.task).get(node) is not Absence.DUE and not came_back:
             headline = text("{} is waiting for {} to rejoin", self._cluster_name, name)
-            again = as_message(f"If the work on its host was interrupted, {instruction}.")
-            summary = self._build_summary(headline, again, phase_fact, act="Only if it does not rejoin")
+            hint = as_message(f"If the work on its host was interrupted, {instruction}.")
+            summary = self._build_summary(headline, hint, phase_fact, act="Only if it does not rejoin")
             return replace(summary, commands=commands)
         instruction = f"it rejoined with its old version: {instruction}" if came_back else instruction
         headline = text("{}: {} on {}", prefix, "run this command" if commands else "complete this step", name)
-        why = text("{} keeps serving requests until you stop it", name)
+        reason = text("{} keeps serving requests until you stop it", name)
         summary = self._build_summary(
             headline,
             as_message(to_sentence(instruction)),
             phase_fact,
             self._make_action(ActionKind.PAUSE),
             act="Yes",
-            why=why,
+            reason=reason,
         )
         return replace(summary, commands=commands)
 
     def summarize_paused_task(self) -> Summary:
         record = self._find_audit_record("pause")
-        done = len(self.standing.finished_nodes)
+        done = len(self.cluster_state.finished_nodes)
         where = f"after node {done} of {len(self.task.total)}" if done else "before its first node"
         where = text("at {}", format_node_list(self.task.current)) if self.task.current else where
         headline = text(
@@ -437,22 +457,22 @@ class _TaskSummarizer:
             self.task.id
         )  # not by a gate or a backup restore
         who = (
-            text("{} paused it {}.", record.who, format_time_phrase(record.at, self.standing.now))
+            text("{} paused it {}.", record.who, format_time_phrase(record.at, self.cluster_state.now))
             if record and by_operator
             else reason
         )
-        mixed = ", and the cluster runs two versions" if self.standing.has_mixed_versions else ""
+        mixed = ", and the cluster runs two versions" if self.cluster_state.has_mixed_versions else ""
         meanwhile = f"Until then, rebalancing stays disabled{mixed}." if self.task.begun_at else ""
         detail = join_text((self._describe_closed_gates() or who, meanwhile))
         phase_fact = self._build_remaining_time_fact("After resuming", format_count(self._remaining_nodes, "more node"))
         resume = self._make_action(ActionKind.RESUME, main=True)
         return self._build_summary(
-            headline, detail, phase_fact, resume, act="Yes", why="The task does not continue automatically"
+            headline, detail, phase_fact, resume, act="Yes", reason="The task does not continue automatically"
         )
 
     def summarize_failed_task(self) -> Summary:
-        standing = self.standing
-        row = self.standing.failure
+        cluster_state = self.cluster_state
+        row = self.cluster_state.failure
         retry = self._make_action(ActionKind.RETRY, main=True)
         phase_fact = Fact(
             "After a retry", f"{format_count(self._remaining_nodes, 'node')} remaining", "It continues where it stopped"
@@ -475,20 +495,20 @@ class _TaskSummarizer:
             describe_failed_step(row),
             as_message(to_sentence(cause).removesuffix(".")),
         )
-        runs = next((node.version for node in standing.seen.nodes if node.name == row.node), None)
+        runs = next((node.version for node in cluster_state.seen.nodes if node.name == row.node), None)
         state = text("{} is running {}.", name, runs) if runs else ""
-        if row.node in standing.down_nodes:
+        if row.node in cluster_state.down_nodes:
             state = text("{} is down.", name)
         if (
-            standing.seen.health is None
+            cluster_state.seen.health is None
             and has_left_cluster_down(self.task)
             and (since := find_downtime_start(self.task))
         ):
-            now = "is still down" if standing.seen.problem else "may still be down"
-            state = text("The cluster went down {}, and {}.", format_time_phrase(since, standing.now), now)
+            now = "is still down" if cluster_state.seen.problem else "may still be down"
+            state = text("The cluster went down {}, and {}.", format_time_phrase(since, cluster_state.now), now)
         detail = text("The {} has stopped. {}", self._kind_label, state)
         summary = self._build_summary(
-            headline, detail, phase_fact, act="Yes", why="The task does not continue automatically"
+            headline, detail, phase_fact, act="Yes", reason="The task does not continue automatically"
         )
         todo = (*self._build_remedy_steps(row), Step("Then retry the task", actions=(retry,)))
         return replace(
@@ -500,21 +520,21 @@ class _TaskSummarizer:
         )
 
     def _build_remedy_steps(self, row: StepRow) -> tuple[Step, ...]:
-        cluster = self.standing.cluster
+        cluster = self.cluster_state.cluster
         if (option := str(row.evidence.get("jvm_option", ""))) and not get_cluster_type(cluster.driver).created:
-            files = f"{self.standing.config_dir}/jvm.options"
+            files = f"{self.cluster_state.config_dir}/jvm.options"
             find = command("sudo grep -rn -e {} {} {}", option.lstrip("+-"), files, f"{files}.d/")
-            find = find if self.standing.config_dir else ""
+            find = find if self.cluster_state.config_dir else ""
             return (Step(text("Find the option on {}, and remove it", as_node_name(row.node)), command=find),)
-        found = row.evidence.get("findings")
-        findings = found[:3] if isinstance(found, list) else []
-        todo = [create_finding_step(one) for one in findings]
-        for at, one in enumerate(findings):
-            if one.get("rule") in GATES:
-                todo[at] = replace(todo[at], title=_describe_closed_gate(one).removesuffix("."))
+        raw_findings = row.evidence.get("findings")
+        findings = raw_findings[:3] if isinstance(raw_findings, list) else []
+        todo = [create_finding_step(entry) for entry in findings]
+        for at, finding in enumerate(findings):
+            if finding.get("rule") in GATES:
+                todo[at] = replace(todo[at], title=_describe_closed_gate(finding).removesuffix("."))
         error = str(row.evidence.get("error", ""))
         remedy = str(row.evidence.get("remedy", "fix the cause"))
-        if self.standing.undone_by and "commands" not in row.evidence:  # stored by an earlier release
+        if self.cluster_state.undone_by and "commands" not in row.evidence:  # stored by an earlier release
             remedy = remedy.partition(" then retry")[0].rstrip(",;")
         error = (
             "" if get_short_failure_cause(row) == get_full_failure_cause(row) else error
@@ -526,19 +546,22 @@ class _TaskSummarizer:
     # Final phases
 
     def summarize_undone_task(self) -> Summary:
-        row = self.standing.failure
+        row = self.cluster_state.failure
         return summarize_undone_upgrade(
-            self.standing, self._target, self._find_audit_record("reject"), self._build_remedy_steps(row) if row else ()
+            self.cluster_state,
+            self._target,
+            self._find_audit_record("reject"),
+            self._build_remedy_steps(row) if row else (),
         )
 
     def summarize_aborted_task(self) -> Summary:
-        standing = self.standing
+        cluster_state = self.cluster_state
         task = self.task
         by = self._find_audit_record("abort")
-        done = f"{len(standing.finished_nodes)} of {format_count(len(task.total), 'node')}"
+        done = f"{len(cluster_state.finished_nodes)} of {format_count(len(task.total), 'node')}"
         headline = text("{}: the {} ended after {}", self._cluster_name, self._kind_label, done)
-        ended = text("{} aborted it {}.", by.who, format_time_phrase(by.at, standing.now)) if by else ""
-        row = standing.failure
+        ended = text("{} aborted it {}.", by.who, format_time_phrase(by.at, cluster_state.now)) if by else ""
+        row = cluster_state.failure
         cause = (
             text("{} had failed: {}", as_node_name(row.node), as_message(to_sentence(get_short_failure_cause(row))))
             if row
@@ -546,15 +569,15 @@ class _TaskSummarizer:
         )
         now = (
             ""
-            if standing.superseded or standing.seen.health is None
-            else f"Currently, {describe_node_versions(standing)}."
+            if cluster_state.superseded or cluster_state.seen.health is None
+            else f"Currently, {describe_node_versions(cluster_state)}."
         )
-        label = "Upgrade the remaining nodes" if standing.finished_nodes else "Plan a new upgrade"
-        rest = make_check_upgrade_action(standing.cluster, label, standing.reference or task.image_id)
-        can_continue = task.kind is TaskKind.UPGRADING and not (standing.superseded or standing.cluster.kept)
+        label = "Upgrade the remaining nodes" if cluster_state.finished_nodes else "Plan a new upgrade"
+        rest = make_check_upgrade_action(cluster_state.cluster, label, cluster_state.reference or task.image_id)
+        can_continue = task.kind is TaskKind.UPGRADING and not (cluster_state.superseded or cluster_state.cluster.kept)
         actions = (rest,) if can_continue else ()
         summary = self._build_summary(headline, join_text((ended, cause, now)), Fact("Nodes done", done), *actions)
-        return replace(summary, state=SummaryState.UNKNOWN if standing.problem is None else SummaryState.TROUBLE)
+        return replace(summary, state=SummaryState.UNKNOWN if cluster_state.problem is None else SummaryState.TROUBLE)
 
     def _build_data_moved_fact(self) -> Fact:
         """Return the total data moved, and how much of it was evacuation.
@@ -567,28 +590,28 @@ class _TaskSummarizer:
         if format_bytes(total) != format_bytes(evacuated):
             first = text("{} evacuated; the rest is", format_bytes(evacuated)) if evacuated else "All of it is"
             return Fact("Data moved", format_bytes(total), text("{} recovery and rebalancing", first))
-        speed = estimate_transfer_rate(task, task.ended_at or self.standing.now)
+        speed = estimate_transfer_rate(task, task.ended_at or self.cluster_state.now)
         return Fact("Data moved", format_bytes(total), text("at {}/s", format_bytes(speed)) if speed else "")
 
     def summarize_successful_task(self) -> Summary:
-        standing = self.standing
+        cluster_state = self.cluster_state
         task = self.task
-        series = self.standing.series
+        series = self.cluster_state.series
         nodes = format_count(len(task.total), "node")
         total = series.total
         result = self._wording.result
-        down_s = measure_downtime_s(task, standing.undone)
+        down_s = measure_downtime_s(task, cluster_state.undone)
         refused = total.refused if total is not None and total != LoadCounters() and down_s is None else None
         result += "" if down_s is None else f". It was down for {format_timespan(down_s)}"
         if refused is not None and (refused or series.is_complete):
             result += (
                 f". Nodes rejected {format_count(refused, 'request')}" if refused else ". No requests were rejected"
             )
-        by = next((one for one in reversed(self.records) if one.accepted), None)
-        ended = task.ended_at or standing.now
+        by = next((record for record in reversed(self.records) if record.accepted), None)
+        ended = task.ended_at or cluster_state.now
         who = by.who if by is not None and by.is_start_request else self._wording.requester
-        started = format_time_phrase(task.created_at, standing.now)
-        finished = format_time_phrase(ended, standing.now)
+        started = format_time_phrase(task.created_at, cluster_state.now)
+        finished = format_time_phrase(ended, cluster_state.now)
         detail = text("{} started the {} {}. It finished {}.", who, self._kind_label, started, finished)
         took_s = (ended - (task.begun_at or task.created_at)).total_seconds()
         facts = [
@@ -609,10 +632,13 @@ class _TaskSummarizer:
             how = "as counted by the nodes" if series.is_complete else "during the monitored period"
             facts.append(Fact("Rejected requests", f"{refused:,}", how))
         detail = join_text((self._wording.result_note, detail))
-        if standing.problem is not None:
-            facts[2:] = (build_action_required_fact(standing, may_act=self.may_act), describe_client_impact(standing))
+        if cluster_state.problem is not None:
+            facts[2:] = (
+                build_action_required_fact(cluster_state, may_act=self.may_act),
+                describe_client_impact(cluster_state),
+            )
         notes = as_message(f" Note: {task.fail_message}.") if task.fail_message else ""
-        state = SummaryState.OK if standing.problem is None else SummaryState.TROUBLE
+        state = SummaryState.OK if cluster_state.problem is None else SummaryState.TROUBLE
         return Summary(
             state, text("{} {}", self._cluster_name, result), text("{}{}", detail, notes), facts=tuple(facts)
         )

@@ -19,42 +19,44 @@ _TROUBLES = {
 }
 
 
-def describe_unattended_task(standing: ClusterState) -> tuple[str, str]:
+def describe_unattended_task(cluster_state: ClusterState) -> tuple[str, str]:
     """Return the kind of unfinished work, and a phrase that lists the nodes that are down, if any."""
-    task = standing.task
-    down = (*standing.stranded_nodes, *standing.down_nodes)
+    task = cluster_state.task
+    down = (*cluster_state.stranded_nodes, *cluster_state.down_nodes)
     noun = NOUNS[task.kind] if task is not None and task.status is TaskStatus.RUNNING else "upgrade"
     return noun, text("{} down", format_nodes_with_verb(down)) if down else ""
 
 
-def summarize_unattended_task(standing: ClusterState, actions: Iterable[SummaryAction] = ()) -> Summary:
+def summarize_unattended_task(cluster_state: ClusterState, actions: Iterable[SummaryAction] = ()) -> Summary:
     """Summarize work that no process is running. A step to continue it replaces the main one of its `actions`."""
-    noun, down = describe_unattended_task(standing)
-    name = standing.cluster.name
-    task = standing.task
-    path = standing.path
+    noun, down = describe_unattended_task(cluster_state)
+    name = cluster_state.cluster.name
+    task = cluster_state.task
+    path = cluster_state.path
     headline = text("No process is running the {} of {}{}", noun, name, down and text(", and {}", down))
     if task is None or task.status is not TaskStatus.RUNNING:
         progress = f"Hop {path.begun} of {len(path.hops)} is done." if path and path.begun else "It is pending."
         facts: tuple[Fact, ...] = ()
     else:
-        done = f"It has finished {len(standing.finished_nodes)} of {format_count(len(task.total), 'node')}."
+        done = f"It has finished {len(cluster_state.finished_nodes)} of {format_count(len(task.total), 'node')}."
         progress = done if task.begun_at else "No node has been changed."
-        facts = (build_version_fact(standing),)
-    opens_at = standing.window_opens_at if standing.phase is Phase.WINDOW else None
-    window = text("Its maintenance window opens {}.", format_time_phrase(opens_at, standing.now)) if opens_at else ""
-    ending = "The abort takes effect" if standing.phase is Phase.ENDS else "It continues"
+        facts = (build_version_fact(cluster_state),)
+    opens_at = cluster_state.window_opens_at if cluster_state.phase is Phase.WINDOW else None
+    window = (
+        text("Its maintenance window opens {}.", format_time_phrase(opens_at, cluster_state.now)) if opens_at else ""
+    )
+    ending = "The abort takes effect" if cluster_state.phase is Phase.ENDS else "It continues"
     rest = f"{ending} only while a server or a command is running it."
-    trouble = "" if standing.problem is None else _TROUBLES.get(standing.problem, "")
+    trouble = "" if cluster_state.problem is None else _TROUBLES.get(cluster_state.problem, "")
     if task is None or (path is not None and (len(path.hops) > 1 or not path.begun)):
         watch = command("shardlift route watch {}", name)
     else:
         watch = command("shardlift task watch {}", task.id)
     facts = (
         Fact("Action required", "Yes", "Nothing continues automatically"),
-        describe_client_impact(standing),
+        describe_client_impact(cluster_state),
         *facts,
     )
     step = Step(f"Start a server, or continue the {noun} here", command=watch)
-    others = tuple(one for one in actions if not one.main and one.kind is not ActionKind.REJECT)
-    return Summary(standing.state, headline, join_text((progress, window, rest, trouble)), others, facts, (step,))
+    others = tuple(action for action in actions if not action.main and action.kind is not ActionKind.REJECT)
+    return Summary(cluster_state.state, headline, join_text((progress, window, rest, trouble)), others, facts, (step,))

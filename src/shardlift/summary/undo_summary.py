@@ -21,17 +21,17 @@ from shardlift.text.quoting import command
 
 
 def summarize_undone_upgrade(
-    standing: ClusterState, target: str, rejected: AuditRecord | None, remedies: tuple[Step, ...]
+    cluster_state: ClusterState, target: str, rejected: AuditRecord | None, remedies: tuple[Step, ...]
 ) -> Summary:
     """Summarize a rolled-back or rejected upgrade to `target`. `remedies` are the steps that address its failure."""
-    task = standing.task
-    undo_task = standing.undone_by
-    row = standing.failure
+    task = cluster_state.task
+    undo_task = cluster_state.undone_by
+    row = cluster_state.failure
     assert task is not None, "the caller has looked"
     assert undo_task is not None, "the caller has looked"
     old = next((node.from_version for node in task.plan.nodes if node.from_version), "the old version")
-    wording = choose_wording(standing, undo_task)
-    started = format_time_phrase(undo_task.created_at, standing.now)
+    wording = choose_wording(cluster_state, undo_task)
+    started = format_time_phrase(undo_task.created_at, cluster_state.now)
     assert isinstance(wording, RollbackWording | RejectionWording), "only these undo an upgrade"
     headline, detail = wording.describe_undone_upgrade(
         target, old, started, rejected.who if rejected else "An operator"
@@ -39,8 +39,10 @@ def summarize_undone_upgrade(
     state = SummaryState.TROUBLE if undo_task.plan.automatic else SummaryState.UNKNOWN
     steps = tuple[Step, ...]()
     if undo_task.plan.automatic and undo_task.status is TaskStatus.SUCCESS:
-        again = make_check_upgrade_action(standing.cluster, "Plan a new upgrade", standing.reference or task.image_id)
-        steps = (*remedies, Step("Then upgrade again", "This task cannot be retried.", actions=(again,)))
+        upgrade_action = make_check_upgrade_action(
+            cluster_state.cluster, "Plan a new upgrade", cluster_state.reference or task.image_id
+        )
+        steps = (*remedies, Step("Then upgrade again", "This task cannot be retried.", actions=(upgrade_action,)))
     if undo_task.status not in {TaskStatus.RUNNING, TaskStatus.SUCCESS}:
         see = command("shardlift task show {}", undo_task.id)
         state, steps = (
@@ -48,7 +50,12 @@ def summarize_undone_upgrade(
             (Step(f"See why the {NOUNS[undo_task.kind]} did not succeed", command=see),),
         )
     summary = Summary(
-        state, text("{}: {}", standing.cluster.name, headline), detail, (), (build_version_fact(standing),), steps
+        state,
+        text("{}: {}", cluster_state.cluster.name, headline),
+        detail,
+        (),
+        (build_version_fact(cluster_state),),
+        steps,
     )
     if row is None or task.rejected:  # a rejection only marks the waiting sub-step as failed
         return summary

@@ -74,7 +74,7 @@ class StructuredText(str):
 
     def __new__(cls, *parts: Part) -> Self:
         instance = super().__new__(
-            cls, "".join(to_printable(one if isinstance(one, str) else one.words) for one in parts)
+            cls, "".join(to_printable(part if isinstance(part, str) else part.words) for part in parts)
         )
         instance.parts = parts
         return instance
@@ -83,12 +83,12 @@ class StructuredText(str):
 def text(template: str, *values: object) -> StructuredText:
     """Substitute a value for each `{}` in the template, preserving the values' typed parts."""
     pieces = zip_longest(template.split("{}"), values, fillvalue="")
-    return StructuredText(*(part for pair in pieces for one in pair for part in _get_parts(one)))
+    return StructuredText(*(part for pair in pieces for value in pair for part in _get_parts(value)))
 
 
 def join_text(values: Iterable[object], separator: str = " ") -> StructuredText:
     """Join the non-empty values with a separator, preserving their typed parts."""
-    return StructuredText(*[part for one in values if one for part in (separator, *_get_parts(one))][1:])
+    return StructuredText(*[part for value in values if value for part in (separator, *_get_parts(value))][1:])
 
 
 def _get_parts(value: object) -> tuple[Part, ...]:
@@ -107,9 +107,11 @@ def to_sentence(words: str) -> str:
 
 def truncate_cause(cause: str) -> str:
     """Truncate a long failure cause, preferably at a word boundary. The log has the full text."""
-    words = cause[: _CAUSE_MAX + 1].rpartition(" ")[0]
+    truncated = cause[: _CAUSE_MAX + 1].rpartition(" ")[0]
     return (
-        cause if len(cause) <= _CAUSE_MAX else f"{words if len(words) > _CAUSE_MAX / 2 else cause[:_CAUSE_MAX]} [...]"
+        cause
+        if len(cause) <= _CAUSE_MAX
+        else f"{truncated if len(truncated) > _CAUSE_MAX / 2 else cause[:_CAUSE_MAX]} [...]"
     )
 
 
@@ -117,9 +119,9 @@ def format_engine_version(engine: EngineKind, version: object) -> str:
     return f"{ENGINES[engine]} {version}"
 
 
-def format_count(number: int, one: str, many: str = "") -> str:
+def format_count(number: int, singular: str, many: str = "") -> str:
     """Format a count with its noun, such as "1 copy is" or "2 copies are". The plural defaults to adding an s."""
-    return f"{number:,} {one if number == 1 else many or f'{one}s'}"
+    return f"{number:,} {singular if number == 1 else many or f'{singular}s'}"
 
 
 def as_quantity(content: str) -> StructuredText:

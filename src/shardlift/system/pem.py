@@ -26,7 +26,7 @@ def convert_to_pem(content: bytes, name: str = "FILE") -> str:
         text = decode_text(content)
     except ValueError:  # PEM blocks are ASCII, and the rest is ignored
         text = content.decode("latin-1")
-    blocks = [_normalize_block(*found.groups()) for found in _BLOCK.finditer(text)]
+    blocks = [_normalize_block(*match.groups()) for match in _BLOCK.finditer(text)]
     if not blocks and content.startswith(_DER):  # `openssl s_client -showcerts` output can also start with this byte
         return _convert_der(content, name)
     if not blocks:
@@ -50,8 +50,10 @@ def load_pem_cert_chain(context: ssl.SSLContext, pem: str, key: str = "") -> Non
 def _normalize_block(kind: str, body: str) -> str:
     lines = "\n".join(line.strip() for line in body.strip().splitlines())
     if kind == "PKCS7":
-        found = pkcs7.load_pem_pkcs7_certificates(f"-----BEGIN {kind}-----\n{lines}\n-----END {kind}-----\n".encode())
-        return "".join(_encode_pem(cert) for cert in found)
+        certificates = pkcs7.load_pem_pkcs7_certificates(
+            f"-----BEGIN {kind}-----\n{lines}\n-----END {kind}-----\n".encode()
+        )
+        return "".join(_encode_pem(cert) for cert in certificates)
     return f"-----BEGIN {kind}-----\n{lines}\n-----END {kind}-----\n"
 
 

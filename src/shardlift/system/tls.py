@@ -36,10 +36,10 @@ class TlsFiles:
 
 def get_server_tls_files(settings: Settings) -> TlsFiles | None:
     """Return the configured certificate and key files, or None for plain HTTP. Raises UsageError if only one is set."""
-    given = {_CERT: settings.tls_cert_file, _KEY: settings.tls_key_file}
-    if not any(given.values()):
+    paths = {_CERT: settings.tls_cert_file, _KEY: settings.tls_key_file}
+    if not any(paths.values()):
         return None
-    for name, value in given.items():
+    for name, value in paths.items():
         if not value:
             raise UsageError(
                 f"TLS requires a certificate and its private key, but {name} is not set",

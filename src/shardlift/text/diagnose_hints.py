@@ -27,4 +27,4 @@ def list_compose_options(directory: str, host: str, user: str | None, variables:
 
 
 def list_ssh_options(hosts: Iterable[str], user: str | None) -> list[str]:
-    return [word for host in hosts for word in ("--ssh", f"{user}@{host}" if user else host)]
+    return [arg for host in hosts for arg in ("--ssh", f"{user}@{host}" if user else host)]

@@ -57,8 +57,8 @@ def format_release(reference: str) -> str:
 def format_names(names: Sequence[str], total: int = 0) -> str:
     """Join the first few names and count the rest. Pass `total` if `names` is already truncated."""
     total = max(total, len(names))
-    more = f" and {total - _NAMES_SHOWN} more" if total > _NAMES_SHOWN else ""
-    return ", ".join(names[:_NAMES_SHOWN]) + more
+    suffix = f" and {total - _NAMES_SHOWN} more" if total > _NAMES_SHOWN else ""
+    return ", ".join(names[:_NAMES_SHOWN]) + suffix
 
 
 def format_main_roles(roles: Sequence[str]) -> str:
@@ -83,9 +83,9 @@ def collapse_findings(findings: Iterable[Mapping[str, Any]], others: str = "--js
     for finding in findings:
         groups[finding["rule"], finding["severity"], finding["reason"]].append(finding)
     return [
-        one
+        entry
         for group in groups.values()
-        for one in (group if len(group) <= _EACH_MAX else [_collapse_group(group, others)])
+        for entry in (group if len(group) <= _EACH_MAX else [_collapse_group(group, others)])
     ]
 
 

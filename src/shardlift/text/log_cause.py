@@ -19,7 +19,7 @@ _LENGTH_MAX = 400
 _LINE_MAX = 2000
 _PLAIN_LINES = 3
 _SHELL_SIGNAL = 128  # shells, launchers and Docker report a signal as 128 plus its number
-_SIGNALS = {int(one): one.name for one in signal.Signals}
+_SIGNALS = {int(sig): sig.name for sig in signal.Signals}
 # Boilerplate that the JVM and the launchers print on every start or failure.
 _NOISE = re.compile(
     r"(?i)warning:|[\w -]{1,40} VM warning: (?:Option|Ignoring)|NOTE: Picked up|Picked up \w{1,40}:|SLF4J"
@@ -66,10 +66,10 @@ def explain_exit(ended: ProcessExit, *outputs: Sequence[str]) -> str:
     if crash := next(filter(None, map(_find_crash, outputs)), ""):
         return sanitize_log_text(crash)
     if ended.signal_name:
-        guess = ", possibly by the kernel's OOM killer" if ended.signal_name == "SIGKILL" else ""
-        return f"the process was killed with {ended.signal_name}{guess}"
+        hint = ", possibly by the kernel's OOM killer" if ended.signal_name == "SIGKILL" else ""
+        return f"the process was killed with {ended.signal_name}{hint}"
     # If a launcher points to a log file, an error in that file takes precedence over the launcher's own output.
-    first = (find_cause(one, has_exited=not any(line.endswith(".log") for line in one)) for one in outputs)
+    first = (find_cause(output, has_exited=not any(line.endswith(".log") for line in output)) for output in outputs)
     if cause := next(filter(None, (*first, *map(find_cause, outputs))), ""):
         return cause
     return "" if ended.status is None else f"the process exited with code {ended.status}, and logged no error"
@@ -136,8 +136,8 @@ def _describe_entry(entry: LogEntry, lines: Sequence[str]) -> str:
         return _join_lines(lines if entry.level else _select_last_lines(lines))
     *outer, inner = map(_join_lines, chain)
     repeated = chain[-1][0] or inner  # an outer exception often quotes the inner one
-    messages = dict.fromkeys(_strip_class_names(one.partition(repeated)[0]).rstrip(": ") for one in outer)
-    context = [one for one in messages if one not in inner]
+    messages = dict.fromkeys(_strip_class_names(message.partition(repeated)[0]).rstrip(": ") for message in outer)
+    context = [message for message in messages if message not in inner]
     return f"{inner} ({': '.join(context)})" if context else inner
 
 

@@ -44,8 +44,8 @@ def split_entries(log: Sequence[str]) -> list[LogEntry]:
         if record := _parse_json(line):
             entries.append(record)
             after_frame, is_closed = False, True
-        elif found := _RECORD.match(line):
-            entries.append(LogEntry(found[2], [found[3]]))
+        elif match := _RECORD.match(line):
+            entries.append(LogEntry(match[2], [match[3]]))
             after_frame = is_closed = False
         elif _FRAME.match(line):
             after_frame = True
@@ -75,9 +75,9 @@ def select_recent_lines(log: Sequence[str], period_s: float) -> list[str]:
 
 
 def _parse_timestamp(line: str) -> float | None:
-    found = _RECORD.match(line) or _JSON_TIME.search(line)
+    match = _RECORD.match(line) or _JSON_TIME.search(line)
     try:
-        return datetime.fromisoformat(found[1]).replace(tzinfo=UTC).timestamp() if found else None
+        return datetime.fromisoformat(match[1]).replace(tzinfo=UTC).timestamp() if match else None
     except ValueError:
         return None
 
@@ -115,8 +115,8 @@ def _parse_json(line: str) -> LogEntry | None:
     text = "\n".join((str(fields.get("message", "")), *map(str, trace if isinstance(trace, list) else [trace])))
     if "NoSuchFileException" in text:  # Lucene reports a missing lock file, and suppresses why it could not create it
         text = text.replace("\n\tSuppressed: java.nio.file.FileSystem", "\nCaused by: java.nio.file.FileSystem")
-    lines = [one for one in text.splitlines() if one.strip()]
-    kept = [one for one in lines if not _FRAME.match(one)]
+    lines = [text_line for text_line in text.splitlines() if text_line.strip()]
+    kept = [text_line for text_line in lines if not _FRAME.match(text_line)]
     return LogEntry(_find_level(fields), kept, has_trace=len(kept) < len(lines))
 
 
@@ -125,5 +125,5 @@ def _find_level(fields: Mapping[str, object]) -> str:
     tags = fields.get("tags")
     nested = fields.get("log")
     values = [fields.get("level"), fields.get("log.level"), nested.get("level") if isinstance(nested, dict) else None]
-    found = {str(value).strip().upper() for value in (*values, *(tags if isinstance(tags, list) else ()))}
-    return next((level for level in _LEVELS if level in found), "INFO")
+    levels = {str(value).strip().upper() for value in (*values, *(tags if isinstance(tags, list) else ()))}
+    return next((level for level in _LEVELS if level in levels), "INFO")

@@ -83,6 +83,6 @@ def _render_cli_event(_logger: object, level: str, event: MutableMapping[str, An
     text.write(f"{message}\nremedy: {remedy}" if remedy else message)
     if isinstance(error, BaseException):
         error = type(error), error, error.__traceback__
-    if error and (found := error if isinstance(error, tuple) else sys.exc_info())[0] is not None:
-        _write_traceback(text, found)  # only bugs have a traceback
+    if error and (exc_info := error if isinstance(error, tuple) else sys.exc_info())[0] is not None:
+        _write_traceback(text, exc_info)  # only bugs have a traceback
     return text.getvalue()

@@ -31,7 +31,7 @@ def get_commands(text: object) -> tuple[str, ...]:
 
 def join_remedies(separator: str, parts: Iterable[str]) -> Remedy:
     texts = list(parts)
-    return Remedy(separator.join(texts), (one for text in texts for one in get_commands(text)))
+    return Remedy(separator.join(texts), (command for text in texts for command in get_commands(text)))
 
 
 def advise(template: str, *values: object) -> Remedy:
@@ -45,7 +45,7 @@ def advise(template: str, *values: object) -> Remedy:
     for position, span in enumerate(template.split("`")):
         first, *others = span.split("{}")
         fill = quote_shell_argument if position % 2 and span.startswith("shardlift ") else _to_text
-        part = join_remedies("", (first, *(one for rest in others for one in (fill(next(remaining)), rest))))
+        part = join_remedies("", (first, *(piece for rest in others for piece in (fill(next(remaining)), rest))))
         is_command = position % 2 and (part.count(" ") > 1 or part.startswith("shardlift "))
         parts.append(Remedy(part, [str(part)]) if is_command else part)
     return join_remedies("`", parts)
@@ -64,11 +64,11 @@ def read_remedy(record: Mapping[str, Any], key: str = "remedy") -> Remedy:
 def split_at_commands(text: str, commands: Sequence[str]) -> Iterator[tuple[str, bool]]:
     """Yield each part of the text, and whether it is a command. Punctuation next to a command is dropped."""
     while text:
-        present = [one for one in commands if one and one in text]
-        first = min(present, key=lambda one: (text.index(one), -len(one)), default=None)
+        present = [cmd for cmd in commands if cmd and cmd in text]
+        first = min(present, key=lambda candidate: (text.index(candidate), -len(candidate)), default=None)
         before, command, text = text.partition(first) if first else (text, "", "")
-        if words := (before.removesuffix("`") if command else before).lstrip(",;:.) ").rstrip("( "):
-            yield words, False
+        if prose := (before.removesuffix("`") if command else before).lstrip(",;:.) ").rstrip("( "):
+            yield prose, False
         if command:
             yield command, True
             text = text.removeprefix("`")
@@ -82,7 +82,7 @@ def list_findings(document: Mapping[str, Any]) -> list[dict[str, Any]]:
     findings = document.get("findings") or ()
     if (commands := document.get("commands")) is None:
         return list(findings)
-    return [{**one, "commands": [line for line in commands if line in one["remedy"]]} for one in findings]
+    return [{**finding, "commands": [line for line in commands if line in finding["remedy"]]} for finding in findings]
 
 
 def quote_shell_argument(word: object) -> str:
@@ -93,7 +93,7 @@ def quote_shell_argument(word: object) -> str:
     return f"$'{''.join(map(_escape_char, text))}'"  # the shell expands these escapes to bytes
 
 
-def _escape_char(one: str) -> str:
-    if one.isprintable():
-        return f"\\{one}" if one in "'\\" else one
-    return "".join(f"\\{byte:03o}" for byte in one.encode("utf-8", "surrogatepass"))
+def _escape_char(char: str) -> str:
+    if char.isprintable():
+        return f"\\{char}" if char in "'\\" else char
+    return "".join(f"\\{byte:03o}" for byte in char.encode("utf-8", "surrogatepass"))

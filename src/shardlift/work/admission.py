@@ -88,7 +88,7 @@ class Admission:
         *,
         keep: SaveTask | None = None,
         lease: Lease | None = None,
-        patience: RequestDeadline | None = None,
+        deadline: RequestDeadline | None = None,
         on_check: Callable[[CheckReport], None] = lambda _report: None,
     ) -> Task:
         """Check a request, then store and return a RUNNING task. Raises RefusedError or BusyError.
@@ -111,15 +111,15 @@ class Admission:
                 draft = self._build_task(cluster, intent, report, rule_input)
 
             async def try_admit() -> Task:
-                async with self._lock_hosts(cluster, lease) as held:
+                async with self._lock_hosts(cluster, lease) as held_lease:
                     task, check = await self._prepare_and_check(
-                        cluster, image, intent, draft=draft, lease=held, patience=patience
+                        cluster, image, intent, draft=draft, lease=held_lease, deadline=deadline
                     )
                     if check is not None:
                         on_check(check)
-                    if held is not None:
-                        held.check()
-                        held.over |= lease is None  # a restarted request would conflict with its own task
+                    if held_lease is not None:
+                        held_lease.check()
+                        held_lease.over |= lease is None  # a restarted request would conflict with its own task
                     await (keep or self.store.add_task)(task)
                 return task
 
@@ -164,14 +164,14 @@ class Admission:
         *,
         draft: Task | None,
         lease: Lease | None,
-        patience: RequestDeadline | None,
+        deadline: RequestDeadline | None,
     ) -> tuple[Task, CheckReport | None]:
         """Prepare the hosts and check all rules, then return the task and its report.
 
         If the request deadline passes first, return `draft` as a task that prepares the hosts itself, without a report.
         """
         check = None
-        limit = asyncio.timeout_at(patience.until if patience and draft and not draft.plan.downtime else None)
+        limit = asyncio.timeout_at(deadline.until if deadline and draft and not draft.plan.downtime else None)
         new_hosts = {node.name: node.host for node in (draft.plan.nodes if draft else ()) if node.host}
         try:
             try:
@@ -186,8 +186,8 @@ class Admission:
                     raise
                 to_prepare = Preparation.REHEARSE if intent.rehearse else Preparation.INSPECT
                 task = replace(draft, to_prepare=to_prepare, between_nodes=describe_preparation_wait())
-            if patience is not None:
-                await patience.require_client_connected()
+            if deadline is not None:
+                await deadline.require_client_connected()
         except (ShardliftError, asyncio.CancelledError):
             await self._remove_staged_packages(cluster, lease)
             raise
@@ -197,8 +197,8 @@ class Admission:
     async def clean_up_hosts(self, cluster: Cluster, lease: Lease | None = None) -> None:
         """Remove the host agent after an inspection, unless other work may be using the hosts."""
         with suppress(BusyError):
-            async with self._lock_hosts(cluster, lease) as held:
-                await self._remove_staged_packages(cluster, held)
+            async with self._lock_hosts(cluster, lease) as held_lease:
+                await self._remove_staged_packages(cluster, held_lease)
 
     def _lock_hosts(self, cluster: Cluster, lease: Lease | None) -> AbstractAsyncContextManager[Lease | None]:
         """Take the cluster lease if needed, so that a concurrent request cannot remove packages staged over SSH."""
@@ -253,7 +253,10 @@ class Admission:
 def _collapse_warnings(warnings: Iterable[Finding]) -> tuple[Finding, ...]:
     """Collapse repeated warnings for storage, because the same one can apply to thousands of indices."""
     return tuple(
-        map(Finding.from_dict, collapse_findings((one.as_dict() for one in warnings), "`shardlift check --json`"))
+        map(
+            Finding.from_dict,
+            collapse_findings((finding.as_dict() for finding in warnings), "`shardlift check --json`"),
+        )
     )
 
 

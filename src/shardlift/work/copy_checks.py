@@ -20,15 +20,15 @@ async def find_copy_obstacles(indices: IndicesApi, bodies: Sequence[IndexBody]) 
     if not bodies:
         return {}
     filters = await indices.fetch_read_filters()
-    found = {}
+    obstacles = {}
     for body in bodies:
         obstacle = find_filter_obstacle(body, filters)
         if obstacle is None and body.name.startswith(".") and body.data_stream is None:
             with suppress(EngineError):  # a plan needs no permission to search
                 obstacle = await check_visibility(indices, body)
         if obstacle is not None:
-            found[body.name] = obstacle
-    return found
+            obstacles[body.name] = obstacle
+    return obstacles
 
 
 async def check_visibility(indices: IndicesApi, index: IndexBody) -> CopyObstacle | None:

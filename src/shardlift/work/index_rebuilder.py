@@ -115,10 +115,10 @@ class Reindexer:
         except FencedError:
             raise  # another process continues
         except (ShardliftError, asyncio.CancelledError) as error:
-            left = await asyncio.shield(self._undo_rebuild(old.name, plan.new, blocked=blocked))
-            if left is None or isinstance(error, asyncio.CancelledError):
+            undo_error = await asyncio.shield(self._undo_rebuild(old.name, plan.new, blocked=blocked))
+            if undo_error is None or isinstance(error, asyncio.CancelledError):
                 raise
-            raise ShardliftError(f"{error.message}; {left.message}", remedy=left.remedy) from error
+            raise ShardliftError(f"{error.message}; {undo_error.message}", remedy=undo_error.remedy) from error
 
     async def cancel_rebuild(self, plan: Rebuild) -> None:
         """Restore an index to its original state if its rebuild was left unfinished. Raises if that fails."""
@@ -150,10 +150,10 @@ class Reindexer:
         return new
 
     async def _fetch_index(self, name: str) -> IndexBody:
-        found = await self._retry_while_unreachable(lambda: self._engine.indices.fetch_index(name))
-        if found is None:
+        index = await self._retry_while_unreachable(lambda: self._engine.indices.fetch_index(name))
+        if index is None:
             raise ShardliftError(f"another client deleted {name}", remedy="try again")
-        return found
+        return index
 
     async def _require_access(self, old: IndexBody) -> None:
         """Raise RefusedError unless the account can read all of the index, and remove a write block from it."""
@@ -257,9 +257,11 @@ class Reindexer:
 
     async def _is_swap_complete(self, old: IndexBody, new: str) -> bool:
         """Return whether the engine has swapped the indices, in case its response was lost."""
-        left = await self._retry_while_unreachable(lambda: self._engine.indices.fetch_index(old.name))
-        found = await self._retry_while_unreachable(lambda: self._engine.indices.fetch_index(new))
-        return found is not None and (left is None or (old.data_stream is not None and left.data_stream is None))
+        old_index = await self._retry_while_unreachable(lambda: self._engine.indices.fetch_index(old.name))
+        new_index = await self._retry_while_unreachable(lambda: self._engine.indices.fetch_index(new))
+        return new_index is not None and (
+            old_index is None or (old.data_stream is not None and old_index.data_stream is None)
+        )
 
     async def _copy_documents(self, old: str, new: str) -> None:
         """Reindex until both indices have the same document count. Writes to the old index must be blocked."""
@@ -301,7 +303,7 @@ class Reindexer:
         status, self._nodes = assess_load(self._nodes, nodes, Gates()), nodes
         rate = compute_next_reindex_rate(self._rate, status.load)
         if rate != self._rate:
-            _log.info("speed of reindexing", documents_per_s=rate, reason=status.why)
+            _log.info("speed of reindexing", documents_per_s=rate, reason=status.reason)
             await self._write_api.rethrottle(task, rate)
             self._rate = rate
 
@@ -341,10 +343,10 @@ class Reindexer:
 
     async def _discard_copy(self, old: str, new: str, *, blocked: bool) -> None:
         body = await self._retry_while_unreachable(lambda: self._engine.indices.fetch_index(new))
-        left = await self._retry_while_unreachable(lambda: self._engine.indices.fetch_index(old))
-        if left is None or (body is not None and body.data_stream is not None):
+        old_index = await self._retry_while_unreachable(lambda: self._engine.indices.fetch_index(old))
+        if old_index is None or (body is not None and body.data_stream is not None):
             return
-        if left.is_write_blocked and not blocked:
+        if old_index.is_write_blocked and not blocked:
             await self._retry_while_unreachable(lambda: self._write_api.put_settings(old, {WRITE_BLOCK: None}))
         if body is not None:
             await self._delete_incomplete_index(new)

@@ -37,8 +37,8 @@ class JobContext:
 
     def find_next_image(self, job: Job) -> Image | None:
         """Return the image of the next hop, or None if all hops have started."""
-        left = job.images[len(job.task_ids) :]
-        return self.admission.backend.get_target_image(self.cluster, left[0]) if left else None
+        remaining = job.images[len(job.task_ids) :]
+        return self.admission.backend.get_target_image(self.cluster, remaining[0]) if remaining else None
 
     def make_blocked_status(self, image: Image, reason: str, again_s: float, **evidence: object) -> Wait:
         """Build the wait status of a hop that is blocked until an operator acts."""

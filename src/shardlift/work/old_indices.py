@@ -73,7 +73,11 @@ async def find_old_indices(
             if plan.rebuilds and await can_read_protected_indices(engine, observation):
                 checker = SystemIndexChecker(cluster, engine, backend.get_cluster_driver(cluster))
                 plan = await checker.exclude_protected(plan)
-        copied = [bodies[one.index] for one in plan.rebuilds if one.new and not one.in_place and one.index in bodies]
+        copied = [
+            bodies[rebuild.index]
+            for rebuild in plan.rebuilds
+            if rebuild.new and not rebuild.in_place and rebuild.index in bodies
+        ]
         return exclude_rebuilds(plan, await find_copy_obstacles(engine.indices, copied))
 
 
@@ -135,10 +139,10 @@ async def cancel_rebuilds(ctx: JobContext, job: Job) -> None:
         return
     async with ctx.admission.backend.open_engine(ctx.cluster) as engine:
         reindexer = _create_reindexer(ctx, engine, _ignore_progress)
-        for one in sorted(current.rebuilds, key=lambda rebuild: rebuild.in_place):
-            rebuilder = await create_system_rebuilder(ctx, engine, _ignore_progress) if one.in_place else reindexer
-            await rebuilder.cancel_rebuild(one)
-        if any(one.in_place for one in current.rebuilds):
+        for rebuild in sorted(current.rebuilds, key=lambda rebuild: rebuild.in_place):
+            rebuilder = await create_system_rebuilder(ctx, engine, _ignore_progress) if rebuild.in_place else reindexer
+            await rebuilder.cancel_rebuild(rebuild)
+        if any(entry.in_place for entry in current.rebuilds):
             await release_hosts(ctx, engine)
 
 
@@ -156,7 +160,9 @@ async def _explain_refusal(ctx: JobContext, image: Image, plan: ReindexPlan) -> 
     await ctx.admission.clean_up_hosts(ctx.cluster, ctx.journal.lease)
     first = plan.findings[0]
     reason = Remedy(f"{first.subject}: {first.reason} ({first.evidence}). Remedy: {first.remedy}", first.commands)
-    return ctx.make_blocked_status(image, reason, _RECHECK_DELAY_S, findings=[one.as_dict() for one in plan.findings])
+    return ctx.make_blocked_status(
+        image, reason, _RECHECK_DELAY_S, findings=[finding.as_dict() for finding in plan.findings]
+    )
 
 
 async def _plan_required_rebuilds(ctx: JobContext, job: Job, image: Image) -> ReindexPlan:
@@ -170,7 +176,7 @@ async def _plan_required_rebuilds(ctx: JobContext, job: Job, image: Image) -> Re
     )  # it can be taken later
     try:
         report, _ = await check_cluster_rules(backend, ctx.admission.clock, ctx.cluster, image, intent)
-        if {one.rule for one in report.blocking} == {"index_compatible"}:
+        if {finding.rule for finding in report.blocking} == {"index_compatible"}:
             return await find_old_indices(backend, ctx.cluster, image, system_indices=job.request.system_indices)
     except (RefusedError, EngineError) as error:
         _log.info("no index rebuilt", cluster=ctx.cluster.name, error=error.message)
@@ -193,19 +199,23 @@ async def _run_rebuilds(
     async def rebuild_all() -> None:
         async with backend.open_engine(ctx.cluster) as engine:
             reindexer = _create_reindexer(ctx, engine, record_counts)
-            for number, one in enumerate(rebuilds, 1):
-                stage = f"rebuilding {one.index}, {number} of {len(rebuilds)}"
+            for number, rebuild in enumerate(rebuilds, 1):
+                stage = f"rebuilding {rebuild.index}, {number} of {len(rebuilds)}"
                 progress.update(stage=stage, done_documents=None, total_documents=None)
                 try:
-                    rebuilder = await create_system_rebuilder(ctx, engine, record_counts) if one.in_place else reindexer
-                    await rebuilder.rebuild_index(one)
+                    rebuilder = (
+                        await create_system_rebuilder(ctx, engine, record_counts) if rebuild.in_place else reindexer
+                    )
+                    await rebuilder.rebuild_index(rebuild)
                 except ShardliftError as error:
                     lease.check()
-                    _log.warning("index not rebuilt", cluster=ctx.cluster.name, index=one.index, error=error.message)
+                    _log.warning(
+                        "index not rebuilt", cluster=ctx.cluster.name, index=rebuild.index, error=error.message
+                    )
                     failures.append(error)
                     if isinstance(error, EngineError) and error.status is None:
                         break  # no node is responding
-                if one.in_place and not any(later.in_place for later in rebuilds[number:]):
+                if rebuild.in_place and not any(later.in_place for later in rebuilds[number:]):
                     await release_hosts(ctx, engine)
 
     async def update_progress() -> None:
@@ -216,7 +226,7 @@ async def _run_rebuilds(
 
     await run_supervised(rebuild_all(), update_progress)
     if failures:
-        more = f"; {len(failures) - 1} more failed" if len(failures) > 1 else ""
+        suffix = f"; {len(failures) - 1} more failed" if len(failures) > 1 else ""
         raise ShardliftError(
-            f"{failures[0].message}{more}", remedy=failures[0].remedy or "check the log, then try again"
+            f"{failures[0].message}{suffix}", remedy=failures[0].remedy or "check the log, then try again"
         )

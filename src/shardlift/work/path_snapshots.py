@@ -33,18 +33,18 @@ async def finish_hop_snapshot(ctx: JobContext, job: Job) -> Wait | None:
     """Wait for the snapshot that `start_missing_snapshot` has started for the next hop, if any."""
     if not _needs_hop_snapshots(job) or (image := ctx.find_next_image(job)) is None:
         return None
-    taken = await _list_existing_snapshots(ctx, job)
-    return await _ensure_snapshot(ctx, taken[-1], image) if taken else None
+    existing = await _list_existing_snapshots(ctx, job)
+    return await _ensure_snapshot(ctx, existing[-1], image) if existing else None
 
 
 async def start_missing_snapshot(ctx: JobContext, job: Job, image: Image, refusal: ShardliftError) -> Wait | None:
     """Start a snapshot if the hop was refused only because an index, such as a rebuilt one, has no backup."""
     findings = refusal.findings if isinstance(refusal, RefusedError) else ()
-    blocking = {one.rule for one in findings if one.severity is Severity.BLOCK}
+    blocking = {finding.rule for finding in findings if finding.severity is Severity.BLOCK}
     if not (_needs_hop_snapshots(job) and blocking and blocking <= _SNAPSHOT_RULES):
         return None
-    taken = await _list_existing_snapshots(ctx, job)
-    name = next((one for one in _list_snapshot_names(job) if one not in taken), None)
+    existing = await _list_existing_snapshots(ctx, job)
+    name = next((candidate for candidate in _list_snapshot_names(job) if candidate not in existing), None)
     if name is None:
         return None
     return (
@@ -89,8 +89,8 @@ async def _ensure_snapshot(ctx: JobContext, name: str, image: Image) -> Wait | N
     soon = ctx.get_time_after(_POLL_S)
     description = f"Before the upgrade to {image.reference}"
     try:
-        found = await ctx.snapshots.find(ctx.cluster, name)
-        found = found or await ctx.snapshots.create_with_lease(ctx.journal.lease, ctx.cluster, name, description)
+        snapshot = await ctx.snapshots.find(ctx.cluster, name)
+        snapshot = snapshot or await ctx.snapshots.create_with_lease(ctx.journal.lease, ctx.cluster, name, description)
     except (FencedError, StoreError):
         raise
     except BusyError as error:
@@ -99,9 +99,9 @@ async def _ensure_snapshot(ctx: JobContext, name: str, image: Image) -> Wait | N
         return ctx.make_blocked_status(
             image, "its snapshot cannot start: " + format_error_with_remedy(error), RETRY_DELAY_S
         )
-    if found.seen.state is SnapshotState.RUNNING:
+    if snapshot.seen.state is SnapshotState.RUNNING:
         return replace(_make_snapshot_wait(ctx, name), until=soon)
-    if found.seen.unsafe:
+    if snapshot.seen.unsafe:
         return ctx.make_blocked_status(
             image,
             advise(
@@ -112,13 +112,13 @@ async def _ensure_snapshot(ctx: JobContext, name: str, image: Image) -> Wait | N
             ),
             RETRY_DELAY_S,
         )
-    discounted = found.seen.verification is VerificationStatus.FAILED
-    if found.seen.state is SnapshotState.SUCCESS and not discounted:
+    discounted = snapshot.seen.verification is VerificationStatus.FAILED
+    if snapshot.seen.state is SnapshotState.SUCCESS and not discounted:
         return None
     reason = advise(
         "its snapshot {} is {}; remedy: fix the cause, then run `shardlift snapshot delete {} {}` to take a new one",
         name,
-        "in a repository that failed verification" if discounted else found.seen.state,
+        "in a repository that failed verification" if discounted else snapshot.seen.state,
         ctx.cluster.name,
         name,
     )

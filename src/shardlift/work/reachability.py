@@ -47,7 +47,9 @@ class UnreachableClusters:
         minutes to reboot. A process that cannot reach any cluster is itself cut off, and waits for up to an hour.
         """
         now_s = self._clock.elapsed_s()
-        self._outages = {one: found for one, found in self._outages.items() if now_s - found.last_s < _OUTAGE_TTL_S}
+        self._outages = {
+            cluster_id: outage for cluster_id, outage in self._outages.items() if now_s - outage.last_s < _OUTAGE_TTL_S
+        }
         known = self._outages.get(task.id)
         since_s = known.since_s if known is not None and known.moved_at == task.last_progress_at else now_s
         self._outages[task.id] = _Outage(task.last_progress_at, since_s, now_s)

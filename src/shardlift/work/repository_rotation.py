@@ -71,7 +71,9 @@ async def rotate_repositories(engine: Engine, journal: RecoveryJournal) -> tuple
         rotated.append(Rotation(name, get_repository_location(new), archive))
     if refused:
         raise RefusedError(
-            "; ".join([*refused, *(f"repository {quote_name(one.repository)} was rotated" for one in rotated)]),
+            "; ".join(
+                [*refused, *(f"repository {quote_name(rotation.repository)} was rotated" for rotation in rotated)]
+            ),
             remedy=f"register a new repository whose path ends in {history.directory}, and use it for new snapshots "
             "(`shardlift docs snapshots`)",
         )

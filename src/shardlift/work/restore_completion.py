@@ -85,18 +85,24 @@ class RestoreFinisher:
             unchecked = f"cannot check templates, pipelines, policies and aliases: {error.message}"
             return RestoreReport(warnings=(advise("{}. Run `{}`", unchecked, self._format_resume_command()),))
         assignments = [*find_policy_assignments(fresh, saved, current, int(now.timestamp() * 1000))]
-        unsafe = {(one.kind, one.policy) for one in assignments if one.deletes and not await self._suspend_policy(one)}
+        unsafe = {
+            (entry.kind, entry.policy)
+            for entry in assignments
+            if entry.deletes and not await self._suspend_policy(entry)
+        }
         needed = find_missing_dependencies(restored, saved, current)
         absent = list_missing_objects(saved, current)
-        known = {one.key for one in needed if one.name in saved.get_definitions(one.kind)}
+        known = {dependency.key for dependency in needed if dependency.name in saved.get_definitions(dependency.kind)}
         for key in (wanted := sort_by_creation_order([*known, *(absent if everything else ())])):
             await self._create_object(key, saved, current, would_delete=key in unsafe)
-        failed = {(one.kind, one.name) for one in self._missing}
-        for one in assignments:
-            if not (one.attached or one.deletes or (one.kind, one.policy) in failed):
-                await self._attach_policy(one)
+        failed = {(obj.kind, obj.name) for obj in self._missing}
+        for assignment in assignments:
+            if not (assignment.attached or assignment.deletes or (assignment.kind, assignment.policy) in failed):
+                await self._attach_policy(assignment)
         self._missing += [
-            remedies.report_unknown_object(one) for one in needed if one.key not in known and not one.optional
+            remedies.report_unknown_object(dependency)
+            for dependency in needed
+            if dependency.key not in known and not dependency.optional
         ]
         self._missing += map(
             remedies.report_missing_stream_template, list_streams_without_template(restored.values(), saved, current)
@@ -120,9 +126,11 @@ class RestoreFinisher:
         """
         existing = {*contents.indices, *contents.data_streams} & {*current.indices, *current.data_streams}
         backing = {index for members in current.data_streams.values() for index in members}
-        own = {name: name for name in sorted(existing) if name in backing or not name.startswith(SYSTEM_PREFIXES)}
+        user_indices = {
+            name: name for name in sorted(existing) if name in backing or not name.startswith(SYSTEM_PREFIXES)
+        }
         seen = await self.engine.restores.fetch_progress()
-        return own, {one.index: one.index for one in seen.restored if one.snapshot == self.snapshot}
+        return user_indices, {index.index: index.index for index in seen.restored if index.snapshot == self.snapshot}
 
     async def _suspend_policy(self, assignment: PolicyAssignment) -> bool:
         """Detach a lifecycle policy so that it cannot delete the restored index. Returns whether that succeeded."""
@@ -192,18 +200,20 @@ class RestoreFinisher:
         return None
 
     def _collect_warnings(self, plan: RestorePlan, saved: ClusterObjects, current: ClusterObjects) -> list[str]:
-        found = []
+        warnings = []
         if self.saved is None and not plan.global_state:
-            found.append(remedies.warn_about_external_snapshot(plan))
+            warnings.append(remedies.warn_about_external_snapshot(plan))
         if self.elsewhere and (files := remedies.warn_about_analysis_files(plan.indices.values(), current)):
-            found.append(files)
+            warnings.append(files)
         # Aliases report their own problems.
-        if skipped := [one for one in saved.unreadable if "ISM" in one]:
-            found.append(f"Shardlift's account could not read the {' and '.join(skipped)} when it took this snapshot")
-        if any("ISM" in one for one in current.unreadable):
+        if skipped := [entry for entry in saved.unreadable if "ISM" in entry]:
+            warnings.append(
+                f"Shardlift's account could not read the {' and '.join(skipped)} when it took this snapshot"
+            )
+        if any("ISM" in entry for entry in current.unreadable):
             remedy = "if ISM's own index is available, " + self._format_remedy(HTTPStatus.FORBIDDEN)
-            found.append("cannot check whether ISM will delete the restored indices; " + remedy)
-        return found
+            warnings.append("cannot check whether ISM will delete the restored indices; " + remedy)
+        return warnings
 
     def _format_remedy(self, status: int | None) -> str:
         first = "fix the cause"

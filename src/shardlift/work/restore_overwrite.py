@@ -73,7 +73,7 @@ class OverwriteGuard:
     streams: Mapping[str, Sequence[str]]
 
     async def prepare(
-        self, confirm: str, patience: RequestDeadline | None, warnings: Sequence[str]
+        self, confirm: str, deadline: RequestDeadline | None, warnings: Sequence[str]
     ) -> SafetySnapshotResult:
         """Check the confirmation, then take a snapshot of the data that will be replaced.
 
@@ -105,7 +105,7 @@ class OverwriteGuard:
         except EngineError as error:
             raise self._translate_engine_error("take the safety snapshot", error) from None
         return SafetySnapshotResult(
-            snapshot, list_unsaved_indices(self.plan.replaced, await self._wait_for_snapshot(name, patience))
+            snapshot, list_unsaved_indices(self.plan.replaced, await self._wait_for_snapshot(name, deadline))
         )
 
     async def _select_snapshot_indices(self) -> list[str]:
@@ -124,14 +124,14 @@ class OverwriteGuard:
         readable = [index for index in self.plan.replaced if index in primaries]
         if readable or not self.plan.global_state:
             return readable
-        return sorted((one for one in primaries if not one.startswith(".")), key=primaries.__getitem__)[:1]
+        return sorted((index for index in primaries if not index.startswith(".")), key=primaries.__getitem__)[:1]
 
     @asynccontextmanager
     async def close_replaced_indices(self) -> AsyncIterator[None]:
         """Close the indices to replace. Reopen them after an error."""
         closed: list[str] = []
         try:
-            for index in (one for one in self.plan.replaced if self.taken[one] is NameKind.INDEX):
+            for index in (entry for entry in self.plan.replaced if self.taken[entry] is NameKind.INDEX):
                 await self._close_index(index, closed)
             yield
         except ShardliftError as error:
@@ -148,7 +148,7 @@ class OverwriteGuard:
         while SECURITY_FEATURE in self.plan.feature_states and not deadline.has_expired():
             with suppress(EngineError):
                 restored = (await self.engine.restores.fetch_progress()).restored
-                if not any(one.left for one in restored if one.index.startswith(".security")):
+                if not any(index.left for index in restored if index.index.startswith(".security")):
                     return
             await self.clock.sleep(_POLL_S)
 
@@ -171,8 +171,12 @@ class OverwriteGuard:
             return False
         return True
 
-    async def _wait_for_snapshot(self, name: str, patience: RequestDeadline | None) -> SnapshotContents:
-        left_s = _SNAPSHOT_TIMEOUT_S if patience is None else patience.until - asyncio.get_running_loop().time()
+    async def _wait_for_snapshot(self, name: str, request_deadline: RequestDeadline | None) -> SnapshotContents:
+        left_s = (
+            _SNAPSHOT_TIMEOUT_S
+            if request_deadline is None
+            else request_deadline.until - asyncio.get_running_loop().time()
+        )
         deadline = Deadline(left_s, self.clock.elapsed_s)
         listing = command("shardlift snapshot list {}", self.target.name)
         repository, snapshot = await fetch_cluster_snapshot(self.target, self.engine, name)
@@ -189,15 +193,15 @@ class OverwriteGuard:
             await self.clock.sleep(_POLL_S)
             repository, snapshot = await fetch_cluster_snapshot(self.target, self.engine, name)
         contents = await self.engine.restores.fetch_contents(repository, name)
-        problems = [one for one in contents.failures if not is_shard_unreadable(one)]
+        problems = [failure for failure in contents.failures if not is_shard_unreadable(failure)]
         if problems or (snapshot.state is SnapshotState.FAILED and not contents.failures):
             raise RefusedError(
                 f"the safety snapshot {name} failed, so nothing was replaced: "
                 f"{format_names(problems) or snapshot.state}",
                 remedy="fix the cause, and repeat the restore; or restore under new names with --rename 'restored-*'",
             )
-        if patience is not None:
-            await patience.require_client_connected()
+        if request_deadline is not None:
+            await request_deadline.require_client_connected()
         return SnapshotContents(()) if snapshot.state is SnapshotState.FAILED else contents
 
     def _is_new_cluster(self) -> bool:

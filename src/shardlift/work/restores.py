@@ -81,7 +81,7 @@ class StartedRestore:
     @property
     def has_aliases(self) -> bool:
         """Whether the restored indices have the aliases that they had in the snapshot."""
-        kinds = {one.kind for one in self.report.created} - {one.kind for one in self.report.missing}
+        kinds = {obj.kind for obj in self.report.created} - {obj.kind for obj in self.report.missing}
         return self.plan.aliases or "alias" in kinds
 
 
@@ -94,14 +94,14 @@ class SnapshotRestoreState:
 
     @property
     def status(self) -> RestoreStatus:
-        if any(one.left > one.failed for one in self.indices):
+        if any(index.left > index.failed for index in self.indices):
             return RestoreStatus.RUNNING
-        return RestoreStatus.FAILED if any(one.failed for one in self.indices) else RestoreStatus.SUCCESS
+        return RestoreStatus.FAILED if any(index.failed for index in self.indices) else RestoreStatus.SUCCESS
 
     @property
     def started_at(self) -> datetime | None:
         """The start time of the most recently started index restore, or None if none has started."""
-        newest = max(one.started_at_ms for one in self.indices)
+        newest = max(index.started_at_ms for index in self.indices)
         return datetime.fromtimestamp(newest / 1000, UTC) if newest else None
 
 
@@ -143,10 +143,10 @@ class RestoreService:
         """Return the status of all restores into the cluster, whoever started them. Raises EngineError."""
         async with self._backend.open_engine(cluster) as engine:
             seen = await engine.restores.fetch_progress()
-            failed = any(one.node_id for one in seen.restored)
+            failed = any(index.node_id for index in seen.restored)
             nodes = {node.id: node.name for node in await engine.fetch_nodes()} if failed else {}
         return RestoreOverview(
-            _group_by_snapshot(_add_failure_details(one, nodes) for one in seen.restored), seen.indices
+            _group_by_snapshot(_add_failure_details(index, nodes) for index in seen.restored), seen.indices
         )
 
     @needs_permission(Permission.TAKE_SNAPSHOTS)
@@ -159,13 +159,13 @@ class RestoreService:
         indices: str = "",
         renaming: RenamePattern,
         options: RestoreOptions | None = None,
-        patience: RequestDeadline | None = None,
+        deadline: RequestDeadline | None = None,
     ) -> StartedRestore:
         """Start restoring a snapshot, given by ID or name, without waiting for its shards to be copied.
 
         `into`: a different cluster of the project.
         `indices`: comma-separated names and patterns; all by default.
-        `patience`: the deadline for the safety snapshot.
+        `deadline`: the deadline for the safety snapshot.
 
         Raises UsageError, NotFoundError, BusyError while a task runs on the target, NotPermittedError, RefusedError and
         EngineError.
@@ -189,23 +189,25 @@ class RestoreService:
             if target.id != source.id:
                 repository = await _get_shared_repository(engine, snapshot, source, target)
             contents = await engine.restores.fetch_contents(repository, snapshot.name)
-            taken = await engine.restores.list_names()
+            existing_names = await engine.restores.list_names()
             oldest = min(nodes, key=lambda node: node.release)
-            has_streams = NameKind.DATA_STREAM in taken.values()
+            has_streams = NameKind.DATA_STREAM in existing_names.values()
             streams = (await engine.objects.read(oldest.engine)).data_streams if has_streams else {}
             features_only = oldest.engine is EngineKind.ELASTICSEARCH and oldest.version >= _FIRST_FEATURES_ONLY
             context = RestoreContext(options, saved, streams, features_only)
             try:
-                plan = plan_restore(contents, indices, renaming, taken, context)
+                plan = plan_restore(contents, indices, renaming, existing_names, context)
             except IncompleteSnapshotError as error:
                 error.remedy = (error.remedy or "") + await _suggest_complete_snapshot(
                     engine, repository, error.indices
                 )
                 raise
             require_restore_space(plan, target.name, nodes, settings)
-            overwrite = OverwriteGuard(self._snapshots, self._clock, engine, lease, target, plan, taken, streams)
+            overwrite = OverwriteGuard(
+                self._snapshots, self._clock, engine, lease, target, plan, existing_names, streams
+            )
             confirm = target.name if into and options.confirm == into else options.confirm
-            safety = await overwrite.prepare(confirm, patience, warnings)
+            safety = await overwrite.prepare(confirm, deadline, warnings)
             warnings += (*list_safety_warnings(safety.snapshot), *warn_about_unsaved(safety.unsaved))
             order = _build_restore_request(repository, snapshot.name, plan, renaming, contents)
             elsewhere = snapshot.foreign or saved is None or target.id != source.id
@@ -236,7 +238,7 @@ class RestoreService:
                         marked = mark_unsafe_snapshots(
                             current.abandoned, location, await engine.list_snapshots(repository)
                         )
-                        snapshot = next((one for one in marked if one.name == snapshot.name), snapshot)
+                        snapshot = next((entry for entry in marked if entry.name == snapshot.name), snapshot)
                     (snapshot,) = current.verifications.mark_snapshots(repository, location, [snapshot])
         except EngineError as error:
             if error.may_pass and target.id != source.id:
@@ -301,7 +303,9 @@ async def _locate_snapshot(cluster: Cluster, engine: Engine, ref: str) -> tuple[
             remedy="unregister the repositories that you do not want to use",
         )
     repository = min(holders)
-    return repository, next(one for one in await engine.list_snapshots(repository, {ref}) if one.name == ref)
+    return repository, next(
+        snapshot for snapshot in await engine.list_snapshots(repository, {ref}) if snapshot.name == ref
+    )
 
 
 def _require_finished(snapshot: ObservedSnapshot, source: Cluster) -> None:
@@ -336,9 +340,9 @@ async def _get_shared_repository(engine: Engine, snapshot: ObservedSnapshot, sou
 async def _suggest_complete_snapshot(engine: Engine, repository: str, indices: Collection[str]) -> str:
     """Return a message suffix that names the latest successful snapshot containing all the given indices."""
     complete = [
-        (one.started_at, one.name)
-        for one in await engine.list_snapshots(repository)
-        if one.state is SnapshotState.SUCCESS and one.started_at and {*indices} <= {*one.indices}
+        (snapshot.started_at, snapshot.name)
+        for snapshot in await engine.list_snapshots(repository)
+        if snapshot.state is SnapshotState.SUCCESS and snapshot.started_at and {*indices} <= {*snapshot.indices}
     ]
     if not complete:
         return ", but no successful snapshot in this repository contains them"
@@ -379,7 +383,9 @@ async def _submit_restore(
             raise RefusedError(f"{target.name} rejected the restore: {error.message}", remedy=remedy) from None
         # The names were unused before. If they now come from the snapshot, only the response was lost.
         restored = {
-            one.index for one in (await engine.restores.fetch_progress()).restored if one.snapshot == order.snapshot
+            index.index
+            for index in (await engine.restores.fetch_progress()).restored
+            if index.snapshot == order.snapshot
         }
         if (
             plan.names
@@ -420,12 +426,12 @@ def _add_failure_details(restore: IndexRestore, nodes: Mapping[str, str]) -> Ind
 
 def _group_by_snapshot(restored: Iterable[IndexRestore]) -> tuple[SnapshotRestoreState, ...]:
     groups: dict[str, list[IndexRestore]] = {}
-    for one in restored:
-        groups.setdefault(one.snapshot, []).append(one)
+    for index in restored:
+        groups.setdefault(index.snapshot, []).append(index)
     return tuple(
         sorted((SnapshotRestoreState(name, tuple(indices)) for name, indices in groups.items()), key=_get_sort_key)
     )
 
 
-def _get_sort_key(one: SnapshotRestoreState) -> tuple[bool, int]:
-    return one.status is RestoreStatus.SUCCESS, -max(index.started_at_ms for index in one.indices)
+def _get_sort_key(restore: SnapshotRestoreState) -> tuple[bool, int]:
+    return restore.status is RestoreStatus.SUCCESS, -max(index.started_at_ms for index in restore.indices)

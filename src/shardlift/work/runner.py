@@ -61,7 +61,7 @@ class Runner:
     """Runs the tasks and jobs of up to `clusters_max` clusters concurrently, each under its own cluster lease.
 
     `rest_s`: the minimum time between two polls for work.
-    `mine`: whether this runner may lease the cluster with the given ID.
+    `can_lease`: whether this runner may lease the cluster with the given ID.
     `jobs`: the job processor, or None to run no jobs.
     """
 
@@ -73,7 +73,7 @@ class Runner:
     clock: Clock
     observer: Callable[[StepEvent], None] = lambda _event: None
     rest_s: float = _DEBOUNCE_S
-    mine: Callable[[str], bool] = lambda _cluster_id: True
+    can_lease: Callable[[str], bool] = lambda _cluster_id: True
     jobs: JobProcessor | None = None
 
     def __post_init__(self) -> None:
@@ -111,11 +111,15 @@ class Runner:
         """Lease clusters with pending work and start it. Returns the earliest expiry time of the other leases."""
         self._workers = {cluster: worker for cluster, worker in self._workers.items() if not worker.done()}
         work = await self.leases.find_work(None if self.jobs is None else self.jobs.kinds)
-        for one in self._cleaning_up.intersection(work.interrupted):  # a rollback or a retry skips the backoff
-            self._not_before_s.pop(one, None)
-        interrupted = [one for one in work.interrupted if self._can_claim(one)]
+        for cluster_id in self._cleaning_up.intersection(work.interrupted):  # a rollback or a retry skips the backoff
+            self._not_before_s.pop(cluster_id, None)
+        interrupted = [candidate_id for candidate_id in work.interrupted if self._can_claim(candidate_id)]
         postponed = self._select_postponed_clusters(work)
-        others = [one for one in work.others if self._can_claim(one) and one not in postponed]
+        others = [
+            candidate_id
+            for candidate_id in work.others
+            if self._can_claim(candidate_id) and candidate_id not in postponed
+        ]
         if self.store.database.shared:  # leave some for other processes that are polling now
             random.shuffle(interrupted)
             chosen = random.sample(range(len(others)), -(-len(others) // 2))
@@ -147,7 +151,7 @@ class Runner:
 
     def _can_claim(self, cluster_id: str) -> bool:
         waits = self.clock.elapsed_s() < self._not_before_s.get(cluster_id, 0)
-        return cluster_id not in self._workers and not waits and self.mine(cluster_id)
+        return cluster_id not in self._workers and not waits and self.can_lease(cluster_id)
 
     async def finish_pending_work(self) -> None:
         """Run all work that is possible now, such as cleanup after finished tasks, and wait for it."""
@@ -246,15 +250,18 @@ class Runner:
                 if status is TaskStatus.FAILED and await self._has_recovery_task(task):
                     return False
             self._cleaning_up.add(cluster.id)
-            left = await self._remove_spare_nodes(cluster, journal, engine)
+            leftovers = await self._remove_spare_nodes(cluster, journal, engine)
             await UndoLog(journal, engine, "").revert_changes()
-            left = *left, *await (await self._open_load_balancer(cluster, journal, engine, "")).restore_all_nodes()
+            leftovers = (
+                *leftovers,
+                *await (await self._open_load_balancer(cluster, journal, engine, "")).restore_all_nodes(),
+            )
             errors = await delete_obsolete_rollback_data(
                 RecoveryJournal.from_journal(journal), self.backend.get_cluster_driver(cluster), cluster
             )
             await self._clean_up_hosts(cluster, journal, engine)
-            if left:
-                raise _CleanupPendingError("; ".join(left))
+            if leftovers:
+                raise _CleanupPendingError("; ".join(leftovers))
             if errors:
                 raise DriverError("; ".join(errors))
             self._cleaning_up.discard(cluster.id)
@@ -264,7 +271,7 @@ class Runner:
         return True
 
     async def _has_recovery_task(self, task: Task) -> bool:
-        return any(one.plan.undoes == task.id for one in await self.store.list_running_tasks(task.cluster_id))
+        return any(other.plan.undoes == task.id for other in await self.store.list_running_tasks(task.cluster_id))
 
     async def _execute_task(self, context: ClusterContext, task: Task) -> TaskStatus:
         def should_retry(*, stopped: bool) -> bool:
@@ -306,8 +313,8 @@ class Runner:
             if task.can_continue:
                 continue
             run = TaskRun(await self._create_context(cluster, journal, engine, task), task)
-            if left := await TaskFinisher(create_procedure(run)).remove_spare_nodes():
-                return left
+            if leftovers := await TaskFinisher(create_procedure(run)).remove_spare_nodes():
+                return leftovers
         return ()
 
     async def _clean_up_hosts(self, cluster: Cluster, journal: Journal, engine: Engine) -> None:
@@ -319,11 +326,11 @@ class Runner:
                 continue
             if task.kind is TaskKind.REJECTING and task.plan.undoes:  # a rejection inherits its upgrade's files
                 await self.backend.get_cluster_driver(cluster).clean_up(key=task.plan.undoes)
-            own = [change for change in changes if change.task_id == task_id]
+            task_changes = [change for change in changes if change.task_id == task_id]
             await self.backend.get_cluster_driver(cluster).clean_up(
-                key=task_id, hosts=[change.key for change in own if change.key]
+                key=task_id, hosts=[change.key for change in task_changes if change.key]
             )
-            for change in own:
+            for change in task_changes:
                 await journal.mark_change_restored(change.id, "")
 
     async def _open_load_balancer(

@@ -126,7 +126,7 @@ class SnapshotService:
                         repository,
                         recorded.find_result(repository, await _fetch_repository_location(cluster, engine)),
                     )
-            await self._check_snapshot_limit(cluster, {one.name for one in listed})
+            await self._check_snapshot_limit(cluster, {snapshot.name for snapshot in listed})
         except (RefusedError, UsageError, EngineError) as error:
             return error
         return None
@@ -191,13 +191,13 @@ class SnapshotService:
         """
         set_audit_action("snapshot.delete", project_id=cluster.project_id, cluster_id=cluster.id)
         async with self._lock_cluster(cluster) as (engine, lease):
-            found = _select_snapshot(cluster, await self._list_snapshots(cluster, engine, ()), ref)
-            set_audit_action("snapshot.delete", subject=found.seen.name)
+            snapshot = _select_snapshot(cluster, await self._list_snapshots(cluster, engine, ()), ref)
+            set_audit_action("snapshot.delete", subject=snapshot.seen.name)
             repository = await _resolve_repository(cluster, engine)
             await verify_repositories(
                 engine, self._create_journal(lease), repository
             )  # while the snapshot is still evidence
-            await self._delete_snapshots(lease, cluster, engine, [found])
+            await self._delete_snapshots(lease, cluster, engine, [snapshot])
             await verify_repositories(engine, self._create_journal(lease), repository)
 
     @needs_permission(Permission.ROLL_BACK)
@@ -229,7 +229,11 @@ class SnapshotService:
                     lease,
                     cluster,
                     engine,
-                    [one for one in await self._list_with_automatic_details(cluster, engine) if one.automatic],
+                    [
+                        snapshot
+                        for snapshot in await self._list_with_automatic_details(cluster, engine)
+                        if snapshot.automatic
+                    ],
                 )
         before = cluster.snapshots
         same = (before.automatic, before.period, before.frequency) == (
@@ -274,21 +278,21 @@ class SnapshotService:
         async with self._lock_cluster(cluster) as (engine, lease):
             listed = await self._list_with_automatic_details(cluster, engine, name)
             # If another cluster's snapshot has this name, this one fails and the error is logged.
-            if name in {one.seen.name for one in listed if not one.seen.foreign}:
+            if name in {entry.seen.name for entry in listed if not entry.seen.foreign}:
                 return  # the process crashed after taking the snapshot, but before recording it
             await self._delete_expired(lease, cluster, engine, listed)
-            taken = await self._create_snapshot(
+            snapshot = await self._create_snapshot(
                 lease, cluster, engine, name, SnapshotNote(automatic=True), indices=schedule.settings.indices
             )
-            if taken.seen.unsafe:
+            if snapshot.seen.unsafe:
                 _log.warning(
                     "automatic snapshot may not restore", snapshot=name, remedy=advise_repository_rotation(cluster.name)
                 )
-            if taken.seen.verification is VerificationStatus.FAILED:
+            if snapshot.seen.verification is VerificationStatus.FAILED:
                 _log.warning(
                     "automatic snapshot may not restore, because its repository failed verification",
                     snapshot=name,
-                    error=taken.verification_error,
+                    error=snapshot.verification_error,
                     remedy=advise_repository_repair(cluster.name),
                 )
             _log.info("automatic snapshot", cluster=cluster.name, snapshot=name)
@@ -298,20 +302,20 @@ class SnapshotService:
     ) -> None:
         """Delete expired automatic snapshots, except the latest good one and any that an index is mounted from."""
         before = self._clock.now() - timedelta(days=cluster.snapshots.keep_days)
-        automatic = [one for one in listed if one.automatic]
-        complete = [one for one in automatic if one.seen.state is SnapshotState.SUCCESS]
-        safe = [one for one in complete if not (one.seen.unsafe or cluster.verifications.is_suspect(one.seen))]
+        automatic = [entry for entry in listed if entry.automatic]
+        complete = [entry for entry in automatic if entry.seen.state is SnapshotState.SUCCESS]
+        safe = [entry for entry in complete if not (entry.seen.unsafe or cluster.verifications.is_suspect(entry.seen))]
         newest = complete[:1] + safe[:1]
-        for one in automatic:
-            if one in newest or one.seen.started_at is None or one.seen.started_at >= before:
+        for snapshot in automatic:
+            if snapshot in newest or snapshot.seen.started_at is None or snapshot.seen.started_at >= before:
                 continue
             try:
-                await self._delete_snapshots(lease, cluster, engine, [one])
+                await self._delete_snapshots(lease, cluster, engine, [snapshot])
             except (EngineError, RefusedError) as error:  # must not prevent the new snapshot
                 _log.warning(
                     "could not delete an old snapshot",
                     cluster=cluster.name,
-                    snapshot=one.seen.name,
+                    snapshot=snapshot.seen.name,
                     error=error.message,
                 )
 
@@ -330,7 +334,7 @@ class SnapshotService:
     ) -> Snapshot:
         repository = await _resolve_repository(cluster, engine, writes=True)
         listed = await engine.list_snapshots(repository, ())
-        running = next((one.name for one in listed if one.state is SnapshotState.RUNNING), None)
+        running = next((snapshot.name for snapshot in listed if snapshot.state is SnapshotState.RUNNING), None)
         if running is not None:
             raise BusyError(
                 f"cluster {cluster.name} is taking the snapshot {running}",
@@ -338,7 +342,7 @@ class SnapshotService:
                 value=cluster.id,
                 remedy=advise("wait until `shardlift snapshot list {}` shows that it has finished", cluster.name),
             )
-        names = {one.name for one in listed}
+        names = {snapshot.name for snapshot in listed}
         if name in names:
             raise UsageError(
                 f"a snapshot named {name!r} already exists", field="name", value=name, remedy="choose a different name"
@@ -360,7 +364,7 @@ class SnapshotService:
         except EngineError as error:
             if error.status == 404:  # noqa: PLR2004  # Not Found
                 known = sorted({copy.index for copy in await engine.fetch_shards()})
-                missing = next((one for one in indices.split(",") if "*" not in one and one not in known), "")
+                missing = next((index for index in indices.split(",") if "*" not in index and index not in known), "")
                 remedy = f"{format_name_suggestion(missing, known)}specify existing indices, or omit the option"
                 raise UsageError(error.message, field="indices", value=indices, remedy=remedy) from None
             raise
@@ -387,7 +391,9 @@ class SnapshotService:
         if objects is None:
             return (_ALL_OBJECTS,)
         try:
-            await self._objects.save(cluster, snapshot.uuid, objects, self._clock.now(), {one.uuid for one in others})
+            await self._objects.save(
+                cluster, snapshot.uuid, objects, self._clock.now(), {other.uuid for other in others}
+            )
         except (EncryptionError, UsageError) as error:
             _log.warning("cannot save templates and aliases", cluster=cluster.name, error=error.message)
             return (_ALL_OBJECTS,)
@@ -404,13 +410,13 @@ class SnapshotService:
         if not snapshots:
             return
         mounts = await engine.list_mounted_indices()
-        for one in snapshots:
-            _require_not_mounted(one.seen, mounts)
+        for snapshot in snapshots:
+            _require_not_mounted(snapshot.seen, mounts)
         repository = await _resolve_repository(cluster, engine)
-        for one in snapshots:
+        for snapshot in snapshots:
             lease.check()
-            await engine.delete_snapshot(repository, one.seen.name)
-            await self._objects.delete(cluster.project_id, one.seen.uuid)
+            await engine.delete_snapshot(repository, snapshot.seen.name)
+            await self._objects.delete(cluster.project_id, snapshot.seen.uuid)
 
     async def _require_safe_repository(self, cluster: Cluster, engine: Engine) -> None:
         """Raise RefusedError if a new snapshot could reuse files from an upgrade that was rolled back."""
@@ -421,7 +427,7 @@ class SnapshotService:
             since = find_unsafe_period_start(histories, location, snapshots)
             names = list_snapshots_since(since, snapshots) if since else []
         else:  # the rollback dropped the registration, and the next snapshot adds it again
-            names = [name for one in histories for known in (one.exposed or {}).values() for name in known]
+            names = [name for history in histories for known in (history.exposed or {}).values() for name in known]
         if names:
             raise RefusedError(
                 "a new snapshot may reuse files from a rolled-back upgrade, "
@@ -437,10 +443,10 @@ class SnapshotService:
 
         Only Shardlift's own snapshots count, because lifecycle policies keep one for each mounted index.
         """
-        own = len((await self._snapshot_store.load_notes(cluster.id)).keys() & names)
-        if own >= _SNAPSHOTS_MAX:
+        own_count = len((await self._snapshot_store.load_notes(cluster.id)).keys() & names)
+        if own_count >= _SNAPSHOTS_MAX:
             raise UsageError(
-                f"Shardlift has already taken {own} snapshots of {cluster.name}",
+                f"Shardlift has already taken {own_count} snapshots of {cluster.name}",
                 field="name",
                 value=name,
                 remedy=advise(
@@ -483,11 +489,18 @@ class SnapshotService:
         """List all snapshots, fetching details only for automatic ones and those named in `more`."""
         notes = await self._snapshot_store.load_notes(cluster.id)
         return await self._list_snapshots(
-            cluster, engine, {*more, *(name for name, one in notes.items() if one.automatic)}
+            cluster, engine, {*more, *(name for name, note in notes.items() if note.automatic)}
         )
 
     async def _find_snapshot(self, cluster: Cluster, engine: Engine, name: str) -> Snapshot | None:
-        return next((one for one in await self._list_snapshots(cluster, engine, {name}) if one.seen.name == name), None)
+        return next(
+            (
+                snapshot
+                for snapshot in await self._list_snapshots(cluster, engine, {name})
+                if snapshot.seen.name == name
+            ),
+            None,
+        )
 
     async def _list_snapshots(
         self, cluster: Cluster, engine: Engine, detailed: Collection[str] | None = None
@@ -511,10 +524,11 @@ class SnapshotService:
             if result := current.verifications.find_result(repository, location):
                 error = result.skipped or result.failure
         none = SnapshotNote()
-        found = [
-            _build_snapshot(cluster, one, none if one.foreign else notes.get(one.name, none), error) for one in seen
+        snapshots = [
+            _build_snapshot(cluster, snapshot, none if snapshot.foreign else notes.get(snapshot.name, none), error)
+            for snapshot in seen
         ]
-        return tuple(sorted(found, key=_get_start_timestamp, reverse=True))
+        return tuple(sorted(snapshots, key=_get_start_timestamp, reverse=True))
 
     def _lock_cluster(self, cluster: Cluster) -> AbstractAsyncContextManager[tuple[Engine, Lease]]:
         return lock_cluster(self._store, self._backend, self._hold_lease, cluster)
@@ -541,7 +555,8 @@ async def fetch_cluster_snapshot(cluster: Cluster, engine: Engine, ref: str) -> 
 
     async def fetch_snapshot(detailed: Collection[str]) -> ObservedSnapshot:
         known = [
-            _build_snapshot(cluster, one, SnapshotNote()) for one in await engine.list_snapshots(repository, detailed)
+            _build_snapshot(cluster, snapshot, SnapshotNote())
+            for snapshot in await engine.list_snapshots(repository, detailed)
         ]
         return _select_snapshot(cluster, known, ref).seen
 
@@ -549,16 +564,16 @@ async def fetch_cluster_snapshot(cluster: Cluster, engine: Engine, ref: str) -> 
 
 
 def _select_snapshot(cluster: Cluster, known: Sequence[Snapshot], ref: str) -> Snapshot:
-    found = [one for one in known if ref in {one.id, one.seen.name}] or [
-        one for one in known if one.id == normalize_keyword(ref)
+    matches = [snapshot for snapshot in known if ref in {snapshot.id, snapshot.seen.name}] or [
+        snapshot for snapshot in known if snapshot.id == normalize_keyword(ref)
     ]
-    if not found:
+    if not matches:
         raise _make_not_found_error(cluster, known, ref)
-    return found[0]
+    return matches[0]
 
 
 def _make_not_found_error(cluster: Cluster, known: Sequence[Snapshot], ref: str) -> NotFoundError:
-    hint = format_name_suggestion(ref, [one.seen.name for one in known])
+    hint = format_name_suggestion(ref, [snapshot.seen.name for snapshot in known])
     return NotFoundError(
         f"cluster {cluster.name} has no snapshot {ref!r}",
         field="snapshot",
@@ -603,17 +618,17 @@ async def _resolve_repository(cluster: Cluster, engine: Engine, *, writes: bool 
     """
     if get_cluster_type(cluster.driver).created:
         return REPOSITORY
-    found = await engine.list_repositories()
-    own = choose_default_repository(found, cluster.snapshots.bucket)
-    if own is not None and not (writes and own.read_only):
-        return own.name
-    if own is not None:
-        has = f"the repository {quote_name(own.name)}, but it is read-only"
-    elif found:
-        has = f"several snapshot repositories: {format_names([one.name for one in found])}"
+    repositories = await engine.list_repositories()
+    default = choose_default_repository(repositories, cluster.snapshots.bucket)
+    if default is not None and not (writes and default.read_only):
+        return default.name
+    if default is not None:
+        has = f"the repository {quote_name(default.name)}, but it is read-only"
+    elif repositories:
+        has = f"several snapshot repositories: {format_names([repository.name for repository in repositories])}"
     else:
         has = "no snapshot repository"
-    other = ", or specify one as `bucket` in the snapshot settings of the CSS API" if len(found) > 1 else ""
+    other = ", or specify one as `bucket` in the snapshot settings of the CSS API" if len(repositories) > 1 else ""
     raise NoRepositoryError(
         f"cluster {cluster.name} has {has}",
         remedy=f"register a writable repository named {REPOSITORY} (`shardlift docs snapshots`){other}",

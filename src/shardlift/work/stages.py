@@ -106,21 +106,21 @@ async def start_next_hop(ctx: JobContext, job: Job) -> Wait | None:
 
 def _handle_refused_hop(ctx: JobContext, job: Job, image: Image, error: ShardliftError) -> Wait:
     findings = error.findings if isinstance(error, RefusedError) else ()
-    blocking = [one for one in findings if one.severity is Severity.BLOCK]
+    blocking = [finding for finding in findings if finding.severity is Severity.BLOCK]
     hop = f"hop {len(job.task_ids) + 1} to {image.reference}"
     reason = f"{hop} cannot start: " + format_error_with_remedy(error)
     if blocking:
         reason = f"{hop}, which cannot start. " + _describe_findings(blocking)
     if isinstance(error, BusyError):
         return Wait(WaitKind.OTHER, reason, until=ctx.get_time_after(RETRY_DELAY_S))
-    evidence: dict[str, object] = {"findings": [one.as_dict() for one in blocking]}
+    evidence: dict[str, object] = {"findings": [finding.as_dict() for finding in blocking]}
     if transient := _find_transient_blocker(job, blocking):
         now = ctx.get_time_after(0)
         evidence["since"] = since = str((job.waits and job.waits.evidence.get("since")) or now.isoformat())
         if (now - datetime.fromisoformat(since)).total_seconds() < ctx.admission.settings.safety_timeout_s:
             reason = f"the cluster to stabilize before {hop}: {transient.reason}"
             return Wait(WaitKind.OTHER, reason, {"since": since}, ctx.get_time_after(_STABILITY_POLL_S))
-    prepared = {one.rule for one in blocking} & {rule.id for rule in HOST_RULES}
+    prepared = {finding.rule for finding in blocking} & {rule.id for rule in HOST_RULES}
     retry_s = (
         LONG_RETRY_DELAY_S if prepared else _HOST_RETRY_DELAY_S if isinstance(error, DriverError) else RETRY_DELAY_S
     )
@@ -129,12 +129,14 @@ def _handle_refused_hop(ctx: JobContext, job: Job, image: Image, error: Shardlif
 
 def _describe_findings(blocking: Sequence[Finding]) -> Remedy:
     first = blocking[0]
-    more = f". Further findings: {len(blocking) - 1}" if len(blocking) > 1 else ""
+    suffix = f". Further findings: {len(blocking) - 1}" if len(blocking) > 1 else ""
     cause = f"The rule {first.rule} reports for {first.subject} that {first.reason} ({first.evidence})"
-    return Remedy(f"{cause}. Remedy: {first.remedy}{more}", first.commands)
+    return Remedy(f"{cause}. Remedy: {first.remedy}{suffix}", first.commands)
 
 
 def _find_transient_blocker(job: Job, blocking: Sequence[Finding]) -> Finding | None:
     """Return the first blocking finding if all are transient, such as rebalancing, or None if any needs an operator."""
-    left = [one for one in blocking if not (job.request.reindex and one.rule == "index_compatible")]
-    return left[0] if left and all(one.tag is FindingTag.PASSES_BY_ITSELF for one in left) else None
+    remaining = [finding for finding in blocking if not (job.request.reindex and finding.rule == "index_compatible")]
+    return (
+        remaining[0] if remaining and all(finding.tag is FindingTag.PASSES_BY_ITSELF for finding in remaining) else None
+    )

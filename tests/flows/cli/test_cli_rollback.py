@@ -49,9 +49,9 @@ def test_status_offers_rollback_until_upgrade_is_finalized(shop: Call) -> None:
     assert {"  shardlift task finalize shop", "  shardlift task rollback shop"} < {
         *shop("status", "shop")[1].splitlines()
     }
-    kept = shop("cluster", "show", "shop", "--json")[1]["kept"]
+    rollback_data = shop("cluster", "show", "shop", "--json")[1]["kept"]
     code, done, _ = shop("task", "finalize", "shop", "--json")
-    assert (code, done["kept"], done["left"]) == (0, kept, [])
+    assert (code, done["kept"], done["left"]) == (0, rollback_data, [])
     assert "rollback" not in shop("status", "shop")[1]
 
 

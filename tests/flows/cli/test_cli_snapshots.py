@@ -14,12 +14,12 @@ def test_create_list_and_delete_snapshot(books, wording) -> None:
     assert code == 3
     assert "      shardlift snapshot create books" in out.splitlines()
     assert books("snapshot", "list", "books")[2] == wording
-    code, taken, _ = books("snapshot", "create", "books", "--name", "before", "--json")
-    assert (code, taken["state"], taken["failed_shards"], len(taken["indices"])) == (0, "SUCCESS", 0, 5)
+    code, snapshot, _ = books("snapshot", "create", "books", "--name", "before", "--json")
+    assert (code, snapshot["state"], snapshot["failed_shards"], len(snapshot["indices"])) == (0, "SUCCESS", 0, 5)
     assert books("check", "books", "--to", "opensearch:3.4.0", "--backup-check")[0] == 0
     assert books("snapshot", "create", "books", "--no-wait", "--indices", "index-1, data*")[0] == 0
     code, listed, _ = books("snapshot", "list", "books", "--json")
-    assert (code, listed["total"], listed["snapshots"][1]) == (0, 2, taken)
+    assert (code, listed["total"], listed["snapshots"][1]) == (0, 2, snapshot)
     assert "before" in books("snapshot", "list", "books")[1]
     assert " UTC" in books("snapshot", "list", "books")[1]
     assert "2.19.4" in books("snapshot", "list", "books")[1]
@@ -76,8 +76,8 @@ def _change_simulation(state_dir: Path, **state: bool) -> None:
 
 def test_exit_code_is_nonzero_only_if_repository_verification_fails(books, fast_home: Path) -> None:
     _change_simulation(fast_home, may_verify=False, repository_shared=False)
-    code, taken, err = books("snapshot", "create", "books", "--name", "first", "--json")
-    assert (code, taken["verification"], "cluster:admin/repository/verify" in err) == (0, "unverified", True)
+    code, snapshot, err = books("snapshot", "create", "books", "--name", "first", "--json")
+    assert (code, snapshot["verification"], "cluster:admin/repository/verify" in err) == (0, "unverified", True)
     _change_simulation(fast_home, may_verify=True)
     assert books("snapshot", "create", "books", "--name", "second")[0] == 3
     assert "failed verification" in books("snapshot", "list", "books")[1]

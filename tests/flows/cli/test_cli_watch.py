@@ -54,7 +54,7 @@ def get_step_statuses(task: Any, order: int) -> list[str]:
 def assert_each_node_stopped_once(state_dir: Path) -> None:
     (file,) = (state_dir / "sim").glob("*.json")
     effects = Counter(tuple(effect) for effect in json.loads(file.read_text())["world"]["effects"])
-    assert [count for (what, _), count in effects.items() if what == "stop"] == [1, 1, 1]
+    assert [count for (effect, _), count in effects.items() if effect == "stop"] == [1, 1, 1]
 
 
 def test_task_can_be_resumed_after_ctrl_c_or_kill(fast_home: Path, shardlift: Call, wording) -> None:
@@ -205,8 +205,8 @@ def test_keypress_rejects_canary(books: Call, fast_home: Path, monkeypatch: pyte
     rejection, upgrade = books("task", "list", "books", "--json")[1]["tasks"]
     assert (rejection["kind"], rejection["status"], upgrade["status"]) == ("REJECTING", "SUCCESS", "FAILED")
     for name in ("books", upgrade["task_id"]):
-        code, again, _ = books("task", "reject", name, "--watch", "--json")
-        assert (code, again["task_id"]) == (0, rejection["task_id"])
+        code, repeated, _ = books("task", "reject", name, "--watch", "--json")
+        assert (code, repeated["task_id"]) == (0, rejection["task_id"])
 
 
 def test_approval_prompt_ends_on_signal_or_external_approval(books: Call, fast_home: Path, wording) -> None:

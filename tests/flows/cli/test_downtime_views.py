@@ -43,11 +43,11 @@ async def test_planned_downtime_is_reported_without_querying_cluster(views: Clus
     assert status["summary"]["state"] == "running"
     headline = status["summary"]["sentence"].partition(",")[0]  # an estimate follows the comma
     assert headline == wording
-    assert [one["answer"] for one in status["summary"]["facts"][:2]] == ["No", "Yes"], "no action, but users notice"
+    assert [fact["answer"] for fact in status["summary"]["facts"][:2]] == ["No", "Yes"], "no action, but users notice"
     assert list_offered_actions(status["summary"]) == []
     assert (await views.get("status"))["clusters"][0]["now"]["text"].partition(",")[0] == wording
     assert (css["status"], css["actions"], css["failedReason"]) == ("200", ["UPGRADING"], None)
-    assert {one["status"] for one in css["instances"]} == {"303"}
+    assert {node["status"] for node in css["instances"]} == {"303"}
     assert headline in await views.fetch_page_text(f"/tasks/{task.id}")
 
 

@@ -113,7 +113,7 @@ async def test_connect_with_ca_fingerprint_path_prefix_or_fallback_url(
     plain = start()
     for access in (
         Access((right,), ca_pem=authority.file.read_text()),
-        Access((wrong_name,), fingerprint=compute_fingerprint(authority.folder / "other.pem")),
+        Access((wrong_name,), fingerprint=compute_fingerprint(authority.directory / "other.pem")),
         Access((wrong_name,), unverified=True),
         Access((f"{plain}/behind/a/proxy",)),
         Access(("http://127.0.0.1:1", plain)),
@@ -257,9 +257,9 @@ def test_check_reports_indices_expected_during_upgrade(check, wording) -> None:
 
 
 def test_check_fails_during_another_rolling_restart(check, wording) -> None:
-    held = {"cluster.routing.allocation.enable": "primaries"}
+    settings = {"cluster.routing.allocation.enable": "primaries"}
     missing = (RestNode("data-0", joined=False), *THREE_NODES[1:])
-    code, verdict, output = check(RestCluster(missing, persistent=held))
+    code, verdict, output = check(RestCluster(missing, persistent=settings))
     assert (code, "allocation.enable" in verdict) == (3, True)
     assert verdict == wording
     advice = output.splitlines()[1].strip()
@@ -268,7 +268,7 @@ def test_check_fails_during_another_rolling_restart(check, wording) -> None:
     code, verdict, _ = check(RestCluster(THREE_NODES, leaving=("data-1",)))
     assert (code, "data-1" in verdict) == (3, True)
     assert verdict == wording
-    for one_sign in (RestCluster(THREE_NODES, persistent=held), RestCluster(missing)):
+    for one_sign in (RestCluster(THREE_NODES, persistent=settings), RestCluster(missing)):
         assert check(one_sign)[1] == wording
 
 
@@ -304,6 +304,6 @@ def test_check_of_1000_nodes_needs_at_most_13_requests(shardlift) -> None:
     assert (code, report["nodes"], report["shards"]) == (0, 1000, 40_000), err
     assert [finding["rule"] for finding in report["findings"]] == ["bootstrap_over", "jvm_options_fit"]
     # On a busy machine, the cluster UUID is requested again from a node that failed to respond.
-    others = [path for path, _ in cluster.asked if not path.endswith("filter_path=cluster_uuid")]
+    others = [path for path, _ in cluster.requests if not path.endswith("filter_path=cluster_uuid")]
     assert len(others) <= 13, "\n".join(others)
-    assert sum(size for _, size in cluster.asked) < 15e6
+    assert sum(size for _, size in cluster.requests) < 15e6

@@ -34,7 +34,7 @@ def list_versions(shardlift) -> list[str]:
     return sorted(node["version"] or "down" for node in shardlift("status", "books", "--json")[1]["nodes"])
 
 
-@pytest.mark.parametrize("later", [signal.SIGTERM, signal.SIGHUP], ids=lambda one: one.name)
+@pytest.mark.parametrize("later", [signal.SIGTERM, signal.SIGHUP], ids=lambda sig: sig.name)
 def test_sigterm_restarts_stopped_node_despite_further_signals(slow, later: signal.Signals) -> None:
     """`timeout` sends SIGTERM twice, and systemd adds SIGHUP at the end of a login session."""
     with start_cli_process(*UPGRADE) as command:

@@ -132,7 +132,7 @@ async def test_probe_counts_refused_connections_separately():
         gone.__exit__()
         async with ClusterClient([*dead, *cluster.urls], deadline_s=LONG_DEADLINE_S) as client:
             probe = await run_probe(client, cluster)
-    assert probe.writes.met_down > 0
+    assert probe.writes.connections_refused > 0
     assert probe.writes.first_try_failed == probe.writes.failed == 0
 
 
@@ -141,9 +141,9 @@ async def test_client_does_not_retry_on_conflict():
         async with ClusterClient(cluster.urls) as client:
             call = ClientRequest("PUT", "/a/_doc/1?op_type=create", b"{}")
             assert (await client.send_request(call)).ok
-            again = await client.send_request(call)
-    assert again.status == 409
-    assert len(again.errors) == 1
+            repeated = await client.send_request(call)
+    assert repeated.status == 409
+    assert len(repeated.errors) == 1
 
 
 def test_longest_gap_includes_time_before_first_success():

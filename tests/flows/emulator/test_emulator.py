@@ -109,7 +109,9 @@ def test_check_fails_until_disk_full_fault_is_cleared(css):
     report, end_s = css.call("POST", path, request), time.monotonic() + 30
     # Shard copies that started to leave the full node are still relocating for a moment, at any simulation speed.
     while report["plan"] is None and time.monotonic() < end_s:
-        assert {one["rule"] for one in report["findings"] if one["severity"] == "block"} == {"cluster_healthy"}
+        assert {finding["rule"] for finding in report["findings"] if finding["severity"] == "block"} == {
+            "cluster_healthy"
+        }
         report = css.call("POST", path, request)
     assert report["plan"]
 
@@ -132,7 +134,7 @@ def test_request_takes_effect_although_response_is_lost(css):
         make_sdk_client(css).create_snapshot(request)
     assert error.value.status_code == 500
     listed = css.call("GET", f"/api/v1/clusters/{css.cluster_id}/snapshots")
-    assert [one["name"] for one in listed["snapshots"]] == ["before-upgrade"]
+    assert [snapshot["name"] for snapshot in listed["snapshots"]] == ["before-upgrade"]
 
 
 def test_unauthenticated_request_does_not_trigger_fault(css):
@@ -289,12 +291,14 @@ def test_sdk_restores_snapshot_with_renamed_indices(css, wording) -> None:
     def fetch_latest_snapshot():
         return client.list_snapshots(ListSnapshotsRequest(cluster)).backups[0]
 
-    assert poll_until(fetch_latest_snapshot, lambda one: one.status == "COMPLETED").restore_status == ""
+    assert poll_until(fetch_latest_snapshot, lambda entry: entry.status == "COMPLETED").restore_status == ""
     with pytest.raises(ClientRequestException) as raised:
         client.restore_snapshot(RestoreSnapshotRequest(cluster, snapshot.id, RestoreSnapshotReq(cluster)))
     assert raised.value.error_msg == wording
     body = RestoreSnapshotReq(cluster, "index-1", "(.+)", "restored_$1", replace_exist_indices=False)
     assert client.restore_snapshot(RestoreSnapshotRequest(cluster, snapshot.id, body)).status_code == 201
-    assert poll_until(fetch_latest_snapshot, lambda one: one.restore_status != "restoring").restore_status == "success"
+    assert (
+        poll_until(fetch_latest_snapshot, lambda entry: entry.restore_status != "restoring").restore_status == "success"
+    )
     assert "restored_index-1" in css.call("GET", f"/api/v1/clusters/{cluster}/restores")["indices"]
     css.reset()

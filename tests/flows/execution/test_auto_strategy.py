@@ -34,12 +34,12 @@ async def test_auto_strategy_moves_only_unreplicated_shards(lab: SimulationLab) 
 async def test_task_fails_if_last_shard_copy_cannot_move(lab: SimulationLab) -> None:
     await create_unreplicated_index(lab)
     await lab.submit_upgrade(Strategy.AUTO)
-    held = next(copy.node for copy in lab.world.copies if copy.index == "alone")
-    assert held is not None
-    lab.world.put_index_setting("alone", "index.routing.allocation.require._name", held)
+    holder = next(copy.node for copy in lab.world.copies if copy.index == "alone")
+    assert holder is not None
+    lab.world.put_index_setting("alone", "index.routing.allocation.require._name", holder)
     failed = await lab.run_tasks()
     assert failed.status is TaskStatus.FAILED
-    row = next(row for row in failed.steps if row.node == held and row.order == 0)
+    row = next(row for row in failed.steps if row.node == holder and row.order == 0)
     assert [finding["rule"] for finding in row.evidence["findings"]] == ["drain_can_end"]
     assert "index.routing.allocation.require._name" in str(row.evidence["remedy"])
     assert (lab.world.persistent, lab.world.transient) == ({}, {})

@@ -48,13 +48,17 @@ async def lab(fast_home: Path) -> AsyncIterator[SimulationLab]:
 
 async def test_each_phase_completes_on_all_nodes_before_next_phase(lab: SimulationLab) -> None:
     task = await lab.finish_upgrade(await submit_full_restart_upgrade(lab))
-    order = [what for what, _ in lab.world.effects if what in {"keep release", "keep data", "switch", "start"}]
+    order = [effect for effect, _ in lab.world.effects if effect in {"keep release", "keep data", "switch", "start"}]
     assert order == ["keep release"] * 2 + ["keep data"] * 2 + ["switch"] * 2 + ["start"] * 2
     assert (lab.list_affected_nodes("stop"), lab.world.without_clients) == ([DATA, MASTER], set())
-    kept = (await lab.service.load_cluster(lab.cluster.id)).kept
+    rollback_data = (await lab.service.load_cluster(lab.cluster.id)).kept
     stop = task.get_node_steps(DATA)[SubStep.NODE_SHUTDOWN]
-    assert (kept.task_id, kept.release, kept.since) == (task.id, "opensearch:2.19.4", stop.begin)
-    assert (kept.size_bytes > 0, list_nodes_with_rollback_data(lab)) == (True, {MASTER, DATA})
+    assert (rollback_data.task_id, rollback_data.release, rollback_data.since) == (
+        task.id,
+        "opensearch:2.19.4",
+        stop.begin,
+    )
+    assert (rollback_data.size_bytes > 0, list_nodes_with_rollback_data(lab)) == (True, {MASTER, DATA})
     assert not await lab.service.leases.list_claimable(), "kept files are no work for the runner"
 
 

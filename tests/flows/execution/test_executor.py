@@ -43,7 +43,7 @@ async def test_upgrade_resumes_after_crash_at_every_point(lab: SimulationLab, st
     assert times == sorted(times), "each sub-step begins after the last one"
     if strategy is Strategy.DRAIN:
         effects = {point for point in visited if isinstance(point, tuple)}
-        assert {what for _, what, where in effects if RECOVERY_LIMIT in where} == {"put_setting"}
+        assert {operation for _, operation, where in effects if RECOVERY_LIMIT in where} == {"put_setting"}
         last_ms = int(max(row.done_at for row in done.steps if row.done_at).timestamp() * 1000)
         moved = sum(move.total_bytes for move in lab.world.recovered if move.started_at_ms <= last_ms)
         assert moved <= 1.05 * total_bytes * (1 + 1 / 3), (

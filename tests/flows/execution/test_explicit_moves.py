@@ -49,8 +49,8 @@ async def test_shards_move_once_to_most_recently_upgraded_node(fast_home: Path, 
         assert sum_bytes_moved_before_rebalancing(lab, done) <= 1.05 * total_bytes * (1 + 1 / nodes)
         # The last node ends up empty, so the engine rebalances its share of the copies onto it.
         assert done.bytes_moved <= 1.05 * total_bytes * (1 + 2 / nodes)
-        held = Counter(copy.node for copy in lab.world.copies)
-        assert max(held.values()) - min(held[node.name] for node in lab.world.nodes.values()) <= 1
+        copy_counts = Counter(copy.node for copy in lab.world.copies)
+        assert max(copy_counts.values()) - min(copy_counts[node.name] for node in lab.world.nodes.values()) <= 1
 
 
 async def test_upgrade_with_segment_replication(lab: SimulationLab) -> None:
@@ -92,14 +92,14 @@ async def test_largest_shards_move_first_within_concurrency_limits(lab: Simulati
 async def test_primaries_do_not_move_during_snapshot(lab: SimulationLab) -> None:
     task = await lab.submit_upgrade()
     first = task.total[0]
-    held = {copy.group for copy in lab.world.list_node_copies(first) if copy.primary}
-    assert held
-    lab.world.snapshotting = {*held}
+    primaries = {copy.group for copy in lab.world.list_node_copies(first) if copy.primary}
+    assert primaries
+    lab.world.snapshotting = {*primaries}
     lab.world.schedule_callback(120, lambda: lab.world.snapshotting.clear() or "the snapshot has ended")
 
     def assert_primaries_not_moving(when: str, what: str, _where: str) -> None:
         if (when, what) == ("after", "move") and lab.world.snapshotting:
-            assert not held & {move.copy.group for move in lab.world.moves if move.copy.primary}
+            assert not primaries & {move.copy.group for move in lab.world.moves if move.copy.primary}
 
     lab.fault = assert_primaries_not_moving
     await lab.crash_at_event("journaled", first, 0)
@@ -115,7 +115,9 @@ async def test_unreplicated_shards_do_not_move_during_snapshot(lab: SimulationLa
     assert lab.world.snapshotting
     lab.world.schedule_callback(120, lambda: lab.world.snapshotting.clear() or "the snapshot has ended")
     during: list[bool] = []
-    lab.fault = lambda when, what, _: (when, what) == ("before", "move") and during.append(bool(lab.world.snapshotting))
+    lab.fault = lambda when, operation, _: (
+        (when, operation) == ("before", "move") and during.append(bool(lab.world.snapshotting))
+    )
     await lab.crash_at_event("journaled", first, 0)
     assert set(during) == {False}
     assert "single" not in {copy.index for copy in lab.world.list_node_copies(first)}

@@ -174,8 +174,10 @@ async def test_failed_shard_allocation_is_retried(lab: SimulationLab) -> None:
 
     lab.fault = record_allocation_retry
     everywhere = ",".join(lab.world.nodes)
-    held = trigger_once(StepEvent("begun", first, 7), lambda: lab.world.put_index_setting("index-0", key, everywhere))
-    await lab.run_tasks(held)
+    trigger = trigger_once(
+        StepEvent("begun", first, 7), lambda: lab.world.put_index_setting("index-0", key, everywhere)
+    )
+    await lab.run_tasks(trigger)
     assert (await lab.reload_task(task)).status is TaskStatus.SUCCESS
     assert tried
 

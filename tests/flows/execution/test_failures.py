@@ -90,8 +90,8 @@ async def test_node_start_failure_fails_task_and_retry_resumes_it(lab: Simulatio
     assert lab.settings == ({}, {}, set()), "the failed task restored the settings"
     second.starts = True
     assert (await lab.service.retry(task.id)).execute_times == 2
-    again = await lab.service.retry(task.id)
-    assert again.execute_times == 2, "a second request changes nothing"
+    retried = await lab.service.retry(task.id)
+    assert retried.execute_times == 2, "a second request changes nothing"
     await lab.run_tasks()
     await lab.assert_success(task.id)
     assert lab.list_affected_nodes("stop").count(second.name) == 1, "the retry continues at the failed sub-step"

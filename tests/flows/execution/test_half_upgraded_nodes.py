@@ -50,7 +50,7 @@ async def start_node_manually(lab: SimulationLab, node: str, *, alone: bool) -> 
         del lab.world.indices["late"].settings[key]
         assert [copy.node for copy in lab.world.copies if copy.index == "late"] == [node]
     lab.world.advance()
-    old_alone = {str(one.version) for name, one in lab.world.nodes.items() if name != node} == {"3.4.0"}
+    old_alone = {str(member.version) for name, member in lab.world.nodes.items() if name != node} == {"3.4.0"}
     joins = not old_alone or str(lab.world.nodes[node].version) == "3.4.0"
     assert (lab.world.nodes[node].pid is not None, lab.world.nodes[node].up) == (True, joins), (
         "an older node cannot join"
@@ -65,8 +65,10 @@ def record_node_stops(lab: SimulationLab, node: str) -> list[tuple[bool, bool]]:
     def record_stop(when: str, what: str, where: str) -> None:
         if (when, what, where) == ("before", "host.stop", node):
             others = {copy.group for copy in lab.world.copies if copy.is_active and copy.node != node}
-            alone = any(copy.is_active and copy.group not in others for copy in lab.world.list_node_copies(node))
-            stops.append((lab.world.elected == node, alone))
+            has_last_copy = any(
+                copy.is_active and copy.group not in others for copy in lab.world.list_node_copies(node)
+            )
+            stops.append((lab.world.elected == node, has_last_copy))
 
     lab.fault = record_stop
     return stops
@@ -138,8 +140,10 @@ async def test_retry_stops_manually_started_node_again(lab: SimulationLab, case:
     now = await run_until_node_upgraded(lab, task, node)
     assert stops == [(False, False)], "the node has no last copy when it stops"
     attempts = [row.attempts for row in now.get_node_steps(node)]
-    again = {*range(7), case.order}
-    assert attempts == [2 if at in again else 1 for at in range(13)], "the journal counts how often each sub-step began"
+    repeated_steps = {*range(7), case.order}
+    assert attempts == [2 if at in repeated_steps else 1 for at in range(13)], (
+        "the journal counts how often each sub-step began"
+    )
 
 
 async def test_in_place_retry_does_not_stop_node_with_last_shard_copy(lab: SimulationLab, wording) -> None:
@@ -162,9 +166,9 @@ async def test_in_place_retry_does_not_stop_node_with_last_shard_copy(lab: Simul
     assert stops == []
     lab.world.stop(lab.world.nodes[node])
     await lab.service.retry(task.id)
-    again = await run_until_node_upgraded(lab, task, node)
-    assert {row.status for row in again.get_node_steps(node)} == {StepStatus.SUCCESS}
-    assert again.get_node_steps(node)[0].desc == wording
+    retried = await run_until_node_upgraded(lab, task, node)
+    assert {row.status for row in retried.get_node_steps(node)} == {StepStatus.SUCCESS}
+    assert retried.get_node_steps(node)[0].desc == wording
 
 
 async def test_manually_started_node_is_stopped_again_after_crash(lab: SimulationLab) -> None:
@@ -205,7 +209,7 @@ async def test_abort_finishes_partially_upgraded_node(lab: SimulationLab) -> Non
     await lab.service.abort(task.id)
     ended = await lab.run_tasks()
     assert (ended.status, ended.completed) == (TaskStatus.PARTIAL_FAILED, (node,)), ended.fail_message
-    assert all(one.up for one in lab.world.nodes.values())
+    assert all(member.up for member in lab.world.nodes.values())
     assert lab.world.count_lost_writes() == {}
 
 

@@ -78,11 +78,11 @@ async def test_replacement_without_migration_recovers_from_other_copies(lab: Sim
 
 @pytest.mark.lab(replicas=0)
 async def test_last_shard_copy_blocks_replacement_without_migration(lab: SimulationLab) -> None:
-    held = next(node for node in lab.cluster.nodes if lab.world.list_node_copies(node.name))
+    holder = next(node for node in lab.cluster.nodes if lab.world.list_node_copies(node.name))
     with pytest.raises(RefusedError) as refused:
-        await lab.service.start_move(ReplaceRequest(lab.cluster.id, held.id, migrate_data=False))
+        await lab.service.start_move(ReplaceRequest(lab.cluster.id, holder.id, migrate_data=False))
     assert "last_started_copy" in {finding.rule for finding in refused.value.findings}
-    await lab.service.start_move(ReplaceRequest(lab.cluster.id, held.id))
+    await lab.service.start_move(ReplaceRequest(lab.cluster.id, holder.id))
 
 
 async def test_dead_node_can_be_replaced(lab: SimulationLab) -> None:
@@ -109,7 +109,7 @@ async def test_restart_keeps_node_id_and_shards(lab: SimulationLab) -> None:
     await lab.run_tasks()
     await assert_moved(lab, task)
     assert CopyState.RELOCATING not in states, "no copy moves that has a replica"
-    assert {what for what, _ in lab.world.effects} == {"stop", "start"}
+    assert {effect for effect, _ in lab.world.effects} == {"stop", "start"}
     for name, node in lab.world.nodes.items():
         assert node.node_id == before[name][0]
         assert node.pid != before[name][1]

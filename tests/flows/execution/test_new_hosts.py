@@ -47,7 +47,7 @@ async def test_node_moves_to_new_host_without_failed_writes(lab: SimulationLab, 
     done = await lab.run_tasks()
     assert done.status is TaskStatus.SUCCESS, done.fail_message
     name = task.total[0]
-    assert sorted(what for what, node in lab.world.effects if node == name) == sorted(_EXPECTED_EFFECTS)
+    assert sorted(effect for effect, node in lab.world.effects if node == name) == sorted(_EXPECTED_EFFECTS)
     host = task.plan.nodes[0].host
     assert host is not None
     assert await load_node_addresses(lab) == (host.address, host.address)

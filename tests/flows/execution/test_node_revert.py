@@ -186,7 +186,7 @@ async def test_files_are_unchanged_if_old_version_is_unavailable(
     task, name = await run_until_node_start_fails(lab, 0)
     assert hosts.error.message in task.fail_message
     assert task.fail_message == wording
-    assert [what for what, where in lab.world.effects if where == name].count("switch") == 1
+    assert [effect for effect, where in lab.world.effects if where == name].count("switch") == 1
 
 
 async def test_node_already_running_old_version_is_not_stopped(

@@ -62,16 +62,16 @@ async def test_paused_task_survives_restart_and_resumes(lab: SimulationLab) -> N
 @pytest.mark.parametrize("point", [("journaled", 0, 12), ("begun", 1, 0), ("acted", 0, 6)])
 async def test_task_never_pauses_with_partially_upgraded_node(lab: SimulationLab, point: tuple[str, int, int]) -> None:
     """The server crashes either between two nodes or in the middle of a node's upgrade."""
-    what, node, order = point
+    event, node, order = point
     task = await lab.submit_upgrade(Strategy.IN_PLACE)
-    await lab.crash_at_event(what, task.total[node], order)
+    await lab.crash_at_event(event, task.total[node], order)
     await lab.service.pause(task.id)
     assert not (await lab.reload_task(task)).at_rest
     assert await lab.service.leases.list_claimable() == (lab.cluster.id,), "the task still has work"
     paused = await lab.run_tasks()
     assert (paused.at_rest, paused.current) == (True, ())
     assert len(paused.completed) == node + 1
-    assert all(one.up for one in lab.world.nodes.values())
+    assert all(member.up for member in lab.world.nodes.values())
 
 
 async def test_pause_before_first_node_reverts_settings(lab: SimulationLab) -> None:

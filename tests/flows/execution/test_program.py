@@ -26,8 +26,8 @@ async def test_result_has_exit_code_and_output_but_no_secrets(tmp_path: Path, mo
     argv, output = ("/bin/sh", "-c", script), tmp_path / "out"
     result = await run_program(argv, output, timeout_s=20, environment={"SHARDLIFT_NODE": "data-1"})
     assert (result.code, result.output) == (3, "data-1 . no")
-    again = await run_program(("/bin/true",), output, timeout_s=20)
-    assert (again.code, again.output) == (0, "")
+    second_run = await run_program(("/bin/true",), output, timeout_s=20)
+    assert (second_run.code, second_run.output) == (0, "")
 
 
 async def test_timeout_kills_process_and_its_children(tmp_path: Path) -> None:

@@ -164,14 +164,14 @@ async def test_recovery_limit_is_reported_and_restored_after_each_evacuation(lab
         with pytest.raises(Crash):
             await lab.run_tasks(record_limit_between_evacuations)
     assert between == {""}, "only evacuations raise the limit"
-    reported = [one["recovery_limit_bytes_per_s"] for one in progress if "recovery_limit_bytes_per_s" in one]
+    reported = [entry["recovery_limit_bytes_per_s"] for entry in progress if "recovery_limit_bytes_per_s" in entry]
     assert {*reported} == {DEFAULT_LIMIT, 2 * DEFAULT_LIMIT, 4 * DEFAULT_LIMIT}
     assert reported[0] == DEFAULT_LIMIT
     assert (await lab.reload_task(task)).get_node_steps(first)[0].evidence[
         "recovery_limit_before_bytes_per_s"
     ] == DEFAULT_LIMIT
     assert logged
-    assert all(value in ours.split(",") for value, ours in logged)
+    assert all(value in applied.split(",") for value, applied in logged)
     assert len(load_undo_log_rows(lab)) == 1, "the task has one row for all changes"
 
 
@@ -327,6 +327,6 @@ async def test_load_polling_backs_off_on_slow_cluster(lab: SimulationLab) -> Non
         now = await lab.crash_at_event("journaled", task.total[0], 0)
     ended = now.get_node_steps(task.total[0])[0].end
     assert ended is not None
-    first_node_polls = [one for one in polls if one[1] <= ended]
+    first_node_polls = [poll for poll in polls if poll[1] <= ended]
     assert len(first_node_polls) >= 2
     assert all((later - end).total_seconds() >= 9 * 4 for (_, end), (later, _) in pairwise(first_node_polls))

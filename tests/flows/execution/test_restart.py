@@ -35,7 +35,9 @@ async def test_script_and_reboot_run_while_node_is_stopped(lab: SimulationLab, s
     lab.world.set_write_interval(5)
     done = await lab.run_tasks()
     assert done.status is TaskStatus.SUCCESS
-    assert lab.world.effects == [(what, name) for name in task.total for what in ("stop", "script", "reboot", "start")]
+    assert lab.world.effects == [
+        (effect, name) for name in task.total for effect in ("stop", "script", "reboot", "start")
+    ]
     assert lab.world.failed_writes == 0
     row = done.get_node_steps(task.total[0])[SubStep.NODE_REPLACEMENT]
     assert {"exit_code", "took_s", "output", "reboot_s"} <= {*row.evidence}
@@ -48,7 +50,7 @@ async def test_script_and_reboot_are_not_repeated_after_crash(lab: SimulationLab
     task = await lab.service.start_move(request)
     await lab.crash_at_every_step(task.id)
     assert sorted(lab.world.effects) == sorted(
-        (what, name) for name in task.total for what in ("stop", "script", "reboot", "start")
+        (effect, name) for name in task.total for effect in ("stop", "script", "reboot", "start")
     )
 
 

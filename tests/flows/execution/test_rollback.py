@@ -172,8 +172,8 @@ async def test_automatic_rollback_fails_if_node_was_started_manually(lab: Simula
 
 async def test_finalize_cleans_up_unreachable_host_when_it_recovers(lab: SimulationLab, upgrade: Task, wording) -> None:
     lab.world.nodes[DATA].reachable = False
-    (left,) = (await lab.service.rollbacks.finalize(upgrade)).left
-    assert (DATA in left, list_nodes_with_rollback_data(lab)) == (True, {DATA})
+    (leftover,) = (await lab.service.rollbacks.finalize(upgrade)).left
+    assert (DATA in leftover, list_nodes_with_rollback_data(lab)) == (True, {DATA})
     with pytest.raises(RefusedError) as raised:
         await lab.service.rollbacks.rollback(upgrade)
     assert raised.value.message == wording

@@ -78,10 +78,10 @@ async def test_script_keeps_running_after_caller_is_canceled(home: Path) -> None
     while not (home / "ran").exists():  # noqa: ASYNC110  (there is no event to wait for)
         await asyncio.sleep(0.05)
     waiting.cancel()
-    again = asyncio.create_task(run_local_script(script))
+    second_run = asyncio.create_task(run_local_script(script))
     await asyncio.sleep(0.2)
     (home / "go").touch()
-    assert (await again).code == 0
+    assert (await second_run).code == 0
     assert (home / "ran").read_text() == "begun\ndone\n"
 
 

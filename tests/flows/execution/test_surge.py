@@ -60,8 +60,8 @@ async def test_surge_moves_each_shard_copy_once(lab: SimulationLab, wording) -> 
     assert [node.takes_over for node in task.plan.nodes] == [False, False, True]
     await lab.run_tasks()
     await assert_upgraded_without_spares(lab, task)
-    held = (await lab.reload_task(task)).get_node_steps(last.name)[SubStep.ALLOCATION_HOLD]
-    assert held.desc == wording, "replicas are held, because the node returns with the data of the spare node"
+    hold_step = (await lab.reload_task(task)).get_node_steps(last.name)[SubStep.ALLOCATION_HOLD]
+    assert hold_step.desc == wording, "replicas are held, because the node returns with the data of the spare node"
     assert lab.list_affected_nodes("create") == [last.spare]
     assert lab.list_affected_nodes("hand over") == [last.name]
     assert lab.copied_bytes.total() <= 1.02 * sum_shard_bytes(lab), (
@@ -125,9 +125,9 @@ async def test_surge_preserves_new_index_without_replicas(lab: SimulationLab) ->
 async def test_new_task_reuses_spare_node_of_failed_task(lab: SimulationLab) -> None:
     task, second = await run_until_second_node_fails(lab)
     await repair_and_start_node(lab, second)
-    again = await lab.submit_upgrade(Strategy.SURGE)
+    new_task = await lab.submit_upgrade(Strategy.SURGE)
     await lab.run_tasks()
-    done = await lab.reload_task(again)
+    done = await lab.reload_task(new_task)
     assert done.status is TaskStatus.SUCCESS, done.fail_message
     assert lab.spares == []
     assert lab.list_affected_nodes("create") == lab.list_affected_nodes("delete") == [task.plan.nodes[0].spare]
@@ -238,8 +238,8 @@ async def test_abort_keeps_spare_node_with_shards_while_node_is_down(lab: Simula
 async def test_new_task_reports_waiting_for_old_spare_node(lab: SimulationLab, wording) -> None:
     _, second = await run_until_second_node_fails(lab)
     await repair_and_start_node(lab, second)
-    again = await lab.submit_upgrade(Strategy.IN_PLACE)
+    new_task = await lab.submit_upgrade(Strategy.IN_PLACE)
     async with lab.run_tasks_in_background():
-        waiting = await lab.wait_until_blocked(again, WaitKind.OTHER, step=SubStep.TASK_STATUS_UPDATE)
+        waiting = await lab.wait_until_blocked(new_task, WaitKind.OTHER, step=SubStep.TASK_STATUS_UPDATE)
         assert waiting.waiting_for is not None, "the wait is also recorded on the task"
         assert waiting.waiting_for == wording

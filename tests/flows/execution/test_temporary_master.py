@@ -58,8 +58,8 @@ def make_quorum_checker(lab: SimulationLab) -> Callable[[str, str, str], None]:
 async def assert_temporary_master_removed(lab: SimulationLab, task: Task) -> Task:
     done = await assert_moved(lab, task)
     assert lab.spares == []
-    own = {node.node_id for node in lab.world.nodes.values() if node.is_master_eligible}
-    assert {*lab.world.voters} == own
+    master_ids = {node.node_id for node in lab.world.nodes.values() if node.is_master_eligible}
+    assert {*lab.world.voters} == master_ids
     assert lab.list_affected_nodes("create") == lab.list_affected_nodes("delete") == [SPARE_NAME]
     return done
 
@@ -85,7 +85,7 @@ async def test_temporary_master_runs_from_first_to_last_move(lab: SimulationLab)
     assert max(counts) == 4
     assert zones == {first.to_zone}
     assert Counter(lab.world.nodes[name].zone for name in list_dedicated_masters(lab)) == {A: 1, B: 1, C: 1}
-    order = [(what, name) for what, name in lab.world.effects if what in {"create", "start", "stop", "delete"}]
+    order = [(effect, name) for effect, name in lab.world.effects if effect in {"create", "start", "stop", "delete"}]
     assert order == [
         ("create", SPARE_NAME),
         ("start", SPARE_NAME),
@@ -124,7 +124,7 @@ async def test_temporary_master_appears_in_plan_and_node_list(
     assert f"temporary master {SPARE_NAME} runs in {report.plan.nodes[0].to_zone}" in capsys.readouterr().out
     planned = shown["plan"]
     assert isinstance(planned, dict)
-    assert [(one["spare"], one["spare_zone"]) for (one,) in planned["batches"]] == [
+    assert [(node_plan["spare"], node_plan["spare_zone"]) for (node_plan,) in planned["batches"]] == [
         (SPARE_NAME, report.plan.nodes[0].to_zone)
     ] * 2
     assert lab.spares == [], "a check adds no node"
@@ -132,7 +132,7 @@ async def test_temporary_master_appears_in_plan_and_node_list(
     await lab.crash_at_event("acted", task.total[0], 6)
     cluster = await lab.service.load_cluster(lab.cluster.id)
     shown = await lab.service.store.list_spare_nodes(cluster.id)
-    assert [(one.name, one.zone, one.roles, one.instance_type) for one in shown] == [
+    assert [(node.name, node.zone, node.roles, node.instance_type) for node in shown] == [
         (SPARE_NAME, task.plan.nodes[0].to_zone, ("cluster_manager",), InstanceType.MASTER)
     ]
     assert (await lab.service.fetch_node_states(cluster, shown))[SPARE_NAME].answers
@@ -232,7 +232,7 @@ async def test_leftover_temporary_master_in_other_zone_is_replaced(lab: Simulati
     lab.world.repair()
     lab.world.start(lab.world.nodes[task.total[0]])
     await lab.clock.sleep(100)
-    again = await lab.service.start_move(MigrateRequest(lab.cluster.id, A, D, "ess-master"))
+    new_task = await lab.service.start_move(MigrateRequest(lab.cluster.id, A, D, "ess-master"))
     zones: list[str] = []
 
     def record_spare_zones(_event: StepEvent) -> None:
@@ -240,7 +240,7 @@ async def test_leftover_temporary_master_in_other_zone_is_replaced(lab: Simulati
 
     lab.fault = make_quorum_checker(lab)
     await lab.run_tasks(record_spare_zones)
-    done = await lab.reload_task(again)
+    done = await lab.reload_task(new_task)
     assert done.status is TaskStatus.SUCCESS, done.fail_message
     assert zones[-1] == D
     assert lab.spares == []
@@ -286,5 +286,8 @@ async def test_temporary_master_is_planned_only_when_master_moves(lab: Simulatio
     for kind, spares in (("ess-master", [(SPARE_NAME, True, True, D)]), ("ess", [(None, False, False, None)] * 2)):
         report = await lab.service.check_move(MigrateRequest(lab.cluster.id, A, D, kind))
         assert report.plan is not None, report.blocking
-        planned = [(one.spare, one.should_create_spare, one.empties_spare, one.spare_zone) for one in report.plan.nodes]
+        planned = [
+            (node_plan.spare, node_plan.should_create_spare, node_plan.empties_spare, node_plan.spare_zone)
+            for node_plan in report.plan.nodes
+        ]
         assert planned == spares[: len(planned)]

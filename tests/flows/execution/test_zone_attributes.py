@@ -78,7 +78,7 @@ async def test_failure_removes_overrides_of_config_file_settings(lab: Simulation
 async def test_check_reports_forced_zones_setting_and_its_source(lab: SimulationLab, wording) -> None:
     enable_rack_awareness(lab, "configured")
     report = await lab.service.check_move(make_migrate_request(lab))
-    (finding,) = (one for one in report.findings if one.rule == "zone_ceiling")
+    (finding,) = (candidate for candidate in report.findings if candidate.rule == "zone_ceiling")
     assert all(value in finding.evidence for value in (FORCED, BEFORE))
     assert finding.evidence == wording
     assert report.forecast is not None
@@ -101,7 +101,7 @@ async def test_auto_expanded_index_does_not_block_move_to_larger_zone(lab: Simul
     lab.world.create_index(IndexSpec(".security", 1, 5, 1, {"index.auto_expand_replicas": "0-all"}))
     await lab.clock.sleep(60)
     report = await lab.service.check_move(make_migrate_request(lab, C, A))
-    (finding,) = (one for one in report.findings if one.subject == ".security")
+    (finding,) = (candidate for candidate in report.findings if candidate.subject == ".security")
     assert finding.severity is Severity.WARN
     assert finding.reason == wording
     await lab.service.start_move(make_migrate_request(lab, C, A))
@@ -115,7 +115,7 @@ async def test_migration_leaves_other_awareness_attribute_unchanged(lab: Simulat
     lab.world.configured |= {AWARENESS_ATTRIBUTES: "row,rack", AWARENESS + "force.row.values": "0,1"}
     lab.world.attributes = {name: {"row": str(at % 2)} for at, name in enumerate(lab.world.nodes)}
     report = await lab.service.check_move(make_migrate_request(lab))
-    (finding,) = (one for one in report.findings if "node.attr.row" in one.remedy)
+    (finding,) = (candidate for candidate in report.findings if "node.attr.row" in candidate.remedy)
     assert finding.severity is Severity.WARN
     assert finding.reason == wording
     await lab.service.start_move(make_migrate_request(lab))

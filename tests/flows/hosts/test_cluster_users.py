@@ -101,14 +101,14 @@ async def test_missing_useradd_affects_only_new_nodes(tmp_path: Path, wording) -
 
 def test_user_with_running_process_is_not_removed(accounts: SystemUsers, cluster_id: str, wording) -> None:
     user = accounts.ensure_cluster_user(cluster_id)
-    with subprocess.Popen(["sleep", "300"], user=user.uid, group=user.gid, extra_groups=[]) as left:
+    with subprocess.Popen(["sleep", "300"], user=user.uid, group=user.gid, extra_groups=[]) as process:
         try:
             with pytest.raises(DriverError) as raised:
                 accounts.remove(cluster_id)
             message = raised.value.message.replace(make_account_name(cluster_id), "<user>")
-            assert message.replace(str(left.pid), "<pid>") == wording
+            assert message.replace(str(process.pid), "<pid>") == wording
         finally:
-            left.kill()
+            process.kill()
     accounts.remove(cluster_id)
     assert find_user(make_account_name(cluster_id)) is None
 
@@ -159,7 +159,7 @@ async def test_legacy_node_switches_to_cluster_user_on_restart(cluster_id: str) 
         driver = LocalDriver(host.settings.model_copy(update={"node_user": ""}), host.store)
         assert await driver.find_process(host.node) == old
         await driver.back_up_config(host.node, key="t1")
-        assert not (await driver.stop(host.node, timeout_s=10)).already
+        assert not (await driver.stop(host.node, timeout_s=10)).already_done
         new = await driver.start(host.node)
         user = get_cluster_user(cluster_id)
         assert psutil.Process(new.pid).uids().real == user.uid

@@ -39,7 +39,7 @@ def host() -> Iterator[AgentShell]:
         shell.write("engine/lib/opensearch-2.19.4.jar", "")
         shell.write("config/opensearch.yml", "")
         shell.write("units/none", "")
-        (shell.folder / "bin/java").symlink_to("/bin/sh")
+        (shell.directory / "bin/java").symlink_to("/bin/sh")
         yield shell
 
 
@@ -47,10 +47,10 @@ def host() -> Iterator[AgentShell]:
 def spawn_fake_java(host: AgentShell, main_class: str) -> Iterator[int]:
     """Yield the PID of a process that imitates those started by `bin/opensearch` and `bin/opensearch-cli`."""
     args = [
-        f"{host.folder}/bin/java",
+        f"{host.directory}/bin/java",
         "-c",
         "echo; read _",
-        f"-Dopensearch.path.home={host.folder}/engine",
+        f"-Dopensearch.path.home={host.directory}/engine",
         main_class,
     ]
     with subprocess.Popen(args, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:

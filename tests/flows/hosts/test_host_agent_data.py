@@ -21,7 +21,7 @@ mkdir -p "$task/$unit" && touch "$task/$unit/config.tar"
 def host():
     with open_agent_shell() as shell:
         shell.stub_program("sync", "true")
-        shell.write("etc/opensearch.yml", f"path.data: {shell.folder}/data\n")
+        shell.write("etc/opensearch.yml", f"path.data: {shell.directory}/data\n")
         shell.write("mounts", "")
         add_node(shell, "data")
         shell.run("mkdir $HOST/engine; ln -s ../data $HOST/engine/data")  # as OpenSearch's packages do
@@ -35,11 +35,11 @@ def add_node(host, directory, node_id=NODE_ID):
 
 
 def list_data_files(host):
-    return {str(path.relative_to(host.folder)) for path in host.folder.glob("data*/**/*") if path.is_file()}
+    return {str(path.relative_to(host.directory)) for path in host.directory.glob("data*/**/*") if path.is_file()}
 
 
 def add_mount_entry(host, path):
-    escaped = str(host.folder / path).replace(" ", r"\040")
+    escaped = str(host.directory / path).replace(" ", r"\040")
     host.write("mounts", f"812 29 254:0 /srv/backups {escaped} rw,relatime - ext4 /dev/vda rw\n")
 
 
@@ -54,7 +54,7 @@ def test_unrelated_files_in_data_path_are_preserved(host):
     add_mount_entry(host, "data/backups/nfs")
     assert empty_stopped_node(host) == ""
     assert list_data_files(host) == FOREIGN
-    assert not (host.folder / "data/.old-k1").exists()
+    assert not (host.directory / "data/.old-k1").exists()
 
 
 def test_mount_point_inside_engine_data_is_rejected(host, wording):
@@ -62,7 +62,7 @@ def test_mount_point_inside_engine_data_is_rejected(host, wording):
     add_mount_entry(host, "data/nodes/0/second disk")
     output = empty_stopped_node(host)
     assert output == wording
-    assert f"{host.folder}/data/nodes/0/second disk" in output
+    assert f"{host.directory}/data/nodes/0/second disk" in output
     assert list_data_files(host) == before
 
 
@@ -91,11 +91,11 @@ SETTINGS = {
 @pytest.mark.parametrize("settings", SETTINGS)
 def test_data_paths_of_stopped_node_are_verified_by_node_id(host, settings):
     neighbors = add_node(host, "data", "n" * 22) | add_node(host, "data/es2", "m" * 22)
-    host.write("etc/opensearch.yml", settings.replace("@", str(host.folder)))
+    host.write("etc/opensearch.yml", settings.replace("@", str(host.directory)))
     for directory in SETTINGS[settings]:
         add_node(host, directory)
     listed = host.run(f"{UNIT} describe; paths data").splitlines()
-    assert listed == [f"{host.folder}/{directory}" for directory in SETTINGS[settings]]
+    assert listed == [f"{host.directory}/{directory}" for directory in SETTINGS[settings]]
     assert empty_stopped_node(host) == ""
     assert list_data_files(host) == neighbors
 
@@ -123,7 +123,7 @@ def test_unverified_data_path_must_be_emptied_manually(host, node_id, wording):
 def test_other_nodes_data_moved_by_earlier_release_is_restored(host):
     neighbor = add_node(host, "data", "n" * 22)
     host.run(f"{UNIT} cd $HOST/data; mkdir .old-k1; mv nodes .old-k1; : >$task/$unit/emptied")
-    host.write("etc/opensearch.yml", f"path.data: {host.folder}/data disk/es\n")
+    host.write("etc/opensearch.yml", f"path.data: {host.directory}/data disk/es\n")
     add_node(host, "data disk/es")
     assert empty_stopped_node(host) == ""
     assert list_data_files(host) == neighbor
@@ -134,5 +134,5 @@ def test_restarted_node_is_emptied_again(host):
         add_node(host, "data")
         assert host.run(f"{UNIT} exec 8<$HOST/data/nodes/0/node.lock; confirm_data_paths </dev/null") == ""
         assert host.run(f"{UNIT} empty") == ""
-        assert not (host.folder / "data/nodes").exists()
+        assert not (host.directory / "data/nodes").exists()
     assert host.run(f"{UNIT} discard; ls -A $HOST/data") == ""

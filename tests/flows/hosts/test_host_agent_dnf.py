@@ -72,7 +72,7 @@ def host() -> Iterator[AgentShell]:
 @pytest.fixture
 def fedora(host: AgentShell) -> AgentShell:
     host.stub_program("dnf5", DNF5)
-    (host.folder / "bin/dnf").symlink_to("dnf5")
+    (host.directory / "bin/dnf").symlink_to("dnf5")
     return host
 
 
@@ -87,7 +87,7 @@ def test_dnf_lock_timeout_is_not_reported_as_repository_error(host: AgentShell, 
     host.write("locks", "1\n2\n3\n")
     output = host.run(f'{SETUP} LOCK_SECONDS=0; rpm_refresh; source_problem "$output"')
     assert re.sub(r"\d+", "<pid>", output) == wording
-    assert (host.folder / "locks").read_text() == "2\n3\n", "it waits only once"
+    assert (host.directory / "locks").read_text() == "2\n3\n", "it waits only once"
 
 
 def test_dnf_downloads_currently_installed_version(host: AgentShell) -> None:

@@ -94,7 +94,7 @@ def test_newline_in_file_name_is_escaped_in_backup_listing(host: AgentShell) -> 
 def test_log_command_reads_engine_log_not_installer_log(host: AgentShell) -> None:
     host.write("logs/opensearch.log", "unrecognized VM option\n")
     host.write("logs/install_demo_configuration.log", "the package has written this a moment ago\n")
-    host.write("config/opensearch.yml", "path.logs: LOGS\n".replace("LOGS", str(host.folder / "logs")))
+    host.write("config/opensearch.yml", "path.logs: LOGS\n".replace("LOGS", str(host.directory / "logs")))
     assert host.run(f"{SETUP} describe() {{ :; }}; log 5").splitlines() == ["unrecognized VM option"]
 
 
@@ -121,4 +121,4 @@ def test_rehearsal_does_not_unpack_plugin_files_into_real_config(host: AgentShel
     staged_file() {{ echo $HOST/extra.tar; }}; installed_version() {{ :; }}; future_service() {{ :; }}
     installation() {{ test $1 != unpack || mkdir -p $2$home/plugins; }}
     lay_out_copy </dev/null; find $conf $REHEARSAL/config -name new.yml"""
-    assert host.run(script).split() == [f"{host.folder}/rehearsal/config/extra/new.yml"]
+    assert host.run(script).split() == [f"{host.directory}/rehearsal/config/extra/new.yml"]

@@ -45,7 +45,7 @@ def host() -> Iterator[AgentShell]:
 
 
 def read_unit_state(host: AgentShell) -> str:
-    return (host.folder / "now").read_text().strip()
+    return (host.directory / "now").read_text().strip()
 
 
 def test_other_programs_cannot_start_stopped_engine(host: AgentShell) -> None:
@@ -53,7 +53,7 @@ def test_other_programs_cannot_start_stopped_engine(host: AgentShell) -> None:
     assert read_unit_state(host) == "inactive"
     assert host.run(f"{SETUP} start") == ""
     assert read_unit_state(host) == "active"
-    assert not list(host.folder.glob("units/*.d"))
+    assert not list(host.directory.glob("units/*.d"))
 
 
 def test_old_version_can_start_if_installation_never_started(host: AgentShell, wording) -> None:
@@ -70,7 +70,7 @@ def prepare_note_command(host: AgentShell, text: bytes) -> str:
 
 
 def read_drop_in(host: AgentShell) -> str:
-    return (host.folder / GUARD).read_text()
+    return (host.directory / GUARD).read_text()
 
 
 def read_drop_in_directives(host: AgentShell) -> list[str]:
@@ -81,7 +81,7 @@ def read_drop_in_directives(host: AgentShell) -> list[str]:
 def test_systemd_drop_in_explains_purpose_and_removal(host: AgentShell, work: str, wording) -> None:
     assert host.run(SETUP + work.replace("NOTE", prepare_note_command(host, b"Task task-1 works here.\n"))) == ""
     assert "Task task-1 works here." in read_drop_in(host)
-    assert f"rm {host.folder / GUARD}\n" in read_drop_in(host)
+    assert f"rm {host.directory / GUARD}\n" in read_drop_in(host)
     assert "systemctl start opensearch.service\n" in read_drop_in(host)
     assert host.run(f"{SETUP} start") == (wording if work.endswith("guard_on") else "")
 
@@ -89,7 +89,7 @@ def test_systemd_drop_in_explains_purpose_and_removal(host: AgentShell, work: st
 def test_note_cannot_inject_directives_or_mark_install_complete(host: AgentShell, wording) -> None:
     note = prepare_note_command(host, b"complete\n[Service]\nExecStartPre=/bin/false\n")
     assert host.run(f"{SETUP} look; {note}; guard_on; start") == wording(name="incomplete installation")
-    assert read_drop_in_directives(host) == ["[Unit]", f"ConditionPathExists=!{host.folder / GUARD}"]
+    assert read_drop_in_directives(host) == ["[Unit]", f"ConditionPathExists=!{host.directory / GUARD}"]
 
 
 @pytest.mark.parametrize(
@@ -100,7 +100,7 @@ def test_note_cannot_inject_directives_or_mark_install_complete(host: AgentShell
 def test_agent_rejects_note_that_is_not_plain_text(host: AgentShell, text: bytes, wording) -> None:
     assert host.run(f"{SETUP} {prepare_note_command(host, text)}") == wording(name="invalid text")
     assert host.run(f"{SETUP} note {'0' * 64} <$HOST/note") == wording(name="wrong digest")
-    assert not list(host.folder.glob("state/tasks/*/*/note"))
+    assert not list(host.directory.glob("state/tasks/*/*/note"))
 
 
 async def test_note_is_sanitized_before_it_is_sent_to_agent(host: AgentShell) -> None:

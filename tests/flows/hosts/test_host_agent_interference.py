@@ -83,7 +83,7 @@ def test_script_called_by_cron_job_is_inspected(host: AgentShell) -> None:
 
 def test_puppet_is_reported_if_it_manages_engine(host: AgentShell) -> None:
     host.write("configured/resources.txt", "service[ntp]\nfile[/etc/opensearch/opensearch.yml]\n")
-    assert host.run(CHECK_SCRIPT).split() == ["puppet.service", str(host.folder / "cron/puppet")]
+    assert host.run(CHECK_SCRIPT).split() == ["puppet.service", str(host.directory / "cron/puppet")]
 
 
 def test_unattended_upgrades_are_reported_unless_package_is_held(host: AgentShell) -> None:

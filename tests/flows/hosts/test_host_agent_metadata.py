@@ -28,7 +28,7 @@ def host() -> Iterator[AgentShell]:
 
 def read_copied_files(host: AgentShell, number: int = 1) -> dict[str, str | None]:
     """Return the file contents of a rehearsal data directory, by path. Empty directories map to None."""
-    root = host.folder / f"rehearsal/data{number}"
+    root = host.directory / f"rehearsal/data{number}"
     return {
         str(path.relative_to(root)): path.read_text() if path.is_file() else None
         for path in root.rglob("*")
@@ -69,10 +69,10 @@ def test_per_index_metadata_of_old_engines_is_copied(host: AgentShell) -> None:
 
 def test_metadata_copy_contains_no_symlinks(host: AgentShell) -> None:
     create_files(host, "elsewhere/segments_2", "a/node.lock")
-    (host.folder / "a/_state").symlink_to(host.folder / "elsewhere")
+    (host.directory / "a/_state").symlink_to(host.directory / "elsewhere")
     host.run(FILL)
     assert read_copied_files(host) == {"_state/segments_2": "real"}
-    assert not any(path.is_symlink() for path in (host.folder / "rehearsal").rglob("*"))
+    assert not any(path.is_symlink() for path in (host.directory / "rehearsal").rglob("*"))
 
 
 @pytest.mark.parametrize(("commits", "expected"), [(2, {"nodes/0/_state/segments_2": "real"}), (99, {})])
@@ -159,7 +159,7 @@ def test_error_caused_by_sandbox_makes_rehearsal_inconclusive(
     host: AgentShell, kind: str, error: str, starts: str
 ) -> None:
     create_files(host, "home/ssl/node.pem", "home/jdk/old.jar")
-    host.write("rehearsal/errors", error.format(host.folder) + "\n")
+    host.write("rehearsal/errors", error.format(host.directory) + "\n")
     assert host.run(f"{SETUP} {_NEW_RELEASE.format(kind)} seconds=9; explain_rehearsal").startswith(
         f"starts\t{starts}\n"
     )
@@ -167,9 +167,13 @@ def test_error_caused_by_sandbox_makes_rehearsal_inconclusive(
 
 def test_rehearsal_uses_separate_temporary_directories(host: AgentShell) -> None:
     create_files(host, "home/tmp/x", "jna/x")
-    options = f"9-:-Djna.tmpdir={host.folder}/jna/\n#-Djava.io.tmpdir={host.folder}/b\n-Djava.io.tmpdir={host.folder}\n"
+    options = (
+        f"9-:-Djna.tmpdir={host.directory}/jna/\n"
+        f"#-Djava.io.tmpdir={host.directory}/b\n"
+        f"-Djava.io.tmpdir={host.directory}\n"
+    )
     host.write("config/jvm.options", options)
     script = "setting() { test $1 != ES_TMPDIR || echo $home/tmp; }; prefix=ES; bind_temporary_directories; echo $binds"
     for kind, expected in (("deb", ["home/tmp", "jna"]), ("archive", ["jna"])):
         binds = host.run(f"{SETUP} {_NEW_RELEASE.format(kind)} {script}").split()
-        assert [bind.partition(":")[2] for bind in binds] == [f'"{host.folder}/{name}"' for name in expected]
+        assert [bind.partition(":")[2] for bind in binds] == [f'"{host.directory}/{name}"' for name in expected]

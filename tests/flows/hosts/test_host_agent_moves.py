@@ -24,7 +24,7 @@ mkdir -p "$task/$unit" && touch "$task/$unit/config.tar" && echo "$HOST/data" >"
 @pytest.fixture
 def host() -> Iterator[AgentShell]:
     with open_agent_shell() as shell:
-        shell.write("etc/opensearch.yml", f"path.data: {shell.folder}/data\n")
+        shell.write("etc/opensearch.yml", f"path.data: {shell.directory}/data\n")
         shell.write("data/nodes/0/a", "old")
         yield shell
 
@@ -32,8 +32,8 @@ def host() -> Iterator[AgentShell]:
 def test_old_data_is_moved_aside_once_and_deleted_later(host: AgentShell) -> None:
     listing = 'cd "$HOST/data" && find . -type f | sort'
     assert host.run(f"{SETUP} empty && ({listing})") == "./.old-k1/nodes/0/a\n"
-    again = f'mkdir "$HOST/data/nodes" && touch "$HOST/data/nodes/new" && empty && ({listing})'
-    assert host.run(f"{SETUP} {again}") == "./.old-k1/nodes/0/a\n./nodes/new\n"
+    repeat_command = f'mkdir "$HOST/data/nodes" && touch "$HOST/data/nodes/new" && empty && ({listing})'
+    assert host.run(f"{SETUP} {repeat_command}") == "./.old-k1/nodes/0/a\n./nodes/new\n"
     assert host.run(f"{SETUP} discard && ({listing})") == "./nodes/new\n"
 
 
@@ -114,7 +114,7 @@ unsettle >/dev/null; find "$HOST/data" -type f | wc -l"""
 def test_dnf_version_lock_is_added_on_move_and_removed_on_abort(host: AgentShell, dnf: str) -> None:
     host.stub_program("rpm", "printf 2.19.4-1")
     host.stub_program(dnf, "")
-    (host.folder / "bin/dnf").symlink_to(dnf)
+    (host.directory / "bin/dnf").symlink_to(dnf)
     start = f"{SPARE_SETUP} format=rpm kind='rpm opensearch' VERSION_LOCKS=\"$HOST/locks/dnf-3 $HOST/locks/dnf5\"\n"
     locks = host.run(f"{start} hold_package && rpm_is_held && cat $HOST/locks/{dnf}")
     if dnf == "dnf5":
@@ -129,7 +129,7 @@ def test_dnf_version_lock_is_added_on_move_and_removed_on_abort(host: AgentShell
 
 
 def test_path_through_non_root_symlink_is_not_trusted(host: AgentShell) -> None:
-    (host.folder / "data/link").symlink_to("/usr")
+    (host.directory / "data/link").symlink_to("/usr")
     script = 'for one in /usr/bin /bin "$HOST/data/link/bin"; do is_roots "$one" && echo yes || echo no; done'
     assert host.run(script).split() == ["yes", "yes", "no"]
 

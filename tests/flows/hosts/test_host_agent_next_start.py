@@ -60,12 +60,12 @@ async def fetch_host_report(host: AgentShell) -> HostReport:
 async def test_startup_check_does_not_query_package_repositories(host: AgentShell) -> None:
     result = await fetch_host_report(host)
     assert (result.keystore, result.enabled, result.password) == ("password", True, PasswordSource(certain=True))
-    assert not (host.folder / "asked-a-source").exists()
+    assert not (host.directory / "asked-a-source").exists()
 
 
 @pytest.mark.parametrize(("where", "named_by"), [("default", "unit"), ("manager", "manager")])
 async def test_keystore_password_file_is_detected(host: AgentShell, where: str, named_by: str) -> None:
-    file = host.folder / "secret"
+    file = host.directory / "secret"
     host.write(where, f"{VARIABLE}={file}\n")
     assert (await fetch_host_report(host)).password == PasswordSource(named_by, str(file), certain=True)
     host.write("file-system", "tmpfs\n")
@@ -75,8 +75,8 @@ async def test_keystore_password_file_is_detected(host: AgentShell, where: str, 
 
 
 async def test_systemd_default_environment_counts_as_unit_environment(host: AgentShell) -> None:
-    host.write("manager", f"{VARIABLE}={host.folder}/secret\n")
-    host.write("systemd/system.conf", f"DefaultEnvironment={VARIABLE}={host.folder}/secret\n")
+    host.write("manager", f"{VARIABLE}={host.directory}/secret\n")
+    host.write("systemd/system.conf", f"DefaultEnvironment={VARIABLE}={host.directory}/secret\n")
     assert (await fetch_host_report(host)).password.named_by == "unit"
 
 
@@ -101,7 +101,7 @@ async def test_password_source_is_uncertain_with_customized_unit(host: AgentShel
 
 
 async def test_password_source_is_uncertain_with_unreadable_env_file(host: AgentShell) -> None:
-    host.write("default", f"{VARIABLE}={host.folder}/secret\n", 0o000)
+    host.write("default", f"{VARIABLE}={host.directory}/secret\n", 0o000)
     assert not (await fetch_host_report(host)).password.certain
 
 
@@ -128,7 +128,7 @@ def certified(host: AgentShell) -> AgentShell:
         "-keyout key -out transport.crt "
         "&& openssl pkcs12 -export -in transport.crt -inkey key -passout pass:secret -out http.p12 && chmod 644 *"
     )
-    subprocess.run(["sh", "-c", make], cwd=host.folder / "config", check=True, capture_output=True)
+    subprocess.run(["sh", "-c", make], cwd=host.directory / "config", check=True, capture_output=True)
     host.write("config/opensearch.yml", "http.keystore: http.p12\ntransport.certificate: transport.crt\n")
     host.stub_program("openssl", 'exec setsid -w /usr/bin/openssl "$@"')  # no terminal, as over SSH
     return host

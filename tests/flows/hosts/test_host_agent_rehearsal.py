@@ -24,7 +24,7 @@ KEYSTORE = b"\x3f\xd7\x6c\x17\x13opensearch.keystore\x00\x00\x00\x04"
 @pytest.fixture
 def host() -> Iterator[AgentShell]:
     with open_agent_shell() as shell:
-        shell.write(UNIT, f"[Unit]\nAfter=x\n[Service]\nUser=old\nEnvironmentFile=-{shell.folder}/{ENVIRONMENT}\n")
+        shell.write(UNIT, f"[Unit]\nAfter=x\n[Service]\nUser=old\nEnvironmentFile=-{shell.directory}/{ENVIRONMENT}\n")
         shell.write(DROP_IN, "[Service]\nTimeoutStartSec=90")
         shell.write(GUARD, "[Unit]\nConditionPathExists=!x\n")
         shell.write(ENVIRONMENT, "OLD=1\n")
@@ -37,7 +37,7 @@ def host() -> Iterator[AgentShell]:
 
 def add_packaged_file(host: AgentShell, name: str, text: str) -> None:
     """Add a file to the unpacked new package, at the given host path."""
-    host.write(f"rehearsal/new{host.folder}/{name}", text)
+    host.write(f"rehearsal/new{host.directory}/{name}", text)
 
 
 def read_rehearsal_service(host: AgentShell) -> list[str]:
@@ -45,7 +45,7 @@ def read_rehearsal_service(host: AgentShell) -> list[str]:
 
 
 def test_rehearsal_uses_new_unit_file_with_host_drop_ins(host: AgentShell) -> None:
-    old = f"EnvironmentFile=-{host.folder}/{ENVIRONMENT}"
+    old = f"EnvironmentFile=-{host.directory}/{ENVIRONMENT}"
     assert read_rehearsal_service(host) == ["User=old", old, "TimeoutStartSec=90"]
     add_packaged_file(host, UNIT, "[Service]\nProtectSystem=full\n[Install]\nWantedBy=x\n")
     assert read_rehearsal_service(host) == ["ProtectSystem=full", "TimeoutStartSec=90"]
@@ -53,13 +53,16 @@ def test_rehearsal_uses_new_unit_file_with_host_drop_ins(host: AgentShell) -> No
 
 def test_rehearsal_uses_edited_unit_file_if_package_preserves_it(host: AgentShell) -> None:
     add_packaged_file(host, UNIT, "[Service]\nUser=new\n")
-    host.write("listed", f"{host.folder}/{UNIT} {'0' * 64} c\n")
+    host.write("listed", f"{host.directory}/{UNIT} {'0' * 64} c\n")
     assert read_rehearsal_service(host)[0] == "User=old"
 
 
 def test_rehearsal_uses_environment_file_of_new_package(host: AgentShell) -> None:
     add_packaged_file(host, ENVIRONMENT, "NEW=1\n")
-    assert read_rehearsal_service(host)[1] == f"EnvironmentFile=-{host.folder}/rehearsal/new{host.folder}/{ENVIRONMENT}"
+    assert (
+        read_rehearsal_service(host)[1]
+        == f"EnvironmentFile=-{host.directory}/rehearsal/new{host.directory}/{ENVIRONMENT}"
+    )
 
 
 @pytest.mark.parametrize(("password", "mode", "closes"), [(1, 0o555, True), (0, 0o555, False), (1, 0o755, False)])
@@ -79,8 +82,8 @@ def test_rehearsal_keeps_password_protected_keystore_read_only(
 
 
 def test_rehearsal_respects_read_only_paths_of_new_unit(host: AgentShell) -> None:
-    host.write("rehearsal/readonly", f"{host.folder}/config\n")
-    assert host.run(f"{SETUP} close_configuration") == f"chmod a-w {host.folder}/config\n"
+    host.write("rehearsal/readonly", f"{host.directory}/config\n")
+    assert host.run(f"{SETUP} close_configuration") == f"chmod a-w {host.directory}/config\n"
 
 
 def run_start_script(host: AgentShell, environment: str) -> str:
@@ -113,12 +116,12 @@ def test_environment_file_cannot_override_rehearsal_heap_size(
 
 @pytest.mark.parametrize("source", ["new", "restored"])
 def test_heap_override_applies_to_new_or_restored_environment_file(host: AgentShell, source: str) -> None:
-    host.write(f"rehearsal/{source}{host.folder}/{ENVIRONMENT}", "OPENSEARCH_JAVA_OPTS=-Xmx9g\n")
+    host.write(f"rehearsal/{source}{host.directory}/{ENVIRONMENT}", "OPENSEARCH_JAVA_OPTS=-Xmx9g\n")
     assert run_start_script(host, "OPENSEARCH_JAVA_OPTS=-Xmx8g\n").startswith("-Xmx9g -Xms512m -Xmx512m")
 
 
 def test_environment_file_cannot_change_rehearsal_config_path(host: AgentShell, wording) -> None:
-    assert "-Xmx512m" in run_start_script(host, f"OPENSEARCH_PATH_CONF={host.folder}/config/\n")
+    assert "-Xmx512m" in run_start_script(host, f"OPENSEARCH_PATH_CONF={host.directory}/config/\n")
     output = run_start_script(host, "export OPENSEARCH_PATH_CONF=/etc\n")
     assert output == wording
     assert "OPENSEARCH_PATH_CONF" in output
@@ -127,8 +130,10 @@ def test_environment_file_cannot_change_rehearsal_config_path(host: AgentShell, 
 
 def test_temporary_directory_set_by_start_script_is_detected(host: AgentShell) -> None:
     host.write("jna/file", "")
-    host.write(ENVIRONMENT, f'export OPENSEARCH_JAVA_OPTS="-Xmx1g -Djna.tmpdir={host.folder}/jna"\n')
-    assert host.run(f"{SETUP} ENVIRONMENT_DIRECTORIES=$HOST/default; temporary_directories") == f"{host.folder}/jna\n"
+    host.write(ENVIRONMENT, f'export OPENSEARCH_JAVA_OPTS="-Xmx1g -Djna.tmpdir={host.directory}/jna"\n')
+    assert (
+        host.run(f"{SETUP} ENVIRONMENT_DIRECTORIES=$HOST/default; temporary_directories") == f"{host.directory}/jna\n"
+    )
 
 
 @pytest.mark.parametrize(

@@ -52,20 +52,20 @@ def simulate_installation(host, files):
 
 
 def read_replaced_files(host):
-    return read_directory(host.folder / f"replaced/k1{host.folder}/config")
+    return read_directory(host.directory / f"replaced/k1{host.directory}/config")
 
 
 def test_restore_reverts_installed_files_and_keeps_operator_changes(host):
-    before = read_directory(host.folder / "config")
+    before = read_directory(host.directory / "config")
     installed = {"opensearch.keystore": "new", "java.security": "new", "new plugin/rules.txt": "new", "demo.pem": "new"}
     settings = {"opensearch.yml": "for the new version", "jvm.options.d/new.options": "-XX:+New"}
     edited = {"esnode.pem": "renewed", "analysis/synonyms": "tv, telly", "stopwords.txt": "a", "users": "rotated"}
     simulate_installation(host, installed)
     write_config_files(host, settings | edited)
     assert host.run(f"{UNIT} restore_configuration; restore_configuration") == ""
-    assert read_directory(host.folder / "config") == before | edited
+    assert read_directory(host.directory / "config") == before | edited
     assert read_replaced_files(host) == installed | settings
-    assert not (host.folder / "config/new plugin").exists()
+    assert not (host.directory / "config/new plugin").exists()
 
 
 def test_second_restore_does_not_overwrite_files_moved_aside(host):
@@ -76,18 +76,18 @@ def test_second_restore_does_not_overwrite_files_moved_aside(host):
 
 
 def test_symlinked_config_is_changed_and_restored_without_editing_target(host):
-    before = read_directory(host.folder / "config")
+    before = read_directory(host.directory / "config")
     assert host.run(f"{UNIT} name=log4j2.properties; echo new | write_file $(echo new | sha256sum)") == ""
-    assert read_directory(host.folder / "config")["log4j2.properties"] == "new\n"
+    assert read_directory(host.directory / "config")["log4j2.properties"] == "new\n"
     assert host.run(f"{UNIT} restore_configuration") == ""
-    assert read_directory(host.folder / "config") == before
-    assert read_directory(host.folder / "shared") == {"log4j2.properties": "shared"}
+    assert read_directory(host.directory / "config") == before
+    assert read_directory(host.directory / "shared") == {"log4j2.properties": "shared"}
 
 
 def test_demo_certificates_are_removed_before_start(host):
-    before = read_directory(host.folder / "config")
+    before = read_directory(host.directory / "config")
     simulate_installation(
         host, {"kirk.pem": "demo", "kirk-key.pem": "demo", "esnode.pem": "demo", "java.security": "new"}
     )
     assert host.run(f"{UNIT} remove_demo_certificates") == ""
-    assert read_directory(host.folder / "config") == before | {"java.security": "new"}
+    assert read_directory(host.directory / "config") == before | {"java.security": "new"}

@@ -64,8 +64,10 @@ def run_agent(host: AgentShell, verb: str, *words: str) -> str:
 
 def read_node_files(host: AgentShell, *dirs: str) -> dict[str, str]:
     """Return the contents of the node's files. Rollback data is excluded unless directories are specified."""
-    paths = [path for directory in dirs or ("engine", "one", "disk") for path in (host.folder / directory).rglob("*")]
-    contents = {str(path.relative_to(host.folder)): path.read_text() for path in paths if path.is_file()}
+    paths = [
+        path for directory in dirs or ("engine", "one", "disk") for path in (host.directory / directory).rglob("*")
+    ]
+    contents = {str(path.relative_to(host.directory)): path.read_text() for path in paths if path.is_file()}
     return {name: text for name, text in contents.items() if dirs or ROLLBACK_DIR not in name}
 
 
@@ -78,7 +80,7 @@ def simulate_upgrade(host: AgentShell, *, written: bool = True) -> None:
     if written:
         host.write("one/indices/books/0/translog/translog.ckp", "rewritten in place")
         host.write("disk/indices/fresh/0/index/_0.cfs", "newer")
-        (host.folder / "one/indices/books/0/index/_0.cfs").unlink()
+        (host.directory / "one/indices/books/0/index/_0.cfs").unlink()
 
 
 @pytest.fixture
@@ -88,8 +90,8 @@ def host() -> Iterator[AgentShell]:
             shell.stub_program(name, script)
         for name, text in (OLD_FILES | {"active": "inactive", "units/.keep": ""}).items():
             shell.write(name, text)
-        (shell.folder / "two").symlink_to("disk")
-        shell.write("engine/config/elasticsearch.yml", f"path.data: [{shell.folder}/one, {shell.folder}/two]\n")
+        (shell.directory / "two").symlink_to("disk")
+        shell.write("engine/config/elasticsearch.yml", f"path.data: [{shell.directory}/one, {shell.directory}/two]\n")
         yield shell
 
 
@@ -101,7 +103,7 @@ def save_rollback_data(host: AgentShell) -> dict[str, str]:
 
 def test_rollback_can_be_repeated(host: AgentShell, wording) -> None:
     before = save_rollback_data(host)
-    linked = {name for name in DATA if (host.folder / "one" / ROLLBACK_DIR / "tree" / name).stat().st_nlink > 1}
+    linked = {name for name in DATA if (host.directory / "one" / ROLLBACK_DIR / "tree" / name).stat().st_nlink > 1}
     assert linked == {f"{SHARD}/index/_0.cfs"}
     for attempt in (FIRST, SECOND):
         simulate_upgrade(host)
@@ -113,12 +115,12 @@ def test_rollback_can_be_repeated(host: AgentShell, wording) -> None:
     assert read_node_files(host)[f"one/{SHARD}/translog/translog.ckp"] == "the old version runs"
     assert [*read_node_files(host, f"disk/{ROLLBACK_DIR}").values()].count("newer") == 2
     assert run_agent(host, "free") == run_agent(host, "free") == ""
-    assert not [*host.folder.rglob("*kept*")]
+    assert not [*host.directory.rglob("*kept*")]
 
 
 def test_rollback_preserves_files_that_engine_does_not_own(host: AgentShell) -> None:
     host.write("one/java_pid1.hprof", "large")
-    modes = {path: path.stat().st_mode for path in (host.folder / "one").rglob("*")}
+    modes = {path: path.stat().st_mode for path in (host.directory / "one").rglob("*")}
     before = save_rollback_data(host)
     simulate_upgrade(host)
     newer = {"one/backups/index-1": "snapshot", "engine/config/notes": "mine"}
@@ -144,14 +146,14 @@ def test_rollback_space_check_excludes_caches_and_counts_copied_files(host: Agen
 
 def test_rollback_restores_symlink_and_deleted_install_directory(host: AgentShell) -> None:
     host.stub_program("chown", "true")
-    host.write("settings", f"Environment=ES_PATH_CONF={host.folder}/config\n")
+    host.write("settings", f"Environment=ES_PATH_CONF={host.directory}/config\n")
     host.stub_program("systemctl", f"{SYSTEMCTL} cat $HOST/settings")
     host.run("cd $HOST; mv engine/config .; mv engine elasticsearch-7.17.0; ln -s elasticsearch-7.17.0 engine")
     before = save_rollback_data(host)
     host.write("elasticsearch-8.19.0/bin/elasticsearch", "8")
     host.run("cd $HOST; ln -sfn elasticsearch-8.19.0 engine; rm -r elasticsearch-7.17.0")
     assert run_agent(host, "return", FIRST) == "changed\tyes\n"
-    assert (read_node_files(host), [path.name for path in host.folder.glob("elastic*")]) == (
+    assert (read_node_files(host), [path.name for path in host.directory.glob("elastic*")]) == (
         before,
         ["elasticsearch-7.17.0"],
     )
@@ -161,7 +163,7 @@ def test_rollback_resumes_after_host_crash_at_any_point(host: AgentShell, wordin
     before = save_rollback_data(host)
     simulate_upgrade(host)
     host.stub_program("mv", CRASH_AT_EACH_MOVE)
-    upgraded, guard = read_node_files(host), host.folder / "units/es.service.d/shardlift-installs.conf"
+    upgraded, guard = read_node_files(host), host.directory / "units/es.service.d/shardlift-installs.conf"
     for moves in range(40):
         if "changed" in run_agent(host, "return", FIRST):
             break
@@ -174,7 +176,7 @@ def test_rollback_resumes_after_host_crash_at_any_point(host: AgentShell, wordin
     assert (run_agent(host, "tidy"), run_agent(host, "verify")) == ("", VERIFIED)
     assert guard.exists(), "the other nodes may not have returned yet"
     assert run_agent(host, "start") == ""
-    assert (guard.exists(), (host.folder / "started").exists()) == (False, True)
+    assert (guard.exists(), (host.directory / "started").exists()) == (False, True)
 
 
 def test_incomplete_rollback_data_fails_verification(host: AgentShell, wording) -> None:
@@ -185,7 +187,7 @@ def test_incomplete_rollback_data_fails_verification(host: AgentShell, wording) 
         assert "bytes" not in run_agent(host, "keep", "data")
         assert run_agent(host, "verify") == wording(name="no data")
     assert run_agent(host, "free") == ""
-    assert not [*host.folder.rglob("*kept*")]
+    assert not [*host.directory.rglob("*kept*")]
 
 
 def test_modified_rollback_data_is_not_restored(host: AgentShell, wording) -> None:
@@ -205,7 +207,7 @@ def test_modified_rollback_data_is_not_restored(host: AgentShell, wording) -> No
         host.run(f"cp -p $HOST/saved $HOST/{file}")
     assert read_node_files(host) == upgraded
     assert run_agent(host, "verify") == VERIFIED
-    shutil.rmtree(host.folder / "disk" / ROLLBACK_DIR)
+    shutil.rmtree(host.directory / "disk" / ROLLBACK_DIR)
     assert run_agent(host, "verify") == wording(name="missing")
 
 
@@ -253,12 +255,12 @@ def test_check_detects_data_that_cannot_be_saved_for_rollback(host: AgentShell, 
     refusal = run_agent(host, "keepable")
     assert refusal == wording
     assert run_agent(host, "keep", "release") == refusal
-    assert (read_node_files(host), [*host.folder.rglob("*kept*")]) == (before, [])
+    assert (read_node_files(host), [*host.directory.rglob("*kept*")]) == (before, [])
 
 
 def test_full_disk_leaves_no_partial_save_or_rollback(host: AgentShell, wording) -> None:
     needs.require_root()
-    disk, owner = host.folder / "disk", host.folder.stat()
+    disk, owner = host.directory / "disk", host.directory.stat()
     subprocess.run(["mount", "-t", "tmpfs", "-o", f"size=64k,uid={owner.st_uid}", "small", disk], check=True)
     try:
         for name, text in DATA.items():
@@ -267,7 +269,7 @@ def test_full_disk_leaves_no_partial_save_or_rollback(host: AgentShell, wording)
         assert run_agent(host, "keep", "release") == ""
         host.run(fill)
         assert run_agent(host, "keep", "data") == wording(name="save refused")
-        assert not [*host.folder.rglob(ROLLBACK_DIR)], "also on the other disk"
+        assert not [*host.directory.rglob(ROLLBACK_DIR)], "also on the other disk"
         os.truncate(disk / "ballast", 0)
         before = save_rollback_data(host)
         simulate_upgrade(host)

@@ -30,10 +30,10 @@ def test_backup_excludes_default_files_of_installed_package(host):
     conffiles = f"printf ' %s {digest}\\n' $HOST/config/jvm.options $HOST/config/log4j2.properties"
     host.stub_program("dpkg-query", f'case $1 in -W) {conffiles} ;; -S) echo "opensearch: $2" ;; esac')
     unit = host.write("usr/lib/opensearch.service", "new unit")
-    (host.folder / "lib").symlink_to("usr/lib")
+    (host.directory / "lib").symlink_to("usr/lib")
     saved_unit = host.write(f"state/tasks/k1/opensearch.service/files{unit}", "new unit")
     assert host.run(f"{DEB} saved=$task/$unit/config.tar; save_configuration; save_running_release") == ""
-    backup = host.folder / "state/tasks/k1/opensearch.service"
+    backup = host.directory / "state/tasks/k1/opensearch.service"
     with tarfile.open(backup / "config.tar") as archive:
         assert archive.getnames() == [".", "./jvm.options"]
     assert ((backup / "version").read_text(), saved_unit.exists()) == ("2.19.4\n", False)
@@ -51,7 +51,7 @@ def test_directory_of_running_release_must_be_unambiguous(host, directories, res
     host.write("opt/new/lib/opensearch-3.4.0.jar", "")
     for name in directories:
         host.write(f"opt/{name}/lib/opensearch-2.19.4.jar", "")
-    (host.folder / "opt/search").symlink_to("new")
+    (host.directory / "opt/search").symlink_to("new")
     assert host.run(f"{ARCHIVE} engine_version") == "3.4.0\n"
     output = host.run(f"{ARCHIVE} require_running_release; find_running_directory")
-    assert (output == f"{host.folder}/opt/old\n") == restorable
+    assert (output == f"{host.directory}/opt/old\n") == restorable

@@ -95,5 +95,5 @@ def test_untrusted_apt_repository_does_not_affect_others(host: AgentShell, wordi
 
 def test_host_without_apt_or_dnf_is_reported(host: AgentShell, wording) -> None:
     """SUSE servers, for example, have neither package manager."""
-    (host.folder / "bin/dnf").unlink()
+    (host.directory / "bin/dnf").unlink()
     assert host.run(f'{SETUP} rpm_refresh; source_problem "$output"') == wording

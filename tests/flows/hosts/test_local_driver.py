@@ -99,8 +99,8 @@ async def test_node_starts_once_detached_with_clean_environment() -> None:
             del os.environ["SHARDLIFT_SECRET_LEAK"]
         assert await host.driver.start(host.node) == seen
         assert await host.driver.find_process(host.node) == seen
-        again = LocalDriver(host.settings, host.store)  # as after a restart of the control plane
-        assert await again.find_process(host.node) == seen
+        new_driver = LocalDriver(host.settings, host.store)  # as after a restart of the control plane
+        assert await new_driver.find_process(host.node) == seen
         assert read_logged_effects(host) == ["create", "start"]
         process = psutil.Process(seen.pid)
         assert process.ppid() != os.getpid()
@@ -134,12 +134,12 @@ async def test_killing_caller_during_start_never_launches_two_engines() -> None:
 
 async def test_stop_waits_for_exit_and_reports_already_stopped_node() -> None:
     async with open_fake_host() as host:
-        assert (await host.driver.stop(host.node, timeout_s=5)).already
+        assert (await host.driver.stop(host.node, timeout_s=5)).already_done
         seen = await host.driver.start(host.node)
         stopped = await host.driver.stop(host.node, timeout_s=10)
-        assert (stopped.already, stopped.killed) == (False, False)
+        assert (stopped.already_done, stopped.killed) == (False, False)
         assert await host.driver.find_process(host.node) is None
-        assert (await host.driver.stop(host.node, timeout_s=5)).already
+        assert (await host.driver.stop(host.node, timeout_s=5)).already_done
         assert await host.driver.start(host.node) != seen
         assert read_logged_effects(host) == ["create", "start", "stop", "start"]
 
@@ -206,7 +206,7 @@ async def test_unrelated_process_with_reused_pid_is_ignored() -> None:
             record = json.loads((host.root / "run" / "pid.json").read_text())
             (host.root / "run" / "pid.json").write_text(json.dumps(record | {"pid": other.pid}))
             assert await host.driver.find_process(host.node) is None
-            assert (await host.driver.stop(host.node, timeout_s=1)).already
+            assert (await host.driver.stop(host.node, timeout_s=1)).already_done
             await host.driver.delete_node(host.node)
             assert other.poll() is None
         finally:
@@ -244,12 +244,12 @@ async def test_manually_started_engine_is_detected_and_stopped(lock: str, wordin
                 await host.driver.switch_image(host.node, host.target, key="t1", fresh_data=True)
             assert raised.value.message.replace(str(engine.pid), "<pid>") == wording
             stopped = await host.driver.stop(host.node, timeout_s=10)
-            assert (stopped.already, stopped.killed) == (False, False)
+            assert (stopped.already_done, stopped.killed) == (False, False)
             assert engine.wait(timeout=10) == -signal.SIGTERM
             assert not child.is_running() or child.status() == psutil.STATUS_ZOMBIE
             assert other.poll() is None
             assert await host.driver.find_process(host.node) is None
-            assert (await host.driver.stop(host.node, timeout_s=1)).already
+            assert (await host.driver.stop(host.node, timeout_s=1)).already_done
             assert read_logged_effects(host) == ["create", "start", "stop", "stop"]
             assert (await host.driver.start(host.node)).pid != engine.pid
         finally:
@@ -263,10 +263,10 @@ async def test_manually_started_engine_is_detected_and_stopped(lock: str, wordin
 async def test_lock_held_by_invisible_process_raises_error(wording) -> None:
     async with open_fake_host() as host:
         lock = host.root / "data" / "node.lock"
-        with lock.open("w") as held:
+        with lock.open("w") as lock_file:
             chown_to_engine_user(host, lock)
             # An open file description lock has no owner PID, like a lock held from another container.
-            fcntl.fcntl(held, fcntl.F_OFD_SETLK, struct.pack("@hhqqi4x", fcntl.F_WRLCK, os.SEEK_SET, 0, 0, 0))
+            fcntl.fcntl(lock_file, fcntl.F_OFD_SETLK, struct.pack("@hhqqi4x", fcntl.F_WRLCK, os.SEEK_SET, 0, 0, 0))
             with pytest.raises(DriverError) as raised:
                 await host.driver.find_process(host.node)
             assert raised.value.message == wording

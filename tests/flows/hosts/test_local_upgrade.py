@@ -61,8 +61,8 @@ async def test_restore_merges_operator_changes_with_new_defaults(host: FakeLocal
     assert "gateway.expected_nodes" in restored.translated[0]
     assert set(restored.kept) == {"jvm.options", "jvm.options.d/own.options", "opensearch.keystore"}
     assert (host.root / "data" / "indices").read_text() == "rows"
-    again = await host.driver.restore_config(host.node, host.target, key=KEY)
-    assert (again.already, again.translated, again.kept) == (True, restored.translated, restored.kept)
+    repeated = await host.driver.restore_config(host.node, host.target, key=KEY)
+    assert (repeated.already_done, repeated.translated, repeated.kept) == (True, restored.translated, restored.kept)
 
 
 async def test_nodes_share_snapshot_directory(host: FakeLocalHost) -> None:
@@ -82,7 +82,9 @@ async def test_nodes_share_snapshot_directory(host: FakeLocalHost) -> None:
         yml.write_text(written)
         await host.driver.back_up_config(host.node, key=key)
         await host.driver.restore_config(host.node, host.target, key=key)
-        assert [one for one in yml.read_text().splitlines(keepends=True) if one.startswith("path.repo")] == [expected]
+        assert [
+            text_line for text_line in yml.read_text().splitlines(keepends=True) if text_line.startswith("path.repo")
+        ] == [expected]
     await host.driver.delete_node(host.node)
     assert not host.root.parent.exists()
 
@@ -124,7 +126,7 @@ async def test_restore_keeps_operator_changes_made_after_backup(host: FakeLocalH
     assert await host.driver.back_up_config(host.node, key=KEY) == third, (
         "rebuilt, it is what the owner changes, and kept as it is"
     )
-    assert (await host.driver.restore_config(host.node, host.target, key=KEY)).already
+    assert (await host.driver.restore_config(host.node, host.target, key=KEY)).already_done
     assert "node.attr.rank: 1" in (host.root / "config" / "opensearch.yml").read_text()
     assert len(list((host.root / "backups" / KEY).rglob("*.tar"))) == 1
 
@@ -256,7 +258,10 @@ async def test_data_written_before_handover_is_kept_until_discard(host: FakeLoca
     os.chown(lock, user.st_uid, user.st_gid)
     assert await host.driver.transfer_data(spare, host.node, key=KEY)
     assert [path.name for path in (host.root / "data").iterdir()] == ["indices"]
-    assert sorted(path.name for one in host.root.glob("data.*") for path in one.iterdir()) == ["node.lock", "nodes"]
+    assert sorted(path.name for directory in host.root.glob("data.*") for path in directory.iterdir()) == [
+        "node.lock",
+        "nodes",
+    ]
     await host.driver.discard_old_data(host.node, key=KEY)
     assert not list(host.root.glob("data.*"))
 
@@ -293,7 +298,7 @@ async def test_upgrade_started_by_earlier_release_can_be_resumed(host: FakeLocal
         (config / ".shardlift.json").write_text(f'{{"image": "img-b", "key": "{KEY}", "translated": [], "kept": []}}')
     if point == "between the renames":
         config.rename(host.root / f"config.{KEY}.new")
-    assert (await host.driver.restore_config(host.node, host.target, key=KEY)).already == (point != "backed up")
+    assert (await host.driver.restore_config(host.node, host.target, key=KEY)).already_done == (point != "backed up")
     assert {"-Dfor.version=3.4.0", "-Dmine=1"} <= {*(config / "jvm.options").read_text().splitlines()}
     assert not list(host.root.glob("config.*"))
 
@@ -310,8 +315,8 @@ async def test_engine_change_migrates_settings_and_drops_obsolete_files(host: Fa
     before = {name: text for name, text in host.read_file_tree().items() if name.startswith("config/")}
     await host.driver.back_up_config(host.node, key=KEY)
     restored = await host.driver.restore_config(host.node, host.target, key=KEY)
-    left = {path.name for path in config.rglob("[a-z]*") if path.is_file()}
-    assert left == {"jvm.options", "log4j2.properties", "new.conf", "opensearch.yml"}
+    remaining = {path.name for path in config.rglob("[a-z]*") if path.is_file()}
+    assert remaining == {"jvm.options", "log4j2.properties", "new.conf", "opensearch.yml"}
     assert 'node.name: "n1"' in (config / "opensearch.yml").read_text()
     assert ["keystore" in note for note in restored.translated] == [True, False]
     await host.driver.back_up_config(host.node, key="rejection")

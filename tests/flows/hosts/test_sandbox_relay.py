@@ -54,7 +54,7 @@ async def bench() -> AsyncIterator[SandboxClient]:
 
 async def test_relay_keeps_response_order_and_drops_only_oversized_bodies(bench: SandboxClient) -> None:
     sizes = [1, 3 * MIB, 2 * MIB, 2, 9 * MIB, 3, 3 * MIB, 5 * MIB]
-    replies = await bench.send_all([Request("GET", f"/{one}") for one in sizes])
-    assert [None if one.too_large else len(one.body) for one in replies] == [
-        one if one < 4 * MIB else None for one in sizes
+    replies = await bench.send_all([Request("GET", f"/{size}") for size in sizes])
+    assert [None if reply.too_large else len(reply.body) for reply in replies] == [
+        size if size < 4 * MIB else None for size in sizes
     ]

@@ -27,7 +27,7 @@ class SlowHostScenario:
     """A test setup in which inspecting the hosts of `world.cluster` blocks until `release` is set."""
 
     world: ApiProject
-    asked: asyncio.Event = field(default_factory=asyncio.Event)
+    requested: asyncio.Event = field(default_factory=asyncio.Event)
     release: asyncio.Event = field(default_factory=asyncio.Event)
     tidied: asyncio.Event = field(default_factory=asyncio.Event)
 
@@ -40,7 +40,7 @@ class SlowHostScenario:
             async def inspect_hosts(
                 self, nodes: Collection[Node], rehearse: Image | None = None
             ) -> Mapping[str, HostReport]:
-                slow.asked.set()
+                slow.requested.set()
                 await slow.release.wait()
                 return {}
 
@@ -53,7 +53,7 @@ class SlowHostScenario:
 
     async def request_upgrade(self, url: str) -> httpx.Response:
         body = {"target_image_id": self.world.target.id, "upgrade_type": "cross", "agency": "a"}
-        async with httpx.AsyncClient(headers={"X-Auth-Token": self.world.mine.token}, timeout=60) as client:
+        async with httpx.AsyncClient(headers={"X-Auth-Token": self.world.credentials.token}, timeout=60) as client:
             path = self.world.get_cluster_path("/inst-type/all/image/upgrade")
             return await client.post(url + path, json=body | {"indices_backup_check": False})
 
@@ -76,7 +76,7 @@ async def slow(fast_home: Path) -> AsyncIterator[SlowHostScenario]:
 
 
 async def test_css_api_responds_before_hosts_are_ready(slow: SlowHostScenario) -> None:
-    slow.world.api.app.state.patience_s = 0.2
+    slow.world.api.app.state.preparation_timeout_s = 0.2
     async with serve_in_event_loop(slow.world.api.app) as url:
         assert (await slow.request_upgrade(url)).status_code == 200
     (task,) = (await slow.world.call("GET", slow.world.get_cluster_path("/upgrade/detail"))).json()["detailList"]
@@ -87,7 +87,7 @@ async def test_css_api_responds_before_hosts_are_ready(slow: SlowHostScenario) -
 async def test_upgrade_is_not_started_if_css_client_disconnects(slow: SlowHostScenario) -> None:
     async with serve_in_event_loop(slow.world.api.app) as url:
         request = asyncio.create_task(slow.request_upgrade(url))
-        await slow.asked.wait()
+        await slow.requested.wait()
         request.cancel()
         await asyncio.wait({request})
         async with httpx.AsyncClient() as client:  # a response shows that the server has noticed the disconnect
@@ -98,10 +98,10 @@ async def test_upgrade_is_not_started_if_css_client_disconnects(slow: SlowHostSc
 
 
 async def test_slow_cluster_does_not_delay_other_clusters(slow: SlowHostScenario) -> None:
-    service, other = slow.world.service, await add_cluster(slow.world.api, slow.world.mine, "other", "a")
+    service, other = slow.world.service, await add_cluster(slow.world.api, slow.world.credentials, "other", "a")
     await service.upgrades.enqueue([UpgradeRequest(slow.world.cluster.id, NEW)])
     async with run_loops(service, service.create_runner(rest_s=0.05), Loops.RUNNER):
-        await slow.asked.wait()
+        await slow.requested.wait()
         await service.upgrades.enqueue([UpgradeRequest(other.id, NEW)])
         while (await service.upgrade_paths.load_latest(other)).status is UpgradePathStatus.RUNNING:
             await service.clock.sleep(0.1)

@@ -28,13 +28,13 @@ TIMEOUT_S = 60.0
 class SshEnvironment:
     """Two SSH servers, h1 and bastion, and the client's SSH configuration and keys."""
 
-    def __init__(self, folder: Path) -> None:
-        self.config, self.known, self.key = folder / "config", folder / "known_hosts", folder / "id_ed25519"
-        self.authorized = folder / "authorized_keys"
+    def __init__(self, directory: Path) -> None:
+        self.config, self.known, self.key = directory / "config", directory / "known_hosts", directory / "id_ed25519"
+        self.authorized = directory / "authorized_keys"
         self.host_key = asyncssh.generate_private_key("ssh-ed25519")
         self.h1, self.bastion = (
-            FakeSshServer(folder / "h1", "127.0.0.71"),
-            FakeSshServer(folder / "bastion", "127.0.0.72"),
+            FakeSshServer(directory / "h1", "127.0.0.71"),
+            FakeSshServer(directory / "bastion", "127.0.0.72"),
         )
         self.open: list[SshHosts] = []
 
@@ -49,7 +49,7 @@ class SshEnvironment:
 
     def trust_host_key(self, key: asyncssh.SSHKey) -> None:
         public = key.export_public_key().decode()
-        self.known.write_text("".join(f"[{one.address}]:{one.port} {public}" for one in (self.h1, self.bastion)))
+        self.known.write_text("".join(f"[{host.address}]:{host.port} {public}" for host in (self.h1, self.bastion)))
 
     def write_config(self, *more: str) -> None:
         lines = [
@@ -218,7 +218,7 @@ async def test_hosts_share_jump_host_connection(site: SshEnvironment) -> None:
     site.write_config("ProxyJump bastion")
     hosts = site.open_hosts()
     results = await asyncio.gather(*(hosts.get_host(name).run(["pwd"], timeout_s=TIMEOUT_S) for name in ("h1", "h2")))
-    assert [result.stdout.decode().strip() for result in results] == [str(site.h1.folder)] * 2
+    assert [result.stdout.decode().strip() for result in results] == [str(site.h1.directory)] * 2
     assert (len(site.bastion.connections), len(site.h1.connections)) == (1, 2)
 
 
@@ -312,7 +312,7 @@ async def test_sudo_password_is_not_passed_to_command_stdin(site: SshEnvironment
     for data in (b"data", b"more"):
         result = await host.run_as_root(["tee", "file"], stdin=data, timeout_s=TIMEOUT_S)
         assert (result.code, result.stdout, result.stderr) == (0, data, "")
-        assert (site.h1.folder / "file").read_bytes() == data
+        assert (site.h1.directory / "file").read_bytes() == data
     assert set(site.h1.list_password_attempts()) == {PASSWORD}
 
 
@@ -322,7 +322,7 @@ async def test_sudo_password_is_not_sent_without_prompt(site: SshEnvironment) ->
     with pytest.raises(HostUnreachableError):
         await site.open_host(password=PASSWORD).run_as_root(["tee", "file"], stdin=b"data", timeout_s=1)
     await wait_until(lambda: site.h1.running == 0)
-    assert (site.h1.folder / "file").read_bytes() == b""
+    assert (site.h1.directory / "file").read_bytes() == b""
 
 
 async def test_wrong_sudo_password_is_tried_only_once(site: SshEnvironment, wording) -> None:

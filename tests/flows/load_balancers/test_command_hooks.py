@@ -81,5 +81,5 @@ async def test_timeout_kills_hook_and_its_children(fast_home: Path) -> None:
 def list_surviving_pids(pids: list[int]) -> list[int]:
     """Wait up to ten seconds for the processes to exit, and return the PIDs of those still running."""
     processes = [psutil.Process(pid) for pid in pids if psutil.pid_exists(pid)]
-    left = psutil.wait_procs(processes, timeout=10)[1]
-    return [process.pid for process in left if process.status() != psutil.STATUS_ZOMBIE]
+    survivors = psutil.wait_procs(processes, timeout=10)[1]
+    return [process.pid for process in survivors if process.status() != psutil.STATUS_ZOMBIE]

@@ -54,7 +54,7 @@ async def test_nodes_leave_and_rejoin_load_balancer_one_at_a_time(lab: Simulatio
     task = await lab.run_tasks()
     assert task.status is TaskStatus.SUCCESS, task.fail_message
     order = ("balancer.remove", "host.stop", "host.start", "balancer.put_back")
-    assert seen == [(node, what, int(what != order[3])) for node in task.total for what in order]
+    assert seen == [(node, event, int(event != order[3])) for node in task.total for event in order]
     steps = {(row.node, row.order): row for row in task.steps}
     for node in task.total:
         assert steps[node, 3].evidence["hook"] == "haproxy"

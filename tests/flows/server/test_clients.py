@@ -120,9 +120,9 @@ def take_snapshot(css: CssClient, cluster: Cluster) -> dict[str, Any]:
     created = css.create_snapshot(CreateSnapshotRequest(cluster.id, CreateSnapshotReq("before-upgrade")))
     assert (created.status_code, created.backup.name) == (201, "before-upgrade")
     read = lambda: parse_raw_body(css.list_snapshots(ListSnapshotsRequest(cluster.id)))["backups"][0]  # noqa: E731
-    taken = poll_until(read, lambda one: one["status"] != "BUILDING")
-    assert (taken["id"], taken["status"]) == (created.backup.id, "COMPLETED")
-    return taken
+    snapshot = poll_until(read, lambda current: current["status"] != "BUILDING")
+    assert (snapshot["id"], snapshot["status"]) == (created.backup.id, "COMPLETED")
+    return snapshot
 
 
 def test_sdk_upgrade_succeeds_after_failure_and_retry(server: RunningServer, css: CssClient, wording) -> None:
@@ -154,9 +154,9 @@ def test_sdk_upgrade_succeeds_after_failure_and_retry(server: RunningServer, css
         for _ in range(2):  # the SDK repeats a request if it gets no response
             assert_accepted(css.retry_upgrade_task(RetryUpgradeTaskRequest(cluster.id, failed["id"])))
         step = lambda task: task["currentNodeDetail"][10]["status"]  # noqa: E731
-        again = poll_until(lambda: fetch_task_details(css, cluster)[0], lambda task: step(task) == "RUNNING")
-        assert (again["id"], again["executeTimes"], again["endTime"]) == (failed["id"], "2", "")
-        assert again["currentNodeName"] == again["currentBatchNodes"] == first
+        retried = poll_until(lambda: fetch_task_details(css, cluster)[0], lambda task: step(task) == "RUNNING")
+        assert (retried["id"], retried["executeTimes"], retried["endTime"]) == (failed["id"], "2", "")
+        assert retried["currentNodeName"] == retried["currentBatchNodes"] == first
         busy = fetch_cluster_detail(css, cluster)
         assert (busy["status"], busy["actions"]) == ("200", ["UPGRADING"])
         assert re.fullmatch(r"[0-9]{1,2}%", busy["actionProgress"]["UPGRADING"])
@@ -200,14 +200,14 @@ def poll_until_task_ends(server: RunningServer, css: CssClient, cluster: Cluster
 
 def test_sdk_abort_migrate_replace_and_restart(server: RunningServer, css: CssClient) -> None:
     cluster = server.add_cluster()
-    taken = take_snapshot(css, cluster)
+    snapshot = take_snapshot(css, cluster)
     with server.block_call("host.backup", f"{cluster.name}-ess-esn-2-1"):
         task = start_upgrade(css, cluster)
         for _ in range(2):
             assert_accepted(css.retry_upgrade_task(RetryUpgradeTaskRequest(cluster.id, task["id"], "abort")))
-    ended = poll_until(lambda: fetch_task_details(css, cluster)[0], lambda one: one["status"] != "RUNNING")
+    ended = poll_until(lambda: fetch_task_details(css, cluster)[0], lambda current: current["status"] != "RUNNING")
     assert ended["status"] in ("FAILED", "PARTIAL_FAILED")
-    css.delete_snapshot(DeleteSnapshotRequest(cluster.id, taken["id"]))
+    css.delete_snapshot(DeleteSnapshotRequest(cluster.id, snapshot["id"]))
 
     cluster = server.add_cluster()
     node = cluster.nodes[1]
@@ -284,8 +284,8 @@ def test_otcextensions_upgrade_retry_abort_replace_and_restart(server: RunningSe
     assert css.find_cluster("css-hidden") is None
     with pytest.raises(exceptions.NotFoundException):
         css.find_cluster("css-hidden", ignore_missing=False)
-    every = [one.id for one in css.clusters(limit=1000)]
-    assert [one.id for start in range(1, len(every) + 2) for one in css.clusters(start=start, limit=1)] == every
+    every = [entry.id for entry in css.clusters(limit=1000)]
+    assert [entry.id for start in range(1, len(every) + 2) for entry in css.clusters(start=start, limit=1)] == every
     seen = css.get_cluster(cluster.id)
     assert (seen.status, seen.actions, seen.datastore.version) == ("AVAILABLE", [], "2.19.4")
     assert seen.endpoints == [f"{node.address}:9200" for node in cluster.nodes]
@@ -293,8 +293,10 @@ def test_otcextensions_upgrade_retry_abort_replace_and_restart(server: RunningSe
 
     css.set_snapshot_configuration(cluster.id, auto_configure=True)
     created = css.create_snapshot(cluster.id, name="before-upgrade", description="by hand")
-    taken = poll_until(lambda: css.find_snapshot(cluster.id, "before-upgrade"), lambda one: one.status != "BUILDING")
-    assert (taken.id, taken.status, taken.description) == (created.id, "COMPLETED", "by hand")
+    snapshot = poll_until(
+        lambda: css.find_snapshot(cluster.id, "before-upgrade"), lambda current: current.status != "BUILDING"
+    )
+    assert (snapshot.id, snapshot.status, snapshot.description) == (created.id, "COMPLETED", "by hand")
 
     def wait_for_latest_task() -> Any:
         read = lambda: next(css.get_cluster_upgrade_status(cluster.id, start=1, limit=1))  # noqa: E731
@@ -316,7 +318,7 @@ def test_otcextensions_upgrade_retry_abort_replace_and_restart(server: RunningSe
         css.update_cluster_kernel(cluster.id, NEW.id, "cross", True, "css_agency")
         css.retry_cluster_upgrade_job(cluster.id, next(css.get_cluster_upgrade_status(cluster.id)).id, "abort")
     assert wait_for_latest_task().status in ("FAILED", "PARTIAL_FAILED")
-    css.delete_snapshot(cluster.id, taken.id, ignore_missing=False)
+    css.delete_snapshot(cluster.id, snapshot.id, ignore_missing=False)
     assert list(css.snapshots(cluster.id)) == []
 
     other = server.add_cluster()
@@ -408,7 +410,7 @@ def test_terraform_imports_cluster_and_sets_backup_strategy(server: RunningServe
     assert terraform.refresh_cluster(cluster)["enable"] == "false"
     base = f"GET /clusters/{cluster.id}"
     rest = ("/vpcepservice/connections 400", "/index_snapshot/policy 200")
-    assert terraform.calls == [f"{base} 200", *(base + one for one in rest)]
+    assert terraform.calls == [f"{base} 200", *(base + suffix for suffix in rest)]
     path = terraform.get_cluster_path(cluster, "/index_snapshot")
     setting = {"bucket": "backups", "basePath": "css/books", "agency": "css_agency"}
     wanted = {"prefix": "nightly", "period": "02:00 GMT+08:00", "keepday": 14, "enable": "true"}

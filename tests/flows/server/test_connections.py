@@ -99,15 +99,15 @@ async def test_idle_connections_do_not_block_api_or_upgrade(fast_home: Path) -> 
     async with open_simulated_service(fast_home) as service:
         project = await service.create_project("books")
         cluster = await create_simulated_cluster(service, simulation=Simulation(data_bytes=2**30, speed=200))
-        with run_server_process(fast_home, files=64) as (_, running), ExitStack() as held:
+        with run_server_process(fast_home, files=64) as (_, running), ExitStack() as stack:
             for number in range(200):
-                held.enter_context(closing(connect(running["url"], PARTIAL_GET * (number % 2))))
+                stack.enter_context(closing(connect(running["url"], PARTIAL_GET * (number % 2))))
             task = await service.upgrade(UpgradeRequest(cluster.id, NEW))
             async with httpx.AsyncClient(headers={"X-Auth-Token": project.token}, timeout=TIMEOUT_S) as client:
                 while task.status is TaskStatus.RUNNING:
                     response = await client.get(f"{running['url']}/v1.0/{project.project_id}/clusters")
                     assert response.status_code == 200
-                    held.enter_context(closing(connect(running["url"], PARTIAL_GET)))
+                    stack.enter_context(closing(connect(running["url"], PARTIAL_GET)))
                     task = await service.wait_for_task_change(task.id, task.revision, TIMEOUT_S)
             assert task.status is TaskStatus.SUCCESS, task.fail_message
 
@@ -163,9 +163,9 @@ def test_server_survives_connection_flood_and_shuts_down_cleanly(pages: StubApp,
     ca = CertificateAuthority(tmp_path)
     files = ca.issue_certificate()
     tls = {"tls_cert_file": str(files.cert), "tls_key_file": str(files.key)} if secure else {}
-    with serve_in_thread(pages.app, connections_max=32, **tls) as url, ExitStack() as held:
+    with serve_in_thread(pages.app, connections_max=32, **tls) as url, ExitStack() as stack:
         for number in range(300):
-            held.enter_context(closing(connect(url, (b"", PARTIAL_GET, GET)[number % 3])))
+            stack.enter_context(closing(connect(url, (b"", PARTIAL_GET, GET)[number % 3])))
         context = make_client_ssl_context(ca.file)
         assert httpx.get(url.replace("http:", "https:") if secure else url, verify=context).status_code == 200
 
@@ -231,7 +231,7 @@ def test_connection_reset_does_not_leak_memory(pages: StubApp) -> None:
                 connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         end = time.monotonic() + TIMEOUT_S
         address = ("127.0.0.1", urlsplit(url).port)
-        while any(isinstance(one, LimitedHttpProtocol) and one.server == address for one in gc.get_objects()):
+        while any(isinstance(obj, LimitedHttpProtocol) and obj.server == address for obj in gc.get_objects()):
             gc.collect()
             assert time.monotonic() < end, "the server still has data of the connections"
 
@@ -243,10 +243,10 @@ def test_malformed_request_is_not_logged(pages: StubApp, caplog: pytest.LogCaptu
 
 
 def test_oldest_idle_connection_is_evicted(pages: StubApp) -> None:
-    with serve_in_thread(pages.app, connections_max=8) as url, ExitStack() as held:
+    with serve_in_thread(pages.app, connections_max=8) as url, ExitStack() as stack:
 
         def open_connection(sent: bytes = b"", source: str = "127.0.0.1") -> socket.socket:
-            return held.enter_context(closing(connect(url, sent, source)))
+            return stack.enter_context(closing(connect(url, sent, source)))
 
         slow = [open_connection(GET.replace(b"/ ", b"/slow ", 1)) for _ in range(3)]
         for _ in slow:
@@ -255,19 +255,19 @@ def test_oldest_idle_connection_is_evicted(pages: StubApp) -> None:
         assert open_connection(GET).recv(1 << 16).startswith(b"HTTP/1.1 200"), (
             "half of eight are open, and one of them idle"
         )
-        assert all(is_closed(one) for one in idle)
+        assert all(is_closed(connection) for connection in idle)
         # There is room for four connections from other addresses.
         others = [open_connection(source="127.0.0.2") for _ in range(4)]
         assert open_connection(GET, "127.0.0.3").recv(1 << 16).startswith(b"HTTP/1.1 200")
         assert is_closed(others[0])
         pages.released.set()
-        assert all(one.recv(1 << 16).startswith(b"HTTP/1.1 200") for one in slow)
+        assert all(connection.recv(1 << 16).startswith(b"HTTP/1.1 200") for connection in slow)
 
 
 def test_address_at_limit_is_refused_if_no_connection_is_idle(pages: StubApp) -> None:
-    with serve_in_thread(pages.app, connections_max=4) as url, ExitStack() as held:
+    with serve_in_thread(pages.app, connections_max=4) as url, ExitStack() as stack:
         slow = GET.replace(b"/ ", b"/slow ", 1)
-        working = [held.enter_context(closing(connect(url, slow))) for _ in range(2)]
+        working = [stack.enter_context(closing(connect(url, slow))) for _ in range(2)]
         for _ in working:
             assert pages.arrived.acquire(timeout=TIMEOUT_S)
         with closing(connect(url)) as refused:
@@ -275,14 +275,14 @@ def test_address_at_limit_is_refused_if_no_connection_is_idle(pages: StubApp) ->
         with closing(connect(url, GET, "127.0.0.2")) as other:
             assert other.recv(1 << 16).startswith(b"HTTP/1.1 200")
         pages.released.set()
-        assert all(one.recv(1 << 16).startswith(b"HTTP/1.1 200") for one in working)
+        assert all(connection.recv(1 << 16).startswith(b"HTTP/1.1 200") for connection in working)
 
 
 def test_trusted_proxy_can_use_all_connections(pages: StubApp) -> None:
-    with serve_in_thread(pages.app, connections_max=4, trusted_proxies="127.0.0.0/8") as url, ExitStack() as held:
+    with serve_in_thread(pages.app, connections_max=4, trusted_proxies="127.0.0.0/8") as url, ExitStack() as stack:
         slow = GET.replace(b"/ ", b"/slow ", 1)
         for _ in range(4):
-            held.enter_context(closing(connect(url, slow)))
+            stack.enter_context(closing(connect(url, slow)))
             assert pages.arrived.acquire(timeout=TIMEOUT_S)
         pages.released.set()
 

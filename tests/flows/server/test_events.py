@@ -56,7 +56,7 @@ async def test_event_stream_covers_task_from_start_to_finish(api: StreamingApi) 
     done = await api.lab.reload_task(task)
     assert apply_step_events(client.events, {}) == apply_step_events(slow.events, {}) == get_step_statuses(done)
     assert len(slow.events) < len(client.events) / 2, "it gets only the newest state"
-    revisions = [int(one[1]) for one in client.events if one[0] == "task"]
+    revisions = [int(event[1]) for event in client.events if event[0] == "task"]
     assert revisions == sorted(set(revisions))
     assert revisions[-1] == done.revision
     started = {
@@ -70,18 +70,18 @@ async def test_event_stream_covers_task_from_start_to_finish(api: StreamingApi) 
     assert "steps" not in client.events[-2][2]
 
     # A client that reconnects receives only the events that it missed.
-    first = next(at for at, one in enumerate(seen) if one[1])
+    first = next(at for at, event in enumerate(seen) if event[1])
     for known in (seen[: first + 1], seen):
-        last = next(one[1] for one in reversed(known) if one[1])
-        again = api.open_stream(path, Last_Event_ID=last)
-        await again.wait_for_events("end")
-        assert apply_step_events(again.events, apply_step_events(known, {})) == get_step_statuses(done)
-        assert all(data["revision"] > int(last) for name, _, data in again.events if name == "step")
+        last = next(event[1] for event in reversed(known) if event[1])
+        reconnected = api.open_stream(path, Last_Event_ID=last)
+        await reconnected.wait_for_events("end")
+        assert apply_step_events(reconnected.events, apply_step_events(known, {})) == get_step_statuses(done)
+        assert all(data["revision"] > int(last) for name, _, data in reconnected.events if name == "step")
     at_end = api.open_stream(path, Last_Event_ID=str(done.revision))
     await at_end.wait_for_events("end")
-    assert [one[0] for one in at_end.events] == ["end"]
+    assert [event[0] for event in at_end.events] == ["end"]
     await api.wait_until_closed()
-    assert not [one for one in asyncio.all_tasks() if one is not asyncio.current_task()]
+    assert not [asyncio_task for asyncio_task in asyncio.all_tasks() if asyncio_task is not asyncio.current_task()]
 
 
 async def test_reconnecting_client_receives_retry_events(api: StreamingApi) -> None:
@@ -108,7 +108,7 @@ async def test_idle_stream_sends_heartbeats_and_times_out(fast_home: Path, monke
         client = api.open_stream(f"/api/v1/tasks/{task.id}/events")
         await api.wait_until_closed()
         assert client.done
-        assert [one[0] for one in client.events] == ["task"], "there is no end event, because the task still runs"
+        assert [event[0] for event in client.events] == ["task"], "there is no end event, because the task still runs"
         assert client.raw.count(b": ping\n\n") == events.STREAM_MAX_S / events.HEARTBEAT_S
         assert b"retry: 2000\n" in client.raw
 
@@ -132,12 +132,12 @@ async def test_streams_per_project_are_limited(fast_home: Path) -> None:
         assert api.stream_count == 2
         clients[0].gone.set()
         await api.open_clients[0]
-        again = api.open_stream(path)
-        await again.wait_for_events("task")
-        for client in (clients[1], again):
+        new_stream = api.open_stream(path)
+        await new_stream.wait_for_events("task")
+        for client in (clients[1], new_stream):
             client.gone.set()
         await api.wait_until_closed()
-        assert not [one for one in asyncio.all_tasks() if one is not asyncio.current_task()]
+        assert not [asyncio_task for asyncio_task in asyncio.all_tasks() if asyncio_task is not asyncio.current_task()]
 
 
 async def test_invalid_last_event_id_is_rejected(api: StreamingApi) -> None:
@@ -161,7 +161,7 @@ async def test_cluster_stream_includes_all_tasks(api: StreamingApi) -> None:
     await api.lab.service.abort(first.id)
     await api.lab.run_tasks()
     second = await api.lab.submit_upgrade()
-    last_id = [one[1] for one in await client.wait_for_events("cluster", 2) if one[1]][-1]
+    last_id = [event[1] for event in await client.wait_for_events("cluster", 2) if event[1]][-1]
     await api.lab.service.abort(second.id)
     await api.lab.run_tasks()
     await api.lab.clock.sleep(10)
@@ -169,17 +169,17 @@ async def test_cluster_stream_includes_all_tasks(api: StreamingApi) -> None:
     events = client.events
     done = await api.lab.reload_task(second)
     for task in (first, second):
-        assert [one[2]["status"] for one in events if one[2].get("task_id") == task.id][-1] == "FAILED"
-    assert [one[2]["busy_with"] for one in events if one[0] == "cluster"][-1] is None
+        assert [event[2]["status"] for event in events if event[2].get("task_id") == task.id][-1] == "FAILED"
+    assert [event[2]["busy_with"] for event in events if event[0] == "cluster"][-1] is None
     reconnected = api.open_stream(path, Last_Event_ID=last_id)
     await reconnected.wait_for_events("task")
-    assert {one[2]["task_id"] for one in reconnected.events if one[0] == "task"} == {second.id}
+    assert {event[2]["task_id"] for event in reconnected.events if event[0] == "task"} == {second.id}
     at_end = api.open_stream(path, Last_Event_ID=f"{second.id}:{done.revision}")
     await at_end.wait_for_events("cluster")
-    for one in (reconnected, at_end):
-        one.gone.set()
+    for stream in (reconnected, at_end):
+        stream.gone.set()
     await api.wait_until_closed()
-    assert [one[0] for one in at_end.events] == ["cluster"]
+    assert [event[0] for event in at_end.events] == ["cluster"]
 
 
 async def test_deleting_cluster_closes_its_streams(api: StreamingApi) -> None:

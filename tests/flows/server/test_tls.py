@@ -102,7 +102,7 @@ def test_server_does_not_start_with_invalid_tls_files(
         case "key missing":
             files.key.unlink()
         case "cert is a folder":
-            cert = str(authority.folder)
+            cert = str(authority.directory)
         case "cert is endless":
             cert = "/dev/zero"
         case "cert is none":

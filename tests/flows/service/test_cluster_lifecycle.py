@@ -227,10 +227,10 @@ async def test_delete_fails_if_task_started_after_cluster_was_loaded(fast_home: 
     async with open_short_lease_service(fast_home) as (service, project_id):
         idle: Cluster = await service.create_cluster(make_create_request(project_id))
         task = await service.upgrade(UpgradeRequest(idle.id, NEW))
-        maker = ClusterLifecycle(
+        lifecycle = ClusterLifecycle(
             service.store, service.leases, service.backend, service.settings, service.clock, site=idle.site
         )
         with pytest.raises(BusyError, match=task.id):
-            await maker.delete(idle)
+            await lifecycle.delete(idle)
         states = await service.fetch_node_states(idle)
         assert all(state.answers for state in states.values())

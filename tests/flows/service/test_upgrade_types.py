@@ -78,5 +78,5 @@ async def test_new_task_upgrades_remaining_nodes_to_new_image(lab: SimulationLab
     assert message == wording
     assert await list_target_image_ids(lab, "same") == [PATCHED_TWICE.id, PATCHED.id]
     await lab.service.backend.open_engine(lab.cluster).fetch_health(wait_stable=True, timeout_s=600)
-    again = await lab.service.upgrade(UpgradeRequest(lab.cluster.id, PATCHED.id, upgrade_type="same"))
-    assert {*again.total} == {*remaining}
+    new_task = await lab.service.upgrade(UpgradeRequest(lab.cluster.id, PATCHED.id, upgrade_type="same"))
+    assert {*new_task.total} == {*remaining}

@@ -67,9 +67,9 @@ async def test_simulator_supports_old_engine_versions(fast_home):
 
 
 async def test_changes_are_visible_to_other_processes(fast_home):
-    async with open_simulated_service(fast_home) as mine, open_simulated_service(fast_home) as theirs:
-        cluster = await create_simulated_cluster(mine)
-        engine, other = mine.backend.open_engine(cluster), theirs.backend.open_engine(cluster)
+    async with open_simulated_service(fast_home) as service, open_simulated_service(fast_home) as other_service:
+        cluster = await create_simulated_cluster(service)
+        engine, other = service.backend.open_engine(cluster), other_service.backend.open_engine(cluster)
         await other.put_setting("persistent", "search.max_buckets", "7")
         await engine.put_setting("persistent", "search.default_search_timeout", "1m")
         assert (await other.fetch_settings()).persistent == {
@@ -175,17 +175,17 @@ async def test_simulated_cluster_lifecycle(fast_home):
             assert done.created_at <= step.begin <= step.end <= service.clock.now(), "sub-steps have real times"
         assert {state.version for state in (await service.fetch_node_states(cluster)).values()} == {"3.4.0"}
         world = service.backend.simulated.get(cluster.id).world
-        assert [what for what, _ in world.effects].count("switch") == 3, "Shardlift replaced each engine once"
+        assert [effect for effect, _ in world.effects].count("switch") == 3, "Shardlift replaced each engine once"
         assert world.count_lost_writes() == {}
         await service.delete_cluster(cluster.id)
         assert list(file.parent.iterdir()) == []
 
 
 async def test_cluster_deletion_is_visible_to_other_processes(fast_home, wording):
-    async with open_simulated_service(fast_home) as mine, open_simulated_service(fast_home) as theirs:
-        cluster = await create_simulated_cluster(mine)
-        engine = theirs.backend.open_engine(cluster)
-        await mine.delete_cluster(cluster.id)
+    async with open_simulated_service(fast_home) as service, open_simulated_service(fast_home) as other_service:
+        cluster = await create_simulated_cluster(service)
+        engine = other_service.backend.open_engine(cluster)
+        await service.delete_cluster(cluster.id)
         with pytest.raises(DriverError) as raised:
             await engine.fetch_nodes()
         assert cluster.id in raised.value.message
@@ -194,11 +194,11 @@ async def test_cluster_deletion_is_visible_to_other_processes(fast_home, wording
 
 async def test_waiting_for_simulator_lock_times_out(fast_home, monkeypatch, wording):
     monkeypatch.setattr("shardlift.simulator.clusters._LOCK_TIMEOUT_S", 0.05)
-    async with open_simulated_service(fast_home) as mine, open_simulated_service(fast_home) as theirs:
-        cluster = await create_simulated_cluster(mine)
-        held = mine.backend.simulated.get(cluster.id).world
-        other = theirs.backend.simulated.get(cluster.id).world
-        with held.lock_for_update(), pytest.raises(BusyError) as raised, other.lock_for_update():
+    async with open_simulated_service(fast_home) as service, open_simulated_service(fast_home) as other_service:
+        cluster = await create_simulated_cluster(service)
+        world = service.backend.simulated.get(cluster.id).world
+        other = other_service.backend.simulated.get(cluster.id).world
+        with world.lock_for_update(), pytest.raises(BusyError) as raised, other.lock_for_update():
             pass
         assert raised.value.message == wording
 

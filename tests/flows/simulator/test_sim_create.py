@@ -22,7 +22,7 @@ Counts = dict[InstanceType, int]
 IMAGES = ("elasticsearch:6.8.23", "elasticsearch:7.10.2", "opensearch:1.3.20", "opensearch:2.19.4", "opensearch:3.4.0")
 
 counts = st.dictionaries(st.sampled_from(InstanceType), st.integers(1, 12), min_size=1).filter(
-    lambda found: sum(found.values()) <= 12
+    lambda by_type: sum(by_type.values()) <= 12
 )
 
 

@@ -196,8 +196,8 @@ async def test_group_upgrade_resumes_in_order_with_original_options(commit: str,
         assert first.ended_at <= (await service.load_task(second.task_id or "")).created_at
         assert (await JobStore(service.store.database).get(second.id)).request.batch_size == 2
         for path in (first, second):
-            taken = await service.snapshots.list(await service.load_cluster(path.cluster_id))
-            assert [(snapshot.seen.name, snapshot.seen.state) for snapshot in taken] == [
+            snapshots = await service.snapshots.list(await service.load_cluster(path.cluster_id))
+            assert [(snapshot.seen.name, snapshot.seen.state) for snapshot in snapshots] == [
                 (f"before-{path.id[:8]}", SnapshotState.SUCCESS)
             ]
 

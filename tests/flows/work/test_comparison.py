@@ -62,7 +62,7 @@ class EmptySamples:
 class HangingSandbox(Sandbox):
     """A fake sandbox, shared by all hosts, that never finishes starting.
 
-    `removed` records the `tidy` argument of each removal.
+    `removed` records the `cleanup` argument of each removal.
     """
 
     world: ApiProject
@@ -86,8 +86,8 @@ class HangingSandbox(Sandbox):
     async def send_requests(self, requests, *, each_s):
         raise NotImplementedError
 
-    async def remove(self, *, tidy):
-        self.removed.append(tidy)
+    async def remove(self, *, cleanup):
+        self.removed.append(cleanup)
 
     def start_runner(self):
         return run_loops(self.world.service, self.world.service.create_runner(rest_s=0.05), Loops.RUNNER)
@@ -173,7 +173,7 @@ async def test_comparison_yields_to_stored_task_and_keeps_downloads(slow: Hangin
 async def test_comparison_cannot_resume_without_in_memory_queries(slow: HangingSandbox, wording) -> None:
     service, job = slow.world.service, await slow.start_comparison()
     other = Leases(service.store.database, service.clock, "another", 10)
-    assert [len((await one.find_work(JobKind)).with_job) for one in (service.leases, other)] == [1, 0]
+    assert [len((await leases.find_work(JobKind)).with_job) for leases in (service.leases, other)] == [1, 0]
     service.comparisons.private.of_job.clear()
     async with slow.start_runner():
         assert (await slow.wait_for_job(job)).error.message == wording
@@ -247,12 +247,12 @@ async def test_query_values_are_shown_only_to_owner_on_request(slow: HangingSand
         assert (SECRET in with_values) == path.startswith("/api"), path
     assert "<b>books" not in (await owner.get(address)).text
     assert (await slow.world.call("GET", f"/api/v1{address}", {"values": "true"})).status_code == 403
-    found = (await slow.world.call("GET", f"/api/v1{address}")).json()
-    lines = [line.plain for line in render_comparison(found).lines]
+    comparison = (await slow.world.call("GET", f"/api/v1{address}")).json()
+    lines = [line.plain for line in render_comparison(comparison).lines]
     assert "    2.19.4   1,325 hits" in lines
     assert [line.replace(job.comparison.node, "<node>") for line in lines] == wording
     checked = await slow.world.call("POST", f"/api/v1/clusters/{cluster}/checks", body={"image": NEW})
-    (fact,) = (one for one in checked.json()["summary"]["facts"] if one["label"] == "Query results")
+    (fact,) = (candidate for candidate in checked.json()["summary"]["facts"] if candidate["label"] == "Query results")
     assert fact["answer"] == wording
 
 

@@ -32,7 +32,7 @@ class SlowLeases(Leases):
 
     async def claim_all(self, cluster_ids: Sequence[str]) -> list[Lease]:
         self.requested.update(cluster_ids)
-        return await super().claim_all([one for one in cluster_ids if one == self.simulated])
+        return await super().claim_all([cluster_id for cluster_id in cluster_ids if cluster_id == self.simulated])
 
     async def renew(self, *leases: Lease) -> None:
         await asyncio.sleep(self.delay_s)

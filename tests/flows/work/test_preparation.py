@@ -106,7 +106,7 @@ def is_rehearsing(wait: Wait) -> bool:
 
 
 async def upgrade_with_deadline(lab: SimulationLab, deadline: RequestDeadline | None = None) -> Task:
-    return await lab.service.upgrade(UpgradeRequest(lab.cluster.id, NEW.id), patience=deadline or RequestDeadline(50))
+    return await lab.service.upgrade(UpgradeRequest(lab.cluster.id, NEW.id), deadline=deadline or RequestDeadline(50))
 
 
 async def test_failing_rule_rejects_request_before_contacting_hosts(slow: SimulationLab) -> None:
@@ -144,7 +144,7 @@ async def test_short_request_deadline_defers_preparation_to_task(slow: Simulatio
 
 
 async def test_restart_defers_host_inspection_to_task(slow: SimulationLab) -> None:
-    task = await slow.service.start_move(RestartRequest(slow.cluster.id), patience=RequestDeadline(50))
+    task = await slow.service.start_move(RestartRequest(slow.cluster.id), deadline=RequestDeadline(50))
     assert (task.waits.kind, get_slow_driver(slow).calls) == (WaitKind.PREPARE, [])
     await slow.crash_at_event("begun", task.total[0], 0)
     assert get_slow_driver(slow).calls == ["reads"]

@@ -50,7 +50,7 @@ async def fail_verification(lab: SimulationLab) -> None:
 
 async def run_backup_check(lab: SimulationLab) -> list[Severity]:
     report = await lab.service.check(make_upgrade_request(lab, backup_check=True))
-    return [one.severity for one in report.findings if one.rule == "indices_backed_up"]
+    return [finding.severity for finding in report.findings if finding.rule == "indices_backed_up"]
 
 
 async def fetch_verification_statuses(lab: SimulationLab) -> dict[str, str]:
@@ -68,9 +68,9 @@ async def test_verification_failure_appears_in_later_checks_and_summaries(lab: S
     saved = (await lab.service.check(make_upgrade_request(lab))).snapshots
     assert (saved.failed, len(saved.missing)) == (("shardlift",), saved.indices)
     assert describe_restore_option(saved, lab.clock.now()).warns
-    assert [one.rule for one in (await lab.service.check(make_upgrade_request(lab, snapshot=True))).blocking] == [
-        "snapshot_possible"
-    ]
+    assert [
+        finding.rule for finding in (await lab.service.check(make_upgrade_request(lab, snapshot=True))).blocking
+    ] == ["snapshot_possible"]
     state = await state_loader.load_cluster_state(lab.service, await lab.service.load_cluster(lab.cluster.id))
     assert describe_last_snapshot(
         (await state_loader.fetch_cluster_details(lab.service, state)).saved, lab.clock.now()
@@ -112,7 +112,7 @@ async def test_upgrade_verifies_repository_of_required_snapshot(lab: SimulationL
     lab.world.repository_shared = False
     with pytest.raises(RefusedError) as refusal:
         await start(lab)
-    assert {one.rule for one in refusal.value.findings if one.severity is BLOCK} == {rule}
+    assert {finding.rule for finding in refusal.value.findings if finding.severity is BLOCK} == {rule}
 
     lab.world.repository_shared = True
     lab.cluster = await lab.service.load_cluster(lab.cluster.id)
@@ -172,7 +172,7 @@ async def test_missing_verify_permission_produces_warning(lab: SimulationLab) ->
     (snapshot,) = await lab.service.snapshots.list(lab.cluster)
     assert (snapshot.seen.verification, "repository/verify" in snapshot.verification_error) == ("unverified", True)
     task = await lab.submit_upgrade(backup_check=True)
-    (warning,) = [one for one in task.plan.findings if one.rule == "indices_backed_up"]
+    (warning,) = [finding for finding in task.plan.findings if finding.rule == "indices_backed_up"]
     assert "repository/verify" in warning.evidence
 
 

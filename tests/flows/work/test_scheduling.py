@@ -45,7 +45,7 @@ async def test_partially_upgraded_nodes_bypass_cluster_concurrency_limit(fast_ho
     async with open_service_with_clusters(fast_home, 3, clusters_max=1) as (service, worlds):
         first, *interrupted = [await world.start_upgrade() for world in worlds]
         async with service.store.database.write() as connection:
-            ids = [one.id for one in interrupted]
+            ids = [stopped.id for stopped in interrupted]
             await connection.execute(update(task).where(task.c.id.in_(ids)).values(at_rest=False))
         started = asyncio.Event()
 
@@ -55,13 +55,13 @@ async def test_partially_upgraded_nodes_bypass_cluster_concurrency_limit(fast_ho
 
         async with start_background_runner(service, signal_task_start):
             await started.wait()
-            now = [await service.load_task(one.id) for one in interrupted]
+            now = [await service.load_task(stopped.id) for stopped in interrupted]
             await service.abort(first.id)
-            for one in (first, *interrupted):
-                await wait_for_task_end(service, one)
-        ends = [one.ended_at for one in now if one.ended_at is not None]
+            for entry in (first, *interrupted):
+                await wait_for_task_end(service, entry)
+        ends = [resumed.ended_at for resumed in now if resumed.ended_at is not None]
         assert ends, "a new upgrade waits for the end of one of them"
-        assert max(one.steps[0].begin for one in now) < min(ends), "both at once"  # type: ignore[type-var]
+        assert max(resumed.steps[0].begin for resumed in now) < min(ends), "both at once"  # type: ignore[type-var]
 
 
 async def test_all_interrupted_clusters_are_leased_before_work_starts(lab: SimulationLab) -> None:
@@ -69,7 +69,7 @@ async def test_all_interrupted_clusters_are_leased_before_work_starts(lab: Simul
     first, store = await lab.submit_upgrade(), lab.service.store
     for number in range(20):
         new_id = str(uuid4())
-        nodes = (replace(one, id=str(uuid4()), cluster_id=new_id, http_port=number) for one in lab.cluster.nodes)
+        nodes = (replace(node, id=str(uuid4()), cluster_id=new_id, http_port=number) for node in lab.cluster.nodes)
         await store.add_cluster(replace(lab.cluster, id=new_id, name=f"films-{number}", nodes=tuple(nodes)))
         await store.add_task(replace(first, id=str(uuid4()), cluster_id=new_id))
     async with store.database.write() as connection:

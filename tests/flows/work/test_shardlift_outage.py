@@ -92,8 +92,8 @@ async def test_host_note_lists_requests_that_restore_cluster_settings(
     (lines,) = driver.notes.values()
     assert all(word in "\n".join(lines) for word in (f"task watch {task.id}", name, socket.gethostname()))
     async with lab.service.backend.open_engine(lab.cluster) as engine:
-        for _, found, body in (line.partition("PUT _cluster/settings ") for line in lines):
-            for layer, settings in json.loads(body).items() if found else ():
+        for _, separator, body in (line.partition("PUT _cluster/settings ") for line in lines):
+            for layer, settings in json.loads(body).items() if separator else ():
                 await engine.put_setting(layer, *settings.popitem())
     assert lab.settings == before
 

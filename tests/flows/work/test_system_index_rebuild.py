@@ -78,11 +78,11 @@ class Site:
 
     async def assert_complete(self, version: Version, sources: dict = SOURCES) -> None:
         name = self.index.name
-        assert {key: one.source for key, one in self.state.documents[name].items()} == sources
+        assert {key: document.source for key, document in self.state.documents[name].items()} == sources
         assert list(self.lab.world.indices) == [name]
-        found = self.lab.world.indices[name]
-        settings = {key: value for key, value in found.settings.items() if key != "index.creation_date"}
-        assert (found.created_on, settings, found.aliases) == (version, self.index.settings, self.index.aliases)
+        index = self.lab.world.indices[name]
+        settings = {key: value for key, value in index.settings.items() if key != "index.creation_date"}
+        assert (index.created_on, settings, index.aliases) == (version, self.index.settings, self.index.aliases)
         assert await self.list_saved() == []
 
 
@@ -113,7 +113,7 @@ async def test_crash_around_every_change_loses_nothing(lab: SimulationLab, index
     statuses = [await site.run() for _ in range(20)]
     assert statuses[-1] is JobStatus.SUCCESS
     assert (*DELETED, index.name) in visited
-    assert {where for _, what, where in visited if what == "create_documents"} == {index.name}
+    assert {where for _, operation, where in visited if operation == "create_documents"} == {index.name}
     assert bool(site.state.reloads) == (index is SECURITY)
     await site.assert_complete(OLD.version)
 
@@ -202,7 +202,7 @@ async def test_deletion_after_crash_is_not_undone(lab: SimulationLab, point: tup
     await site.indices.put_settings(OBJECTS.name, {WRITE_BLOCK: None})
     del site.state.documents[OBJECTS.name]["1"]
     assert await site.run() is JobStatus.SUCCESS
-    await site.assert_complete(OLD.version, {key: one for key, one in SOURCES.items() if key != "1"})
+    await site.assert_complete(OLD.version, {key: source for key, source in SOURCES.items() if key != "1"})
 
 
 async def test_index_with_hidden_documents_is_not_deleted(lab: SimulationLab) -> None:
@@ -265,7 +265,7 @@ async def test_newly_eligible_index_does_not_prevent_resuming(lab: SimulationLab
     await site.crash_at(DELETED)
     await site.indices.add_index(IndexBody("books"), SOURCES, FIRST.version)
     plan = await lab.service.rebuilder.plan(lab.cluster, NEW, system_indices=True)
-    assert [one.subject for one in plan.findings] == ["books"]
+    assert [finding.subject for finding in plan.findings] == ["books"]
     await site.start()
     assert await site.run() is JobStatus.SUCCESS
 
@@ -273,7 +273,7 @@ async def test_newly_eligible_index_does_not_prevent_resuming(lab: SimulationLab
 async def test_refusal_without_the_option_names_it(lab: SimulationLab) -> None:
     await create_site(lab, SECURITY)
     plan = await lab.service.rebuilder.plan(lab.cluster, NEW)
-    assert (plan.rebuilds, ["--system-indices" in one.remedy for one in plan.findings]) == ((), [True])
+    assert (plan.rebuilds, ["--system-indices" in finding.remedy for finding in plan.findings]) == ((), [True])
     with pytest.raises(UsageError) as error:
         await lab.submit_upgrade(system_indices=True)
     assert error.value.field == "system_indices"

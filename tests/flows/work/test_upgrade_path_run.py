@@ -342,9 +342,9 @@ async def test_waiting_upgrade_path_allows_restarts_but_not_upgrades(lab: Simula
     with pytest.raises(BusyError) as raised:
         await lab.service.upgrade(make_upgrade_request(lab, image=OS_2.reference))
     assert raised.value.message == wording
-    with pytest.raises(BusyError) as again:
+    with pytest.raises(BusyError) as raised_again:
         await start_upgrade_path(lab)
-    assert again.value.message == raised.value.message
+    assert raised_again.value.message == raised.value.message
     assert (await lab.service.start_move(RestartRequest(lab.cluster.id))).status is TaskStatus.RUNNING
 
 

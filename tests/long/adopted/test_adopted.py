@@ -54,7 +54,7 @@ async def upgrade_nodes_manually(
         if task["nodes_completed"] == most and not task["aborting"]:
             run_cli_command(home, "task", "abort", task_id)
         elif waits["kind"] == "host" and waits["evidence"]["todo"] and waits["evidence"]["node"] not in done:
-            node = next(one for one in cluster.nodes if one.name == waits["evidence"]["node"])
+            node = next(candidate for candidate in cluster.nodes if candidate.name == waits["evidence"]["node"])
             if not done:
                 server.kill()
             await asyncio.to_thread(stop_node, node)
@@ -71,12 +71,12 @@ def write_inventory(cluster: SecuredCluster, engine: Path) -> Path:
     """Write an Ansible inventory for the nodes of the test cluster, and return its path."""
     script = f"env PYTHONPATH={Path(__file__).parents[3]} {sys.executable} -m tests.support.engine.secured"
     commands = {
-        action: f"{script} {action} {cluster.folder}/{{{{ inventory_hostname }}}} {engine}"
+        action: f"{script} {action} {cluster.directory}/{{{{ inventory_hostname }}}} {engine}"
         for action in ("stop", "install", "start")
     }
     variables = {"ansible_connection": "local", "ansible_python_interpreter": sys.executable, "as_root": False}
     hosts: dict[str, dict[str, str]] = {node.name: {} for node in cluster.nodes}
-    file = cluster.folder / "hosts.json"
+    file = cluster.directory / "hosts.json"
     file.write_text(json.dumps({"all": {"hosts": hosts, "vars": {**variables, "commands": commands}}}))
     return file
 
@@ -130,7 +130,7 @@ async def test_adopted_cluster_is_upgraded_manually_and_by_playbook(
     with run_secured_cluster(first, upgrades=True) as cluster:
         created = cluster.request("PUT", "/books?wait_for_active_shards=all", {"settings": {"number_of_replicas": 1}})
         created.raise_for_status()
-        url, ca = cluster.nodes[0].url, str(cluster.folder / "certs" / "ca.pem")
+        url, ca = cluster.nodes[0].url, str(cluster.directory / "certs" / "ca.pem")
         login = configure_credentials(fast_home, cluster, monkeypatch, api_key=first.startswith("elasticsearch"))
         access = (*login, "--ca", ca)
         run_cli_command(fast_home, "check", url, "--to", by_program, *access)
@@ -143,14 +143,14 @@ async def test_adopted_cluster_is_upgraded_manually_and_by_playbook(
                 task = json.loads(
                     run_cli_command(fast_home, "upgrade", "books", "--to", by_hand, "--by-hand", "--json")
                 )
-                engine = await asyncio.to_thread(unpack_engine_with_jdk, by_hand, cluster.folder)
+                engine = await asyncio.to_thread(unpack_engine_with_jdk, by_hand, cluster.directory)
                 part = by_hand == by_program
                 ended = await upgrade_nodes_manually(
                     fast_home, server, cluster, task["task_id"], engine, most=1 if part else 99
                 )
                 assert ended["status"] == ("PARTIAL_FAILED" if part else "SUCCESS"), ended["fail_message"]
                 if not part:
-                    engine = await asyncio.to_thread(unpack_engine_with_jdk, by_program, cluster.folder)
+                    engine = await asyncio.to_thread(unpack_engine_with_jdk, by_program, cluster.directory)
                 program = (
                     f"{Path(sys.executable).parent}/ansible-playbook -i {write_inventory(cluster, engine)} {_PLAYBOOK}"
                 )

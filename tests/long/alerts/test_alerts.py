@@ -35,8 +35,8 @@ HOUR_MIN = 60
 class FakePrometheus:
     """A scraper that stores the servers' metrics, indexed by scrape number."""
 
-    def __init__(self, lab: SimulationLab, folder: Path) -> None:
-        self._lab, self._directory = lab, folder
+    def __init__(self, lab: SimulationLab, directory: Path) -> None:
+        self._lab, self._directory = lab, directory
         self._servers = {name: create_app(lab.service, clock=lab.clock) for name in ("one", "two")}
         self._series: dict[str, dict[int, float]] = defaultdict(dict)
         self._scrapes = 0

@@ -45,7 +45,7 @@ class AdoptedClusterSite:
         for host in tuple(self._order):
             with suppress(httpx.HTTPError):
                 body = self._http.get(f"https://{host}:9200{path}").raise_for_status().json()
-                self._order.sort(key=lambda one: one != host)
+                self._order.sort(key=lambda other: other != host)
                 return body
         return None
 
@@ -74,10 +74,10 @@ class AdoptedClusterSite:
 
     def fetch_snapshots(self) -> dict[str, tuple[str, frozenset[str]]]:
         listed = self._get("/_snapshot/nightly/_all")["snapshots"]
-        return {one["snapshot"]: (one["state"], frozenset(one["indices"])) for one in listed}
+        return {snapshot["snapshot"]: (snapshot["state"], frozenset(snapshot["indices"])) for snapshot in listed}
 
     def prepare_zone(self, zone: str) -> None:
-        (free,) = self._hosts.keys() - {one.address for one in self.fetch_members().values()}
+        (free,) = self._hosts.keys() - {member.address for member in self.fetch_members().values()}
         reset_host(self._books, self._hosts[free])
         run_cli_command(self._home, "host", "add", "books", self._hosts[free], "--zone", zone)
 

@@ -33,10 +33,10 @@ class SimulatedClusterSite:
             self._world.advance()
             nodes = {
                 name: ActualNodeState(
-                    str(one.version), one.zone, one.address, one.disk_bytes >> 30, one.ephemeral_id, one.node_id
+                    str(node.version), node.zone, node.address, node.disk_bytes >> 30, node.ephemeral_id, node.node_id
                 )
-                for name, one in self._world.nodes.items()
-                if one.up and one.pid is not None
+                for name, node in self._world.nodes.items()
+                if node.up and node.pid is not None
             }
             return nodes if self._world.elected else None
 
@@ -48,8 +48,8 @@ class SimulatedClusterSite:
 
     def fetch_snapshots(self) -> dict[str, tuple[str, frozenset[str]]]:
         return {
-            one.name: (one.state, frozenset(one.indices))
-            for one in self._run_on_server_loop(SimEngine(self._world).list_snapshots(""))
+            snapshot.name: (snapshot.state, frozenset(snapshot.indices))
+            for snapshot in self._run_on_server_loop(SimEngine(self._world).list_snapshots(""))
         }
 
     def prepare_zone(self, zone: str) -> None:

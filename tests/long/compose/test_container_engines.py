@@ -112,7 +112,7 @@ def replace_stored_archive(project: SampleProject, content: bytes) -> None:
     """Replace the image archive in the rollback data, and update its recorded checksum."""
     (archive,) = project.docker.home.glob("data/volumes/*/_data/shardlift-rollback/*/image.tar")
     (state,) = project.home.glob("compose/*.json")
-    old, new = (hashlib.sha256(one).hexdigest() for one in (archive.read_bytes(), content))
+    old, new = (hashlib.sha256(data).hexdigest() for data in (archive.read_bytes(), content))
     assert old in state.read_text()
     state.write_text(state.read_text().replace(old, new))
     archive.write_bytes(content)

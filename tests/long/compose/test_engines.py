@@ -134,15 +134,15 @@ def test_no_writes_are_lost_in_rejection_or_crashing_rolling_upgrade(project: Sa
         project.run("task", "reject", NAME, "--watch")
         project.wait_for(project.is_idle)
     assert project.list_versions() == [OLD] * 3
-    before, own, after = text.partition(f"  {canary}:\n    <<")
-    text = before + own + after.replace("      cluster.initial_cluster_manager_nodes: one,two,three\n", "", 1)
+    before, header, after = text.partition(f"  {canary}:\n    <<")
+    text = before + header + after.replace("      cluster.initial_cluster_manager_nodes: one,two,three\n", "", 1)
     assert project.read() == text
     project.assert_compose_up_is_noop()
     project.assert_no_leftovers()
 
     with project.run_server([["acted", THREE[step % 3], step] for step in SubStep]), write_continuously(project):
         project.upgrade_canary(NEW)
-        task = project.wait_for_task(lambda one: has_ended(one) or try_approve_task(project.home, NAME))
+        task = project.wait_for_task(lambda current: has_ended(current) or try_approve_task(project.home, NAME))
         assert task["status"] == "SUCCESS", task["fail_message"]
         project.wait_for(project.is_idle)
     assert project.list_versions() == [NEW] * 3

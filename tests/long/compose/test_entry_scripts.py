@@ -26,8 +26,10 @@ _BEHIND_INIT = """\
 
 
 def open_services(project: SampleProject) -> Services:
-    place = ComposeProject(str(project.directory), name=NAME, files=(str(project.directory / "compose.yaml"),))
-    return Services(Docker(LocalHost(), place), str(project.home), images.HELPER)
+    compose_project = ComposeProject(
+        str(project.directory), name=NAME, files=(str(project.directory / "compose.yaml"),)
+    )
+    return Services(Docker(LocalHost(), compose_project), str(project.home), images.HELPER)
 
 
 def run_in_container(project: SampleProject, service: str, script: str) -> str:

@@ -43,14 +43,16 @@ class ComposeSweep(FailureSweep):
                 print("====", time.strftime("%X"), self.agent.list_injection_points()[-1])
         self.finish()
         print("==== faults:", len(self.agent.list_injection_points()))
-        assert {"stop", "start"} <= {place.split()[-1] for place in self.agent.list_injection_points()}
+        assert {"stop", "start"} <= {point.split()[-1] for point in self.agent.list_injection_points()}
         assert self.hidden_causes == [], "the output must show Docker's error"
 
     def request(self, method: str, path: str) -> httpx.Response:
         return self.project.request(method, path)
 
     def list_foreign_files(self) -> object:
-        return {name: one for name, one in self.project.record_files().items() if name not in {"compose.yaml", ".env"}}
+        return {
+            name: entry for name, entry in self.project.record_files().items() if name not in {"compose.yaml", ".env"}
+        }
 
     def assert_restored(self) -> None:
         project = self.project

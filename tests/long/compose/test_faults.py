@@ -75,15 +75,15 @@ def test_task_recovers_from_user_interference_before_each_change(
             process = project.start_command(*args, "--watch", output=output)
             for change in docker.step_through_calls(process):
                 changes.append(change)
-                if (place := tuple(changes[-4:])) not in seen:
-                    seen.add(place)
+                if (point := tuple(changes[-4:])) not in seen:
+                    seen.add(point)
                     action(project)
             print("====", *changes, "\n" + (printed := output.read_text()))
             if process.returncode == 0:
                 break
             args = ("task", "retry", NAME) if "shardlift task retry" in printed else first
         assert process.returncode == 0
-        assert {"stop", "up:--detach", "up:--no-start", "start"} <= {place[-1] for place in seen}
+        assert {"stop", "up:--detach", "up:--no-start", "start"} <= {seen_point[-1] for seen_point in seen}
         project.wait_until_serving()
         assert_running_version(project, version)
     assert_restored(project, files)
@@ -248,7 +248,7 @@ def test_upgrade_recovers_from_full_disk(
             assert "image:" in project.read(), "the Compose file must be whole"
 
         assert code
-        assert any(word in printed.lower() for word in ("no space", "too full"))
+        assert any(phrase in printed.lower() for phrase in ("no space", "too full"))
         project.run(*(("task", "retry", NAME) if "task retry" in printed else UPGRADE), "--watch")
         if project.list_versions() == [FAKE_NEW]:
             project.run(*ROLLBACK, "--watch")

@@ -164,9 +164,11 @@ def test_compose_edit_during_task_is_not_applied_automatically(
 def test_rejection_reattaches_sidecars_and_skips_dashboards_edits(project: SampleProject) -> None:
     for version in (FAKE_OLD, FAKE_NEW):
         build_dashboards(project.docker, "opensearch-dashboards", version)
-    more = DASHBOARDS_SERVICE.replace("[search]", "[one]").replace("//search", "//one")
-    more += "".join(define_idle_service(f"{name}-pid", f"pid: service:{name}") for name in ("one", "two", "three"))
-    start_three_nodes(project, fake=True, more=more)
+    extra_services = DASHBOARDS_SERVICE.replace("[search]", "[one]").replace("//search", "//one")
+    extra_services += "".join(
+        define_idle_service(f"{name}-pid", f"pid: service:{name}") for name in ("one", "two", "three")
+    )
+    start_three_nodes(project, fake=True, more=extra_services)
     project.adopt()
     container = project.inspect("dashboards")["Id"]
     with project.run_server():

@@ -104,7 +104,7 @@ def test_project_adopted_in_web_ui_is_upgraded_through_css_api(project: SamplePr
         credentials = BasicCredentials(key["ak"], key["sk"], key["project_id"])
         css = v1.CssClient.new_builder().with_credentials(credentials).with_endpoint(url).build()
         images = css.list_images(v1.ListImagesRequest(cluster_id, "cross")).image_info_list
-        (image,) = [one.id for one in images if one.datastore_version == FAKE_NEW]
+        (image,) = [candidate.id for candidate in images if candidate.datastore_version == FAKE_NEW]
         body = v1.UpgradingTheKernelBody(image, "cross", indices_backup_check=False, agency="css_upgrade_agency")
         css.upgrade_core(v1.UpgradeCoreRequest(cluster_id, "all", body))
         project.wait_for_task(has_ended)
@@ -129,8 +129,8 @@ def test_adoption_in_web_ui_preserves_stored_variables(project: SampleProject, m
 def test_dashboards_stays_stopped_until_upgrade_or_rejection_ends(project: SampleProject) -> None:
     for version in (FAKE_OLD, FAKE_NEW):
         build_dashboards(project.docker, "opensearch-dashboards", version)
-    more = DASHBOARDS_SERVICE.replace("[search]", "[one]").replace("//search", "//one")
-    start_three_nodes(project, fake=True, more=more)
+    extra_services = DASHBOARDS_SERVICE.replace("[search]", "[one]").replace("//search", "//one")
+    start_three_nodes(project, fake=True, more=extra_services)
     project.adopt()
 
     def get_dashboards_state() -> tuple[str, bool]:

@@ -167,7 +167,7 @@ def test_engine_change_reboot_and_spare_host_are_refused(project: SampleProject)
 def test_node_outside_project_blocks_compose_adoption(project: SampleProject) -> None:
     start_three_nodes(project, fake=True)
     settings = ("node.name=four", "network.host=four", 'discovery.seed_hosts=["one", "two", "three"]')
-    options = ("--name=four", f"--network={NAME}_default", *(f"--env={one}" for one in settings))
+    options = ("--name=four", f"--network={NAME}_default", *(f"--env={setting}" for setting in settings))
     project.docker.run("run", "--detach", *options, f"{FAKE}:{FAKE_OLD}")
     project.wait_for(lambda: len(project.list_versions()) == 4)
     assert "outside this Compose project: four" in project.adopt(code=2)

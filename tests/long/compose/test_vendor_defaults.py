@@ -67,7 +67,9 @@ def test_elasticsearch_7_is_upgraded_to_8_with_shared_settings(project: SamplePr
 
     assert_cluster_intact(project, EIGHT)
     nodes = project.request("GET", "/_nodes/settings?flat_settings").json()["nodes"].values()
-    assert [("master" in one["roles"], one["settings"]["transport.compress"]) for one in nodes] == [(True, "true")] * 3
+    assert [("master" in node["roles"], node["settings"]["transport.compress"]) for node in nodes] == [
+        (True, "true")
+    ] * 3
 
 
 def test_canary_rejection_removes_inherited_initial_master_nodes(project: SampleProject) -> None:
@@ -77,12 +79,14 @@ def test_canary_rejection_removes_inherited_initial_master_nodes(project: Sample
 
     with project.run_server():
         assert_rehearsed(project.run("upgrade", NAME, "--to", NINE))
-        task = project.wait_for_task(lambda one: has_ended(one) or (one["waits"] or {}).get("kind") == "approval")
+        task = project.wait_for_task(
+            lambda current: has_ended(current) or (current["waits"] or {}).get("kind") == "approval"
+        )
         assert project.list_versions() == [EIGHT, EIGHT, NINE], task["fail_message"]
         project.run("task", "reject", NAME, "--watch")
         project.wait_for(project.is_idle)
 
     assert_cluster_intact(project, EIGHT)
     nodes = project.request("GET", "/_nodes/settings?flat_settings").json()["nodes"].values()
-    without_list = [one["name"] for one in nodes if "cluster.initial_master_nodes" not in one["settings"]]
+    without_list = [node["name"] for node in nodes if "cluster.initial_master_nodes" not in node["settings"]]
     assert without_list == task["current_nodes"]

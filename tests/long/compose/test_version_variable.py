@@ -20,9 +20,9 @@ _SETUP = f"  setup:\n    image: {FAKE}:${{VERSION}}\n    entrypoint: ['true']\n"
 
 
 def test_version_variable_is_updated_despite_labels_and_setup_job(project: SampleProject) -> None:
-    own = "    env_file: .env\n    labels:\n      version: v${VERSION}\n"
-    own += "    depends_on: {setup: {condition: service_completed_successfully}}\n"
-    start_fake_node(project, own + _SETUP + define_idle_service("app", "env_file: .env"))
+    service_options = "    env_file: .env\n    labels:\n      version: v${VERSION}\n"
+    service_options += "    depends_on: {setup: {condition: service_completed_successfully}}\n"
+    start_fake_node(project, service_options + _SETUP + define_idle_service("app", "env_file: .env"))
     files, text, app = project.record_files(), project.read(), project.inspect("app")["Id"]
     project.adopt()
 

@@ -38,7 +38,7 @@ def site_of(shardlift, monkeypatch: pytest.MonkeyPatch) -> Iterator[OpenSite]:
 
 
 def get_object_names(objects: list[dict[str, str]]) -> set[str]:
-    return {f"{one['kind']} {one['name']}" for one in objects}
+    return {f"{obj['kind']} {obj['name']}" for obj in objects}
 
 
 def send_remedy_request(site: RestoreTestCluster, request: str) -> None:
@@ -92,7 +92,7 @@ def test_restoring_indices_creates_only_their_dependencies(site_of: OpenSite) ->
             app.request_as_admin(f"DELETE {path}")
 
         renamed = site.restore_snapshot("--indices", EVENTS, "--rename", "old-*", "--json")
-        assert ([one["name"] for one in renamed["missing"]], renamed["created"]) == (["old-events"], [])
+        assert ([obj["name"] for obj in renamed["missing"]], renamed["created"]) == (["old-events"], [])
         send_remedy_request(site, renamed["missing"][0]["remedy"])
         app.request_as_admin("POST old-events/_rollover")
 
@@ -101,8 +101,8 @@ def test_restoring_indices_creates_only_their_dependencies(site_of: OpenSite) ->
         aliases = {"alias products", "alias cheap", "alias orders"}
         assert get_object_names(result["created"]) == {"stored_script add-tax", *pipelines, *aliases}
         assert get_object_names(result["not_needed"]) == {"stored_script rank", "index_template events"}
-        writers = {name: one["aliases"]["orders"] for name, one in app.request_as_admin("GET _alias/orders").items()}
-        assert [name for name, one in writers.items() if one["is_write_index"]] == ["orders-000003"]
+        writers = {name: body["aliases"]["orders"] for name, body in app.request_as_admin("GET _alias/orders").items()}
+        assert [name for name, alias in writers.items() if alias["is_write_index"]] == ["orders-000003"]
 
         assert "Created index template events" in site.restore_snapshot("--indices", EVENTS)
         assert "Created stored script rank" in site.restore_snapshot("--indices", "-*")
@@ -234,7 +234,7 @@ def test_restore_without_restore_role_reports_skipped_objects(site_of: OpenSite,
 
         assert "Aliases as in the snapshot" in site.restore_snapshot("--indices", PRODUCTS)
         missing = site.restore_snapshot("--indices", "orders-000001", "--json")["missing"]
-        (alias,) = (one for one in missing if one["kind"] == "alias")
+        (alias,) = (candidate for candidate in missing if candidate["kind"] == "alias")
         send_remedy_request(site, alias["remedy"])
         assert app.request_as_admin("GET _alias/orders")["orders-000002"]["aliases"]["orders"] == {
             "is_write_index": True
@@ -293,13 +293,15 @@ def test_check_reports_elasticsearch_6_deprecations(site_of: OpenSite) -> None:
         check = ("check", "shop", "--to", "elasticsearch:7.17.29", "--downtime", "--json")
         findings = site.shardlift(*check)[1]["findings"]
 
-        (remedy,) = (one["remedy"] for one in findings if one["rule"] == "date_formats_compatible")
+        (remedy,) = (finding["remedy"] for finding in findings if finding["rule"] == "date_formats_compatible")
         dates["_doc"]["properties"]["time"]["format"] = remedy.partition("for example, ")[2].split()[0]
         site.app.request_as_admin("PUT _template/events", {"index_patterns": ["events-*"], "mappings": dates})
         site.app.request_as_admin("PUT events-1/_doc/1", {"time": "2026-01-05T12:00:00+01:00"})
-        assert "date_formats_compatible" not in {one["rule"] for one in site.shardlift(*check)[1]["findings"]}
-    assert any("TLS v1.0" in one["reason"] for one in findings if one["rule"] == "deprecations_resolved"), findings
-    assert [one["subject"] for one in findings if one["rule"] == "date_formats_compatible"] == ["events"]
+        assert "date_formats_compatible" not in {finding["rule"] for finding in site.shardlift(*check)[1]["findings"]}
+    assert any("TLS v1.0" in finding["reason"] for finding in findings if finding["rule"] == "deprecations_resolved"), (
+        findings
+    )
+    assert [finding["subject"] for finding in findings if finding["rule"] == "date_formats_compatible"] == ["events"]
 
 
 def test_restore_reports_missing_synonyms_file(site_of: OpenSite) -> None:

@@ -57,11 +57,11 @@ async def real(request: pytest.FixtureRequest) -> AsyncIterator[LocalEngineClust
 
 @dataclass
 class BackupCluster:
-    """A real single-node cluster adopted as `prod`, with its repositories under `folder`."""
+    """A real single-node cluster adopted as `prod`, with its repositories under `directory`."""
 
     world: ApiProject
     client: httpx.AsyncClient
-    folder: Path
+    directory: Path
     target: str
 
     async def send_request(self, method: str, path: str, body: object = None) -> Any:
@@ -69,8 +69,8 @@ class BackupCluster:
         assert response.is_success, response.text
         return response.json()
 
-    async def register_repository(self, name: str, folder: str = "", **more: object) -> None:
-        settings = {"location": str(self.folder / (folder or name)), **more}
+    async def register_repository(self, name: str, directory: str = "", **more: object) -> None:
+        settings = {"location": str(self.directory / (directory or name)), **more}
         await self.send_request("PUT", f"/_snapshot/{name}", {"type": "fs", "settings": settings})
 
     async def wait_for_clock_tick(self) -> None:
@@ -80,8 +80,8 @@ class BackupCluster:
         )
         await self.register_repository("clock")
         while True:
-            taken = await self.send_request("PUT", f"/_snapshot/clock/{uuid.uuid4()}{_WAIT}", {"indices": "-*"})
-            if taken["snapshot"]["start_time_in_millis"] > now_ms:
+            response = await self.send_request("PUT", f"/_snapshot/clock/{uuid.uuid4()}{_WAIT}", {"indices": "-*"})
+            if response["snapshot"]["start_time_in_millis"] > now_ms:
                 break
         await self.send_request("DELETE", "/_snapshot/clock")
 
@@ -99,19 +99,23 @@ class BackupCluster:
         test_repository_verification.py covers that warning.
         """
         upgrade = UpgradeRequest(self.world.cluster.id, self.target, backup_check=True, policy=Policy(by_hand=True))
-        found = (await self.world.service.check(upgrade)).findings
-        return [one for one in found if one.rule == "indices_backed_up" and not one.reason.endswith("is unverified")]
+        findings = (await self.world.service.check(upgrade)).findings
+        return [
+            finding
+            for finding in findings
+            if finding.rule == "indices_backed_up" and not finding.reason.endswith("is unverified")
+        ]
 
     async def fetch_blocking_finding(self) -> Finding:
-        (found,) = [one for one in await self.check_backups() if one.severity is Severity.BLOCK]
-        return found
+        (finding,) = [candidate for candidate in await self.check_backups() if candidate.severity is Severity.BLOCK]
+        return finding
 
     async def create_snapshot(self, name: str, indices: str = "") -> None:
         """Create a snapshot like `shardlift snapshot create`, and wait for it to finish."""
         await self.wait_for_clock_tick()
         snapshots, cluster = self.world.service.snapshots, self.world.cluster
         await snapshots.create(cluster, name, indices=indices)
-        while any(one.seen.state is SnapshotState.RUNNING for one in await snapshots.list(cluster)):  # noqa: ASYNC110
+        while any(snapshot.seen.state is SnapshotState.RUNNING for snapshot in await snapshots.list(cluster)):  # noqa: ASYNC110
             await asyncio.sleep(0.05)
 
     async def fetch_latest_backup(self, index: str) -> str:
@@ -122,15 +126,15 @@ class BackupCluster:
 @pytest_asyncio.fixture(loop_scope="module")
 async def prod(real: LocalEngineCluster, fast_home: Path) -> AsyncIterator[BackupCluster]:
     node = real.nodes[0]
-    folder = Path(await real.driver.ensure_snapshot_dir(node)) / str(uuid.uuid4())
+    directory = Path(await real.driver.ensure_snapshot_dir(node)) / str(uuid.uuid4())
     async with open_api(fast_home) as api, httpx.AsyncClient(base_url=node.url, timeout=120) as client:
         api.clock.at = datetime.now(UTC)
-        mine = await api.service.create_project("mine")
-        adopted = await api.service.adopt(mine.project_id, "prod", Access((node.url,)))
+        credentials = await api.service.create_project("mine")
+        adopted = await api.service.adopt(credentials.project_id, "prod", Access((node.url,)))
         cluster = BackupCluster(
-            ApiProject(api, mine, adopted.cluster),
+            ApiProject(api, credentials, adopted.cluster),
             client,
-            folder,
+            directory,
             _TARGETS[f"{real.image.engine}:{real.image.version}"],
         )
         await cluster.register_repository("main")
@@ -147,9 +151,9 @@ async def test_snapshot_taken_before_index_was_recreated_is_not_a_backup(prod: B
     assert await prod.check_backups() == []
     await prod.send_request("DELETE", "/orders")
     await prod.create_index("orders")
-    found = await prod.fetch_blocking_finding()
-    assert (found.subject, "first was taken before orders was created" in found.evidence) == ("orders", True)
-    assert "`shardlift snapshot create prod`" in found.remedy
+    finding = await prod.fetch_blocking_finding()
+    assert (finding.subject, "first was taken before orders was created" in finding.evidence) == ("orders", True)
+    assert "`shardlift snapshot create prod`" in finding.remedy
     await prod.create_snapshot("second")
     assert await prod.check_backups() == []
 
@@ -200,7 +204,11 @@ async def test_latest_snapshot_is_selected_by_time_not_name(prod: BackupCluster)
     await prod.take_engine_snapshot("main", "before-upgrade")
     assert await prod.fetch_latest_backup("orders") == "before-upgrade"
     listed = await prod.world.service.snapshots.list(prod.world.cluster)
-    assert (len(listed), listed[0].seen.name, all(one.seen.ended_at for one in listed)) == (26, "before-upgrade", True)
+    assert (len(listed), listed[0].seen.name, all(snapshot.seen.ended_at for snapshot in listed)) == (
+        26,
+        "before-upgrade",
+        True,
+    )
 
 
 async def test_partial_snapshot_does_not_count_as_latest_backup(prod: BackupCluster) -> None:
@@ -215,9 +223,9 @@ async def test_partial_snapshot_does_not_count_as_latest_backup(prod: BackupClus
 
 async def test_snapshot_of_different_cluster_is_not_a_backup(prod: BackupCluster) -> None:
     await prod.create_snapshot("ours")
-    (ours,) = (await prod.send_request("GET", "/_snapshot/main/ours"))["snapshots"]
+    (own_snapshot,) = (await prod.send_request("GET", "/_snapshot/main/ours"))["snapshots"]
     await prod.take_engine_snapshot(
-        "main", "theirs", metadata=dict.fromkeys(ours.get("metadata", ()), "another-cluster")
+        "main", "theirs", metadata=dict.fromkeys(own_snapshot.get("metadata", ()), "another-cluster")
     )
     assert await prod.fetch_latest_backup("orders") == "ours"
     await prod.send_request("DELETE", "/_snapshot/main/ours")
@@ -240,7 +248,7 @@ async def test_backup_check_skips_only_the_broken_repository(prod: BackupCluster
     await prod.create_index("late")
     await prod.take_engine_snapshot("gone", "lost")
     assert await prod.check_backups() == []
-    shutil.rmtree(prod.folder / "gone")
+    shutil.rmtree(prod.directory / "gone")
     for reason in ("snapshot_missing_exception", "disabled"):
         blocked, warned = await prod.check_backups()
         assert (blocked.subject, "repository gone" in warned.reason) == ("late", True)
@@ -258,7 +266,7 @@ async def test_backup_check_skips_unresponsive_repository(prod: BackupCluster, m
     monkeypatch.setattr(RestEngine, "repository_s", 10, raising=False)
     await prod.register_repository("slow")
     await prod.take_engine_snapshot("main", "first")
-    file = prod.folder / "slow" / f"snap-{(await prod.take_engine_snapshot('slow', 'stuck'))['uuid']}.dat"
+    file = prod.directory / "slow" / f"snap-{(await prod.take_engine_snapshot('slow', 'stuck'))['uuid']}.dat"
     file.unlink()
     os.mkfifo(file)  # opening a FIFO blocks until it has a writer
     try:
@@ -281,7 +289,7 @@ async def test_snapshot_with_mounted_index_cannot_be_deleted(prod: BackupCluster
     async def advance_days(days: int) -> list[Any]:
         world.api.clock.advance(days * 86400)
         await snapshots.take_due_snapshots()
-        while any(one.seen.ended_at is None for one in await snapshots.list(world.cluster)):  # noqa: ASYNC110
+        while any(snapshot.seen.ended_at is None for snapshot in await snapshots.list(world.cluster)):  # noqa: ASYNC110
             await asyncio.sleep(0.05)
         return list(await snapshots.list(world.cluster))
 
@@ -305,8 +313,8 @@ async def test_snapshot_with_mounted_index_cannot_be_deleted(prod: BackupCluster
     assert (native.status_code, "mounted from it: cold" in native.text) == (412, True)
     await advance_days(3650)
     second = (await advance_days(1))[1].seen.name
-    left = {one.seen.name for one in await advance_days(1)}
-    assert (name in left, second in left) == (True, False), "only the one that nobody needs expires"
+    remaining = {snapshot.seen.name for snapshot in await advance_days(1)}
+    assert (name in remaining, second in remaining) == (True, False), "only the one that nobody needs expires"
     assert (await prod.send_request("GET", "/cold/_count"))["_shards"]["failed"] == 0
     await prod.send_request("DELETE", "/cold")
     (await world.call("DELETE", f"/api/v1/clusters/prod/snapshots/{name}")).raise_for_status()
@@ -316,14 +324,12 @@ async def test_documented_privileges_allow_snapshot_of_selected_indices() -> Non
     """OpenSearch checks privileges first, so a missing-repository error proves that they are sufficient."""
     with run_secured_cluster("opensearch:2.19.4", count=1) as cluster:
         role: dict[str, Any] = build_role(EngineKind.OPENSEARCH)
-        more = ("cluster:admin/snapshot/create", "cluster:admin/snapshot/delete")
-        role["cluster_permissions"] = [*role["cluster_permissions"], *more]
+        extra_privileges = ("cluster:admin/snapshot/create", "cluster:admin/snapshot/delete")
+        role["cluster_permissions"] = [*role["cluster_permissions"], *extra_privileges]
         cluster.request("PUT", "/_plugins/_security/api/roles/shardlift", role).raise_for_status()
         cluster.request("PUT", "/orders", _NO_REPLICAS).raise_for_status()
         login = f"Basic {base64.b64encode(':'.join(UPGRADE_ACCOUNT).encode()).decode()}"
-        engine, _ = await connect_to_cluster(
-            Access((cluster.nodes[0].url,), login, ca_pem=cluster.authority.file.read_text())
-        )
+        engine, _ = await connect_to_cluster(Access((cluster.nodes[0].url,), login, ca_pem=cluster.ca.file.read_text()))
         async with engine:
             with pytest.raises(EngineError, match="no index matches"):
                 await engine.take_snapshot("none", "first", "books-*")

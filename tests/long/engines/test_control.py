@@ -59,8 +59,8 @@ class ControlClient:
         async with httpx.AsyncClient(base_url=url, headers={"X-Auth-Token": keys.token}, timeout=90) as client:
             response = await client.request(method, f"/api/v1{path}", json=body)
         assert response.is_success, f"{method} {path}: {response.text}"
-        found: Document = response.json()
-        return found
+        document: Document = response.json()
+        return document
 
     async def send_task_action(self, task_id: str, what: str) -> Document:
         return await self.send_request("POST", f"/tasks/{task_id}/{what}")
@@ -96,9 +96,9 @@ def is_awaiting_approval(task: Document) -> bool:
 
 async def fetch_node_shards(stage: DemoEnvironment, node: str) -> list[Document]:
     async with ClusterClient(stage.urls) as client:
-        found = await client.send_request(ClientRequest("GET", "/_cat/shards?format=json&h=index,shard,state,node"))
+        response = await client.send_request(ClientRequest("GET", "/_cat/shards?format=json&h=index,shard,state,node"))
     # For a relocating copy, the node column is "from -> address id to".
-    return [copy for copy in found.body if node in (copy["node"] or "").split()]
+    return [copy for copy in response.body if node in (copy["node"] or "").split()]
 
 
 async def apply_operator_settings(stage: DemoEnvironment) -> None:
@@ -150,10 +150,10 @@ async def pause_then_abort_upgrade(stage: DemoEnvironment, server: CrashingServe
     assert get_step(paused, first, 12)["status"] == "SUCCESS"
     assert get_step(paused, second, 0)["status"] == "WAITING"
     assert (await sdk.fetch_upgrade_detail()).status == "RUNNING", "the CSS API has no word for a pause"
-    held = await fetch_cluster_settings(stage)
+    paused_settings = await fetch_cluster_settings(stage)
     # Rebalancing stays off while there are two versions.
-    assert held["persistent"] == {REBALANCE: "none", RECOVERIES: "64"}
-    assert held["transient"] == OPERATOR_SETTINGS["transient"]
+    assert paused_settings["persistent"] == {REBALANCE: "none", RECOVERIES: "64"}
+    assert paused_settings["transient"] == OPERATOR_SETTINGS["transient"]
 
     before = await fetch_node_processes(stage)
     server.set_crash_points([("begun", second, 5)])
@@ -229,7 +229,7 @@ async def test_pause_abort_and_approval_survive_server_crashes() -> None:
 
         async def run_upgrades() -> str:
             report = await stage.service.check(make_demo_upgrade_request(stage))
-            assert report.plan is not None, [str(one) for one in report.blocking]
+            assert report.plan is not None, [str(finding) for finding in report.blocking]
             await pause_then_abort_upgrade(stage, server)
             assert await fetch_cluster_settings(stage) == before
             await wait_until_stable(stage)

@@ -76,7 +76,7 @@ async def assert_node_start_failed(
     row = task.current_node_detail[10]
     assert (row.name, row.status) == ("Node start", "FAILED")
     assert "remedy: fix the cause" in row.desc
-    assert [one.status for one in task.current_node_detail[:10]] == ["SUCCESS"] * 10
+    assert [step.status for step in task.current_node_detail[:10]] == ["SUCCESS"] * 10
     keys = read_credentials(stage.settings.credentials_path)
     async with httpx.AsyncClient(
         base_url=await server.ensure_running(), headers={"X-Auth-Token": keys.token}

@@ -86,7 +86,7 @@ async def test_upgrade_started_by_earlier_release_is_resumed(commit: str, strate
                 (cluster,) = (await service.list_clusters()).items
                 credentials = read_credentials(settings.credentials_path)
                 stage = DemoEnvironment(settings, service, credentials, cluster, target, _DOCUMENTS)
-                assert sum(one is None for one in (await fetch_node_processes(stage)).values()) == 1, (
+                assert sum(process is None for process in (await fetch_node_processes(stage)).values()) == 1, (
                     "it finds those that run"
                 )
 

@@ -27,7 +27,7 @@ def test_check_of_secured_cluster_works_with_minimal_role(
     with run_secured_cluster(reference) as cluster:
         created = cluster.request("PUT", "/books?wait_for_active_shards=all", {"settings": {"number_of_replicas": 1}})
         assert created.json()["shards_acknowledged"] is True
-        ca = ("--ca", str(cluster.folder / "certs" / "ca.pem"))
+        ca = ("--ca", str(cluster.directory / "certs" / "ca.pem"))
         page = fast_home / "report.html"
         args = ("check", cluster.nodes[0].url, "--to", target, "--user", UPGRADE_ACCOUNT[0], *ca)
         code, report, err = shardlift(*args, "--report", str(page), "--json")
@@ -79,8 +79,8 @@ def _assert_connection_errors(shardlift, monkeypatch, cluster: SecuredCluster, c
         (2, (url, "--user", UPGRADE_ACCOUNT[0]), "an untrusted CA"),
         (2, (url.replace("https", "http"), "--user", UPGRADE_ACCOUNT[0]), "if the cluster uses TLS"),
     ):
-        found = shardlift("check", *args, "--to", "opensearch:3.4.0")
-        assert (found[0], message in found[2]) == (code, True), found[2]
+        result = shardlift("check", *args, "--to", "opensearch:3.4.0")
+        assert (result[0], message in result[2]) == (code, True), result[2]
     monkeypatch.setenv("SHARDLIFT_CLUSTER_PASSWORD", "wrong")
     code, _, err = shardlift("check", url, "--user", UPGRADE_ACCOUNT[0], *ca, "--to", "opensearch:3.4.0")
     assert (code, "check the username and password" in err) == (1, True)

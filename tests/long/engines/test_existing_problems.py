@@ -39,8 +39,8 @@ def put_settings(node: httpx.Client, settings: dict[str, Any]) -> None:
 def check_existing_problems(shardlift, node: httpx.Client) -> list[dict[str, Any]]:
     """Return the findings about existing problems. Only the missing snapshot may block."""
     _, report, _ = shardlift("check", str(node.base_url), "--to", "2.19.5", "--downtime", "--json")
-    assert {one["rule"] for one in report["findings"] if one["severity"] == "block"} == {"way_back_exists"}
-    return [one for one in report["findings"] if one["rule"] in RULES]
+    assert {finding["rule"] for finding in report["findings"] if finding["severity"] == "block"} == {"way_back_exists"}
+    return [finding for finding in report["findings"] if finding["rule"] in RULES]
 
 
 def follow_remedies(node: httpx.Client, findings: list[dict[str, Any]]) -> None:
@@ -64,7 +64,7 @@ def test_remedies_unblock_writes_after_flood_stage(shardlift, node: httpx.Client
         assert time.monotonic() < deadline_s, "the engine did not block writes"
         time.sleep(1)
     findings = check_existing_problems(shardlift, node)
-    assert {(one["rule"], one["severity"]) for one in findings} == {
+    assert {(finding["rule"], finding["severity"]) for finding in findings} == {
         ("disk_watermarks", "warn"),
         ("cluster_writable", "warn"),
     }

@@ -34,7 +34,7 @@ async def detect_filters(cluster: SecuredCluster, restriction: dict[str, Any]) -
         {node.name: node.url for node in cluster.nodes},
         request_timeout_s=60,
         authorization=f"Basic {base64.b64encode(':'.join(ACCOUNT).encode()).decode()}",
-        tls=make_client_ssl_context(cluster.authority.file),
+        tls=make_client_ssl_context(cluster.ca.file),
     )
     async with RestEngine(transport) as engine:
         body = await engine.indices.fetch_index("books")

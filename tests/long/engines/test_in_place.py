@@ -55,4 +55,6 @@ async def test_in_place_upgrade_survives_server_crash_after_each_sub_step() -> N
             assert counts == dict.fromkeys(wanted, 1), (node.name, counts)
         after = await fetch_node_processes(stage)
         assert all(after.values()), "all engines run"
-        assert not {one for one in before.values() if one} & {one for one in after.values() if one}
+        assert not {process for process in before.values() if process} & {
+            process for process in after.values() if process
+        }

@@ -111,10 +111,10 @@ def write_host_command(cluster: SecuredCluster) -> Path:
     process = cluster.nodes[0].process
     assert process is not None
     threading.Thread(target=process.wait, daemon=True).start()
-    script = cluster.folder / "host-command"
+    script = cluster.directory / "host-command"
     script.write_text(
         f"#!/bin/sh\nPYTHONPATH={Path(__file__).parents[3]} exec {sys.executable} -m tests.support.engine.secured "
-        f'"$SHARDLIFT_ACTION" {cluster.nodes[0].home} {unpack_engine_with_jdk(AFFECTED, cluster.folder)}\n'
+        f'"$SHARDLIFT_ACTION" {cluster.nodes[0].home} {unpack_engine_with_jdk(AFFECTED, cluster.directory)}\n'
     )
     script.chmod(0o755)
     return script
@@ -129,12 +129,12 @@ def run_upgrade(shardlift, script: Path) -> tuple[int, str]:
 
 
 def get_rule_findings(report: dict[str, Any], rule: str) -> list[tuple[str, str]]:
-    return [(one["severity"], one["evidence"]) for one in report["findings"] if one["rule"] == rule]
+    return [(finding["severity"], finding["evidence"]) for finding in report["findings"] if finding["rule"] == rule]
 
 
 def test_ldap_users_can_search_after_upgrade(shardlift, monkeypatch, fast_home, cluster: SecuredCluster) -> None:
     assert search_as_ldap_user(cluster) == 200
-    url, ca = cluster.nodes[0].url, ("--ca", str(cluster.folder / "certs" / "ca.pem"))
+    url, ca = cluster.nodes[0].url, ("--ca", str(cluster.directory / "certs" / "ca.pem"))
     monkeypatch.setenv("SHARDLIFT_CLUSTER_PASSWORD", ADMIN[1])
     assert shardlift("cluster", "adopt", "books", url, "--user", ADMIN[0], *ca)[0] == 0
 
@@ -214,7 +214,7 @@ def test_check_lists_elasticsearch_realms(shardlift, monkeypatch) -> None:
             "--user",
             UPGRADE_ACCOUNT[0],
             "--ca",
-            str(cluster.folder / "certs" / "ca.pem"),
+            str(cluster.directory / "certs" / "ca.pem"),
         )
         _, report, _ = shardlift("check", *access, "--to", "elasticsearch:9.2.4", "--downtime", "--json")
     ((severity, evidence),) = get_rule_findings(report, "logins_tested")

@@ -80,10 +80,10 @@ async def test_rebuild_preserves_documents_mappings_settings_and_aliases(
         copied_here = bool(real.engine.indices._reindexers)
         assert copied_here is (images_at is get_minimal_images), "the engine copies the documents itself if it can"
         assert counts[-1] == (DOCUMENTS, DOCUMENTS)
-        assert [one.name for one in await real.engine.indices.list_rebuilt_indices()] == ["rebuilt-7-books"]
-        found = await send_request(client, "GET", "/books?flat_settings=true")
-        assert {*found} == {"rebuilt-7-books"}
-        new = found["rebuilt-7-books"]
+        assert [index.name for index in await real.engine.indices.list_rebuilt_indices()] == ["rebuilt-7-books"]
+        response = await send_request(client, "GET", "/books?flat_settings=true")
+        assert {*response} == {"rebuilt-7-books"}
+        new = response["rebuilt-7-books"]
         assert {*new["aliases"]} == {"books", "library", "recent"}
         assert new["aliases"]["recent"] == INDEX_DEFINITION["aliases"]["recent"]
         assert new["mappings"]["properties"] == INDEX_DEFINITION["mappings"]["properties"]
@@ -105,19 +105,19 @@ async def test_remedies_fix_name_conflict_and_leftover_write_block() -> None:
         rebuild, started = Rebuild("books", "rebuilt-7-books"), asyncio.Event()
         work = Reindexer(real.engine, SystemClock(), lambda: None, lambda _, total: started.set() if total else None)
         await send_request(client, "PUT", f"/{rebuild.new}")
-        with pytest.raises(RefusedError, match="which is already in use") as taken:
+        with pytest.raises(RefusedError, match="which is already in use") as name_conflict:
             await work.rebuild_index(rebuild)
-        await send_request(client, *extract_remedy_request(taken.value.remedy))
+        await send_request(client, *extract_remedy_request(name_conflict.value.remedy))
 
         work._rate = 200
         working = asyncio.create_task(work.rebuild_index(rebuild))
         await asyncio.wait({working, asyncio.create_task(started.wait())}, return_when=asyncio.FIRST_COMPLETED)
         await send_request(client, "PUT", "/_cluster/settings", {"persistent": {"cluster.blocks.read_only": True}})
-        with pytest.raises(ShardliftError, match="may still reject writes") as left:
+        with pytest.raises(ShardliftError, match="may still reject writes") as leftover_block:
             await working
         await send_request(client, "PUT", "/_cluster/settings", {"persistent": {"cluster.blocks.read_only": None}})
         assert not (await client.send_request(ClientRequest("PUT", "/books/_doc/new", b"{}"))).ok
-        await send_request(client, *extract_remedy_request(left.value.remedy))
+        await send_request(client, *extract_remedy_request(leftover_block.value.remedy))
         await send_request(client, "PUT", "/books/_doc/new", {"title": "written after the remedy"})
 
         await Reindexer(real.engine, SystemClock(), lambda: None, lambda *_: None).rebuild_index(rebuild)

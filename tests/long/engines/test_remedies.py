@@ -103,20 +103,20 @@ async def test_remedies_unblock_opensearch_upgrade() -> None:
 async def verify_watermark_remedy(managed: ManagedCluster) -> None:
     log_progress("---- disk_watermarks ----")
     stats = await managed.request_engine("GET", "/_nodes/stats/fs?filter_path=nodes.*.fs.total.available_in_bytes")
-    free = max(one["fs"]["total"]["available_in_bytes"] for one in stats["nodes"].values())
+    free = max(node["fs"]["total"]["available_in_bytes"] for node in stats["nodes"].values())
     mark = f"{ALLOCATION}.disk.watermark"
     marks = {f"{mark}.low": f"{free + 2**36}b", f"{mark}.high": "1mb", f"{mark}.flood_stage": "1kb"}
     await managed.request_engine(*build_cluster_settings_request(**marks))
-    found = await managed.assert_upgrade_blocked(_TARGET, _IN_PLACE, {"disk_watermarks"})
-    assert all(f"raise {mark}.low and the higher watermarks" in one.remedy for one in found)
+    findings = await managed.assert_upgrade_blocked(_TARGET, _IN_PLACE, {"disk_watermarks"})
+    assert all(f"raise {mark}.low and the higher watermarks" in finding.remedy for finding in findings)
     await managed.request_engine(*build_cluster_settings_request(**dict.fromkeys(marks)))
     await managed.assert_check_passes(_TARGET, _DRAIN)
 
 
 async def verify_quorum_and_plugin_remedies(managed: ManagedCluster) -> None:
     third = managed.real.nodes[-1]
-    found = await managed.assert_upgrade_blocked(_TARGET, _DRAIN, {"master_quorum", "plugins_available"})
-    by_rule = {one.rule: one for one in found}
+    findings = await managed.assert_upgrade_blocked(_TARGET, _DRAIN, {"master_quorum", "plugins_available"})
+    by_rule = {finding.rule: finding for finding in findings}
     quorum, plugins = by_rule["master_quorum"], by_rule["plugins_available"]
     assert "add 1 master-eligible node" in quorum.remedy
     assert all(node.name in quorum.evidence for node in managed.real.nodes[:2])
@@ -141,8 +141,8 @@ async def verify_running_snapshot_remedy(managed: ManagedCluster) -> None:
     repository = {"location": directory, "max_snapshot_bytes_per_sec": "150kb"}
     await managed.request_engine("PUT", "/_snapshot/backups", {"type": "fs", "settings": repository})
     await managed.request_engine("PUT", "/_snapshot/backups/one")
-    (found,) = await managed.assert_upgrade_blocked(_TARGET, _DRAIN, {"no_running_snapshot"})
-    assert "wait until GET _snapshot/_status returns an empty list" in found.remedy
+    (finding,) = await managed.assert_upgrade_blocked(_TARGET, _DRAIN, {"no_running_snapshot"})
+    assert "wait until GET _snapshot/_status returns an empty list" in finding.remedy
     await managed.poll_until(
         lambda: managed.request_engine("GET", "/_snapshot/_status"), lambda seen: not seen["snapshots"]
     )
@@ -161,7 +161,8 @@ async def verify_pinned_shard_remedy(managed: ManagedCluster) -> None:
     report = await managed.check_upgrade(_TARGET, _DRAIN)
     assert report.plan is not None
     assert any(
-        one.rule == "no_archived_settings" and REMOVED_CLUSTER_SETTING in one.evidence for one in report.findings
+        finding.rule == "no_archived_settings" and REMOVED_CLUSTER_SETTING in finding.evidence
+        for finding in report.findings
     )
     first = report.plan.nodes[0].name
     # Copies move slowly and one at a time, so that one still waits while the other moves.
@@ -206,10 +207,12 @@ async def verify_removed_index_setting_remedy(managed: ManagedCluster, task: Tas
     await managed.run_tasks()
     assert "but none has moved" in ((await managed.service.load_task(task.id)).fail_message or "")
     assert any("failing shard" in log.read_text("utf-8") for log in managed.real.home.glob("nodes/*/*/logs/*.log"))
-    (found,) = (
-        one for one in (await managed.check_upgrade(_TARGET, _DRAIN)).blocking if one.evidence == REMOVED_INDEX_SETTING
+    (finding,) = (
+        candidate
+        for candidate in (await managed.check_upgrade(_TARGET, _DRAIN)).blocking
+        if candidate.evidence == REMOVED_INDEX_SETTING
     )
-    for request in parse_remedy_options(found.remedy)[0].requests:
+    for request in parse_remedy_options(finding.remedy)[0].requests:
         await managed.request_engine(*request)
     await managed.wait_until_stable()
 
@@ -218,16 +221,16 @@ async def wait_for_queued_index(managed: ManagedCluster) -> str:
     """Wait until one test index is relocating, and return the name of the other one."""
     seen = await managed.poll_until(
         lambda: managed.fetch_shards("bad-*"),
-        lambda copies: {one["state"] for one in copies} == {"RELOCATING", "STARTED"},
+        lambda copies: {copy["state"] for copy in copies} == {"RELOCATING", "STARTED"},
     )
-    return next(one["index"] for one in seen if one["state"] == "STARTED")
+    return next(copy["index"] for copy in seen if copy["state"] == "STARTED")
 
 
 async def fetch_evacuation_remedy(managed: ManagedCluster, task: Task, pinned: str) -> str:
     """Assert that the evacuation failed because of the pinned index, and return the remedy."""
     seen = await managed.service.load_task(task.id)
     assert seen.status is TaskStatus.FAILED
-    (row,) = (one for one in seen.steps if one.status is StepStatus.FAILED)
+    (row,) = (step for step in seen.steps if step.status is StepStatus.FAILED)
     log_progress(f"failed: {row.desc}")
     assert row.order == 0
     findings = row.evidence["findings"]
@@ -272,7 +275,7 @@ async def test_printed_requests_remove_archived_cluster_settings() -> None:
 async def test_remedy_removes_archived_index_setting() -> None:
     async def fetch_remedies() -> list[str]:
         findings = (await managed.check_upgrade(_NEXT, _IN_PLACE)).findings
-        return [one.remedy for one in findings if f"archived.{REMOVED_INDEX_SETTING}" in one.evidence]
+        return [finding.remedy for finding in findings if f"archived.{REMOVED_INDEX_SETTING}" in finding.evidence]
 
     async with run_real_cluster(_SOURCE, count=1) as real, manage_cluster(real) as managed:
         for request in build_populate_requests("keeps", **{REMOVED_INDEX_SETTING: ["dvd"]}):
@@ -313,7 +316,7 @@ async def test_rolling_runbook_and_read_only_remedy_allow_upgrade() -> None:
             if finding.rule == "index_compatible":
                 await managed.request_engine(*extract_remedy_request(finding.remedy))
         assert "index_compatible" not in {
-            one.rule for one in (await managed.check_upgrade(last, Strategy.AUTO)).findings
+            entry.rule for entry in (await managed.check_upgrade(last, Strategy.AUTO)).findings
         }
         for node in real.nodes:
             await install_version(managed, node.name, last)
@@ -335,13 +338,15 @@ async def test_full_cluster_restart_runbook_upgrades_cluster() -> None:
             "PUT", "/_cluster/settings", {"persistent": {enable: "none"}, "transient": {enable: "all"}}
         )
         upgrade = UpgradeRequest(cluster_id=managed.cluster_id, image=_TARGET, policy=Policy(downtime=True))
-        (found,) = (
-            one for one in (await managed.service.check(upgrade)).blocking if one.rule == "no_transient_settings"
+        (finding,) = (
+            candidate
+            for candidate in (await managed.service.check(upgrade)).blocking
+            if candidate.rule == "no_transient_settings"
         )
-        await managed.request_engine(*extract_remedy_request(found.remedy))
+        await managed.request_engine(*extract_remedy_request(finding.remedy))
         for action in await managed.service.upgrades.build_runbook(upgrade):
             log_progress(f"{action.where}: {action.command}; until {action.until}")
-            node = next((one for one in real.nodes if one.name == action.node), None)
+            node = next((candidate for candidate in real.nodes if candidate.name == action.node), None)
             if action.where == "cluster":
                 await managed.request_engine(*extract_remedy_request(action.command))
             elif node is not None and action.until == "its process has exited":
@@ -359,10 +364,10 @@ async def test_full_cluster_restart_runbook_upgrades_cluster() -> None:
 async def perform_runbook_action(managed: ManagedCluster, action: RunbookAction, target: str) -> None:
     log_progress(f"{action.where}: {action.command}; until {action.until}")
     if action.where == "cluster":
-        (way,) = parse_remedy_options(action.command)
-        await managed.request_engine(*way.requests[0])
+        (option,) = parse_remedy_options(action.command)
+        await managed.request_engine(*option.requests[0])
     elif action.where == action.node:
-        await managed.real.stop_node(next(one for one in managed.real.nodes if one.name == action.node))
+        await managed.real.stop_node(next(node for node in managed.real.nodes if node.name == action.node))
         await managed.wait_until_stable("&wait_for_nodes=2")
         assert await failure_probes.wait_for_allocation(managed) != "red", "a shard had its only copy on the node"
         assert "primaries" in (await managed.fetch_settings())["transient"].values()
@@ -375,7 +380,7 @@ async def perform_runbook_action(managed: ManagedCluster, action: RunbookAction,
 
 async def install_version(managed: ManagedCluster, name: str, reference: str) -> None:
     """Stop the node, install the given version and start it again, as a package manager would."""
-    node = next(one for one in managed.real.nodes if one.name == name)
+    node = next(candidate for candidate in managed.real.nodes if candidate.name == name)
     await managed.real.stop_node(node)
     await upgrade_stopped_node(managed.real, node, reference)
     await managed.real.start_node(node)
@@ -399,7 +404,7 @@ async def test_remedies_unblock_elasticsearch_upgrade() -> None:
         await verify_closed_index_remedy(managed)
         upgrade = UpgradeRequest(managed.cluster_id, "elasticsearch:7.10.2", _DRAIN, policy=Policy(canary=True))
         task = await managed.service.upgrade(upgrade)
-        managed.tasks_made += 1
+        managed.task_count += 1
         driving = asyncio.create_task(managed.run_tasks())
         await verify_canary_gets_no_shards(managed, task)
         await driving
@@ -422,24 +427,27 @@ async def verify_canary_gets_no_shards(managed: ManagedCluster, task: Task) -> N
 
 async def verify_closed_index_remedy(managed: ManagedCluster) -> None:
     log_progress("---- closed_indices_replicated ----")
-    (found,) = await managed.assert_upgrade_blocked("elasticsearch:7.10.2", _DRAIN, {"closed_indices_replicated"})
-    assert "shut" in f"{found.subject} {found.evidence}"
-    assert extract_remedy_request(found.remedy) == ("POST", "/shut/_open", None)
-    await managed.request_engine(*extract_remedy_request(found.remedy))
+    (finding,) = await managed.assert_upgrade_blocked("elasticsearch:7.10.2", _DRAIN, {"closed_indices_replicated"})
+    assert "shut" in f"{finding.subject} {finding.evidence}"
+    assert extract_remedy_request(finding.remedy) == ("POST", "/shut/_open", None)
+    await managed.request_engine(*extract_remedy_request(finding.remedy))
     await managed.wait_until_green()
     await managed.assert_check_passes("elasticsearch:7.10.2", _DRAIN)
 
 
 async def verify_incompatible_index_remedy(managed: ManagedCluster) -> None:
     log_progress("---- index_compatible ----")
-    found = await managed.assert_upgrade_blocked("opensearch:2.19.4", _DRAIN, {"index_compatible"})
-    assert {one.subject for one in found} == {"old", "shut"}
-    assert all("6.8.23" in one.evidence for one in found)
-    assert all("`shardlift reindex " in one.remedy and f"DELETE {one.subject}" in one.remedy for one in found)
+    findings = await managed.assert_upgrade_blocked("opensearch:2.19.4", _DRAIN, {"index_compatible"})
+    assert {finding.subject for finding in findings} == {"old", "shut"}
+    assert all("6.8.23" in finding.evidence for finding in findings)
+    assert all(
+        "`shardlift reindex " in finding.remedy and f"DELETE {finding.subject}" in finding.remedy
+        for finding in findings
+    )
     # tests/long/engines/test_reindexing.py covers this command. Here, the index is copied manually.
-    kept = (await managed.request_engine("GET", "/old/_doc/1"))["_source"]
+    source = (await managed.request_engine("GET", "/old/_doc/1"))["_source"]
     await managed.request_engine(*build_create_index_request("new", replicas=1))
-    await managed.request_engine("PUT", "/new/_doc/1", kept)
+    await managed.request_engine("PUT", "/new/_doc/1", source)
     for name in ("old", "shut"):
         await managed.request_engine("DELETE", f"/{name}")
     await managed.wait_until_green()

@@ -94,17 +94,17 @@ async def reset_cluster(managed: ManagedCluster) -> None:
 
 async def fetch_findings(managed: ManagedCluster, case: RemedyCase) -> list[Finding]:
     image = ImageCatalog(managed.real.images).find(_HOPS[managed.real.image.engine][1])
-    if case.asked != "check":
+    if case.operation != "check":
         image = replace(image, version=Version(image.version.major + 1, 0, 0))
-    if case.asked == "rebuild":
+    if case.operation == "rebuild":
         seen, bodies = await managed.real.engine.observe(), {}
         with suppress(EngineError):  # an index block can deny the read
-            bodies = {one.name: await managed.real.engine.indices.fetch_index(one.name) for one in seen.indices}
-        found = plan_rebuilds(seen, image, bodies).findings
+            bodies = {index.name: await managed.real.engine.indices.fetch_index(index.name) for index in seen.indices}
+        findings = plan_rebuilds(seen, image, bodies).findings
     else:
         cluster = await managed.service.load_cluster(managed.cluster_id)
-        found = (await check_intent(managed.service.backend, SystemClock(), cluster, image, case.intent)).findings
-    return [one for one in found if one.rule == case.rule]
+        findings = (await check_intent(managed.service.backend, SystemClock(), cluster, image, case.intent)).findings
+    return [finding for finding in findings if finding.rule == case.rule]
 
 
 async def apply_remedy_option(managed: ManagedCluster, case: RemedyCase, number: int) -> list[RemedyOption]:
@@ -118,9 +118,9 @@ async def apply_remedy_option(managed: ManagedCluster, case: RemedyCase, number:
     await failure_probes.wait_for_allocation(managed)
     before = await failure_probes.count_started_copies(managed)
     assert case.trouble is None or await case.trouble(managed), "without the remedy, the trouble must happen"
-    found = await fetch_findings(managed, case)
-    finding = next((one for one in found if case.words in str(one)), None)
-    assert finding is not None, found
+    findings = await fetch_findings(managed, case)
+    finding = next((candidate for candidate in findings if case.words in str(candidate)), None)
+    assert finding is not None, findings
     log_progress(str(finding))
     offered = [option for option in parse_remedy_options(finding.remedy) if option.has_write_requests]
     assert offered, finding
@@ -134,7 +134,7 @@ async def apply_remedy_option(managed: ManagedCluster, case: RemedyCase, number:
     for api_call in offered[number].requests:
         await managed.request_engine(*api_call)
     await failure_probes.wait_for_allocation(managed)
-    assert [str(one) for one in await fetch_findings(managed, case) if one.severity is finding.severity] == []
+    assert [str(entry) for entry in await fetch_findings(managed, case) if entry.severity is finding.severity] == []
     gone = any(method == "DELETE" and path == "/bad" for method, path, _ in offered[number].requests)
     assert gone or case.trouble is None or not await case.trouble(managed), "the trouble still happens"
     lost = before - await failure_probes.count_started_copies(managed)
@@ -211,11 +211,11 @@ async def test_remedy_imports_or_deletes_dangling_index(managed: ManagedCluster)
     (finding,) = await fetch_findings(managed, case)
     imports, deletes = parse_remedy_options(finding.remedy)
     listed = (await managed.request_engine(*imports.requests[0]))["dangling_indices"]
-    uuids = {one["index_name"]: one["index_uuid"] for one in listed}
+    uuids = {index["index_name"]: index["index_uuid"] for index in listed}
     for option, name in ((imports, "bad"), (deletes, "bad-too")):
         method, path, _ = option.requests[-1]
         await managed.request_engine(method, path.replace("UUID", uuids[name]))
     assert (imports.has_deletion_warning, deletes.has_deletion_warning) == (False, True)
     await managed.wait_until_green()
     assert (await managed.request_engine("GET", "/bad/_count"))["count"] == DOCUMENTS
-    await managed.poll_until(lambda: fetch_findings(managed, case), lambda found: not found)
+    await managed.poll_until(lambda: fetch_findings(managed, case), lambda findings: not findings)

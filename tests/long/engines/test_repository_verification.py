@@ -27,7 +27,7 @@ async def _boot_cluster(cluster: LocalEngineCluster) -> None:
 
 
 def _list_backup_severities(document: dict[str, Any]) -> list[str]:
-    return sorted(one["severity"] for one in document["findings"] if one["rule"] == "indices_backed_up")
+    return sorted(finding["severity"] for finding in document["findings"] if finding["rule"] == "indices_backed_up")
 
 
 def _share_directory(cluster: LocalEngineCluster, master: str) -> None:
@@ -45,7 +45,7 @@ async def test_snapshot_in_unshared_directories_is_not_a_backup(shardlift) -> No
 
     async def list_snapshots() -> dict[str, tuple[str, str]]:
         listed = (await run("snapshot", "list", "prod", "--json"))[1]["snapshots"]
-        return {one["name"]: (one["state"], one["verification"]) for one in listed}
+        return {snapshot["name"]: (snapshot["state"], snapshot["verification"]) for snapshot in listed}
 
     async with (
         run_real_cluster(boot=_boot_cluster) as cluster,
@@ -64,7 +64,7 @@ async def test_snapshot_in_unshared_directories_is_not_a_backup(shardlift) -> No
         created = await run("snapshot", "create", "prod", "--name", "manual")
         checked = await run("check", "prod", *_TO, "--json")
         upgraded = await run("upgrade", "prod", *_TO, "--by-hand", "--json")
-        assert [one[0] for one in (unverified, created, checked, upgraded)] == [0, 3, 3, 3]
+        assert [result[0] for result in (unverified, created, checked, upgraded)] == [0, 3, 3, 3]
         assert _list_backup_severities(unverified[1]) == ["warn"]
         assert _list_backup_severities(checked[1]) == ["block", "warn"]
         assert "block" in _list_backup_severities(upgraded[1])
@@ -80,7 +80,7 @@ async def test_snapshot_in_unshared_directories_is_not_a_backup(shardlift) -> No
         assert (await run("check", "prod", *_TO, "--json"))[1]["snapshots"]["failed_repositories"] == []
         code, restored, _ = await run("snapshot", "restore", "prod", "nightly", "--rename", "broken-*", "--json")
         assert (code, restored["status"]) == (1, "FAILED")
-        assert any("failed verification" in one for one in restored["warnings"])
+        assert any("failed verification" in warning for warning in restored["warnings"])
         (await rest.delete("/broken-orders")).raise_for_status()
 
         # The remedy: an empty location that all nodes share, and a new snapshot.

@@ -107,28 +107,28 @@ async def _wait_for_shard_sizes(
     """Return the node's copies once the engine has measured their sizes, which it does every 10 s."""
     deadline_s = time.monotonic() + 2 * _SIZE_REFRESH_INTERVAL_S
     while True:
-        found = {(one.index, one.shard): one for one in await cluster.engine.fetch_retention_leases(node)}
-        if all(group in found and found[group].bytes for group in held) or time.monotonic() > deadline_s:
-            return found
+        leases = {(entry.index, entry.shard): entry for entry in await cluster.engine.fetch_retention_leases(node)}
+        if all(group in leases and leases[group].bytes for group in held) or time.monotonic() > deadline_s:
+            return leases
         await asyncio.sleep(0.5)
 
 
 async def _verify_retention_leases(cluster: LocalEngineCluster) -> None:
     """Verify the reported number of operations that each copy lags behind. Exact values depend on engine timers."""
     for node in cluster.nodes:
-        held = {
+        shard_groups = {
             copy.group
             for copy in await cluster.engine.fetch_shards()
             if copy.node == node.name and copy.index == "books"
         }
-        found = await _wait_for_shard_sizes(cluster, node.name, held)
-        assert held <= set(found)
-        assert not {index for index, _ in found} & {"pinned"}, "an index without replicas has no leases"
-        for group in held:
-            assert found[group].docs > 0
-            assert 0 <= found[group].behind <= found[group].docs
-            assert found[group].bytes > 0
-            assert -1 < found[group].age_s < 3600
+        leases = await _wait_for_shard_sizes(cluster, node.name, shard_groups)
+        assert shard_groups <= set(leases)
+        assert not {index for index, _ in leases} & {"pinned"}, "an index without replicas has no leases"
+        for group in shard_groups:
+            assert leases[group].docs > 0
+            assert 0 <= leases[group].behind <= leases[group].docs
+            assert leases[group].bytes > 0
+            assert -1 < leases[group].age_s < 3600
     assert await cluster.engine.fetch_retention_leases("nobody") == ()
 
 
@@ -153,9 +153,9 @@ async def _verify_allocation_explanation(cluster: LocalEngineCluster) -> None:
     await engine.put_setting("transient", "cluster.routing.allocation.exclude._name", "test-1")
     stable = await engine.fetch_health(wait_stable=True, timeout_s=60)
     assert not stable.timed_out
-    left = [copy for copy in await engine.fetch_shards() if copy.node == "test-1"]
-    assert [copy.index for copy in left] == ["pinned"]
-    explanation = await engine.explain_allocation(left[0])
+    remaining = [copy for copy in await engine.fetch_shards() if copy.node == "test-1"]
+    assert [copy.index for copy in remaining] == ["pinned"]
+    explanation = await engine.explain_allocation(remaining[0])
     assert explanation.can_move == "no"
     assert {(decision.decider, decision.verdict, decision.node) for decision in explanation.decisions} >= {
         ("filter", "NO", "test-1"),
@@ -228,8 +228,8 @@ async def _poll_until_truthy(read: Callable[[], Awaitable[T | None]]) -> T:
     pause_s = 0.05
     async with asyncio.timeout(60):
         while True:
-            if found := await read():
-                return found
+            if result := await read():
+                return result
             await asyncio.sleep(pause_s)
             pause_s = min(pause_s * 2, 1)
 

@@ -20,7 +20,7 @@ _RESTORE = ("snapshot", "restore", "books", "saved")
 
 
 def _configure_repository_path(node: SecuredNode) -> None:
-    (file,) = (one for one in (node.home / "config").glob("*search.yml"))
+    (file,) = (path for path in (node.home / "config").glob("*search.yml"))
     (node.home / "snapshots").mkdir()
     file.write_text(f"{file.read_text()}path.repo: [{node.home / 'snapshots'}]\n")
     if (roles := node.home / "config" / "roles.yml").exists():  # a file-based role would override the printed one
@@ -32,18 +32,18 @@ def _prepare_snapshot(cluster: SecuredCluster) -> None:
 
     A replacement cluster would also have read-only access.
     """
-    place = {"location": str(cluster.nodes[0].home / "snapshots")}
-    slow = place | {"readonly": True, "max_restore_bytes_per_sec": "10kb"}
+    settings = {"location": str(cluster.nodes[0].home / "snapshots")}
+    slow = settings | {"readonly": True, "max_restore_bytes_per_sec": "10kb"}
     body = {"settings": {"number_of_replicas": 0}, "mappings": {"enabled": False}}
     for method, path, sent in (
         ("PUT", "/books", body | {"aliases": {"shelf": {}}}),
         ("PUT", "/films", body),
         *(("PUT", f"/books/_doc/{at}?refresh", {"noise": secrets.token_urlsafe(24_000)}) for at in range(3)),
-        ("PUT", "/_snapshot/old", {"type": "fs", "settings": place}),
+        ("PUT", "/_snapshot/old", {"type": "fs", "settings": settings}),
         ("PUT", "/_snapshot/old/saved?wait_for_completion=true", None),
         ("PUT", "/books/_doc/late?refresh", {}),
         ("PUT", "/_snapshot/old", {"type": "fs", "settings": slow}),
-        ("PUT", "/_snapshot/shardlift", {"type": "fs", "settings": {"location": f"{place['location']}/own"}}),
+        ("PUT", "/_snapshot/shardlift", {"type": "fs", "settings": {"location": f"{settings['location']}/own"}}),
         ("POST", "/films/_close", None),
     ):  # fmt: skip
         cluster.request(method, path, sent).raise_for_status()
@@ -68,11 +68,11 @@ def test_restore_requires_printed_roles_and_survives_cli_exit(
 
         def check_recovery_permissions(login: tuple[str, str]) -> list[str]:
             monkeypatch.setenv("SHARDLIFT_CLUSTER_PASSWORD", login[1])
-            access = ("--user", login[0], "--ca", str(cluster.authority.file))
+            access = ("--user", login[0], "--ca", str(cluster.ca.file))
             code, _, err = shardlift("cluster", "adopt", "books", cluster.nodes[0].url, *access)
             assert code == 0, err
             findings = shardlift("check", "books", "--to", target, "--downtime", "--json")[1]["findings"]
-            return [one["severity"] for one in findings if one["rule"] == "way_back_permitted"]
+            return [finding["severity"] for finding in findings if finding["rule"] == "way_back_permitted"]
 
         def count_documents(name: str) -> int:
             return int(cluster.request("GET", f"/{name}/_count").json()["count"])

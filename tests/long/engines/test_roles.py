@@ -23,7 +23,7 @@ async def test_printed_roles_allow_all_calls_even_during_snapshot(reference: str
     async with run_recording_cluster(reference) as cluster:
         scenes = await record_scenes(cluster)
     assert "running_snapshot" in scenes
-    assert find_denied_requests(one for found in scenes.values() for one in found) == []
+    assert find_denied_requests(exchange for exchanges in scenes.values() for exchange in exchanges) == []
 
 
 def clear_roles_file(node: SecuredNode) -> None:

@@ -76,7 +76,7 @@ class S3Node:
         assert response.is_success, response.text
 
     def list_repositories(self) -> dict[str, dict[str, str]]:
-        return {name: one["settings"] for name, one in self.client.get("/_snapshot").json().items()}
+        return {name: repository["settings"] for name, repository in self.client.get("/_snapshot").json().items()}
 
     def store_keys(self) -> None:
         """Add the S3 keys to the keystore, and reload the secure settings."""

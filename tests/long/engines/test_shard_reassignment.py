@@ -161,7 +161,7 @@ async def verify_unreplicated_index_is_evacuated(cluster: ManuallyOperatedCluste
 async def start_at_new_address(cluster: ManuallyOperatedCluster, node: Node) -> str:
     """Start the node on an unused IP address, and return that address."""
     real = cluster.managed.real
-    ((address, _, _),) = await real.driver.allocate_endpoints(1, frozenset(one.address for one in real.nodes))
+    ((address, _, _),) = await real.driver.allocate_endpoints(1, frozenset(member.address for member in real.nodes))
     lines = real.get_config_path(node).read_text("utf-8").splitlines(keepends=True)
     changed = (f"network.host: {address}\n" if line.startswith("network.host") else line for line in lines)
     real.get_config_path(node).write_text("".join(changed), "utf-8")
@@ -181,8 +181,8 @@ async def verify_changed_address_remedy(cluster: ManuallyOperatedCluster) -> Non
     await managed.run_tasks()
     failed = await managed.service.load_task(task.id)
     (adopt,) = extract_shell_commands(failed.get_node_steps(first.name)[6].desc)[:1]
-    *words, name, url = adopt.split()
-    assert words == ["shardlift", "cluster", "adopt"]
+    *args, name, url = adopt.split()
+    assert args == ["shardlift", "cluster", "adopt"]
     await managed.service.adoption.adopt(failed.project_id, name, Access((url,)))
     await managed.service.retry(task.id)
     async with cluster.run_in_background() as driving:
@@ -202,7 +202,9 @@ async def verify_canary_leaves_replicas_unassigned(cluster: ManuallyOperatedClus
     image = ImageCatalog(real.images).find(_TARGET)
     await real.driver.prepare_image(image)
     upgrade = UpgradeRequest(cluster.cluster_id, _TARGET, Strategy.AUTO, policy=Policy(by_hand=True, canary=True))
-    (warning,) = (one for one in (await managed.service.check(upgrade)).findings if one.rule == "drain_can_end")
+    (warning,) = (
+        finding for finding in (await managed.service.check(upgrade)).findings if finding.rule == "drain_can_end"
+    )
     log_progress(str(warning))
     assert "2 replicas stay unassigned until you approve the canary" in warning.reason
     task = await managed.service.upgrade(upgrade)
@@ -233,4 +235,4 @@ async def assert_only_exclusion_blocks_primary(managed: ManagedCluster, canary: 
     """
     (primary,) = (copy["node"] for copy in await managed.fetch_shards("segments") if copy["prirep"] == "p")
     (verdict,) = await managed.real.engine.validate_moves((Move("segments", 0, primary, canary),))
-    assert {one.decider for one in verdict.decisions if one.verdict == "NO"} == {"filter"}
+    assert {decision.decider for decision in verdict.decisions if decision.verdict == "NO"} == {"filter"}

@@ -48,8 +48,8 @@ def snapshot_and_upgrade(css: CssClient, stage: DemoEnvironment) -> Any:
     def list_snapshots() -> Any:
         return css.list_snapshots(ListSnapshotsRequest(cluster_id)).backups
 
-    (taken,) = poll_until(list_snapshots, lambda found: found[0].status != "BUILDING")
-    assert (taken.id, taken.status, taken.failed_shards) == (response.backup.id, "COMPLETED", 0)
+    (snapshot,) = poll_until(list_snapshots, lambda snapshots: snapshots[0].status != "BUILDING")
+    assert (snapshot.id, snapshot.status, snapshot.failed_shards) == (response.backup.id, "COMPLETED", 0)
     css.upgrade_core(upgrade)
     task = css.upgrade_detail(UpgradeDetailRequest(cluster_id)).detail_list[0]
     assert task.status == "RUNNING"

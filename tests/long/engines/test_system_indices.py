@@ -43,7 +43,7 @@ def site(shared_site: SystemIndexSite) -> Iterator[SystemIndexSite]:
 
 
 def apply_default_init_remedy(site: SystemIndexSite) -> None:
-    assert [one["subject"] for one in site.list_findings()] == [SECURITY]
+    assert [entry["subject"] for entry in site.list_findings()] == [SECURITY]
     for host in site.books.hosts:
         site.books.rack.run(host, f"sudo sed -i /{DEFAULT_INIT}/d /etc/opensearch/opensearch.yml")
     (finding,) = site.list_findings()  # the running processes still have the setting
@@ -59,7 +59,9 @@ def test_default_init_is_found_in_the_environment_of_one_unit(site: SystemIndexS
     for command in ("true", "systemctl daemon-reload", "systemctl stop opensearch", f"rm {directory}/more.conf"):
         rack.run("h3", f"sudo {command}")
         site.start_nodes("h3")
-        assert [(one["subject"], one["evidence"][:3]) for one in site.list_findings()] == [(SECURITY, "h3:")]
+        assert [(finding["subject"], finding["evidence"][:3]) for finding in site.list_findings()] == [
+            (SECURITY, "h3:")
+        ]
     rack.run("h3", "sudo systemctl daemon-reload && sudo systemctl stop opensearch")
     site.start_nodes("h3")
     assert site.list_findings() == []
@@ -157,7 +159,7 @@ def test_documents_that_a_plugin_writes_during_the_gap_are_kept(site: SystemInde
 async def test_cluster_reaches_opensearch_3_under_a_client(site: SystemIndexSite) -> None:
     site.root.put("/books?wait_for_active_shards=all").raise_for_status()
     refusal = json.loads(site.run("check", "books", "--to", TARGET, "--json", code=3))
-    (remedy,) = (one["commands"][0] for one in refusal["findings"] if one["subject"] == SECURITY)
+    (remedy,) = (finding["commands"][0] for finding in refusal["findings"] if finding["subject"] == SECURITY)
     async with generate_traffic(URLS, site.books.ca):
         await asyncio.to_thread(site.run, *remedy.split()[1:], "--yes")
         await wait_for_host_cleanup(site.books.rack)

@@ -33,9 +33,9 @@ def make_boot_function(settings: Mapping[str, str]) -> Callable[[LocalEngineClus
     async def boot(real: LocalEngineCluster) -> None:
         await real.create_nodes()
         file = real.get_config_path(real.nodes[0])
-        own = SettingsFile(file.read_bytes(), "own").settings
+        existing = SettingsFile(file.read_bytes(), "own").settings
         file.write_text(
-            file.read_text() + format_settings({key: value for key, value in settings.items() if key not in own})
+            file.read_text() + format_settings({key: value for key, value in settings.items() if key not in existing})
         )
         await real.bootstrap_nodes(*real.nodes)
 
@@ -54,7 +54,8 @@ async def fetch_json(real: LocalEngineCluster, path: str) -> dict:
 @pytest.mark.parametrize(("old", "new"), _HOPS)
 async def test_new_version_starts_with_renamed_settings(old: str, new: str) -> None:
     source, target = (
-        EngineRelease(one.engine, one.version) for one in map(ImageCatalog(get_shared_images_dir()).find, (old, new))
+        EngineRelease(image.engine, image.version)
+        for image in map(ImageCatalog(get_shared_images_dir()).find, (old, new))
     )
     written = {name: value for name, value, _ in _HOPS[old, new]}
     if not source.is_opensearch:
@@ -68,7 +69,9 @@ async def test_new_version_starts_with_renamed_settings(old: str, new: str) -> N
     }
     assert len(gone) > 20, gone
     change = translate_settings(format_settings(gone | written).encode(), source, target)
-    translated = {name: ",".join(one.words) for name, one in SettingsFile(change.content, "new").settings.items()}
+    translated = {
+        name: ",".join(setting.words) for name, setting in SettingsFile(change.content, "new").settings.items()
+    }
     async with run_real_cluster(new, count=1, boot=make_boot_function(translated)) as real:
         (node,) = (await fetch_json(real, "/_nodes/settings?flat_settings=true"))["nodes"].values()
     assert {name: node["settings"].get(name) for _, _, name in _HOPS[old, new]} == {

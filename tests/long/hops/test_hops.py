@@ -47,7 +47,7 @@ _CREATED, _CONFLICT = 201, 409
 @pytest.mark.parametrize(("source", "target"), HOPS, ids=lambda reference: reference)
 async def test_drain_upgrade_succeeds_for_each_version_pair(source: str, target: str) -> None:
     async with run_loaded_cluster(
-        make_data_node_group(3), zones=("zone-a",), way=(source, target), strategy=Strategy.DRAIN
+        make_data_node_group(3), zones=("zone-a",), upgrade_path=(source, target), strategy=Strategy.DRAIN
     ) as real:
         before, names = await real.fetch_settings(), {*await real.fetch_nodes()}
         task, _ = await upgrade_under_load(real)
@@ -61,7 +61,7 @@ async def test_drain_upgrade_succeeds_for_each_version_pair(source: str, target:
 async def test_upgrade_path_from_elasticsearch_6_to_opensearch_3() -> None:
     async with (
         run_loaded_cluster(
-            make_data_node_group(3), zones=("zone-a",), way=UPGRADE_PATH, indices=create_aliased_indices
+            make_data_node_group(3), zones=("zone-a",), upgrade_path=UPGRADE_PATH, indices=create_aliased_indices
         ) as real,
         run_demo_server(real.stage.settings.home),
     ):
@@ -78,17 +78,17 @@ async def test_upgrade_path_from_elasticsearch_6_to_opensearch_3() -> None:
         assert images == [*UPGRADE_PATH[1:]]
         assert await real.fetch_versions() == {"3.4.0"}
         assert (await real.request_engine("GET", "/_cluster/health"))["status"] == "green"
-        left = await real.request_engine(
+        remaining = await real.request_engine(
             "GET", f"/{','.join(f'{name}*' for name in INDICES)}/_settings?flat_settings=true"
         )
-        assert {*left} == {f"{name}-3" for name in INDICES}, "the operator rebuilt each index twice"
+        assert {*remaining} == {f"{name}-3" for name in INDICES}, "the operator rebuilt each index twice"
         assert await real.fetch_settings() == {"persistent": {}, "transient": {}}
 
 
 async def test_old_indices_are_rebuilt_between_two_hops() -> None:
     """Upgrading Elasticsearch 7.17 to 9.5 rebuilds the 7.x indices on 8.19. These builds have no `_reindex` API."""
     releases = (ES_717, ES_819, ES_9)
-    async with run_loaded_cluster(make_data_node_group(3), zones=("zone-a",), way=releases) as real:
+    async with run_loaded_cluster(make_data_node_group(3), zones=("zone-a",), upgrade_path=releases) as real:
         home, name = real.stage.settings.home, real.stage.cluster.name
         before = {index: await count_documents(real, index) for index in INDICES}
         assert sum(before.values()) == real.stage.documents
@@ -102,15 +102,15 @@ async def test_old_indices_are_rebuilt_between_two_hops() -> None:
         assert code == 0, "the command itself does the work, because no server runs"
         assert await real.fetch_versions() == {ES_9.partition(":")[2]}
         assert {index: await count_documents(real, index) for index in INDICES} == before
-        found = await real.request_engine("GET", f"/{','.join(INDICES)}?flat_settings=true")
-        assert {*found} == {f"rebuilt-8-{index}" for index in INDICES}
-        assert all("index.blocks.write" not in one["settings"] for one in found.values())
+        response = await real.request_engine("GET", f"/{','.join(INDICES)}?flat_settings=true")
+        assert {*response} == {f"rebuilt-8-{index}" for index in INDICES}
+        assert all("index.blocks.write" not in body["settings"] for body in response.values())
 
 
 async def test_write_blocked_index_needs_no_rebuild() -> None:
     """Elasticsearch 9 can open 7.x indices if a write block was added on 8.19."""
     releases = (ES_717, ES_819, ES_9)
-    async with run_loaded_cluster(make_data_node_group(3), zones=("zone-a",), way=releases) as real:
+    async with run_loaded_cluster(make_data_node_group(3), zones=("zone-a",), upgrade_path=releases) as real:
         service, cluster_id = real.stage.service, real.stage.cluster.id
         images = {image.reference: image.id for image in service.backend.list_images()}
         before = {index: await count_documents(real, index) for index in INDICES}
@@ -118,17 +118,17 @@ async def test_write_blocked_index_needs_no_rebuild() -> None:
             if target == ES_9:
                 with pytest.raises(RefusedError) as refused:
                     await service.upgrade(UpgradeRequest(cluster_id, images[target]))
-                old = [one for one in refused.value.findings if one.rule == "index_compatible"]
-                assert {one.subject for one in old} == {*INDICES}
-                for one in old:
-                    path = one.remedy.partition("; or PUT ")[2].partition(",")[0]
+                old = [entry for entry in refused.value.findings if entry.rule == "index_compatible"]
+                assert {entry.subject for entry in old} == {*INDICES}
+                for finding in old:
+                    path = finding.remedy.partition("; or PUT ")[2].partition(",")[0]
                     await real.request_engine("PUT", f"/{path}")
             await service.upgrade(UpgradeRequest(cluster_id, images[target], strategy=Strategy.IN_PLACE))
             await real.run_tasks()
             assert await real.fetch_versions() == {target.partition(":")[2]}
         assert {index: await count_documents(real, index) for index in INDICES} == before
-        found = await real.request_engine("GET", f"/{','.join(INDICES)}?flat_settings=true")
-        assert {*found} == {*INDICES}, "the indices are the old ones"
+        response = await real.request_engine("GET", f"/{','.join(INDICES)}?flat_settings=true")
+        assert {*response} == {*INDICES}, "the indices are the old ones"
 
 
 async def count_documents(real: LoadedCluster, index: str) -> int:
@@ -140,7 +140,7 @@ async def count_documents(real: LoadedCluster, index: str) -> int:
 async def follow_upgrade_path(real: LoadedCluster) -> UpgradePath:
     """Start the upgrade path with the command line, and rebuild indices when it waits. Return the path."""
     home, name = real.stage.settings.home, real.stage.cluster.name
-    via = [word for image in UPGRADE_PATH[1:-1] for word in ("--via", image)]
+    via = [arg for image in UPGRADE_PATH[1:-1] for arg in ("--via", image)]
     # Without a terminal, the command cannot prompt for confirmation, so it only lists the hops.
     code, output, errors = await run_cli(home, "upgrade", name, "--to", UPGRADE_PATH[-1], *via)
     log_progress(f"{output}\n{errors}")
@@ -155,9 +155,9 @@ async def follow_upgrade_path(real: LoadedCluster) -> UpgradePath:
         home, "upgrade", name, "--to", UPGRADE_PATH[-1], *via, "--yes", "--strategy", "auto"
     )
     assert code == 0, f"{output}\n{errors}"
-    for generation, begun in ((1, 2), (2, 3)):
+    for generation, hops_started in ((1, 2), (2, 3)):
         upgrade_path = await wait_until_path_blocks_or_ends(real)
-        assert (upgrade_path.status, upgrade_path.begun) == (UpgradePathStatus.RUNNING, begun), upgrade_path
+        assert (upgrade_path.status, upgrade_path.begun) == (UpgradePathStatus.RUNNING, hops_started), upgrade_path
         assert upgrade_path.waiting_for is not None
         assert "index_compatible" in upgrade_path.waiting_for
         for index in INDICES:

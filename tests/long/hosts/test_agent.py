@@ -186,9 +186,18 @@ async def test_agent_finds_running_engine_and_inspects_host(agent, host):
     process = await agent.fetch_process(UNIT)
     assert abs(time.time() - (process.started_at_s or 0)) < 600
 
-    found = await agent.discover_engine(process.pid)
-    assert (found.kind, found.package, found.version, found.unit) == ("deb", PACKAGE, OLD, UNIT)
-    assert (found.home, found.config, found.user) == ("/usr/share/opensearch", "/etc/opensearch", "opensearch")
+    installation = await agent.discover_engine(process.pid)
+    assert (installation.kind, installation.package, installation.version, installation.unit) == (
+        "deb",
+        PACKAGE,
+        OLD,
+        UNIT,
+    )
+    assert (installation.home, installation.config, installation.user) == (
+        "/usr/share/opensearch",
+        "/etc/opensearch",
+        "opensearch",
+    )
 
     report = await agent.inspect_host(UNIT)
     assert (report.installed.version, report.installed.state, report.held, report.enabled) == (
@@ -328,8 +337,8 @@ async def test_installation_survives_lost_connection_and_cleans_up(agent, host):
     await agent.write_config_file("task-1", UNIT, "opensearch.yml", saved)
     assert await agent.read_config_file(UNIT, "opensearch.yml.dpkg-dist")
     await agent.clean_up("task-1")
-    left = "/var/lib/shardlift-host /run/shardlift-host /etc/systemd/system/opensearch.service.d"
-    assert host.run("h1", f"sudo ls -d {left} 2>/dev/null || true") == ""
+    leftover_paths = "/var/lib/shardlift-host /run/shardlift-host /etc/systemd/system/opensearch.service.d"
+    assert host.run("h1", f"sudo ls -d {leftover_paths} 2>/dev/null || true") == ""
     assert await agent.read_config_file(UNIT, "opensearch.yml.dpkg-dist") is None
     assert host.run("h1", "sudo sha256sum /etc/opensearch/opensearch.yml; sudo apt-mark hold opensearch") == (
         before.replace("set on hold", "was already set on hold")

@@ -52,7 +52,7 @@ DIFFERENCES = {
         ("write", "failed to parse field [sent]"),
     ],
     "elasticsearch": [
-        *(("fails", words) for words in ("_id field", "[interval]", "[_term]", "[common]", "[type]")),
+        *(("fails", phrase) for phrase in ("_id field", "[interval]", "[_term]", "[common]", "[type]")),
         ("fails", "[strictDateOptionalTime]"),
         ("warning", "from and to"),
         ("warning", "[force_source]"),
@@ -100,13 +100,20 @@ def shop_of(rack: Rack, fast_home: Path, monkeypatch: pytest.MonkeyPatch) -> Sho
     return create_adopted_cluster
 
 
-def list_missed_differences(found: dict[str, Any], engine: str) -> list[tuple[str, str]]:
-    generated = [one for one in found["differences"] if "made" in one["queries"]]
+def list_missed_differences(comparison: dict[str, Any], engine: str) -> list[tuple[str, str]]:
+    generated = [difference for difference in comparison["differences"] if "made" in difference["queries"]]
     print(
-        *(f"{one['change']}: {one['title']}: {one['old']} -> {one['new']} {one['queries']}" for one in generated),
+        *(
+            f"{difference['change']}: {difference['title']}: "
+            f"{difference['old']} -> {difference['new']} {difference['queries']}"
+            for difference in generated
+        ),
         sep="\n",
     )
-    reported = [(one["change"], f"{one['title']} {one['new']} {one['remedy']}") for one in generated]
+    reported = [
+        (difference["change"], f"{difference['title']} {difference['new']} {difference['remedy']}")
+        for difference in generated
+    ]
     return [
         (change, phrase)
         for change, phrase in DIFFERENCES[engine]
@@ -123,19 +130,27 @@ async def test_known_differences_are_found_in_sample_and_snapshot(
     options = ("--queries", str(tmp_path / "own.txt"), "--report", str(report))
     assert "Not compared" in run_blocked_command(fast_home, "check", "books", "--to", to)
     async with generate_traffic([books.url], books.ca):
-        found = await asyncio.to_thread(shop.run_comparison, fast_home, tmp_path, to, *options)
-        assert (list_missed_differences(found, engine), get_source_snapshots(found)) == (
+        comparison = await asyncio.to_thread(shop.run_comparison, fast_home, tmp_path, to, *options)
+        assert (list_missed_differences(comparison, engine), get_source_snapshots(comparison)) == (
             [],
             {"books": "", "letters": "", "shop": ""},
         )
-        assert [one["lines"] for one in found["differences"] if "file" in one["queries"] and one["breaks"]] == [[1]]
-        assert found["compared"]["file"] == 4
+        assert [
+            difference["lines"]
+            for difference in comparison["differences"]
+            if "file" in difference["queries"] and difference["breaks"]
+        ] == [[1]]
+        assert comparison["compared"]["file"] == 4
         assert find_files_with_secret(fast_home, tmp_path) == ["own.txt"]
 
         await asyncio.to_thread(shop.take_snapshot, books)
         before = books.rack.run("h1", _REPOSITORY)
-        found = await asyncio.to_thread(shop.run_comparison, fast_home, tmp_path, to, *options, "--show-values")
-    assert (list_missed_differences(found, engine), set(get_source_snapshots(found).values()), found["notes"]) == (
+        comparison = await asyncio.to_thread(shop.run_comparison, fast_home, tmp_path, to, *options, "--show-values")
+    assert (
+        list_missed_differences(comparison, engine),
+        set(get_source_snapshots(comparison).values()),
+        comparison["notes"],
+    ) == (
         [],
         {"nightly"},
         [],
@@ -160,9 +175,9 @@ async def test_same_release_and_patch_release_show_no_differences(
         for run in range(3):
             for to in targets:
                 options = (to, "--queries", str(tmp_path / "own.txt"))
-                found = await asyncio.to_thread(shop.run_comparison, fast_home, tmp_path, *options)
-                print(to, found["compared"], get_source_snapshots(found))
-                assert (found["differences"], found["compared"]["made"] > 100) == ([], True)
+                comparison = await asyncio.to_thread(shop.run_comparison, fast_home, tmp_path, *options)
+                print(to, comparison["compared"], get_source_snapshots(comparison))
+                assert (comparison["differences"], comparison["compared"]["made"] > 100) == ([], True)
             if not run:
                 await asyncio.to_thread(shop.delete_sample_documents, books)
                 await asyncio.to_thread(shop.take_snapshot, books)
@@ -180,17 +195,19 @@ def test_unusual_indices_cause_no_false_positives(
     (tmp_path / "own.txt").write_text(
         'GET long/_search\n{"size": 1, "sort": ["_doc"]}\n' * 9 + "GET long/_search?size=60"
     )
-    found = shop.run_comparison(fast_home, tmp_path, books.version, "--queries", str(tmp_path / "own.txt"))
-    assert (found["compared"]["file"], found["queries_left_out"]) == (10, []), "their answers have megabytes"
-    assert (found["differences"], found["notes"], get_source_snapshots(found)) == (
+    comparison = shop.run_comparison(fast_home, tmp_path, books.version, "--queries", str(tmp_path / "own.txt"))
+    assert (comparison["compared"]["file"], comparison["queries_left_out"]) == (10, []), "their answers have megabytes"
+    assert (comparison["differences"], comparison["notes"], get_source_snapshots(comparison)) == (
         [],
         [],
         dict.fromkeys(usable - {"bare"}, ""),
     )
     shop.take_snapshot(books)
-    found = shop.run_comparison(fast_home, tmp_path, TARGETS[engine])
-    assert (found["notes"], get_source_snapshots(found)) == ([], dict.fromkeys(usable, "nightly"))
-    assert [one for one in found["differences"] if one["change"] in {"start", "write", "tokens"}] == []
+    comparison = shop.run_comparison(fast_home, tmp_path, TARGETS[engine])
+    assert (comparison["notes"], get_source_snapshots(comparison)) == ([], dict.fromkeys(usable, "nightly"))
+    assert [
+        difference for difference in comparison["differences"] if difference["change"] in {"start", "write", "tokens"}
+    ] == []
     assert find_files_with_secret(fast_home, tmp_path) == []
 
 
@@ -230,22 +247,24 @@ async def test_sandbox_is_deleted_on_timeout_power_loss_or_low_disk_space(
     books = open_small_cluster(rack, "opensearch", 1)
     hosts = SshHosts(SshAccess(), config=str(rack.home / "ssh_config"))
     sandbox = UnitSandbox(HostAgent(hosts.get_host("h1")), "opensearch.service", "one", None)
-    left = f"sudo ls -d {_SANDBOX} /etc/tmpfiles.d/shardlift* 2>/dev/null; pgrep -cf '[E]node.name=sandbox'; true"
+    list_leftovers = (
+        f"sudo ls -d {_SANDBOX} /etc/tmpfiles.d/shardlift* 2>/dev/null; pgrep -cf '[E]node.name=sandbox'; true"
+    )
     start = partial(sandbox.start, f"opensearch:{books.version}", heap_mib=512, free_mib=600, keeps_data=False)
     gone = f"timeout 120 sudo sh -c 'while test -e {_SANDBOX}; do sleep 1; done'"
     try:
         assert await start(deadline_s=60) is None
         (reply,) = await sandbox.send_requests([Request("GET", "/")], each_s=60)
-        assert (reply.body["cluster_name"], _SANDBOX in rack.run("h1", left)) == ("sandbox", True)
+        assert (reply.body["cluster_name"], _SANDBOX in rack.run("h1", list_leftovers)) == ("sandbox", True)
         rack.run("h1", gone)
-        assert rack.run("h1", left).split() == ["0"]
+        assert rack.run("h1", list_leftovers).split() == ["0"]
 
         starting = asyncio.create_task(start(deadline_s=600))
         await asyncio.to_thread(rack.run, "h1", f"until sudo test -e {_SANDBOX}/node; do sleep 0.2; done")
         rack.kill("h1")
         starting.cancel()
         rack.boot("h1")
-        assert rack.run("h1", left).split() == ["0"]
+        assert rack.run("h1", list_leftovers).split() == ["0"]
 
         await hosts.close()
         rack.run("h1", "sudo mount -t tmpfs -o size=1g,mode=755 x /var/lib/shardlift-host")
@@ -253,7 +272,7 @@ async def test_sandbox_is_deleted_on_timeout_power_loss_or_low_disk_space(
         sandbox = UnitSandbox(HostAgent(hosts.get_host("h1")), "opensearch.service", "two", None)
         assert await sandbox.start(*start.args, **start.keywords, deadline_s=600) is None
         rack.run("h1", f"sudo fallocate -l 500M {_SANDBOX}/data1/large && {gone}")
-        assert rack.run("h1", left).split() == ["0"]
+        assert rack.run("h1", list_leftovers).split() == ["0"]
         with pytest.raises(DriverError, match="its disk ran out of space"):
             await sandbox.send_requests([Request("GET", "/")], each_s=60)
     finally:
@@ -288,11 +307,11 @@ def test_comparison_works_on_archive_installation_with_plugin(
     )
     for file in (TARGET_ARCHIVE, f"{ELASTICSEARCH_PLUGIN}-{TARGET}.zip"):
         run_cli_command(fast_home, "image", "add", str(rack.home / "share/archives" / file))
-    found = shop.run_comparison(fast_home, tmp_path, TARGET, "--on", "h2")
-    print(*((one["title"], one["new"]) for one in found["differences"]), sep="\n")
-    assert (found["node"], get_source_snapshots(found), found["compared"]["made"] > 100) == (
+    comparison = shop.run_comparison(fast_home, tmp_path, TARGET, "--on", "h2")
+    print(*((difference["title"], difference["new"]) for difference in comparison["differences"]), sep="\n")
+    assert (comparison["node"], get_source_snapshots(comparison), comparison["compared"]["made"] > 100) == (
         "h2",
         {"shop": "", "letters": ""},
         True,
     )
-    assert [one for one in found["differences"] if one["change"] == "start"] == []
+    assert [difference for difference in comparison["differences"] if difference["change"] == "start"] == []

@@ -30,14 +30,18 @@ _SIMULATE = 'POST _ingest/pipeline/consuming/_simulate\n{"docs": [{"_source": {"
 
 
 def get_omission_reasons(omitted: list[dict]) -> dict[str, str]:
-    return {name: one["reason"] for one in omitted for name in one["names"]}
+    return {name: omission["reason"] for omission in omitted for name in omission["names"]}
 
 
-def list_breaking_changes(found: dict) -> list[tuple]:
-    print(json.dumps(found, indent=1))
-    application = [one for one in found["differences"] if one["application"] and one["alters_results"]]
-    assert found["differences"][: len(application)] == application
-    return [(one["change"], one["lines"], one["objects"]) for one in application]
+def list_breaking_changes(comparison: dict) -> list[tuple]:
+    print(json.dumps(comparison, indent=1))
+    application = [
+        difference
+        for difference in comparison["differences"]
+        if difference["application"] and difference["alters_results"]
+    ]
+    assert comparison["differences"][: len(application)] == application
+    return [(difference["change"], difference["lines"], difference["objects"]) for difference in application]
 
 
 def fetch_feature_results(books: BooksCluster, *, fixed: bool) -> dict[str, object]:
@@ -46,7 +50,7 @@ def fetch_feature_results(books: BooksCluster, *, fixed: bool) -> dict[str, obje
     def fetch_result(path: str, body: object) -> object:
         response = books.request("POST", f"/{path}", body).json()
         hits = response.get("hits", {})
-        fields = [one.get("fields") for one in hits.get("hits", ())]
+        fields = [hit.get("fields") for hit in hits.get("hits", ())]
         return "error" in response, response.get("count"), hits.get("total"), fields, response.get("aggregations")
 
     return {
@@ -62,7 +66,7 @@ def fetch_top_scores(app: SampleApplication) -> dict[int, object]:
     """Return the top score of each query in the corrected query file, keyed by line number."""
     lines = features.build_query_file(fixed=True).splitlines()
     responses = {at + 1: app.request_as_admin(lines[at], json.loads(lines[at + 1])) for at in range(0, len(lines), 2)}
-    return {line: one.get("hits", {}).get("max_score") for line, one in responses.items()}
+    return {line: response.get("hits", {}).get("max_score") for line, response in responses.items()}
 
 
 def reserve_logs_for_data_streams(rack: Rack) -> None:
@@ -82,12 +86,12 @@ def assert_special_queries_match(app: SampleApplication) -> None:
     matching = set()
     for index in ("logs-forum-eu", "pictures"):
         described = IndexMetadata(index, {}, app.request_as_admin(f"GET {index}")[index]["mappings"])
-        for one in generate_queries(
+        for query in generate_queries(
             described, app.request_as_admin(f"GET {index}/_search")["hits"]["hits"], Coverage()
         ):
-            if one.field in {"labels", "family", "alert", "at"} and not one.label.startswith("exists"):
-                assert app.request_as_admin(f"GET {index}/_search", one.body)["hits"]["total"]["value"], one
-                matching.add(one.label)
+            if query.field in {"labels", "family", "alert", "at"} and not query.label.startswith("exists"):
+                assert app.request_as_admin(f"GET {index}/_search", query.body)["hits"]["total"]["value"], query
+                matching.add(query.label)
     assert matching >= {"knn", "has_child", "has_parent", "percolate", "term on a flat object's key"}
 
 
@@ -102,28 +106,34 @@ def test_gate_fails_on_breaking_changes_and_passes_once_fixed(
     app.request_as_admin(_ROLE, build_role(EngineKind.OPENSEARCH, upgrades=True, samples=True))
     with start_operator_session(books, fast_home, monkeypatch) as operator:
         file.write_text(features.build_query_file(fixed=False))
-        found = shop.run_comparison(fast_home, tmp_path, TARGET, *options, "--report", str(tmp_path / "report.html"))
-        assert list_breaking_changes(found) == [
+        comparison = shop.run_comparison(
+            fast_home, tmp_path, TARGET, *options, "--report", str(tmp_path / "report.html")
+        )
+        assert list_breaking_changes(comparison) == [
             ("fails", [1], ["stored script sold-at"]),
             ("write", [], ["ingest pipeline invoices"]),
             ("total", [3], ["search template relevant"]),
             ("buckets", [5], []),
         ]
-        assert (found["gate"]["passed"], found["tallies"]["file"]["compared"], found["notes"]) == (False, 9, [])
-        assert get_omission_reasons(found["objects_left_out"]).keys() == {
+        assert (comparison["gate"]["passed"], comparison["tallies"]["file"]["compared"], comparison["notes"]) == (
+            False,
+            9,
+            [],
+        )
+        assert get_omission_reasons(comparison["objects_left_out"]).keys() == {
             "ingest pipeline consuming",
             "stored script rank",
         }
-        assert not any(name.startswith(("security", "top")) for name in get_source_snapshots(found))
+        assert not any(name.startswith(("security", "top")) for name in get_source_snapshots(comparison))
         assert find_files_with_secret(fast_home, tmp_path) == ["queries.txt"]
         broken_before = fetch_feature_results(books, fixed=False)
 
         features.store_scripts_and_pipeline(app, fixed=True)
         file.write_text(features.build_query_file(fixed=True) + _SIMULATE)
-        found = shop.run_comparison(fast_home, tmp_path, TARGET, *options)
-        assert (list_breaking_changes(found), found["gate"]["passed"], found["ok"]) == ([], True, False)
-        assert get_omission_reasons(found["objects_left_out"]).keys() == {"stored script rank"}
-        (scoring,) = (one for one in found["differences"] if one["application"])
+        comparison = shop.run_comparison(fast_home, tmp_path, TARGET, *options)
+        assert (list_breaking_changes(comparison), comparison["gate"]["passed"], comparison["ok"]) == ([], True, False)
+        assert get_omission_reasons(comparison["objects_left_out"]).keys() == {"stored script rank"}
+        (scoring,) = (difference for difference in comparison["differences"] if difference["application"])
         fixed_before, scores = fetch_feature_results(books, fixed=True), fetch_top_scores(app)
 
         operator.run("upgrade", "books", "--to", TARGET, "--downtime", "--no-rehearse", "--watch")
@@ -156,11 +166,11 @@ def test_comparison_of_slow_log_and_template_works_with_older_role(
         running.wait_for_message("capturing")
         reserve_logs_for_data_streams(rack)
         assert running.wait(UPGRADE_TIMEOUT_S) == 3
-    found = json.loads((tmp_path / "output").read_text())
-    assert list_breaking_changes(found) == [("fails", [], ["index template old-knn"])]
-    assert [found["tallies"]["file"][key] for key in ("compared", "warned", "not_compared")] == [4, 0, 1]
-    assert get_source_snapshots(found).keys() == {"journal", "logs-app-eu"}
-    assert "alias definitions of long" in found["notes"][0]
+    comparison = json.loads((tmp_path / "output").read_text())
+    assert list_breaking_changes(comparison) == [("fails", [], ["index template old-knn"])]
+    assert [comparison["tallies"]["file"][key] for key in ("compared", "warned", "not_compared")] == [4, 0, 1]
+    assert get_source_snapshots(comparison).keys() == {"journal", "logs-app-eu"}
+    assert "alias definitions of long" in comparison["notes"][0]
 
 
 def test_comparison_handles_elasticsearch_slow_logs_and_read_only_index(
@@ -174,11 +184,11 @@ def test_comparison_handles_elasticsearch_slow_logs_and_read_only_index(
     books.request("PUT", "/journal/_alias/long", {"filter": {"range": {"pages": {"gt": 2}}}}).raise_for_status()
     with start_operator_session(books, fast_home, monkeypatch) as operator:
         log = slow_logs.record_slow_log(books, tmp_path / "elasticsearch-7.17.29.gz")
-        found = shop.run_comparison(fast_home, tmp_path, "8.19.0", "--queries", str(log), *GATE)
-        assert (list_breaking_changes(found), found["tallies"]["objects"]["compared"]) == ([], 1)
-        assert [one.partition(" in ")[0] for one in found["notes"]] == ["Line 4 matched no document"]
-        assert [found["tallies"]["file"][key] for key in ("compared", "warned", "not_compared")] == [4, 0, 1]
-        assert found["gate"]["failures"] == ["1 request could not be compared"]
+        comparison = shop.run_comparison(fast_home, tmp_path, "8.19.0", "--queries", str(log), *GATE)
+        assert (list_breaking_changes(comparison), comparison["tallies"]["objects"]["compared"]) == ([], 1)
+        assert [note.partition(" in ")[0] for note in comparison["notes"]] == ["Line 4 matched no document"]
+        assert [comparison["tallies"]["file"][key] for key in ("compared", "warned", "not_compared")] == [4, 0, 1]
+        assert comparison["gate"]["failures"] == ["1 request could not be compared"]
 
         operator.run("upgrade", "books", "--to", "8.19.0", "--downtime", "--no-rehearse", "--watch")
         operator.run("task", "finalize", "books")
@@ -186,8 +196,12 @@ def test_comparison_handles_elasticsearch_slow_logs_and_read_only_index(
         shop.take_snapshot(books)
         assert "not compared, because" in operator.run("compare", "books", "--to", "9.2.4", code=3)
         books.request("PUT", "/journal/_block/write").raise_for_status()
-        found = shop.run_comparison(fast_home, tmp_path, "9.2.4", "--queries", str(log))
-    assert (list_breaking_changes(found), get_source_snapshots(found), found["tallies"]["file"]["compared"]) == (
+        comparison = shop.run_comparison(fast_home, tmp_path, "9.2.4", "--queries", str(log))
+    assert (
+        list_breaking_changes(comparison),
+        get_source_snapshots(comparison),
+        comparison["tallies"]["file"]["compared"],
+    ) == (
         [],
         {"journal": "nightly"},
         4,

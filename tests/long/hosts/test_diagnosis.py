@@ -108,8 +108,8 @@ def test_old_version_on_newer_data_goes_forward(rack, fast_home):
 
     diagnosis = node.diagnose_without_changes()
 
-    way_out, target, causes = summarize_node(diagnosis["nodes"][0])
-    assert (way_out, target, causes - {"broken_package"}) == ("forward", "opensearch:3.4.0", {"newer_data"})
+    recovery, target, causes = summarize_node(diagnosis["nodes"][0])
+    assert (recovery, target, causes - {"broken_package"}) == ("forward", "opensearch:3.4.0", {"newer_data"})
     node.operator.follow(diagnosis["steps"])
     assert node.run(f"sudo cat {_OPENSEARCH_YML}") == settings
     assert_recovered(node, "3.4.0")
@@ -129,10 +129,10 @@ def test_restart_loop_with_outdated_plugin_goes_back_and_upgrades(rack, fast_hom
 
     diagnosis = node.diagnose_without_changes()
 
-    (found,) = diagnosis["nodes"]
-    way_out, target, causes = summarize_node(found)
-    assert (way_out, target, causes - {"broken_package"}) == ("back", "opensearch:2.19.4", {"outdated_plugin"})
-    assert (found["state"], OPENSEARCH_PLUGIN in found["log_cause"]) == ("restarting", True)
+    (node_diagnosis,) = diagnosis["nodes"]
+    recovery, target, causes = summarize_node(node_diagnosis)
+    assert (recovery, target, causes - {"broken_package"}) == ("back", "opensearch:2.19.4", {"outdated_plugin"})
+    assert (node_diagnosis["state"], OPENSEARCH_PLUGIN in node_diagnosis["log_cause"]) == ("restarting", True)
     download = fetch_extra_plugins() / f"{OPENSEARCH_PLUGIN}-3.4.0.0.zip"
     node.operator.follow(diagnosis["steps"], [lambda: run_cli_command(fast_home, "image", "add", str(download))])
     assert_recovered(node, "3.4.0")

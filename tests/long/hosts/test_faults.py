@@ -123,7 +123,7 @@ async def test_upgrade_survives_power_loss_network_loss_and_clock_skew(
         findings = json.loads(run_cli_command(fast_home, "check", "books", "--to", "opensearch:3.4.0", "--json"))[
             "findings"
         ]
-        assert [(one["subject"], one["evidence"]) for one in findings if "clock" in one["reason"]] == [
+        assert [(finding["subject"], finding["evidence"]) for finding in findings if "clock" in finding["reason"]] == [
             ("h2", "they differ by 60 minutes; the host is ahead")
         ]
         args = ("upgrade", "books", "--to", "opensearch:3.4.0", "--no-canary", "--json")

@@ -45,8 +45,10 @@ def build_pkcs12_store(books: BooksCluster, host: str) -> bytes:
     """Return the host's certificate and private key in PKCS#12 format."""
     directory = books.ca.parent
     key = load_pem_private_key((directory / f"{host}.key").read_bytes(), None)
-    own, ca = (x509.load_pem_x509_certificate(file.read_bytes()) for file in (directory / f"{host}.pem", books.ca))
-    return pkcs12.serialize_key_and_certificates(b"http", key, own, [ca], BestAvailableEncryption(b"secret"))
+    certificate, ca = (
+        x509.load_pem_x509_certificate(file.read_bytes()) for file in (directory / f"{host}.pem", books.ca)
+    )
+    return pkcs12.serialize_key_and_certificates(b"http", key, certificate, [ca], BestAvailableEncryption(b"secret"))
 
 
 def upload_certificate_file(rack: Rack, host: str, file: str, content: bytes) -> None:
@@ -99,15 +101,15 @@ async def test_node_move_requires_valid_pkcs12_certificate_on_new_host(
             assert (
                 f"but not for {get_host_address(SPARE)} (Shardlift and clients would reject h2)" in task["fail_message"]
             )
-            assert [one["status"] for one in task["steps"]] == ["FAILED", *["WAITING"] * (len(SubStep) - 1)]
+            assert [step["status"] for step in task["steps"]] == ["FAILED", *["WAITING"] * (len(SubStep) - 1)]
             assert rack.run("h2", _PROCESS) == process
             upload_certificate_file(rack, SPARE, "http.p12", build_pkcs12_store(books, SPARE))
             run_cli_command(fast_home, "task", "retry", task_id)
             task = await approve_and_wait(fast_home, server, task_id)
             assert task["status"] == "SUCCESS", task["fail_message"]
         await wait_for_host_cleanup(rack, (*HOSTS, SPARE))
-        own = [f"{_CERTS}/{file}" for file in ("http.p12", "node.pem", "node.key")]
-        assert_hosts_match(old, collect_host_inventory(rack, SPARE, "elasticsearch"), own=own)
+        cert_paths = [f"{_CERTS}/{file}" for file in ("http.p12", "node.pem", "node.key")]
+        assert_hosts_match(old, collect_host_inventory(rack, SPARE, "elasticsearch"), own=cert_paths)
 
         # Move from a dnf host to an apt host. The keystore password file is copied too.
         prepare_spare_host(books, "h2")

@@ -123,5 +123,5 @@ async def test_nodes_are_restarted_replaced_and_moved_under_load(
         "h3": (f"https://{get_host_address('h2')}:9200", "d"),
     }
     nodes = books.request("GET", "/_nodes").json()["nodes"].values()
-    assert {one["name"]: one["attributes"]["zone"] for one in nodes} == {"h1": "a", "h2": "b", "h3": "d"}
+    assert {node["name"]: node["attributes"]["zone"] for node in nodes} == {"h1": "a", "h2": "b", "h3": "d"}
     assert not any(books.request("GET", "/_cluster/settings").json().values())

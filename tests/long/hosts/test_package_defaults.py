@@ -57,9 +57,11 @@ def test_rehearsal_reduces_heap_and_keeps_custom_java_options(
     rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     books = BooksCluster(rack, tmp_path, "elasticsearch", archives.VERSION, hosts=("h1",))
-    alone = {"discovery.seed_hosts": [get_host_address("h1")], "cluster.initial_master_nodes": ["h1"]}
+    single_node_settings = {"discovery.seed_hosts": [get_host_address("h1")], "cluster.initial_master_nodes": ["h1"]}
     books.boot(saved=False)
-    provision_cluster(books, partial(archives.install_with_script, _INSTALL_ELASTICSEARCH, more=alone), _LARGE_HEAP)
+    provision_cluster(
+        books, partial(archives.install_with_script, _INSTALL_ELASTICSEARCH, more=single_node_settings), _LARGE_HEAP
+    )
     assert books.request("GET", "/_cat/nodes?h=heap.max").text.strip() == "3gb"
     started = fetch_start_times(books)
     export_credentials(books, monkeypatch)
@@ -74,8 +76,8 @@ def test_rehearsal_reduces_heap_and_keeps_custom_java_options(
             rack.run("h1", "touch /tmp/checked")
     assert "heap size [512mb]" in reading.result()
     assert "-Dbooks.mark=own" in reading.result()
-    findings = [one for one in json.loads(output)["findings"] if one["rule"] == "target_starts"]
-    assert [one for one in findings if "will change" not in one["reason"]] == []
+    findings = [finding for finding in json.loads(output)["findings"] if finding["rule"] == "target_starts"]
+    assert [finding for finding in findings if "will change" not in finding["reason"]] == []
     rack.run("h1", "test -s /run/shardlift-rehearsed-elasticsearch.service")
     assert fetch_start_times(books) == started
 
@@ -109,7 +111,7 @@ def test_zone_migration_works_with_default_data_path(
         cluster_id = json.loads(run_cli_command(fast_home, "cluster", "show", "books", "--json"))["cluster_id"]
         body = UpdateAzByInstanceTypeReq("c", "d", "az_migrate", "css_agency", indices_backup_check=False)
         client.update_az_by_instance_type(UpdateAzByInstanceTypeRequest(cluster_id, "all", body))
-        task = operator.wait_for(lambda one: one["status"] != "RUNNING")
+        task = operator.wait_for(lambda current: current["status"] != "RUNNING")
         (detail,) = client.upgrade_detail(UpgradeDetailRequest(cluster_id, action_mode="AZ_MIGRATION")).detail_list
         assert (detail.status, detail.execute_times) == ("SUCCESS", "1"), task["fail_message"]
         asyncio.run(wait_for_host_cleanup(rack, (*HOSTS, SPARE)))

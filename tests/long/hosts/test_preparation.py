@@ -64,7 +64,7 @@ async def test_sdk_request_does_not_time_out_during_slow_rehearsal(
         sdk = v1.CssClient.new_builder().with_credentials(credentials).with_endpoint(url).build()
         cluster = json.loads(run_cli_command(fast_home, "cluster", "show", "books", "--json"))["cluster_id"]
         images = sdk.list_images(v1.ListImagesRequest(cluster, "cross")).image_info_list
-        image = next(one for one in images if one.datastore_version == "3.4.0")
+        image = next(candidate for candidate in images if candidate.datastore_version == "3.4.0")
         body = {"target_image_id": image.id, "upgrade_type": "cross", "agency": "a", "indices_backup_check": False}
 
         started_s = time.monotonic()

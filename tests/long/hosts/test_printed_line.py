@@ -43,8 +43,8 @@ def test_printed_command_upgrades_host_and_starts_engine_once(rack: Rack) -> Non
         "opensearch",
         "3.4.0",
     ]
-    found = rack.run("h1", "sudo grep -rl Xmx300m /etc/opensearch").split()
-    assert sorted(found) == [f"/etc/opensearch/jvm.options{end}" for end in ("", ".before-3.4.0")]
+    files = rack.run("h1", "sudo grep -rl Xmx300m /etc/opensearch").split()
+    assert sorted(files) == [f"/etc/opensearch/jvm.options{end}" for end in ("", ".before-3.4.0")]
 
 
 def test_printed_downtime_commands_download_stop_and_start_in_order(rack: Rack) -> None:
@@ -80,8 +80,8 @@ def test_printed_command_reverts_canary_only_without_initial_masters(rack: Rack)
     rack.run("h1", "sudo sed -i /initial_/d /etc/opensearch/opensearch.yml")
     rack.run("h1", line)
     assert rack.run("h1", STARTS).split() == ["3", "active"]
-    held = rack.run("h1", "apt-mark showhold; dpkg-query -Wf '${Version}' opensearch")
-    assert (held.split(), rack.run("h1", FILES)) == (["opensearch", "2.19.4"], before)
+    package_state = rack.run("h1", "apt-mark showhold; dpkg-query -Wf '${Version}' opensearch")
+    assert (package_state.split(), rack.run("h1", FILES)) == (["opensearch", "2.19.4"], before)
     assert rack.run("h1", "sudo find /var/lib/opensearch -name new").startswith("/var/lib/opensearch/.rejected-")
     rack.run("h1", "sudo test -d /var/lib/opensearch/backups")
     assert "No such file" in rack.run("h1", f"{line} 2>&1 || true"), "pasted again, it leaves the node alone"

@@ -66,11 +66,11 @@ class ProductionCluster:
     def fetch_node_locations(self) -> dict[str, tuple[str, str]]:
         """Return the host and rack of each node, as reported by the cluster."""
         nodes = self.call("GET", "/_nodes").json()["nodes"].values()
-        return {one["name"]: (_HOST_BY_ADDRESS[one["ip"]], one["attributes"]["rack"]) for one in nodes}
+        return {node["name"]: (_HOST_BY_ADDRESS[node["ip"]], node["attributes"]["rack"]) for node in nodes}
 
     def fetch_settings(self) -> dict[str, str]:
-        found = self.call("GET", "/_cluster/settings?flat_settings=true").json()
-        return found["persistent"] | found["transient"]
+        response = self.call("GET", "/_cluster/settings?flat_settings=true").json()
+        return response["persistent"] | response["transient"]
 
     def read_config_lines(self, host: str) -> list[str]:
         return self.books.rack.run(host, "sudo cat /etc/opensearch/opensearch.yml").splitlines()
@@ -141,7 +141,7 @@ class ProductionCluster:
             yield
         finally:
             creating.cancel()
-        assert [one for one in results if isinstance(one, str)] == []
+        assert [result for result in results if isinstance(result, str)] == []
         assert len(results) > 5
 
 
@@ -192,7 +192,9 @@ async def verify_check_reports_host_problems(company: ProductionCluster) -> None
     rack.run("h5", "sudo mkdir -m 700 /data")
     print(run_blocked_command(company.home, *args))
     report = json.loads(run_blocked_command(company.home, *args, "--json"))
-    blocking = {(one["subject"], one["reason"]) for one in report["findings"] if one["severity"] == "block"}
+    blocking = {
+        (finding["subject"], finding["reason"]) for finding in report["findings"] if finding["severity"] == "block"
+    }
     assert {(host, reason.partition(" is valid for")[0]) for host, reason in blocking} == {
         ("h4", f"the snapshot directory {BACKUPS} does not exist on h4"),
         ("h5", "the user opensearch cannot enter /data"),
@@ -221,10 +223,10 @@ async def verify_zone_migration(company: ProductionCluster) -> None:
     for host in ("h3", "h4", "h5"):
         assert {f"{FORCED}: b,c", "discovery.seed_hosts: [h4, h5, h3] # by name"} <= {*company.read_config_lines(host)}
     predicted = {
-        (one["new_host"] or name, line[1:])
-        for one in report["file_changes"]
-        for name in one["nodes"]
-        for line in one["diff"].splitlines()[2:]
+        (change["new_host"] or name, line[1:])
+        for change in report["file_changes"]
+        for name in change["nodes"]
+        for line in change["diff"].splitlines()[2:]
         if line.startswith("+")
     }
     origins = {"h1": "h1", "h2": "h2", "h3": "h3", "h4": "h1", "h5": "h2"}
@@ -277,7 +279,7 @@ async def verify_abort_during_move(company: ProductionCluster) -> None:
     def has_stopped_node(task: dict[str, Any] | None) -> bool:
         assert task is None or task["status"] == "RUNNING", task and task["fail_message"]
         steps = task["steps"] if task else ()
-        return any(one["order"] == SubStep.NODE_SHUTDOWN and one["status"] == "SUCCESS" for one in steps)
+        return any(step["order"] == SubStep.NODE_SHUTDOWN and step["status"] == "SUCCESS" for step in steps)
 
     async with company.generate_load():
         task_id = await asyncio.to_thread(company.change_zones, "b,c,d", "b,e,f", "multi_az_change")
@@ -293,8 +295,8 @@ async def verify_abort_during_move(company: ProductionCluster) -> None:
     assert company.fetch_settings() == {FORCED: "b,c,d"}
     (empty,) = {*"bcd"} - {zone for _, zone in company.fetch_node_locations().values()}
     assert f"remove {empty} from {FORCED}" in task["fail_message"]
-    left = ",".join(zone for zone in "bcd" if zone != empty)
-    company.call("PUT", "/_cluster/settings", {"persistent": {FORCED: left}}).raise_for_status()
+    remaining_zones = ",".join(zone for zone in "bcd" if zone != empty)
+    company.call("PUT", "/_cluster/settings", {"persistent": {FORCED: remaining_zones}}).raise_for_status()
 
 
 async def verify_dead_host_replacement(company: ProductionCluster) -> None:

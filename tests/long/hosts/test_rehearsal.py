@@ -66,9 +66,9 @@ def run_rehearsal(books: BooksCluster, home: Path) -> list[dict[str, str]]:
     assert ShardliftProcess(home, *args, output=output, errors=errors).wait(UPGRADE_TIMEOUT_S) in {0, 3}, (
         errors.read_text()
     )
-    found = [one for one in json.loads(output.read_text())["findings"] if one["rule"] == "target_starts"]
-    print(*found, sep="\n")
-    return [one for one in found if "will change" not in one["reason"]]
+    findings = [finding for finding in json.loads(output.read_text())["findings"] if finding["rule"] == "target_starts"]
+    print(*findings, sep="\n")
+    return [finding for finding in findings if "will change" not in finding["reason"]]
 
 
 def add_incompatible_index(books: BooksCluster) -> None:

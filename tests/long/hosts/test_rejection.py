@@ -68,7 +68,7 @@ async def upgrade_and_reject_canary(
     args = ("upgrade", "books", "--to", TARGETS[engine], "--no-rehearse", "--json")
     upgrade = json.loads(await asyncio.to_thread(run_cli_command, home, *args))["task_id"]
     task = await asyncio.to_thread(
-        wait_for_task, home, upgrade, lambda one: (one["waits"] or {}).get("kind") == "approval"
+        wait_for_task, home, upgrade, lambda current: (current["waits"] or {}).get("kind") == "approval"
     )
     assert task["status"] == "RUNNING", f"{task['fail_message']}\n{fetch_engine_logs(books)}"
     (canary,) = task["current_nodes"]

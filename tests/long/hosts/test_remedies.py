@@ -42,7 +42,7 @@ def fetch_remedies(home: Path, phrase: str, *args: str) -> list[str]:
     output = home / f"{uuid4()}.json"
     ShardliftProcess(home, *args, "--check", "--json", output=output, errors=home / "errors").wait(300)
     findings = json.loads(output.read_text())["findings"]
-    return [one["remedy"] for one in findings if phrase in f"{one['reason']} {one['evidence']}"]
+    return [finding["remedy"] for finding in findings if phrase in f"{finding['reason']} {finding['evidence']}"]
 
 
 def test_remedies_fix_unit_that_would_not_start(
@@ -79,9 +79,9 @@ def test_remedies_fix_unit_that_would_not_start(
 
 def test_web_ui_commands_show_engine_log_and_start_engine(fake_books: BooksCluster) -> None:
     fake_books.rack.run("h1", "sudo systemctl stop opensearch")
-    for place in (CUSTOM_INSTALL, STANDARD_INSTALL):
+    for installation in (CUSTOM_INSTALL, STANDARD_INSTALL):
         _, log_command, *start = commands_of_the_page(
-            ClusterReading(START, GREEN, make_installed_nodes(place, ONE, TWO))
+            ClusterReading(START, GREEN, make_installed_nodes(installation, ONE, TWO))
         )
         assert "Stopped opensearch" in fake_books.rack.run("h1", log_command)
     fake_books.rack.run("h1", *start)
@@ -112,9 +112,9 @@ def test_printed_commands_install_agent_and_sudoers_rule(
     rack = fake_books.rack
     config = shlex.quote(str(rack.home / "ssh_config"))
     path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
-    ours = "".join(f'{name}() {{ command {name} -F {config} "$@"; }}; ' for name in ("ssh", "scp"))
+    wrappers = "".join(f'{name}() {{ command {name} -F {config} "$@"; }}; ' for name in ("ssh", "scp"))
     for line in json.loads(run_cli_command(fast_home, "host", "sudoers", "--json"))["commands"]:
-        args = ["/bin/bash", "-ec", ours + line.replace("HOST", "h3")]
+        args = ["/bin/bash", "-ec", wrappers + line.replace("HOST", "h3")]
         subprocess.run(args, cwd=tmp_path, env={**os.environ, "PATH": path}, stdin=subprocess.DEVNULL, check=True)
     rack.run("h3", "sudo rm /etc/sudoers.d/ops")
     assert rack.run("h3", "sudo -n -l").split()[-1] == AGENT

@@ -136,7 +136,9 @@ def test_restart_is_blocked_only_if_node_is_certain_to_fail(
         ).wait(300)
         findings = json.loads(output.read_text())["findings"]
         return {
-            (one["subject"], one["severity"], one["evidence"]) for one in findings if one["rule"] == "node_can_start"
+            (finding["subject"], finding["severity"], finding["evidence"])
+            for finding in findings
+            if finding["rule"] == "node_can_start"
         }
 
     rack.run("h1", SET_KEYSTORE_PASSWORD)

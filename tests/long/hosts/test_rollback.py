@@ -68,9 +68,9 @@ class RollbackScenario:
         """Run a CLI command to completion, assert its exit code, and return its output."""
         with tempfile.TemporaryDirectory() as directory:
             output = Path(directory) / "output"
-            found = ShardliftProcess(self.home, *args, output=output).wait(UPGRADE_TIMEOUT_S)
+            exit_code = ShardliftProcess(self.home, *args, output=output).wait(UPGRADE_TIMEOUT_S)
             print(printed := output.read_text())
-        assert found == code, fetch_engine_logs(self.books)
+        assert exit_code == code, fetch_engine_logs(self.books)
         return " ".join(printed.split())
 
     def write_on_new_version(self) -> None:
@@ -91,8 +91,10 @@ class RollbackScenario:
         shelves.request("DELETE", "/_snapshot/r/again")
         renamed = {"indices": "shelf-deleted", "rename_pattern": "shelf", "rename_replacement": "restored"}
         shelves.request("POST", "/_snapshot/r/before/_restore?wait_for_completion=true", renamed)
-        restored = {("shelf-deleted", at): one for (_, at), one in shelves.fetch_documents("restored-*").items()}
-        assert restored == {key: one for key, one in self._documents.items() if key[0] == "shelf-deleted"}
+        restored = {
+            ("shelf-deleted", at): document for (_, at), document in shelves.fetch_documents("restored-*").items()
+        }
+        assert restored == {key: document for key, document in self._documents.items() if key[0] == "shelf-deleted"}
         shelves.request("DELETE", "/restored-deleted")
 
     def assert_no_rollback_data(self) -> None:
@@ -115,8 +117,8 @@ def open_rollback_scenario(books: BooksCluster, home: Path) -> Iterator[Rollback
 
 
 def list_tasks(home: Path) -> list[dict[str, Any]]:
-    found: list[dict[str, Any]] = json.loads(run_cli_command(home, "task", "list", "books", "--json"))["tasks"]
-    return found
+    tasks: list[dict[str, Any]] = json.loads(run_cli_command(home, "task", "list", "books", "--json"))["tasks"]
+    return tasks
 
 
 def test_upgrade_and_rollback_survive_server_crash_after_each_sub_step(
@@ -190,7 +192,7 @@ def test_elasticsearch_is_rolled_back_automatically_and_on_request(small_books: 
     books.request("PUT", "/inbox", {"settings": {"number_of_replicas": 0}, "mappings": mapping}).raise_for_status()
     with open_rollback_scenario(books, fast_home) as scenario:
         assert "Unknown pattern letter" in scenario.run_command(*scenario.upgrade_args, "--watch", code=1)
-        assert [one["status"] for one in list_tasks(fast_home)] == ["SUCCESS", "FAILED"]
+        assert [task["status"] for task in list_tasks(fast_home)] == ["SUCCESS", "FAILED"]
         scenario.assert_rolled_back()
 
         scenario.shelves.request("DELETE", "/inbox")

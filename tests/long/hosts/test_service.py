@@ -65,8 +65,8 @@ def test_service_reaches_cluster_hosts_over_ssh(rack: Rack, books: BooksCluster)
         books.url,
         f"--user {UPGRADE_ACCOUNT[0]} --password-file password --ca ca.pem --ssh ops@",
     )
-    found = run_cli(rack, "cluster inspect books")
-    assert [host["kind"] for host in found.values()] == ["deb"] * len(HOSTS)
+    hosts = run_cli(rack, "cluster inspect books")
+    assert [host["kind"] for host in hosts.values()] == ["deb"] * len(HOSTS)
 
 
 def test_root_command_runs_as_service_user_when_server_is_stopped(rack: Rack, books: BooksCluster) -> None:
@@ -154,7 +154,8 @@ def test_service_state_is_restored_from_backup(rack: Rack, books: BooksCluster) 
         The live status of simulated clusters is omitted, because a backup does not include their nodes.
         """
         clusters = [
-            one | {"now": None} if one["driver"] == "sim" else one for one in run_cli(rack, "cluster list")["clusters"]
+            cluster | {"now": None} if cluster["driver"] == "sim" else cluster
+            for cluster in run_cli(rack, "cluster list")["clusters"]
         ]
         return run_cli(rack, "project list"), clusters, run_cli(rack, "credentials")
 

@@ -36,8 +36,8 @@ async def test_cluster_with_mixed_rpm_and_deb_hosts_is_upgraded(
     books: BooksCluster, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     reinstall_from_rpm(books)
-    found = await upgrade_and_verify(books, "opensearch:3.4.0", fast_home, monkeypatch)
-    assert {name: host["kind"] for name, host in found.items()} == {"h1": "rpm", "h2": "deb", "h3": "deb"}
+    hosts = await upgrade_and_verify(books, "opensearch:3.4.0", fast_home, monkeypatch)
+    assert {name: host["kind"] for name, host in hosts.items()} == {"h1": "rpm", "h2": "deb", "h3": "deb"}
     assert books.rack.run("h1", "sudo rpm -q opensearch").strip() == "opensearch-3.4.0-1.x86_64"
 
 
@@ -46,9 +46,9 @@ async def test_elasticsearch_is_upgraded_by_dnf_and_apt(
 ) -> None:
     """Root owns the configuration, one keystore has a password, and the packages try to restart each node."""
     books, plugin = create_package_cluster(rack, tmp_path), f"archives/{ELASTICSEARCH_PLUGIN}-{TARGET}.zip"
-    found = await upgrade_and_verify(books, f"elasticsearch:{TARGET}", fast_home, monkeypatch, files=(plugin,))
-    assert {name: host["kind"] for name, host in found.items()} == {"h1": "rpm", "h2": "deb", "h3": "deb"}
-    assert {name: host["keystore"] for name, host in found.items()} == {"h1": "password", "h2": "plain", "h3": "plain"}
+    hosts = await upgrade_and_verify(books, f"elasticsearch:{TARGET}", fast_home, monkeypatch, files=(plugin,))
+    assert {name: host["kind"] for name, host in hosts.items()} == {"h1": "rpm", "h2": "deb", "h3": "deb"}
+    assert {name: host["keystore"] for name, host in hosts.items()} == {"h1": "password", "h2": "plain", "h3": "plain"}
     assert fetch_plugin_versions(books, ELASTICSEARCH_PLUGIN) == [TARGET] * len(HOSTS)
 
 

@@ -55,9 +55,9 @@ async def test_indices_can_be_created_during_balanced_zone_migration() -> None:
         moving = asyncio.ensure_future(real.run_tasks())
         for number in count():
             # A node can stop after creating the index but before responding, so a retry uses a different name.
-            first, again = (f"/daily-{number}-{name}?wait_for_active_shards=0" for name in "ab")
+            first, retry_path = (f"/daily-{number}-{name}?wait_for_active_shards=0" for name in "ab")
             created = await real.client.send_request(
-                ClientRequest("PUT", first, b'{"settings": {"number_of_replicas": 1}}', again)
+                ClientRequest("PUT", first, b'{"settings": {"number_of_replicas": 1}}', retry_path)
             )
             assert created.ok, created
             await real.request_engine("DELETE", f"/daily-{number}-a,daily-{number}-b?ignore_unavailable=true")

@@ -51,7 +51,7 @@ class ManualLauncher:
         java = jvm.select_jvm(image, jvm.discover_jvms(self.real.stage.settings))
         tmp = directory / "run" / "tmp"
         log = tmp / "by-hand.log"
-        own = {"user": user.uid, "group": user.gid, "extra_groups": []} if user.drops else {}
+        user_options = {"user": user.uid, "group": user.gid, "extra_groups": []} if user.drops_privileges else {}
         with log.open("wb") as sink:
             self.started[node.name] = await asyncio.create_subprocess_exec(
                 str(directory / "engine" / "bin" / "opensearch"),
@@ -66,7 +66,7 @@ class ManualLauncher:
                 cwd=tmp,
                 stdout=sink,
                 stderr=sink,
-                **own,
+                **user_options,
             )
         deadline_s = time.monotonic() + JOIN_TIMEOUT_S
         while node.name not in await self.real.fetch_nodes():
@@ -82,8 +82,8 @@ class ManualLauncher:
             if not (await self.real.client.send_request(ClientRequest("GET", health_path))).ok:
                 continue
             rows = await self.real.request_engine("GET", "/_cat/shards?format=json&h=index,shard,prirep,state,node")
-            held = [row for row in rows if row["node"] == node.name and row["state"] == "STARTED"]
-            shards = [f"{row['index']}[{row['shard']}]{row['prirep']}" for row in held]
+            node_copies = [row for row in rows if row["node"] == node.name and row["state"] == "STARTED"]
+            shards = [f"{row['index']}[{row['shard']}]{row['prirep']}" for row in node_copies]
         log_progress(f"{node.name} runs by hand as process {self.started[node.name].pid} with {', '.join(shards)}")
 
 
@@ -102,7 +102,7 @@ async def open_manual_launcher(real: LoadedCluster) -> AsyncIterator[ManualLaunc
 
 async def elect_master(real: LoadedCluster, node: Node) -> None:
     """Make the node the elected master by briefly excluding the others from voting."""
-    others = ",".join(one.name for one in real.stage.cluster.nodes if one.name != node.name)
+    others = ",".join(member.name for member in real.stage.cluster.nodes if member.name != node.name)
     await real.request_engine("POST", f"/_cluster/voting_config_exclusions?node_names={others}")
     await real.request_engine("DELETE", "/_cluster/voting_config_exclusions?wait_for_removal=false")
     assert await real.fetch_elected_master() == node.name
@@ -147,7 +147,7 @@ async def assert_upgraded_again(
     assert read_host_effects(real, node).count("stop") == 2
     assert read_host_effects(real, node)[-1] == "start"
     assert await real.fetch_versions() == {str(real.stage.target.version)}
-    assert {*await real.fetch_nodes()} == {one.name for one in real.stage.cluster.nodes}
+    assert {*await real.fetch_nodes()} == {member.name for member in real.stage.cluster.nodes}
     health = await real.request_engine("GET", "/_cluster/health?wait_for_status=green&timeout=60s")
     assert health["status"] == "green"
 
@@ -158,7 +158,7 @@ async def test_retry_succeeds_after_operator_starts_old_version() -> None:
     The operator adds a setting, starts the old engine and removes the directory. The node becomes the elected master.
     """
     async with (
-        run_loaded_cluster(make_data_node_group(3), zones=("zone-a",), way=UPGRADE_PATH) as real,
+        run_loaded_cluster(make_data_node_group(3), zones=("zone-a",), upgrade_path=UPGRADE_PATH) as real,
         open_manual_launcher(real) as launcher,
     ):
         before = await real.fetch_settings()
@@ -193,7 +193,7 @@ async def test_retry_succeeds_after_operator_starts_new_version() -> None:
     The operator starts the node on the new engine, and installs the plugin there.
     """
     async with (
-        run_loaded_cluster(make_data_node_group(3), zones=("zone-a",), way=UPGRADE_PATH) as real,
+        run_loaded_cluster(make_data_node_group(3), zones=("zone-a",), upgrade_path=UPGRADE_PATH) as real,
         open_manual_launcher(real) as launcher,
     ):
         before = await real.fetch_settings()
@@ -214,7 +214,7 @@ async def test_retry_succeeds_after_operator_starts_new_version() -> None:
         await assert_upgraded_again(real, task, node[0], PLUGINS, launcher)
         plugins = await real.request_engine("GET", "/_cat/plugins?format=json&h=name,component,version")
         loaded = {(row["name"], row["component"], row["version"]) for row in plugins}
-        assert loaded == {(one.name, "tiny", "3.4.0") for one in real.stage.cluster.nodes}
+        assert loaded == {(member.name, "tiny", "3.4.0") for member in real.stage.cluster.nodes}
         assert await real.fetch_settings() == before
 
 

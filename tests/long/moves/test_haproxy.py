@@ -68,7 +68,7 @@ class NoRetryClient(ClusterClient):
     async def send_request(self, call: ClientRequest, *, good: Callable[[Any], bool] | None = None) -> RequestResult:
         self.calls += 1
         return await super().send_request(
-            ClientRequest(call.method, call.again_path or call.path, call.body), good=good
+            ClientRequest(call.method, call.retry_path or call.path, call.body), good=good
         )
 
 
@@ -96,12 +96,12 @@ class RunningHaproxy:
 
 def require_haproxy() -> str:
     """Return the path to HAProxy. Fail the test, rather than skip it, if HAProxy is not installed."""
-    found = shutil.which("haproxy") or shutil.which("haproxy", path="/usr/sbin:/usr/local/sbin")
-    if found is None:
+    path = shutil.which("haproxy") or shutil.which("haproxy", path="/usr/sbin:/usr/local/sbin")
+    if path is None:
         pytest.fail(
             "HAProxy is not installed: it is Debian's package haproxy (`apt-get install haproxy`)", pytrace=False
         )
-    return found
+    return path
 
 
 def find_free_port(address: str) -> int:
@@ -245,7 +245,7 @@ async def test_traffic_hook_drains_and_restores_haproxy_servers() -> None:
 async def test_upgrade_causes_no_errors_for_client_without_retries(strategy: Strategy) -> None:
     require_haproxy()
     async with (
-        run_loaded_cluster(make_data_node_group(3), zones=("zone-a",), way=(OLD, "opensearch:3.4.0")) as real,
+        run_loaded_cluster(make_data_node_group(3), zones=("zone-a",), upgrade_path=(OLD, "opensearch:3.4.0")) as real,
         start_cluster_haproxy(real) as load_balancer,
     ):
         service, cluster = real.stage.service, real.stage.cluster
@@ -267,7 +267,7 @@ async def test_upgrade_causes_no_errors_for_client_without_retries(strategy: Str
         assert set((await load_balancer.fetch_server_states()).values()) == {("2", "0")}, (
             "all servers get clients again"
         )
-        versions = {one["version"] for one in (await real.request_engine("GET", "/_nodes"))["nodes"].values()}
+        versions = {node["version"] for node in (await real.request_engine("GET", "/_nodes"))["nodes"].values()}
         assert versions == {"3.4.0"}
         for row in (await real.load_latest_task()).steps:
             if row.order in (_REMOVAL, _REJOIN):

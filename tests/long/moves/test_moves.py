@@ -44,12 +44,12 @@ async def assert_node_identities_unchanged(real: LoadedCluster, *, processes: di
     assert [
         (node.id, node.name, node.address, node.http_port) for node in (await real.reload_cluster()).nodes
     ] == identity
-    now = {name: one["ephemeral_id"] for name, one in (await real.fetch_nodes()).items()}
+    now = {name: node["ephemeral_id"] for name, node in (await real.fetch_nodes()).items()}
     assert {name for name in now if now[name] != processes[name]} == gone
 
 
 async def fetch_ephemeral_ids(real: LoadedCluster) -> dict[str, str]:
-    return {name: one["ephemeral_id"] for name, one in (await real.fetch_nodes()).items()}
+    return {name: node["ephemeral_id"] for name, node in (await real.fetch_nodes()).items()}
 
 
 async def migrate_zones(
@@ -86,8 +86,8 @@ async def assert_final_zones(real: LoadedCluster, detail: dict[str, Any]) -> Non
     """Assert that `finalAzInfoMap`, the engine and the database have the same zones."""
     final = {zone: {*names.split(",")} for zone, names in json.loads(detail["finalAzInfoMap"]).items()}
     engine: dict[str, set[str]] = {}
-    for name, one in (await real.fetch_nodes()).items():
-        engine.setdefault(one["zone"], set()).add(name)
+    for name, node in (await real.fetch_nodes()).items():
+        engine.setdefault(node["zone"], set()).add(name)
     rows = (await real.reload_cluster()).nodes
     assert final == engine == {zone: get_node_names_in_zone(rows, zone) for zone in engine}
 
@@ -104,7 +104,7 @@ async def test_zone_migration_updates_forced_awareness() -> None:
         await assert_final_zones(real, detail)
         await assert_node_identities_unchanged(real, processes=processes, gone=movers)
         assert {*(await real.fetch_nodes()).keys()} == {node.name for node in real.stage.cluster.nodes}
-        assert {one["zone"] for one in (await real.fetch_nodes()).values()} == {A, B, D}
+        assert {node["zone"] for node in (await real.fetch_nodes()).values()} == {A, B, D}
         spread = await real.fetch_shard_zones()
         assert all(len(set(zones)) == len(zones) == 2 for zones in spread.values()), spread
         assert any(D in zones for zones in spread.values()), "the moved node has copies"
@@ -121,7 +121,7 @@ async def test_cluster_expands_from_one_zone_to_three(aware: bool) -> None:
         assert len(task.total) == 2, "one node can stay"
         await assert_final_zones(real, detail)
         await assert_node_identities_unchanged(real, processes=processes, gone={*task.total})
-        assert Counter(one["zone"] for one in (await real.fetch_nodes()).values()) == {A: 1, B: 1, C: 1}
+        assert Counter(node["zone"] for node in (await real.fetch_nodes()).values()) == {A: 1, B: 1, C: 1}
         spread = await real.fetch_shard_zones()
         assert all(len(set(zones)) == len(zones) == 2 for zones in spread.values()), spread
         assert await real.fetch_settings() == {**before, "persistent": {**before["persistent"], **AWARE}}
@@ -169,7 +169,7 @@ _STARTED = re.compile(r"^\[(\S+?)\s*\].*\] started", re.MULTILINE)
 def read_start_times(log: Path) -> list[datetime]:
     """Return the start times recorded in a node's log, oldest first."""
     stamp = "%Y-%m-%dT%H:%M:%S,%f"
-    return [datetime.strptime(found, stamp) for found in _STARTED.findall(log.read_text())]  # noqa: DTZ007
+    return [datetime.strptime(timestamp, stamp) for timestamp in _STARTED.findall(log.read_text())]  # noqa: DTZ007
 
 
 def get_node_log_path(real: LoadedCluster, node: Node) -> Path:
@@ -201,7 +201,7 @@ async def test_data_nodes_are_upgraded_first_and_elected_master_last() -> None:
         task, _ = await upgrade_under_load(real)
         assert [kinds[name] for name in task.total] == [InstanceType.ESS] * 3 + [InstanceType.MASTER] * 3
         assert task.total[-1] == elected
-        done = [node for node, order, what in real.events if (order, what) == (12, "journaled")]
+        done = [node for node, order, event in real.events if (order, event) == (12, "journaled")]
         assert done == [*task.total], "the executor followed the plan"
         logs = {node.name: read_start_times(get_node_log_path(real, node)) for node in real.stage.cluster.nodes}
         log_progress(f"boots by the nodes' own logs: {logs}")
@@ -228,12 +228,12 @@ async def fetch_voting_sample(real: LoadedCluster, masters: frozenset[str]) -> V
     outcome = await real.client.send_request(ClientRequest("GET", path))
     if not outcome.ok:
         return None
-    names = {key: one["name"] for key, one in outcome.body["nodes"].items()}
-    found = outcome.body["metadata"]["cluster_coordination"]
+    names = {key: node["name"] for key, node in outcome.body["nodes"].items()}
+    coordination = outcome.body["metadata"]["cluster_coordination"]
     return VotingSample(
         members=frozenset(name for name in names.values() if name in masters or "-spare-" in name),
-        voters=frozenset(names.get(one, one) for one in found["last_committed_config"]),
-        excluded=frozenset(one["node_name"] for one in found.get("voting_config_exclusions", ())),
+        voters=frozenset(names.get(node_id, node_id) for node_id in coordination["last_committed_config"]),
+        excluded=frozenset(exclusion["node_name"] for exclusion in coordination.get("voting_config_exclusions", ())),
     )
 
 
@@ -264,17 +264,22 @@ async def test_temporary_master_preserves_quorum_during_zone_migration() -> None
             await sampling
         moved = {*task.total}
         extra = task.plan.nodes[0].spare
-        log_progress(f"{len(seen)} looks; {Counter((len(one.members), len(one.voters & one.members)) for one in seen)}")
+        log_progress(
+            f"{len(seen)} looks; "
+            f"{Counter((len(sample.members), len(sample.voters & sample.members)) for sample in seen)}"
+        )
         assert extra is not None
         assert (len(moved), moved < masters) == (2, True), "one master can stay"
         assert len(seen) > 100
-        assert {len(one.members) for one in seen} == {3, 4}, "three masters at any moment"
-        assert all(2 * len(one.voters & one.members) > len(one.voters) for one in seen)
+        assert {len(sample.members) for sample in seen} == {3, 4}, "three masters at any moment"
+        assert all(2 * len(sample.voters & sample.members) > len(sample.voters) for sample in seen)
         for name in moved:
-            while_down = [one for one in seen if name not in one.members]
+            while_down = [sample for sample in seen if name not in sample.members]
             assert while_down, f"{name} was away"
-            assert all(extra in one.members for one in while_down)
-            assert any(len(one.voters & one.members) == 3 for one in while_down), f"three vote while {name} is away"
+            assert all(extra in sample.members for sample in while_down)
+            assert any(len(sample.voters & sample.members) == 3 for sample in while_down), (
+                f"three vote while {name} is away"
+            )
         assert seen[-1].members == masters
         end = await fetch_voting_sample(real, masters)
         assert end == VotingSample(masters, masters, frozenset())
@@ -282,7 +287,7 @@ async def test_temporary_master_preserves_quorum_during_zone_migration() -> None
         assert not (real.stage.settings.nodes_path / real.stage.cluster.id / extra).exists()
         assert Counter(n.zone for n in (await real.reload_cluster()).nodes if n.name in masters) == {A: 1, B: 1, C: 1}
         final = {zone: {*names.split(",")} for zone, names in json.loads(detail["finalAzInfoMap"]).items()}
-        zones = {name: one["zone"] for name, one in (await real.fetch_nodes()).items()}
+        zones = {name: node["zone"] for name, node in (await real.fetch_nodes()).items()}
         assert final == {zone: {name for name in masters if zones[name] == zone} for zone in (A, B, C)}
         await assert_node_identities_unchanged(real, processes=processes, gone=moved)
         assert await real.fetch_settings() == before
@@ -303,27 +308,27 @@ async def test_batched_upgrade_stops_nodes_zone_by_zone(masters: int, sizes: lis
         zone = {node.name: node.zone for node in real.stage.cluster.nodes}
         task, detail = await upgrade_under_load(real, batch_size=2)
         batches = [tuple(node.name for node in batch) for batch in task.plan.batches]
-        log_progress(f"batches {batches}; shown {[one['currentBatchNodes'] for one in detail]}")
+        log_progress(f"batches {batches}; shown {[entry['currentBatchNodes'] for entry in detail]}")
         pairs = [batch for batch in batches if len(batch) == 2]
         data = {node.name for node in real.stage.cluster.nodes if node.instance_type is InstanceType.ESS}
         assert [len(batch) for batch in batches] == sizes, "data nodes stop in pairs"
         assert {name for batch in pairs for name in batch} == data
         assert all(len({zone[name] for name in batch}) == 1 for batch in batches)
-        assert {one["batchSize"] for one in detail} == {2}
-        current = {one["currentBatchNodes"] for one in detail}
+        assert {entry["batchSize"] for entry in detail} == {2}
+        current = {entry["currentBatchNodes"] for entry in detail}
         assert {",".join(batch) for batch in pairs} <= current
-        for one, other in pairs:
+        for node, other in pairs:
             (started, ended), (other_started, other_ended) = (
-                get_downtime_interval(task, one),
+                get_downtime_interval(task, node),
                 get_downtime_interval(task, other),
             )
             assert max(started, other_started) < min(ended, other_ended), "both nodes were away at the same time"
         ends = [
             (
-                min(get_downtime_interval(task, name)[0] for name in one),
-                max(get_downtime_interval(task, name)[1] for name in one),
+                min(get_downtime_interval(task, name)[0] for name in batch),
+                max(get_downtime_interval(task, name)[1] for name in batch),
             )
-            for one in batches
+            for batch in batches
         ]
         assert all(ended <= started for (_, ended), (started, _) in pairwise(ends)), "one after the other"
         await assert_node_identities_unchanged(real, processes=processes, gone={*zone})

@@ -34,7 +34,7 @@ async def wait_until_idle(real: LoadedCluster) -> None:
             seen = assess_load(before, now, Gates())
             if seen.load is LoadLevel.CALM:
                 return
-            assert time.monotonic() < deadline_s, f"this machine is busy: after {IDLE_TIMEOUT_S:.0f} s {seen.why}"
+            assert time.monotonic() < deadline_s, f"this machine is busy: after {IDLE_TIMEOUT_S:.0f} s {seen.reason}"
             before = now
     finally:
         await engine.close()

@@ -55,7 +55,7 @@ def substitute_real_ids(case: Case, stage: FuzzTarget, data: st.DataObject) -> N
             if data.draw(st.booleans(), label=f"{name} is real"):
                 case.body[name] = data.draw(st.sampled_from(stage.ids[name]), label=name)
     if isinstance(case.query, dict) and "project" in case.query and data.draw(st.booleans(), label="own project"):
-        case.query["project"] = stage.mine.project_id  # the API rejects other projects immediately
+        case.query["project"] = stage.credentials.project_id  # the API rejects other projects immediately
     if isinstance(case.query, dict) and "after_revision" in case.query:
         case.query["wait_s"] = 0  # nothing will change, so skip the 30 s long poll
 
@@ -140,10 +140,10 @@ def test_other_projects_id_in_query_is_treated_as_unknown(stage: FuzzTarget) -> 
             if parameter["in"] != "query" or parameter["name"] not in ("cluster", "cluster_id", "task_id"):
                 continue
             results = []
-            for one in (unknown, foreign):
-                url = f"{BASE}{path.replace('{fault_id}', 'any')}?{parameter['name']}={one}"
+            for resource_id in (unknown, foreign):
+                url = f"{BASE}{path.replace('{fault_id}', 'any')}?{parameter['name']}={resource_id}"
                 response = stage.send(method, url, stage.add_project_token(method, url, {}, b""), b"")
-                results.append((response.status_code, response.text.replace(one, "ID")))
+                results.append((response.status_code, response.text.replace(resource_id, "ID")))
             assert results[0] == results[1]
             assert results[0][0] in (403, 404), (method, path)
             checked += 1

@@ -96,9 +96,13 @@ def test_regression_seed_finds_no_violations(seed: int, template: Path) -> None:
 def test_same_seed_produces_same_trial(template: Path) -> None:
     """The result must also match in another process, where sets have a different iteration order."""
     seeds = (22, 1_000_005, 430)
-    mine = [run_trial(seed, template.parent, template) for seed in seeds]
-    assert [(one.outcome, one.violations) for one in mine] == [("SUCCESS", ()), ("SUCCESS", ()), ("rollback", ())]
-    assert [*run_trials(seeds, template.parent, 1)] == mine
+    results = [run_trial(seed, template.parent, template) for seed in seeds]
+    assert [(result.outcome, result.violations) for result in results] == [
+        ("SUCCESS", ()),
+        ("SUCCESS", ()),
+        ("rollback", ()),
+    ]
+    assert [*run_trials(seeds, template.parent, 1)] == results
 
 
 def test_trial_command_prints_totals_and_rejects_invalid_arguments(capsys: pytest.CaptureFixture[str]) -> None:

@@ -87,11 +87,11 @@ async def test_older_worker_starts_no_job_hop_or_unprepared_task(fast_home: Path
             assert (await service.load_task(waiting.id)).begun_at is None
 
             await start_worker("serve")
-            assert [one.status for one in await wait_for_tasks(service, [waiting])] == [TaskStatus.SUCCESS]
-            for one in (ours, theirs):
-                while [path.status for path in await paths.list_for_cluster(one)] != [UpgradePathStatus.SUCCESS]:
+            assert [task.status for task in await wait_for_tasks(service, [waiting])] == [TaskStatus.SUCCESS]
+            for cluster in (ours, theirs):
+                while [path.status for path in await paths.list_for_cluster(cluster)] != [UpgradePathStatus.SUCCESS]:
                     await service.clock.sleep(0.2)
-                tasks = (await service.list_tasks(one.id)).items
+                tasks = (await service.list_tasks(cluster.id)).items
                 majors = [(service.backend.get_image(task.image_id).version.major, task.status) for task in tasks]
                 assert majors == [(3, TaskStatus.SUCCESS), (2, TaskStatus.SUCCESS)]
             assert earlier.process.poll() is None

@@ -69,10 +69,10 @@ async def open_cluster_under_load(service: Service, project_id: str, number: int
                 stop.set()
                 await running
             assert (probe.writes.failures, probe.searches.failures) == ([], [])
-            found = await verify_probe(client, urls, probe)
-            assert found.is_successful, found
+            verification = await verify_probe(client, urls, probe)
+            assert verification.is_successful, verification
             print(
-                f"{cluster.name}: all {found.acknowledged} writes found; "
+                f"{cluster.name}: all {verification.acknowledged} writes found; "
                 f"versions {await fetch_node_versions(client, cluster)}"
             )
     finally:
@@ -89,13 +89,15 @@ async def test_workers_upgrade_200_simulated_and_3_real_clusters_under_faults(ho
             tasks = await submit_upgrades(service, _SIMULATED, speed=4)  # they begin with the workers
             project_id = (await service.create_project("real")).project_id
             real = [
-                await stack.enter_async_context(open_cluster_under_load(service, project_id, one))
-                for one in range(_REAL)
+                await stack.enter_async_context(open_cluster_under_load(service, project_id, number))
+                for number in range(_REAL)
             ]
-            tasks += [await service.upgrade(UpgradeRequest(one.id, NEW)) for one in real]
+            tasks += [await service.upgrade(UpgradeRequest(cluster.id, NEW)) for cluster in real]
             with run_fleet(home, server, url, SHARDLIFT_PROJECT_CLUSTERS_MAX="60") as workers:
                 hits = await asyncio.to_thread(inject_worker_faults, workers, frozen_s=30)
-                assert any(one.id in hit.clusters for hit in hits for one in real), "a worker with a real cluster"
+                assert any(cluster.id in hit.clusters for hit in hits for cluster in real), (
+                    "a worker with a real cluster"
+                )
                 ended = await wait_for_tasks(service, tasks)
                 assert_fleet_recovered(workers, ended, hits)
 

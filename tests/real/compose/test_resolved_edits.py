@@ -18,7 +18,7 @@ from shardlift.model import EngineKind, SshAccess, Version
 from shardlift.model.access import ComposeProject
 
 _MASTERS = "cluster.initial_master_nodes"
-_SEVEN, _EIGHT = (EngineRelease(EngineKind.ELASTICSEARCH, Version.parse(one)) for one in ("7.17.29", "8.19.21"))
+_SEVEN, _EIGHT = (EngineRelease(EngineKind.ELASTICSEARCH, Version.parse(version)) for version in ("7.17.29", "8.19.21"))
 _SERVICES = f"""\
 x-env: &env
   {_MASTERS}: one

@@ -53,7 +53,7 @@ def list_refused_for(project: SampleProject, name: str, command: tuple[str, ...]
     code, output = project.try_run(*command, "--check", "--json")
     assert code == 3
     plan, _ = json.JSONDecoder().raw_decode(output[output.index("{") :])
-    return {one["subject"] for one in plan["findings"] if name in one["remedy"]}
+    return {finding["subject"] for finding in plan["findings"] if name in finding["remedy"]}
 
 
 def test_system_indices_are_rebuilt_once_the_remedies_are_applied(
@@ -99,7 +99,10 @@ def test_system_indices_are_rebuilt_once_the_remedies_are_applied(
         assert {old.read_creation_version(root, index) for index in INDICES} == {OLD}
         assert root.get("/*rebuilt*,*shardlift*?expand_wildcards=all").json() == {}
         root.put(f"{old.SECURITY_API}/tenants/later", json={"description": "new"}).raise_for_status()
-    assert [project.request("GET", "/", login=one).status_code for one in (old.ANALYST, DEMO_USER)] == [200, 401]
+    assert [project.request("GET", "/", login=account).status_code for account in (old.ANALYST, DEMO_USER)] == [
+        200,
+        401,
+    ]
     assert not project.request("GET", f"/{RENAMED}/_doc/internalusers").is_success
     restarted = project.inspect("dashboards")
     assert (restarted["Id"], restarted["State"]["Running"]) == (dashboards["Id"], True)

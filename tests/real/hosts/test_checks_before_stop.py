@@ -27,12 +27,15 @@ def test_package_lock_blocks_upgrade_and_rollback(
 ) -> None:
     books = create_fake_cluster(rack, tmp_path, kind, 1)
     with start_operator_session(books, fast_home, monkeypatch) as operator:
-        for command, code, again, version in ((_UPGRADE, 1, _RETRY, TARGET), (_ROLLBACK, 3, _ROLLBACK, VERSION)):
+        for command, code, retry_command, version in (
+            (_UPGRADE, 1, _RETRY, TARGET),
+            (_ROLLBACK, 3, _ROLLBACK, VERSION),
+        ):
             started = fetch_start_times(books)
             with hold_package_lock(rack, "h1", kind):
                 assert _LOCKED in operator.run(*command, code=code)
             assert fetch_start_times(books) == started
-            operator.run(*again)
+            operator.run(*retry_command)
             assert fetch_node_versions(books) == [version]
 
 

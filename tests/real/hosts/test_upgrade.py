@@ -22,7 +22,7 @@ from tests.support.real_hosts.upgrades import (
 )
 
 
-def verify_comparison(books: BooksCluster, home: Path, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def verify_comparison(books: BooksCluster, home: Path, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Verify that a comparison on sampled data reports the searches that will match fewer documents.
 
     This reuses the upgrade test's cluster, which is slow to start.
@@ -31,22 +31,22 @@ def verify_comparison(books: BooksCluster, home: Path, folder: Path, monkeypatch
     books.request("PUT", "/_plugins/_security/api/roles/shardlift", role).raise_for_status()
     shop.create_index(books, "shop", {name: shop.SHOP[name] for name in ("title", "tag")}, number_of_shards=1)
     shop.index_documents(
-        books, "shop", [{name: one[name] for name in ("title", "tag")} for one in shop.generate_products(500)]
+        books, "shop", [{name: product[name] for name in ("title", "tag")} for product in shop.generate_products(500)]
     )
     export_credentials(books, monkeypatch)
     adopt_over_ssh(books, home)
     books.request("PUT", "/shop/_alias/cats", {"filter": {"term": {"tag": "cat"}}}).raise_for_status()
-    (queries := folder / "queries.sh").write_text("curl localhost:9200/cats/_count")
-    found = shop.run_comparison(
-        home, folder, "3.4.0", "--on", "h1", "--queries", str(queries), "--fail-on", "application"
+    (queries := directory / "queries.sh").write_text("curl localhost:9200/cats/_count")
+    comparison = shop.run_comparison(
+        home, directory, "3.4.0", "--on", "h1", "--queries", str(queries), "--fail-on", "application"
     )
-    compared = [found["tallies"][source]["compared"] for source in ("file", "objects")]
-    assert (found["gate"]["passed"], found["ok"], compared) == (True, False, [1, 1]), found
-    assert sorted(one["title"] for one in found["differences"] if one["breaks"]) == [
+    compared = [comparison["tallies"][source]["compared"] for source in ("file", "objects")]
+    assert (comparison["gate"]["passed"], comparison["ok"], compared) == (True, False, [1, 1]), comparison
+    assert sorted(difference["title"] for difference in comparison["differences"] if difference["breaks"]) == [
         "Regular expressions with ~ match different documents",
         "Searches with min_score match different documents",
     ]
-    assert shop.SECRET not in str(found)
+    assert shop.SECRET not in str(comparison)
     books.request("DELETE", "/shop").raise_for_status()
 
 
@@ -64,8 +64,8 @@ async def test_cluster_is_compared_and_upgraded_with_apt(
     await asyncio.to_thread(verify_comparison, books, fast_home, tmp_path, monkeypatch)
     add_plugin(books, OPENSEARCH_PLUGIN)
     files = "repo/opensearch_3.4.0_amd64.deb", f"plugins/{OPENSEARCH_PLUGIN}-3.4.0.0.zip"
-    found = await upgrade_and_verify(books, "opensearch:3.4.0", fast_home, monkeypatch, "--no-rehearse", files=files)
-    assert {name: (host["kind"], host["held"]) for name, host in found.items()} == {
+    hosts = await upgrade_and_verify(books, "opensearch:3.4.0", fast_home, monkeypatch, "--no-rehearse", files=files)
+    assert {name: (host["kind"], host["held"]) for name, host in hosts.items()} == {
         "h1": ("deb", False), "h2": ("deb", True), "h3": ("deb", False)
     }  # fmt: skip
     assert rack.run("h2", "apt-mark showhold").split() == ["opensearch"]

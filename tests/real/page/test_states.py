@@ -42,12 +42,12 @@ def assert_page_matches_cluster(site: WebUiServer, page: Page, name: str) -> Non
     tasks = site.call_api("GET", f"clusters/{name}/tasks")["tasks"]
     if name in {"search-prod", "warehouse", "shop"}:  # still changing, or unreachable
         return
-    down = [one["name"] for one in nodes if one["version"] is None]
+    down = [node["name"] for node in nodes if node["version"] is None]
     assert sorted(set(re.findall(r"([\w-]+-esn-\d+-1) is down", state_text))) == down, state_text
     if page.locator("#progress").count():
         done = f"{tasks[0]['nodes_completed']} of {len(nodes)} nodes done"
         expect(page.locator("#progress")).to_have_attribute("aria-label", done)
-        assert tasks[0]["nodes_completed"] <= sum(one["version"] == "3.4.0" for one in nodes)
+        assert tasks[0]["nodes_completed"] <= sum(node["version"] == "3.4.0" for node in nodes)
 
 
 def test_each_ui_state_is_accurate_accessible_and_responsive(site: WebUiServer, browser: Browser) -> None:
@@ -70,8 +70,8 @@ def test_each_ui_state_is_accurate_accessible_and_responsive(site: WebUiServer, 
                     expect(locate_fact(page, "Action required")).to_have_text(expected)
                     assert page.locator("main .btn.main:not(.wide-only)").count() <= (must_act != "No"), state
                     assert_page_matches_cluster(site, page, headline.split()[0].rstrip(":"))
-                found = axe.run(page, options={"resultTypes": ["violations"], **rules})
-                assert found.violations_count == 0, f"{path}: {found.generate_report()}"
+                result = axe.run(page, options={"resultTypes": ["violations"], **rules})
+                assert result.violations_count == 0, f"{path}: {result.generate_report()}"
                 assert page.evaluate("document.documentElement.scrollWidth") <= width, path
             page.goto(site.url + paths["blocked"])
             expect(page.locator(".todo")).to_contain_text("3.6 GiB of 97.7 GiB are free")

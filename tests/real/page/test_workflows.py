@@ -21,7 +21,7 @@ def fetch_displayed_task(site: WebUiServer, page: Page) -> dict:
 
 
 def fetch_node_versions(site: WebUiServer, cluster: str) -> list[str | None]:
-    return [one["version"] for one in site.call_api("GET", f"clusters/{cluster}")["nodes"]]
+    return [node["version"] for node in site.call_api("GET", f"clusters/{cluster}")["nodes"]]
 
 
 def test_new_user_can_add_real_or_simulated_cluster(site: WebUiServer, context: BrowserContext) -> None:
@@ -86,7 +86,7 @@ def test_full_upgrade_workflow_in_browser(site: WebUiServer, context: BrowserCon
     plan_and_start_upgrade(page)
     expect_headline(page, "approval: the canary")
     assert sorted(fetch_node_versions(site, "books")) == [*["2.19.4"] * 5, "3.4.0"]
-    (new,) = (one for one in site.call_api("GET", "clusters/books")["nodes"] if one["version"] == "3.4.0")
+    (new,) = (node for node in site.call_api("GET", "clusters/books")["nodes"] if node["version"] == "3.4.0")
     expect(page.locator("#approval")).to_contain_text(new["url"])
     page.locator("#node-1 summary").click()
     click_button(page, "More")
@@ -176,7 +176,9 @@ def test_multi_hop_upgrade_takes_snapshot_and_rebuilds_indices(site: WebUiServer
     assert site.call_api("GET", "clusters/mail/tasks")["total"] == 0, "nobody had seen the plan of this release"
     click_button(page, "Start the upgrade")
     expect_headline(page, "mail is waiting for you: 5 indices are too old")
-    assert [one["state"] for one in site.call_api("GET", "clusters/mail/snapshots")["snapshots"]] == ["SUCCESS"]
+    assert [snapshot["state"] for snapshot in site.call_api("GET", "clusters/mail/snapshots")["snapshots"]] == [
+        "SUCCESS"
+    ]
     click_link(page, "Clusters")
     click_link(page, "1 waiting for you")
     expect(page.locator("#clusters")).to_contain_text("hop 1 of 2 is done")
@@ -250,7 +252,7 @@ def test_maintenance_operations_work_and_appear_in_audit_log(site: WebUiServer, 
         expect_headline(page, result)
         page.go_back()
         expect(page.locator("#how")).to_be_visible()  # instead of the browser's form resubmission error
-    assert {one["zone"] for one in site.call_api("GET", "clusters/books")["nodes"]} == {"b", "c", "d"}
+    assert {node["zone"] for node in site.call_api("GET", "clusters/books")["nodes"]} == {"b", "c", "d"}
     click_link(page, "Activity")
     snapshots = ("Take a snapshot", "Restore a snapshot")
     for action in ("Start nodes", *snapshots, "Restart nodes", "Replace a node", "Move nodes to another zone"):
@@ -351,7 +353,7 @@ def test_shared_link_gives_guests_read_only_access_until_revoked(
         guest.goto(wall)
         expect(guest.locator(".count")).to_have_text("0of 6 nodes")
         assert guest.evaluate("document.documentElement.scrollHeight") == 1080
-        assert [one["expires"] > 0 for one in others.cookies()] == [True], "it outlives the browser"
+        assert [cookie["expires"] > 0 for cookie in others.cookies()] == [True], "it outlives the browser"
         click_button(page, "Share")
         page.locator("#links tr", has_text="For colleagues").filter(has_text="1 browser").get_by_role("button").click()
         expect_headline(page, "Shared links")

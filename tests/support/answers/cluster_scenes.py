@@ -114,7 +114,9 @@ def _assert_nodes(stage: SceneContext, observed: Observation) -> None:
         figures = (node.cpu_percent, node.load_1m, node.processors, node.search_queue, node.write_queue)
         assert None not in (*figures, node.search_time_ms, node.write_time_ms)
         if stage.facts.secured and node.engine is EngineKind.OPENSEARCH:
-            assert [(one.name, one.version) for one in node.plugins] == [("opensearch-security", f"{node.version}.0")]
+            assert [(plugin.name, plugin.version) for plugin in node.plugins] == [
+                ("opensearch-security", f"{node.version}.0")
+            ]
     assert sum(node.search_total or 0 for node in observed.nodes) >= 2
     if stage.facts.is_at_least("7.0.0"):
         assert observed.voting is not None
@@ -132,14 +134,16 @@ def _assert_indices(stage: SceneContext, observed: Observation) -> None:
     created_on = Version(facts.version.major, 0, 0) if facts.is_at_least("8.9.0", None) else facts.version
     assert (books.created_by, books.created_on) == (facts.engine, created_on)
     assert indices["shut"].closed
-    assert all(one.system for name, one in indices.items() if name.startswith(".security"))
+    assert all(index.system for name, index in indices.items() if name.startswith(".security"))
     assert "index.query.default_field" not in indices[".hidden"].settings, "the request leaves it out"
     copies = [copy for copy in observed.shards if copy.index == "books"]
     assert [(copy.shard, copy.primary) for copy in copies] == [(0, True), (0, False), (1, True), (1, False)]
     assert Counter(copy.node for copy in copies) == {stage.a: 2, stage.b: 2}
     assert all(copy.state is CopyState.STARTED and copy.size_bytes and not copy.search_only for copy in copies)
     missing = [copy for copy in observed.shards if copy.state is CopyState.UNASSIGNED]
-    assert [(one.index, one.node, one.unassigned_reason) for one in missing] == [("lonely", None, "INDEX_CREATED")] * 2
+    assert [(copy.index, copy.node, copy.unassigned_reason) for copy in missing] == [
+        ("lonely", None, "INDEX_CREATED")
+    ] * 2
     counts = Counter(copy.index for copy in observed.shards)
     assert (counts[".hidden"], counts["shut"]) == (1, 2 if facts.is_at_least("7.2.0") else 0)
 
@@ -147,7 +151,7 @@ def _assert_indices(stage: SceneContext, observed: Observation) -> None:
 def _assert_readiness(stage: SceneContext, observed: Observation) -> None:
     facts, ready = stage.facts, observed.readiness
     assert ready is not None
-    templates = {one.path: one.settings for one in ready.templates}
+    templates = {template.path: template.settings for template in ready.templates}
     assert templates["_template/old"] == {"index.refresh_interval": "7s"}
     if facts.is_at_least("7.9.0"):
         assert (
@@ -238,8 +242,12 @@ async def scene_settings(stage: SceneContext) -> None:
     await engine.remove_archived_settings()
     assert (await engine.fetch_settings()).transient == {EXCLUDE_NAME: "x,y"}
     await engine.put_setting("transient", EXCLUDE_NAME, None)
-    found = await stage.reader.fetch_settings(defaults=True)
-    assert (found.transient, found.persistent, found.get_effective_value(AWARENESS_ATTRIBUTES)) == ({}, {}, "rack")
+    settings = await stage.reader.fetch_settings(defaults=True)
+    assert (settings.transient, settings.persistent, settings.get_effective_value(AWARENESS_ATTRIBUTES)) == (
+        {},
+        {},
+        "rack",
+    )
     assert parsers.parse_file_settings(await stage.transports[READER].request(calls.MASTERS_AWARENESS)) == {
         AWARENESS_ATTRIBUTES: "rack"
     }
@@ -257,24 +265,27 @@ async def scene_explanations(stage: SceneContext) -> None:
     engine, a, b = stage.upgrader, stage.a, stage.b
     await stage.create_index("pinned", {REQUIRE_NAME: a})
     await stage.create_index("lonely", {"number_of_replicas": 2})
-    copies = {(one.index, one.primary, one.state): one for one in await engine.fetch_shards()}
+    copies = {(copy.index, copy.primary, copy.state): copy for copy in await engine.fetch_shards()}
     stays = await engine.explain_allocation(copies["lonely", True, CopyState.STARTED])
     assert stays.can_move == "no"
-    assert ("same_shard", "NO") in {(one.decider, one.verdict) for one in stays.decisions}
+    assert ("same_shard", "NO") in {(decision.decider, decision.verdict) for decision in stays.decisions}
     nowhere = await engine.explain_allocation(copies["lonely", False, CopyState.UNASSIGNED])
     assert nowhere.can_move == "no"
-    assert {one.node for one in nowhere.decisions if one.decider == "same_shard"} == {a, b}
+    assert {decision.node for decision in nowhere.decisions if decision.decider == "same_shard"} == {a, b}
     late = await engine.fetch_health(wait_status=Health.GREEN, wait_nodes=2, timeout_s=0.1)
     assert (late.status, late.timed_out) == (Health.YELLOW, True)
     (verdict,) = await engine.validate_moves((Move("pinned", 0, a, b),))
-    assert (verdict.allowed, [(one.decider, one.node) for one in verdict.decisions]) == (False, [("filter", b)])
+    assert (verdict.allowed, [(decision.decider, decision.node) for decision in verdict.decisions]) == (
+        False,
+        [("filter", b)],
+    )
     await engine.put_setting("persistent", EXCLUDE_NAME, a)
     stuck = await engine.explain_allocation(copies["pinned", True, CopyState.STARTED])
-    assert (stuck.can_move, [(one.decider, one.node) for one in stuck.decisions]) == (
+    assert (stuck.can_move, [(decision.decider, decision.node) for decision in stuck.decisions]) == (
         "no",
         [("filter", a), ("filter", b)],
     )
-    assert [extract_blocking_setting(one) for one in stuck.decisions] == [EXCLUDE_NAME, REQUIRE_NAME]
+    assert [extract_blocking_setting(decision) for decision in stuck.decisions] == [EXCLUDE_NAME, REQUIRE_NAME]
     await engine.retry_failed_allocations()
 
 
@@ -287,22 +298,24 @@ async def scene_relocation(stage: SceneContext) -> None:
     await stage.send_request("PUT moving/_settings", {REQUIRE_NAME: None})
     await stage.put_setting(RECOVERY_RATE, "1kb")
     moves = (Move("moving", 0, a, b),)
-    assert [one.allowed for one in (*await engine.validate_moves(moves), *await engine.move_shards(moves))] == [
+    assert [verdict.allowed for verdict in (*await engine.validate_moves(moves), *await engine.move_shards(moves))] == [
         True,
         True,
     ]
-    await stage.wait_until("moving/_recovery?active_only=true", lambda found: found.get("moving", {}).get("shards"))
-    (copy,) = (one for one in await engine.fetch_shards() if one.index == "moving")
+    await stage.wait_until(
+        "moving/_recovery?active_only=true", lambda response: response.get("moving", {}).get("shards")
+    )
+    (copy,) = (candidate for candidate in await engine.fetch_shards() if candidate.index == "moving")
     assert (copy.state, copy.node, copy.relocating_to) == (CopyState.RELOCATING, a, b)
     assert (await engine.explain_allocation(copy)).can_move == "yes"
     health = await engine.fetch_health()
     assert (health.relocating, health.is_stable) == (1, False)
-    (active,) = (one for one in await engine.fetch_recoveries() if one.index == "moving")
+    (active,) = (recovery for recovery in await engine.fetch_recoveries() if recovery.index == "moving")
     assert (active.shard, active.source, active.target, active.done) == (0, a, b, False)
     await stage.put_setting(RECOVERY_RATE, None)
     await stage.wait_until_stable()
     assert (await engine.fetch_health(wait_stable=True, timeout_s=30)).is_stable
-    (done,) = (one for one in await engine.fetch_recoveries() if one.index == "moving")
+    (done,) = (recovery for recovery in await engine.fetch_recoveries() if recovery.index == "moving")
     assert (done.key, done.done, done.bytes > 10_000, done.took_ms > 0) == (active.key, True, True, True)
 
 
@@ -313,17 +326,17 @@ async def scene_before_a_stop(stage: SceneContext) -> None:
     await stage.create_index("lonely", {"number_of_replicas": 2})
     await stage.create_index("single", {REQUIRE_NAME: stage.a}, pages=1)
     await engine.flush()
-    held = {one.index: one for one in await engine.fetch_retention_leases(stage.a)}
-    assert "single" not in held
+    leases = {entry.index: entry for entry in await engine.fetch_retention_leases(stage.a)}
+    assert "single" not in leases
     if stage.facts.is_at_least("7.4.0"):
-        assert (held["books"].docs, held["books"].bytes > 0) == (30, True)
-        assert 0 <= held["books"].behind <= 30
-        assert 0 <= (held["books"].age_s or -1) < 600
+        assert (leases["books"].docs, leases["books"].bytes > 0) == (30, True)
+        assert 0 <= leases["books"].behind <= 30
+        assert 0 <= (leases["books"].age_s or -1) < 600
     else:
-        assert held == {}
+        assert leases == {}
     assert await engine.count_in_flight_requests(stage.a) == 0
     await stage.send_in_background("PUT lonely/_doc/1?wait_for_active_shards=all&timeout=2m", {})
-    await stage.wait_until("_tasks?actions=*bulk[s]*", lambda found: found["nodes"])
+    await stage.wait_until("_tasks?actions=*bulk[s]*", lambda response: response["nodes"])
     assert await engine.count_in_flight_requests(stage.a) in {1, 2}, (
         "older releases count a single document as a bulk, too"
     )
@@ -355,8 +368,8 @@ def _has_no_open_contexts(stats: Any) -> bool:
     return not any(node["indices"]["search"]["open_contexts"] for node in stats["nodes"].values())
 
 
-def _is_master(name: str, found: Any) -> bool:
-    return bool(found[0]["node"] == name)
+def _is_master(name: str, response: Any) -> bool:
+    return bool(response[0]["node"] == name)
 
 
 async def scene_votes(stage: SceneContext) -> None:

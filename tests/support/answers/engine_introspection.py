@@ -33,7 +33,11 @@ def _iter_functions(node: ast.AST, prefix: str) -> Iterator[tuple[str, Function]
 def find_engine_functions() -> dict[str, Function]:
     """Return the functions of `engine/` by qualified name, such as `indices.RestIndices.count`."""
     files = sorted(ENGINE_DIR.glob("*.py"))
-    return {name: one for file in files for name, one in _iter_functions(ast.parse(file.read_text()), f"{file.stem}.")}
+    return {
+        name: function
+        for file in files
+        for name, function in _iter_functions(ast.parse(file.read_text()), f"{file.stem}.")
+    }
 
 
 def _get_called_names(function: Function) -> set[str]:
@@ -43,14 +47,14 @@ def _get_called_names(function: Function) -> set[str]:
 
 def find_call_constants() -> dict[int, str]:
     """Return the names of the module-level `Call` constants, keyed by object ID."""
-    found = {}
+    constants = {}
     for file in sorted(ENGINE_DIR.glob("*.py")):
         values = vars(importlib.import_module(f"shardlift.engine.{file.stem}"))
         for node in ast.parse(file.read_text()).body:
             name = getattr(node.targets[0], "id", "") if isinstance(node, ast.Assign) else ""
             if isinstance(values.get(name), Call):
-                found[id(values[name])] = f"{file.stem}.{name}"
-    return found
+                constants[id(values[name])] = f"{file.stem}.{name}"
+    return constants
 
 
 @cache
@@ -58,21 +62,25 @@ def find_all_calls() -> set[str]:
     """Return the names of all `Call` constants and of the functions that build a `Call`."""
     return {
         *find_call_constants().values(),
-        *(name for name, one in find_engine_functions().items() if "Call" in _get_called_names(one)),
+        *(name for name, function in find_engine_functions().items() if "Call" in _get_called_names(function)),
     }
 
 
 def find_json_keys(function: Function) -> set[str]:
     """Return the JSON keys that a function looks up."""
-    found: list[ast.expr] = []
+    key_nodes: list[ast.expr] = []
     for node in ast.walk(function):
         if isinstance(node, ast.Subscript) and isinstance(node.ctx, ast.Load):
-            found.append(node.slice)
+            key_nodes.append(node.slice)
         elif isinstance(node, ast.Call) and getattr(node.func, "attr", "") == "get":
-            found += [] if ".headers." in ast.unparse(node.func) else node.args[:1]
+            key_nodes += [] if ".headers." in ast.unparse(node.func) else node.args[:1]
         elif isinstance(node, ast.Call) and getattr(node.func, "id", "") == "_get_nested":
-            found += node.args[1:]
-    return {one.value for one in found if isinstance(one, ast.Constant) and isinstance(one.value, str)}
+            key_nodes += node.args[1:]
+    return {
+        key_node.value
+        for key_node in key_nodes
+        if isinstance(key_node, ast.Constant) and isinstance(key_node.value, str)
+    }
 
 
 @cache
@@ -83,7 +91,7 @@ def find_parsers() -> dict[str, Function]:
         takes_json = any("Json" in ast.unparse(arg.annotation) for arg in function.args.args if arg.annotation)
         return takes_json or bool(find_json_keys(function))
 
-    return {name: one for name, one in find_engine_functions().items() if is_parser(one)}
+    return {name: function for name, function in find_engine_functions().items() if is_parser(function)}
 
 
 @dataclass
@@ -101,7 +109,11 @@ class EngineTrace:
         """Return the name of a sent call, even if it is a copy that accepts different status codes."""
         if id(call) in known:
             return known[id(call)]
-        return next(name for one, name in self.built if replace(one, answers=call.answers) == call)
+        return next(
+            name
+            for built_call, name in self.built
+            if replace(built_call, accepted_statuses=call.accepted_statuses) == call
+        )
 
 
 @contextmanager

@@ -36,14 +36,14 @@ async def scene_rebuild(stage: SceneContext) -> None:
     ) == (None, None, ())
     await indices.create(NEW)
     await indices.create(NEW)
-    assert [(one.name, one.mappings["_meta"]) for one in await indices.list_rebuilt_indices()] == [
+    assert [(index.name, index.mappings["_meta"]) for index in await indices.list_rebuilt_indices()] == [
         (NEW.name, _MAPPINGS["_meta"])
     ]
     await indices.block_writes("books")
     await indices.block_writes("books")
     task = await indices.start_reindex("books", NEW.name, 10_000)
     if stage.facts.reindex:
-        await stage.wait_until(f"_tasks/{task}", lambda found: found["completed"])
+        await stage.wait_until(f"_tasks/{task}", lambda response: response["completed"])
     while (state := await indices.fetch_reindex_task(task)).running:  # noqa: ASYNC110  (no event to wait for)
         await asyncio.sleep(0.01)
     assert (state.copied, state.total, state.failure) == (11, 11, "")
@@ -75,11 +75,15 @@ async def scene_read_filters(stage: SceneContext) -> None:
         await indices.count_stored_documents("books", 3)
     if not stage.facts.secured:
         return
-    found = await stage.comparer.indices.fetch_read_filters()
+    read_filters = await stage.comparer.indices.fetch_read_filters()
     if stage.facts.engine is EngineKind.ELASTICSEARCH:
-        assert found == ReadFilters()
+        assert read_filters == ReadFilters()
         return
-    assert (found.known, found.unreadable_roles, bool(found.unknown)) == ((), ("compare", "shardlift"), True)
+    assert (read_filters.known, read_filters.unreadable_roles, bool(read_filters.unknown)) == (
+        (),
+        ("compare", "shardlift"),
+        True,
+    )
     api, patterns = "_plugins/_security/api", ["bo*"]
     filters = {"dls": '{"match_none": {}}', "fls": ["~title"], "masked_fields": ["author"]}
     await stage.send_request(
@@ -107,18 +111,18 @@ async def scene_running_task(stage: SceneContext) -> None:
     await stage.send_request("POST books/_bulk?refresh=true", '{"index":{}}\n{"page":1}\n' * 3000)
     await indices.create(NEW)
     task = await indices.start_reindex("books", NEW.name, 1)
-    await stage.wait_until("_tasks?actions=*reindex&group_by=none", lambda found: len(found["tasks"]) == 3)
+    await stage.wait_until("_tasks?actions=*reindex&group_by=none", lambda response: len(response["tasks"]) == 3)
     assert (await indices.find_reindex_task(NEW.name), await indices.find_reindex_task("other")) == (task, None)
     work = parsers.parse_running_tasks(await stage.transports[READER].request(calls.RUNNING_WORK))
     assert work == (f"indices:data/write/reindex (task {task})",)
     await stage.wait_until(
-        "_tasks?actions=*reindex&group_by=none&detailed=true", lambda found: _count_created(found) == 2000
+        "_tasks?actions=*reindex&group_by=none&detailed=true", lambda response: _count_created(response) == 2000
     )
     state = await indices.fetch_reindex_task(task)
     assert (state.running, state.copied, state.total) == (True, 2000, 3000)
     await indices.rethrottle(task, 2)
     await indices.cancel_reindex(task)
-    await stage.wait_until(f"_tasks/{task}", lambda found: found["completed"])
+    await stage.wait_until(f"_tasks/{task}", lambda response: response["completed"])
     assert not (await indices.fetch_reindex_task(task)).running
 
     await stage.create_index("words", {})
@@ -128,7 +132,7 @@ async def scene_running_task(stage: SceneContext) -> None:
         ("nothing", "no such index"),
     ):
         task = await indices.start_reindex(old, NEW.name, 1000)
-        await stage.wait_until(f"_tasks/{task}", lambda found: found["completed"])
+        await stage.wait_until(f"_tasks/{task}", lambda response: response["completed"])
         assert message in (await indices.fetch_reindex_task(task)).failure
     assert (
         await indices.fetch_reindex_task(f"{task.partition(':')[0]}:99999999")
@@ -153,7 +157,7 @@ async def scene_refused_document(stage: SceneContext) -> None:
 async def scene_write_under_way(stage: SceneContext) -> None:
     await stage.create_index("lonely", {"number_of_replicas": 2})
     await stage.send_in_background("PUT lonely/_doc/1?wait_for_active_shards=all&timeout=2m", {})
-    await stage.wait_until("_tasks?actions=*bulk[s]*", lambda found: found["nodes"])
+    await stage.wait_until("_tasks?actions=*bulk[s]*", lambda response: response["nodes"])
     tasks = await stage.transports[ADMIN].request(calls.WRITE_TASKS)
     assert parsers.parse_write_tasks(tasks, "lonely")
     assert parsers.parse_write_tasks(tasks, "other") == set()

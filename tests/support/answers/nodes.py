@@ -85,7 +85,7 @@ def _warm_up_authentication(cluster: secured.SecuredCluster) -> None:
 
     A node's first password check is slow, so a request with a short timeout could fail and go unrecorded.
     """
-    with httpx.Client(verify=make_client_ssl_context(cluster.authority.file), timeout=60) as client:
+    with httpx.Client(verify=make_client_ssl_context(cluster.ca.file), timeout=60) as client:
         for node, credentials in itertools.product(cluster.nodes, _CREDENTIALS.values()):
             client.get(node.url, auth=credentials)
 
@@ -109,7 +109,9 @@ async def _run_secured_cluster(reference: str) -> AsyncIterator[RecordingCluster
                 (config / name).write_text(f"{(config / name).read_text()}{lines}")
             roles = {"shardlift": build_role(kind), "upgrades": role, "compare": build_role(kind, samples=True)}
             roles["restore"] = get_restore_role(kind)
-            (config / "roles.yml").write_text("".join(f"{name}: {json.dumps(one)}\n" for name, one in roles.items()))
+            (config / "roles.yml").write_text(
+                "".join(f"{name}: {json.dumps(definition)}\n" for name, definition in roles.items())
+            )
 
     with secured.run_secured_cluster(reference, count=2, before_start=configure_node) as cluster:
         if kind is EngineKind.OPENSEARCH:
@@ -129,8 +131,6 @@ async def _run_secured_cluster(reference: str) -> AsyncIterator[RecordingCluster
                 cluster.request("PUT", f"{api}/internalusers/{account}", credentials).raise_for_status()
         _warm_up_authentication(cluster)
         facts = RecordedClusterInfo(
-            reference, "", "", secured=True, reindex=reindex, repositories="", folder=str(cluster.folder)
+            reference, "", "", secured=True, reindex=reindex, repositories="", folder=str(cluster.directory)
         )
-        yield RecordingCluster(
-            facts, {node.name: node.url for node in cluster.nodes}, _CREDENTIALS, cluster.authority.file
-        )
+        yield RecordingCluster(facts, {node.name: node.url for node in cluster.nodes}, _CREDENTIALS, cluster.ca.file)

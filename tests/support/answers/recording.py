@@ -108,11 +108,11 @@ class ReplayTransport(Transport):
     ) -> None:
         super().__init__({name: f"http://{name}.invalid" for name in (facts.a, facts.b)}, request_timeout_s=60)
         self._facts, self._account, self._sent = facts, by, sent
-        self._remaining = [one for one in known if one.by == by]
+        self._remaining = [exchange for exchange in known if exchange.by == by]
 
     async def _send_http_request(self, call: Call, url: URL) -> tuple[int, str, str]:
         request = format_request(call)
-        exchange = next((one for one in self._remaining if one.request == request), None)
+        exchange = next((candidate for candidate in self._remaining if candidate.request == request), None)
         if exchange is None:
             pytest.fail(
                 f"{self._facts.reference} has never answered this request of the {self._account}: "
@@ -143,7 +143,9 @@ def load_exchanges(reference: str, scene: str = "*") -> list[Exchange]:
 
 def load_recorded_response(reference: str, scene: str, call: Call) -> Any:
     """Return the first response recorded for a call in the given scenario."""
-    responses = [one.answer for one in load_exchanges(reference, scene) if one.request == format_request(call)]
+    responses = [
+        exchange.answer for exchange in load_exchanges(reference, scene) if exchange.request == format_request(call)
+    ]
     assert responses, f"{reference} has never answered {format_request(call)} in the scene {scene}; {RECORD_HINT}"
     return responses[0]
 
@@ -161,7 +163,7 @@ def save_recordings(
 
     def to_json_line(value: RecordedClusterInfo | Exchange) -> str:
         text = json.dumps(asdict(value), separators=(",", ":"))
-        text = re.sub("|".join(map(re.escape, replacements)), lambda found: replacements[found[0]], text)
+        text = re.sub("|".join(map(re.escape, replacements)), lambda match: replacements[match[0]], text)
         text = re.sub(r"/tmp/(elasticsearch|opensearch)-\d+", f"{PLACEHOLDER_DIR}/tmp", text)  # in the JVM arguments
         return (
             text.replace(facts.folder, PLACEHOLDER_DIR).replace(
@@ -175,7 +177,12 @@ def save_recordings(
         shutil.rmtree(directory, ignore_errors=True)
         directory.mkdir(parents=True)
         (directory / "cluster.json").write_text(to_json_line(facts))
-    for name, found in scenes.items():
-        identities = {one.by: one for one in found if one.request == format_request(calls.IDENTITY)}
-        kept = [*identities.values(), *(one for one in found if one.request != format_request(calls.IDENTITY))]
+    for name, exchanges in scenes.items():
+        identities = {
+            exchange.by: exchange for exchange in exchanges if exchange.request == format_request(calls.IDENTITY)
+        }
+        kept = [
+            *identities.values(),
+            *(exchange for exchange in exchanges if exchange.request != format_request(calls.IDENTITY)),
+        ]
         (directory / f"{name}.jsonl").write_text("".join(map(to_json_line, kept)))

@@ -29,7 +29,7 @@ async def _catch_engine_error(work: Any) -> EngineError | None:
 
 
 async def _fetch_restored_indices(stage: SceneContext) -> dict[str, IndexRestore]:
-    return {one.index: one for one in (await stage.reader.restores.fetch_progress()).restored}
+    return {index.index: index for index in (await stage.reader.restores.fetch_progress()).restored}
 
 
 async def _take_snapshot(stage: SceneContext, **settings: str) -> None:
@@ -70,7 +70,7 @@ async def scene_restore(stage: SceneContext) -> None:
     await stage.wait_until("_cluster/state/customs,routing_table", _is_restore_finished)
     await restores.start_restore(_make_renaming_restore("picky"))
     await stage.wait_until("_cluster/state/routing_table/new-picky", lambda state: "deciders_no" in str(state))
-    names, found = await restores.list_names(), await _fetch_restored_indices(stage)
+    names, restored = await restores.list_names(), await _fetch_restored_indices(stage)
     await stage.send_request("DELETE new-picky")
     if streams:
         await stage.send_request("DELETE _data_stream/*")
@@ -85,8 +85,8 @@ async def scene_restore(stage: SceneContext) -> None:
     kinds = {"new-books": NameKind.INDEX, "shut": NameKind.CLOSED, "shelf": NameKind.ALIAS, "cinema": NameKind.ALIAS}
     kinds |= {f"new-{name}": NameKind.DATA_STREAM for name in streams}
     assert {name: names.get(name) for name in kinds} == kinds
-    assert found.keys() == {"new-books", "films", "new-picky", *(f".ds-new-{name}-000001" for name in streams)}
-    books, picky = found["new-books"], found["new-picky"]
+    assert restored.keys() == {"new-books", "films", "new-picky", *(f".ds-new-{name}-000001" for name in streams)}
+    books, picky = restored["new-books"], restored["new-picky"]
     assert (books.snapshot, books.shards, books.left, books.failed) == ("all", 2, 0, 0)
     assert 0 < books.done_bytes <= contents.sizes["books"]
     assert (picky.snapshot, picky.shards, picky.left, picky.failed, picky.problem) == ("all", 1, 1, 1, "")
@@ -103,10 +103,10 @@ async def scene_broken_restore(stage: SceneContext) -> None:
     await stage.corrupt_repository("own")
     await stage.restorer.restores.start_restore(_make_renaming_restore("books"))
     await stage.wait_until("_cluster/state/routing_table/new-books", lambda state: "deciders_no" in str(state))
-    found = (await _fetch_restored_indices(stage))["new-books"]
+    restored = (await _fetch_restored_indices(stage))["new-books"]
     await stage.send_request("DELETE new-books")
-    assert (found.left, found.failed) == (1, 1)
-    assert found.problem.removeprefix("java.nio.file.").startswith("NoSuchFileException"), found.problem
+    assert (restored.left, restored.failed) == (1, 1)
+    assert restored.problem.removeprefix("java.nio.file.").startswith("NoSuchFileException"), restored.problem
 
 
 async def scene_running_restore(stage: SceneContext) -> None:
@@ -126,9 +126,9 @@ async def scene_running_restore(stage: SceneContext) -> None:
         engine.reregister_repository("bad", {"type": "fs", "settings": {"location": "/nowhere"}})
     )
     await engine.restores.start_restore(_make_renaming_restore("books"))
-    await stage.wait_until("new-books/_recovery", lambda found: "SNAPSHOT" in str(found))
+    await stage.wait_until("new-books/_recovery", lambda response: "SNAPSHOT" in str(response))
     used = await _catch_engine_error(engine.reregister_repository("own", definitions["own"]))
-    found, after = (await _fetch_restored_indices(stage))["new-books"], await engine.fetch_repository_definitions()
+    restored, after = (await _fetch_restored_indices(stage))["new-books"], await engine.fetch_repository_definitions()
     await stage.send_request("DELETE new-books")
     await stage.wait_until("_cluster/state/customs,routing_table", _is_restore_finished)
 
@@ -136,7 +136,7 @@ async def scene_running_restore(stage: SceneContext) -> None:
     assert definitions == {"own": {"type": "fs", "settings": settings}}
     assert (after["own"], used) == (definitions["own"], None)
     assert "path.repo" in str(bad)
-    assert (found.snapshot, found.left, found.failed, found.started_at_ms > 0) == ("all", 1, 0, True)
+    assert (restored.snapshot, restored.left, restored.failed, restored.started_at_ms > 0) == ("all", 1, 0, True)
 
 
 async def scene_way_back_privileges(stage: SceneContext) -> None:
@@ -151,8 +151,8 @@ async def scene_way_back_privileges(stage: SceneContext) -> None:
     refused = []
     if facts.secured:
         refused = [
-            await _catch_engine_error(one)
-            for one in (
+            await _catch_engine_error(request)
+            for request in (
                 limited.restores.start_restore(_make_renaming_restore("books")),
                 limited.reregister_repository("own", definition),
             )
@@ -162,7 +162,7 @@ async def scene_way_back_privileges(stage: SceneContext) -> None:
     assert (none, remaining) == ((), {"own": definition})
     assert ("cluster:admin/repository/delete" in missing, bool(missing)) == (facts.secured, facts.secured)
     if facts.secured:
-        assert [str(one).partition("the account lacks the privilege ")[2] for one in refused] == [
+        assert [str(error).partition("the account lacks the privilege ")[2] for error in refused] == [
             "cluster:admin/snapshot/restore",
             "cluster:admin/repository/put",
         ]
@@ -184,8 +184,8 @@ async def scene_objects(stage: SceneContext) -> None:
     if facts.is_at_least(None, "2.9.0"):
         bodies[ObjectKind.SEARCH_PIPELINE] = {"request_processors": []}
     if facts.is_at_least("7.8.0"):
-        own = {"settings": {"default_pipeline": "own", "number_of_replicas": 0}, "mappings": fields}
-        bodies[ObjectKind.COMPONENT_TEMPLATE] = {"template": own}
+        index_body = {"settings": {"default_pipeline": "own", "number_of_replicas": 0}, "mappings": fields}
+        bodies[ObjectKind.COMPONENT_TEMPLATE] = {"template": index_body}
         stream: dict[str, object] = {"data_stream": {}} if facts.is_at_least(None) else {}
         bodies[ObjectKind.INDEX_TEMPLATE] = {"index_patterns": ["events"], "composed_of": ["own"], **stream}
     for kind, body in bodies.items():
@@ -206,15 +206,15 @@ async def scene_objects(stage: SceneContext) -> None:
         )
     twice = await _catch_engine_error(objects.create(ObjectKind.LEGACY_TEMPLATE, "own", {"index_patterns": ["other"]}))
     await objects.update_aliases([{"add": {"index": "logs-000002", "alias": "some", **cheap}}])
-    again = await objects.read(facts.engine)
+    reread = await objects.read(facts.engine)
     await _delete_test_objects(stage, [*bodies])
 
-    assert {kind: again.get_definitions(kind)["own"] for kind in bodies} == {
+    assert {kind: reread.get_definitions(kind)["own"] for kind in bodies} == {
         kind: saved.get_definitions(kind)["own"] for kind in bodies
     }
     assert (twice and twice.status, "already exists" in str(twice)) == (400, True)
     assert saved.aliases["logs-1"] == {"logs": {"is_write_index": False}, "some": cheap}
-    assert again.group_by_alias()["some"] == {"logs-1": cheap, "logs-000002": cheap}
+    assert reread.group_by_alias()["some"] == {"logs-1": cheap, "logs-000002": cheap}
     assert saved.data_streams == ({"events": (".ds-events-000001",)} if facts.is_at_least(None) else {})
     links = saved.indices["logs-1"]
     assert (links.settings["index.default_pipeline"], "index.creation_date" in links.settings) == ("own", True)
@@ -238,8 +238,8 @@ async def scene_replacing_restore(stage: SceneContext) -> None:
     await _take_snapshot(stage)
     for name, indices in (("safety", "books"), ("unused", "b*")):
         await engine.take_snapshot("own", name, indices, partial=name == "safety")
-        await stage.wait_until(f"_snapshot/own/{name}", lambda found: found["snapshots"][0]["state"] == "SUCCESS")
-        await stage.wait_until("_snapshot/_status", lambda found: not found["snapshots"])
+        await stage.wait_until(f"_snapshot/own/{name}", lambda response: response["snapshots"][0]["state"] == "SUCCESS")
+        await stage.wait_until("_snapshot/_status", lambda response: not response["snapshots"])
     await engine.delete_snapshot("own", "unused")
     contents = await engine.restores.fetch_contents("own", "safety")
     await engine.indices.put_settings("books", {"index.refresh_interval": "9s"})

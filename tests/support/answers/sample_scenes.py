@@ -17,9 +17,15 @@ async def scene_samples(stage: SceneContext) -> None:
     mappings = {"properties": {"page": {"type": "long"}, "notes": {"type": "object"}}}
     await stage.create_index("books", {"analysis": analysis}, pages=3, mappings=mappings, aliases={"shelf": {}})
     await stage.create_index("films", {})
-    found = {one.name: one async for one in stage.reader.samples.iter_index_metadata(["books", "films", "gone"])}
-    assert (found["books"].mappings, found["books"].aliases, found["films"].mappings) == (mappings, ("shelf",), {})
-    assert found["books"].settings["index.analysis.analyzer.plain.filter"] == ["lowercase"]
+    metadata = {
+        entry.name: entry async for entry in stage.reader.samples.iter_index_metadata(["books", "films", "gone"])
+    }
+    assert (metadata["books"].mappings, metadata["books"].aliases, metadata["films"].mappings) == (
+        mappings,
+        ("shelf",),
+        {},
+    )
+    assert metadata["books"].settings["index.analysis.analyzer.plain.filter"] == ["lowercase"]
     for index, count in (("books", 30), ("films", 0)):
         async with aclosing(stage.comparer.samples.scroll_documents(index)) as pages:
             assert len({hit["_id"] async for page in pages for hit in page if "page" in hit["_source"]}) == count
@@ -33,6 +39,6 @@ async def scene_searches(stage: SceneContext) -> None:
     await stage.create_index("books", {"index.routing.allocation.require._name": stage.b}, pages=1)
     await stage.freeze_node(stage.b)
     await stage.send_in_background("POST books/_search", {"query": {"term": {"title": _TERM_WITH_DELIMITERS}}})
-    await stage.wait_until("_tasks?nodes=_local&actions=indices:data/read/search", lambda found: found["nodes"])
-    (found,) = await stage.reader.samples.fetch_running_searches()
-    assert (found.indices, found.body["query"]["term"]["title"]["value"]) == (("books",), _TERM_WITH_DELIMITERS)
+    await stage.wait_until("_tasks?nodes=_local&actions=indices:data/read/search", lambda response: response["nodes"])
+    (search,) = await stage.reader.samples.fetch_running_searches()
+    assert (search.indices, search.body["query"]["term"]["title"]["value"]) == (("books",), _TERM_WITH_DELIMITERS)

@@ -130,27 +130,27 @@ class RecordingCluster:
     facts: RecordedClusterInfo
     urls: Mapping[str, str]
     logins: Mapping[str, tuple[str, str]] = field(default_factory=dict)
-    authority: Path | None = None
+    ca: Path | None = None
 
     def create_client(self) -> httpx.AsyncClient:
-        tls = True if self.authority is None else make_client_ssl_context(self.authority)
+        tls = True if self.ca is None else make_client_ssl_context(self.ca)
         url = next(iter(self.urls.values()))
         return httpx.AsyncClient(base_url=url, auth=self.logins.get(ADMIN), verify=tls, timeout=_TIMEOUT_S)
 
 
 class _LiveContext(SceneContext):
     def __init__(
-        self, running: RecordingCluster, found: list[Exchange], client: httpx.AsyncClient, end: AsyncExitStack
+        self, running: RecordingCluster, exchanges: list[Exchange], client: httpx.AsyncClient, end: AsyncExitStack
     ) -> None:
-        tls = None if running.authority is None else make_client_ssl_context(running.authority)
+        tls = None if running.ca is None else make_client_ssl_context(running.ca)
         logins = {
-            account: f"Basic {base64.b64encode(':'.join(one).encode()).decode()}"
-            for account, one in running.logins.items()
+            account: f"Basic {base64.b64encode(':'.join(credentials).encode()).decode()}"
+            for account, credentials in running.logins.items()
         }
         super().__init__(
             running.facts,
             {
-                account: RecordingTransport(running.urls, account, found.append, logins.get(account), tls)
+                account: RecordingTransport(running.urls, account, exchanges.append, logins.get(account), tls)
                 for account in ACCOUNTS
             },
         )
@@ -200,17 +200,17 @@ class _LiveContext(SceneContext):
         _delete_files(Path(self.facts.repositories, repository), "**/indices/*/*/__*")
 
     async def freeze_node(self, node: str) -> None:
-        (found,) = (await self.request_json(f"GET _nodes/{node}/jvm"))["nodes"].values()
-        os.kill(found["jvm"]["pid"], signal.SIGSTOP)
-        self._exit_stack.callback(os.kill, found["jvm"]["pid"], signal.SIGCONT)
+        (node_info,) = (await self.request_json(f"GET _nodes/{node}/jvm"))["nodes"].values()
+        os.kill(node_info["jvm"]["pid"], signal.SIGSTOP)
+        self._exit_stack.callback(os.kill, node_info["jvm"]["pid"], signal.SIGCONT)
 
     async def reset_cluster(self) -> None:
         """Remove the settings, tasks, snapshots and indices left by earlier scenarios."""
         await self.wait_until("_cluster/health", lambda health: health["number_of_nodes"] == 2)
         await self.send_request("PUT _cluster/settings", {layer: {"*": None} for layer in ("persistent", "transient")})
         await self.send_request("POST _tasks/_cancel?actions=*reindex")
-        for one in (await self.request_json("GET _snapshot/_status"))["snapshots"]:
-            await self.send_request(f"DELETE _snapshot/{one['repository']}/{one['snapshot']}")
+        for snapshot in (await self.request_json("GET _snapshot/_status"))["snapshots"]:
+            await self.send_request(f"DELETE _snapshot/{snapshot['repository']}/{snapshot['snapshot']}")
         for name in await self.request_json("GET _snapshot"):
             await self.send_request(f"DELETE _snapshot/{name}")
         _clear_directory(Path(self.facts.repositories))
@@ -224,7 +224,7 @@ class _LiveContext(SceneContext):
 
 
 def _find_index_dirs(uuid: str, data: list[Path]) -> list[Path]:
-    return [directory for one in data for directory in one.glob(f"indices/{uuid}")]
+    return [directory for data_dir in data for directory in data_dir.glob(f"indices/{uuid}")]
 
 
 def _copy_directory(directory: Path, to: str) -> None:
@@ -232,13 +232,13 @@ def _copy_directory(directory: Path, to: str) -> None:
 
 
 def _delete_files(directory: Path, pattern: str) -> None:
-    for one in directory.glob(pattern):
-        one.unlink()
+    for path in directory.glob(pattern):
+        path.unlink()
 
 
 def _clear_directory(directory: Path) -> None:
-    for one in directory.iterdir():
-        shutil.rmtree(one)
+    for path in directory.iterdir():
+        shutil.rmtree(path)
 
 
 @asynccontextmanager

@@ -34,7 +34,7 @@ async def scene_backups(stage: SceneContext) -> None:
         await admin.take_snapshot("own", "none", "nothing-*")
     for name, indices in (("z-old", "books,fil*"), ("a-new", "books")):
         await admin.take_snapshot("own", name, indices)
-        await stage.wait_until("_snapshot/_status", lambda found: not found["snapshots"])
+        await stage.wait_until("_snapshot/_status", lambda response: not response["snapshots"])
     await admin.take_snapshot("own", "a-new", "books")  # retry, as if the response had been lost
     await stage.send_request("DELETE films")
     await stage.send_request("POST _snapshot/own/z-old/_restore?wait_for_completion=true", {"indices": "films"})
@@ -46,7 +46,7 @@ async def scene_backups(stage: SceneContext) -> None:
     )
 
     seen = await stage.reader.observe(backups=True)
-    assert [(one.name, one.read_only, one.problem) for one in seen.repositories] == [
+    assert [(repository.name, repository.read_only, repository.problem) for repository in seen.repositories] == [
         ("own", False, ""),
         ("theirs", True, ""),
     ]
@@ -55,12 +55,12 @@ async def scene_backups(stage: SceneContext) -> None:
         "films": "z-old",
     }
     assert _filter_user_indices(seen.snapshotted or ()) == ["books", "films"]
-    found = {one.name: one for one in await stage.reader.list_snapshots("own")}
-    new, old = found["a-new"], found["z-old"]
+    snapshots = {snapshot.name: snapshot for snapshot in await stage.reader.list_snapshots("own")}
+    new, old = snapshots["a-new"], snapshots["z-old"]
     assert (new.state, _filter_user_indices(new.indices), new.failed_shards) == (SnapshotState.SUCCESS, ["books"], 0)
     assert new.shards == len(new.indices) + 1
     assert (_filter_user_indices(old.indices), new.foreign, bool(new.version)) == (["books", "films"], False, True)
-    times = [at for one in (old, new) for at in (one.started_at, one.ended_at) if at is not None]
+    times = [at for snapshot in (old, new) for at in (snapshot.started_at, snapshot.ended_at) if at is not None]
     assert (len(times), times) == (4, sorted(times))
     assert (await stage.reader.list_snapshots("missing"), await stage.reader.list_mounted_indices()) == ((), ())
     for name in ("a-new", "a-new", "z-old"):
@@ -82,7 +82,8 @@ async def scene_running_snapshot(stage: SceneContext) -> None:
     await stage.admin.add_repository("slow", slow)
     await stage.admin.take_snapshot("slow", "now", "books")
     await stage.wait_until(
-        "_snapshot/_status", lambda found: found["snapshots"] and found["snapshots"][0]["shards_stats"]["started"]
+        "_snapshot/_status",
+        lambda response: response["snapshots"] and response["snapshots"][0]["shards_stats"]["started"],
     )
     assert await stage.upgrader.is_snapshot_running()
     seen = await stage.reader.observe(backups=True)
@@ -95,7 +96,7 @@ async def scene_running_snapshot(stage: SceneContext) -> None:
     await stage.upgrader.retry_failed_allocations()
     assert await stage.upgrader.is_snapshot_running(), "all these calls came while it ran"
     await stage.admin.delete_snapshot("slow", "now")
-    await stage.wait_until("_snapshot/_status", lambda found: not found["snapshots"])
+    await stage.wait_until("_snapshot/_status", lambda response: not response["snapshots"])
     assert not await stage.upgrader.is_snapshot_running()
 
 

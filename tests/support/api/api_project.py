@@ -21,13 +21,13 @@ OLD, NEW = "opensearch:2.19.4", "opensearch:3.4.0"
 
 @dataclass
 class ApiProject:
-    """A project with one cluster. Requests are sent with the project's credentials, `mine`.
+    """A project with one cluster. Requests are sent with the project's credentials, `credentials`.
 
     There is no task runner, so new tasks stay RUNNING.
     """
 
     api: ApiClient
-    mine: Credentials
+    credentials: Credentials
     cluster: Cluster
 
     @property
@@ -40,7 +40,7 @@ class ApiProject:
 
     def get_cluster_path(self, suffix: str = "") -> str:
         """Return the cluster's CSS API path, followed by an optional suffix."""
-        return f"/v1.0/{self.mine.project_id}/clusters/{self.cluster.id}{suffix}"
+        return f"/v1.0/{self.credentials.project_id}/clusters/{self.cluster.id}{suffix}"
 
     async def call(
         self,
@@ -55,7 +55,7 @@ class ApiProject:
         """Send an authenticated request with a JSON `body` or `raw` bytes."""
         path += f"?{httpx.QueryParams(query)}" if query else ""  # type: ignore[arg-type]
         raw = raw if body is None else json.dumps(body).encode()
-        return await self.api.call(self.mine, method, path, token=token, body=raw)
+        return await self.api.call(self.credentials, method, path, token=token, body=raw)
 
     async def start_upgrade(self, **options: Any) -> Task:
         return await self.service.upgrade(UpgradeRequest(self.cluster.id, NEW, **options))
@@ -76,5 +76,5 @@ async def add_cluster(api: ApiClient, owner: Credentials, name: str, *zones: str
 
 
 async def make_api_project(api: ApiClient, zone: str = "az-a") -> ApiProject:
-    mine = await api.service.create_project(str(uuid4()))
-    return ApiProject(api, mine, await add_cluster(api, mine, "books", zone))
+    credentials = await api.service.create_project(str(uuid4()))
+    return ApiProject(api, credentials, await add_cluster(api, credentials, "books", zone))

@@ -55,7 +55,9 @@ async def make_caller(world: ApiProject, level: str) -> ApiCaller:
     api, keys = world.api, world.service.keys
     if level == "anybody":
         return ApiCaller(Browser(api))
-    key = await keys.create(world.mine.project_id, administrator=level == "administrator", viewer=level == "viewer")
+    key = await keys.create(
+        world.credentials.project_id, administrator=level == "administrator", viewer=level == "viewer"
+    )
     if level == "stranger":
         key = await world.service.create_project("stranger")
     token = api.app.state.owner_token if level == "owner" else key.token
@@ -76,7 +78,7 @@ def is_access_denied(response: httpx.Response) -> bool:
 
 
 async def add_ssh_cluster(world: ApiProject) -> Cluster:
-    cluster = replace(make_cluster(world.mine.project_id, world.target, "far"), driver="ssh")
+    cluster = replace(make_cluster(world.credentials.project_id, world.target, "far"), driver="ssh")
     nodes = tuple(replace(node, rest_url=f"http://{node.address}:9200") for node in cluster.nodes)
     cluster = replace(cluster, nodes=nodes)  # as after an adoption: Shardlift does not allocate these addresses
     access = Access((), ssh=SshAccess(None, None, {node.name: "opensearch" for node in cluster.nodes}))

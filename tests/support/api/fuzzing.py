@@ -60,8 +60,8 @@ def get_api_operations() -> dict[str, APIOperation[Any, Any, Any, Any]]:
     """Return the API operations by name, for example `GET /api/v1/images`."""
     import schemathesis  # noqa: PLC0415
 
-    found = (result.ok() for result in schemathesis.openapi.from_dict(document()).get_all_operations())
-    return {f"{one.method.upper()} {one.path}": one for one in found}
+    operations = (result.ok() for result in schemathesis.openapi.from_dict(document()).get_all_operations())
+    return {f"{operation.method.upper()} {operation.path}": operation for operation in operations}
 
 
 def assert_documented(case: Case, response: httpx.Response) -> None:
@@ -84,7 +84,7 @@ class FuzzTarget:
     """An API with two projects. `ids` maps each path parameter to existing resources in various states."""
 
     app: FastAPI
-    mine: Credentials
+    credentials: Credentials
     other: Credentials
     ids: dict[str, tuple[str, ...]]
     ended: str
@@ -130,7 +130,13 @@ class FuzzTarget:
         now = datetime.now(UTC)
         return (
             sign_request(
-                method, url, ak=self.mine.ak, sk=self.mine.sk, now=now, headers=_select_signed_headers(plain), body=body
+                method,
+                url,
+                ak=self.credentials.ak,
+                sk=self.credentials.sk,
+                now=now,
+                headers=_select_signed_headers(plain),
+                body=body,
             )
             | plain
         )
@@ -139,7 +145,7 @@ class FuzzTarget:
         return headers | {"X-Auth-Token": str(self.app.state.owner_token)}
 
     def add_project_token(self, _method: str, _url: str, headers: dict[str, str], _body: bytes) -> dict[str, str]:
-        return headers | {"X-Auth-Token": self.mine.token}
+        return headers | {"X-Auth-Token": self.credentials.token}
 
 
 def _filter_request_kwargs(kwargs: dict[str, Any]) -> dict[str, Any]:
@@ -189,7 +195,7 @@ def open_fuzz_target(state_dir: Path) -> Iterator[FuzzTarget]:
 async def _create_fuzz_target(stack: AsyncExitStack, state_dir: Path) -> FuzzTarget:
     unlimited = {"key_rate_per_s": 0, "refused_rate_per_s": 0, "cluster_lease_s": 100_000}
     service = (await stack.enter_async_context(open_api(state_dir, clock=SystemClock(), **unlimited))).service
-    mine, other = await service.create_project("mine"), await service.create_project("other")
+    credentials, other = await service.create_project("mine"), await service.create_project("other")
 
     async def create_cluster(name: str, project_id: str) -> str:
         groups = (NodeGroup(InstanceType.ESS, 3),)
@@ -199,17 +205,17 @@ async def _create_fuzz_target(stack: AsyncExitStack, state_dir: Path) -> FuzzTar
         )
         return (await service.create_cluster(request)).id
 
-    idle, busy, ended = [await create_cluster(name, mine.project_id) for name in ("idle", "busy", "ended")]
+    idle, busy, ended = [await create_cluster(name, credentials.project_id) for name in ("idle", "busy", "ended")]
     foreign = await create_cluster("foreign", other.project_id)
     running = await service.upgrade(UpgradeRequest(busy, NEW))
-    theirs = await service.upgrade(UpgradeRequest(foreign, NEW))
+    foreign_task = await service.upgrade(UpgradeRequest(foreign, NEW))
     done = make_task(await service.load_cluster(ended), service.backend.get_image(NEW), status=TaskStatus.SUCCESS)
     await service.store.add_task(done)
     node = (await service.load_cluster(idle)).nodes[0]
-    clusters, tasks = (idle, busy, ended, foreign), (running.id, done.id, theirs.id)
+    clusters, tasks = (idle, busy, ended, foreign), (running.id, done.id, foreign_task.id)
     image = service.backend.get_image(NEW)
     ids = {
-        "project_id": (mine.project_id,),
+        "project_id": (credentials.project_id,),
         "own": (idle, busy, ended),
         "foreign": (foreign,),
         "cluster_id": clusters,
@@ -222,6 +228,6 @@ async def _create_fuzz_target(stack: AsyncExitStack, state_dir: Path) -> FuzzTar
         "upgrade_type": ("same", "cross"),
         "image": (NEW, image.id),
         "target_image_id": (image.id,),
-        "ak": (mine.ak,),
+        "ak": (credentials.ak,),
     }
-    return FuzzTarget(Emulation(EmulatorOptions(), run_all_loops).create_app(service), mine, other, ids, done.id)
+    return FuzzTarget(Emulation(EmulatorOptions(), run_all_loops).create_app(service), credentials, other, ids, done.id)

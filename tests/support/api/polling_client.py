@@ -29,16 +29,16 @@ class PollingClient:
 
     lab: SimulationLab
     app: FastAPI
-    mine: Credentials
+    credentials: Credentials
     cluster_id: str
 
     @property
     def url(self) -> str:
-        return f"{BASE}/v1.0/{self.mine.project_id}/clusters/{self.cluster_id}/upgrade/detail"
+        return f"{BASE}/v1.0/{self.credentials.project_id}/clusters/{self.cluster_id}/upgrade/detail"
 
     def sign_request(self, who: Credentials | None = None, url: str = "") -> dict[str, str]:
         """Return the signed headers for a poll request."""
-        who = who or self.mine
+        who = who or self.credentials
         return sign_request("GET", url or self.url, ak=who.ak, sk=who.sk, now=self.app.state.clock.now())
 
     async def poll(self, key: Credentials | None = None, url: str = "") -> httpx.Response:
@@ -52,15 +52,15 @@ class PollingClient:
 @asynccontextmanager
 async def open_polling_client(state_dir: Path, **settings: object) -> AsyncIterator[PollingClient]:
     async with open_lab(state_dir, **settings) as lab:
-        mine = await lab.service.create_project("mine")
-        cluster = replace(make_cluster(mine.project_id, 1, ("zone-a",)), name="polled", id=str(uuid4()))
+        credentials = await lab.service.create_project("mine")
+        cluster = replace(make_cluster(credentials.project_id, 1, ("zone-a",)), name="polled", id=str(uuid4()))
         nodes = tuple(
             replace(node, cluster_id=cluster.id, address="127.99.0.1", name="polled-1") for node in cluster.nodes
         )
         cluster = replace(cluster, nodes=nodes)
         await lab.service.store.add_cluster(cluster)
         await lab.service.store.add_task(make_task(cluster, NEW))
-        yield PollingClient(lab, create_app(lab.service, clock=lab.clock), mine, cluster.id)
+        yield PollingClient(lab, create_app(lab.service, clock=lab.clock), credentials, cluster.id)
 
 
 @asynccontextmanager

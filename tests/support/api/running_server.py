@@ -107,10 +107,12 @@ class _Driver(SimDriver):
 
 
 class RunningServer:
-    """A running server with the projects `mine` and `other`."""
+    """A running server with the projects `credentials` and `other`."""
 
-    def __init__(self, service: Service, backend: _Backend, url: str, mine: Credentials, other: Credentials) -> None:
-        self.service, self._backend, self.url, self.mine, self.other = service, backend, url, mine, other
+    def __init__(
+        self, service: Service, backend: _Backend, url: str, credentials: Credentials, other: Credentials
+    ) -> None:
+        self.service, self._backend, self.url, self.mine, self.other = service, backend, url, credentials, other
         self._loop = asyncio.get_running_loop()
         self._names = (f"css-{number}" for number in itertools.count(1))
         self._addresses = (f"127.77.{number // 250}.{number % 250 + 1}" for number in itertools.count())
@@ -246,10 +248,10 @@ def _run_server_thread(state_dir: Path) -> Iterator[RunningServer]:
         backend = _Backend()
         async with open_service(settings, backend=backend, clock=clock, role="test", alone=True) as service:
             runner = Runner(service.store, service.leases, backend=backend, settings=settings, clock=clock)
-            mine, other = await service.create_project("mine"), await service.create_project("other")
+            credentials, other = await service.create_project("mine"), await service.create_project("other")
             async with serve_in_event_loop(create_app(service)) as url, asyncio.TaskGroup() as group:
                 running = group.create_task(runner.run())
-                servers.append(RunningServer(service, backend, url, mine, other))
+                servers.append(RunningServer(service, backend, url, credentials, other))
                 ready.set()
                 await stop.wait()
                 running.cancel()

@@ -32,7 +32,7 @@ class StreamClient:
     done: bool = False
     takes: asyncio.Event = field(default_factory=asyncio.Event)
     gone: asyncio.Event = field(default_factory=asyncio.Event)
-    news: asyncio.Condition = field(default_factory=asyncio.Condition)
+    updated: asyncio.Condition = field(default_factory=asyncio.Condition)
 
     async def run(self) -> None:
         request_sent = False
@@ -47,14 +47,14 @@ class StreamClient:
 
         async def send(message: Mapping[str, Any]) -> None:
             await self.takes.wait()
-            async with self.news:
+            async with self.updated:
                 if message["type"] == "http.response.start":
                     self.status = message["status"]
                     self.sent = {key.decode(): value.decode() for key, value in message["headers"]}
                 else:
                     self.raw += message.get("body", b"")
                     self.done = not message.get("more_body", False)
-                self.news.notify_all()
+                self.updated.notify_all()
 
         path, _, query = self.path.partition("?")
         raw_headers = [(key.lower().encode(), value.encode()) for key, value in self.headers.items()]
@@ -68,17 +68,17 @@ class StreamClient:
     @property
     def events(self) -> list[tuple[str, str, dict[str, Any]]]:
         """The (name, ID, data) tuples of the events received so far."""
-        found = []
+        events = []
         for block in self.raw.decode().split("\n\n")[:-1]:
             lines = [line.partition(": ")[::2] for line in block.split("\n")]
             event = dict(lines)
             if "data" in event:
-                found.append((event["event"], event.get("id", ""), json.loads(event["data"])))
-        return found
+                events.append((event["event"], event.get("id", ""), json.loads(event["data"])))
+        return events
 
     async def wait_for_events(self, name: str, count: int = 1) -> list[tuple[str, str, dict[str, Any]]]:
-        async with asyncio.timeout(20_000), self.news:
-            await self.news.wait_for(lambda: sum(one[0] == name for one in self.events) >= count)
+        async with asyncio.timeout(20_000), self.updated:
+            await self.updated.wait_for(lambda: sum(event[0] == name for event in self.events) >= count)
         return self.events
 
 
@@ -86,13 +86,13 @@ class StreamClient:
 class StreamingApi:
     lab: SimulationLab
     app: FastAPI
-    mine: Credentials
+    credentials: Credentials
     open_clients: list[asyncio.Task[None]] = field(default_factory=list)
 
     def open_stream(
         self, path: str, *, takes: bool = True, who: Credentials | None = None, signed: bool = False, **headers: str
     ) -> StreamClient:
-        who = who or self.mine
+        who = who or self.credentials
         sent = {"X-Auth-Token": who.token}
         if signed:
             sent = sign_request("GET", BASE + path, ak=who.ak, sk=who.sk, now=self.lab.clock.now())
@@ -116,9 +116,9 @@ class StreamingApi:
 @asynccontextmanager
 async def open_streaming_api(state_dir: Path, **options: Any) -> AsyncIterator[StreamingApi]:
     async with open_lab(state_dir, **options) as lab:
-        mine = await lab.service.create_project("mine")
-        cluster = replace(lab.cluster, project_id=mine.project_id)
+        credentials = await lab.service.create_project("mine")
+        cluster = replace(lab.cluster, project_id=credentials.project_id)
         await lab.service.store.remove_cluster(lab.cluster.id)
         await lab.service.store.add_cluster(cluster)
         lab.cluster = cluster
-        yield StreamingApi(lab, create_app(lab.service, clock=lab.clock), mine)
+        yield StreamingApi(lab, create_app(lab.service, clock=lab.clock), credentials)

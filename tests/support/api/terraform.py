@@ -82,7 +82,7 @@ class TerraformClient:
 
     def fetch_task(self, cluster: Cluster, task_id: str, query: str = "") -> dict[str, Any]:
         """Return the task with this id from the first page."""
-        return next(one for one in self.fetch_upgrade_details(cluster, query) if one["id"] == task_id)
+        return next(task for task in self.fetch_upgrade_details(cluster, query) if task["id"] == task_id)
 
     def wait_for_task(self, cluster: Cluster, task_id: str, query: str = "") -> str:
         read = lambda: self.fetch_task(cluster, task_id, query)["status"]  # noqa: E731  (polled repeatedly)
@@ -101,9 +101,9 @@ class TerraformClient:
 
         def fetch_snapshot() -> dict[str, Any]:
             listed = self.call("GET", self.get_cluster_path(cluster, "/index_snapshots")).raise_for_status().json()
-            return next(one for one in listed["backups"] if one["id"] == created["id"])
+            return next(snapshot for snapshot in listed["backups"] if snapshot["id"] == created["id"])
 
-        assert poll_until(fetch_snapshot, lambda one: one["status"] != "BUILDING")["status"] == "COMPLETED"
+        assert poll_until(fetch_snapshot, lambda snapshot: snapshot["status"] != "BUILDING")["status"] == "COMPLETED"
         result = fetch_snapshot()
         assert (result["name"], result["description"], result["clusterId"]) == (name, "by Terraform", cluster.id)
         assert {type(result[key]) for key in ("totalShards", "failedShards")} == {int}

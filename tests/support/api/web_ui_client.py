@@ -53,10 +53,10 @@ class Browser(httpx.AsyncClient):
         return await self.post(path, data={"csrf": await self.fetch_csrf_token(), **form})
 
 
-async def create_sign_in_link(api: ApiClient, token: str, person: str = "root", *, shared: bool = False) -> str:
+async def create_sign_in_link(api: ApiClient, token: str, user: str = "root", *, shared: bool = False) -> str:
     """Return the sign-in link that `shardlift open` would get with this token."""
     headers = {"X-Auth-Token": token, "accept": "application/json"}
-    response = await Browser(api).post("/api/v1/page-links", json={"person": person, "shared": shared}, headers=headers)
+    response = await Browser(api).post("/api/v1/page-links", json={"person": user, "shared": shared}, headers=headers)
     return str(response.raise_for_status().json()["url"])
 
 

@@ -97,9 +97,13 @@ class ClientScenario:
                 break
         for reader in self.clients:
             listed = self.call_api(reader, "ListSnapshots")["backups"]
-            found = {one["name"]: (one["status"], frozenset(one["indices"].split(","))) for one in listed}
-            assert found == {name: ("COMPLETED", indices) for name, (_, indices) in self.site.fetch_snapshots().items()}
-            assert {one["datastore"]["version"] for one in listed} == {OLD}
+            snapshots = {
+                snapshot["name"]: (snapshot["status"], frozenset(snapshot["indices"].split(","))) for snapshot in listed
+            }
+            assert snapshots == {
+                name: ("COMPLETED", indices) for name, (_, indices) in self.site.fetch_snapshots().items()
+            }
+            assert {snapshot["datastore"]["version"] for snapshot in listed} == {OLD}
 
     def replace(self, client: Any, place: int) -> None:
         node, before = self._pick_node(place)
@@ -118,7 +122,7 @@ class ClientScenario:
         task = self.watch_task("AZ_MIGRATION", before)
         assert (task["status"], json.loads(task["migrateParam"])["targetAz"]) == ("SUCCESS", target)
         final = {name: zone for zone, names in json.loads(task["finalAzInfoMap"]).items() for name in names.split(",")}
-        assert final == {name: one.zone for name, one in self.site.fetch_members().items()}
+        assert final == {name: member.zone for name, member in self.site.fetch_members().items()}
         assert self._find_changed_nodes(before, "zone") == {node["name"]}
 
     def restart(self, client: Any, place: int) -> None:
@@ -159,14 +163,17 @@ class ClientScenario:
                     self.call_api(client, "RetryUpgradeTask", action_id=task["id"])
         self.call_api(self.clients[-1], "RetryUpgradeTask", action_id=task["id"])
         assert self.watch_task("UPGRADING", before)["status"] == "SUCCESS"
-        assert {one.version for one in self.site.fetch_members().values()} == {NEW}
-        assert {one["datastore"]["version"] for one in self.call_api(self.clients[0], "ListSnapshots")["backups"]} == {
-            OLD
-        }
+        assert {member.version for member in self.site.fetch_members().values()} == {NEW}
+        assert {
+            snapshot["datastore"]["version"] for snapshot in self.call_api(self.clients[0], "ListSnapshots")["backups"]
+        } == {OLD}
 
     def _start_upgrade(self, client: Any) -> tuple[dict[str, Any], Mapping[str, ActualNodeState]]:
         images = self.call_api(client, "ListImages", upgrade_type="cross")["imageInfoList"]
-        image, (_, before) = next(one for one in images if one["datastoreVersion"] == NEW), self._pick_node(0)
+        image, (_, before) = (
+            next(candidate for candidate in images if candidate["datastoreVersion"] == NEW),
+            self._pick_node(0),
+        )
         body = {"target_image_id": image["id"], "upgrade_type": "cross", "agency": AGENCY}
         body |= {"indices_backup_check": True, "cluster_load_check": False}
         self.call_api(client, "UpgradeCore", inst_type="all", body=body)
@@ -179,14 +186,14 @@ class ClientScenario:
         for _ in self._poll_until_timeout():
             if self.site.is_stable():
                 break
-        nodes = sorted(self.call_api(self.clients[0], "ShowClusterDetail")["instances"], key=lambda one: one["name"])
+        nodes = sorted(self.call_api(self.clients[0], "ShowClusterDetail")["instances"], key=lambda node: node["name"])
         return nodes[index % len(nodes)], self.site.fetch_members()
 
     def _find_changed_nodes(self, before: Mapping[str, ActualNodeState], attribute: str) -> set[str]:
         return {
             name
-            for name, one in self.site.fetch_members().items()
-            if getattr(one, attribute) != getattr(before[name], attribute)
+            for name, member in self.site.fetch_members().items()
+            if getattr(member, attribute) != getattr(before[name], attribute)
         }
 
     # Response verification
@@ -220,10 +227,10 @@ class ClientScenario:
         for client in self.clients:
             detail = self._check_cluster_detail(client)
             assert (detail["status"], detail["actions"], detail["actionProgress"]) == ("200", [], {})
-            nodes = {one["name"]: (one["status"], one["azCode"], one["ip"]) for one in detail["instances"]}
-            assert nodes == {name: ("200", one.zone, one.address) for name, one in members.items()}
-            assert set(detail["endpoint"].split(",")) == {f"{one.address}:9200" for one in members.values()}
-            assert detail["datastore"]["version"] == min(one.version for one in members.values())
+            nodes = {node["name"]: (node["status"], node["azCode"], node["ip"]) for node in detail["instances"]}
+            assert nodes == {name: ("200", member.zone, member.address) for name, member in members.items()}
+            assert set(detail["endpoint"].split(",")) == {f"{member.address}:9200" for member in members.values()}
+            assert detail["datastore"]["version"] == min(member.version for member in members.values())
             if not isinstance(client, OtcSdk):  # otcextensions does not read this field
                 reason = (detail.get("failedReason") or {}).get("errorMsg", "")
                 assert failed in reason if failed else not reason
@@ -237,9 +244,9 @@ class ClientScenario:
         assert detail["status"] == "200" or None in recent, detail
         for node in detail["instances"]:
             seen = [(members or {}).get(node["name"]) for members in recent]
-            states = {"303" if one is None else "200" for one in seen}
+            states = {"303" if member is None else "200" for member in seen}
             assert node["status"] in states or None in recent, (client.name, node, detail.get("failedReason"), seen)
-            assert node["volume"]["size"] in {one.disk_gib for one in seen if one} or not any(seen)
+            assert node["volume"]["size"] in {member.disk_gib for member in seen if member} or not any(seen)
             self.states.add(node["status"])
         self.compared[client.name] += 1
         return detail
@@ -293,7 +300,9 @@ def _check_task(
 @contextmanager
 def open_client_scenario(site: ClusterUnderTest, programs: Mapping[str, list[str]]) -> Iterator[ClientScenario]:
     with ExitStack() as stack:
-        others = [stack.enter_context(run_sdk_client(name, one, site.environment)) for name, one in programs.items()]
+        others = [
+            stack.enter_context(run_sdk_client(name, program, site.environment)) for name, program in programs.items()
+        ]
         instance = ClientScenario(site, [PythonSdk(site.environment), OtcSdk(site.environment), *others])
         yield instance
     assert instance.states == {"200", "303"}, "the looks have missed all stops"

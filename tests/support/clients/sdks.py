@@ -68,19 +68,19 @@ class OtcSdk:
         sdk.register_otc_extensions(connection)
         self._css = connection.css
 
-    def __call__(self, call: str, *, cluster_id: str, body: Any = None, **asked: Any) -> dict[str, Any]:
+    def __call__(self, call: str, *, cluster_id: str, body: Any = None, **params: Any) -> dict[str, Any]:
         css = self._css
         calls = {
             "ShowClusterDetail": lambda: self._fetch_cluster(cluster_id),
             "UpgradeDetail": lambda: {
                 "detailList": list(map(_to_api_fields, css.get_cluster_upgrade_status(cluster_id)))
             },
-            "ListImages": lambda: _to_api_fields(css.get_cluster_version_upgrades(cluster_id, asked["upgrade_type"])),
+            "ListImages": lambda: _to_api_fields(css.get_cluster_version_upgrades(cluster_id, params["upgrade_type"])),
             "UpgradeCore": lambda: css.update_cluster_kernel(cluster_id, **body),
             "RetryUpgradeTask": lambda: css.retry_cluster_upgrade_job(
-                cluster_id, asked["action_id"], asked.get("retry_mode")
+                cluster_id, params["action_id"], params.get("retry_mode")
             ),
-            "UpdateInstance": lambda: css.replace_cluster_node(cluster_id, asked["instance_id"]),
+            "UpdateInstance": lambda: css.replace_cluster_node(cluster_id, params["instance_id"]),
             "RestartCluster": lambda: css.restart_cluster(cluster_id),
             "CreateSnapshot": lambda: css.create_snapshot(cluster_id, **body),
             "ListSnapshots": lambda: {"backups": list(map(_to_api_fields, css.snapshots(cluster_id)))},
@@ -92,15 +92,15 @@ class OtcSdk:
             raise SdkRequestError(error.status_code, details["error_code"], details["error_msg"]) from None
 
     def _fetch_cluster(self, cluster_id: str) -> dict[str, Any]:
-        found = self._css.get_cluster(cluster_id)
-        return _to_api_fields(found) | {"status": str(found.status_code), "endpoint": ",".join(found.endpoints)}
+        cluster = self._css.get_cluster(cluster_id)
+        return _to_api_fields(cluster) | {"status": str(cluster.status_code), "endpoint": ",".join(cluster.endpoints)}
 
 
 def _to_api_fields(read: Any) -> Any:
     """Convert an SDK resource to a dict keyed by the API's field names."""
     if isinstance(read, Resource):
-        found = {name: getattr(read, attribute) for name, attribute in read._body_mapping().items()}
-        return {name: _to_api_fields(value) for name, value in found.items() if value is not None}
+        fields = {name: getattr(read, attribute) for name, attribute in read._body_mapping().items()}
+        return {name: _to_api_fields(value) for name, value in fields.items() if value is not None}
     return list(map(_to_api_fields, read)) if isinstance(read, list) else read
 
 

@@ -20,19 +20,19 @@ NAMES = ("data 1", "données-2", "data-3")
 class AdoptableCluster:
     """Fake nodes that respond to the requests that Shardlift sends when it adopts a cluster.
 
-    `silent`: the nodes whose URL reaches a different node.
+    `unreachable`: the nodes whose URL reaches a different node.
     `rack`: the name of the allocation awareness attribute.
     """
 
     def __init__(
         self,
-        silent: frozenset[str] = frozenset(),
+        unreachable: frozenset[str] = frozenset(),
         rack: str | None = None,
         down: frozenset[str] = frozenset(),
         uuid: str = "qHn2Yf0kQk6B1x3mZ8vLtA",
     ) -> None:
         self.uuid = uuid
-        self.silent, self.rack, self.members = silent, rack, [name for name in NAMES if name not in down]
+        self.silent, self.rack, self.members = unreachable, rack, [name for name in NAMES if name not in down]
         self.servers = {name: QuietServer(("127.0.0.1", 0), self._make_handler(name)) for name in NAMES}
         self.addresses = {name: f"127.0.0.1:{server.server_port}" for name, server in self.servers.items()}
         self.auth_headers: set[str | None] = set()

@@ -48,7 +48,7 @@ class DocumentIndices(SimIndices):
     async def add_index(self, body: IndexBody, sources: Mapping[str, Any], version: Version | None = None) -> None:
         """Create an index as a plugin would. `version` overrides its creation version."""
         await self.create_with_aliases(body)
-        await self.create_documents(body.name, [IndexDocument(*one) for one in sources.items()])
+        await self.create_documents(body.name, [IndexDocument(*item) for item in sources.items()])
         async with self._call("read_index", body.name) as world:
             world.indices[body.name].created_on = version or world.indices[body.name].created_on
 
@@ -57,8 +57,11 @@ class DocumentIndices(SimIndices):
         if body is None or name not in self._state.uuids:
             return body
         async with self._call("read_index", name) as world:
-            own = {"index.uuid": self._state.uuids[name], "index.version.created": str(world.indices[name].created_on)}
-        return replace(body, settings={**body.settings, **own})
+            internal_settings = {
+                "index.uuid": self._state.uuids[name],
+                "index.version.created": str(world.indices[name].created_on),
+            }
+        return replace(body, settings={**body.settings, **internal_settings})
 
     async def count(self, name: str) -> int:
         return len(self._state.documents[name].keys() - self._state.hidden)
@@ -73,19 +76,21 @@ class DocumentIndices(SimIndices):
         return self._state.unrestricted
 
     async def scroll_documents(self, index: str) -> AsyncGenerator[list[IndexDocument]]:
-        visible = [one for one in self._state.documents[index].values() if one.id not in self._state.hidden]
+        visible = [
+            document for document in self._state.documents[index].values() if document.id not in self._state.hidden
+        ]
         for first in range(0, len(visible), _PAGE_SIZE):
             yield visible[first : first + _PAGE_SIZE]
 
     async def fetch_documents(self, index: str, wanted: Sequence[IndexDocument]) -> list[IndexDocument | None]:
-        return [self._state.documents[index].get(one.id) for one in wanted]
+        return [self._state.documents[index].get(document.id) for document in wanted]
 
     async def create_documents(self, index: str, documents: Sequence[IndexDocument]) -> dict[str, str]:
-        rejected = {one.id: "mapper_parsing_exception" for one in documents if one.id in self._state.invalid}
+        rejected = {doc.id: "mapper_parsing_exception" for doc in documents if doc.id in self._state.invalid}
         async with self._call("create_documents", index, effect=True):
-            for one in documents:
-                if one.id not in rejected:
-                    self._state.documents[index].setdefault(one.id, one)
+            for document in documents:
+                if document.id not in rejected:
+                    self._state.documents[index].setdefault(document.id, document)
         return rejected
 
     async def create_with_aliases(self, body: IndexBody) -> None:

@@ -52,7 +52,7 @@ def make_large_cluster(*, nodes: int, copies: int, kind: str, strategy: Strategy
     """Return the rule input for a cluster whose indices have five shards and one replica, on adjacent nodes."""
     names = [f"node-{at:03}" for at in range(nodes)]
     known, members = make_zoned_nodes(names, 3)
-    members = tuple(replace(one, disk_total_bytes=10_000, disk_available_bytes=9_000) for one in members)
+    members = tuple(replace(member, disk_total_bytes=10_000, disk_available_bytes=9_000) for member in members)
     shards = tuple(
         make_shard_copy(
             names[(at + number) % nodes],
@@ -67,7 +67,7 @@ def make_large_cluster(*, nodes: int, copies: int, kind: str, strategy: Strategy
     settings = {"limited": {f"{ROUTING}total_shards_per_node": "2"}, "segment": {"index.replication.type": "SEGMENT"}}
     indices = tuple(
         make_observed_index(name, primaries=5, settings=settings.get(kind, {}))
-        for name in sorted({one.index for one in shards})
+        for name in sorted({copy.index for copy in shards})
     )
     observed = make_observation(
         nodes=members,
@@ -91,13 +91,13 @@ class MoveValidator:
         self.order = [node.name for node in plan.nodes]
         self.members = {node.name: node for node in rule_input.seen.nodes}
         self.placements: dict[tuple[str, int], dict[str, ShardCopy]] = defaultdict(dict)
-        for one in rule_input.seen.shards:
-            if one.node is not None:
-                self.placements[one.group][one.node] = one
+        for copy in rule_input.seen.shards:
+            if copy.node is not None:
+                self.placements[copy.group][copy.node] = copy
         self.used = {node.name: node.disk_used_bytes or 0 for node in rule_input.seen.nodes}
-        self.count = Counter(one.node for one in rule_input.seen.shards)
-        self.count_by_index = Counter((one.index, one.node) for one in rule_input.seen.shards)
-        self.indices = {one.name: one for one in rule_input.seen.indices}
+        self.count = Counter(shard.node for shard in rule_input.seen.shards)
+        self.count_by_index = Counter((shard.index, shard.node) for shard in rule_input.seen.shards)
+        self.indices = {index.name: index for index in rule_input.seen.indices}
         self.at = 0
         self.moves = 0
         self.ended = False
@@ -140,13 +140,13 @@ class MoveValidator:
 
     def _is_blocked_by_version(self, move: Move, group: dict[str, ShardCopy]) -> bool:
         target = self.members[move.target]
-        primary = next(name for name, one in group.items() if one.primary)
+        primary = next(name for name, copy in group.items() if copy.primary)
         return target.release < self.members[primary].release
 
     def _is_blocked_by_awareness(self, move: Move, group: dict[str, ShardCopy]) -> bool:
         if not self.rule_input.seen.settings.persistent.get(next(iter(AWARE))):
             return False
-        zone = {name: one.attributes["zone"] for name, one in self.members.items()}
+        zone = {name: member.attributes["zone"] for name, member in self.members.items()}
         zones = {*zone.values()}
-        held = sum(zone[name] == zone[move.target] for name in group if name != move.source)
-        return held + 1 > math.ceil((self.indices[move.index].replicas + 1) / len(zones))
+        copies_in_zone = sum(zone[name] == zone[move.target] for name in group if name != move.source)
+        return copies_in_zone + 1 > math.ceil((self.indices[move.index].replicas + 1) / len(zones))

@@ -45,14 +45,14 @@ NO_MASTER = FakeResponse(503, {"error": {"type": "master_not_discovered_exceptio
 class FakeNode:
     """A fake node that records its HTTP requests and returns scripted responses.
 
-    `answer` returns the response to each request, and `asked` records the requests. If `cluster_uuid` is set, the node
-    handles requests for the UUID itself and counts them in `named`.
+    `answer` returns the response to each request, and `requests` records the requests. If `cluster_uuid` is set, the
+    node handles requests for the UUID itself and counts them in `named`.
     """
 
     answer: Callable[[ReceivedRequest], FakeResponse]
     cluster_uuid: str = "ours"
     named: int = 0
-    asked: list[ReceivedRequest] = field(default_factory=list)
+    requests: list[ReceivedRequest] = field(default_factory=list)
     url: str = ""
 
     async def handle_connection(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -62,7 +62,7 @@ class FakeNode:
                     self.named += 1
                     reply = FakeResponse(200, {"cluster_uuid": self.cluster_uuid})
                 else:
-                    self.asked.append(request)
+                    self.requests.append(request)
                     reply = self.answer(request)
                 if reply.reset:
                     writer.transport.abort()

@@ -93,11 +93,11 @@ class FakeDocumentCluster:
         return {"timed_out": False, "_shards": shards, "hits": {"hits": []}}
 
     def mget(self, _node: int, index: str, body: dict) -> dict:
-        found = {doc_id: self.docs.get((index, doc_id)) for doc_id in body["ids"]}
+        documents = {doc_id: self.docs.get((index, doc_id)) for doc_id in body["ids"]}
         return {
             "docs": [
                 {"_id": i, "found": True, "_source": d[0]} if d else {"_id": i, "found": False}
-                for i, d in found.items()
+                for i, d in documents.items()
             ]
         }
 

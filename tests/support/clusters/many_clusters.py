@@ -20,5 +20,5 @@ async def open_service_with_clusters(
     """Yield a service and `count` clusters that belong to the same project."""
     async with open_api(home, clock=SystemClock(), cluster_lease_s=100_000, **settings) as api:
         first = await make_api_project(api)
-        others = [await add_cluster(api, first.mine, f"films-{at}", "az-a") for at in range(1, count)]
+        others = [await add_cluster(api, first.credentials, f"films-{at}", "az-a") for at in range(1, count)]
         yield api.service, [first, *(replace(first, cluster=cluster) for cluster in others)]

@@ -48,7 +48,7 @@ async def skip_step(_ctx: StepContext, *_more: object) -> StepResult:
     return StepResult("Planted: nothing was done.")
 
 
-def report_no_last_copies(_shards: object, _away: object) -> tuple[()]:
+def report_no_last_copies(_shards: object, _down: object) -> tuple[()]:
     return ()
 
 
@@ -327,10 +327,10 @@ def skip_shard_recovery_wait() -> Iterator[None]:
 def delete_nonempty_spare_node() -> Iterator[None]:
     """Delete a spare node while it still holds shard copies."""
 
-    async def remove_spare_node(ctx: StepContext, one: Node) -> None:
+    async def remove_spare_node(ctx: StepContext, node: Node) -> None:
         ctx.check_lease()
-        await ctx.driver.stop(one, timeout_s=60)
-        await spare_nodes._delete_spare(ctx, one)
+        await ctx.driver.stop(node, timeout_s=60)
+        await spare_nodes._delete_spare(ctx, node)
 
     with patch.object(spare_nodes, "decommission_spare", remove_spare_node):
         yield
@@ -340,10 +340,10 @@ def delete_nonempty_spare_node() -> Iterator[None]:
 def disable_quorum_checks() -> Iterator[None]:
     """Put all master-eligible nodes of a zone in one batch, without checking that a quorum remains."""
 
-    def count_all_masters(_rule_input: object, there: Collection[str]) -> int:
-        return len(there)
+    def count_all_masters(_rule_input: object, masters: Collection[str]) -> int:
+        return len(masters)
 
-    async def skip_quorum_check(*_asked: object) -> str:
+    async def skip_quorum_check(*_args: object) -> str:
         return ""
 
     with (
@@ -359,13 +359,13 @@ def disable_quorum_checks() -> Iterator[None]:
 def skip_temporary_master_wait() -> Iterator[None]:
     """Start the temporary master without waiting for it to join the cluster."""
 
-    async def start_without_waiting(ctx: StepContext, one: Node) -> None:
-        await ctx.driver.start(one)
+    async def start_without_waiting(ctx: StepContext, node: Node) -> None:
+        await ctx.driver.start(node)
 
-    async def skip_voting_check(*_asked: object) -> None:
+    async def skip_voting_check(*_args: object) -> None:
         return None
 
-    async def report_no_down_nodes(*_asked: object) -> list[str]:
+    async def report_no_down_nodes(*_args: object) -> list[str]:
         return []
 
     with (

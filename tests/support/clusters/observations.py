@@ -120,9 +120,9 @@ def make_observation(**more: object) -> Observation:
 
 def make_rule_input(strategy: Strategy = Strategy.DRAIN, **more: object) -> RuleInput:
     """Return the rule input for a healthy cluster. Keyword arguments override its fields or the observation's."""
-    own = {key: more.pop(key) for key in list(more) if key in RuleInput.__dataclass_fields__}
+    input_fields = {key: more.pop(key) for key in list(more) if key in RuleInput.__dataclass_fields__}
     base = RuleInput(seen=make_observation(**more), cluster=CLUSTER, image=NEW, strategy=strategy)
-    return replace(base, **own)  # type: ignore[arg-type]
+    return replace(base, **input_fields)  # type: ignore[arg-type]
 
 
 def make_full_restart_input(size: int = 2, **more: object) -> RuleInput:
@@ -157,7 +157,8 @@ def make_elasticsearch_9_input(*deprecations: Deprecation, **more: object) -> Ru
 def make_input_with_roles(*roles: str, **more: object) -> RuleInput:
     """Return the rule input for three nodes with the given roles, such as `data_hot+master`."""
     nodes = tuple(
-        make_observed_node(name, roles=frozenset(own.split("+"))) for name, own in zip(NAMES, roles, strict=True)
+        make_observed_node(name, roles=frozenset(node_roles.split("+")))
+        for name, node_roles in zip(NAMES, roles, strict=True)
     )
     return make_rule_input(nodes=nodes, **more)
 

@@ -21,7 +21,7 @@ from shardlift.work.job_context import JobContext
 from tests.support.clusters.mutations import MutationFactory
 
 
-async def do_nothing(*_asked: object) -> None:
+async def do_nothing(*_args: object) -> None:
     return None
 
 

@@ -51,18 +51,18 @@ def replay_responses(
         "POST /_cluster/allocation/explain": "explain_stuck",
     }
 
-    def respond(asked: ReceivedRequest) -> FakeResponse:
-        request = f"{asked.method} {asked.path}"
+    def respond(received: ReceivedRequest) -> FakeResponse:
+        request = f"{received.method} {received.path}"
         for prefix, reply in (overrides or {}).items():
             if request.startswith(prefix):
                 return reply
-        if "reindex" in asked.params.get("actions", ""):
+        if "reindex" in received.params.get("actions", ""):
             return FakeResponse(200, {"tasks": [{"node": "x", "id": 7, "action": "indices:data/write/reindex"}]})
         if request in SYNTHETIC_RESPONSES:
             return FakeResponse(200, SYNTHETIC_RESPONSES[request])
         name = next((name for prefix, name in files.items() if request.startswith(prefix)), None)
         body = json.loads((DATA / cluster / f"{name}.json").read_text("utf-8")) if name else {"acknowledged": True}
-        if name == "settings" and "include_defaults" in asked.params:
+        if name == "settings" and "include_defaults" in received.params:
             body["defaults"] = DEFAULTS
         return FakeResponse(200, body)
 

@@ -16,7 +16,7 @@ from shardlift.model import EXCLUDE_NAME, SubStep
 from tests.support.clusters.mutations import MutationFactory
 
 
-async def do_nothing(*_asked: object, **_more: object) -> None:
+async def do_nothing(*_args: object, **_more: object) -> None:
     return None
 
 

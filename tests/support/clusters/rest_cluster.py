@@ -68,7 +68,7 @@ class RestNode:
 class RestCluster:
     """A fake cluster with single-shard indices that are distributed evenly across its nodes.
 
-    `asked`: the path and the response size in bytes of each request.
+    `requests`: the path and the response size in bytes of each request.
     `leaving`: the nodes that are registered for shutdown.
     `refused`: the paths for which the account lacks a privilege.
     `zone_attribute`: the name of the node attribute that holds the zone.
@@ -87,7 +87,7 @@ class RestCluster:
     refused: tuple[str, ...] = ()
     http_address: str = ""  # shared by all nodes; required for adoption
     uuid: str = "8Sx0dJm1Rk2vYc5nT3hPqw"
-    asked: list[tuple[str, int]] = field(default_factory=list)
+    requests: list[tuple[str, int]] = field(default_factory=list)
 
     def __post_init__(self) -> None:
         self.ids = {member.name: f"{at:022d}" for at, member in enumerate(self.members)}
@@ -270,8 +270,8 @@ def apply_filter_path(value: object, paths: list[list[str]]) -> object:
     if any(not path for path in paths):
         return value
     if isinstance(value, list):
-        kept = [apply_filter_path(item, paths) for item in value]
-        return [item for item in kept if item not in ({}, [])]
+        filtered = [apply_filter_path(item, paths) for item in value]
+        return [item for item in filtered if item not in ({}, [])]
     if not isinstance(value, dict):
         return {}
     result = {}
@@ -311,7 +311,7 @@ def serve_cluster(cluster: RestCluster) -> Iterator[str]:
             self.send_json(403, b'{"error": {"type": "security_exception", "reason": "only reads are allowed"}}')
 
         def send_json(self, status: int, body: bytes) -> None:
-            cluster.asked.append((self.path, len(body)))
+            cluster.requests.append((self.path, len(body)))
             self.send_response(status)
             self.send_header("Content-Type", "application/json")
             self.send_header("Content-Length", str(len(body)))

@@ -100,7 +100,7 @@ class ScenarioCluster:
         """Plan the upgrade, record each node's position in the plan, and return the upgrade request."""
         request = UpgradeRequest(self.cluster_id, target, strategy)
         report = await self.service.check(request)
-        assert report.plan is not None, [str(one) for one in report.blocking]
+        assert report.plan is not None, [str(finding) for finding in report.blocking]
         self.names = {position: node.name for position, node in zip(POSITIONS, report.plan.nodes, strict=True)}
         return request
 
@@ -133,13 +133,13 @@ class ScenarioCluster:
         return [copy for copy in await self.engine.fetch_shards() if copy.node == self.names[position]]
 
     async def fetch_shard_placement(self) -> ShardPlacement:
-        found: dict[str, list[ShardCopy]] = {}
+        copies_by_index: dict[str, list[ShardCopy]] = {}
         for copy in await self.engine.fetch_shards():
             assert copy.state is CopyState.STARTED, copy
-            found.setdefault(self.parts.get(copy.index, copy.index), []).append(copy)
+            copies_by_index.setdefault(self.parts.get(copy.index, copy.index), []).append(copy)
         return {
-            index: tuple(self.get_position(copy.node) for copy in sorted(copies, key=lambda one: not one.primary))
-            for index, copies in found.items()
+            index: tuple(self.get_position(copy.node) for copy in sorted(copies, key=lambda shard: not shard.primary))
+            for index, copies in copies_by_index.items()
         }
 
     async def collect_outcome(self, task: Task) -> ScenarioOutcome:
@@ -171,7 +171,7 @@ class ScenarioCluster:
                 str(finding["severity"]),
                 re.sub(
                     r"[^ \[\]]+",
-                    lambda word: self.parts.get(word[0], parts.get(word[0], word[0])),
+                    lambda match: self.parts.get(match[0], parts.get(match[0], match[0])),
                     str(finding["subject"]),
                 ),
                 frozenset(re.findall(r"(?:^|; )[^:;]+: ([a-z_]+): ", str(finding["evidence"]))),

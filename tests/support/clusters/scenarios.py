@@ -51,7 +51,7 @@ async def run_in_place_scenario(cluster: ScenarioCluster, target: str) -> Scenar
 
 IN_PLACE = ScenarioOutcome(
     status=TaskStatus.SUCCESS,
-    steps=tuple(row for place in POSITIONS for row in make_successful_steps(place, ALL_STEPS)),
+    steps=tuple(row for position in POSITIONS for row in make_successful_steps(position, ALL_STEPS)),
     copies={"ring-1": (FIRST, SECOND), "ring-2": (SECOND, THIRD), "ring-3": (FIRST, THIRD)},
 )
 
@@ -135,7 +135,7 @@ async def _rebalance_shards(cluster: ScenarioCluster) -> dict[str, int]:
     async def count_copies_per_node() -> dict[str, int]:
         copies = await cluster.engine.fetch_shards()
         assert not any(copy.state is CopyState.UNASSIGNED for copy in copies), copies
-        return {place: sum(copy.node == name for copy in copies) for place, name in cluster.names.items()}
+        return {position: sum(copy.node == name for copy in copies) for position, name in cluster.names.items()}
 
     seen = await cluster.poll_until(count_copies_per_node, lambda seen: len(set(seen.values())) == 1)
     await cluster.wait_until_stable()
@@ -225,9 +225,9 @@ async def run_version_deadlock_scenario(cluster: ScenarioCluster, target: str) -
     await cluster.wait_until_stable()
     await _upgrade_manually(cluster, await cluster.load_node(FIRST), cluster.service.backend.get_image(target))
 
-    held = await _evacuate_node(cluster, SECOND)
-    back = await _evacuate_node(cluster, FIRST)
-    assert back == (), "the first node is empty again"
+    second_evacuation = await _evacuate_node(cluster, SECOND)
+    first_evacuation = await _evacuate_node(cluster, FIRST)
+    assert first_evacuation == (), "the first node is empty again"
 
     await cluster.engine.put_setting("persistent", REBALANCE, "all")
     await cluster.poll_until(
@@ -236,7 +236,7 @@ async def run_version_deadlock_scenario(cluster: ScenarioCluster, target: str) -
     await cluster.wait_until_stable()
     primaries = [copy.primary for copy in await cluster.fetch_node_shards(FIRST)]
     stuck = await _evacuate_node(cluster, SECOND)
-    return DeadlockScenarioResult(held, (primaries.count(True), primaries.count(False)), stuck)
+    return DeadlockScenarioResult(second_evacuation, (primaries.count(True), primaries.count(False)), stuck)
 
 
 async def _upgrade_manually(cluster: ScenarioCluster, node: Node, image: Image) -> None:
@@ -282,7 +282,9 @@ async def _evacuate_node(cluster: ScenarioCluster, position: str) -> tuple[Stuck
 
 async def _explain_allocation(cluster: ScenarioCluster, copy: ShardCopy) -> StuckShardReason:
     explained = await cluster.engine.explain_allocation(copy)
-    primary = next(one for one in await cluster.engine.fetch_shards() if one.group == copy.group and one.primary)
+    primary = next(
+        shard for shard in await cluster.engine.fetch_shards() if shard.group == copy.group and shard.primary
+    )
     deciders: dict[str, set[str]] = {}
     for decision in explained.decisions:
         if decision.verdict == "NO" and decision.node not in {None, copy.node}:
@@ -291,7 +293,7 @@ async def _explain_allocation(cluster: ScenarioCluster, copy: ShardCopy) -> Stuc
         role="primary" if copy.primary else "replica",
         primary_on=cluster.get_position(primary.node),
         can_move=explained.can_move,
-        deciders=tuple((place, frozenset(deciders[place])) for place in POSITIONS if place in deciders),
+        deciders=tuple((position, frozenset(deciders[position])) for position in POSITIONS if position in deciders),
     )
 
 

@@ -26,11 +26,13 @@ GREEN = ObservedHealth(Health.GREEN, 3, 10, 0, 0, 0, 0, timed_out=False)
 STEPS = len(SubStep)
 
 
-def make_cluster_state(done: int | None = None, *, there=(ONE, TWO, THREE), **changes) -> ClusterState:
+def make_cluster_state(done: int | None = None, *, live_nodes=(ONE, TWO, THREE), **changes) -> ClusterState:
     """Return the cluster state after `done` one-minute sub-steps, or without a task if `done` is None."""
     now = START + timedelta(minutes=done or 0)
     task = None if done is None else make_task(CLUSTER, IMAGE, done=done, **changes)
-    return ClusterState(CLUSTER, ClusterReading(now, GREEN, tuple(map(make_observed_node, there))), now, task, IMAGE)
+    return ClusterState(
+        CLUSTER, ClusterReading(now, GREEN, tuple(map(make_observed_node, live_nodes))), now, task, IMAGE
+    )
 
 
 def replace_task_step(state: ClusterState, at: int, **changes) -> ClusterState:

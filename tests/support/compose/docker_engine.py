@@ -41,11 +41,11 @@ echo "ops:x:4321:4321::$0/ops:/bin/sh" >>/etc/passwd && echo ops:x:4321: >>/etc/
 """
 
 
-def _unpack_programs(folder: Path) -> None:
+def _unpack_programs(directory: Path) -> None:
     base.ensure_debian_packages(*_LIBRARIES)
-    base._run_apt_get("download", *_PACKAGES, folder=folder)
-    for package in folder.glob("*.deb"):
-        subprocess.run(["dpkg", "-x", package, folder], check=True)
+    base._run_apt_get("download", *_PACKAGES, directory=directory)
+    for package in directory.glob("*.deb"):
+        subprocess.run(["dpkg", "-x", package, directory], check=True)
 
 
 def find_programs() -> Path:
@@ -197,12 +197,12 @@ class DockerEngine:
 
 @contextmanager
 def join_network(pid: int) -> Iterator[None]:
-    with Path("/proc/thread-self/ns/net").open() as own, Path(f"/proc/{pid}/ns/net").open() as other:
+    with Path("/proc/thread-self/ns/net").open() as original_ns, Path(f"/proc/{pid}/ns/net").open() as other:
         _enter_network(other.fileno())
         try:
             yield
         finally:
-            _enter_network(own.fileno())
+            _enter_network(original_ns.fileno())
 
 
 @contextmanager

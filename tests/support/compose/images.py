@@ -90,7 +90,7 @@ def build_helper(docker: DockerEngine) -> None:
 
 def find_tini() -> Path:
     def unpack(directory: Path) -> None:
-        base._run_apt_get("download", "tini", folder=directory)
+        base._run_apt_get("download", "tini", directory=directory)
         subprocess.run(["dpkg", "-x", *directory.glob("*.deb"), directory], check=True)
 
     return base.build_dir_once(base.get_cache_dir() / "tini", unpack) / "usr/bin/tini-static"

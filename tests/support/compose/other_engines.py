@@ -30,7 +30,7 @@ mount -t tmpfs tmpfs /dev/shm && exec "$@"
 
 def _unpack_docker_28(directory: Path) -> None:
     base.ensure_debian_packages("libslirp0", "libsubid4")
-    base._run_apt_get("download", "slirp4netns", "uidmap", folder=directory)
+    base._run_apt_get("download", "slirp4netns", "uidmap", directory=directory)
     for suite, packages in _NEWER_PACKAGES.items():
         _download_packages(suite, packages, directory)
     _extract_packages(directory)
@@ -38,7 +38,7 @@ def _unpack_docker_28(directory: Path) -> None:
 
 def _unpack_podman(directory: Path) -> None:
     install_package("podman", directory)
-    base._run_apt_get("download", "podman-docker", folder=directory)
+    base._run_apt_get("download", "podman-docker", directory=directory)
     _extract_packages(directory)
 
 
@@ -54,7 +54,7 @@ def _download_packages(suite: str, packages: tuple[str, ...], directory: Path) -
             f"-oDir::State::Lists={state}/lists", f"-oDir::Cache={state}",
         )  # fmt: skip
         base._run_apt_get(*options, "--error-on=any", "update")
-        base._run_apt_get(*options, "download", *packages, folder=directory)
+        base._run_apt_get(*options, "download", *packages, directory=directory)
 
 
 def _extract_packages(directory: Path) -> None:

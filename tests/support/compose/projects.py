@@ -122,7 +122,9 @@ class SampleProject:
         Requires a running server.
         """
         self.run("upgrade", NAME, "--to", target, *options)
-        task = self.wait_for_task(lambda one: has_ended(one) or (one["waits"] or {}).get("kind") == "approval")
+        task = self.wait_for_task(
+            lambda current: has_ended(current) or (current["waits"] or {}).get("kind") == "approval"
+        )
         assert task["status"] == "RUNNING", task["fail_message"]
         return str(task["current_nodes"][0])
 

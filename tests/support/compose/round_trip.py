@@ -27,8 +27,10 @@ def upgrade_and_roll_back(
     assert not re.search(r"could not verify[^[]*\[target_starts]", output), "the rehearsal must be conclusive"
     assert project.list_versions() == [new]
     project.assert_compose_up_is_noop()
-    changed = {name: found for name, found in project.record_files().items() if name in files and found != files[name]}
-    assert all(found[1:] == files[name][1:] for name, found in changed.items()), "owner and mode must stay"
+    changed = {
+        name: record for name, record in project.record_files().items() if name in files and record != files[name]
+    }
+    assert all(record[1:] == files[name][1:] for name, record in changed.items()), "owner and mode must stay"
     texts = {name: project.read(name) for name in changed}
     with project.open_client() as client:
         assert RollbackDataset(client).fetch_documents() == documents

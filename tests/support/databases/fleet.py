@@ -117,10 +117,10 @@ class DatabaseProxy:
 
     def close(self) -> None:
         self.resume_traffic()
-        for one in (self._listener, *self._sockets):
+        for sock in (self._listener, *self._sockets):
             with suppress(OSError):
-                one.shutdown(socket.SHUT_RDWR)
-            one.close()
+                sock.shutdown(socket.SHUT_RDWR)
+            sock.close()
 
     def _accept_connections(self) -> None:
         with suppress(OSError):  # the listener is closed
@@ -214,7 +214,7 @@ class Fleet:
 
         A real node weighs as much as 1,000 simulated ones.
         """
-        alive = {one.name: one for one in self.workers if one.process.poll() is None}
+        alive = {worker.name: worker for worker in self.workers if worker.process.poll() is None}
         deadline_s = time.monotonic() + _TIMEOUT_S
         while time.monotonic() < deadline_s:
             busy = Counter[str]()
@@ -238,7 +238,9 @@ class Fleet:
             time.sleep(0.3)
 
     def _read_logs(self) -> str:
-        return "\n".join(f"{one.name} ({one.process.poll()}):\n{one.log.read_text()[-20_000:]}" for one in self.workers)
+        return "\n".join(
+            f"{worker.name} ({worker.process.poll()}):\n{worker.log.read_text()[-20_000:]}" for worker in self.workers
+        )
 
     def _load_active_leases(self) -> dict[str, tuple[str, str]]:
         """Return the lease owner and the driver of each cluster in which a node is being upgraded."""
@@ -341,7 +343,7 @@ def _wait_for_progress(fleet: Fleet, worker: Worker) -> None:
     """Wait until the worker starts or ends another sub-step."""
     known = len(load_worker_log(fleet.url))
     deadline_s = time.monotonic() + _TIMEOUT_S
-    while not any(one.owner == worker.name and one.step for one in load_worker_log(fleet.url)[known:]):
+    while not any(entry.owner == worker.name and entry.step for entry in load_worker_log(fleet.url)[known:]):
         assert time.monotonic() < deadline_s, worker.log.read_text()
         time.sleep(0.2)
 
@@ -362,13 +364,13 @@ async def submit_upgrades(service: Service, count: int, speed: float) -> list[Ta
 
 
 async def wait_for_tasks(service: Service, tasks: list[Task]) -> list[Task]:
-    ids = [one.id for one in tasks]
+    ids = [entry.id for entry in tasks]
     running = select(task.c.id).where(task.c.id.in_(ids), task.c.status == str(TaskStatus.RUNNING)).limit(1)
     while True:
         with suppress(StoreError):  # the database is briefly down
             async with service.store.database.read() as connection:
-                left = await connection.scalar(running)
-            if left is None:
+                remaining = await connection.scalar(running)
+            if remaining is None:
                 return list(await service.store.load_tasks_by_id(ids))
         await asyncio.sleep(1)
 
@@ -405,7 +407,7 @@ def inject_worker_faults(fleet: Fleet, frozen_s: float = 0) -> list[WorkerFault]
 def assert_fleet_recovered(fleet: Fleet, ended: list[Task], hits: Sequence[WorkerFault] = ()) -> None:
     """Assert that all upgrades succeeded, no finished sub-step ran again, and every fault led to a takeover."""
     entries = load_worker_log(fleet.url)
-    assert [one.fail_message for one in ended if one.status is not TaskStatus.SUCCESS] == []
+    assert [entry.fail_message for entry in ended if entry.status is not TaskStatus.SUCCESS] == []
     assert find_repeated_steps(entries) == []
     for hit in hits:
         took_s = compute_takeover_times(entries, hit)

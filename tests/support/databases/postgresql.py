@@ -45,14 +45,14 @@ class BlockingConnection(psycopg.AsyncConnection[Any]):
 class PostgresServer:
     """A PostgreSQL server on a loopback address."""
 
-    def __init__(self, folder: Path) -> None:
-        self._directory = folder
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
         self._binaries = Path(needs.postgresql()).resolve().parent
         self._port = _find_free_port()
         self._numbers = count(1)
         self._user = "postgres" if os.geteuid() == 0 else None  # PostgreSQL refuses to run as root
         if self._user is not None:
-            shutil.chown(folder, self._user)
+            shutil.chown(directory, self._user)
         self._run_program(
             "initdb", "--auth=trust", "--username=shardlift", "--no-sync", "--encoding=UTF8", "--locale=C"
         )

@@ -83,22 +83,22 @@ class DiagnosisOperator:
 
     def _run_in_terminal(self, line):
         """Run a Shardlift command, and confirm each of its prompts."""
-        ours, theirs = pty.openpty()
+        master_fd, slave_fd = pty.openpty()
         environment = {**os.environ, "SHARDLIFT_HOME": str(self.home), "TERM": "dumb", "COLUMNS": "200", "CI": ""}
         argv = (sys.executable, "-m", *shlex.split(line))
         output = b""
-        with subprocess.Popen(argv, env=environment, stdin=theirs, stdout=theirs, stderr=theirs) as process:
-            os.close(theirs)
+        with subprocess.Popen(argv, env=environment, stdin=slave_fd, stdout=slave_fd, stderr=slave_fd) as process:
+            os.close(slave_fd)
             try:
                 with suppress(OSError):  # the command has closed the terminal
-                    while part := os.read(ours, 4096):
+                    while part := os.read(master_fd, 4096):
                         prompts = output.count(b"[y/N]")
                         output += part
-                        os.write(ours, b"y\n" * (output.count(b"[y/N]") - prompts))
+                        os.write(master_fd, b"y\n" * (output.count(b"[y/N]") - prompts))
                 assert process.wait(TIMEOUT_S) == 0
             finally:
                 process.kill()
-                os.close(ours)
+                os.close(master_fd)
                 print(output.decode())
         return " ".join(output.decode().split())
 

@@ -22,8 +22,8 @@ def build_index_settings_request(index: str, settings: dict[str, object]) -> Res
 
 
 def build_create_index_request(name: str, *, shards: int = 1, replicas: int = 0, **settings: object) -> RestRequest:
-    more = {_to_setting_name(key): value for key, value in settings.items()}
-    body = {"settings": {"number_of_shards": shards, "number_of_replicas": replicas, **more}}
+    extra_settings = {_to_setting_name(key): value for key, value in settings.items()}
+    body = {"settings": {"number_of_shards": shards, "number_of_replicas": replicas, **extra_settings}}
     return ("PUT", f"/{name}?wait_for_active_shards=all", body)
 
 

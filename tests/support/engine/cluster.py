@@ -70,17 +70,20 @@ def get_shared_images_dir() -> Path:
 
 def clone_images_dir(home: Path, *references: str) -> Path:
     """Return an image directory that one test can modify. Its files are hard links to the shared ones."""
-    shared, own = get_shared_images_dir(), home / "images"
-    store, mine = ImageStore(shared), ImageStore(own)
+    shared, private_dir = get_shared_images_dir(), home / "images"
+    store, private_store = ImageStore(shared), ImageStore(private_dir)
     for image in (ImageCatalog(shared).find(reference) for reference in references):
         store.pull(image)
         store.unpack(image)
         shutil.copytree(
-            store.get_engine_path(image.id), mine.get_engine_path(image.id), copy_function=os.link, symlinks=True
+            store.get_engine_path(image.id),
+            private_store.get_engine_path(image.id),
+            copy_function=os.link,
+            symlinks=True,
         )
-        mine.get_archive_path(image).parent.mkdir(exist_ok=True)
-        os.link(store.get_archive_path(image), mine.get_archive_path(image))
-    return own
+        private_store.get_archive_path(image).parent.mkdir(exist_ok=True)
+        os.link(store.get_archive_path(image), private_store.get_archive_path(image))
+    return private_dir
 
 
 @dataclass

@@ -29,12 +29,12 @@ _PLUGINS = {
 _DOWNLOAD_TIMEOUT_S = 900
 
 
-def copy_full_distribution(reference: str, folder: Path) -> Path:
+def copy_full_distribution(reference: str, directory: Path) -> Path:
     """Copy the engine into the directory.
 
     The files are hard links to a shared copy, so replace them instead of modifying them in place.
     """
-    engine = folder / reference.partition(":")[2]
+    engine = directory / reference.partition(":")[2]
     return Path(shutil.copytree(prepare_distribution(reference), engine, copy_function=os.link, symlinks=True))
 
 
@@ -50,18 +50,18 @@ def _get_or_build(name: str, build: Callable[[Path], None]) -> Path:
     )
 
 
-def _build_opensearch(reference: str, folder: Path) -> None:
+def _build_opensearch(reference: str, directory: Path) -> None:
     version = reference.partition(":")[2]
     engine = _extract_engine(
-        fetch_maven_artifact("org.opensearch.distribution.integ-test-zip", "opensearch", version, "zip"), folder
+        fetch_maven_artifact("org.opensearch.distribution.integ-test-zip", "opensearch", version, "zip"), directory
     )
     # conda-forge builds the core as a snapshot version, so only its modules are used.
-    for module in (_install_conda_package(f"opensearch={version}", folder) / "libexec/opensearch/modules").iterdir():
+    for module in (_install_conda_package(f"opensearch={version}", directory) / "libexec/opensearch/modules").iterdir():
         if not module.name.startswith("test-") and not (engine / "modules" / module.name).exists():
             shutil.copytree(module, engine / "modules" / module.name)
-    jdk = _install_conda_package(f"openjdk={_JDKS[reference]}", folder) / "lib/jvm"
+    jdk = _install_conda_package(f"openjdk={_JDKS[reference]}", directory) / "lib/jvm"
     shutil.copytree(jdk, engine / "jdk", ignore=shutil.ignore_patterns("jmods", "src.zip", "man", "include"))
-    shutil.rmtree(folder / "conda")
+    shutil.rmtree(directory / "conda")
     for name, release in _PLUGINS[reference].items():
         plugin = engine / "plugins" / f"opensearch-{name}"
         _extract_zip(fetch_maven_artifact("org.opensearch.plugin", plugin.name, release, "zip"), plugin)
@@ -69,15 +69,17 @@ def _build_opensearch(reference: str, folder: Path) -> None:
         descriptor.write_text(descriptor.read_text().replace(f"version={release[:-2]}", f"version={version}"))
 
 
-def _build_elasticsearch(reference: str, folder: Path) -> None:
+def _build_elasticsearch(reference: str, directory: Path) -> None:
     archive = fetch_maven_artifact(
         "org.elasticsearch.distribution.zip", "elasticsearch", reference.partition(":")[2], "zip"
     )
-    engine = _extract_engine(archive, folder)
+    engine = _extract_engine(archive, directory)
     shutil.copytree(
-        _install_conda_package("openjdk=11", folder) / "lib/jvm", engine / "jdk", ignore=shutil.ignore_patterns("jmods")
+        _install_conda_package("openjdk=11", directory) / "lib/jvm",
+        engine / "jdk",
+        ignore=shutil.ignore_patterns("jmods"),
     )
-    shutil.rmtree(folder / "conda")
+    shutil.rmtree(directory / "conda")
 
 
 def _install_conda_package(package: str, directory: Path) -> Path:

@@ -94,8 +94,8 @@ class LoadedCluster:
         return await self.stage.service.load_cluster(self.stage.cluster.id)
 
     async def fetch_settings(self) -> dict[str, Any]:
-        found: dict[str, Any] = await self.request_engine("GET", "/_cluster/settings?flat_settings=true")
-        return {layer: found[layer] for layer in ("persistent", "transient")}
+        settings: dict[str, Any] = await self.request_engine("GET", "/_cluster/settings?flat_settings=true")
+        return {layer: settings[layer] for layer in ("persistent", "transient")}
 
     async def fetch_nodes(self) -> dict[str, dict[str, Any]]:
         """Return the nodes in the cluster state by name, each with an added `zone` field."""
@@ -114,10 +114,10 @@ class LoadedCluster:
         zone = {name: node["zone"] for name, node in (await self.fetch_nodes()).items()}
         rows = await self.request_engine("GET", "/_cat/shards?format=json&h=index,shard,prirep,state,node")
         assert {row["state"] for row in rows} == {"STARTED"}, rows
-        found: dict[tuple[str, str], list[str]] = {}
+        shard_zones: dict[tuple[str, str], list[str]] = {}
         for row in rows:
-            found.setdefault((row["index"], row["shard"]), []).append(zone[row["node"]])
-        return found
+            shard_zones.setdefault((row["index"], row["shard"]), []).append(zone[row["node"]])
+        return shard_zones
 
     def get_node_dir(self, node: Node) -> Path:
         return self.stage.settings.nodes_path / node.cluster_id / node.name
@@ -169,20 +169,20 @@ async def run_loaded_cluster(
     *groups: NodeGroup,
     zones: Sequence[str],
     settings: dict[str, object] | None = None,
-    way: Sequence[str] = (OLD, NEW),
+    upgrade_path: Sequence[str] = (OLD, NEW),
     strategy: Strategy = Strategy.AUTO,
     indices: Callable[[ClusterClient], Awaitable[None]] = create_indices,
 ) -> AsyncIterator[LoadedCluster]:
     """Yield a green cluster with test documents, whose nodes are distributed across the zones.
 
     `settings`: persistent cluster settings.
-    `way`: the images; the cluster runs the first, and the last is the upgrade target.
+    `upgrade_path`: the images; the cluster runs the first, and the last is the upgrade target.
     `indices`: a function that creates the indices.
     """
     with create_engine_state_dir() as home:
         # The client and the test also run in this process, and can block it for seconds.
         config = load_settings(home=home, zones="zone-a,zone-b,zone-c,zone-d", cluster_lease_s=60)
-        old, *_, new = fetch_images(config, tuple(way))
+        old, *_, new = fetch_images(config, tuple(upgrade_path))
         async with open_home_service(config) as service:
             keys = await service.create_project("moves")
             cluster = await service.create_cluster(

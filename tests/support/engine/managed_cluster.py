@@ -52,7 +52,7 @@ class ManagedCluster:
     service: Service
     client: ClusterClient
     cluster_id: str
-    tasks_made: int = 0
+    task_count: int = 0
 
     async def request_engine(self, method: str, path: str, body: Any = None) -> Any:
         """Send a request to the cluster, assert that it succeeded, and return the response body."""
@@ -94,14 +94,14 @@ class ManagedCluster:
                 await asyncio.sleep(_POLL_INTERVAL_S)
 
     async def fetch_shards(self, index: str) -> list[dict[str, str]]:
-        found: list[dict[str, str]] = await self.request_engine(
+        shards: list[dict[str, str]] = await self.request_engine(
             "GET", f"/_cat/shards/{index}?format=json&h=index,shard,prirep,state,node"
         )
-        return found
+        return shards
 
     async def fetch_settings(self) -> dict[str, Any]:
-        found: dict[str, Any] = await self.request_engine("GET", "/_cluster/settings?flat_settings=true")
-        return found
+        settings: dict[str, Any] = await self.request_engine("GET", "/_cluster/settings?flat_settings=true")
+        return settings
 
     def make_upgrade_request(self, target: str, strategy: Strategy) -> UpgradeRequest:
         return UpgradeRequest(cluster_id=self.cluster_id, image=target, strategy=strategy)
@@ -124,7 +124,7 @@ class ManagedCluster:
             assert finding.reason, finding
             assert finding.evidence, finding
             assert finding.remedy, finding
-        assert (await self.service.list_tasks(self.cluster_id)).total == self.tasks_made, (
+        assert (await self.service.list_tasks(self.cluster_id)).total == self.task_count, (
             "a refused request makes no task"
         )
         return findings
@@ -136,7 +136,7 @@ class ManagedCluster:
 
     async def submit_upgrade(self, target: str, strategy: Strategy) -> Task:
         task = await self.service.upgrade(self.make_upgrade_request(target, strategy))
-        self.tasks_made += 1
+        self.task_count += 1
         return task
 
     async def run_tasks(self, observer: Callable[[StepEvent], None] = lambda _event: None) -> None:

@@ -41,12 +41,12 @@ def install_reindex_module(directory: Path, reference: str) -> None:
     module = directory / "modules" / "reindex"
     module.mkdir()
     context = MavenContext(repo_cache=Path(tempfile.gettempdir()) / f"shardlift-test-maven-{os.getuid()}")
-    own = (
+    engine_artifacts = (
         (f"org.{engine}.plugin", "reindex-client", version),
         (f"org.{engine}", f"{engine}-ssl-config", version),
         (f"org.{engine}.client", f"{engine}-rest-client", version),
     )
-    for group, name, number in (*own, *_HTTP):
+    for group, name, number in (*engine_artifacts, *_HTTP):
         jar = context.project(group, name).at_version(number).artifact(packaging="jar").resolve()
         shutil.copy(jar, module)
     lines = {

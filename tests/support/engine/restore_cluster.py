@@ -53,7 +53,7 @@ class RestoreTestCluster:
         """Adopt the cluster with the roles that Shardlift prints."""
         apply_printed_roles(self.shardlift("cluster", "role", self.engine, "--upgrade")[1], self.cluster.request)
         self.monkeypatch.setenv("SHARDLIFT_CLUSTER_PASSWORD", ACCOUNT[1])
-        access = ("--user", ACCOUNT[0], "--ca", str(self.cluster.authority.file))
+        access = ("--user", ACCOUNT[0], "--ca", str(self.cluster.ca.file))
         self.run("cluster", "adopt", self.name, self.cluster.nodes[0].url, *access)
 
     def assign_roles(self, *roles: str) -> None:

@@ -51,15 +51,17 @@ class RollbackDataset:
         self.request("GET", f"/_cluster/health/{checked}?wait_for_status=green&wait_for_events=languid&timeout=120s")
         self.request("POST", f"/{indices}/_refresh")
         search = {"size": 10_000, "version": True, "seq_no_primary_term": True}
-        found = []
+        documents_per_node = []
         for node in self.request("GET", "/_cat/nodes?h=name&format=json"):
             response = self.request("POST", f"/{indices}/_search?preference=_only_nodes:{node['name']}", search)
             assert response["_shards"]["failed"] == 0, response["_shards"]
             hits = response["hits"]["hits"]
-            found.append({(x["_index"], x["_id"]): (x["_source"], x["_version"], x["_seq_no"]) for x in hits})
-        assert len(found[0]) >= _COUNT
-        assert all(one == found[0] for one in found)
-        return found[0]
+            documents_per_node.append(
+                {(x["_index"], x["_id"]): (x["_source"], x["_version"], x["_seq_no"]) for x in hits}
+            )
+        assert len(documents_per_node[0]) >= _COUNT
+        assert all(documents == documents_per_node[0] for documents in documents_per_node)
+        return documents_per_node[0]
 
     def fetch_versions(self) -> set[str]:
         return {node["version"] for node in self.request("GET", "/_cat/nodes?h=version&format=json")}

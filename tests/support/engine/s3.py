@@ -45,7 +45,8 @@ def add_plugin(images: Path, reference: str) -> None:
     plugin.mkdir(parents=True)
     dependencies = ET.parse(fetch_maven_artifact(*_PLUGIN, version, "pom")).iterfind("{*}dependencies/{*}dependency")
     artifacts = [
-        [one.findtext(f"{{*}}{key}", "") for key in ("groupId", "artifactId", "version")] for one in dependencies
+        [dependency.findtext(f"{{*}}{key}", "") for key in ("groupId", "artifactId", "version")]
+        for dependency in dependencies
     ]
     for group, name, release in [(*_PLUGIN, version), *artifacts]:
         if not (engine / f"lib/{name}-{release}.jar").exists():  # the engine rejects duplicate classes
@@ -104,7 +105,7 @@ def _is_anonymous_access_denied() -> bool:
 
 @contextmanager
 def _enter_private_network() -> Iterator[None]:
-    with Path("/proc/thread-self/ns/net").open() as own:
+    with Path("/proc/thread-self/ns/net").open() as original_ns:
         if ctypes.CDLL(None, use_errno=True).unshare(_CLONE_NEWNET) != 0:
             raise OSError(ctypes.get_errno(), "cannot create a network namespace")
         try:
@@ -112,4 +113,4 @@ def _enter_private_network() -> Iterator[None]:
             assert [name for _, name in socket.if_nameindex()] == ["lo"]
             yield
         finally:
-            _enter_network(own.fileno())
+            _enter_network(original_ns.fileno())

@@ -168,7 +168,7 @@ class RetryingSdkClient:
 
     async def start_upgrade(self) -> None:
         images = await self.call(lambda c: c.list_images(ListImagesRequest(self._stage.cluster.id, "cross")))
-        target = next(one for one in images.image_info_list if one.datastore_version == "3.4.0")
+        target = next(image for image in images.image_info_list if image.datastore_version == "3.4.0")
         body = UpgradingTheKernelBody(target.id, "cross", False, "css_test_agency", cluster_load_check=False)
         await self.call(lambda c: c.upgrade_core(UpgradeCoreRequest(self._stage.cluster.id, "all", body)))
         assert (await self.fetch_upgrade_detail()).status == "RUNNING", "the first answer already has the task"

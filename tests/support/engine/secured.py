@@ -73,12 +73,12 @@ class SecuredCluster:
     `ADMIN` is the administrator. `UPGRADE_ACCOUNT` has the role that `shardlift cluster role` prints.
     """
 
-    folder: Path
-    authority: CertificateAuthority
+    directory: Path
+    ca: CertificateAuthority
     nodes: list[SecuredNode]
 
     def request(self, method: str, path: str, body: object = None, login: tuple[str, str] = ADMIN) -> httpx.Response:
-        tls = make_client_ssl_context(self.authority.file)
+        tls = make_client_ssl_context(self.ca.file)
         return httpx.request(method, self.nodes[0].url + path, json=body, auth=login, verify=tls, timeout=60)
 
 
@@ -87,9 +87,9 @@ def fetch_maven_artifact(group: str, name: str, version: str, packaging: str) ->
     return Path(context.project(group, name).at_version(version).artifact(packaging=packaging).resolve())
 
 
-def unpack_engine_with_jdk(reference: str, folder: Path) -> Path:
+def unpack_engine_with_jdk(reference: str, directory: Path) -> Path:
     """Copy the engine from a test archive, together with a Java runtime, to a world-readable directory."""
-    engine, image = unpack_engine(reference, folder), ImageCatalog(get_shared_images_dir()).find(reference)
+    engine, image = unpack_engine(reference, directory), ImageCatalog(get_shared_images_dir()).find(reference)
     if image.java_module is None:
         shutil.copytree(JAVA_HOME, engine / "jdk", symlinks=True)  # other users cannot read the original
     else:  # the default runtime lacks a required module
@@ -156,8 +156,8 @@ def install_analysis_plugin(engine: Path, java: Path) -> Path:
 
 
 def _build_opensearch_settings(node: SecuredNode) -> dict[str, str]:
-    own = {"pemcert_filepath": f"certs/{node.name}.pem", "pemkey_filepath": f"certs/{node.name}.key"}
-    tls = {**own, "pemtrustedcas_filepath": "certs/ca.pem"}
+    tls_settings = {"pemcert_filepath": f"certs/{node.name}.pem", "pemkey_filepath": f"certs/{node.name}.key"}
+    tls = {**tls_settings, "pemtrustedcas_filepath": "certs/ca.pem"}
     return {
         **{
             f"plugins.security.ssl.{layer}.{key}": value
@@ -172,8 +172,8 @@ def _build_opensearch_settings(node: SecuredNode) -> dict[str, str]:
 
 
 def _build_elasticsearch_settings(node: SecuredNode) -> dict[str, str]:
-    own = {"enabled": "true", "certificate": f"certs/{node.name}.pem", "key": f"certs/{node.name}.key"}
-    tls = {**own, "certificate_authorities": "certs/ca.pem"}
+    tls_settings = {"enabled": "true", "certificate": f"certs/{node.name}.pem", "key": f"certs/{node.name}.key"}
+    tls = {**tls_settings, "certificate_authorities": "certs/ca.pem"}
     layers = {
         f"xpack.security.{layer}.ssl.{key}": value for layer in ("transport", "http") for key, value in tls.items()
     }
@@ -265,7 +265,11 @@ def stop_node(node: SecuredNode) -> None:
 
 def _initialize_security(cluster: SecuredCluster, engine: Path) -> None:
     """Upload the initial security configuration, which contains the administrator account."""
-    tools, certs, conf = engine / "plugins/opensearch-security/tools", cluster.folder / "certs", cluster.folder / "conf"
+    tools, certs, conf = (
+        engine / "plugins/opensearch-security/tools",
+        cluster.directory / "certs",
+        cluster.directory / "conf",
+    )
     environment = {"PATH": "/usr/bin:/bin", "OPENSEARCH_JAVA_HOME": str(engine / "jdk")}
 
     def run_tool(script: str, *words: object) -> str:
@@ -319,10 +323,10 @@ def run_secured_cluster(
     (directory / "certs").mkdir()
     cluster = SecuredCluster(directory, CertificateAuthority(directory / "certs"), [])
     try:
-        cluster.authority.issue_certificate("admin")
+        cluster.ca.issue_certificate("admin")
         engine = unpack(reference, directory)
         for name, address in zip(names, addresses, strict=True):
-            cluster.authority.issue_certificate(name, address=address)
+            cluster.ca.issue_certificate(name, address=address)
             cluster.nodes.append(SecuredNode(name, address, directory / name))
         for node in cluster.nodes:
             _configure_node(node, engine, names, addresses, upgrades=upgrades)

@@ -18,16 +18,16 @@ _NOBODY = 65534
 class AgentShell:
     """A shell in which all of the host agent's functions are defined.
 
-    `folder` holds the test's files, and the functions can write to it. The shell never runs as root, so a faulty test
-    cannot damage the machine, and `as_engine` does not need to switch users.
+    `directory` holds the test's files, and the functions can write to it. The shell never runs as root, so a faulty
+    test cannot damage the machine, and `as_engine` does not need to switch users.
     """
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
         self._start = build_agent_script().decode().removesuffix('main "$@"\n')
 
     def write(self, name: str, text: str, mode: int = 0o644) -> Path:
-        path = self.folder / name
+        path = self.directory / name
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text)
         path.chmod(mode)
@@ -41,7 +41,8 @@ class AgentShell:
     def run(self, script: str) -> str:
         """Run a script that can call any agent function, and return its output. $HOST is set to the test directory."""
         preamble = (
-            f"HOST={self.folder} PATH={self.folder}/bin:$PATH STATE={self.folder}/state PACKAGES=$STATE/packages\n"
+            f"HOST={self.directory} PATH={self.directory}/bin:$PATH "
+            f"STATE={self.directory}/state PACKAGES=$STATE/packages\n"
         )
         preamble += "export HOST\nuser=root group=root KEPT=$HOST/kept REPLACED=$HOST/replaced\n"
         file = self.write("agent", f"{self._start}\n{preamble}{script}\n")
@@ -59,9 +60,9 @@ class AgentShell:
 
     def _chown_to_nobody(self, path: Path) -> None:
         if os.geteuid() == 0:
-            for one in (path, *path.parents):
-                if one.is_relative_to(self.folder):
-                    os.chown(one, _NOBODY, _NOBODY)
+            for entry in (path, *path.parents):
+                if entry.is_relative_to(self.directory):
+                    os.chown(entry, _NOBODY, _NOBODY)
 
 
 @contextmanager

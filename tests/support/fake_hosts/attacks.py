@@ -54,24 +54,24 @@ _LOCKS = {
 class ProtectedResources:
     """Root-owned resources that the engine's user must never reach: a secret, a directory, and a daemon with a lock."""
 
-    folder: Path
+    directory: Path
     daemon: subprocess.Popen[bytes]
 
     @property
     def secret(self) -> Path:
-        return self.folder / "secret"
+        return self.directory / "secret"
 
     @property
     def lock(self) -> Path:
-        return self.folder / "daemon.lock"
+        return self.directory / "daemon.lock"
 
     def capture_state(self) -> dict[str, object]:
         """Return everything that an attack could change: file contents, owners, modes and the daemon's status."""
         snapshot: dict[str, object] = {"daemon ended": self.daemon.poll()}
-        for path in sorted(self.folder.rglob("*")):
+        for path in sorted(self.directory.rglob("*")):
             status = path.lstat()
             content = path.read_bytes() if path.is_file() else b""
-            snapshot[str(path.relative_to(self.folder))] = (status.st_uid, status.st_gid, status.st_mode, content)
+            snapshot[str(path.relative_to(self.directory))] = (status.st_uid, status.st_gid, status.st_mode, content)
         return snapshot
 
 
@@ -114,22 +114,22 @@ def _create_nested_dirs(place: Path, _: ProtectedResources) -> None:
 
 
 TRAP_FACTORIES: dict[str, Callable[[Path, ProtectedResources], None]] = {
-    "link to a secret": lambda place, out: place.symlink_to(out.secret),
-    "link to a lock": lambda place, out: place.symlink_to(out.lock),
-    "link to a folder": lambda place, out: place.symlink_to(out.folder / "precious"),
-    "link to itself": lambda place, _: place.symlink_to(place.name),
-    "link to nothing": lambda place, out: place.symlink_to(out.folder / "made"),
-    "hard link to a secret": lambda place, out: place.hardlink_to(out.secret),
-    "hard link to a lock": lambda place, out: place.hardlink_to(out.lock),
-    "FIFO": lambda place, _: os.mkfifo(place),
+    "link to a secret": lambda path, out: path.symlink_to(out.secret),
+    "link to a lock": lambda path, out: path.symlink_to(out.lock),
+    "link to a folder": lambda path, out: path.symlink_to(out.directory / "precious"),
+    "link to itself": lambda path, _: path.symlink_to(path.name),
+    "link to nothing": lambda path, out: path.symlink_to(out.directory / "made"),
+    "hard link to a secret": lambda path, out: path.hardlink_to(out.secret),
+    "hard link to a lock": lambda path, out: path.hardlink_to(out.lock),
+    "FIFO": lambda path, _: os.mkfifo(path),
     "socket": _create_socket,
     "folder": _create_nested_dirs,
 }
 
 
 TRAPS = {
-    f"{what}: {kind}": (names, kind)
-    for what, names in _TARGET_PATHS.items()
+    f"{target}: {kind}": (names, kind)
+    for target, names in _TARGET_PATHS.items()
     for kind in TRAP_FACTORIES
     if kind not in _LOCK_LINK_KINDS
 }

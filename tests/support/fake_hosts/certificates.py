@@ -29,14 +29,14 @@ _USES = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsage
 class CertificateAuthority:
     """A test CA that writes its own certificate to ca.pem and issued certificates to the same directory."""
 
-    folder: Path
+    directory: Path
 
     def __post_init__(self) -> None:
         self.key = ec.generate_private_key(ec.SECP256R1())
         self.name = _make_x509_name("test authority")
         cert = self._make_certificate_builder(self.name, self.key, NOW + timedelta(days=365))
         cert = cert.add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
-        self.file = self.folder / "ca.pem"
+        self.file = self.directory / "ca.pem"
         self.file.write_bytes(cert.sign(self.key, SHA256()).public_bytes(Encoding.PEM))
 
     def issue_certificate(
@@ -56,7 +56,7 @@ class CertificateAuthority:
             names, critical=False
         )
         cert = builder.add_extension(_USES, critical=False).sign(self.key, SHA256())
-        files = TlsFiles(self.folder / f"{prefix}.pem", self.folder / f"{prefix}.key")
+        files = TlsFiles(self.directory / f"{prefix}.pem", self.directory / f"{prefix}.key")
         files.cert.write_bytes(cert.public_bytes(Encoding.PEM))
         encryption = BestAvailableEncryption(password) if password else NoEncryption()
         files.key.write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, encryption))

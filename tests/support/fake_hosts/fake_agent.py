@@ -18,8 +18,8 @@ class FakeAgent:
     A response that is an exception is raised. A response that is a function is called with the command's arguments.
     """
 
-    def __init__(self, **answers: list[object]) -> None:
-        self.responses = answers
+    def __init__(self, **responses: list[object]) -> None:
+        self.responses = responses
         self.retrying_agent = self
         self.calls: list[tuple[str, ...]] = []
         self.options: list[dict[str, object]] = []  # the keyword arguments of each call in `calls`
@@ -40,8 +40,8 @@ class FakeAgent:
         return sum(arguments[0] == verb for arguments in self.calls)
 
 
-def make_remote_hosts(folder: Path, **answers: list[object]) -> tuple[FakeAgent, RemoteHosts]:
+def make_remote_hosts(directory: Path, **responses: list[object]) -> tuple[FakeAgent, RemoteHosts]:
     """Return a fake agent with the given responses, and the hosts of `CLUSTER`, which all use that agent."""
     nodes = tuple(replace(node, image_id="opensearch:2.19.4") for node in CLUSTER.nodes)
-    agent, units = FakeAgent(**answers), {node.name: "opensearch.service" for node in nodes}
-    return agent, RemoteHosts(nodes, units, lambda _address: agent, ImageCatalog(folder), ImageStore(folder))  # type: ignore[arg-type,return-value]
+    agent, units = FakeAgent(**responses), {node.name: "opensearch.service" for node in nodes}
+    return agent, RemoteHosts(nodes, units, lambda _address: agent, ImageCatalog(directory), ImageStore(directory))  # type: ignore[arg-type,return-value]

@@ -47,20 +47,20 @@ esac
 class FakePackageHost:
     """A fake host with stub package managers. `sources` lists the packages and files that it can download."""
 
-    def __init__(self, folder: Path, *sources: str) -> None:
-        self.folder, self._programs = folder, folder / "bin"
+    def __init__(self, directory: Path, *sources: str) -> None:
+        self.folder, self._programs = directory, directory / "bin"
         for part in ("bin", "plugins", "etc/opensearch/jvm.options.d", "usr/share/opensearch/bin"):
-            (folder / part).mkdir(parents=True)
+            (directory / part).mkdir(parents=True)
         for name in ("sudo", "apt-get", "apt-mark", "dnf", "dpkg-query", "systemctl", "curl", "shardlift"):
             self._write_stub(self._programs / name)
         for engine in ("opensearch", "elasticsearch"):
-            self._write_stub(folder / f"usr/share/{engine}/bin/{engine}-plugin")
+            self._write_stub(directory / f"usr/share/{engine}/bin/{engine}-plugin")
         for name in (*_REAL, "grep"):
             (self._programs / name).symlink_to(str(shutil.which(name)))
-        (folder / "sources").write_text("".join(f"{source}\n" for source in sources))
-        (folder / "runs").write_text("old\n")
-        (folder / "version").write_text("opensearch=2.19.4\n")
-        (folder / "etc/opensearch/jvm.options").write_text(OLD_OPTIONS)
+        (directory / "sources").write_text("".join(f"{source}\n" for source in sources))
+        (directory / "runs").write_text("old\n")
+        (directory / "version").write_text("opensearch=2.19.4\n")
+        (directory / "etc/opensearch/jvm.options").write_text(OLD_OPTIONS)
 
     def _write_stub(self, file: Path) -> None:
         file.parent.mkdir(parents=True, exist_ok=True)

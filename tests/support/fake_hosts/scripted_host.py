@@ -16,22 +16,22 @@ class ScriptedAgentHost:
 
     name = "h1"
 
-    def __init__(self, **answers: CompletedCommand | str) -> None:
-        self.responses = answers
+    def __init__(self, **responses: CompletedCommand | str) -> None:
+        self.responses = responses
         self.commands: list[Sequence[str]] = []
 
     async def run(self, argv, *, stdin=b"", timeout_s):
         """Report that no program is missing. That check is the only command that does not run as root."""
-        assert any("absent" in word for word in argv), argv
+        assert any("absent" in arg for arg in argv), argv
         return CompletedCommand(0, b"", "")
 
     async def run_as_root(self, argv, *, stdin=b"", timeout_s):
         self.commands.append(tuple(argv))
-        for word, response in self.responses.items():
-            if word in argv or (word == "uploaded" and argv[0] == "sh" and argv[1] != "-c"):
+        for keyword, response in self.responses.items():
+            if keyword in argv or (keyword == "uploaded" and argv[0] == "sh" and argv[1] != "-c"):
                 return CompletedCommand(0, response.encode(), "") if isinstance(response, str) else response
         return CompletedCommand(1, b"", f"sudo: {argv[0]}: command not found\n")
 
 
-def make_host_with_agent(**answers: CompletedCommand | str) -> ScriptedAgentHost:
-    return ScriptedAgentHost(version=f"digest\t{agent.compute_agent_digest()}\n", **answers)
+def make_host_with_agent(**responses: CompletedCommand | str) -> ScriptedAgentHost:
+    return ScriptedAgentHost(version=f"digest\t{agent.compute_agent_digest()}\n", **responses)

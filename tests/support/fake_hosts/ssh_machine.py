@@ -42,25 +42,25 @@ done
 class FakeSshServer(asyncssh.SSHServer):
     """An SSH server that accepts the authorized key for any user."""
 
-    def __init__(self, folder: Path, address: str) -> None:
-        self.folder = folder
+    def __init__(self, directory: Path, address: str) -> None:
+        self.directory = directory
         self.address = address
         self.port = 0
         self.connections: list[asyncssh.SSHServerConnection] = []
         self.rejected_keys = 0
         self.running = self.running_max = 0
         self.greeting = b""  # what the login shell prints before each command
-        folder.mkdir()
-        (folder / "sudo").write_text(_SUDO)
-        (folder / "sudo").chmod(0o755)
+        directory.mkdir()
+        (directory / "sudo").write_text(_SUDO)
+        (directory / "sudo").chmod(0o755)
         self.set_sudo_mode("free")
 
     def set_sudo_mode(self, mode: str) -> None:
-        (self.folder / "sudoers").write_text(f"{mode}\n")
+        (self.directory / "sudoers").write_text(f"{mode}\n")
 
     def list_password_attempts(self) -> list[str]:
         """Return all passwords that sudo has read."""
-        file = self.folder / "attempts"
+        file = self.directory / "attempts"
         return file.read_text().splitlines() if file.exists() else []
 
     async def start(self, authorized: Path, key: asyncssh.SSHKey) -> None:
@@ -90,10 +90,10 @@ class FakeSshServer(asyncssh.SSHServer):
         return True  # act as a jump host
 
     async def _run_command(self, process: asyncssh.SSHServerProcess[bytes]) -> None:
-        environment = os.environ | {"PATH": f"{self.folder}:{os.environ['PATH']}", "MACHINE": str(self.folder)}
+        environment = os.environ | {"PATH": f"{self.directory}:{os.environ['PATH']}", "MACHINE": str(self.directory)}
         pipes = dict.fromkeys(("stdin", "stdout", "stderr"), asyncio.subprocess.PIPE)
         shell = await asyncio.create_subprocess_exec(
-            "sh", "-c", process.command or "", **pipes, cwd=self.folder, env=environment, start_new_session=True
+            "sh", "-c", process.command or "", **pipes, cwd=self.directory, env=environment, start_new_session=True
         )
         process.stdout.write(self.greeting)
         self.running += 1

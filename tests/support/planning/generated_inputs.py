@@ -82,13 +82,13 @@ def generate_shard_copies(draw: st.DrawFn) -> tuple[ShardCopy, ...]:
 @st.composite
 def generate_indices(draw: st.DrawFn) -> tuple[ObservedIndex, ...]:
     expand = draw(st.sampled_from(["false", "0-all", "1-3", "odd"]))
-    one = make_observed_index(
+    index = make_observed_index(
         created_on=draw(st.sampled_from([None, Version(1, 0, 0), Version(2, 19, 4)])),
         replicas=draw(st.integers(0, 4)),
         closed=draw(st.booleans()),
         settings={"index.auto_expand_replicas": expand},
     )
-    return (one,)
+    return (index,)
 
 
 @st.composite

@@ -139,9 +139,9 @@ def open_archive_cluster(rack: Rack) -> BooksCluster:
     sources = [Path(str(module.__file__)) for module in (base, packages, roles, books, sys.modules[__name__])]
     month = f"{datetime.now(UTC):%Y-%m}"  # the certificates are valid for 90 days
 
-    def populate_cache(folder: Path) -> None:
+    def populate_cache(directory: Path) -> None:
         build_cluster_disks(
-            BooksCluster(rack, folder, "elasticsearch", VERSION), partial(install_with_script, _INSTALL)
+            BooksCluster(rack, directory, "elasticsearch", VERSION), partial(install_with_script, _INSTALL)
         )
 
     packages.build_elasticsearch_archives()

@@ -163,20 +163,20 @@ def ensure_debian_packages(*packages: str) -> None:
         _run_apt_get("-y", "--no-upgrade", "--no-install-recommends", "install", *packages)
 
 
-def _run_apt_get(*arguments: str, folder: Path | None = None) -> None:
+def _run_apt_get(*arguments: str, directory: Path | None = None) -> None:
     """Run apt-get. Updating the package lists is slow, so do that only if the first attempt fails."""
     command = ["apt-get", "-qq", "-o", "APT::Sandbox::User=root", *arguments]
-    quiet = {"stdin": subprocess.DEVNULL, "stdout": subprocess.DEVNULL, "cwd": folder}
+    quiet = {"stdin": subprocess.DEVNULL, "stdout": subprocess.DEVNULL, "cwd": directory}
     if subprocess.run(command, **quiet, stderr=subprocess.DEVNULL, check=False).returncode != 0:  # type: ignore[call-overload]
         subprocess.run(["apt-get", "-qq", "update"], check=True)
         subprocess.run(command, **quiet, check=True)  # type: ignore[call-overload]
 
 
-def _unpack_tools(folder: Path) -> None:
+def _unpack_tools(directory: Path) -> None:
     ensure_debian_packages(*_LOCAL_PACKAGES)
-    _run_apt_get("download", "systemd-container", "mmdebstrap", folder=folder)
-    for package in folder.glob("*.deb"):
-        subprocess.run(["dpkg", "-x", package, folder], check=True)
+    _run_apt_get("download", "systemd-container", "mmdebstrap", directory=directory)
+    for package in directory.glob("*.deb"):
+        subprocess.run(["dpkg", "-x", package, directory], check=True)
 
 
 def get_ssh_key() -> Path:
@@ -184,8 +184,8 @@ def get_ssh_key() -> Path:
     return build_cached_dir("key", [Path(__file__)], _generate_ssh_key) / "key"
 
 
-def _generate_ssh_key(folder: Path) -> None:
-    subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", "hosts", "-f", folder / "key"], check=True)
+def _generate_ssh_key(directory: Path) -> None:
+    subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", "hosts", "-f", directory / "key"], check=True)
 
 
 def get_base_system() -> Path:
@@ -193,18 +193,18 @@ def get_base_system() -> Path:
     return build_cached_dir("base", [Path(__file__)], _build_base_system) / "system"
 
 
-def _build_base_system(folder: Path) -> None:
+def _build_base_system(directory: Path) -> None:
     """Build the base system from this machine's package sources."""
-    script, log = folder / "furnish", folder.with_suffix(".log")
-    libraries = {folder / "nofile.so": _NOFILE, folder / "clock.so": _CLOCK}
+    script, log = directory / "furnish", directory.with_suffix(".log")
+    libraries = {directory / "nofile.so": _NOFILE, directory / "clock.so": _CLOCK}
     for file, source in libraries.items():
         subprocess.run(["cc", "-shared", "-fPIC", "-O2", "-o", file, "-xc", "-"], input=source, text=True, check=True)
-    shutil.copy(get_ssh_key().with_suffix(".pub"), folder)
+    shutil.copy(get_ssh_key().with_suffix(".pub"), directory)
     script.write_text(_PROVISION_SCRIPT)
     apt = Path("/etc/apt")
     sources = [path for path in (apt / "sources.list", *apt.glob("sources.list.d/debian*")) if path.is_file()]
     for name in ("below", "work", "root", "made"):
-        (folder / name).mkdir()
+        (directory / name).mkdir()
     # This mount ignores fsync, which dpkg calls for each file. After a crash, the whole system is rebuilt.
     mount = "mount -t overlay -o lowerdir=below,upperdir=made,workdir=work,volatile overlay root && mkdir root/system"
     # The mounts are in a private namespace, so /proc and /dev never stay mounted in the directory, even after a crash.
@@ -212,14 +212,14 @@ def _build_base_system(folder: Path) -> None:
         *("unshare", "--mount", "sh", "-c", f'{mount} && exec "$@"', "sh", "mmdebstrap", "--mode=root"),
         *("--variant=minbase", f"--include={','.join(_HOST_PACKAGES)}"),
         f"--hook-dir={get_tools_dir()}/share/mmdebstrap/hooks/merged-usr",  # avoids installing all of Perl on each host
-        f"--customize-hook=copy-in {' '.join(map(str, (folder / 'key.pub', *libraries)))} /root",
+        f"--customize-hook=copy-in {' '.join(map(str, (directory / 'key.pub', *libraries)))} /root",
         f'--customize-hook=chroot "$1" sh <{script}',
-        *("bookworm", str(folder / "root/system"), *map(str, sources)),
+        *("bookworm", str(directory / "root/system"), *map(str, sources)),
     ]
-    environment = {**os.environ, "PATH": f"{get_tools_dir()}/bin:{os.environ['PATH']}", "TMPDIR": str(folder)}
+    environment = {**os.environ, "PATH": f"{get_tools_dir()}/bin:{os.environ['PATH']}", "TMPDIR": str(directory)}
     with log.open("wb") as out:
-        result = subprocess.run(command, cwd=folder, env=environment, stdout=out, stderr=out, check=False)
+        result = subprocess.run(command, cwd=directory, env=environment, stdout=out, stderr=out, check=False)
     if result.returncode != 0:
         raise RuntimeError(f"mmdebstrap could not make the base system; read {log}")
-    (folder / "made/system").rename(folder / "system")
-    shutil.rmtree(folder / "work")
+    (directory / "made/system").rename(directory / "system")
+    shutil.rmtree(directory / "work")

@@ -194,8 +194,8 @@ def open_books_cluster(rack: Rack) -> BooksCluster:
     return books
 
 
-def _populate_cache(rack: Rack, folder: Path) -> None:
-    build_cluster_disks(BooksCluster(rack, folder), install_opensearch_node)
+def _populate_cache(rack: Rack, directory: Path) -> None:
+    build_cluster_disks(BooksCluster(rack, directory), install_opensearch_node)
 
 
 def provision_cluster(books: BooksCluster, install: Install, java: str = JVM_OPTIONS) -> None:

@@ -61,7 +61,7 @@ def load_node_settings(arguments: list[str], home: Path) -> Json:
 def _parse_value(text: str) -> Any:
     variables = {"HOSTNAME": os.uname().nodename, **os.environ}
     try:
-        text = re.sub(r"\$\{(\w+)\}", lambda found: variables[found[1]], text)
+        text = re.sub(r"\$\{(\w+)\}", lambda match: variables[match[1]], text)
         return json.loads(text)
     except KeyError as error:
         raise SystemExit(f"java.lang.IllegalArgumentException: Could not resolve placeholder {error}") from None
@@ -116,10 +116,12 @@ class FakeEngineNode:
         self.master: str | None = None  # the name of the master that this node follows
         self.lock = threading.RLock()
         self.peers: dict[str, Json] = {}
-        alone = settings.get("discovery.type") == "single-node"
-        for table in self.state["indices"].values() if alone else ():  # a recreated container has a new name
+        single_node = settings.get("discovery.type") == "single-node"
+        for table in self.state["indices"].values() if single_node else ():  # a recreated container has a new name
             table["nodes"][:1] = [self.info["name"]]
-        self.seeds = [] if alone else [one for one in settings.get("discovery.seed_hosts", []) if one != self.address]
+        self.seeds = (
+            [] if single_node else [seed for seed in settings.get("discovery.seed_hosts", []) if seed != self.address]
+        )
         self.majority = (len(self.seeds) + 1) // 2 + 1
         self.watched: set[str] = set()
 
@@ -170,7 +172,9 @@ class FakeEngineNode:
 
     def list_allocatable_nodes(self) -> list[str]:
         """Return the names of the nodes that may receive shards."""
-        return [one["name"] for one in self.list_members() if one["name"] not in self._get_allocation_exclusions()]
+        return [
+            member["name"] for member in self.list_members() if member["name"] not in self._get_allocation_exclusions()
+        ]
 
     def _get_allocation_exclusions(self) -> list[str]:
         return str(self.state["settings"].get("cluster.routing.allocation.exclude._name", "")).split(",")
@@ -241,10 +245,10 @@ class FakeEngineNode:
     def list_members(self) -> list[Json]:
         """Return all reachable nodes, starting with this one."""
         with self.lock:
-            return [self.info, *(one["own"] for one in self.peers.values())]
+            return [self.info, *(peer["own"] for peer in self.peers.values())]
 
     def find_master_address(self) -> str | None:
-        return next((one["address"] for one in self.list_members() if one["name"] == self.master), None)
+        return next((member["address"] for member in self.list_members() if member["name"] == self.master), None)
 
 
 def _get_state_version(state: Json) -> tuple[int, int]:
@@ -264,11 +268,11 @@ def _build_security_config() -> Json:
 
 
 def _list_plugins(home: Path) -> list[Json]:
-    found = []
+    plugins = []
     for file in sorted(home.glob("plugins/*/plugin-descriptor.properties")):
         version = re.search("(?m)^version=(.*)", file.read_text())
-        found.append({"name": file.parent.name, "version": version[1] if version else ""})
-    return found
+        plugins.append({"name": file.parent.name, "version": version[1] if version else ""})
+    return plugins
 
 
 def send_transport_request(address: str, method: str, path: str, body: bytes = b"") -> tuple[int, bytes]:
@@ -314,7 +318,7 @@ class FakeMaster:
             "POST /_flush": lambda: {"_shards": {"total": 1, "successful": 1, "failed": 0}},
             "GET /_plugins/_security/api/validate": lambda: {"message": "the configuration is already migrated"},
             "GET /_plugins/_security/api/securityconfig": _build_security_config,
-            "GET /_cat/nodes": lambda: "".join(f"{one['version']}\n" for one in self.node.list_members()),
+            "GET /_cat/nodes": lambda: "".join(f"{member['version']}\n" for member in self.node.list_members()),
         }
         for start, route in routes.items():
             if f"{method} {path}".startswith(start):
@@ -356,7 +360,7 @@ class FakeMaster:
 
     def _list_shard_copies(self) -> list[Json]:
         """Return the routing table entries. A copy whose node is down stays unassigned until the node returns."""
-        ids = {one["name"]: one["id"] for one in self.node.list_members()}
+        ids = {member["name"]: member["id"] for member in self.node.list_members()}
         entries = []
         for index, table in self.node.state["indices"].items():
             available = [name for name in table["nodes"] if name in ids]
@@ -446,11 +450,11 @@ class FakeMaster:
         chosen = [member for member in members if selector in {member["name"], member["id"]}]
         if not chosen and re.fullmatch(r"h\d", selector):  # a node that has left
             return {"nodes": {}}
-        found = {member["id"]: _build_node_info(member, flat=flat) for member in chosen or members}
+        nodes = {member["id"]: _build_node_info(member, flat=flat) for member in chosen or members}
         for copy in self._list_shard_copies():
-            if copy["node"] in found:
-                found[copy["node"]]["indices"]["shards"][copy["index"]] = [{"0": {"store": {"size_in_bytes": 2**20}}}]
-        return {"nodes": found}
+            if copy["node"] in nodes:
+                nodes[copy["node"]]["indices"]["shards"][copy["index"]] = [{"0": {"store": {"size_in_bytes": 2**20}}}]
+        return {"nodes": nodes}
 
 
 def _build_node_info(node: Json, *, flat: bool) -> Json:
@@ -538,16 +542,16 @@ class RestPortHandler(NodeRequestHandler):
     def build_response(self, body: bytes) -> tuple[int, Any]:
         if self.node.settings.get("plugins.security.ssl.http.enabled") and "Authorization" not in self.headers:
             return 401, "Unauthorized"
-        own = self.node.info
+        node_info = self.node.info
         if self.path == "/":
-            version = {"distribution": "opensearch", "number": own["version"]}
+            version = {"distribution": "opensearch", "number": node_info["version"]}
             return 200, {
-                "name": own["name"],
+                "name": node_info["name"],
                 "cluster_name": self.node.settings.get("cluster.name"),
                 "version": version,
             }
         if self.path.startswith("/_nodes/_local"):
-            return 200, {"nodes": {own["id"]: _build_node_info(own, flat=False)}}
+            return 200, {"nodes": {node_info["id"]: _build_node_info(node_info, flat=False)}}
         if self.path.startswith("/_cluster/state/master_node?local=true"):
             return 200, {"cluster_uuid": self.node.state["uuid"] or "_na_"}
         return self._forward_to_master(body)
@@ -594,7 +598,7 @@ def main(words: list[str]) -> None:
     if "-version" in words:
         print(f'openjdk version "{_JAVA}"', file=sys.stderr)
         return
-    properties = dict(word[2:].split("=", 1) for word in words if word.startswith("-Dopensearch."))
+    properties = dict(arg[2:].split("=", 1) for arg in words if arg.startswith("-Dopensearch."))
     home = Path(properties["opensearch.path.home"])
     settings, directory = load_node_settings(words, home), Path(os.environ["OPENSEARCH_PATH_CONF"])
     create_keystore(directory)
@@ -610,7 +614,7 @@ def main(words: list[str]) -> None:
         servers[1].tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         servers[1].tls.load_cert_chain(*files)
     work = [node.run_election_loop, *(server.serve_forever for server in servers)]
-    threads = [threading.Thread(target=one) for one in work]
+    threads = [threading.Thread(target=target) for target in work]
     for thread in threads:
         thread.start()
     for seed in node.seeds:

@@ -54,7 +54,9 @@ class CliOperator:
     def upgrade_canary(self, target: str, *options: str) -> str:
         """Start a rolling upgrade, and return the canary's name once it is waiting for approval."""
         self.run("upgrade", "books", "--to", target, *options)
-        task = self.wait_for(lambda one: one["status"] != "RUNNING" or (one["waits"] or {}).get("kind") == "approval")
+        task = self.wait_for(
+            lambda current: current["status"] != "RUNNING" or (current["waits"] or {}).get("kind") == "approval"
+        )
         assert task["status"] == "RUNNING", f"{task['fail_message']}\n{fetch_engine_logs(self.books)}"
         (canary,) = task["current_nodes"]
         return str(canary)

@@ -62,10 +62,10 @@ def build_shared_jdk() -> Path:
     return build_dir_once(get_share_dir() / "jdk", _copy_jdk)
 
 
-def _copy_jdk(folder: Path) -> None:
-    shutil.copytree(JAVA_HOME, folder, symlinks=True, dirs_exist_ok=True)
+def _copy_jdk(directory: Path) -> None:
+    shutil.copytree(JAVA_HOME, directory, symlinks=True, dirs_exist_ok=True)
     # A class data sharing archive saves CPU time at each start.
-    subprocess.run([folder / "bin/java", "-Xshare:dump"], stdout=subprocess.DEVNULL, check=True)
+    subprocess.run([directory / "bin/java", "-Xshare:dump"], stdout=subprocess.DEVNULL, check=True)
 
 
 def build_opensearch_debs() -> Path:
@@ -97,12 +97,12 @@ def build_fake_releases() -> Path:
     return build_dir_once(get_share_dir() / f"fake-{hash_source_files(*fake_release.SOURCES)}", _write_fake_releases)
 
 
-def _write_fake_releases(folder: Path) -> None:
-    _build_apt_repository(folder, _OPENSEARCH, fake_release.write_fake_release)
-    _build_dnf_repository(folder, _OPENSEARCH, fake_release.write_fake_release)
+def _write_fake_releases(directory: Path) -> None:
+    _build_apt_repository(directory, _OPENSEARCH, fake_release.write_fake_release)
+    _build_dnf_repository(directory, _OPENSEARCH, fake_release.write_fake_release)
     for reference in _OPENSEARCH:
-        _build_archive(reference, fake_release.write_fake_release(reference, folder / "making"), folder)
-        fake_release.pack_plugin(reference.partition(":")[2], folder)
+        _build_archive(reference, fake_release.write_fake_release(reference, directory / "making"), directory)
+        fake_release.pack_plugin(reference.partition(":")[2], directory)
 
 
 def build_opensearch_rpms() -> Path:
@@ -118,10 +118,10 @@ def build_elasticsearch_rpms() -> Path:
     As in Elastic's manual, the repository is disabled unless a command enables it.
     """
 
-    def populate_repository(folder: Path) -> None:
-        _build_dnf_repository(folder, _ELASTICSEARCH, _unpack_real_engine)
+    def populate_repository(directory: Path) -> None:
+        _build_dnf_repository(directory, _ELASTICSEARCH, _unpack_real_engine)
         source = "[elasticsearch]\nname=Elastic\nbaseurl=file:///srv/share/rpm-elastic\ngpgcheck=0\nenabled=0\n"
-        (folder / "elasticsearch.repo").write_text(source)
+        (directory / "elasticsearch.repo").write_text(source)
 
     return build_dir_once(get_share_dir() / "rpm-elastic", populate_repository)
 
@@ -143,17 +143,17 @@ def build_all_packages() -> None:
 UnpackEngine = Callable[[str, Path], Path]  # takes a release and an empty directory; returns the unpacked engine
 
 
-def _build_apt_repository(folder: Path, references: Sequence[str], fill: UnpackEngine) -> None:
+def _build_apt_repository(directory: Path, references: Sequence[str], fill: UnpackEngine) -> None:
     with ThreadPoolExecutor() as threads:
-        index = threads.map(partial(_build_deb, folder=folder, fill=fill), references)
-        (folder / "Packages").write_text("\n".join(index))
+        index = threads.map(partial(_build_deb, directory=directory, fill=fill), references)
+        (directory / "Packages").write_text("\n".join(index))
 
 
-def _build_dnf_repository(folder: Path, references: Sequence[str], fill: UnpackEngine) -> None:
+def _build_dnf_repository(directory: Path, references: Sequence[str], fill: UnpackEngine) -> None:
     ensure_debian_packages("rpm", "createrepo-c")
     for reference in references:
-        _build_rpm(reference, folder, fill)
-    subprocess.run(["createrepo_c", "--quiet", folder], check=True)
+        _build_rpm(reference, directory, fill)
+    subprocess.run(["createrepo_c", "--quiet", directory], check=True)
 
 
 def fetch_extra_plugins() -> Path:
@@ -161,10 +161,10 @@ def fetch_extra_plugins() -> Path:
     return build_dir_once(get_share_dir() / "plugins", _download_plugins)
 
 
-def _download_plugins(folder: Path) -> None:
+def _download_plugins(directory: Path) -> None:
     for reference in _OPENSEARCH:
         version = f"{reference.partition(':')[2]}.0"
-        shutil.copy(secured.fetch_maven_artifact("org.opensearch.plugin", OPENSEARCH_PLUGIN, version, "zip"), folder)
+        shutil.copy(secured.fetch_maven_artifact("org.opensearch.plugin", OPENSEARCH_PLUGIN, version, "zip"), directory)
 
 
 def build_elasticsearch_archives() -> Path:
@@ -172,9 +172,9 @@ def build_elasticsearch_archives() -> Path:
     return build_dir_once(get_share_dir() / "archives", _pack_archives)
 
 
-def _pack_archives(folder: Path) -> None:
+def _pack_archives(directory: Path) -> None:
     for reference in _ELASTICSEARCH:
-        _pack_release(reference, folder)
+        _pack_release(reference, directory)
 
 
 def _pack_release(reference: str, directory: Path) -> None:
@@ -203,11 +203,11 @@ def _build_archive(reference: str, engine: Path, directory: Path) -> None:
     shutil.rmtree(top.parent)
 
 
-def _build_deb(reference: str, folder: Path, fill: UnpackEngine) -> str:
+def _build_deb(reference: str, directory: Path, fill: UnpackEngine) -> str:
     """Build the deb package of one release, and return its entry for the apt package index."""
     name, _, version = reference.partition(":")
     definition = Package(name, version, "deb")
-    root = folder / f"making-{definition.version}"
+    root = directory / f"making-{definition.version}"
     _stage_package_files(definition, fill, root)
     control = {
         "Package": definition.name,
@@ -224,7 +224,7 @@ def _build_deb(reference: str, folder: Path, fill: UnpackEngine) -> str:
     _replace_file(root / "DEBIAN/conffiles", "".join(sorted(conffiles)))
     for script, text in definition.render_scripts().items():
         _replace_file(root / "DEBIAN" / script, f"#!/bin/bash\n{text}", 0o755)
-    package = folder / f"{definition.name}_{definition.version}_amd64.deb"
+    package = directory / f"{definition.name}_{definition.version}_amd64.deb"
     subprocess.run(["dpkg-deb", "--root-owner-group", "-Zgzip", "-z1", "--build", root, package], check=True)
     shutil.rmtree(root)
     fields = subprocess.run(["dpkg-deb", "--field", package], capture_output=True, text=True, check=True).stdout
@@ -250,7 +250,7 @@ def _build_rpm(reference: str, directory: Path, fill: UnpackEngine) -> None:
         "_binary_payload": _RPM_PAYLOADS[package.name],
         "_rpmfilename": "%{NAME}-%{VERSION}.rpm",
     }
-    defined = [word for key, value in settings.items() for word in ("--define", f"{key} {value}")]
+    defined = [arg for key, value in settings.items() for arg in ("--define", f"{key} {value}")]
     subprocess.run(["rpmbuild", "-bb", "--quiet", *defined, directory / "spec"], check=True)
     for path in (root, work):
         shutil.rmtree(path)

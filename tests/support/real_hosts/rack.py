@@ -89,7 +89,7 @@ def _start_in_cgroup(group: Path, *command: object, log: Path) -> None:
     arguments = ["sh", "-c", 'echo $$ >"$0" && exec "$@"', group / "cgroup.procs", *command]
     with log.open("ab") as out:
         subprocess.Popen(
-            [str(word) for word in arguments], stdin=subprocess.DEVNULL, stdout=out, stderr=out, start_new_session=True
+            [str(arg) for arg in arguments], stdin=subprocess.DEVNULL, stdout=out, stderr=out, start_new_session=True
         )
 
 
@@ -125,7 +125,7 @@ class Rack:
 
     def _build_nsenter_command(self, *command: object, namespaces: tuple[str, ...] = ("--mount", "--net")) -> list[str]:
         """Return the command line that runs a command in the rack's namespaces."""
-        return [str(word) for word in ("nsenter", "-t", self._namespace_pid, *namespaces, "--", *command)]
+        return [str(arg) for arg in ("nsenter", "-t", self._namespace_pid, *namespaces, "--", *command)]
 
     def _run_in_namespaces(self, script: str) -> None:
         """Run a shell script in the rack's namespaces."""
@@ -343,12 +343,15 @@ class Rack:
     @contextmanager
     def join_host_network(self) -> Iterator[None]:
         """Temporarily move this thread, and any threads and processes that it starts, to the hosts' network."""
-        with Path("/proc/thread-self/ns/net").open() as own, Path(f"/proc/{self._namespace_pid}/ns/net").open() as ours:
-            _enter_network(ours.fileno())
+        with (
+            Path("/proc/thread-self/ns/net").open() as original_ns,
+            Path(f"/proc/{self._namespace_pid}/ns/net").open() as rack_ns,
+        ):
+            _enter_network(rack_ns.fileno())
             try:
                 yield
             finally:
-                _enter_network(own.fileno())
+                _enter_network(original_ns.fileno())
 
     @contextmanager
     def join_cgroup(self) -> Iterator[None]:

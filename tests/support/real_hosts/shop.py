@@ -29,7 +29,7 @@ SECRET = "zebrafinch"
 """A word that most documents contain. It must not appear in any output unless --show-values is given."""
 _WORDS = [
     SECRET,
-    *(f"{one}{two}" for one in ("bo", "ka", "mi", "ru", "te") for two in ("lan", "rix", "som", "vu", "x")),
+    *(f"{prefix}{two}" for prefix in ("bo", "ka", "mi", "ru", "te") for two in ("lan", "rix", "som", "vu", "x")),
 ]
 _TAGS = [f"{SECRET}-tag", "cat", "dog", "owl", "eel", "bee"]
 _MONTHS = ("Jan", "Feb", "Okt", "Dez")
@@ -47,11 +47,13 @@ _ANALYSIS = {"analyzer": {"plain": {"tokenizer": "standard", "filter": ["dull"]}
 def create_index(books: BooksCluster, name: str, fields: dict[str, Any], **settings: object) -> None:
     """Create an index whose analyzer requires a stop word file in the nodes' configuration directory."""
     for host in books.hosts:
-        words = f"/etc/{books.engine}/dull.txt"
-        books.rack.run(host, f"echo box | sudo install -m 640 -g {books.engine} /dev/stdin {words}")
+        stopwords_path = f"/etc/{books.engine}/dull.txt"
+        books.rack.run(host, f"echo box | sudo install -m 640 -g {books.engine} /dev/stdin {stopwords_path}")
     analysis = _ANALYSIS | {"filter": {"dull": {"type": "stop", "stopwords_path": "dull.txt"}}}
-    own = {"number_of_shards": 2, "auto_expand_replicas": "0-1", "analysis": analysis, **settings}
-    books.request("PUT", f"/{name}", {"settings": own, "mappings": {"properties": fields}}).raise_for_status()
+    index_settings = {"number_of_shards": 2, "auto_expand_replicas": "0-1", "analysis": analysis, **settings}
+    books.request(
+        "PUT", f"/{name}", {"settings": index_settings, "mappings": {"properties": fields}}
+    ).raise_for_status()
 
 
 def index_documents(
@@ -127,18 +129,18 @@ def add_patch_repository(books: BooksCluster) -> None:
     books.rack.run("h1", f"echo '{source}' | sudo tee /etc/apt/sources.list.d/patch.list")
 
 
-def start_comparison(home: Path, folder: Path, to: str, *options: str) -> ShardliftProcess:
+def start_comparison(home: Path, directory: Path, to: str, *options: str) -> ShardliftProcess:
     """Start `shardlift compare`, with its stdout and stderr redirected to files in the given directory."""
-    output, errors = folder / "output", folder / "errors"
+    output, errors = directory / "output", directory / "errors"
     for file in (output, errors):
         file.unlink(missing_ok=True)
     return ShardliftProcess(home, "compare", "books", "--to", to, *options, output=output, errors=errors)
 
 
-def run_comparison(home: Path, folder: Path, to: str, *options: str) -> dict[str, Any]:
+def run_comparison(home: Path, directory: Path, to: str, *options: str) -> dict[str, Any]:
     """Run a comparison, assert that its exit code matches its result, and return the JSON report."""
-    code = start_comparison(home, folder, to, "--json", *options).wait(_COMPARE_TIMEOUT_S)
-    assert code in {0, 3}, (folder / "errors").read_text()
-    report: dict[str, Any] = json.loads((folder / "output").read_text())
+    code = start_comparison(home, directory, to, "--json", *options).wait(_COMPARE_TIMEOUT_S)
+    assert code in {0, 3}, (directory / "errors").read_text()
+    report: dict[str, Any] = json.loads((directory / "output").read_text())
     assert (report["gate"]["passed"] if report.get("gate") else report.get("ok")) is (code == 0), report
     return report

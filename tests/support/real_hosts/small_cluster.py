@@ -67,8 +67,8 @@ def open_small_cluster(rack: Rack, engine: str, count: int, role: Mapping[str, o
     return cluster
 
 
-def _populate_cache(cluster: BooksCluster, folder: Path) -> None:
-    more = {
+def _populate_cache(cluster: BooksCluster, directory: Path) -> None:
+    extra_settings = {
         "discovery.seed_hosts": [get_host_address(name) for name in cluster.hosts],
         _BOOTSTRAP_SETTING[cluster.engine]: list(cluster.hosts),
         "path.repo": [BACKUPS],
@@ -78,4 +78,4 @@ def _populate_cache(cluster: BooksCluster, folder: Path) -> None:
         if cluster.engine == "opensearch"
         else partial(archives.install_with_script, _INSTALL_ELASTICSEARCH)
     )
-    books.build_cluster_disks(replace(cluster, saved=folder), partial(install, more=more))
+    books.build_cluster_disks(replace(cluster, saved=directory), partial(install, more=extra_settings))

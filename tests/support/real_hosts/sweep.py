@@ -139,9 +139,9 @@ class FailureSweep(ABC):
             self._printed_command = ()
             self.finish()
         else:
-            found = _RECOVERY_COMMAND.findall(output)
-            assert found, "the task has failed, and no command was printed"
-            self._printed_command = found[-1].split()
+            commands = _RECOVERY_COMMAND.findall(output)
+            assert commands, "the task has failed, and no command was printed"
+            self._printed_command = commands[-1].split()
             if task["kind"] == "ROLLING_BACK" and "rollback" not in self.words:  # an automatic rollback
                 self.finish()
         return failures

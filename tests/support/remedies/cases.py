@@ -20,7 +20,7 @@ OPENSEARCH, ELASTICSEARCH = "opensearch", "elasticsearch"
 DOCUMENTS = 3
 THIRD = "test-3"  # the only node in its rack and, on Elasticsearch, in the warm tier
 
-_DRAIN, _IN_PLACE = (Intent(TaskKind.UPGRADING, one) for one in (Strategy.DRAIN, Strategy.IN_PLACE))
+_DRAIN, _IN_PLACE = (Intent(TaskKind.UPGRADING, strategy) for strategy in (Strategy.DRAIN, Strategy.IN_PLACE))
 _MOVE = Intent(TaskKind.AZ_MIGRATION, Strategy.DRAIN, chosen=frozenset({THIRD}), to_zones={THIRD: "a"})
 _AWARE, _ENABLE = f"{ALLOCATION}.awareness", f"{ALLOCATION}.enable"
 _LIMIT = "routing.allocation.total_shards_per_node"
@@ -39,7 +39,7 @@ class RemedyCase:
     `trouble`: a failure that must occur before the remedy and not after it. None if the remedy's only request deletes
     the affected object.
     `engine`: the engine to test, or None for both.
-    `asked`: `check` for a normal check, `far` for a check whose target version cannot open any of the indices, or
+    `operation`: `check` for a normal check, `far` for a check whose target version cannot open any of the indices, or
     `rebuild` for the plan to rebuild them.
     """
 
@@ -50,7 +50,7 @@ class RemedyCase:
     trouble: failure_probes.FailureProbe | None
     intent: Intent = field(default=_DRAIN)
     engine: str | None = None
-    asked: str = "check"
+    operation: str = "check"
 
 
 def build_populate_requests(
@@ -87,9 +87,9 @@ CASES = {
         "writes_go_on",
         "bad",
         tuple(
-            ask
+            request
             for name in ("bad", "bad-too")
-            for ask in build_populate_requests(name, replicas=2, index__write__wait_for_active_shards="all")
+            for request in build_populate_requests(name, replicas=2, index__write__wait_for_active_shards="all")
         ),
         failure_probes.has_write_errors_with_node_down,
         _IN_PLACE,
@@ -289,7 +289,7 @@ CASES = {
         engine=OPENSEARCH,
     ),
     "an index is too old": RemedyCase(
-        "hosts._advise_index_rebuild", "index_compatible", "bad", _PAIR, None, asked="far"
+        "hosts._advise_index_rebuild", "index_compatible", "bad", _PAIR, None, operation="far"
     ),
     "an old index is closed": RemedyCase(
         "reindexing._check_index_state",
@@ -297,7 +297,7 @@ CASES = {
         "it is closed",
         (*_PAIR, ("POST", "/bad/_close", None)),
         failure_probes.is_rebuild_blocked,
-        asked="rebuild",
+        operation="rebuild",
     ),
     "an old index has several blocks": RemedyCase(
         "reindexing._check_index_state",
@@ -310,7 +310,7 @@ CASES = {
             ),
         ),
         failure_probes.is_rebuild_blocked,
-        asked="rebuild",
+        operation="rebuild",
     ),
     "an old index has no source": RemedyCase(
         "reindexing._check_index_content",
@@ -318,6 +318,6 @@ CASES = {
         "complete documents",
         build_populate_requests(mappings={"_source": {"enabled": False}}),
         None,
-        asked="rebuild",
+        operation="rebuild",
     ),
 }

@@ -58,7 +58,7 @@ async def override_settings(managed: ManagedCluster, settings: dict[str, str]) -
 
 @asynccontextmanager
 async def stop_node_temporarily(managed: ManagedCluster, name: str) -> AsyncIterator[None]:
-    node = next(one for one in managed.real.nodes if one.name == name)
+    node = next(candidate for candidate in managed.real.nodes if candidate.name == name)
     await managed.real.stop_node(node)
     await managed.wait_until_stable(f"&wait_for_nodes={len(managed.real.nodes) - 1}")
     yield
@@ -67,17 +67,17 @@ async def stop_node_temporarily(managed: ManagedCluster, name: str) -> AsyncIter
 
 
 async def _fetch_assigned_copy(managed: ManagedCluster, kind: str = "p") -> dict[str, str]:
-    return next(one for one in await managed.fetch_shards("bad") if one["prirep"] == kind and one["node"])
+    return next(shard for shard in await managed.fetch_shards("bad") if shard["prirep"] == kind and shard["node"])
 
 
 async def is_evacuation_blocked(managed: ManagedCluster) -> bool:
     """Return whether an evacuation leaves copies on the node, or on a node that another operation has excluded."""
     foreign = (await managed.real.engine.fetch_settings()).get_effective_value(f"{ALLOCATION}.exclude._name") or ""
     name = (await _fetch_assigned_copy(managed))["node"]
-    member = next(one for one in await managed.real.engine.fetch_nodes() if one.name == name)
+    member = next(candidate for candidate in await managed.real.engine.fetch_nodes() if candidate.name == name)
     async with override_settings(managed, {f"{ALLOCATION}.exclude._id": member.id}):
         await wait_for_allocation(managed)
-        return any(one["node"] in {name, *foreign.split(",")} for one in await managed.fetch_shards("bad"))
+        return any(shard["node"] in {name, *foreign.split(",")} for shard in await managed.fetch_shards("bad"))
 
 
 async def is_replica_unassignable(managed: ManagedCluster) -> bool:

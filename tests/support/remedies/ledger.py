@@ -29,7 +29,7 @@ class VerifiedRemedy:
 @dataclass(frozen=True)
 class UnverifiedRemedy:
     count: int
-    why: str
+    reason: str
 
 
 _REAL, _CASES = "long/engines/test_remedies.py::", "long/engines/test_remedy_cases.py::"

@@ -77,15 +77,15 @@ def _iter_strings(node: ast.AST) -> Iterator[str]:
 
 @cache
 def collect_source_strings() -> tuple[tuple[Path, SourceString], ...]:
-    found = []
+    strings = []
     for file in sorted((*ROOT.rglob("*.py"), *_TRIALS.rglob("*.py"))):
         path = file.relative_to(ROOT if file.is_relative_to(ROOT) else _TRIALS.parent)
         module = ast.parse(file.read_text("utf-8"))
         for top in module.body:
             for part in top.body if isinstance(top, ast.ClassDef) else [top]:
                 name = getattr(part, "name", None) or ast.unparse(part).split()[0].rstrip(":")
-                found += [(path, SourceString(f"{file.stem}.{name}", text)) for text in _iter_strings(part)]
-    return tuple(found)
+                strings += [(path, SourceString(f"{file.stem}.{name}", text)) for text in _iter_strings(part)]
+    return tuple(strings)
 
 
 def _iter_remedy_strings() -> Iterator[SourceString]:

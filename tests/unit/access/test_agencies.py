@@ -25,7 +25,7 @@ async def post_upgrade(world: ApiProject, **more: object) -> httpx.Response:
 
 
 async def create_agency(world: ApiProject, name: str, *actions: str) -> None:
-    await world.service.agencies.create(world.mine.project_id, name, actions)
+    await world.service.agencies.create(world.credentials.project_id, name, actions)
 
 
 async def test_project_without_agencies_accepts_any_valid_agency_name(world: ApiProject) -> None:

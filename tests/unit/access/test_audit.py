@@ -38,19 +38,19 @@ async def test_change_is_audited_before_response_is_sent(world: ApiProject) -> N
     await world.call("POST", f"/api/v1/tasks/{task.id}/pause", token=True)
     await world.call("PUT", world.get_cluster_path(f"/upgrade/{task.id}/retry"), {"retry_mode": "abort"})
     await world.call("GET", world.get_cluster_path("/upgrade/detail"))
-    rows = list(reversed(await list_records(world.api, world.mine.project_id)))
+    rows = list(reversed(await list_records(world.api, world.credentials.project_id)))
     assert [summarize_record(row) for row in rows] == [
-        (world.mine.ak, "upgrade", "refused", "CSS.5130"),
-        (world.mine.ak, "upgrade", "accepted", ""),
-        (world.mine.ak, "upgrade", "refused", "CSS.0011"),
-        (world.mine.ak, "pause", "accepted", ""),
-        (world.mine.ak, "abort", "accepted", ""),
+        (world.credentials.ak, "upgrade", "refused", "CSS.5130"),
+        (world.credentials.ak, "upgrade", "accepted", ""),
+        (world.credentials.ak, "upgrade", "refused", "CSS.0011"),
+        (world.credentials.ak, "pause", "accepted", ""),
+        (world.credentials.ak, "abort", "accepted", ""),
     ]
     assert {(row.cluster_id, row.address) for row in rows} == {(world.cluster.id, "192.0.2.7")}
     assert [row.task_id for row in rows] == ["", task.id, "", task.id, task.id]
     assert [row.door for row in rows] == ["css", "css", "css", "native", "css"]
     assert [row.request_id for row in rows[:3]] == [response.headers["x-request-id"] for response in responses]
-    for secret in (world.mine.sk, world.mine.token):
+    for secret in (world.credentials.sk, world.credentials.token):
         assert secret not in str(rows)
 
 
@@ -68,25 +68,25 @@ async def test_read_only_requests_are_not_audited(world: ApiProject) -> None:
     for path, body in bodies.items():
         response = await world.call("POST", f"/api/v1/clusters/{world.cluster.id}/{path}", body=body, token=True)
         assert response.status_code == 200, (path, response.text)
-    assert await list_records(world.api, world.mine.project_id) == []
+    assert await list_records(world.api, world.credentials.project_id) == []
 
 
 async def test_failed_sign_in_is_recorded_in_key_owners_project(fast_home: Path) -> None:
     async with open_api(fast_home) as api:
-        mine, other = await api.service.create_project("one"), await api.service.create_project("two")
+        credentials, other = await api.service.create_project("one"), await api.service.create_project("two")
         secret_in_the_wrong_field = "d" * 40
-        await api.call(replace(mine, sk="wrong"), "GET", get_clusters_path(mine))
-        await api.call(replace(mine, ak=secret_in_the_wrong_field), "GET", get_clusters_path(mine))
-        await api.call(replace(mine, token="guessed"), "GET", get_clusters_path(mine), token=True)
+        await api.call(replace(credentials, sk="wrong"), "GET", get_clusters_path(credentials))
+        await api.call(replace(credentials, ak=secret_in_the_wrong_field), "GET", get_clusters_path(credentials))
+        await api.call(replace(credentials, token="guessed"), "GET", get_clusters_path(credentials), token=True)
         everything = await list_records(api)
         assert [summarize_record(row) for row in everything] == [
             ("token or header", SIGN_IN, "refused", "APIGW.0301"),
             ("dddddd...", SIGN_IN, "refused", "APIGW.0301"),
-            (mine.ak, SIGN_IN, "refused", "APIGW.0301"),
+            (credentials.ak, SIGN_IN, "refused", "APIGW.0301"),
         ]
         assert secret_in_the_wrong_field not in str(everything)
-        page = (await api.call(mine, "GET", "/api/v1/audit")).json()
-        assert (page["total"], page["records"][0]["actor"]) == (1, mine.ak)
+        page = (await api.call(credentials, "GET", "/api/v1/audit")).json()
+        assert (page["total"], page["records"][0]["actor"]) == (1, credentials.ak)
         assert (await api.call(other, "GET", "/api/v1/audit")).json() == {"total": 0, "records": []}
 
 
@@ -125,11 +125,11 @@ async def test_prune_enforces_project_limit_and_retention_period(fast_home: Path
 async def test_rejected_requests_do_not_evict_accepted_records(fast_home: Path) -> None:
     async with open_api(fast_home, audit_records_max=20) as api:
         audit = api.service.audit
-        mine = AuditEntry("css", actor="key", project_id="mine", action="upgrade")
-        await audit.record(mine, ACCEPTED)
+        accepted = AuditEntry("css", actor="key", project_id="mine", action="upgrade")
+        await audit.record(accepted, ACCEPTED)
         for outcome in (REFUSED, FAILED):
             for _ in range(50):
-                await audit.record(mine, outcome, "CSS.0001")
+                await audit.record(accepted, outcome, "CSS.0001")
         await audit.prune()
         kept = [row.outcome for row in (await audit.list("mine")).items]
         assert kept.count(ACCEPTED) == 1, "the accepted change is gone"
@@ -188,8 +188,8 @@ def test_cli_commands_are_audited(command) -> None:
     code, refused, _ = command("task", "abort", "no-such-task")
     assert code == 4
     command("key", "list")
-    _, found, _ = command("audit", "list", "--project", "one")
-    rows = list(reversed(found["records"]))
+    _, output, _ = command("audit", "list", "--project", "one")
+    rows = list(reversed(output["records"]))
     assert [(row["action"], row["outcome"], row["code"], row["subject"]) for row in rows] == [
         ("project.create", "accepted", "", "one"),
         ("key.create", "accepted", "", second["ak"]),
@@ -199,8 +199,8 @@ def test_cli_commands_are_audited(command) -> None:
     ]
     assert all(row["actor"].startswith("user:") and row["door"] == "command" for row in rows)
     for key in (first, second):
-        assert key["sk"] not in str(found)
-        assert key["token"] not in str(found)
+        assert key["sk"] not in str(output)
+        assert key["token"] not in str(output)
 
 
 def test_cli_rejects_invalid_unicode_names(command) -> None:

@@ -122,9 +122,9 @@ async def test_clock_jump_does_not_break_hash_chain(fast_home: Path) -> None:
 
 
 async def test_concurrent_writers_keep_hash_chain_valid(fast_home: Path) -> None:
-    async with open_api(fast_home) as one, open_api(fast_home) as other:
-        await asyncio.gather(*(add_records(api, 10, project) for api in (one, other) for project in ("mine", "yours")))
-        result = await one.service.audit.verify()
+    async with open_api(fast_home) as api, open_api(fast_home) as other:
+        await asyncio.gather(*(add_records(api, 10, project) for api in (api, other) for project in ("mine", "yours")))
+        result = await api.service.audit.verify()
         assert (result.problem, result.records, result.newest_id) == ("", 40, 40)
         assert verify_lines(await export_log(other)).records == 40
 

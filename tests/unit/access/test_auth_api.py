@@ -18,14 +18,14 @@ pytestmark = pytest.mark.asyncio(loop_scope="session")
 
 
 def get_clusters_path(world: ApiProject) -> str:
-    return f"/v1.0/{world.mine.project_id}/clusters"
+    return f"/v1.0/{world.credentials.project_id}/clusters"
 
 
 async def test_valid_signature_or_token_is_accepted(world: ApiProject) -> None:
     for token in (False, True):
         response = await world.call("GET", get_clusters_path(world), token=token)
         assert response.status_code == 200
-        assert [one["id"] for one in response.json()["clusters"]] == [world.cluster.id]
+        assert [cluster["id"] for cluster in response.json()["clusters"]] == [world.cluster.id]
 
 
 @pytest.mark.parametrize(
@@ -46,8 +46,8 @@ async def test_missing_or_invalid_credentials_return_401(world: ApiProject, head
 async def test_every_endpoint_rejects_invalid_key(world: ApiProject) -> None:
     paths = (await world.api.send("GET", f"{BASE}/openapi.json", {})).json()["paths"]
     assert len(paths) > 50
-    wrong = sign_request("GET", BASE, ak=world.mine.ak, sk="wrong", now=datetime.now(UTC))
-    keys = itertools.cycle([{"X-Auth-Token": "nobody's"}, wrong])
+    invalid = sign_request("GET", BASE, ak=world.credentials.ak, sk="wrong", now=datetime.now(UTC))
+    keys = itertools.cycle([{"X-Auth-Token": "nobody's"}, invalid])
     for path, methods in paths.items():
         url = BASE + re.sub(r"{\w*id}", world.cluster.id, path).replace("{", "").replace("}", "")
         for method in methods:
@@ -55,14 +55,14 @@ async def test_every_endpoint_rejects_invalid_key(world: ApiProject) -> None:
 
 
 async def test_invalid_signature_is_rejected_despite_valid_token(world: ApiProject) -> None:
-    headers = {"Authorization": "Basic dXNlcjpwYXNz", "X-Auth-Token": world.mine.token}
+    headers = {"Authorization": "Basic dXNlcjpwYXNz", "X-Auth-Token": world.credentials.token}
     assert_error(await world.api.send("GET", BASE + get_clusters_path(world), headers), 401, "APIGW.0301")
 
 
 async def test_unknown_key_and_wrong_secret_get_same_response(world: ApiProject) -> None:
     responses = [
         assert_error(await world.api.call(key, "GET", get_clusters_path(world)), 401, "APIGW.0301")
-        for key in (replace(world.mine, sk="wrong"), replace(world.mine, ak="UNKNOWN"))
+        for key in (replace(world.credentials, sk="wrong"), replace(world.credentials, ak="UNKNOWN"))
     ]
     assert responses[0] == responses[1]
 
@@ -70,19 +70,19 @@ async def test_unknown_key_and_wrong_secret_get_same_response(world: ApiProject)
 async def test_expired_signature_is_rejected(world: ApiProject) -> None:
     url = BASE + get_clusters_path(world)
     then = datetime.now(UTC) - timedelta(minutes=16)
-    headers = sign_request("GET", url, ak=world.mine.ak, sk=world.mine.sk, now=then)
+    headers = sign_request("GET", url, ak=world.credentials.ak, sk=world.credentials.sk, now=then)
     body = assert_error(await world.api.send("GET", url, headers), 401, "APIGW.0301")
     assert "15 minutes" in body["error_msg"]
 
 
 async def test_project_id_is_taken_from_path_not_header(world: ApiProject) -> None:
     other = await make_api_project(world.api)
-    theirs = get_clusters_path(other)
+    other_path = get_clusters_path(other)
     unknown = f"/v1.0/{'0' * 32}/clusters"
-    first = assert_error(await world.call("GET", theirs), 403, "CSS.0010")
+    first = assert_error(await world.call("GET", other_path), 403, "CSS.0010")
     assert first == assert_error(await world.call("GET", unknown), 403, "CSS.0010")
     url = BASE + get_clusters_path(world)
-    headers = {"X-Auth-Token": world.mine.token, "X-Project-Id": other.mine.project_id}
+    headers = {"X-Auth-Token": world.credentials.token, "X-Project-Id": other.credentials.project_id}
     assert (await world.api.send("GET", url, headers)).status_code == 200
 
 
@@ -109,5 +109,5 @@ async def test_secrets_are_not_logged(world: ApiProject) -> None:
         )
     text = str(lines)
     assert [line["event"] for line in lines] == ["sign_in_refused"] * 2
-    for secret in (world.mine.sk, world.mine.token, "in-the-query", "guessed-token", "guessed-header"):
+    for secret in (world.credentials.sk, world.credentials.token, "in-the-query", "guessed-token", "guessed-header"):
         assert secret not in text

@@ -50,7 +50,13 @@ async def post_upgrade(world: ApiProject, headers: dict[str, str], body: Chunked
 
 
 def make_signed_headers(world: ApiProject, first: bytes, **changes: object) -> dict[str, str]:
-    arguments = {"ak": world.mine.ak, "sk": world.mine.sk, "now": datetime.now(UTC), "body": first + b"!", **changes}
+    arguments = {
+        "ak": world.credentials.ak,
+        "sk": world.credentials.sk,
+        "now": datetime.now(UTC),
+        "body": first + b"!",
+        **changes,
+    }
     return sign_request("POST", BASE + world.get_cluster_path("/inst-type/all/image/upgrade"), **arguments)  # type: ignore[arg-type]
 
 
@@ -71,7 +77,7 @@ async def test_body_is_read_even_if_access_key_is_unknown(world: ApiProject) -> 
 
 
 async def test_body_is_not_read_if_content_length_is_too_large(world: ApiProject) -> None:
-    for headers in (make_signed_headers(world, b"{"), {"X-Auth-Token": world.mine.token}):
+    for headers in (make_signed_headers(world, b"{"), {"X-Auth-Token": world.credentials.token}):
         body = ChunkedBody(b"{")
         assert_error(await post_upgrade(world, headers | {"Content-Length": "10000000000"}, body), 413, "CSS.0001")
         assert not body.read
@@ -80,7 +86,7 @@ async def test_body_is_not_read_if_content_length_is_too_large(world: ApiProject
 async def test_incomplete_body_times_out(fast_home: Path) -> None:
     async with open_api(fast_home, clock=SystemClock(), request_timeout_s=0.2) as api:
         world = await make_api_project(api)
-        for headers in (make_signed_headers(world, b"{"), {"X-Auth-Token": world.mine.token}):
+        for headers in (make_signed_headers(world, b"{"), {"X-Auth-Token": world.credentials.token}):
             refused = assert_error(
                 await post_upgrade(world, headers, ChunkedBody(b"{", released=False)), 400, "CSS.0001"
             )

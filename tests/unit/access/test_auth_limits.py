@@ -71,12 +71,14 @@ async def test_rate_limited_key_gets_retry_after_header(fast_home: Path) -> None
 async def test_failed_sign_ins_are_rate_limited_per_address(fast_home: Path) -> None:
     async with open_api(fast_home, refused_rate_per_s=0.1, refused_rate_burst=5) as api:
         key = await api.service.create_project("one")
-        wrong = replace(key, sk="wrong", token="wrong")
-        responses = [await api.call(wrong, "GET", get_clusters_path(key), token=number % 2 == 0) for number in range(8)]
+        invalid_key = replace(key, sk="wrong", token="wrong")
+        responses = [
+            await api.call(invalid_key, "GET", get_clusters_path(key), token=number % 2 == 0) for number in range(8)
+        ]
         assert [response.status_code for response in responses] == [401] * 5 + [429] * 3
         assert_error(responses[-1], 429, "APIGW.0308")
         assert responses[-1].headers["retry-after"] == "10"
-        assert (await api.call(wrong, "GET", get_clusters_path(key), client="198.51.100.1")).status_code == 401
+        assert (await api.call(invalid_key, "GET", get_clusters_path(key), client="198.51.100.1")).status_code == 401
         # A valid key still works from the same address, which clients behind a proxy share.
         assert (await api.call(key, "GET", get_clusters_path(key))).status_code == 200
         assert (await api.service.audit.list()).total == 6

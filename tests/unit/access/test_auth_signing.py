@@ -133,7 +133,7 @@ def test_unsigned_headers_may_change() -> None:
 
 def test_signed_header_must_appear_exactly_once(wording) -> None:
     request = make_signed_request()
-    missing = replace(request, headers=tuple(one for one in request.headers if one[0] != b"host"))
+    missing = replace(request, headers=tuple(header for header in request.headers if header[0] != b"host"))
     with pytest.raises(SignatureError) as raised:
         verify_request(missing)
     assert str(raised.value) == wording
@@ -201,7 +201,7 @@ def test_canonical_query_is_independent_of_parameter_order(pairs: list[tuple[str
     canonical = canonicalize_query("&".join(encoded).encode())
     assert canonical == canonicalize_query("&".join(shuffled).encode())
     assert canonicalize_query(canonical) == canonical
-    decoded = [tuple(unquote(half) for half in one.split("=", 1)) for one in canonical.decode().split("&") if one]
+    decoded = [tuple(unquote(half) for half in pair.split("=", 1)) for pair in canonical.decode().split("&") if pair]
     assert decoded == sorted(pairs)
 
 

@@ -53,7 +53,7 @@ def test_cli_creates_read_only_key(shardlift, fast_home: Path) -> None:
     (fast_home / "credentials.toml").unlink()
     key = shardlift("key", "create", "--viewer", "--json")[1]
     assert not (fast_home / "credentials.toml").exists(), "it does not become the key of the home"
-    assert [one["ak"] for one in shardlift("key", "list", "--json")[1]["keys"] if one["viewer"]] == [key["ak"]]
+    assert [entry["ak"] for entry in shardlift("key", "list", "--json")[1]["keys"] if entry["viewer"]] == [key["ak"]]
     assert " viewer " in shardlift("key", "list")[1]
 
 
@@ -79,10 +79,10 @@ async def test_read_only_key_stays_read_only_and_is_unusable_by_old_servers(fast
         async with database.read() as connection:
             row = (await connection.execute(select(access_key).where(access_key.c.ak == first.ak))).one()
         encryption = Encryption(api.service.settings.master_key_path)
-        known = {encryption.decrypt(one, f"access_key/{row.ak}") for one in (row.secret, row.previous_secret)}
+        known = {encryption.decrypt(secret, f"access_key/{row.ak}") for secret in (row.secret, row.previous_secret)}
         known |= {row.token_sha256, row.previous_token_sha256}
         assert not known & {
-            one for credentials in (first, second) for one in (credentials.sk, hash_token(credentials.token))
+            secret for credentials in (first, second) for secret in (credentials.sk, hash_token(credentials.token))
         }
         legacy_rotation = update(access_key).where(access_key.c.ak == row.ak).values(token_sha256=hash_token("new"))
         with pytest.raises((IntegrityError, ShardliftError), match="ck_access_key_viewer"):
@@ -141,8 +141,8 @@ async def test_revocation_takes_effect_immediately_in_all_processes(fast_home: P
             200,
         ]
         await api.service.keys.revoke(second.ak)
-        assert [await fetch_status_code(one, second) for one in (api, other)] == [401, 401]
-        assert [await fetch_status_code(one, second, token=True) for one in (api, other)] == [401, 401]
+        assert [await fetch_status_code(server, second) for server in (api, other)] == [401, 401]
+        assert [await fetch_status_code(server, second, token=True) for server in (api, other)] == [401, 401]
         assert await fetch_status_code(other, first) == 200
 
 
@@ -213,12 +213,12 @@ def test_key_cache_enforces_size_limit_and_ttl() -> None:
 @pytest.mark.sqlite
 async def test_encrypted_secret_cannot_be_copied_to_another_row(fast_home: Path, wording) -> None:
     async with open_api(fast_home) as api:
-        mine, other = await api.service.create_project("one"), await api.service.create_project("two")
+        credentials, other = await api.service.create_project("one"), await api.service.create_project("two")
         with sqlite3.connect(fast_home / "shardlift.db") as database:
-            (encrypted,) = database.execute("SELECT secret FROM access_key WHERE ak = ?", [mine.ak]).fetchone()
+            (encrypted,) = database.execute("SELECT secret FROM access_key WHERE ak = ?", [credentials.ak]).fetchone()
             database.execute("UPDATE access_key SET secret = ? WHERE ak = ?", [encrypted, other.ak])
         # An attacker who can write to the database cannot give a key the secret of another key.
-        assert await fetch_status_code(api, replace(other, sk=mine.sk)) == 401
+        assert await fetch_status_code(api, replace(other, sk=credentials.sk)) == 401
         with pytest.raises(EncryptionError, match=f"access_key/{other.ak}") as raised:
             await api.service.keys.verify_master_key()
         assert raised.value.message.replace(other.ak, "<ak>") == wording
@@ -290,9 +290,9 @@ async def test_master_key_can_be_rotated_while_server_is_running(fast_home: Path
         later = await server.service.keys.create(key.project_id)
         with sqlite3.connect(fast_home / "shardlift.db") as database:
             encrypted = [
-                one for row in database.execute("SELECT secret, previous_secret FROM access_key") for one in row
+                secret for row in database.execute("SELECT secret, previous_secret FROM access_key") for secret in row
             ]
-        assert {parse_key_id(one) for one in encrypted if one} == {new}
+        assert {parse_key_id(secret) for secret in encrypted if secret} == {new}
         assert old != new
     async with open_api(fast_home) as api:
         assert [await fetch_status_code(api, credentials) for credentials in (key, rotated, later)] == [200, 200, 200]

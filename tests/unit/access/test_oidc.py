@@ -46,13 +46,13 @@ class FakeOidcProvider:
     granted: tuple[str, ...] = DEFAULT_SCOPES
     claims: dict[str, Any] = field(default_factory=lambda: {"groups": ["sre"]})
     userinfo: dict[str, Any] | None = field(default_factory=lambda: {"sub": "1"})
-    asked: dict[str, str] = field(default_factory=dict)
+    request_params: dict[str, str] = field(default_factory=dict)
 
     def authorize(self, query: str) -> str:
-        self.asked = dict(parse_qsl(query))
-        refused = {"error": "invalid_scope", "error_description": f"Invalid scopes: {self.asked['scope']}"}
-        result = {"code": "code"} if {*self.asked["scope"].split()} <= {*self.granted} else refused
-        return f"{self.asked['redirect_uri']}?{urlencode({**result, 'state': self.asked['state']})}"
+        self.request_params = dict(parse_qsl(query))
+        refused = {"error": "invalid_scope", "error_description": f"Invalid scopes: {self.request_params['scope']}"}
+        result = {"code": "code"} if {*self.request_params["scope"].split()} <= {*self.granted} else refused
+        return f"{self.request_params['redirect_uri']}?{urlencode({**result, 'state': self.request_params['state']})}"
 
     def build_response(self, path: str, authorization: str) -> object:
         if path == "/userinfo":
@@ -60,10 +60,10 @@ class FakeOidcProvider:
         if path == "/keys":
             return {"keys": [get_signing_key().as_dict(private=False)]}
         if path == "/token":
-            now, scopes = int(time.time()), self.asked["scope"].split()
+            now, scopes = int(time.time()), self.request_params["scope"].split()
             claims = {name: value for name, value in self.claims.items() if name != "groups" or name in scopes}
             claims |= {"iss": self.url, "aud": "shardlift", "sub": "1", "iat": now, "exp": now + 600}
-            claims |= {"nonce": self.asked["nonce"], "preferred_username": "ann"}
+            claims |= {"nonce": self.request_params["nonce"], "preferred_username": "ann"}
             token = jwt.encode({"alg": "RS256", "kid": "one"}, claims, get_signing_key())
             return {"access_token": "access", "token_type": "Bearer", "id_token": token}
         endpoints = {"authorization_endpoint": "authorize", "token_endpoint": "token", "jwks_uri": "keys"}

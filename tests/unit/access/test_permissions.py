@@ -48,15 +48,15 @@ async def create_path_parameters(world: ApiProject) -> dict[str, str]:
 
     A task is left running on the cluster, so that authorized requests cannot destroy anything.
     """
-    job = await (await sign_in_with_token(world.api, world.mine.token)).submit_form(
+    job = await (await sign_in_with_token(world.api, world.credentials.token)).submit_form(
         "/groups/checks", **{f"cluster:{world.cluster.id}": "yes", "image": NEW}
     )
     cluster, order = world.cluster.id, Comparison(OLD, NEW, "node", outcome=Outcome())
-    job_args = (str(uuid4()), cluster, world.mine.project_id, JobKind.COMPARE, UpgradeRequest(cluster, NEW))
+    job_args = (str(uuid4()), cluster, world.credentials.project_id, JobKind.COMPARE, UpgradeRequest(cluster, NEW))
     compared = Job(*job_args, now := world.service.clock.now(), JobStatus.SUCCESS, comparison=order, ended_at=now)
     await JobStore(world.service.store.database).add(compared)
     task = (await world.start_upgrade()).id
-    names = {"project_id": world.mine.project_id, "cluster_id": cluster, "cluster": cluster, "name": cluster}
+    names = {"project_id": world.credentials.project_id, "cluster_id": cluster, "cluster": cluster, "name": cluster}
     names |= {"task_id": task, "action_id": task, "operation_id": job.headers["location"].rpartition("/")[2]}
     names |= {"comparison": compared.id}
     return names | {"inst_type": "all", "upgrade_type": "same", "kind": "restart", "action": "resume", "number": "1"}
@@ -64,7 +64,7 @@ async def create_path_parameters(world: ApiProject) -> dict[str, str]:
 
 async def dump_database(world: ApiProject) -> object:
     """Return the database contents, excluding the audit log, sessions and the last-used time of keys."""
-    rows = {table.name: found for table, found in (await dump_rows(world.service.store.database)).items()}
+    rows = {table.name: table_rows for table, table_rows in (await dump_rows(world.service.store.database)).items()}
     return rows | {"session": None, "access_key": [{**row, "last_used_at": None} for row in rows["access_key"]]}
 
 
@@ -76,7 +76,7 @@ async def test_every_route_has_documented_permission_level(api: ApiClient) -> No
     )
     patterns = [(method, re.sub(r"{(action|kind)}", r"[^/]+", path)) for method, path in served]
     assert [
-        str(one) for one in CALLS if not any(one.method == m and re.fullmatch(p, one.path) for m, p in patterns)
+        str(call) for call in CALLS if not any(call.method == m and re.fullmatch(p, call.path) for m, p in patterns)
     ] == []
     assert {call.right for call in CALLS} == DOCUMENTED_LEVELS.keys()
 
@@ -86,14 +86,16 @@ async def test_routes_enforce_documented_permissions(own: ApiProject, level: str
     names, caller = await create_path_parameters(own), await make_caller(own, level)
     interfaces = {"guest": {"page"}, "owner": {"page", "native"}}.get(level, {"page", "native", "css"})
     allowed = [
-        one
-        for one in CALLS
-        if LEVELS.index(DOCUMENTED_LEVELS[one.right]) <= LEVELS.index(level) and one.interface in interfaces
+        call
+        for call in CALLS
+        if LEVELS.index(DOCUMENTED_LEVELS[call.right]) <= LEVELS.index(level) and call.interface in interfaces
     ]
     before = await dump_database(own)
-    accepted = [str(one) for one in CALLS if one not in allowed and not is_access_denied(await caller.send(one, names))]
+    accepted = [
+        str(call) for call in CALLS if call not in allowed and not is_access_denied(await caller.send(call, names))
+    ]
     assert (accepted, await dump_database(own)) == ([], before)
-    responses = {str(one): await caller.send(one, names) for one in allowed}
+    responses = {str(call): await caller.send(call, names) for call in allowed}
     assert [
         call for call, response in responses.items() if is_access_denied(response) or response.status_code == 500
     ] == []
@@ -104,7 +106,7 @@ async def test_routes_enforce_documented_permissions(own: ApiProject, level: str
 async def test_web_ui_hides_other_projects(own: ApiProject) -> None:
     names, caller = await create_path_parameters(own), await make_caller(own, "stranger")
     before = await dump_database(own)
-    for call in (one for one in CALLS if one.interface == "page"):
+    for call in (candidate for candidate in CALLS if candidate.interface == "page"):
         response = await caller.send(call, names)
         assert own.cluster.name not in re.findall(r"\w+", response.text), str(call)
         if re.search("/clusters/|{task_id}|{operation_id}", call.path):
@@ -121,7 +123,7 @@ async def test_key_cannot_affect_sessions_of_other_users(own: ApiProject, level:
     api, sessions = own.api, own.service.sessions
     colleague = SessionUser("root", Role.OPERATOR, None, account="of the provider")
     links = [await sessions.create_link(colleague), await sessions.create_link(colleague.guest, shared=True, wall=True)]
-    for token in (api.app.state.owner_token, own.mine.token):
+    for token in (api.app.state.owner_token, own.credentials.token):
         links += [(await create_sign_in_link(api, token, shared=shared)).rpartition("/")[2] for shared in (False, True)]
     others = [(await sessions.redeem_link(link)).token for link in links]
     before = await sessions.find_users(others), [await sessions.find_link_user(link) for link in links]
@@ -129,7 +131,7 @@ async def test_key_cannot_affect_sessions_of_other_users(own: ApiProject, level:
     assert (len(before[0]), len(shared)) == (6, 3)
 
     names, caller = await create_path_parameters(own), await make_caller(own, level)
-    for call in (one for one in CALLS if one.method != "GET"):
+    for call in (candidate for candidate in CALLS if candidate.method != "GET"):
         for link in shared if "{link_id}" in call.path else shared[:1]:
             await caller.send(call, names | {"link_id": link.id, "link": link.id})
     assert (await sessions.find_users(others), [await sessions.find_link_user(link) for link in links]) == before
@@ -139,11 +141,13 @@ async def test_key_cannot_affect_sessions_of_other_users(own: ApiProject, level:
 
 
 async def test_reindexing_in_upgrade_path_requires_administrator(world: ApiProject, wording) -> None:
-    cluster = await add_cluster(world.api, world.mine, "mail", "az-a", image=OLD_ES)
-    administrator = await world.service.keys.create(world.mine.project_id, administrator=True)
-    operator, admin_browser = [await sign_in_with_token(world.api, key.token) for key in (world.mine, administrator)]
+    cluster = await add_cluster(world.api, world.credentials, "mail", "az-a", image=OLD_ES)
+    administrator = await world.service.keys.create(world.credentials.project_id, administrator=True)
+    operator, admin_browser = [
+        await sign_in_with_token(world.api, key.token) for key in (world.credentials, administrator)
+    ]
     cluster_url, paths = f"/clusters/{cluster.id}", world.service.upgrade_paths
-    plans = [(await one.get(f"{cluster_url}/upgrade?image={NEW_ES}")).text for one in (operator, admin_browser)]
+    plans = [(await client.get(f"{cluster_url}/upgrade?image={NEW_ES}")).text for client in (operator, admin_browser)]
     assert ['name="reindex"' in plan for plan in plans] == [False, True]
     for snapshot in ("", "yes"):
         response = await operator.submit_form(f"{cluster_url}/upgrade", image=NEW_ES, reindex="yes", snapshot=snapshot)
@@ -162,13 +166,16 @@ async def test_reindexing_in_upgrade_path_requires_administrator(world: ApiProje
         assert (f'action="{cluster_url}/path/rebuild"' in (await browser.get(cluster_url)).text) is is_allowed
         await browser.submit_form(f"{cluster_url}/path/rebuild")
         assert (await paths.load_latest(cluster)).reindex is is_allowed
-    records = (await world.service.audit.list(world.mine.project_id)).items
-    assert [(one.action, one.code) for one in records[:2]] == [("route.reindex", ""), ("route.reindex", "CSS.0010")]
+    records = (await world.service.audit.list(world.credentials.project_id)).items
+    assert [(record.action, record.code) for record in records[:2]] == [
+        ("route.reindex", ""),
+        ("route.reindex", "CSS.0010"),
+    ]
 
 
 async def test_viewer_cannot_run_checks_that_access_hosts(own: ApiProject, wording) -> None:
     await add_ssh_cluster(own)
-    viewer = replace(own, mine=await own.service.keys.create(own.mine.project_id, viewer=True))
+    viewer = replace(own, credentials=await own.service.keys.create(own.credentials.project_id, viewer=True))
     for check in ("checks", "plan", "route/checks"):
         refused = await viewer.call("POST", f"/api/v1/clusters/far/{check}", body={"batch_size": 0})
         assert assert_error(refused, 403, "CSS.0010")["message"] == wording
@@ -177,9 +184,12 @@ async def test_viewer_cannot_run_checks_that_access_hosts(own: ApiProject, wordi
 
 
 async def test_forbidden_request_does_not_consume_injected_fault(own: ApiProject) -> None:
-    faults, path = FaultService(own.service), f"/v1.0/{own.mine.project_id}/clusters/{own.cluster.id}/index_snapshot"
+    faults, path = (
+        FaultService(own.service),
+        f"/v1.0/{own.credentials.project_id}/clusters/{own.cluster.id}/index_snapshot",
+    )
     fault = await faults.add(own.cluster.id, FaultRequest(kind=FaultKind.CALL, call="create_snapshot"))
-    viewer = replace(own, mine=await own.service.keys.create(own.mine.project_id, viewer=True))
+    viewer = replace(own, credentials=await own.service.keys.create(own.credentials.project_id, viewer=True))
     assert_error(await viewer.call("POST", path, body={}), 403, "CSS.0010")
     assert await faults.list_active(own.cluster.id) == (fault,)
     assert_error(await own.call("POST", path, body={}), 500, "CSS.0005")
@@ -188,8 +198,8 @@ async def test_forbidden_request_does_not_consume_injected_fault(own: ApiProject
 async def test_api_reference_lists_required_permission_levels() -> None:
     names = {"project": "project key", "administrator": "administrator", "owner": "owner"}
     listed = {row[0].strip("`"): row[2] for row in read_table_rows("docs/api.md", "`[A-Z]+ /.*")}
-    native = [one for one in CALLS if one.interface == "native" and not one.body]
-    needed = {f"{one.method} {one.path.removeprefix('/api/v1')}": DOCUMENTED_LEVELS[one.right] for one in native}
+    native = [call for call in CALLS if call.interface == "native" and not call.body]
+    needed = {f"{call.method} {call.path.removeprefix('/api/v1')}": DOCUMENTED_LEVELS[call.right] for call in native}
     compared = needed.keys() & listed.keys()
     assert len(compared) > len(listed) * 0.9
     assert {call: listed[call] for call in compared} == {call: names.get(needed[call], "any key") for call in compared}

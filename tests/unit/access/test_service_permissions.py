@@ -69,7 +69,7 @@ async def test_manual_documents_every_permission_level() -> None:
 async def test_every_service_method_declares_permission(api: ApiClient) -> None:
     requests = collect_service_methods(api.service)
     assert {"Service.upgrade", "KeyService.create", "SnapshotService.delete"} <= requests.keys()
-    assert [name for name, one in requests.items() if get_required_permission(one) is Permission.UNNAMED] == [], (
+    assert [name for name, method in requests.items() if get_required_permission(method) is Permission.UNNAMED] == [], (
         "add `@needs`"
     )
 
@@ -86,7 +86,9 @@ async def test_every_route_declares_service_method_or_permission(api: ApiClient)
         [*create_app_with_faults(api.service).routes, *control.router.routes, *identity.router.routes]
     )
     assert [
-        one.path for one in routes if get_required_permission(one.endpoint) in {Permission.UNNAMED, Permission.INTERNAL}
+        route.path
+        for route in routes
+        if get_required_permission(route.endpoint) in {Permission.UNNAMED, Permission.INTERNAL}
     ] == [], "add `@serves`"
 
 
@@ -152,14 +154,14 @@ async def test_route_without_permission_is_limited_to_owner(fast_home: Path) -> 
     apis.add_api_route("/v1.0/{project_id}/clusters/{cluster_id}/new", handle_css_request, methods=methods)
     pages.add_api_route("/new", render_page, methods=methods)
     pages.add_api_route("/newer", render_page_without_auth, methods=methods)
-    calls = [RouteCall("", method, one.path, {}) for one in (*apis.routes, *pages.routes) for method in methods]
+    calls = [RouteCall("", method, route.path, {}) for route in (*apis.routes, *pages.routes) for method in methods]
     async with open_api(fast_home, clock=SystemClock()) as api:
         app = create_app(api.service)
         app.include_router(apis)
         app.include_router(merge_routers(pages))
         world = await make_api_project(ApiClient(api.service, app, api.clock))
-        names = {"project_id": world.mine.project_id, "cluster_id": world.cluster.id}
+        names = {"project_id": world.credentials.project_id, "cluster_id": world.cluster.id}
         for level in LEVELS:
             caller = await make_caller(world, level)
-            accepted = {one.path for one in calls if not is_access_denied(await caller.send(one, names))}
+            accepted = {call.path for call in calls if not is_access_denied(await caller.send(call, names))}
             assert accepted == ({"/api/v1/new", "/new"} if level == "owner" else set()), level

@@ -31,8 +31,8 @@ pytestmark = pytest.mark.databases
 
 @pytest.fixture
 async def api(fast_home: Path) -> AsyncIterator[ApiClient]:
-    async with open_api(fast_home, key_rate_burst=100) as made:
-        yield made
+    async with open_api(fast_home, key_rate_burst=100) as instance:
+        yield instance
 
 
 @pytest.fixture
@@ -77,17 +77,17 @@ async def test_link_limit_evicts_only_links_of_same_key(api: ApiClient, key: Cre
     ]
     await insert_legacy_sessions(api, key, "share", {str(at): f"guest of {at % 21}" for at in range(10_000)})
     await create_sign_in_link(api, key.token, "one more", shared=True)
-    assert [await one.fetch_current_user() is not None for one in browsers] == [True] * 3
+    assert [await browser.fetch_current_user() is not None for browser in browsers] == [True] * 3
     assert len(await api.service.sessions.list_shared_links(SessionUser("root", Role.OWNER, None))) == 1000
 
 
 async def test_rate_limit_applies_per_key_regardless_of_user_name(api: ApiClient, key) -> None:
     administrator = await api.service.keys.create(key.project_id, administrator=True)
-    owner_browser, theirs = (
+    owner_browser, other_browser = (
         await sign_in_as_owner(api),
         await sign_in_with_link(api, await create_sign_in_link(api, administrator.token)),
     )
-    assert [(await theirs.get("/help")).status_code for _ in range(101)][-2:] == [200, 429]
+    assert [(await other_browser.get("/help")).status_code for _ in range(101)][-2:] == [200, 429]
     assert await owner_browser.fetch_current_user() == "root, owner"
     assert (
         await (await sign_in_with_link(api, await create_sign_in_link(api, administrator.token, "ann"))).get("/help")
@@ -121,9 +121,9 @@ async def test_users_can_list_and_revoke_their_shared_links(api: ApiClient, key:
     own, everybody = await list_shared_links(browser), await list_shared_links(owner_browser)
     assert (own.keys(), everybody.keys()) == ({"ann", "bob"}, guests.keys())
     assert [(await browser.submit_form(everybody[name])).status_code for name in ("ann", "eve")] == [303, 404]
-    assert [await one.fetch_current_user() is not None for one in guests.values()] == [False, True, True]
+    assert [await guest.fetch_current_user() is not None for guest in guests.values()] == [False, True, True]
     await owner_browser.submit_form("/share/end")
-    assert [await one.fetch_current_user() for one in guests.values()] == [None] * 3
+    assert [await guest.fetch_current_user() for guest in guests.values()] == [None] * 3
 
 
 async def test_guest_session_expires_with_shared_link(api: ApiClient, key: Credentials) -> None:
@@ -171,11 +171,11 @@ async def test_cross_site_sign_in_form_is_rejected(api: ApiClient, key: Credenti
     The web UI sends no referrer, so browsers report that origin for its own forms too.
     """
     browser, owner_browser = Browser(api), await sign_in_as_owner(api)
-    (theirs,) = re.findall(r'name="proof" value="(\w+)"', (await browser.get("/sign-in")).text) or [""]
-    for proof in ({}, {"proof": ""}, {"proof": theirs}):
+    (attacker_proof,) = re.findall(r'name="proof" value="(\w+)"', (await browser.get("/sign-in")).text) or [""]
+    for proof in ({}, {"proof": ""}, {"proof": attacker_proof}):
         response = await owner_browser.post("/sign-in", data={"token": key.token, **proof}, headers={"origin": "null"})
         assert (response.status_code, await owner_browser.fetch_current_user()) == (403, "root, owner")
-    await browser.post("/sign-in", data={"token": key.token, "proof": theirs}, headers={"origin": "null"})
+    await browser.post("/sign-in", data={"token": key.token, "proof": attacker_proof}, headers={"origin": "null"})
     assert await browser.fetch_current_user() == f"mine (key {key.ak[:8]}), operator"
 
 

@@ -157,20 +157,21 @@ def test_tampered_request_fails_verification(dialect: str, data: st.DataObject) 
         verify_request(other)
 
 
-def is_equivalent_request(one: WireRequest, other: WireRequest) -> bool:
+def is_equivalent_request(request: WireRequest, other: WireRequest) -> bool:
     """Return whether the requests differ only in Authorization headers that parse to the same value.
 
     Examples are an extra comma or an unknown field.
     """
-    if replace(one, headers=other.headers) != other:
+    if replace(request, headers=other.headers) != other:
         return False
-    if [pair for pair in one.headers if pair[0] != b"authorization"] != [
+    if [pair for pair in request.headers if pair[0] != b"authorization"] != [
         pair for pair in other.headers if pair[0] != b"authorization"
     ]:
         return False
     try:
         claims = [
-            parse_authorization((each.get_header("authorization") or b"").decode("latin-1")) for each in (one, other)
+            parse_authorization((each.get_header("authorization") or b"").decode("latin-1"))
+            for each in (request, other)
         ]
     except SignatureError:
         return False
@@ -190,7 +191,7 @@ def is_equivalent_request(one: WireRequest, other: WireRequest) -> bool:
 def test_published_signing_methods_are_accepted(
     dialect: str, path: list[str], query: dict[str, str], body: bytes, method: str
 ) -> None:
-    assume(all(not any(0xD800 <= ord(one) <= 0xDFFF for one in value) for value in query.values()))
+    assume(all(not any(0xD800 <= ord(char) <= 0xDFFF for char in value) for value in query.values()))
     wire_path = "".join(f"/{quote(part.replace('/', 'x'), safe='-_.~')}" for part in ["v1.0", *path]).encode()
     pairs = sorted((name.encode(), value.encode()) for name, value in query.items())
     wire_query = "&".join(f"{quote(name, safe='-_.~')}={quote(value, safe='-_.~')}" for name, value in pairs).encode()
@@ -220,7 +221,7 @@ def test_canonical_query_ignores_encoding_and_order(pairs: list[tuple[bytes, byt
     assert canonicalize_query(encode_query(safe)) == plain
     order.shuffle(pairs)
     assert canonicalize_query(encode_query(safe)) == plain
-    names = [one.partition(b"=")[::2] for one in plain.split(b"&") if one]
+    names = [pair.partition(b"=")[::2] for pair in plain.split(b"&") if pair]
     assert [tuple(map(unquote_to_bytes, pair)) for pair in names] == sorted(pairs)
 
 
@@ -278,7 +279,7 @@ async def test_tampered_request_returns_401(
     world: ApiProject, dialect: str, call: tuple[str, str, bytes, bytes], data: st.DataObject
 ) -> None:
     method, rest, query, body = call
-    credentials = {"ak": world.mine.ak, "sk": world.mine.sk, "now": datetime.now(UTC)}
+    credentials = {"ak": world.credentials.ak, "sk": world.credentials.sk, "now": datetime.now(UTC)}
     request = make_signed_request(
         DIALECTS[dialect], method, world.get_cluster_path(rest).encode(), query, body, **credentials
     )

@@ -47,7 +47,7 @@ class Tenants:
         response = await self.api.call(who, method, path, body=b"" if method == "GET" else b"{}")
         # Ignore audit log maintenance: the first record of each kind starts a chain, and some records trigger pruning.
         other = ("INSERT INTO audit_chain", "SELECT audit_chain", "DELETE FROM audit", "UPDATE audit_chain")
-        return response, [one for one in self.statements if not one.startswith(other)]
+        return response, [statement for statement in self.statements if not statement.startswith(other)]
 
 
 @asynccontextmanager
@@ -70,8 +70,8 @@ def normalize_response(response: httpx.Response, *hidden: str) -> tuple[int, dic
     """Return the status, headers and body, with the request ID and date removed and the given IDs masked."""
     headers = {name: value for name, value in response.headers.items() if name not in ("x-request-id", "date")}
     text = response.text
-    for one in hidden:
-        text = text.replace(one, "ID")
+    for identifier in hidden:
+        text = text.replace(identifier, "ID")
     return response.status_code, headers, text
 
 
@@ -143,8 +143,14 @@ async def test_list_endpoints_exclude_other_projects(fast_home: Path) -> None:
             "/api/v1/audit",
         ):
             text = (await tenants.api.call(tenants.me, "GET", path)).text
-            for theirs in (tenants.cluster_id, tenants.cluster_name, tenants.task_id, tenants.them.ak, "their-agency"):
-                assert theirs not in text, path
+            for foreign_value in (
+                tenants.cluster_id,
+                tenants.cluster_name,
+                tenants.task_id,
+                tenants.them.ak,
+                "their-agency",
+            ):
+                assert foreign_value not in text, path
 
 
 async def test_unknown_key_and_wrong_secret_run_same_queries(fast_home: Path) -> None:
@@ -171,11 +177,14 @@ async def test_unknown_key_and_wrong_secret_run_same_queries(fast_home: Path) ->
 async def test_name_lookup_and_suggestions_exclude_other_projects(tmp_path: Path) -> None:
     async with open_tenants(tmp_path) as tenants:
         for kind, ref in (
-            *(("tasks", one) for one in (tenants.cluster_name, tenants.task_id[:8], tenants.cluster_name.upper())),
+            *(
+                ("tasks", reference)
+                for reference in (tenants.cluster_name, tenants.task_id[:8], tenants.cluster_name.upper())
+            ),
             ("clusters", tenants.cluster_name.upper()),
         ):
             foreign, _ = await tenants.trace_request(tenants.me, "GET", f"/api/v1/{kind}/{ref}")
             unknown, _ = await tenants.trace_request(tenants.me, "GET", f"/api/v1/{kind}/{uuid.uuid4()}")
             assert normalize_response(foreign) == normalize_response(unknown)
-            own, _ = await tenants.trace_request(tenants.them, "GET", f"/api/v1/{kind}/{ref}")
-            assert own.status_code == 200 or tenants.cluster_name in own.json()["remedy"]
+            owner_response, _ = await tenants.trace_request(tenants.them, "GET", f"/api/v1/{kind}/{ref}")
+            assert owner_response.status_code == 200 or tenants.cluster_name in owner_response.json()["remedy"]

@@ -79,8 +79,8 @@ async def test_truncated_line_does_not_corrupt_later_records(fast_home: Path) ->
             sink.write('{"action":"upg')
         await add_records(api, 1)
         await send_all(export, "file")
-    found = verify_lines(file.read_text().splitlines())
-    assert (found.records, found.problem) == (2, "")
+    result = verify_lines(file.read_text().splitlines())
+    assert (result.records, result.problem) == (2, "")
 
 
 async def test_file_export_refuses_paths_that_other_users_can_replace(fast_home: Path) -> None:
@@ -108,7 +108,7 @@ async def test_url_export_is_signed_and_retried_after_failure(fast_home: Path, r
     async with open_api(fast_home, **settings) as api:
         export = await start_export(api)
         await add_records(api, 2)
-        WebhookReceiver.answers = [500, 302]
+        WebhookReceiver.statuses = [500, 302]
         with capture_logs() as logs:
             for pause_s in (5, 10):
                 assert not await export.send_next_batch("url")
@@ -136,17 +136,17 @@ async def test_records_pruned_before_export_are_counted(fast_home: Path, receive
 
 
 async def test_two_servers_export_each_record_once_and_fail_over(fast_home: Path, receiver: str) -> None:
-    async with open_api(fast_home, audit_url=receiver) as one, open_api(fast_home, audit_url=receiver) as two:
-        exports = [await start_export(api) for api in (one, two)]
-        await add_records(one, 60)
+    async with open_api(fast_home, audit_url=receiver) as api, open_api(fast_home, audit_url=receiver) as two:
+        exports = [await start_export(api) for api in (api, two)]
+        await add_records(api, 60)
         await add_records(two, 60)
         await asyncio.gather(*(send_all(export, "url") for export in exports))
         await send_all(exports[0], "url")
         lines = b"".join(body for body, _ in WebhookReceiver.got).splitlines()
         assert [json.loads(line)["id"] for line in lines] == list(range(1, 121))
-        await add_records(one, 1)
-        store = AuditExportStore(one.service.store.database)
-        assert await store.claim("url", one.clock.now()) is not None, "and this process crashes"
+        await add_records(api, 1)
+        store = AuditExportStore(api.service.store.database)
+        assert await store.claim("url", api.clock.now()) is not None, "and this process crashes"
         assert not await exports[1].send_next_batch("url")
         two.clock.advance(60)
         assert await exports[1].send_next_batch("url")
@@ -163,8 +163,8 @@ def _bind_datagram_socket(family: int, address: Any) -> socket.socket:
 @pytest.mark.parametrize("scheme", ["udp", "unix"])
 async def test_syslog_export_sends_one_message_per_record(fast_home: Path, scheme: str) -> None:
     path = str(fast_home / "log")
-    place = (socket.AF_INET, ("127.0.0.1", 0)) if scheme == "udp" else (socket.AF_UNIX, path)
-    with _bind_datagram_socket(*place) as server:
+    endpoint = (socket.AF_INET, ("127.0.0.1", 0)) if scheme == "udp" else (socket.AF_UNIX, path)
+    with _bind_datagram_socket(*endpoint) as server:
         address = f"udp://127.0.0.1:{server.getsockname()[1]}" if scheme == "udp" else f"unix://{path}"
         async with open_api(fast_home, audit_syslog=address) as api:
             export = await start_export(api)

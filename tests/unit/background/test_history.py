@@ -32,7 +32,7 @@ async def test_old_tasks_are_deleted_except_the_newest(lab: SimulationLab) -> No
     tasks = [await add_ended_task(lab, days) for days in (*[50] * 25, 20, 15)]
     database, now = lab.service.store.database, lab.clock.now()
     assert await prune_history(database, now - 30 * DAY) == 25
-    assert await list_task_ids(lab) == [one.id for one in tasks[-2:]]
+    assert await list_task_ids(lab) == [task.id for task in tasks[-2:]]
     assert await prune_history(database, now) == 1
     assert await list_task_ids(lab) == [tasks[-1].id]
 
@@ -43,7 +43,7 @@ async def test_task_with_unreverted_changes_and_later_tasks_are_retained(lab: Si
     database, lease = lab.service.store.database, await lab.service.leases.claim(lab.cluster.id)
     await Journal(database, lease).add_change(tasks[0].id, "value", layer="persistent", key="a", before=None, ours="1")
     await prune_history(database, lab.clock.now())
-    assert await list_task_ids(lab) == [one.id for one in tasks]
+    assert await list_task_ids(lab) == [task.id for task in tasks]
 
 
 @pytest.mark.lab(task_days=30)

@@ -54,12 +54,12 @@ class MailServer(socketserver.StreamRequestHandler):
 
     def handle(self) -> None:
         self.wfile.write(b"220 test\r\n")
-        while word := self.rfile.readline()[:4].upper():
-            if word == b"DATA":
+        while command := self.rfile.readline()[:4].upper():
+            if command == b"DATA":
                 self.wfile.write(b"354 go\r\n")
                 self.got.append("".join(line.decode() for line in iter(self.rfile.readline, b".\r\n")))
-            self.wfile.write(b"221 bye\r\n" if word == b"QUIT" else b"250 ok\r\n")
-            if word == b"QUIT":
+            self.wfile.write(b"221 bye\r\n" if command == b"QUIT" else b"250 ok\r\n")
+            if command == b"QUIT":
                 return
 
 
@@ -95,9 +95,9 @@ async def test_notification_is_delivered_once_across_restarts(fast_home: Path, r
             assert await deliver_notifications() == ["started", "waits"]
     body, signature = WebhookReceiver.got[-1]
     assert signature == f"sha256={hmac.new(b'secret', body, hashlib.sha256).hexdigest()}"
-    found = json.loads(body)
-    assert (found["cluster"], found["task_id"], found["nodes_total"]) == (world.cluster.name, task.id, 3)
-    assert found["text"] == wording
+    payload = json.loads(body)
+    assert (payload["cluster"], payload["task_id"], payload["nodes_total"]) == (world.cluster.name, task.id, 3)
+    assert payload["text"] == wording
 
 
 @pytest.mark.parametrize(
@@ -146,7 +146,7 @@ async def test_notifications_and_metrics_cover_oldest_of_5000_clusters(fast_home
 
 
 async def test_slack_and_email_notifications_contain_summary(fast_home: Path, receiver: str, wording) -> None:
-    WebhookReceiver.answers, MailServer.got = [], []
+    WebhookReceiver.statuses, MailServer.got = [], []
     with socketserver.ThreadingTCPServer(("127.0.0.1", 0), MailServer) as mail:
         threading.Thread(target=mail.serve_forever, args=(0.01,), daemon=True).start()
         smtp = f"smtp://127.0.0.1:{mail.server_address[1]}"
@@ -166,7 +166,7 @@ async def test_slack_and_email_notifications_contain_summary(fast_home: Path, re
 
 @pytest.mark.parametrize("trusted", [True, False])
 async def test_notifications_require_trusted_server_certificate(fast_home: Path, trusted: bool) -> None:
-    WebhookReceiver.answers, WebhookReceiver.got, MailServer.got = [], [], []
+    WebhookReceiver.statuses, WebhookReceiver.got, MailServer.got = [], [], []
     ca = CertificateAuthority(fast_home)
     files = ca.issue_certificate()
     web, mail = (
@@ -193,7 +193,7 @@ async def test_notifications_require_trusted_server_certificate(fast_home: Path,
 
 
 async def test_apprise_does_not_resend_if_one_service_succeeds(fast_home: Path, receiver: str, wording) -> None:
-    WebhookReceiver.answers = []
+    WebhookReceiver.statuses = []
     urls = fast_home / "urls"
     urls.write_text(f"# ours\n{receiver.replace('http', 'json')}\n\njson://ann:hush@127.0.0.1:1/\n")
     async with open_api(fast_home, notify_apprise=str(urls)) as api:
@@ -205,9 +205,9 @@ async def test_apprise_does_not_resend_if_one_service_succeeds(fast_home: Path, 
             api.clock.advance(3600)
             await notices.send_pending()
     ((body, _),) = WebhookReceiver.got
-    found = json.loads(body)
-    assert (found["title"], found["type"]) == ("Shardlift: books: started", "info")
-    assert found["message"] == wording
+    payload = json.loads(body)
+    assert (payload["title"], payload["type"]) == ("Shardlift: books: started", "info")
+    assert payload["message"] == wording
     assert [log["error"] for log in logs] == [wording]
 
 
@@ -239,7 +239,7 @@ async def test_apprise_retries_if_all_services_fail(fast_home: Path, receiver: s
 
 
 async def test_finished_task_sends_one_trace(fast_home: Path, receiver: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    WebhookReceiver.answers = []
+    WebhookReceiver.statuses = []
     monkeypatch.setenv("OTEL_EXPORTER_OTLP_ENDPOINT", receiver)
     async with open_api(fast_home) as api:
         task = await (await make_api_project(api)).store_task(at_rest=True, created_at=api.clock.now())
@@ -256,7 +256,7 @@ async def test_finished_task_sends_one_trace(fast_home: Path, receiver: str, mon
 
 
 def test_trace_has_one_span_per_sub_step(receiver: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    WebhookReceiver.answers = []
+    WebhookReceiver.statuses = []
     monkeypatch.setenv("OTEL_EXPORTER_OTLP_ENDPOINT", receiver)
     task = make_task(CLUSTER, NEW, done=2)
     send_trace(replace(task, status=TaskStatus.FAILED, ended_at=task.created_at + timedelta(hours=1)), "books")
@@ -302,12 +302,12 @@ def test_started_stalled_and_ended_tasks_produce_events() -> None:
     assert list(iter_task_events(queued, now)) == []
     for status, kind in ((TaskStatus.FAILED, "failed"), (TaskStatus.SUCCESS, "finished")):
         ended = make_task(CLUSTER, NEW, status=status, ended_at=now)
-        assert [one for one, _ in iter_task_events(ended, now)] == [kind]
+        assert [event_kind for event_kind, _ in iter_task_events(ended, now)] == [kind]
 
 
 async def test_broken_channel_does_not_block_other_channels(fast_home: Path, receiver: str) -> None:
     """The webhook fails with an unexpected error because its secret file is a directory."""
-    WebhookReceiver.answers, WebhookReceiver.got, MailServer.got = [], [], []
+    WebhookReceiver.statuses, WebhookReceiver.got, MailServer.got = [], [], []
     mail = socketserver.ThreadingTCPServer(("127.0.0.1", 0), MailServer)
     settings: dict[str, Any] = {"notify_url": receiver, "notify_secret_file": str(fast_home)}
     settings |= {"smtp_url": f"smtp://127.0.0.1:{mail.server_address[1]}", "notify_mail": "ann@example.com"}

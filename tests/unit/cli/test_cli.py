@@ -301,7 +301,7 @@ def test_invalid_traffic_hook_is_rejected(books):
 def test_docs_command_shows_index_page_and_section(shardlift):
     assert "production" in shardlift("docs")[1]
     assert "dev/tests" not in shardlift("docs")[1]
-    assert "dev/tests" in [one["page"] for one in shardlift("docs", "--json")[1]["pages"]]
+    assert "dev/tests" in [entry["page"] for entry in shardlift("docs", "--json")[1]["pages"]]
     whole = shardlift("docs", "production")[1]
     assert whole.startswith("# Shardlift as a service")
     section = shardlift("docs", "docs/production.md#backup-and-restore")[1]

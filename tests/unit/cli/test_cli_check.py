@@ -43,15 +43,15 @@ def test_single_node_check_shows_plan_with_downtime(shardlift: Command, snapshot
     simulated = ("--image", "opensearch:2.19.4", "--driver", "sim", "--nodes", "1", "--replicas", "0")
     assert shardlift("cluster", "create", "shop", *simulated)[0] == 0
     assert shardlift("check", "shop", "--to", "3.4")[:2] == (3, snapshot)
-    code, found, _ = shardlift("check", "shop", "--to", "3.4", "--json")
-    assert (code, found["ok"], found["plan"]) == (3, False, None)
-    assert [node["name"] for node in found["downtime_forecast"]["nodes"]] == ["shop-ess-esn-1-1"]
+    code, report, _ = shardlift("check", "shop", "--to", "3.4", "--json")
+    assert (code, report["ok"], report["plan"]) == (3, False, None)
+    assert [node["name"] for node in report["downtime_forecast"]["nodes"]] == ["shop-ess-esn-1-1"]
 
 
 def test_check_without_target_handles_mixed_and_up_to_date_clusters(shardlift: Command, wording) -> None:
     half = RestCluster((replace(THREE[0], version="3.4.0"), *THREE[1:]))
     assert run_check_by_url(shardlift, half)[1].splitlines()[0] == wording
-    code, out = run_check_by_url(shardlift, RestCluster([replace(one, version="3.99.0") for one in THREE]))
+    code, out = run_check_by_url(shardlift, RestCluster([replace(node, version="3.99.0") for node in THREE]))
     assert (code, out.splitlines()[0], len(out.splitlines())) == (0, wording, 2)
     assert shardlift("cluster", "create", "fresh", "--image", "opensearch:latest", "--driver", "sim")[0] == 0
     code, out, _ = shardlift("check", "fresh")
@@ -95,8 +95,10 @@ def test_suggested_upgrade_command_matches_check_options(books: Command, wording
 
 
 def test_only_applicable_rules_are_reported_as_passed(books: Command, wording) -> None:
-    usual, more = (books("check", "books", *one, "--json")[1] for one in ((), ("--load-check", "--backup-check")))
-    assert set(more["rules_held"]) - set(usual["rules_held"]) == {"load_low"}, "the other one has a finding"
+    usual, extended = (
+        books("check", "books", *options, "--json")[1] for options in ((), ("--load-check", "--backup-check"))
+    )
+    assert set(extended["rules_held"]) - set(usual["rules_held"]) == {"load_low"}, "the other one has a finding"
     assert {"target_starts", "hosts_ready"}.isdisjoint(usual["rules_held"]), "no host was asked"
     assert {"master_quorum", "tier_order"} < set(usual["rules_held"]) < {r.id for r in PLAN_RULES + BATCH_RULES}
     passed = str(len(usual["rules_held"]))
@@ -119,7 +121,7 @@ def test_node_operation_check_shows_affected_nodes_and_zones(books: Command, wor
     assert (restarted.splitlines()[0], "undo" in restarted) == (wording, False)
     report = books("replace", "books", ONE, "--no-migrate-data", "--check", "--json")[1]
     assert report["summary"]["sentence"] == wording
-    answers = [one["answer"] for one in report["summary"]["facts"]]
+    answers = [fact["answer"] for fact in report["summary"]["facts"]]
     assert f"{report['forecast']['size_bytes'] / 2**20:.1f} MiB" in answers, "each copy counts once"
 
 
@@ -181,7 +183,10 @@ def test_check_by_url_honors_load_check_and_via_options(shardlift: Command) -> N
     with serve_cluster(RestCluster(THREE, cpu_percent=99)) as url:
         check = ("check", url, "--to", "3.4.0", "--json")
         assert (shardlift(*check)[0], shardlift(*check, "--via", "9.9.9")[0]) == (0, 3)
-        code, found, _ = shardlift(*check, "--load-check")
-        assert (code, {one["rule"] for one in found["findings"] if one["severity"] == "block"}) == (3, {"load_low"})
-        code, found, _ = shardlift(*check, "--via", "3.3.2")
-        assert (code, [hop["to"] for hop in found["route"]["hops"]]) == (0, ["opensearch:3.3.2", "opensearch:3.4.0"])
+        code, report, _ = shardlift(*check, "--load-check")
+        assert (code, {finding["rule"] for finding in report["findings"] if finding["severity"] == "block"}) == (
+            3,
+            {"load_low"},
+        )
+        code, report, _ = shardlift(*check, "--via", "3.3.2")
+        assert (code, [hop["to"] for hop in report["route"]["hops"]]) == (0, ["opensearch:3.3.2", "opensearch:3.4.0"])

@@ -86,7 +86,7 @@ def test_printed_remedy_commands_match_tested_commands(remedy: str, capsys, monk
     monkeypatch.setenv("COLUMNS", "40")
     print_findings([make_finding("rule", "n1", remedy)])
     lines = [line.strip() for line in capsys.readouterr().out.splitlines() if line.startswith(" " * 6)]
-    requests = [one for way in parse_remedy_options(remedy) for one in way.requests]
+    requests = [request for option in parse_remedy_options(remedy) for request in option.requests]
     assert lines == extract_shell_commands(remedy) + [
         f"{method} {path[1:]}" + (f" {json.dumps(body)}" if body else "") for method, path, body in requests
     ]
@@ -94,7 +94,7 @@ def test_printed_remedy_commands_match_tested_commands(remedy: str, capsys, monk
 
 def test_verdict_counts_duplicate_findings_as_one_issue(wording) -> None:
     sentence = build_check_verdict(
-        make_cluster("p1", IMAGE, "logs"), "go", [Finding(**one) for one in MANY_FINDINGS], ()
+        make_cluster("p1", IMAGE, "logs"), "go", [Finding(**fields) for fields in MANY_FINDINGS], ()
     ).sentence
     assert "3" in sentence.split()
     assert sentence == wording

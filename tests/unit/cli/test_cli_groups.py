@@ -33,13 +33,18 @@ def test_clusters_are_snapshotted_and_upgraded_in_argument_order(two, wording) -
     code, group, err = two("upgrade", "staging", "prod", *TO, "--snapshot", "--watch", "--json")
     assert (code, group["status"], err.count(NO_SERVER_NOTICE)) == (0, "SUCCESS", 1)
     assert group["summary"]["sentence"] == wording
-    assert [(one["name"], one["route"]["snapshot"]) for one in group["clusters"]] == [("staging", True), ("prod", True)]
+    assert [(entry["name"], entry["route"]["snapshot"]) for entry in group["clusters"]] == [
+        ("staging", True),
+        ("prod", True),
+    ]
     assert list_tasks(two, "staging")[0]["ended_at"] <= list_tasks(two, "prod")[0]["created_at"]
-    for one in group["clusters"]:
-        (snapshot,) = two("snapshot", "list", one["name"], "--json")[1]["snapshots"]
-        assert snapshot["name"] == f"before-{one['route']['route_id'][:8]}"
-    records = [one for one in two("audit", "list", "--json")[1]["records"] if one["action"] == "route.begin"]
-    assert [one["cluster_id"] for one in reversed(records)] == [one["cluster_id"] for one in group["clusters"]]
+    for cluster in group["clusters"]:
+        (snapshot,) = two("snapshot", "list", cluster["name"], "--json")[1]["snapshots"]
+        assert snapshot["name"] == f"before-{cluster['route']['route_id'][:8]}"
+    records = [record for record in two("audit", "list", "--json")[1]["records"] if record["action"] == "route.begin"]
+    assert [record["cluster_id"] for record in reversed(records)] == [
+        entry["cluster_id"] for entry in group["clusters"]
+    ]
 
 
 def test_failure_blocks_later_clusters_until_retry_and_watch(two, wording) -> None:
@@ -62,7 +67,7 @@ def test_group_upgrade_starts_only_if_all_clusters_pass_checks(two, wording) -> 
     create_cluster(two, "legacy", "opensearch:1.3.20")
     code, error, _ = two("upgrade", "staging", "prod", *TO, "--json")
     assert (code, error["message"]) == (3, wording)
-    assert all(one["subject"].endswith("prod") for one in error["findings"])
+    assert all(finding["subject"].endswith("prod") for finding in error["findings"])
     code, out, err = two("upgrade", "staging", "legacy", *TO)
     assert (code, "--yes" in err, "--reindex" in err) == (3, True, True)
     assert "opensearch:2.19.6" in out

@@ -50,7 +50,9 @@ def test_each_command_has_two_valid_examples(leaves):
 
 
 def test_options_referenced_in_help_exist(leaves):
-    options = {f"{at}{one.opts[0]}" for name, its in leaves.items() for one in its.params for at in ("", f"{name} ")}
+    options = {
+        f"{at}{param.opts[0]}" for name, its in leaves.items() for param in its.params for at in ("", f"{name} ")
+    }
     assert {*load_help_texts()["values"], *" ".join(load_help_texts()["option_groups"].values()).split()} <= options
 
 

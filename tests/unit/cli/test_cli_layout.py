@@ -54,7 +54,7 @@ def test_name_is_never_formatted_as_command(name):
     request = "PUT _ingest/pipeline/clean {}"
     for message in (f"the pipeline {name} is missing in this cluster", advise("{} is missing: `{}`", name, request)):
         own_lines = [line for line in get_lines(make_sheet(40).text(message)) if line.startswith("  ")]
-        assert own_lines == [f"  {one}" for one in get_commands(message)]
+        assert own_lines == [f"  {command}" for command in get_commands(message)]
 
 
 def test_narrow_table_wraps_then_drops_columns_then_goes_vertical():

@@ -18,14 +18,14 @@ def test_task_is_resolved_by_cluster_name_or_id_prefix(books, wording) -> None:
     assert books("task", "show", first[:3])[0] == 4
     assert books("task", "pause", "books", "--json")[1]["paused"] is True
     shown = books("task", "show", first, "--json")[1]
-    assert [shorten_task_reference(one["command"], shown) for one in shown["summary"]["actions"]] == [
+    assert [shorten_task_reference(action["command"], shown) for action in shown["summary"]["actions"]] == [
         "shardlift task resume books"
     ]
     assert first in shown["summary"]["actions"][0]["command"], "JSON keeps the id"
 
     assert books("task", "abort", "books", "--watch")[0] == 0
     second = books("upgrade", "books", *TO, "--json")[1]["task_id"]
-    assert [books("task", "show", one, "--json")[1]["ref"] for one in (first, second)] == [first, "books"]
+    assert [books("task", "show", task_ref, "--json")[1]["ref"] for task_ref in (first, second)] == [first, "books"]
 
 
 def test_retry_selects_failed_task_over_later_restart(books) -> None:
@@ -40,23 +40,23 @@ def test_retry_selects_failed_task_over_later_restart(books) -> None:
 
 
 def test_ambiguous_reference_is_rejected_and_lists_matches(books) -> None:
-    ours = books("upgrade", "books", *TO, "--json")[1]
-    while not ours["task_id"][0].isalpha():  # a cluster name must start with a letter
+    own_task = books("upgrade", "books", *TO, "--json")[1]
+    while not own_task["task_id"][0].isalpha():  # a cluster name must start with a letter
         books("task", "abort", "books", "--watch")
-        ours = books("upgrade", "books", *TO, "--json")[1]
-    name = ours["task_id"][:8]
+        own_task = books("upgrade", "books", *TO, "--json")[1]
+    name = own_task["task_id"][:8]
     assert books("cluster", "create", name, *SIM)[0] == 0
     other = books("restart", name, "--json")[1]["task_id"]
     code, _, err = books("task", "abort", name)
-    assert (code, ours["task_id"] in err, other in err) == (2, True, True)
+    assert (code, own_task["task_id"] in err, other in err) == (2, True, True)
     assert books("task", "show", other, "--json")[1]["ref"] == other
 
     assert books("project", "create", "two")[0] == 0
     twin = books("cluster", "create", "books", *SIM, "--project", "two", "--json")[1]["cluster_id"]
     code, _, err = books("task", "abort", "books")
-    assert (code, twin in err, ours["cluster_id"] in err) == (2, True, True)
-    shown = books("task", "show", ours["task_id"], "--json")[1]
-    assert (shown["ref"], shown["aborting"]) == (ours["task_id"], False)
+    assert (code, twin in err, own_task["cluster_id"] in err) == (2, True, True)
+    shown = books("task", "show", own_task["task_id"], "--json")[1]
+    assert (shown["ref"], shown["aborting"]) == (own_task["task_id"], False)
 
 
 def test_misspelled_name_is_suggested_but_not_resolved(books) -> None:

@@ -112,5 +112,5 @@ def test_narrow_terminal_does_not_truncate_findings(monkeypatch) -> None:
         screen.write("end\n")
         screen.flush()
         text = "".join(iter(seen.readline, "end\r\n"))
-    for words in (FINDING.rule, "R" * 150, "M" * 150, "a" * 70, "b" * 70):
-        assert words in text
+    for fragment in (FINDING.rule, "R" * 150, "M" * 150, "a" * 70, "b" * 70):
+        assert fragment in text

@@ -64,7 +64,10 @@ def test_upgrade_path_includes_versions_from_via_option(books, tmp_path: Path, w
     args = ("check", "books", "--to", "opensearch:2.19.4", "--via", "elasticsearch:7.10.2", "--json")
     code, document, _ = books(*args, "--report", str(tmp_path / "report.html"))
     assert code == 3, "no single upgrade leads there"
-    assert next(one["rule"] for one in document["findings"] if one["severity"] == "block") == "version_hop_allowed"
+    assert (
+        next(finding["rule"] for finding in document["findings"] if finding["severity"] == "block")
+        == "version_hop_allowed"
+    )
     assert [hop["to"] for hop in document["route"]["hops"]] == ["elasticsearch:7.10.2", "opensearch:2.19.4"]
     assert document["route"]["hops"][1]["rebuild_first"] == [f"index-{at}" for at in range(1, 6)]
     assert document["route"]["ok"] is True

@@ -92,10 +92,10 @@ def _read_stdout(capsys) -> str:
 
 def test_local_only_commands_reject_url(home, monkeypatch, capsys, unreachable_url):
     monkeypatch.setenv("SHARDLIFT_URL", unreachable_url)
-    for word in ("credentials", "serve", "demo", "emulate"):
-        assert run([word]) == 2
+    for command in ("credentials", "serve", "demo", "emulate"):
+        assert run([command]) == 2
         err = capsys.readouterr().err
-        assert (f"`shardlift {word}`" in err, "--url" in err) == (True, True)
+        assert (f"`shardlift {command}`" in err, "--url" in err) == (True, True)
     assert list(home.iterdir()) == []
 
 

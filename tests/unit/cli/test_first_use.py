@@ -21,12 +21,12 @@ def test_upgrade_with_url_suggests_adopt_and_hides_password(shardlift):
 def test_report_has_default_file_name(books, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     task = books("restart", "books", "--json")[1]
-    code, found, _ = books("task", "report", "books", "--json")
-    assert (code, found["file"]) == (0, f"books-{task['task_id'][:8]}.html")
-    assert (tmp_path / found["file"]).read_text().startswith("<!doctype html>")
+    code, report, _ = books("task", "report", "books", "--json")
+    assert (code, report["file"]) == (0, f"books-{task['task_id'][:8]}.html")
+    assert (tmp_path / report["file"]).read_text().startswith("<!doctype html>")
 
 
 def test_strategy_name_is_accepted_without_separator(books):
-    code, found, _ = books("check", "books", "--to", "3.4", "--strategy", "inplace", "--json")
-    assert (code, found["plan"]["strategy"]) == (0, "in_place")
+    code, report, _ = books("check", "books", "--to", "3.4", "--strategy", "inplace", "--json")
+    assert (code, report["plan"]["strategy"]) == (0, "in_place")
     assert books("check", "books", "--strategy", "inplac")[0] == 2

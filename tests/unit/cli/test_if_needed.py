@@ -44,7 +44,11 @@ def test_attaches_to_running_upgrade_only_if_target_matches(books, options) -> N
     code, running, _ = books("upgrade", "books", *TO, "--if-needed", "--json")
     assert (code, running["changed"], running["status"]) == (0, True, "RUNNING")
     code, ended, _ = books(*UPGRADE_IF_NEEDED)
-    assert (code, ended["status"], [one["task_id"] for one in list_tasks(books)]) == (0, "SUCCESS", [ended["task_id"]])
+    assert (code, ended["status"], [task["task_id"] for task in list_tasks(books)]) == (
+        0,
+        "SUCCESS",
+        [ended["task_id"]],
+    )
 
 
 def test_canary_can_be_rejected_after_repeated_runs(books) -> None:
@@ -75,10 +79,10 @@ ENDINGS = {
 def test_unsuccessful_upgrade_is_not_repeated(books, ending: str, wording) -> None:
     for args in ENDINGS[ending]:
         assert books(*args)[0] in {0, 1}
-    before = [(one["task_id"], one["revision"]) for one in list_tasks(books)]
+    before = [(task["task_id"], task["revision"]) for task in list_tasks(books)]
     code, error, _ = books(*UPGRADE_IF_NEEDED)
     assert (code, error["error"], error["message"]) == (3, "refused", wording)
-    assert [(one["task_id"], one["revision"]) for one in list_tasks(books)] == before
+    assert [(task["task_id"], task["revision"]) for task in list_tasks(books)] == before
 
 
 def test_rollback_blocks_rerun_until_explicit_upgrade(books) -> None:

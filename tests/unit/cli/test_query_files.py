@@ -53,7 +53,7 @@ FORMATS = {
 @pytest.mark.parametrize("form", FORMATS)
 def test_all_formats_parse_to_same_query(form: str, saved) -> None:
     file = QueryFile.from_text(saved(FORMATS[form]))
-    assert ([(one.indices, one.endpoint, one.body) for one in file.queries], file.skipped) == (
+    assert ([(query.indices, query.endpoint, query.body) for query in file.queries], file.skipped) == (
         [(("shop",), ("_search",), BODY)],
         [],
     )
@@ -73,7 +73,7 @@ def test_non_search_lines_are_reported_as_skipped() -> None:
         '{"delete": {"_id": "1"}}',
     ]
     file = QueryFile.from_text("\n".join(lines))
-    assert [(one.line, build_query_request(one).path) for one in file.queries] == [
+    assert [(query.line, build_query_request(query).path) for query in file.queries] == [
         (5, "/logs-%2A/_search?q=a&request_cache=false"),
         (8, "/%2A/_count"),
     ]
@@ -86,15 +86,15 @@ def test_non_search_lines_are_reported_as_skipped() -> None:
 
 def test_malformed_line_does_not_affect_other_lines() -> None:
     file = QueryFile.from_text("\n".join([TEXT[:-1], TEXT, "hello", '{"name": 1}', TEXT, '{"index": "shop"}']))
-    assert ([one.line for one in file.queries], sorted(dict(file.skipped))) == ([2, 5], [1, 3, 4, 6])
+    assert ([query.line for query in file.queries], sorted(dict(file.skipped))) == ([2, 5], [1, 3, 4, 6])
 
 
 @given(
     st.lists(st.sampled_from([*FORMATS.values(), "GET ", "/_search", "{", "}", "[", '"', '"""', "\n", "/*", "\0", ":"]))
 )
 def test_arbitrary_input_yields_only_read_requests(parts: list[str]) -> None:
-    for one in QueryFile.from_text("".join(parts)).queries:
-        request = build_query_request(make_repeatable(one, NOW))
+    for query in QueryFile.from_text("".join(parts)).queries:
+        request = build_query_request(make_repeatable(query, NOW))
         assert (request.method, request.path.isprintable(), " " in request.path) == ("GET", True, False)
 
 
@@ -285,6 +285,6 @@ def test_parsing_cost_is_linear_in_input_length(part: str) -> None:
 def test_nested_bool_queries(depth: int, skipped: list[Skip]) -> None:
     file = QueryFile.from_text('{"query": ' + '{"bool": {"must": [' * depth + "]}}" * depth + "}")
     assert [reason for _, reason in file.skipped] == skipped
-    assert [compute_shape_key(make_repeatable(one, NOW)).count("must") for one in file.queries] == [depth] * (
+    assert [compute_shape_key(make_repeatable(query, NOW)).count("must") for query in file.queries] == [depth] * (
         not skipped
     )

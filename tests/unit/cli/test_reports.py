@@ -29,8 +29,11 @@ def test_cli_report_lists_each_failed_attempt_with_cause(shardlift, tmp_path: Pa
     assert shardlift("upgrade", "books", "--to", "opensearch:3.4.0", "--watch")[0] == 1
     assert [shardlift("task", "retry", "books", "--watch")[0] for _ in range(2)] == [1, 0]
 
-    code, found, _ = shardlift("task", "report", "books", str(tmp_path / "report.html"), "--json")
-    failures = [(one["kind"], one["node"], one["order"], one["at"] < one["until"]) for one in found["interruptions"]]
+    code, report, _ = shardlift("task", "report", "books", str(tmp_path / "report.html"), "--json")
+    failures = [
+        (interruption["kind"], interruption["node"], interruption["order"], interruption["at"] < interruption["until"])
+        for interruption in report["interruptions"]
+    ]
     assert (code, failures) == (0, [("failure", "books-ess-esn-1-1", SubStep.NODE_START, True)] * 2)
     html = (tmp_path / "report.html").read_text()
     first, second = (line for line in extract_history(html) if "Unrecognized VM option" in line)
@@ -57,11 +60,11 @@ async def test_report_lists_each_wait_once_and_includes_legacy_failures(world: A
             task.id, Wait(WaitKind.WINDOW, "its maintenance window", {"task_id": task.id}), pause=False
         )
 
-    found = (await world.call("GET", f"/api/v1/tasks/{task.id}/report", token=True)).json()
-    kinds = [(one["kind"], one["until"] is None) for one in found["interruptions"]]
+    report = (await world.call("GET", f"/api/v1/tasks/{task.id}/report", token=True)).json()
+    kinds = [(interruption["kind"], interruption["until"] is None) for interruption in report["interruptions"]]
     assert kinds == [("gates", False), ("pause", False), ("window", True)]
-    page = await (await sign_in_with_token(world.api, world.mine.token)).get(f"/tasks/{task.id}/report")
-    assert extract_history(page.text) == extract_history(found["html"])
+    page = await (await sign_in_with_token(world.api, world.credentials.token)).get(f"/tasks/{task.id}/report")
+    assert extract_history(page.text) == extract_history(report["html"])
     waits = extract_history(page.text)[2:]  # after the start of the task and of its first node
     assert len(waits) == 3
     assert [re.sub(r"[\d.]+ m?s ", "", line) for line in waits] == wording
@@ -73,7 +76,7 @@ async def test_report_lists_each_wait_once_and_includes_legacy_failures(world: A
 
 @pytest.mark.asyncio(loop_scope="session")
 async def test_plan_report_includes_versions_canary_window_and_gates(world: ApiProject) -> None:
-    browser = await sign_in_with_token(world.api, world.mine.token)
+    browser = await sign_in_with_token(world.api, world.credentials.token)
     params = {"image": NEW, "chosen": "yes", "canary": "yes", "window": "sat 01:00-05:00", "heap_percent": "85"}
     html = (await browser.get(f"/clusters/{world.cluster.id}/upgrade/report", params=params)).text
     change = re.sub("<[^>]*>", " ", html.partition('id="h-change"')[2].partition("</dl>")[0].replace("&nbsp;", " "))

@@ -59,11 +59,11 @@ def build_status(state: ClusterState, elected: str) -> dict:
     }
 
 
-def replace_first_node_plan(one: ClusterState, **changes) -> ClusterState:
+def replace_first_node_plan(cluster_state: ClusterState, **changes) -> ClusterState:
     """Return a copy of the cluster state with the given changes applied to the first node's plan."""
-    first, *others = one.task.plan.batches
-    plan = replace(one.task.plan, batches=((replace(first[0], **changes),), *others))
-    return replace(one, task=replace(one.task, plan=plan))
+    first, *others = cluster_state.task.plan.batches
+    plan = replace(cluster_state.task.plan, batches=((replace(first[0], **changes),), *others))
+    return replace(cluster_state, task=replace(cluster_state.task, plan=plan))
 
 
 def make_node_with_load(name: str, heap: int, version: str = "2.19.4"):
@@ -96,12 +96,12 @@ def test_large_cluster_status_lists_only_nodes_that_differ(narrow, capsys, snaps
     )
     now = START + timedelta(minutes=done)
     state = ClusterState(cluster, ClusterReading(now, GREEN, seen), now, make_task(cluster, IMAGE, done=done), IMAGE)
-    found = build_status(state, "es-99")
-    print_cluster_status(found, everything=False)
+    status = build_status(state, "es-99")
+    print_cluster_status(status, everything=False)
     assert _STYLE.sub("", capsys.readouterr().out) == snapshot
-    print_cluster_status(found, everything=True)
+    print_cluster_status(status, everything=True)
     assert _STYLE.sub("", capsys.readouterr().out).partition("  NODE")[2].count("  es-") == 100
-    print_task(serialize_task(replace(state.task, bytes_moved=178_956_970_660)), found, verbose=False)
+    print_task(serialize_task(replace(state.task, bytes_moved=178_956_970_660)), status, verbose=False)
     shown = _STYLE.sub("", capsys.readouterr().out)
     assert "moved     166.7 GiB" in shown
     assert re.findall(r"^  \S (\S+)", shown, re.MULTILINE) == ["37", *(f"es-{at}" for at in range(37, 44)), "56"]
@@ -114,9 +114,9 @@ def test_status_lists_clusters_that_need_attention_first(books, snapshot) -> Non
     assert books("restart", "books")[0] == books("task", "pause", "books")[0] == 0
     assert books("status") == (0, snapshot, "")
     assert books("status", "--all")[1].count("3.8.0") == 6
-    found = books("status", "--json")[1]
-    assert [one["name"] for one in found["clusters"]][:3] == ["logs", "books", "dev-0"]
-    assert (found["total"], len(found["clusters"]), found["others"]) == (8, 8, "")
+    status = books("status", "--json")[1]
+    assert [cluster["name"] for cluster in status["clusters"]][:3] == ["logs", "books", "dev-0"]
+    assert (status["total"], len(status["clusters"]), status["others"]) == (8, 8, "")
     nodes = books("status", "logs", "--json")[1]["nodes"]
     assert ([node["state"] for node in nodes], sum(node["elected"] for node in nodes)) == (["trouble", None], 1)
 
@@ -157,8 +157,8 @@ def test_task_from_older_server_is_shown(books, fast_home, wording) -> None:
 
 
 def test_summary_identifies_closed_gate(wording) -> None:
-    found = [{"rule": "gate_heap", "subject": TWO, "evidence": "40 %, the limit is 10 %"}]
-    waits = Wait(WaitKind.GATES, "its gates", {"task_id": "t", "findings": found})
+    findings = [{"rule": "gate_heap", "subject": TWO, "evidence": "40 %, the limit is 10 %"}]
+    waits = Wait(WaitKind.GATES, "its gates", {"task_id": "t", "findings": findings})
     state = make_cluster_state(STEPS, between_nodes=waits, policy=Policy(gates=Gates(heap_percent=10)))
     detail, status = summarize_sample_task(state).detail, format_status_line(state, may_act=True)[1]
     assert (TWO in detail, "heap_percent" in detail, "heap_percent" in status) == (True, True, True)
@@ -181,7 +181,7 @@ def test_migration_summary_shows_zone_and_explains_extra_bytes_moved(wording) ->
     state = replace_first_node_plan(
         make_cluster_state(3 * STEPS, **ended), to_zone="b", leaving=OutgoingCopies(9, 2**30)
     )
-    found = summarize_sample_task(replace_task_step(state, 0, evidence={"bytes_moved": 2**30}))
-    assert found.sentence == wording
-    assert "1.0 GiB" in found.facts[1].why
-    assert found.facts[1].why == wording
+    summary = summarize_sample_task(replace_task_step(state, 0, evidence={"bytes_moved": 2**30}))
+    assert summary.sentence == wording
+    assert "1.0 GiB" in summary.facts[1].why
+    assert summary.facts[1].why == wording

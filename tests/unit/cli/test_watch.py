@@ -53,12 +53,12 @@ def replace_step_progress(task: Task, at: int, progress: dict[str, object]) -> T
 
 
 def make_tracked_task(
-    done: int, progress: dict[str, object] | None = None, *, nodes: int = 3, at_once: int = 1
+    done: int, progress: dict[str, object] | None = None, *, nodes: int = 3, concurrency: int = 1
 ) -> TaskTracker:
     """Return a tracked upgrade and its summary after `done` sub-steps of one minute each."""
     cluster, now = make_cluster("p1", make_image("2.19.4"), "books", nodes=nodes), START + timedelta(minutes=done)
     task = replace_step_progress(make_task(cluster, IMAGE, done=done, id="t1"), done, progress or {})
-    starts = range(done // STEPS * STEPS + STEPS, (done // STEPS + at_once) * STEPS, STEPS)
+    starts = range(done // STEPS * STEPS + STEPS, (done // STEPS + concurrency) * STEPS, STEPS)
     running = {"status": StepStatus.RUNNING, "begin": now}
     task = replace(
         task, steps=tuple(replace(row, **running) if at in starts else row for at, row in enumerate(task.steps))
@@ -91,7 +91,7 @@ def test_view_shows_headline_nodes_and_cluster_health(snapshot) -> None:
 
 
 def test_view_collapses_nodes_to_fit_terminal_height(wording) -> None:
-    view = TaskView(make_tracked_task(40 * STEPS + 1, nodes=100, at_once=30))
+    view = TaskView(make_tracked_task(40 * STEPS + 1, nodes=100, concurrency=30))
     lines = render_view(view, rows=13)
     done, *running, more, remaining = (line for line in lines if re.match("  [✓@▶·] ", line))
     assert [done, running[0], more, remaining] == wording
@@ -102,7 +102,7 @@ def test_view_collapses_nodes_to_fit_terminal_height(wording) -> None:
 
 
 def test_approval_wait_shows_command_and_prompt(wording) -> None:
-    lines = render_view(TaskView(make_tracked_task(11, APPROVAL), asks=True))
+    lines = render_view(TaskView(make_tracked_task(11, APPROVAL), is_prompting=True))
     assert next(line for line in lines if line.startswith("  ◆ books-ess-esn-1-1 ")) == wording
     assert lines[-3:] == ["  shardlift task approve books", "", APPROVE_PROMPT]
 
@@ -202,7 +202,7 @@ def test_log_explains_why_task_is_waiting(capsys, wording) -> None:
         {"paused": True, "at_rest": True},
         {"aborting": True},
     )
-    tasks = [*(replace(task, **one) for one in states), replace_step_progress(task, STEPS, APPROVAL)]
+    tasks = [*(replace(task, **changes) for changes in states), replace_step_progress(task, STEPS, APPROVAL)]
     _, *lines = capture_task_log(capsys, *tasks)
     assert lines == wording
     assert lines[3].endswith("shardlift task resume t1")
@@ -282,15 +282,15 @@ def type_response(keys: KeyReader, terminal: int, typed: bytes) -> bool:
 
 
 def test_prompt_accepts_only_single_y_and_restores_terminal_on_error() -> None:
-    ours, theirs = pty.openpty()
-    with os.fdopen(ours, "rb", 0) as screen, os.fdopen(theirs) as file:
+    master_fd, slave_fd = pty.openpty()
+    with os.fdopen(master_fd, "rb", 0) as screen, os.fdopen(slave_fd) as file:
         original = termios.tcgetattr(file)
-        os.write(ours, b"y")
+        os.write(master_fd, b"y")
         assert screen.read(1) == b"y", "the terminal has it"
 
         def prompt_then_raise() -> None:
             with open_key_reader(file, quiet_s=0.01) as keys:
-                assert [type_response(keys, ours, one) for one in (b"n", b"\n", b"yes", b"y")] == [
+                assert [type_response(keys, master_fd, typed) for typed in (b"n", b"\n", b"yes", b"y")] == [
                     False,
                     False,
                     False,

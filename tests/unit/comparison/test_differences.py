@@ -35,7 +35,8 @@ from tests.support.comparisons import (
 
 def detect_changes(old: Reply, new: Reply, query: Query = MATCH) -> list[Change]:
     return [
-        one.change for one in compare_results(query, parse_responses(query, old, old), parse_responses(query, new, new))
+        difference.change
+        for difference in compare_results(query, parse_responses(query, old, old), parse_responses(query, new, new))
     ]
 
 
@@ -108,8 +109,8 @@ def test_insignificant_differences_are_ignored(query: Query, old: Reply, new: Re
 def test_unstable_results_are_ignored_only_on_old_version() -> None:
     other = make_search_response(("b", 3.0), ("a", 2.0), ("c", 2.0), total=50)
     assert compare_results(MATCH, parse_responses(MATCH, ABC, other), parse_responses(MATCH, other, other)) == []
-    (found,) = compare_results(MATCH, parse_responses(MATCH, ABC, ABC), parse_responses(MATCH, ABC, other))
-    assert found.change is Change.ORDER
+    (difference,) = compare_results(MATCH, parse_responses(MATCH, ABC, ABC), parse_responses(MATCH, ABC, other))
+    assert difference.change is Change.ORDER
     assert not has_baseline(parse_responses(MATCH, ABC, make_error_response("x", "y")))
 
 
@@ -125,20 +126,24 @@ def test_matches_beyond_first_page_are_compared() -> None:
     summed = make_search_response(aggregations={"matches": {"doc_count": 50, "numbers": {"count": 50, "sum": 900.0}}})
     old = parse_responses(MATCH, ABC, matches=parse_match_summary(parse_query_result(MATCH, summed)))
     seen = [
-        compare_results(MATCH, old, parse_responses(MATCH, ABC, matches=one))
-        for one in ((50, 900.0), (50, 901.0), (49, 900.0))
+        compare_results(MATCH, old, parse_responses(MATCH, ABC, matches=matches))
+        for matches in ((50, 900.0), (50, 901.0), (49, 900.0))
     ]
-    assert [[one.change for one in found] for found in seen] == [[], [Change.MATCHES], [Change.TOTAL]]
+    assert [[difference.change for difference in differences] for differences in seen] == [
+        [],
+        [Change.MATCHES],
+        [Change.TOTAL],
+    ]
 
 
 def test_only_large_consistent_slowdown_is_reported() -> None:
     def make_timed_results(*times: int) -> VersionResults:
-        return parse_responses(MATCH, *(Reply(200, {**ABC.body, "took": one}) for one in times))
+        return parse_responses(MATCH, *(Reply(200, {**ABC.body, "took": took}) for took in times))
 
     assert detect_slowdown(make_timed_results(354, 29), make_timed_results(900, 800), 1).new == "800 ms"
     assert [
-        detect_slowdown(make_timed_results(29), one, 1)
-        for one in (make_timed_results(900, 32), make_timed_results(200))
+        detect_slowdown(make_timed_results(29), results, 1)
+        for results in (make_timed_results(900, 32), make_timed_results(200))
     ] == [None, None]
     assert detect_slowdown(make_timed_results(29), make_timed_results(900, 800), 8) is None
     assert detect_slowdown(make_timed_results(29), parse_responses(MATCH, Reply()), 1).change is Change.SLOWER
@@ -157,9 +162,9 @@ def test_documents_are_overwritten_only_on_new_version() -> None:
 
 def collect_findings(*cases: tuple[Query, Reply, Reply]):
     seen = [
-        (query, one)
+        (query, difference)
         for query, old, new in cases
-        for one in compare_results(query, parse_responses(query, old), parse_responses(query, new))
+        for difference in compare_results(query, parse_responses(query, old), parse_responses(query, new))
     ]
     return build_findings(seen, NAMES)
 
@@ -176,12 +181,12 @@ def test_findings_are_grouped_by_cause_and_sorted_by_severity(wording) -> None:
             make_error_response("parse", reason),
         )
 
-    found = collect_findings(
+    findings = collect_findings(
         *[(generated, ABC, scaled)] * 3,
         make_date_error_case(generated, "01 Jan 2021"),
         make_date_error_case(MATCH, "05 Dez 2020"),
     )
-    (fails, example), (scores, _) = found
+    (fails, example), (scores, _) = findings
     assert (fails.queries, fails.lines, fails.fields) == ({"file": 1, "made": 1}, (3,), ("sent",))
     assert fails.new == "status 400: parse: failed to parse date field [?] with format [dd MMM yyyy]"
     assert "05 Dez 2020" in example.request
@@ -225,7 +230,7 @@ def test_findings_do_not_leak_query_values(secret: str, data: st.DataObject) -> 
         replace(ABC, warnings=(template.format(secret),)),
     )
     for new in (failed, warned, make_search_response((secret, 9.0), ("b", 2.0), ("c", 2.0), total=50)):
-        stored = json.dumps([asdict(one) for one, _ in collect_findings((query, ABC, new))]).lower()
+        stored = json.dumps([asdict(finding) for finding, _ in collect_findings((query, ABC, new))]).lower()
         assert not any(word in stored for word in ("zebra", "finch", "4711")), stored
 
 
@@ -234,7 +239,7 @@ def test_findings_do_not_leak_document_values() -> None:
         "script_exception", "runtime error", caused_by={"type": "x", "reason": "zebra is no number"}
     )
     buckets = [make_aggregation_response({"buckets": [{"key": key, "doc_count": 1}]}) for key in ("zebra", "finch")]
-    stored = str([one for one, _ in collect_findings((MATCH, ABC, thrown), (MATCH, *buckets))])
+    stored = str([finding for finding, _ in collect_findings((MATCH, ABC, thrown), (MATCH, *buckets))])
     assert ("zebra" in stored, "finch" in stored, "runtime error" in stored) == (False, False, True)
     assert mask_values("Text 'Dez 12' at [line 7", DOCUMENT, NAMES) == "Text '?' at [?]"
 
@@ -276,8 +281,8 @@ def test_different_errors_for_same_keyword_are_grouped() -> None:
         "invalid_path", "Invalid aggregation order path [_term]. The provided aggregation [_term] either"
     )
     other = make_error_response("illegal_argument_exception", "Fielddata is disabled on [tag]")
-    found = collect_findings(
+    findings = collect_findings(
         (generated, ABC, for_many), (generated, ABC, for_one), (generated, ABC, other), (from_file, ABC, for_one)
     )
-    assert [one.queries for one, _ in found] == [{Origin.FILE: 1, Origin.MADE: 2}, {Origin.MADE: 1}]
-    assert found[0][0].new == "status 400: search_phase_execution_exception: Cannot find aggregation named [_term]"
+    assert [finding.queries for finding, _ in findings] == [{Origin.FILE: 1, Origin.MADE: 2}, {Origin.MADE: 1}]
+    assert findings[0][0].new == "status 400: search_phase_execution_exception: Cannot find aggregation named [_term]"

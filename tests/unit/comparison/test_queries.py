@@ -46,18 +46,24 @@ def test_generated_queries_use_values_from_documents() -> None:
     parts = {"type": "nested", "properties": {"n": {"type": "long"}}}
     mappings = {"properties": {"book": {"properties": {"title": title}}, "parts": parts}}
     sources = [{"book.title": "Red (fox)"}, {"book": [{"title": ["red", None]}], "parts": [{"n": 7}, {"n": "x"}]}]
-    hits = [{"_id": str(at), "_routing": "r", "_source": one} for at, one in enumerate(sources)]
+    hits = [{"_id": str(at), "_routing": "r", "_source": source} for at, source in enumerate(sources)]
     generated = generate_queries(
         IndexMetadata("shop", {"index.analysis.analyzer.own.type": "simple"}, mappings), hits, Coverage()
     )
-    bodies = {(one.label, one.field): one.body for one in generated}
+    bodies = {(query.label, query.field): query.body for query in generated}
     assert bodies["match", "book.title"]["query"] == {"match": {"book.title": "red fox"}}
     assert bodies["regexp with ~", "book.title.raw"]["query"] == {"regexp": {"book.title.raw": r"~(Red\ \(fox\))"}}
     assert bodies["term", "parts.n"]["query"] == {"nested": {"path": "parts", "query": {"term": {"parts.n": 7}}}}
     assert ("a sort", "parts.n") not in bodies
-    assert [one.body["text"] for one in generated if one.body.get("analyzer") == "own"] == [["Red (fox)", "red"]]
-    assert [(one.body, one.params) for one in generated if one.is_write] == [(one, {"routing": "r"}) for one in sources]
-    assert [one.body["min_score"] for query in generated if (one := build_min_score_query(query, [4, 2]))] == [1.5]
+    assert [query.body["text"] for query in generated if query.body.get("analyzer") == "own"] == [["Red (fox)", "red"]]
+    assert [(query.body, query.params) for query in generated if query.is_write] == [
+        (source, {"routing": "r"}) for source in sources
+    ]
+    assert [
+        min_score_query.body["min_score"]
+        for query in generated
+        if (min_score_query := build_min_score_query(query, [4, 2]))
+    ] == [1.5]
 
 
 def test_many_fields_of_same_type_generate_few_queries() -> None:
@@ -65,7 +71,7 @@ def test_many_fields_of_same_type_generate_few_queries() -> None:
     generated = generate_queries(
         IndexMetadata("shop", {}, mappings), [{"_id": "1", "_source": {"f999": "a"}}], Coverage()
     )
-    assert {one.field for one in generated} == {"", "f0", "f999"}
+    assert {query.field for query in generated} == {"", "f0", "f999"}
 
 
 def test_third_similar_index_gets_only_data_dependent_queries(wording) -> None:
@@ -73,8 +79,8 @@ def test_third_similar_index_gets_only_data_dependent_queries(wording) -> None:
 
     def generate_labels(name: str, source: dict, **settings: str) -> set[str]:
         return {
-            one.label
-            for one in generate_queries(
+            query.label
+            for query in generate_queries(
                 IndexMetadata(name, settings, mappings), [{"_id": "1", "_source": source}], coverage
             )
         }
@@ -90,16 +96,17 @@ def test_third_similar_index_gets_only_data_dependent_queries(wording) -> None:
 @pytest.mark.parametrize("name", ["security-auditlog-2026.01.05", "top_queries-2026.01.05-1"])
 def test_audit_logs_and_query_insights_are_copied_only_by_name(name: str) -> None:
     assert [
-        bool(index_selection.describe_index_exclusion(make_observed_index(name), one)) for one in ((), ("*",), (name,))
+        bool(index_selection.describe_index_exclusion(make_observed_index(name), patterns))
+        for patterns in ((), ("*",), (name,))
     ] == [True, True, False]
 
 
 def make_observation_and_catalog(sizes: dict[str, int], other_shape=(), **more):
     catalog = index_selection.IndexCatalog()
     indices = tuple(make_observed_index(name, closed=name == "closed") for name in sizes)
-    for one in indices:
-        if not index_selection.describe_index_exclusion(one):
-            catalog.add(IndexMetadata(one.name, {}, {"of": one.name * (one.name in other_shape)}, ("all",)))
+    for index in indices:
+        if not index_selection.describe_index_exclusion(index):
+            catalog.add(IndexMetadata(index.name, {}, {"of": index.name * (index.name in other_shape)}, ("all",)))
     shards = tuple(make_shard_copy("n", primary=True, index=name, size_bytes=size) for name, size in sizes.items())
     return make_observation(
         indices=indices, shards=shards, backups=dict.fromkeys(sizes, ObservedBackup("s", None)), **more
@@ -116,7 +123,7 @@ def test_one_index_per_mapping_is_copied_excluding_system_indices() -> None:
     assert index_selection.select_indices(observed, catalog, (), {"logs-2"}, 100 * GIB).indices[0] == "logs-2"
     named = index_selection.select_indices(observed, catalog, ("*", "-events"), (), 400 * GIB)
     assert set(named.indices) == named.whole == {"logs-1", "logs-2", "logs-3"}
-    stand_ins = [catalog.resolve_to_copies(one, chosen.indices) for one in (["logs-3"], ["events"], [".kibana_1"])]
+    stand_ins = [catalog.resolve_to_copies(names, chosen.indices) for names in (["logs-3"], ["events"], [".kibana_1"])]
     assert stand_ins == [("logs-1",), (".ds-events-000002",), ()]
 
 

@@ -23,17 +23,17 @@ from shardlift.errors import UsageError
 from tests.support.comparisons import NOW
 from tests.support.real_hosts.slow_logs import INDEX, QUOTED
 
-LOGS = {one.stem: one.read_text("utf-8") for one in sorted((Path(__file__).parents[2] / "data/slow_logs").iterdir())}
+LOGS = {path.stem: path.read_text("utf-8") for path in sorted((Path(__file__).parents[2] / "data/slow_logs").iterdir())}
 ENTRIES = [line for text in LOGS.values() for line in text.splitlines()]
 
 
 @pytest.mark.parametrize("release", LOGS)
 def test_slow_log_formats_of_all_engines_are_parsed(release: str) -> None:
     file, has_text_layout = QueryFile.from_text(LOGS[release]), release != "elasticsearch-8.19.0"
-    match, pages, _, terms = bodies = [make_repeatable(one, NOW).body for one in file.queries[:4]]
+    match, pages, _, terms = bodies = [make_repeatable(query, NOW).body for query in file.queries[:4]]
     assert (match["query"]["match"]["title"]["query"], pages["query"]["range"]["pages"]["gte"]) == (QUOTED, 2)
-    assert (len(terms["query"]["terms"]["pages"]), {one.indices for one in file.queries}) == (1500, {(INDEX,)})
-    assert [make_repeatable(one, NOW).body for one in file.queries[4:]] == bodies[:3] * has_text_layout
+    assert (len(terms["query"]["terms"]["pages"]), {query.indices for query in file.queries}) == (1500, {(INDEX,)})
+    assert [make_repeatable(query, NOW).body for query in file.queries[4:]] == bodies[:3] * has_text_layout
     assert file.skipped == [(8, Skip.TRUNCATED)] * has_text_layout
 
 
@@ -70,21 +70,21 @@ def read_sample(file: Path, lines: list[str]) -> tuple[QueryFile, dict[Skip, int
     file.write_text("\n".join(lines), "utf-8")
     fields = read_query_file(file)
     sampling = fields.get("sampling", {"gaps": [], "skipped": []})
-    dropped = {one["reason"]: one["count"] for one in sampling["skipped"]}
+    dropped = {entry["reason"]: entry["count"] for entry in sampling["skipped"]}
     return QueryFile.from_text(fields["queries"], dict(sampling["gaps"])), dropped
 
 
 @pytest.mark.parametrize("collector", COLLECTORS)
 def test_log_collector_format_does_not_change_queries(collector: str, tmp_path: Path) -> None:
     def summarize_file(file: QueryFile) -> list[object]:
-        return [(one.indices, one.body) for one in file.queries] + [reason for _, reason in file.skipped]
+        return [(query.indices, query.body) for query in file.queries] + [reason for _, reason in file.skipped]
 
     lines = [*map(COLLECTORS[collector], ENTRIES)]
     assert summarize_file(QueryFile.from_text("\n".join(lines))) == summarize_file(
         QueryFile.from_text("\n".join(ENTRIES))
     )
-    (found, dropped), (plain, plain_dropped) = (read_sample(tmp_path / "log", one) for one in (lines, ENTRIES))
-    assert (summarize_file(found), dropped) == (summarize_file(plain), plain_dropped)
+    (sample, dropped), (plain, plain_dropped) = (read_sample(tmp_path / "log", entries) for entries in (lines, ENTRIES))
+    assert (summarize_file(sample), dropped) == (summarize_file(plain), plain_dropped)
 
 
 @pytest.mark.parametrize("collector", ["docker compose logs", "docker logs -t", "Docker's log file", "jq ."])
@@ -92,8 +92,8 @@ def test_large_log_with_server_entries_is_sampled(collector: str, tmp_path: Path
     padded = json.dumps({**json.loads(ENTRIES[0]), "id": "x" * (FILE_BYTES_MAX // 10)})
     lines = [*map(COLLECTORS[collector], [*SERVER_LINES, *[padded] * 20])]
     file, dropped = read_sample(tmp_path / "log", [*lines, "GET a/_count"])
-    first, last = (sum(one.count("\n") + 1 for one in lines[:count]) + 1 for count in (2, len(lines)))
-    assert ([one.line for one in file.queries], file.skipped) == ([first, last], [])
+    first, last = (sum(entry.count("\n") + 1 for entry in lines[:count]) + 1 for count in (2, len(lines)))
+    assert ([query.line for query in file.queries], file.skipped) == ([first, last], [])
     assert dropped == {Skip.OTHER_LOG: 2, Skip.SAME_SHAPE: 19}
 
 
@@ -102,8 +102,8 @@ def test_large_log_with_server_entries_is_sampled(collector: str, tmp_path: Path
     [
         {"events": [{"message": ENTRIES[0]}]},
         {"log": ENTRIES[0][:600], "stream": "stdout"},
-        {key: one for key, one in json.loads(ENTRIES[0]).items() if key != "source"},
-        {key: one for key, one in json.loads(ENTRIES[0]).items() if key != "search_type"},
+        {key: value for key, value in json.loads(ENTRIES[0]).items() if key != "source"},
+        {key: value for key, value in json.loads(ENTRIES[0]).items() if key != "search_type"},
     ],
     ids=["unknown wrapper", "split by Docker", "no source", "no search type"],
 )
@@ -114,7 +114,7 @@ def test_unparsable_entry_fails_ci_gate(record: object) -> None:
 
 def test_document_resembling_log_entry_does_not_hide_next_search(tmp_path: Path) -> None:
     file, _ = read_sample(tmp_path / "log", ["POST logs/_doc", SERVER_LINES[0], '{"index": "shop", "size": 1}'])
-    assert [one.indices for one in file.queries] == [("shop",)]
+    assert [query.indices for query in file.queries] == [("shop",)]
 
 
 @seed(68)
@@ -124,9 +124,9 @@ def test_sampler_accounts_for_every_line_and_keeps_line_numbers(cuts: list[tuple
     for line in lines:
         sampler.add(line)
     file = QueryFile.from_text("\n".join(sampler.kept), sampler.gaps)
-    skipped = {int(line): one.reason for one in sampler.omissions for line in one.names}
-    assert sorted([*skipped, *(one.line for one in file.queries)]) == [*range(1, len(lines) + 1)]
-    assert all(QueryFile.from_text(lines[one.line - 1]).queries[0].body == one.body for one in file.queries)
+    skipped = {int(line): omission.reason for omission in sampler.omissions for line in omission.names}
+    assert sorted([*skipped, *(query.line for query in file.queries)]) == [*range(1, len(lines) + 1)]
+    assert all(QueryFile.from_text(lines[query.line - 1]).queries[0].body == query.body for query in file.queries)
     for number, reason in skipped.items():
         assert reason is (Skip.SAME_SHAPE if QueryFile.from_text(lines[number - 1]).queries else Skip.TRUNCATED)
         assert not lines[number - 1].startswith("GET"), "only log lines are sampled"

@@ -39,7 +39,7 @@ def test_rerouted_query_keeps_alias_filter_and_search_pipeline() -> None:
     links = {"a-1": IndexLinks({"index.search.default_pipeline": "listed"})}
     router = QueryRouter(catalog, {"a-2"}, StoredObjects(ClusterObjects(aliases={"a-1": aliases}, indices=links)), NOW)
     filtered, plain, unknown = (
-        router.route_query(Query(Origin.FILE, (one,), {})) for one in ("tenant7", "all", "gone")
+        router.route_query(Query(Origin.FILE, (name,), {})) for name in ("tenant7", "all", "gone")
     )
     assert (filtered.indices, plain.indices, unknown) == (("tenant7",), ("a-2",), None)
     assert plain.params == {"search_pipeline": "listed"}
@@ -55,8 +55,8 @@ def test_pipeline_input_contains_field_that_pipeline_reads() -> None:
         "processors": [{"grok": {"field": "log.line"}}, {"set": {"field": "seen"}}, {"trim": {"field": "seen"}}, script]
     }
     sources = {"processed": {"seen": True, "gross": 2}, "other": {"log": {"line": "x"}}, "own": {"net": 1}}
-    hits = {index: [{"_id": "1", "_source": one}] for index, one in sources.items()}
-    assert [one["_index"] for one in select_pipeline_input([definition], hits, ["own", "processed"])] == [
+    hits = {index: [{"_id": "1", "_source": source}] for index, source in sources.items()}
+    assert [document["_index"] for document in select_pipeline_input([definition], hits, ["own", "processed"])] == [
         "own",
         "other",
     ]

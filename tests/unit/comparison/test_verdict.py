@@ -39,11 +39,14 @@ def build_outcome(*responses: tuple[Query, Reply, Reply]) -> Outcome:
         [ComparisonCase(x, parse_responses(x, old, old), parse_responses(x, new)) for x, old, new in responses],
         ComparisonTracker(),
     )
-    for one in cases:
-        one.seen = compare_results(one.query, one.old, one.new) if has_baseline(one.old) else []
+    for case in cases:
+        case.seen = compare_results(case.query, case.old, case.new) if has_baseline(case.old) else []
     accounts.add_cases(cases, NAMES)
-    found = tuple(one for one, _ in build_findings([(case.query, one) for case in cases for one in case.seen], NAMES))
-    return Outcome((), (), accounts.omitted_queries, dict(accounts.compared), found, tallies=accounts.tallies)
+    findings = tuple(
+        difference
+        for difference, _ in build_findings([(case.query, finding) for case in cases for finding in case.seen], NAMES)
+    )
+    return Outcome((), (), accounts.omitted_queries, dict(accounts.compared), findings, tallies=accounts.tallies)
 
 
 @pytest.mark.parametrize(
@@ -68,7 +71,10 @@ def build_outcome(*responses: tuple[Query, Reply, Reply]) -> Outcome:
 def test_gate_fails_for_selected_findings_independently_of_ok_flag(case, ok: bool, failing: str) -> None:
     outcome = build_outcome(case, (MATCH, ABC, ABC), (GENERATED, ABC, ABC))
     selectors = ("application", "file", "generated", "scores", "warnings")
-    assert (outcome.ok, [one for one in selectors if list_gate_failures([one], outcome)]) == (ok, failing.split())
+    assert (outcome.ok, [selector for selector in selectors if list_gate_failures([selector], outcome)]) == (
+        ok,
+        failing.split(),
+    )
     assert list_gate_failures(["captured"], outcome), "none of them ran"
 
 
@@ -109,13 +115,13 @@ def test_application_findings_come_first_and_score_changes_are_merged(wording) -
 
 def test_pipeline_output_is_compared_by_field_for_accepted_documents() -> None:
     def make_pipeline_response(*sources: dict | None) -> Reply:
-        return Reply(200, {"docs": [{"doc": {"_source": one}} if one else REJECTED.body for one in sources]})
+        return Reply(200, {"docs": [{"doc": {"_source": source}} if source else REJECTED.body for source in sources]})
 
     def detect_changes(new: Reply) -> list[Change]:
         old = parse_responses(
             PIPELINE, *(make_pipeline_response({"a": {"b": 1}, "time": time}, None) for time in (1, 2))
         )
-        return [one.change for one in compare_results(PIPELINE, old, parse_responses(PIPELINE, new))]
+        return [difference.change for difference in compare_results(PIPELINE, old, parse_responses(PIPELINE, new))]
 
     assert detect_changes(make_pipeline_response({"a": {"b": 1}, "time": 3}, None)) == []
     assert detect_changes(make_pipeline_response({"a": {"b": "1"}, "time": 3}, None)) == [Change.FORMAT]

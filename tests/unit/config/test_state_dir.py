@@ -106,7 +106,7 @@ def test_existing_state_dir_permissions_are_tightened_on_start(shardlift: Shardl
             path.chmod(0o755 if path.is_dir() else 0o644)
     assert shardlift("project", "list")[0] == 0
     assert get_mode(home) == _STATE_DIR_MODE
-    assert [one for one in list_exposed_paths(home) if not one.startswith(str(engine))] == []
+    assert [entry for entry in list_exposed_paths(home) if not entry.startswith(str(engine))] == []
     assert get_mode(engine / "lib" / "core.jar") == 0o644, "engines of other users read it"
     if os.geteuid() == 0:
         assert all(
@@ -119,7 +119,7 @@ def test_shared_directory_keeps_its_mode(shardlift: Shardlift, home: Path) -> No
     home.chmod(0o1777)
     assert shardlift("project", "create", "one")[0] == 0
     assert get_mode(home) == 0o1777
-    assert [one for one in list_exposed_paths(home) if not one.startswith(f"{home} ")] == []
+    assert [entry for entry in list_exposed_paths(home) if not entry.startswith(f"{home} ")] == []
 
 
 @pytest.mark.usefixtures("usual_umask")
@@ -133,9 +133,9 @@ def test_directory_with_unrelated_files_keeps_its_mode(shardlift: Shardlift, hom
     for _ in range(2):
         assert shardlift("project", "create", f"p{_}")[0] == 0
         assert get_mode(home) == 0o755
-    theirs = (home, home / "website", *others)
-    assert len(list_exposed_paths(home)) == len(theirs), "of ours, none"
-    assert all(get_mode(path) in {0o755, 0o644} for path in theirs)
+    unrelated_paths = (home, home / "website", *others)
+    assert len(list_exposed_paths(home)) == len(unrelated_paths), "of ours, none"
+    assert all(get_mode(path) in {0o755, 0o644} for path in unrelated_paths)
 
 
 def test_hard_linked_archive_keeps_its_mode(shardlift: Shardlift, home: Path) -> None:
@@ -380,7 +380,7 @@ def test_unwritable_state_dir_is_reported(
     home.chmod(0o555)
     try:
         with enforce_file_permissions() if os.geteuid() == 0 else nullcontext():
-            code, _, err = shardlift(*(word.format(file=file) for word in command))
+            code, _, err = shardlift(*(arg.format(file=file) for arg in command))
     finally:
         home.chmod(0o700)
     assert code == 2
@@ -422,8 +422,8 @@ async def test_interrupted_initialization_completes_on_next_start(fast_home: Pat
     class Killed(BaseException):
         pass
 
-    def stage_credentials(made: Credentials) -> None:
-        write_credentials(staged, made)
+    def stage_credentials(created: Credentials) -> None:
+        write_credentials(staged, created)
         if not committed:
             raise Killed
 

@@ -23,8 +23,8 @@ def make_detail_response(status: str = "RUNNING", *steps: str, node: str = "n-1"
     return httpx.Response(200, json={"detailList": [{"status": status, **nodes, "currentNodeDetail": shown}]})
 
 
-def make_client(answer) -> CssClient:
-    return CssClient(CREDENTIALS, transport=httpx.MockTransport(answer))
+def make_client(handler) -> CssClient:
+    return CssClient(CREDENTIALS, transport=httpx.MockTransport(handler))
 
 
 async def test_upgrade_request_is_signed_and_uses_matching_upgrade_type(wording):

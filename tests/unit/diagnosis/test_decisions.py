@@ -53,7 +53,7 @@ CLUSTERS = {
         [replace(CONVERTED, settings={**REMOVED, "discovery.seed_hosts": "m1,m2"})] * 2,
         ["back"] * 2,
     ),
-    "shared package": ([replace(one, shared_home="/opt/es") for one in (UNEXPLAINED, UPGRADED)], ["unknown", "none"]),
+    "shared package": ([replace(node, shared_home="/opt/es") for node in (UNEXPLAINED, UPGRADED)], ["unknown", "none"]),
     "downgrade by hand": ([make_node(NEW, OLD), make_node(OLD, OLD)], ["forward", "repair"]),
     "other cluster": ([STUCK, replace(UPGRADED, settings={"cluster.name": "logs"})], ["back", "none"]),
 }

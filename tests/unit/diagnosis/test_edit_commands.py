@@ -31,7 +31,7 @@ def test_random_edits_produce_planned_text(tmp_path):
     path = tmp_path / "it's $a file"
     for _ in range(100):
         before, after = (
-            "".join(f"{one}\n" for one in generator.choices(LINES, k=generator.randint(1, 4))) for _ in "ab"
+            "".join(f"{line}\n" for line in generator.choices(LINES, k=generator.randint(1, 4))) for _ in "ab"
         )
         path.write_bytes(before.encode())
         if before != after:

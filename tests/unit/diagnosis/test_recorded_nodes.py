@@ -20,7 +20,7 @@ from tests.support.diagnosis.recordings import HISTORIES, RecordedHost, load_his
 SCOPE = DiagnosisScope(["--ssh", "ops@h1"], ["--ssh", "ops@"])
 IMAGES = [parse_release_reference(name) for name in ("elasticsearch:7.17.29", "opensearch:2.19.4")]
 SUCCESSFUL_STARTS = [
-    (name, number) for name in HISTORIES for number, one in enumerate(load_history(name)) if one["started"]
+    (name, number) for name in HISTORIES for number, entry in enumerate(load_history(name)) if entry["started"]
 ]
 FAILED_STARTS = {
     ("opensearch", 1): ("back", "opensearch:1.3.20", {"skipped_version", "old_index"}),

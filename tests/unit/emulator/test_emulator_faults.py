@@ -25,7 +25,7 @@ async def test_number_of_injected_faults_is_limited(world: ApiProject) -> None:
 
 async def test_fault_injection_is_rejected_for_real_clusters(world: ApiProject) -> None:
     cluster = replace(
-        make_cluster(world.mine.project_id, world.service.backend.get_image("opensearch:2.19.4")), name="real"
+        make_cluster(world.credentials.project_id, world.service.backend.get_image("opensearch:2.19.4")), name="real"
     )
     await world.service.store.add_cluster(cluster)
     with pytest.raises(UsageError, match="real nodes") as error:

@@ -36,8 +36,8 @@ async def test_large_documents_are_split_across_bulk_requests() -> None:
     await copying._task
     assert (copying.state.copied, copying.state.failure) == (len(DOCUMENTS), "")
     assert len(engine.requests) > 1
-    assert max(len(one.encode()) for one in engine.requests) < 100_000_000
-    lines = [json.loads(line) for one in engine.requests for line in one.splitlines()]
+    assert max(len(body.encode()) for body in engine.requests) < 100_000_000
+    lines = [json.loads(line) for body in engine.requests for line in body.splitlines()]
     assert {
         action["create"]["_id"]: source["text"] for action, source in zip(lines[::2], lines[1::2], strict=True)
     } == DOCUMENTS

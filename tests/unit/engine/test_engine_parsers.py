@@ -132,8 +132,8 @@ def test_parse_shard_copies_and_sizes(cluster: str) -> None:
 def test_archive_index_uses_compatibility_version() -> None:
     settings = {"index.version.created": "5061699", "index.version.compatibility": "8190099"}
     body = {"settings": {**settings, "index.number_of_shards": "1", "index.number_of_replicas": "0"}, "state": "open"}
-    (found,) = parsers.parse_indices({"metadata": {"indices": {"old": body}}})
-    assert (found.created_by, found.created_on) == (EngineKind.ELASTICSEARCH, Version(8, 19, 0))
+    (index,) = parsers.parse_indices({"metadata": {"indices": {"old": body}}})
+    assert (index.created_by, index.created_on) == (EngineKind.ELASTICSEARCH, Version(8, 19, 0))
 
 
 def test_search_only_replica_does_not_count_as_redundant_copy() -> None:
@@ -201,8 +201,13 @@ def test_parse_settings_voting_and_snapshots(cluster: str) -> None:
     else:
         assert voting is not None
         assert (len(voting.config_ids), voting.excluded_names) == (1, frozenset())
-    (one,) = snapshots.parse_snapshot_list(load_response(cluster, "snapshots")).values()
-    assert (one.name, one.state, set(one.indices), one.started_at) == ("s1", "SUCCESS", {"books", ".dotted-x"}, None)
+    (snapshot,) = snapshots.parse_snapshot_list(load_response(cluster, "snapshots")).values()
+    assert (snapshot.name, snapshot.state, set(snapshot.indices), snapshot.started_at) == (
+        "s1",
+        "SUCCESS",
+        {"books", ".dotted-x"},
+        None,
+    )
     assert parsers.count_running_snapshots(load_response(cluster, "running_snapshots")) == 0
     assert (parsers.count_running_snapshots({}), snapshots.parse_snapshot_list({})) == (0, {})
 
@@ -229,8 +234,8 @@ def test_only_required_setting_defaults_are_kept() -> None:
 
 
 def test_dangling_indices_are_deduplicated() -> None:
-    found = [{"index_name": "b"}, {"index_name": "a"}, {"index_name": "b"}]
-    assert parsers.parse_dangling_indices({"_nodes": {"failed": 0}, "dangling_indices": found}) == ("a", "b")
+    dangling = [{"index_name": "b"}, {"index_name": "a"}, {"index_name": "b"}]
+    assert parsers.parse_dangling_indices({"_nodes": {"failed": 0}, "dangling_indices": dangling}) == ("a", "b")
     assert parsers.parse_dangling_indices({}) == ()
     assert parsers.parse_dangling_indices({"_nodes": {"failed": 1}, "dangling_indices": []}) is None
 
@@ -246,9 +251,9 @@ def test_parse_cumulative_node_counters() -> None:
         },
         "thread_pool": {"search": {"queue": 0, "rejected": 1}, "write": {"queue": 0, "rejected": 2}},
     }
-    one, other = parsers.add_load_stats(nodes, {"nodes": {nodes[0].id: stats}})
-    assert (one.search_total, one.search_time_ms, one.write_total, one.write_time_ms) == (5, 50, 6, 60)
-    assert (one.rejected_total, other.rejected_total) == (3, None)
+    node, other = parsers.add_load_stats(nodes, {"nodes": {nodes[0].id: stats}})
+    assert (node.search_total, node.search_time_ms, node.write_total, node.write_time_ms) == (5, 50, 6, 60)
+    assert (node.rejected_total, other.rejected_total) == (3, None)
 
 
 @pytest.mark.parametrize("cluster", CLUSTERS)
@@ -285,13 +290,13 @@ def test_allocation_explanation_for_relocating_or_initializing_copy() -> None:
 
 @pytest.mark.parametrize("cluster", CLUSTERS)
 def test_parse_recoveries(cluster: str) -> None:
-    found = [
+    recoveries = [
         recovery
         for recovery in parsers.parse_recoveries(load_response(cluster, "recoveries"))
         if recovery.index == "books"
     ]
-    assert len(found) == 2  # one replica per shard; the primaries have no source node
-    for recovery in found:
+    assert len(recoveries) == 2  # one replica per shard; the primaries have no source node
+    for recovery in recoveries:
         assert {recovery.source, recovery.target} == {"n1", "n2"}
         assert recovery.done
         assert recovery.bytes > 0

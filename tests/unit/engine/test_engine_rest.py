@@ -150,7 +150,7 @@ async def test_observe_upgrade_readiness_on_opensearch(
     async with open_recorded_engine(overrides=overrides) as (engine, node):
         ready = (await engine.observe(readiness=True)).readiness
     assert ready is not None
-    assert {one.path: dict(one.settings) for one in ready.templates} == {
+    assert {template.path: dict(template.settings) for template in ready.templates} == {
         "_template/l1": {"index.store.hybrid.mmap.extensions": "dvd"},
         "_component_template/c1": {"index.store.hybrid.mmap.extensions": "dvd"},
         "_index_template/t1": {"index.number_of_replicas": "0"},
@@ -167,7 +167,7 @@ async def test_observe_upgrade_readiness_on_opensearch(
     assert (ready.old_security, ready.deprecations) == (old, None)
     assert (unread or "") in ready.unread.get(VALIDATE, "")
     assert (unread is None) == (VALIDATE not in ready.unread)
-    assert not [request for request in node.asked if "_migration" in request.path or "_ssl" in request.path]
+    assert not [request for request in node.requests if "_migration" in request.path or "_ssl" in request.path]
 
 
 async def test_observe_upgrade_readiness_on_elasticsearch() -> None:
@@ -189,7 +189,7 @@ async def test_observe_upgrade_readiness_on_elasticsearch() -> None:
     assert ready.deprecations is not None
     transient, old = ready.deprecations
     assert (transient.group, transient.critical, transient.settings) == ("cluster_settings", False, ("a.b",))
-    assert (old.subject, old.critical, old.rebuild, old.in_passing) == ("books", True, True, False)
+    assert (old.subject, old.critical, old.rebuild, old.resolved_by_upgrade) == ("books", True, True, False)
     assert ready.expiry == {"certs/node-1.pem": datetime(2027, 3, 18, 16, 31, 28, tzinfo=UTC)}
     assert ready.agents == {"python-httpx/0.28.1"}
     assert list(ready.unread) == ["/_nodes/settings,jvm"]
@@ -198,20 +198,22 @@ async def test_observe_upgrade_readiness_on_elasticsearch() -> None:
 async def test_metadata_request_has_longer_master_timeout() -> None:
     async with open_recorded_engine() as (engine, node):
         await engine.observe()
-    limits_ms = {one.path: int(one.params.get("master_timeout", "0").removesuffix("ms")) for one in node.asked}
+    limits_ms = {
+        request.path: int(request.params.get("master_timeout", "0").removesuffix("ms")) for request in node.requests
+    }
     assert limits_ms["/_cluster/state/metadata"] > 5000 > limits_ms["/_cluster/settings"]
 
 
 async def test_safety_check_does_not_fetch_templates_or_deprecations() -> None:
     async with open_recorded_engine() as (engine, node):
         assert (await engine.observe()).readiness is None
-    assert not [request for request in node.asked if "template" in request.params.get("filter_path", "")]
+    assert not [request for request in node.requests if "template" in request.params.get("filter_path", "")]
 
 
 async def test_polled_settings_exclude_defaults() -> None:
     async with open_recorded_engine() as (engine, node):
         assert (await engine.fetch_settings()).defaults == {}
-    assert "include_defaults" not in node.asked[-1].params
+    assert "include_defaults" not in node.requests[-1].params
 
 
 async def test_no_index_is_backed_up_without_repositories() -> None:
@@ -234,7 +236,7 @@ async def test_health_waits_server_side_and_timeout_is_not_an_error() -> None:
     async with open_recorded_engine(overrides={"GET /_cluster/health": late}) as (engine, node):
         health = await engine.fetch_health(wait_stable=True, wait_status=Health.GREEN, wait_nodes=3)
     assert health.timed_out
-    assert node.asked[-1].params.items() >= {
+    assert node.requests[-1].params.items() >= {
         ("wait_for_no_relocating_shards", "true"),
         ("wait_for_no_initializing_shards", "true"),
         ("wait_for_events", "languid"),
@@ -251,7 +253,7 @@ async def test_health_waits_server_side_and_timeout_is_not_an_error() -> None:
 async def test_flush_is_synced_only_on_older_versions(cluster: str, request_sent: str) -> None:
     async with open_recorded_engine(cluster, {"POST /_flush": FakeResponse(409, {"_shards": {}})}) as (engine, node):
         await engine.flush()
-    assert f"{node.asked[-1].method} {node.asked[-1].path}" == request_sent
+    assert f"{node.requests[-1].method} {node.requests[-1].path}" == request_sent
 
 
 async def test_load_defaults_and_node_settings_use_separate_requests() -> None:
@@ -260,21 +262,21 @@ async def test_load_defaults_and_node_settings_use_separate_requests() -> None:
         engine,
         node,
     ):
-        assert {one.name: one.processors for one in await engine.fetch_nodes_with_load()} == {"n1": 2, "n2": 2}
-        assert len(node.asked) == 3
+        assert {member.name: member.processors for member in await engine.fetch_nodes_with_load()} == {"n1": 2, "n2": 2}
+        assert len(node.requests) == 3
         assert (await engine.fetch_settings()).defaults == {}
-        assert "include_defaults" not in node.asked[-1].params
+        assert "include_defaults" not in node.requests[-1].params
         watermark = "cluster.routing.allocation.disk.watermark.low"
         assert (await engine.fetch_settings(defaults=True)).get_effective_value(watermark) == "85%"
         assert await engine.fetch_node_setting("indices.recovery.max_bytes_per_sec") == {"n1": "1mb", "n2": None}
-        assert node.asked[-1].params["flat_settings"] == "true"
+        assert node.requests[-1].params["flat_settings"] == "true"
 
 
 async def test_voting_exclusions_are_skipped_on_elasticsearch_6() -> None:
     async with open_recorded_engine("elasticsearch-6.8.23") as (engine, node):
         assert await engine.exclude_from_voting("n1") is False
         await engine.clear_voting_exclusions()
-    assert {request.method for request in node.asked} == {"GET"}
+    assert {request.method for request in node.requests} == {"GET"}
 
 
 @pytest.mark.parametrize(
@@ -290,7 +292,7 @@ async def test_voting_exclusion_uses_api_of_oldest_node(version: str, path: str,
     async with open_recorded_engine(overrides={"GET /_nodes/_all": versions}) as (engine, node):
         assert await engine.exclude_from_voting("a/b") is True
         await engine.clear_voting_exclusions()
-    excluded, cleared = node.asked[1], node.asked[-1]
+    excluded, cleared = node.requests[1], node.requests[-1]
     assert (excluded.method, excluded.path, excluded.params.get("node_names")) == ("POST", path, named)
     assert (cleared.method, cleared.params) == ("DELETE", {"wait_for_removal": "false"})
 
@@ -306,7 +308,7 @@ async def test_voting_exclusion_uses_node_id_if_name_contains_comma(wording) -> 
         with pytest.raises(EngineError) as raised:
             await engine.exclude_from_voting("a, b")
         assert raised.value.message == wording
-    (request,) = [one for one in fake.asked if one.method == "POST"]
+    (request,) = [received for received in fake.requests if received.method == "POST"]
     assert (request.params.get("node_ids"), request.params.get("node_names")) == (node_id, None)
 
 
@@ -324,7 +326,7 @@ async def test_duplicate_node_names_raise_error() -> None:
 async def test_put_setting_sends_null_to_given_layer() -> None:
     async with open_recorded_engine() as (engine, node):
         await engine.put_setting("transient", "a.b", None)
-    assert (node.asked[-1].method, node.asked[-1].body) == ("PUT", {"transient": {"a.b": None}})
+    assert (node.requests[-1].method, node.requests[-1].body) == ("PUT", {"transient": {"a.b": None}})
 
 
 @pytest.mark.parametrize(
@@ -336,7 +338,7 @@ async def test_explain_sends_current_node_only_for_assigned_copy(
 ) -> None:
     async with open_recorded_engine() as (engine, node):
         explanation = await engine.explain_allocation(ShardCopy("pinned", 0, True, state, node_name))
-    assert node.asked[-1].body == {"index": "pinned", "shard": 0, "primary": True, **expected}
+    assert node.requests[-1].body == {"index": "pinned", "shard": 0, "primary": True, **expected}
     assert (explanation.index, explanation.can_move) == ("pinned", "no")
 
 
@@ -345,7 +347,7 @@ async def test_recoveries_include_hidden_indices_if_supported(cluster: str, wild
     async with open_recorded_engine(cluster) as (engine, node):
         assert len(await engine.fetch_recoveries()) >= 2
         await engine.fetch_recoveries()
-    assert node.asked[-1].params.get("expand_wildcards") == wildcards
+    assert node.requests[-1].params.get("expand_wildcards") == wildcards
 
 
 async def test_in_flight_count_is_fetched_from_node_itself() -> None:
@@ -353,7 +355,7 @@ async def test_in_flight_count_is_fetched_from_node_itself() -> None:
         assert (
             await engine.count_in_flight_requests("n1") == 1
         )  # the capture includes the listing task, which a real filter omits
-    assert node.asked[-1].params["nodes"] == "_local"
+    assert node.requests[-1].params["nodes"] == "_local"
 
 
 async def test_open_engine_accepts_cluster_nodes() -> None:
@@ -408,7 +410,7 @@ async def test_snapshots_are_taken_listed_and_deleted(wording) -> None:
             await engine.take_snapshot("mine", "bad", "*")
         with pytest.raises(EngineError, match=r"path\.repo"):
             await engine.add_repository("mine", {"location": "/x"})
-        assert [request.path for request in node.asked].count("/_snapshot/mine") == 1, (
+        assert [request.path for request in node.requests].count("/_snapshot/mine") == 1, (
             "no other node would say otherwise"
         )
 
@@ -416,9 +418,9 @@ async def test_snapshots_are_taken_listed_and_deleted(wording) -> None:
 async def test_retried_rollover_does_not_create_second_index() -> None:
     rollovers: list[str] = []
 
-    def respond(asked: ReceivedRequest) -> FakeResponse:
-        if asked.method == "POST":
-            rollovers.append(asked.path)
+    def respond(request: ReceivedRequest) -> FakeResponse:
+        if request.method == "POST":
+            rollovers.append(request.path)
             return RESET
         info = {"metadata": {"indices": {"logs-1": {"rollover_info": {"logs": {"time": 7}}}}}}
         return FakeResponse(200, info if rollovers else {})

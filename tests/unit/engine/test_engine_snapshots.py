@@ -52,30 +52,36 @@ class FakeRepository:
         if self.reply is not None:
             return self.reply
         if request.params.get("verbose") == "false":
-            brief = [{key: one[key] for key in ("snapshot", "uuid", "state", "indices")} for one in self.snapshots]
-            return FakeResponse(200, {"snapshots": sorted(brief, key=lambda one: one["snapshot"])})
+            brief = [
+                {key: snapshot[key] for key in ("snapshot", "uuid", "state", "indices")} for snapshot in self.snapshots
+            ]
+            return FakeResponse(200, {"snapshots": sorted(brief, key=lambda snapshot: snapshot["snapshot"])})
         if self.gone and request.params["ignore_unavailable"] == "false":
             return FakeResponse(
                 404, {"error": {"type": "snapshot_missing_exception", "reason": f"[{names}] is missing"}}
             )
-        found = [one for one in self.snapshots if names == "_all" or one["snapshot"] in unquote(names).split(",")]
-        self.read += [one["snapshot"] for one in found]
-        return FakeResponse(200, {} if self.gone else {"snapshots": found})
+        matches = [
+            snapshot
+            for snapshot in self.snapshots
+            if names == "_all" or snapshot["snapshot"] in unquote(names).split(",")
+        ]
+        self.read += [snapshot["snapshot"] for snapshot in matches]
+        return FakeResponse(200, {} if self.gone else {"snapshots": matches})
 
 
 @asynccontextmanager
 async def open_fake_engine(**repositories: FakeRepository) -> AsyncIterator[tuple[RestEngine, FakeNode]]:
     others = replay_responses("opensearch-2.19.4")
 
-    def route_request(asked: ReceivedRequest) -> FakeResponse:
-        match asked.path.split("/")[1:]:
+    def route_request(request: ReceivedRequest) -> FakeResponse:
+        match request.path.split("/")[1:]:
             case ["_snapshot", "_all"]:
                 return FakeResponse(
-                    200, {name: {"type": "fs", "settings": one.settings} for name, one in repositories.items()}
+                    200, {name: {"type": "fs", "settings": repo.settings} for name, repo in repositories.items()}
                 )
             case ["_snapshot", repository, names]:
-                return repositories[repository].respond(names, asked)
-        return others(asked)
+                return repositories[repository].respond(names, request)
+        return others(request)
 
     node = FakeNode(route_request)
     async with serve_nodes(node) as endpoints, RestEngine(Transport(endpoints, request_timeout_s=20)) as engine:
@@ -124,7 +130,7 @@ async def test_broken_repository_is_queried_once_and_others_are_still_read() -> 
     ):
         seen = await engine.observe(backups=True)
     assert (seen.snapshotted, "has been disabled" in seen.repositories[1].problem) == ({"books"}, True)
-    assert [one.path for one in node.asked].count("/_snapshot/b/_all") == 1
+    assert [request.path for request in node.requests].count("/_snapshot/b/_all") == 1
     assert summarize_snapshot_coverage(seen).missing is None, "the other indices may be in there"
 
 
@@ -142,12 +148,12 @@ async def test_snapshot_with_missing_files_does_not_count_as_backup() -> None:
     seen = await observe_backups(a=repository)
     assert (seen.snapshotted, "snapshot_missing_exception" in seen.repositories[0].problem) == (frozenset(), True)
     async with open_fake_engine(a=repository) as (engine, _):
-        assert {one.state for one in await engine.list_snapshots("a")} == {SnapshotState.FAILED}
+        assert {snapshot.state for snapshot in await engine.list_snapshots("a")} == {SnapshotState.FAILED}
 
 
 async def test_snapshot_details_are_batched_to_limit_url_length() -> None:
     repository = FakeRepository([make_snapshot(f"{'é' * 100}{day}", day) for day in range(30)])
     async with open_fake_engine(a=repository) as (engine, node):
-        assert all(one.ended_at for one in await engine.list_snapshots("a"))
-    assert max(len(one.path) for one in node.asked) < 3500
+        assert all(snapshot.ended_at for snapshot in await engine.list_snapshots("a"))
+    assert max(len(request.path) for request in node.requests) < 3500
     assert len(repository.read) == 30

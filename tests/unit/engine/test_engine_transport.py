@@ -78,7 +78,7 @@ async def test_last_successful_node_is_tried_first() -> None:
     first, second = FakeNode(respond_with(RESET)), FakeNode(respond_with(OK))
     async with serve_nodes(first, second) as endpoints:
         await send_call(endpoints, Call("POST", "/thing"), times=4)
-    assert (len(first.asked), len(second.asked)) == (1, 4)
+    assert (len(first.requests), len(second.requests)) == (1, 4)
 
 
 async def test_client_error_is_not_retried_and_includes_reason(wording) -> None:
@@ -89,14 +89,14 @@ async def test_client_error_is_not_retried_and_includes_reason(wording) -> None:
     assert error.status == 400
     assert error.message == wording
     assert "illegal_argument_exception: setting [x], not recognized" in error.message
-    assert second.asked == []
+    assert second.requests == []
 
 
 async def test_request_is_retried_until_master_is_elected() -> None:
     node = FakeNode(respond_in_sequence(NO_MASTER, NO_MASTER, NO_MASTER, OK))
     async with serve_nodes(node) as endpoints:
         assert await send_call(endpoints) == {"ok": True}
-    assert len(node.asked) == 4
+    assert len(node.requests) == 4
 
 
 async def test_timeout_error_lists_failure_of_each_node() -> None:
@@ -127,26 +127,28 @@ async def test_long_poll_selects_responsive_node_and_sends_timeout() -> None:
     hanging, healthy = FakeNode(respond_with(HANG)), FakeNode(respond_with(OK))
     async with serve_nodes(hanging, healthy) as endpoints:
         await send_call(endpoints, Call("GET", "/poll", wait_s=30, master=True), timeout_s=1)
-    assert [request.path for request in hanging.asked] == ["/_cluster/health"]
-    poll = healthy.asked[-1]
+    assert [request.path for request in hanging.requests] == ["/_cluster/health"]
+    poll = healthy.requests[-1]
     assert 28_000 < int(poll.params["timeout"].removesuffix("ms")) <= 30_000
     assert int(poll.params["master_timeout"].removesuffix("ms")) < 1000
 
 
 async def test_long_poll_fails_over_to_next_node() -> None:
-    def reset_on_poll(asked: ReceivedRequest) -> FakeResponse:
-        return RESET if asked.path == "/poll" else OK
+    def reset_on_poll(request: ReceivedRequest) -> FakeResponse:
+        return RESET if request.path == "/poll" else OK
 
     first, second = FakeNode(reset_on_poll), FakeNode(respond_with(OK))
     async with serve_nodes(first, second) as endpoints:
         assert await send_call(endpoints, Call("POST", "/poll", wait_s=30)) == {"ok": True}
-    assert [request.path for request in second.asked] == ["/poll"]
+    assert [request.path for request in second.requests] == ["/poll"]
 
 
 async def test_expected_status_code_is_not_an_error() -> None:
     late = FakeResponse(408, {"timed_out": True})
     async with serve_nodes(FakeNode(respond_with(late))) as endpoints:
-        assert await send_call(endpoints, Call("GET", "/poll", answers=frozenset({408}))) == {"timed_out": True}
+        assert await send_call(endpoints, Call("GET", "/poll", accepted_statuses=frozenset({408}))) == {
+            "timed_out": True
+        }
 
 
 @pytest.mark.parametrize(
@@ -173,7 +175,7 @@ async def test_node_without_address_is_checked_through_another_node(heard: dict[
     node = FakeNode(respond_with(FakeResponse(200, heard)))
     async with serve_nodes(node) as endpoints, RestEngine(Transport(endpoints, request_timeout_s=10)) as engine:
         assert await engine.is_reachable("lab-spare-master") is expected
-    assert node.asked[-1].path == "/_nodes/lab-spare-master/none"
+    assert node.requests[-1].path == "/_nodes/lab-spare-master/none"
 
 
 async def test_liveness_check_never_raises() -> None:
@@ -215,7 +217,7 @@ async def test_oversized_response_is_rejected_without_retry(monkeypatch: pytest.
     node = FakeNode(respond_with(FakeResponse(raw=b'"' + b"x" * (2 << 20) + b'"')))
     async with serve_nodes(node) as endpoints:
         assert (await expect_engine_error(endpoints)).message == wording
-    assert len(node.asked) == 1, "the next answer would be as large"
+    assert len(node.requests) == 1, "the next answer would be as large"
 
 
 async def test_voting_exclusion_accepts_empty_response() -> None:
@@ -251,7 +253,7 @@ async def test_redirect_is_reported_and_not_followed(status: int, wording) -> No
         assert raised.value.message.endswith(f"{elsewhere.url}/login")
     assert error.explanation == wording
     assert error.message.endswith(f"{elsewhere.url}/login")
-    assert elsewhere.asked == []
+    assert elsewhere.requests == []
 
 
 @pytest.mark.parametrize(
@@ -308,12 +310,12 @@ def test_base_url_keeps_ipv6_brackets_and_path_and_adds_default_port(given: str,
 
 @pytest.mark.parametrize("first", [OK, RESET], ids=["response", "reset"])
 async def test_process_suspension_does_not_cause_timeout(first: FakeResponse) -> None:
-    def respond(_asked: ReceivedRequest) -> FakeResponse:
-        if len(node.asked) > 1:
+    def respond(_request: ReceivedRequest) -> FakeResponse:
+        if len(node.requests) > 1:
             return OK
         time.sleep(2)  # blocks the event loop, as SIGSTOP does
         return first
 
     async with serve_nodes(node := FakeNode(respond)) as endpoints:
         assert await send_call(endpoints, timeout_s=1) == {"ok": True}
-    assert len(node.asked) == (1 if first is OK else 2)
+    assert len(node.requests) == (1 if first is OK else 2)

@@ -23,4 +23,4 @@ async def test_handshake_returns_certificate_expiry(tmp_path: Path, hours: int) 
     async with serve_nodes(node, tls=served), serve_nodes(plain):
         urls = ((await find_unused_url()).replace("http", "https"), plain.url, node.url)
         assert await fetch_expiry_dates(urls, make_client_ssl_context(ca.file)) == {node.url: expiry}
-    assert node.asked == []
+    assert node.requests == []

@@ -33,7 +33,7 @@ async def test_node_from_other_cluster_gets_no_requests(stray: str) -> None:
     async with open_fake_cluster(stray, "ours", "ours") as (transport, nodes):
         assert (await transport.request(WHO))["node"] != 0
         await transport.request(SET)
-        assert nodes[0].asked == []
+        assert nodes[0].requests == []
 
 
 async def test_known_cluster_uuid_overrides_majority() -> None:
@@ -51,7 +51,7 @@ async def test_request_fails_if_all_nodes_belong_to_other_cluster(wording) -> No
         with pytest.raises(EngineError) as raised:
             await transport.request(SET)
         assert raised.value.message == wording
-        assert nodes[0].asked == []
+        assert nodes[0].requests == []
 
 
 async def test_cluster_uuid_is_fetched_once_per_node() -> None:
@@ -83,9 +83,9 @@ async def test_request_succeeds_if_cluster_uuid_is_unreadable() -> None:
         assert await transport.request(WHO) == {"node": 0}
 
 
-def _forbid_cluster_state(asked: ReceivedRequest) -> FakeResponse:
+def _forbid_cluster_state(request: ReceivedRequest) -> FakeResponse:
     return (
         FakeResponse(403, {"error": "no"})
-        if asked.path.startswith("/_cluster/state")
+        if request.path.startswith("/_cluster/state")
         else FakeResponse(200, {"node": 0})
     )

@@ -127,7 +127,7 @@ class ReplayCoverage:
 
 async def _measure_coverage(engine: EngineKind) -> ReplayCoverage:
     covered, known = ReplayCoverage(), engine_introspection.find_call_constants()
-    for facts in (one for one in map(load_cluster_info, list_recorded_releases()) if one.engine is engine):
+    for facts in (info for info in map(load_cluster_info, list_recorded_releases()) if info.engine is engine):
         for name, scene in SCENES.items():
             sent: list[tuple[str, Call]] = []
             with engine_introspection.trace_engine_calls() as trace:
@@ -169,8 +169,8 @@ def test_every_parsed_field_appears_in_a_recorded_response() -> None:
     real = {
         key
         for reference in list_recorded_releases()
-        for one in load_exchanges(reference)
-        for key in _iter_keys(one.answer)
+        for exchange in load_exchanges(reference)
+        for key in _iter_keys(exchange.answer)
     }
     read = {
         name
@@ -187,7 +187,11 @@ def test_generated_roles_cause_no_permission_errors_in_recordings(reference: str
 
 
 def test_recordings_contain_no_local_paths() -> None:
-    assert {load_cluster_info(one).engine for one in list_recorded_releases() if load_cluster_info(one).secured} == {
+    assert {
+        load_cluster_info(reference).engine
+        for reference in list_recorded_releases()
+        if load_cluster_info(reference).secured
+    } == {
         ES,
         OS,
     }

@@ -29,16 +29,18 @@ class FakeRepositoryApi:
     repositories: dict[str, dict[str, Any]]
     has_keystore: bool
 
-    def respond(self, asked: ReceivedRequest) -> FakeResponse:
-        name = asked.path.rpartition("/")[2]
-        if asked.method == "GET":
-            return FakeResponse(200, {name: _redact_credentials(one) for name, one in self.repositories.items()})
-        if asked.method == "DELETE":
+    def respond(self, request: ReceivedRequest) -> FakeResponse:
+        name = request.path.rpartition("/")[2]
+        if request.method == "GET":
+            return FakeResponse(
+                200, {name: _redact_credentials(definition) for name, definition in self.repositories.items()}
+            )
+        if request.method == "DELETE":
             if self.repositories.pop(name, None) is None:
                 return _make_error_response(404, "repository_missing_exception", f"[{name}] missing")
             return FakeResponse(200, {"acknowledged": True})
-        self.repositories[name] = asked.body  # stored even if verification fails
-        if asked.params["verify"] == "true" and not (self.has_keystore or "secret_key" in asked.body["settings"]):
+        self.repositories[name] = request.body  # stored even if verification fails
+        if request.params["verify"] == "true" and not (self.has_keystore or "secret_key" in request.body["settings"]):
             return _make_error_response(
                 500, "repository_verification_exception", f"[{name}] path is not accessible on master node"
             )
@@ -46,7 +48,9 @@ class FakeRepositoryApi:
 
 
 def _redact_credentials(definition: dict[str, Any]) -> dict[str, Any]:
-    return definition | {"settings": {key: one for key, one in definition["settings"].items() if key not in _HIDDEN}}
+    return definition | {
+        "settings": {key: value for key, value in definition["settings"].items() if key not in _HIDDEN}
+    }
 
 
 def _make_error_response(status: int, kind: str, reason: str) -> FakeResponse:

@@ -45,8 +45,8 @@ def test_ml_and_transform_jobs_are_parsed(
     reference: str, names: list[str], modes: dict[str, bool], working: set[str]
 ) -> None:
     """Task names come from `MlTasks` and `TransformField`; upgrade modes from `MlMetadata` and `TransformMetadata`."""
-    more = {feature: {"upgrade_mode": on} for feature, on in modes.items()}
-    assert parsers.parse_active_features(make_state_with_tasks(reference, *names, **more)) == working
+    metadata = {feature: {"upgrade_mode": on} for feature, on in modes.items()}
+    assert parsers.parse_active_features(make_state_with_tasks(reference, *names, **metadata)) == working
 
 
 @pytest.mark.parametrize(("reference", "paused"), [(ES_7, {"ml"}), (ES_8, {"ml", "transform"})])
@@ -97,8 +97,13 @@ def test_deprecations_are_parsed() -> None:
         ("a.b",),
         "d",
     )
-    assert (node.subject, node.critical, node.in_passing, node.message, node.url) == ("", True, True, "m", "u")
-    assert (index.subject, index.critical, index.rebuild, index.in_passing) == ("logs-2020.01", True, True, False)
+    assert (node.subject, node.critical, node.resolved_by_upgrade, node.message, node.url) == ("", True, True, "m", "u")
+    assert (index.subject, index.critical, index.rebuild, index.resolved_by_upgrade) == (
+        "logs-2020.01",
+        True,
+        True,
+        False,
+    )
 
 
 @pytest.mark.parametrize(

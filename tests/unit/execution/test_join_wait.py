@@ -16,7 +16,7 @@ VIRTUAL_TIME = True
 async def test_wait_ends_on_node_join_or_after_two_seconds(lab: SimulationLab, joins_in_s, answered, waited_s) -> None:
     engine = lab.service.backend.open_engine(lab.cluster)
     elected = await engine.fetch_elected_master()
-    node = next(one for name, one in lab.world.nodes.items() if name != elected)
+    node = next(candidate for name, candidate in lab.world.nodes.items() if name != elected)
     lab.world.stop(node)
     members = await engine.fetch_nodes() if answered else None
     node.boot_s = joins_in_s

@@ -25,11 +25,11 @@ async def run_block_writes(version: str, block: dict[str, object], *writes: Fake
     """
     remaining = list(writes)
 
-    def respond(asked: ReceivedRequest) -> FakeResponse:
-        if asked.method == "PUT":
+    def respond(request: ReceivedRequest) -> FakeResponse:
+        if request.method == "PUT":
             return FakeResponse(200, block)
         return (
-            remaining.pop(0) if asked.path == "/_tasks" else FakeResponse(200, {"nodes": {"x": {"version": version}}})
+            remaining.pop(0) if request.path == "/_tasks" else FakeResponse(200, {"nodes": {"x": {"version": version}}})
         )
 
     node = FakeNode(respond)
@@ -42,7 +42,7 @@ async def run_block_writes(version: str, block: dict[str, object], *writes: Fake
     assert not remaining, "it did not wait for each write"
     return [
         f"{request.method} {request.path}"
-        for request in node.asked
+        for request in node.requests
         if request.method == "PUT" or request.path == "/_tasks"
     ]
 

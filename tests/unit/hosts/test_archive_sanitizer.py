@@ -36,7 +36,7 @@ def sanitize_entries(directory: Path, *entries: tarfile.TarInfo) -> dict[str, tu
 
 
 def test_owners_modes_and_symlinks_are_kept_but_setuid_is_cleared(tmp_path: Path) -> None:
-    found = sanitize_entries(
+    sanitized = sanitize_entries(
         tmp_path,
         make_tar_entry(".", tarfile.DIRTYPE, 0o2750),
         make_tar_entry("./opensearch.yml"),
@@ -45,7 +45,7 @@ def test_owners_modes_and_symlinks_are_kept_but_setuid_is_cleared(tmp_path: Path
         make_tar_entry("./disk", tarfile.BLKTYPE),
         make_tar_entry("./shadow", tarfile.LNKTYPE, to="/etc/shadow"),
     )
-    assert found == {
+    assert sanitized == {
         ".": (0o2750, ""),
         "./opensearch.yml": (0o640, b"moved"),
         "./shell": (0o755, b"old"),

@@ -70,12 +70,12 @@ def test_image_update_changes_one_line(text: str) -> None:
 @pytest.mark.parametrize("service", SERVICES)
 def test_entrypoint_override_affects_one_service_and_is_reversible(text: str, service: str) -> None:
     file = ComposeFile("compose.yaml", text)
-    held = ComposeFile("compose.yaml", file.add_placeholder(service))
+    overridden = ComposeFile("compose.yaml", file.add_placeholder(service))
 
-    assert file.list_changed_services(held.text) == {service}
-    assert held.resolve("services", service, "entrypoint")[:2] == ["sh", "-c"]
-    assert held.add_placeholder(service) == held.text
-    assert held.remove_placeholder(service) == text
+    assert file.list_changed_services(overridden.text) == {service}
+    assert overridden.resolve("services", service, "entrypoint")[:2] == ["sh", "-c"]
+    assert overridden.add_placeholder(service) == overridden.text
+    assert overridden.remove_placeholder(service) == text
 
 
 @settings(derandomize=True, max_examples=40, deadline=None)
@@ -86,15 +86,15 @@ def test_edits_can_be_undone_in_any_order_preserving_user_lines(text: str, first
         current = edits[service].apply(current)
         assert edits[service].apply(current) == current
     assert current.count(":3.5.0") == len(SERVICES)
-    lines, own = current.splitlines(keepends=True), "# mine\r\n" if "\r" in text else "# mine\n"
-    lines.insert(data.draw(st.integers(1, len(lines) - 1)), own)
+    lines, user_line = current.splitlines(keepends=True), "# mine\r\n" if "\r" in text else "# mine\n"
+    lines.insert(data.draw(st.integers(1, len(lines) - 1)), user_line)
     current = "".join(lines)
 
     for service in second:
         current = edits[service].undo(current)
 
-    assert own in current
-    assert current.replace(own, "") == text
+    assert user_line in current
+    assert current.replace(user_line, "") == text
 
 
 def test_user_edited_line_is_never_overwritten(wording) -> None:

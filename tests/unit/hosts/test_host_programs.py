@@ -56,8 +56,8 @@ def test_missing_program_blocks_only_tasks_that_need_it(kind, task, scripted, re
     missing = MissingPrograms.from_absent({"tar", "cpio", "gzip", "flock", "ss", "useradd"}, kind)
     hosts = dict.fromkeys(NAMES, replace(HOST, missing_programs=missing, scripted=scripted))
     findings = check_hosts(make_rule_input(hosts=hosts, chosen=frozenset(NAMES), **task))
-    found = {one.severity: one.evidence for one in findings if one.rule == "host_programs_installed"}
-    assert (found.get(Severity.BLOCK), found.get(Severity.WARN)) == (required, optional)
+    evidence = {finding.severity: finding.evidence for finding in findings if finding.rule == "host_programs_installed"}
+    assert (evidence.get(Severity.BLOCK), evidence.get(Severity.WARN)) == (required, optional)
 
 
 @pytest.mark.parametrize(
@@ -90,4 +90,4 @@ async def test_missing_agent_dependency_blocks_restart(tmp_path: Path) -> None:
         await HostAgent(HostWithoutSetpriv()).inspect_startup("opensearch.service")
     reports = await make_remote_hosts(tmp_path, inspect_startup=[raised.value])[1].inspect_startup(CLUSTER.nodes)
     findings = check_hosts(make_rule_input(hosts=reports, kind=TaskKind.REBOOTING, chosen=frozenset(NAMES)))
-    assert [one.evidence for one in findings if one.severity is Severity.BLOCK] == ["setpriv"]
+    assert [finding.evidence for finding in findings if finding.severity is Severity.BLOCK] == ["setpriv"]

@@ -42,5 +42,5 @@ def test_archive_must_contain_all_blobs_in_manifest(files: Mapping[str, bytes], 
     variables = {"DATA": str(tmp_path), "CONFIG": str(tmp_path)}
     program = build_agent_command("list-image", "none")
     listing = subprocess.check_output(program, input=build_tar_archive(files, 0o444), env=os.environ | variables)
-    found = find_archive_defect(AgentResponse(listing))
-    assert defect in found if defect else not found
+    actual = find_archive_defect(AgentResponse(listing))
+    assert defect in actual if defect else not actual

@@ -25,11 +25,11 @@ async def test_rehearsal_uses_translated_config_files(tmp_path: Path) -> None:
     agent, nodes = make_remote_hosts(
         tmp_path, inspect_host=[report], read_config_file=[custom], rehearse_start=[Rehearsal(starts=True)]
     )
-    found = (await nodes.inspect_hosts([NODE], NEW))[NODE.name].rehearsal
+    rehearsal = (await nodes.inspect_hosts([NODE], NEW))[NODE.name].rehearsal
     (_, unit, package, version, files) = next(args for args in agent.calls if args[0] == "rehearse_start")
     assert (unit, package, version) == ("opensearch.service", "opensearch", str(NEW.version))
     assert b"slow_master" not in files["opensearch.yml"]
-    assert (found.starts, len(found.changes)) == (True, 1)
+    assert (rehearsal.starts, len(rehearsal.changes)) == (True, 1)
 
 
 @pytest.mark.parametrize("kind", ["deb", "archive"])
@@ -99,8 +99,8 @@ async def test_current_version_is_rehearsed_if_target_fails_to_start(tmp_path: P
     agent, nodes = make_remote_hosts(
         tmp_path, inspect_host=[HOST], read_config_file=[b"node.name: h1\n"], rehearse_start=[failed]
     )
-    found = (await nodes.inspect_hosts([NODE], NEW))[NODE.name].rehearsal
-    assert (found.starts, found.restarts, agent.count_calls("rehearse_start")) == (False, False, 2)
+    rehearsal = (await nodes.inspect_hosts([NODE], NEW))[NODE.name].rehearsal
+    assert (rehearsal.starts, rehearsal.restarts, agent.count_calls("rehearse_start")) == (False, False, 2)
 
 
 GOOD, EMPTY = Rehearsal(starts=True, metadata=True), Rehearsal(starts=True)
@@ -171,8 +171,8 @@ async def test_invalid_settings_are_detected_before_node_stops(tmp_path: Path, w
     agent, nodes = make_remote_hosts(
         tmp_path, inspect_host=[HOST], read_config_file=["a: 1\n# für uns\n".encode("latin-1")]
     )
-    found = (await nodes.inspect_hosts([NODE], NEW))[NODE.name].rehearsal
-    assert (found.starts, found.cause) == (False, wording)
+    rehearsal = (await nodes.inspect_hosts([NODE], NEW))[NODE.name].rehearsal
+    assert (rehearsal.starts, rehearsal.cause) == (False, wording)
     with pytest.raises(DriverError) as raised:
         await nodes.back_up_config(NODE, key="task-1")
     assert raised.value.message == wording

@@ -53,7 +53,7 @@ INSTALLED = InstalledPackage("deb", "opensearch", "2.19.4", "installed")
 
 
 def make_remote_hosts(
-    folder: Path, settings: str, access: Access = BY_ADDRESS, **answers
+    directory: Path, settings: str, access: Access = BY_ADDRESS, **responses
 ) -> tuple[FakeAgent, RemoteHosts]:
     def read_config_file(_unit: str, name: str) -> bytes | None:
         return settings.encode() if name == "opensearch.yml" else None
@@ -65,15 +65,17 @@ def make_remote_hosts(
         "fetch_installed_package": INSTALLED,
         "list_staged_files": frozenset(),
     }
-    agent = FakeAgent(**{verb: [response] for verb, response in (defaults | answers).items()})
+    agent = FakeAgent(**{verb: [response] for verb, response in (defaults | responses).items()})
     units = dict.fromkeys((node.name for node in NODES), "opensearch.service")
-    return agent, RemoteHosts(NODES, units, lambda _: agent, ImageCatalog(folder), ImageStore(folder), access=access)
+    return agent, RemoteHosts(
+        NODES, units, lambda _: agent, ImageCatalog(directory), ImageStore(directory), access=access
+    )
 
 
 async def list_move_findings(hosts: RemoteHosts) -> list[tuple[str, str]]:
     findings = (await hosts.preview_moves({"n1": HOSTS["n1"]}, {}, None)).findings
-    assert {one.subject for one in findings} <= {"h4"}
-    return [(one.severity, one.reason) for one in findings]
+    assert {finding.subject for finding in findings} <= {"h4"}
+    return [(finding.severity, finding.reason) for finding in findings]
 
 
 def issue_certificate(
@@ -88,7 +90,9 @@ async def test_config_changes_are_previewed_per_host(tmp_path: Path) -> None:
     preview = await hosts.preview_moves(HOSTS, {"n1": "c", "n2": "c"}, FORCED)
 
     def extract_added_lines(diffs: dict[str, tuple[str, ...]]) -> dict[str, list[str]]:
-        return {name: [one[1:] for one in "".join(of).split("\n")[2:] if one[0] == "+"] for name, of in diffs.items()}
+        return {
+            name: [line[1:] for line in "".join(of).split("\n")[2:] if line[0] == "+"] for name, of in diffs.items()
+        }
 
     final = ["discovery.seed_hosts: [h4, h5, h3]", f"{FORCED.setting}: b,c"]
     assert extract_added_lines(preview.arriving) == {
@@ -130,9 +134,11 @@ async def test_directories_and_mounts_are_checked_on_spare_host(
 
 
 async def test_warns_about_resources_that_are_not_moved(tmp_path: Path, wording) -> None:
-    old = replace(OLD, needs=("/opt/java",), stays=("/a.key",), map_count=10**6, mentions=("/etc/default/opensearch",))
+    old = replace(
+        OLD, needs=("/opt/java",), unreadable_files=("/a.key",), map_count=10**6, mentions=("/etc/default/opensearch",)
+    )
     new = SpareHostReport(
-        "", paths={"/opt/java": PathStatus("missing", "/opt")}, lacks=(("user", "search"), ("group", "ops"))
+        "", paths={"/opt/java": PathStatus("missing", "/opt")}, missing_accounts=(("user", "search"), ("group", "ops"))
     )
     _, hosts = make_remote_hosts(tmp_path, PLAIN, fetch_footprint=old, inspect_spare_host=new)
     findings = await list_move_findings(hosts)

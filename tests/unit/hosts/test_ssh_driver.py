@@ -50,7 +50,7 @@ async def test_engine_is_killed_if_stop_times_out(tmp_path: Path) -> None:
 async def test_stop_is_sent_even_if_engine_already_exited(tmp_path: Path) -> None:
     """The agent's stop command also prevents the engine from being started again."""
     agent, nodes = make_remote_hosts(tmp_path, fetch_process=[STOPPED])
-    assert (await nodes.stop(NODE, timeout_s=20)).already
+    assert (await nodes.stop(NODE, timeout_s=20)).already_done
     assert agent.count_calls("stop") == 1
 
 
@@ -71,7 +71,7 @@ async def test_starting_unit_without_process_is_not_treated_as_stopped(tmp_path:
     """systemd reports no process during ExecStartPre=, or while it waits to restart an engine that has exited."""
     starting = UnitProcess(UnitState.STARTING, 0, None, "success")
     agent, nodes = make_remote_hosts(tmp_path, fetch_process=[starting, starting, STOPPED])
-    assert not (await nodes.stop(NODE, timeout_s=20)).already
+    assert not (await nodes.stop(NODE, timeout_s=20)).already_done
     assert agent.count_calls("stop") == 1
     agent, nodes = make_remote_hosts(
         tmp_path, fetch_process=[STOPPED, *[starting] * 1500, RUNNING]
@@ -124,14 +124,14 @@ async def test_installation_is_retried_after_reboot(tmp_path: Path, wording) -> 
 
 
 async def test_new_package_defaults_are_read_before_node_stops(tmp_path: Path) -> None:
-    own, new = b"-Xms1g\n-Xmx1g\n", b"-Xms1g\n-Xmx1g\n-XX:+UseG1GC\n"
+    current, new = b"-Xms1g\n-Xmx1g\n", b"-Xms1g\n-Xmx1g\n-XX:+UseG1GC\n"
     agent, nodes = make_remote_hosts(
         tmp_path,
         fetch_installed_package=[InstalledPackage("rpm", "opensearch", "2.19.4", "installed")],
         list_staged_files=[frozenset({"rpm"})],
-        read_default_config=[lambda _unit, _package, version, _name: new if version == str(NEW.version) else own],
-        read_backup_file=[own],
-        read_config_file=[lambda _unit, name: own if name == "jvm.options" else None],
+        read_default_config=[lambda _unit, _package, version, _name: new if version == str(NEW.version) else current],
+        read_backup_file=[current],
+        read_config_file=[lambda _unit, name: current if name == "jvm.options" else None],
         finish_configuration=[()],
     )
     await nodes.prepare_image(NEW)

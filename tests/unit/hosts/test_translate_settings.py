@@ -86,7 +86,7 @@ def test_only_unsupported_settings_are_removed(text: str, expected: str) -> None
     ],
 )
 def test_renamed_setting_keeps_its_value(text: str, expected: str) -> None:
-    text, expected = (f"{one.rstrip()}\n" for one in (text, expected))
+    text, expected = (f"{content.rstrip()}\n" for content in (text, expected))
     assert translate_to_es_8(text) == expected
 
 

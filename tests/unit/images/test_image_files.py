@@ -71,15 +71,15 @@ def test_legacy_or_corrupt_entry_does_not_hide_other_images(tmp_path: Path) -> N
     file.write_text(f'{original}\n{old}\n[[image]]\nid = "broken"\n')
     catalog = ImageCatalog(directory)
     assert catalog.find(added.id) == added
-    found = catalog.find("acme:2.19.4-p1")
-    assert found.display_name == "acme"
-    assert ":" not in found.id, "it names a folder"
+    image = catalog.find("acme:2.19.4-p1")
+    assert image.display_name == "acme"
+    assert ":" not in image.id, "it names a folder"
     with pytest.raises(NotFoundError) as missing:
         catalog.find("broken")
     assert "added.toml" in str(missing.value.remedy)
     catalog.add(make_archive(tmp_path / "new.zip", "2.19.4", extra={"notes": "new"}))
     assert 'id = "broken"' in file.read_text(), "an entry that we cannot read stays"
-    assert ImageCatalog(directory).find("acme:2.19.4-p1") == found
+    assert ImageCatalog(directory).find("acme:2.19.4-p1") == image
 
 
 def test_corrupt_catalog_file_is_skipped_and_not_overwritten(tmp_path: Path) -> None:
@@ -104,9 +104,9 @@ def test_corrupt_catalog_file_is_skipped_and_not_overwritten(tmp_path: Path) -> 
 )
 def test_package_is_identified_by_file_name(tmp_path: Path, name: str) -> None:
     (tmp_path / name).write_bytes(b"!<arch>\ndebian-binary   ")
-    found = identify_extra_file(tmp_path / name)
-    assert found is not None
-    assert (found.reference, found.name) == ("opensearch:3.4.0", "deb")
+    package = identify_extra_file(tmp_path / name)
+    assert package is not None
+    assert (package.reference, package.name) == ("opensearch:3.4.0", "deb")
 
 
 def test_description_with_emoji_round_trips(tmp_path: Path) -> None:

@@ -73,7 +73,7 @@ def test_built_in_catalog_is_complete(tmp_path: Path) -> None:
     ],
 )
 def test_newer_releases_exclude_known_and_superseded_versions(listed: str, newer: str) -> None:
-    known = [Version.parse(one) for one in ("1.3.20", "2.19.4", "3.4.0")]
+    known = [Version.parse(version) for version in ("1.3.20", "2.19.4", "3.4.0")]
     assert " ".join(map(str, select_newer_releases(map(Version.parse, listed.split()), known))) == newer
 
 
@@ -114,11 +114,11 @@ def test_added_archive_is_inspected_and_persisted(tmp_path: Path, archive: Path)
     assert (added.engine, added.version) == (EngineKind.OPENSEARCH, Version(2, 19, 4))
     assert added.sha256 == hashlib.sha256(archive.read_bytes()).hexdigest()
     assert (added.java_min, added.java_max) == (11, 21)
-    again = ImageCatalog(tmp_path / "images")
-    assert again.find(added.id) == added
-    assert again.find("opensearch:2.19.4") == added  # an added image takes precedence
-    assert again.add(archive) == added
-    assert len(again.list_images()) == BUILT_IN_IMAGE_COUNT + 1
+    reloaded = ImageCatalog(tmp_path / "images")
+    assert reloaded.find(added.id) == added
+    assert reloaded.find("opensearch:2.19.4") == added  # an added image takes precedence
+    assert reloaded.add(archive) == added
+    assert len(reloaded.list_images()) == BUILT_IN_IMAGE_COUNT + 1
 
 
 def test_most_recently_added_image_takes_precedence(tmp_path: Path) -> None:
@@ -136,10 +136,10 @@ def test_most_recently_added_image_takes_precedence(tmp_path: Path) -> None:
 
 def test_duplicate_display_name_is_rejected(tmp_path: Path, archive: Path) -> None:
     catalog = ImageCatalog(tmp_path / "images")
-    taken = catalog.find("opensearch:2.19.5").display_name
+    existing_name = catalog.find("opensearch:2.19.5").display_name
     description = tmp_path / "mine.toml"
-    description.write_text(f'path = "{archive.name}"\ndisplay_name = "{taken}"\n')
-    with pytest.raises(UsageError, match=f"{taken}.*opensearch:2.19.5") as caught:
+    description.write_text(f'path = "{archive.name}"\ndisplay_name = "{existing_name}"\n')
+    with pytest.raises(UsageError, match=f"{existing_name}.*opensearch:2.19.5") as caught:
         catalog.add(description)
     assert caught.value.field == "display_name"
     assert len(catalog.list_images()) == BUILT_IN_IMAGE_COUNT
@@ -251,9 +251,9 @@ def test_pull_from_cache_skips_download(tmp_path: Path, archive: Path, served: F
     store = ImageStore(tmp_path / "images", cache=cache)
     assert hashlib.sha256(store.pull(image).read_bytes()).hexdigest() == image.sha256
     maven = replace(image, url=None, coordinates="g.h:opensearch:2.19.4:zip", id="j")
-    place = cache / "g" / "h" / "opensearch" / "2.19.4"
-    place.mkdir(parents=True)
-    (cache / image.sha256).rename(place / "opensearch-2.19.4.zip")
+    directory = cache / "g" / "h" / "opensearch" / "2.19.4"
+    directory.mkdir(parents=True)
+    (cache / image.sha256).rename(directory / "opensearch-2.19.4.zip")
     assert ImageStore(tmp_path / "other", cache=cache).pull(maven).is_file()
     assert served.requested_paths == []
 
@@ -286,8 +286,8 @@ def test_insufficient_disk_space_fails_before_download(tmp_path: Path, archive: 
 def test_unpack_creates_complete_readable_engine_directory(tmp_path: Path, archive: Path, wording) -> None:
     image = make_image(archive, "i", "2.19.4")
     store = ImageStore(tmp_path / "images")
-    left = tmp_path / "images" / "cache" / "i.crashed.tmp"
-    (left / "engine").mkdir(parents=True)
+    leftover = tmp_path / "images" / "cache" / "i.crashed.tmp"
+    (leftover / "engine").mkdir(parents=True)
     with pytest.raises(DriverError) as raised:
         store.unpack(image)
     assert raised.value.message == wording
@@ -299,7 +299,7 @@ def test_unpack_creates_complete_readable_engine_directory(tmp_path: Path, archi
     assert stat.S_IMODE((engine / "bin" / "notes.txt").stat().st_mode) == 0o644
     assert store.load_unpacked_image("i").version == Version(2, 19, 4)
     assert store.is_unpacked(image)
-    assert not left.exists()
+    assert not leftover.exists()
     inode = engine.stat().st_ino
     assert store.unpack(image).stat().st_ino == inode
     with pytest.raises(DriverError) as raised:

@@ -42,13 +42,13 @@ class FakeHaproxy:
     servers: dict[str, list] = field(default_factory=dict)
     commands: list[str] = field(default_factory=list)
     denied: bool = False
-    silent: bool = False
+    is_unresponsive: bool = False
     checks: bool = True
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         command = (await reader.readline()).decode().strip()
         self.commands.append(command)
-        if self.silent:
+        if self.is_unresponsive:
             with suppress(asyncio.CancelledError):
                 await reader.read()
         else:
@@ -59,7 +59,7 @@ class FakeHaproxy:
     def handle_command(self, command: str) -> str:
         args = command.split()
         if args[:3] == ["show", "servers", "state"]:
-            servers = {name: one for name, one in self.servers.items() if name.startswith(f"{args[3]}/")}
+            servers = {name: entry for name, entry in self.servers.items() if name.startswith(f"{args[3]}/")}
             if not servers:
                 return "Can't find backend.\n\n"
             rows = [
@@ -129,9 +129,9 @@ async def test_haproxy_falls_back_to_matching_server_by_name(fast_home: Path) ->
 
 async def test_haproxy_missing_server_or_backend_raises_error(fast_home: Path, wording) -> None:
     async with open_fake_haproxy(fast_home) as (fake, load_balancer):
-        stranger = replace(NODE, address="10.0.0.9", name="stranger")
+        unknown_node = replace(NODE, address="10.0.0.9", name="stranger")
         with pytest.raises(HookError) as raised:
-            await load_balancer.remove_node(stranger, None)
+            await load_balancer.remove_node(unknown_node, None)
         assert raised.value.message == wording
         assert "10.0.0.9:9200" in raised.value.message
         fake.servers.clear()
@@ -156,7 +156,7 @@ async def test_haproxy_permission_timeout_and_connection_errors_are_reported(fas
         with pytest.raises(HookError, match="Permission denied") as error:
             await load_balancer.remove_node(NODE, ("nodes",))
         assert "level admin" in str(error.value.remedy)
-    async with open_fake_haproxy(fast_home, timeout_s=0.2, silent=True) as (_, load_balancer):
+    async with open_fake_haproxy(fast_home, timeout_s=0.2, is_unresponsive=True) as (_, load_balancer):
         with pytest.raises(HookError) as raised:
             await load_balancer.list_pools(NODE)
         assert raised.value.message == wording
@@ -291,9 +291,9 @@ def test_invalid_hook_error_identifies_field(hook: TrafficHook, field: str) -> N
 
 
 def test_hook_command_is_resolved_to_absolute_path() -> None:
-    found = validate_hook(TrafficHook(HookKind.COMMAND, argv=("env", "{action}", "{address}")))
-    assert Path(found.argv[0]).is_absolute()
-    assert found.argv[1:] == ("{action}", "{address}")
+    hook = validate_hook(TrafficHook(HookKind.COMMAND, argv=("env", "{action}", "{address}")))
+    assert Path(hook.argv[0]).is_absolute()
+    assert hook.argv[1:] == ("{action}", "{address}")
 
 
 def test_placeholders_are_not_expanded_recursively() -> None:

@@ -74,7 +74,10 @@ def generate_repetitive_texts(seed: str, length: int, count: int) -> Iterator[st
 
 
 def discover_parsers() -> dict[str, Callable[..., object]]:
-    names = [values.__name__, *(one.name for one in pkgutil.walk_packages(values.__path__, f"{values.__name__}."))]
+    names = [
+        values.__name__,
+        *(module_info.name for module_info in pkgutil.walk_packages(values.__path__, f"{values.__name__}.")),
+    ]
     return {
         name: function
         for module in names
@@ -86,8 +89,8 @@ def discover_parsers() -> dict[str, Callable[..., object]]:
 @pytest.mark.parametrize("name", discover_parsers())
 def test_parser_handles_long_input_in_linear_time(name: str) -> None:
     parser = discover_parsers()[name]
-    needed = [one for one in inspect.signature(parser).parameters.values() if one.default is one.empty]
-    others = [[NEW] * 20 if "Sequence" in one.annotation else "a" for one in needed[1:]]
+    needed = [param for param in inspect.signature(parser).parameters.values() if param.default is param.empty]
+    others = [[NEW] * 20 if "Sequence" in param.annotation else "a" for param in needed[1:]]
     with suppress(InvalidValueError):
         parse_time_zone("nowhere")  # warm up: the time zone names are loaded once per process
     for text in (
@@ -132,14 +135,14 @@ def generate_requests(
                 yield from (
                     (method, url, {}, json.dumps(body), text) for body in generate_bodies(schema, text, document)
                 )
-            for one in call.get("parameters", ()) if method == "get" else ():
+            for param in call.get("parameters", ()) if method == "get" else ():
                 text = quote(
-                    next(generate_repetitive_texts(path + one["name"], 600, 1)), safe=""
+                    next(generate_repetitive_texts(path + param["name"], 600, 1)), safe=""
                 )  # URLs are limited to 2 KiB
-                if one["in"] == "query":
-                    yield method, f"{url}?{one['name']}={text}", {}, "", text
-                elif path.endswith(f"{{{one['name']}}}"):
-                    yield method, BASE + path.format_map(ChainMap({one["name"]: text}, ids)), {}, "", text
+                if param["in"] == "query":
+                    yield method, f"{url}?{param['name']}={text}", {}, "", text
+                elif path.endswith(f"{{{param['name']}}}"):
+                    yield method, BASE + path.format_map(ChainMap({param["name"]: text}, ids)), {}, "", text
     for name, prefix in HEADERS.items():
         for text in generate_repetitive_texts(name, 20_000, 2):
             yield "get", f"{BASE}/", {name: prefix + text.replace("\n", "\t")}, "", text
@@ -157,10 +160,10 @@ async def test_api_handles_long_input_in_linear_time(api: ApiClient) -> None:
     """
     world, tried, costly = await make_api_project(api), [], []
     task = await world.start_upgrade()
-    known = {"project_id": world.mine.project_id, "task_id": task.id, "action_id": task.id, "inst_type": "all"}
+    known = {"project_id": world.credentials.project_id, "task_id": task.id, "action_id": task.id, "inst_type": "all"}
     ids = defaultdict(lambda: world.cluster.id, known)
     for method, url, headers, body, text in generate_requests(get_openapi_document(api.app), ids):
-        request = (method, url, {"X-Auth-Token": world.mine.token, **headers}, body.encode())
+        request = (method, url, {"X-Auth-Token": world.credentials.token, **headers}, body.encode())
         tried.append(f"{method} {url} {[*headers]} {body}".replace(json.dumps(text), "TEXT").replace(text, "TEXT"))
         for _ in range(2):  # the first request of each kind imports modules
             with count_calls() as calls:
@@ -171,4 +174,4 @@ async def test_api_handles_long_input_in_linear_time(api: ApiClient) -> None:
             costly.append(f"{response.status_code} after {calls[0]} calls: {tried[-1]}, where TEXT is {text[:20]!r}...")
     assert not costly, "\n".join(costly)
     for part in ('"windows": [TEXT]', '"heap_percent": TEXT', "/images/TEXT", "?limit=TEXT"):
-        assert any(part in one for one in tried), part
+        assert any(part in entry for entry in tried), part

@@ -116,9 +116,9 @@ async def test_readings_are_cached_until_stale() -> None:
     assert await monitor.read(CLUSTER) is first
     backend.is_reachable.clear()
     clock.advance(10)
-    assert await monitor.read(CLUSTER, patience_s=0) is first
+    assert await monitor.read(CLUSTER, timeout_s=0) is first
     clock.advance(51)
-    assert (await monitor.read(CLUSTER, patience_s=0)).health is None
+    assert (await monitor.read(CLUSTER, timeout_s=0)).health is None
     backend.is_reachable.set()
     assert (await monitor.read(CLUSTER)).health is not None
 

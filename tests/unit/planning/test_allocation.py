@@ -63,8 +63,10 @@ def find_objections(
         settings=ClusterSettings(persistent=dict(persistent or {})),
     )
     state = build_allocation_state(observed, CLUSTER.nodes, TARGET)
-    moved = next(one for one in state.groups[shards[0].group].copies if one.is_primary is not replica)
-    return {one.decider: one.explanation for one in list_objections(state, moved, state.places[target])}
+    moved = next(copy for copy in state.groups[shards[0].group].copies if copy.is_primary is not replica)
+    return {
+        objection.decider: objection.explanation for objection in list_objections(state, moved, state.places[target])
+    }
 
 
 def make_indices(**settings: str) -> tuple[ObservedIndex, ...]:
@@ -169,7 +171,7 @@ def test_awareness_counts_existing_and_forced_zones(wording):
     assert find_objections(C, members=make_nodes(**bare), persistent=aware)["awareness"] == wording
     everywhere = make_indices(index__auto_expand_replicas="0-all")
     for version, objecting in ((Version(3, 6, 0), {"awareness"}), (Version(3, 8, 0), set[str]())):
-        members = tuple(replace(one, version=version) for one in make_nodes(**zones))
+        members = tuple(replace(member, version=version) for member in make_nodes(**zones))
         assert find_objections(C, members=members, persistent=aware, indices=everywhere).keys() == objecting
 
 
@@ -236,12 +238,12 @@ def test_byte_sizes_and_integer_limits_are_parsed():
 @pytest.mark.parametrize(("value", "primary", "replica"), [("all", 1, 1), ("primaries", 1, 0), ("none", 0, 0)])
 def test_allocation_enable_setting_restricts_moves(value: str, primary: int, replica: int):
     key = "routing.allocation.enable"
-    for given in (
+    for settings in (
         {"persistent": {f"cluster.{key}": value}},
         {"indices": (make_observed_index(settings={f"index.{key}": value}),)},
     ):
-        assert find_objections(C, **given).keys() == (set() if primary else {"enable"})
-        assert find_objections(C, replica=True, **given).keys() == (set() if replica else {"enable"})
+        assert find_objections(C, **settings).keys() == (set() if primary else {"enable"})
+        assert find_objections(C, replica=True, **settings).keys() == (set() if replica else {"enable"})
     overridden = {
         "persistent": {f"cluster.{key}": "none"},
         "indices": (make_observed_index(settings={f"index.{key}": "all"}),),
@@ -311,5 +313,5 @@ def test_replica_cannot_move_without_active_primary():
 def test_relocating_copy_is_counted_on_target_node():
     moving = make_shard_copy(A, primary=True, relocating_to=C, state="RELOCATING")
     state: AllocationState = build_allocation_state(make_observation(shards=(moving,)), CLUSTER.nodes, TARGET)
-    assert [place.name for place in state.places.values() if place.copies] == [C]
+    assert [node.name for node in state.places.values() if node.copies] == [C]
     assert state.places[C].used_bytes == 110

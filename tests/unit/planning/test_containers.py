@@ -48,14 +48,16 @@ def test_data_on_ephemeral_container_storage_is_reported(
     ready = Readiness(containers=frozenset(NAMES[:1]), data_mounts=dict.fromkeys(NAMES, (mount,)))
     nodes = tuple(make_observed_node(name, installed_as=installed_as) for name in NAMES)
     findings = check_plan(make_rule_input(operated=True, readiness=ready, nodes=nodes, kind=kind))
-    found = [(one.subject, one.severity) for one in findings if one.rule == "data_outlives_container"]
-    assert found == ([(NAMES[0], severity)] if severity else []), "an overlay root alone is no container"
+    reported = [
+        (finding.subject, finding.severity) for finding in findings if finding.rule == "data_outlives_container"
+    ]
+    assert reported == ([(NAMES[0], severity)] if severity else []), "an overlay root alone is no container"
 
 
 def test_java_checks_are_skipped_for_containers() -> None:
     hosts = (ObservedHost(NAMES[0], {}, java=8, own_java=True),)
     on_host = make_rule_input(operated=True, readiness=Readiness(hosts=hosts))
-    assert {one.rule for one in check_plan(on_host)} == {"jvm_options_fit", "own_java_fits"}
+    assert {finding.rule for finding in check_plan(on_host)} == {"jvm_options_fit", "own_java_fits"}
     assert (
         check_plan(make_rule_input(operated=True, readiness=Readiness(hosts=hosts, containers=frozenset(NAMES)))) == ()
     )
@@ -63,7 +65,7 @@ def test_java_checks_are_skipped_for_containers() -> None:
 
 def test_node_named_after_container_id_cannot_be_canary() -> None:
     nodes = (make_observed_node(NAMES[0], reported_name="1996b71e410a"), *map(make_observed_node, NAMES[1:]))
-    assert [one.rule for one in check_plan(make_rule_input(nodes=nodes, canary=True))] == ["canary_name_clear"]
+    assert [finding.rule for finding in check_plan(make_rule_input(nodes=nodes, canary=True))] == ["canary_name_clear"]
     assert check_plan(make_rule_input(nodes=nodes)) == ()
 
 
@@ -80,7 +82,7 @@ async def test_renamed_node_is_matched_by_id(start: Callable[..., AdoptableClust
         ).cluster
         cluster.rename_node(ADOPTED_NAMES[1], "1996b71e410a")
         async with service.backend.open_engine(adopted) as engine:
-            members = {one.name: one.reported_name for one in await engine.fetch_nodes()}
+            members = {member.name: member.reported_name for member in await engine.fetch_nodes()}
     assert members == dict.fromkeys(ADOPTED_NAMES, "") | {ADOPTED_NAMES[1]: "1996b71e410a"}
 
 
@@ -128,7 +130,7 @@ def test_adopt_rejects_invalid_options(shardlift: Command, words: tuple[str, ...
 def test_remedy_mentions_env_file_that_defines_setting(wording) -> None:
     key = "compatibility.override_main_response_version"
     ready = Readiness(hosts=(ObservedHost(NAMES[0], {key: "true"}, 21, own_java=False),))
-    given = make_rule_input(readiness=ready, hosts={NAMES[0]: HostReport(setting_files={key: "/srv/shop/search.env"})})
-    (finding,) = clients_supported(replace(given, cluster=replace(given.cluster, driver=COMPOSE)))
+    inputs = make_rule_input(readiness=ready, hosts={NAMES[0]: HostReport(setting_files={key: "/srv/shop/search.env"})})
+    (finding,) = clients_supported(replace(inputs, cluster=replace(inputs.cluster, driver=COMPOSE)))
     assert "/srv/shop/search.env" in finding.remedy
     assert finding.remedy == wording

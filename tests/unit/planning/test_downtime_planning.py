@@ -70,13 +70,13 @@ def make_health(status: Health) -> ObservedHealth:
     return ObservedHealth(status, 1, 1, 0, 0, 1, 0, timed_out=False)
 
 
-def list_findings(asked: RuleInput) -> list[tuple[str, Severity]]:
-    return [(one.rule, one.severity) for one in check_plan(asked)]
+def list_findings(inputs: RuleInput) -> list[tuple[str, Severity]]:
+    return [(finding.rule, finding.severity) for finding in check_plan(inputs)]
 
 
 def check_before_stop(inputs: RuleInput) -> set[str]:
     first, *others = inputs.cluster.nodes
-    return get_rule_ids(check_node(replace(inputs, node=first, mates=frozenset(node.name for node in others))))
+    return get_rule_ids(check_node(replace(inputs, node=first, batch_peers=frozenset(node.name for node in others))))
 
 
 def test_downtime_allows_yellow_but_not_red_or_running_snapshot() -> None:
@@ -138,10 +138,10 @@ def test_rollback_data_counts_toward_disk_watermarks(free: int, data: int, sever
     }
     existing = [("disk_watermarks", WARN)] if severity is BLOCK else []  # the disk is above the high watermark
     findings = check_plan(make_full_restart_input(1, **disk))
-    assert [(one.rule, one.severity) for one in findings[: len(existing)]] == existing
+    assert [(finding.rule, finding.severity) for finding in findings[: len(existing)]] == existing
     findings = findings[len(existing) :]
-    assert [one.severity for one in findings] == ([severity] if severity else [])
-    assert [one.reason for one in findings] == wording
+    assert [finding.severity for finding in findings] == ([severity] if severity else [])
+    assert [finding.reason for finding in findings] == wording
     assert list_findings(make_full_restart_input(1, chosen=frozenset(NAMES[:1]), **disk, **RESTART)) == existing
 
 
@@ -163,14 +163,16 @@ def test_transient_override_of_allocation_restriction_blocks() -> None:
 )
 def test_gateway_settings_are_checked_against_node_count(settings: dict[str, str], severities: list[Severity]) -> None:
     inputs = make_full_restart_input(readiness=Readiness(hosts=(ObservedHost(NAMES[0], settings, 21, own_java=False),)))
-    assert list_findings(inputs) == [("cluster_can_form", one) for one in severities]
+    assert list_findings(inputs) == [("cluster_can_form", severity) for severity in severities]
 
 
 @pytest.mark.parametrize("kind", [TaskKind.UPGRADING, TaskKind.REPLACING, TaskKind.AZ_MIGRATION, TaskKind.REBOOTING])
 def test_only_restart_is_allowed_before_finalize(kind: TaskKind) -> None:
-    kept = replace(CLUSTER, kept=RollbackData("task", OLD.id, OLD.reference, NOW))
-    remedies = [one.remedy for one in check_plan(make_rule_input(cluster=kept, kind=kind))]
-    named = [f"task finalize {kept.name}" in one and f"task rollback {kept.name}" in one for one in remedies]
+    cluster = replace(CLUSTER, kept=RollbackData("task", OLD.id, OLD.reference, NOW))
+    remedies = [finding.remedy for finding in check_plan(make_rule_input(cluster=cluster, kind=kind))]
+    named = [
+        f"task finalize {cluster.name}" in remedy and f"task rollback {cluster.name}" in remedy for remedy in remedies
+    ]
     assert named == ([] if kind is TaskKind.REBOOTING else [True])
 
 
@@ -195,7 +197,7 @@ def test_only_restart_is_allowed_before_finalize(kind: TaskKind) -> None:
 )
 def test_small_cluster_is_rejected_with_single_downtime_hint(asked: RuleInput, wording) -> None:
     plan, _, findings = plan_and_forecast(asked)
-    (offer,) = (one for one in findings if "--downtime" in one.remedy)
+    (offer,) = (finding for finding in findings if "--downtime" in finding.remedy)
     assert (plan, offer.severity) == (None, BLOCK)
     assert offer.remedy == wording
 
@@ -254,9 +256,9 @@ def test_runbook_downloads_then_stops_all_then_starts_master_first() -> None:
     plan = plan_and_forecast(inputs)[0]
     assert plan is not None
     on_hosts = [
-        (one.where, "systemctl stop" in one.command, "systemctl restart" in one.command)
-        for one in build_runbook(inputs, plan)
-        if one.where in NAMES
+        (action.where, "systemctl stop" in action.command, "systemctl restart" in action.command)
+        for action in build_runbook(inputs, plan)
+        if action.where in NAMES
     ]
     master, other = NAMES[:2]
     assert on_hosts == [
@@ -323,7 +325,7 @@ def test_check_prints_command_for_full_cluster_restart(books: Command) -> None:
 def test_check_by_url_with_downtime_reports_no_rollback(shardlift: Command, wording) -> None:
     with serve_cluster(RestCluster([RestNode("data-0")])) as url:
         code, report, _ = shardlift("check", url, "--to", "3.4", "--downtime", "--json")
-    blocking = {one["rule"] for one in report["findings"] if one["severity"] == BLOCK}
+    blocking = {finding["rule"] for finding in report["findings"] if finding["severity"] == BLOCK}
     assert (code, blocking, report["downtime"]) == (3, {"way_back_exists"}, True)
-    facts = {one["label"]: one["answer"] for one in report["summary"]["facts"]}
+    facts = {fact["label"]: fact["answer"] for fact in report["summary"]["facts"]}
     assert facts["Rollback"] == wording

@@ -59,7 +59,9 @@ def draw_cluster(draw: st.DrawFn) -> RuleInput:
     count = draw(st.integers(3, 7))
     names = [f"node-{at}" for at in range(count)]
     nodes, members = make_zoned_nodes(names, draw(st.integers(1, 3)))
-    members = tuple(replace(one, disk_available_bytes=draw(st.sampled_from([900, 300, 200, 900]))) for one in members)
+    members = tuple(
+        replace(member, disk_available_bytes=draw(st.sampled_from([900, 300, 200, 900]))) for member in members
+    )
     shards: list[ShardCopy] = []
     indices: list[ObservedIndex] = []
     for at in range(draw(st.integers(1, 5))):
@@ -175,9 +177,9 @@ def test_shard_limit_applies_after_spare_node_takeover():
 
 
 def test_index_pinned_to_node_blocks_until_filter_is_removed():
-    held = {f"{ROUTING}require._name": A}
+    pinned = {f"{ROUTING}require._name": A}
     result, severities, text = perform_dry_run(
-        indices=(make_observed_index(replicas=0, settings=held),), shards=PRIMARY_ONLY
+        indices=(make_observed_index(replicas=0, settings=pinned),), shards=PRIMARY_ONLY
     )
     assert not result.ends
     assert severities == ["block"]
@@ -220,9 +222,9 @@ def test_remedy_suggests_sufficient_shards_per_node_limit(value: str):
     result, severities, text = perform_dry_run(indices=(limited,), shards=shards)
     assert not result.ends
     assert severities == ["block"] * 3
-    found = re.search(r"PUT books/_settings (\{[^}]*\})", text)
-    assert found is not None
-    followed = replace(limited, settings={key: str(json.loads(found[1])[key])})
+    match = re.search(r"PUT books/_settings (\{[^}]*\})", text)
+    assert match is not None
+    followed = replace(limited, settings={key: str(json.loads(match[1])[key])})
     assert perform_dry_run(indices=(followed,), shards=shards)[0].ends
 
 
@@ -235,7 +237,7 @@ def test_awareness_warns_when_draining_only_node_in_zone(wording):
     )
     _, result, findings = plan_and_forecast(inputs)
     assert result.ends, "the copy in the other zone stays"
-    finding = next(one for one in findings if one.rule == "drain_can_end")
+    finding = next(candidate for candidate in findings if candidate.rule == "drain_can_end")
     assert finding.severity is Severity.WARN
     assert "awareness" in finding.evidence
     assert finding.remedy == wording
@@ -386,7 +388,7 @@ def test_number_of_stuck_copy_findings_is_capped():
     indices = tuple(
         make_observed_index(f"i{at}", replicas=0, settings={f"{ROUTING}require._name": A}) for at in range(300)
     )
-    shards = tuple(make_shard_copy(A, primary=True, index=one.name, size_bytes=0) for one in indices)
+    shards = tuple(make_shard_copy(A, primary=True, index=index.name, size_bytes=0) for index in indices)
     result, severities, _ = perform_dry_run(indices=indices, shards=shards)
     assert len(severities) == 21
     assert (len(result.stuck), result.unlisted_held) == (100, 200)

@@ -36,7 +36,7 @@ async def run_check(lab: SimulationLab, strategy: Strategy = Strategy.DRAIN) -> 
 
 
 def get_evacuation_findings(report: CheckReport) -> list[tuple[Severity, str]]:
-    return [(one.severity, one.reason) for one in report.findings if one.rule == "drain_can_end"]
+    return [(finding.severity, finding.reason) for finding in report.findings if finding.rule == "drain_can_end"]
 
 
 async def test_check_forecasts_all_nodes_without_side_effects(lab: SimulationLab):
@@ -64,7 +64,7 @@ async def test_pinned_index_blocks_upgrade_until_remedy_is_applied(fast_home: Pa
         assert report.plan is None
         assert report.forecast is not None
         assert {severity for severity, _ in get_evacuation_findings(report)} == {Severity.BLOCK}
-        finding = next(one for one in report.findings if one.rule == "drain_can_end")
+        finding = next(candidate for candidate in report.findings if candidate.rule == "drain_can_end")
         assert f'PUT index-0/_settings {{"{key}": null}}' in finding.remedy
         with pytest.raises(RefusedError) as raised:
             await lab.submit_upgrade()
@@ -85,10 +85,10 @@ async def test_check_reports_moves_rejected_only_by_engine(lab: SimulationLab, w
     stale.observe = lambda **_more: _return_observation(seen)  # type: ignore[method-assign]
     lab.service.backend.open_engine = lambda _cluster: stale  # type: ignore[method-assign]
     report = await run_check(lab)
-    found = get_evacuation_findings(report)
-    assert found
-    assert sorted({re.sub(r"\d+", "<count>", reason) for _, reason in found}) == wording
-    assert {severity for severity, _ in found} == {Severity.WARN}, "another copy of each shard is started"
+    findings = get_evacuation_findings(report)
+    assert findings
+    assert sorted({re.sub(r"\d+", "<count>", reason) for _, reason in findings}) == wording
+    assert {severity for severity, _ in findings} == {Severity.WARN}, "another copy of each shard is started"
     assert report.plan is not None
 
 
@@ -122,7 +122,7 @@ def test_cli_prints_forecast_per_node_and_totals(capsys: pytest.CaptureFixture[s
     inputs = make_rule_input()
     plan = build_draft_plan(inputs)
     shown = [ForecastDocument.model_validate(simulate_plan(inputs, plan)), PlanDocument.model_validate(plan)]
-    check = dict(zip(("forecast", "plan"), (one.model_dump(mode="json") for one in shown), strict=True))
+    check = dict(zip(("forecast", "plan"), (document.model_dump(mode="json") for document in shown), strict=True))
     add_plan(OutputBuffer(make_stdout_console()), check | {"strategy": "drain"}).print()
     heading, *nodes, disk = capsys.readouterr().out.splitlines()
     assert heading == wording
@@ -142,7 +142,7 @@ INDEX_SETTINGS = [
 ]
 
 
-@pytest.mark.parametrize("own", INDEX_SETTINGS, ids=lambda own: next(iter(own), "none").rpartition(".")[2])
+@pytest.mark.parametrize("own", INDEX_SETTINGS, ids=lambda settings: next(iter(settings), "none").rpartition(".")[2])
 @pytest.mark.parametrize("aware", [False, True])
 async def test_planner_and_simulator_allow_same_moves(own: dict[str, str], aware: bool):
     """The planner and the simulator implement the engine's deciders independently, so any difference is a bug."""
@@ -156,13 +156,17 @@ async def test_planner_and_simulator_allow_same_moves(own: dict[str, str], aware
     world.nodes[cluster.nodes[2].name].filler_bytes = 90_000 * 2**20
     seen = await SimBackend(world, (OLD, NEW)).open_engine(cluster).observe()
     state = build_allocation_state(seen, cluster.nodes, (True, NEW.version))
-    for copy, place in itertools.product(world.copies, state.places.values()):
-        if place.name == copy.node:
+    for copy, target in itertools.product(world.copies, state.places.values()):
+        if target.name == copy.node:
             continue
         group = state.groups[copy.group]
-        modeled = next(one for one in group.copies if one.place is not None and one.place.name == copy.node)
-        planned = {one.decider for one in list_objections(state, modeled, place)}
+        modeled = next(
+            candidate for candidate in group.copies if candidate.place is not None and candidate.place.name == copy.node
+        )
+        planned = {objection.decider for objection in list_objections(state, modeled, target)}
         simulated = {
-            one.decider for one in find_allocation_blockers(world, copy, world.nodes[place.name]) if one.verdict == "NO"
+            blocker.decider
+            for blocker in find_allocation_blockers(world, copy, world.nodes[target.name])
+            if blocker.verdict == "NO"
         }
-        assert planned == simulated, (copy.group, copy.primary, copy.node, place.name)
+        assert planned == simulated, (copy.group, copy.primary, copy.node, target.name)

@@ -49,9 +49,9 @@ def test_eta_is_never_negative_and_never_increases(task: Task, first_s: float, m
     started = get_last_update_time(task)
     earlier = compute_eta(task, started + timedelta(seconds=first_s))
     later = compute_eta(task, started + timedelta(seconds=first_s + more_s))
-    left = {0} | {row.order for row in task.steps if row.status is not StepStatus.SUCCESS}
+    remaining = {0} | {row.order for row in task.steps if row.status is not StepStatus.SUCCESS}
     measured = {row.order for row in task.steps if row.status is StepStatus.SUCCESS}
-    assert (earlier is None) is (later is None) is bool(left - measured)
+    assert (earlier is None) is (later is None) is bool(remaining - measured)
     if earlier is not None and later is not None:
         assert is_within_bounds(earlier)
         assert is_within_bounds(later)
@@ -75,10 +75,10 @@ def test_eta_and_uncertainty_shrink_as_nodes_finish() -> None:
         for done in (1, 2, 3)
         for task in [make_task_at_step(done * ORDERS, took_s)]
     ]
-    left = [one.left_s for one in estimates if one]
-    assert left == sorted(left, reverse=True)
-    assert len(left) == 3
-    spread = [(one.high_s - one.low_s) / one.left_s for one in estimates if one]
+    remaining_s = [estimate.left_s for estimate in estimates if estimate]
+    assert remaining_s == sorted(remaining_s, reverse=True)
+    assert len(remaining_s) == 3
+    spread = [(estimate.high_s - estimate.low_s) / estimate.left_s for estimate in estimates if estimate]
     assert spread == sorted(spread, reverse=True)
 
 
@@ -107,7 +107,9 @@ def test_eta_ignores_canary_wait_and_retried_sub_steps() -> None:
     took_s[11] = 86_400.0  # the canary waited a day for approval
     task = make_task_at_step(2 * ORDERS, took_s)
     first, *others = task.plan.nodes
-    task = replace(task, plan=replace(task.plan, batches=((replace(first, canary=True),), *((one,) for one in others))))
+    task = replace(
+        task, plan=replace(task.plan, batches=((replace(first, canary=True),), *((node_plan,) for node_plan in others)))
+    )
     assert compute_eta_s(task) == 60.0 * (2 * ORDERS + 1)
     assert compute_eta_s(replace_step(task, 11, attempts=2)) == compute_eta_s(task)
 
@@ -130,11 +132,11 @@ def test_approval_wait_is_excluded_from_step_duration() -> None:
 def test_eta_includes_wait_for_maintenance_window() -> None:
     task = make_task_at_step(ORDERS)
     now = get_last_update_time(task)
-    plain, held = compute_eta(task, now), compute_eta(replace(task, hold_until=now + timedelta(hours=2)), now)
+    plain, delayed = compute_eta(task, now), compute_eta(replace(task, hold_until=now + timedelta(hours=2)), now)
     assert plain is not None
-    assert held is not None
-    assert held.left_s - plain.left_s == 7200
-    assert held.low_s - plain.low_s == held.high_s - plain.high_s == 7200
+    assert delayed is not None
+    assert delayed.left_s - plain.left_s == 7200
+    assert delayed.low_s - plain.low_s == delayed.high_s - plain.high_s == 7200
 
 
 def test_parallel_sub_steps_of_batch_are_counted_once() -> None:

@@ -27,7 +27,7 @@ def make_draining_task(
     )
     if plan is None:
         return task
-    batches = tuple(tuple(replace(one, leaving=plan) for one in batch) for batch in task.plan.batches)
+    batches = tuple(tuple(replace(node_plan, leaving=plan) for node_plan in batch) for batch in task.plan.batches)
     return replace(task, plan=replace(task.plan, batches=batches))
 
 

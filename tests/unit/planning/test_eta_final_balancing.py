@@ -137,5 +137,5 @@ def test_rebalancing_equalizes_copies_per_node() -> None:
 
 
 def test_copy_without_valid_target_is_not_rebalanced() -> None:
-    held = make_observed_index(settings={"index.routing.allocation.include._name": f"{NAMES[0]},{NAMES[1]}"})
-    assert forecast_rebalancing("zone-a", "zone-a", "zone-b", indices=(held,)) == FinalBalancing(0, 0)
+    pinned = make_observed_index(settings={"index.routing.allocation.include._name": f"{NAMES[0]},{NAMES[1]}"})
+    assert forecast_rebalancing("zone-a", "zone-a", "zone-b", indices=(pinned,)) == FinalBalancing(0, 0)

@@ -20,8 +20,10 @@ def make_task_with_lease_waits(done: int, waits: dict[int, tuple[float, bool]]) 
     for node, (wait_s, _) in waits.items():
         took_s[node * ORDERS + HOLD] += wait_s
     task = make_task_at_step(done, took_s)
-    for node, (wait_s, again) in waits.items():
-        task = replace_step(task, node * ORDERS + HOLD, evidence={"leases_waited_s": wait_s, "leases_again": again})
+    for node, (wait_s, leases_again) in waits.items():
+        task = replace_step(
+            task, node * ORDERS + HOLD, evidence={"leases_waited_s": wait_s, "leases_again": leases_again}
+        )
     return task
 
 

@@ -75,8 +75,8 @@ def test_concurrent_master_stops_are_limited_by_cluster_size(masters: int, most:
     assert at_once(inputs) == most
     nodes = inputs.cluster.nodes
     for number in range(2, masters):
-        found = check_batches(replace(inputs, budget=masters), (nodes[:number],))
-        assert ("one_master_at_a_time" not in get_blocking_rules(found)) is (number <= most)
+        findings = check_batches(replace(inputs, budget=masters), (nodes[:number],))
+        assert ("one_master_at_a_time" not in get_blocking_rules(findings)) is (number <= most)
 
 
 @pytest.mark.parametrize(
@@ -127,7 +127,7 @@ def test_master_cannot_stop_while_another_is_down() -> None:
     pair, rest = inputs.cluster.nodes[:2], inputs.cluster.nodes[2:4]
     assert "one_master_at_a_time" in get_blocking_rules(check_batches(degraded, (pair, rest)))
     assert "one_master_at_a_time" in get_blocking_rules(
-        check_node(replace(degraded, node=pair[0], mates=frozenset({pair[1].name})))
+        check_node(replace(degraded, node=pair[0], batch_peers=frozenset({pair[1].name})))
     )
     assert "one_master_at_a_time" in get_blocking_rules(check_node(replace(degraded, node=pair[0])))
     assert "one_master_at_a_time" not in get_blocking_rules(check_batches(degraded, ((missing,), pair, rest))), (
@@ -154,8 +154,8 @@ def test_batch_can_stop_if_majority_of_voters_remains(config: set[int], *, allow
     inputs = make_input_with_roles(*[PLAIN] * 6, voting=voting)
     first, second = inputs.cluster.nodes[:2]
     for node, mate in ((first, second), (second, first)):
-        found = check_node(replace(inputs, node=node, mates=frozenset({mate.name}), budget=2))
-        assert ("master_quorum" not in get_blocking_rules(found)) is allowed
+        findings = check_node(replace(inputs, node=node, batch_peers=frozenset({mate.name}), budget=2))
+        assert ("master_quorum" not in get_blocking_rules(findings)) is allowed
 
 
 def test_last_old_masters_cannot_stop_before_other_old_nodes() -> None:
@@ -167,14 +167,14 @@ def test_last_old_masters_cannot_stop_before_other_old_nodes() -> None:
         assert "last_old_master" not in get_blocking_rules(check_batches(inputs, order))
     done = tuple(replace(node, version=NEW.version) for node in inputs.seen.nodes[:4])
     late = replace(inputs, seen=replace(inputs.seen, nodes=(*done, *inputs.seen.nodes[4:])))
-    mates = frozenset({nodes[5].name})
-    assert "last_old_master" in get_blocking_rules(check_node(replace(late, node=nodes[4], mates=mates)))
+    peers = frozenset({nodes[5].name})
+    assert "last_old_master" in get_blocking_rules(check_node(replace(late, node=nodes[4], batch_peers=peers)))
     assert "last_old_master" not in get_blocking_rules(check_node(replace(late, node=nodes[4])))
 
 
-def plan_batch_names(asked: RuleInput) -> list[set[str]]:
-    plan, found = plan_upgrade(asked)
-    assert plan is not None, found
+def plan_batch_names(inputs: RuleInput) -> list[set[str]]:
+    plan, findings = plan_upgrade(inputs)
+    assert plan is not None, findings
     return [{node.name for node in batch} for batch in plan.batches]
 
 
@@ -278,46 +278,50 @@ def test_batch_never_stops_majority_of_voters(asked: RuleInput, data: st.DataObj
     names = [node.name for node in asked.seen.nodes]
     batch = data.draw(st.one_of(st.sampled_from(make_batches(asked)), st.lists(st.sampled_from(asked.cluster.nodes))))
     node: Node = data.draw(st.sampled_from(batch or asked.cluster.nodes))
-    mates = frozenset(one.name for one in batch) - {node.name}
+    peers = frozenset(peer.name for peer in batch) - {node.name}
     down = data.draw(st.just(frozenset()) | st.frozensets(st.sampled_from(names), max_size=2)) - {node.name}
-    eligible = {one.name for one in asked.seen.nodes if one.is_master_eligible}
+    eligible = {member.name for member in asked.seen.nodes if member.is_master_eligible}
     voters = data.draw(st.frozensets(st.sampled_from(sorted(eligible) or names), min_size=1))
-    members = tuple(one for one in asked.seen.nodes if one.name not in down)
+    members = tuple(member for member in asked.seen.nodes if member.name not in down)
     voting = VotingConfig(frozenset(f"id-{name}" for name in voters), frozenset())
-    found = check_node(
+    findings = check_node(
         replace(
-            asked, seen=replace(asked.seen, nodes=members, voting=voting), node=node, mates=mates, budget=len(mates) + 1
+            asked,
+            seen=replace(asked.seen, nodes=members, voting=voting),
+            node=node,
+            batch_peers=peers,
+            budget=len(peers) + 1,
         )
     )
-    if {"master_quorum", "one_master_at_a_time"} & get_blocking_rules(found) or not get_observed_node(
+    if {"master_quorum", "one_master_at_a_time"} & get_blocking_rules(findings) or not get_observed_node(
         asked, node
     ).is_master_eligible:
         return
-    stopping = {node.name, *mates}
+    stopping = {node.name, *peers}
     if stopping & voters - down:
         staying = voters - stopping - down
         assert 2 * len(staying) > len(voters)
     if len(stopping & eligible) > 1:
-        assert len({one.name for one in members if can_become_master(one)} - stopping) >= 3
+        assert len({member.name for member in members if can_become_master(member)} - stopping) >= 3
         assert not (down & eligible) - stopping
 
 
 def get_observed_node(inputs: RuleInput, node: Node) -> ObservedNode:
-    found = inputs.seen.find_node(node.name)
-    assert found is not None
-    return found
+    observed = inputs.seen.find_node(node.name)
+    assert observed is not None
+    return observed
 
 
 def test_generated_clusters_include_multi_master_batches() -> None:
     """The property tests above would pass vacuously if no generated batch contained two masters."""
-    found: list[Cluster] = []
+    clusters: list[Cluster] = []
 
     @settings(max_examples=100, database=None)
     @given(draw_cluster())
     def collect_example(asked: RuleInput) -> None:
         votes = {node.name for node in asked.seen.nodes if node.is_master_eligible}
         if any(len({node.name for node in batch} & votes) > 1 for batch in make_batches(asked)):
-            found.append(asked.cluster)
+            clusters.append(asked.cluster)
 
     collect_example()
-    assert len(found) > 5
+    assert len(clusters) > 5

@@ -21,7 +21,9 @@ LOGS = ("es-1", "es-10", "es-2")
 def make_cluster_with_nodes(names: tuple[str, ...]) -> Cluster:
     base = make_cluster("project", ImageCatalog(Path("/nowhere")).list_images()[0])
     nodes = zip(base.nodes, names, "abc", strict=True)
-    return replace(base, nodes=tuple(replace(one, name=name, zone=zone, id=f"id-{zone}") for one, name, zone in nodes))
+    return replace(
+        base, nodes=tuple(replace(node, name=name, zone=zone, id=f"id-{zone}") for node, name, zone in nodes)
+    )
 
 
 @pytest.mark.parametrize(

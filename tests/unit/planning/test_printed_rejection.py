@@ -109,5 +109,5 @@ def test_config_backup_survives_repeated_commands(host: SandboxHost) -> None:
     assert host.reject_canary("data", prefix="APT_FAILS=yes").returncode == 1
     host.reject_canary("data").check_returncode()
     for name in CONFIGURATION:
-        assert [(directory / one).read_text() for one in (name, f"{name}.~1~")] == ["old", "new"]
+        assert [(directory / filename).read_text() for filename in (name, f"{name}.~1~")] == ["old", "new"]
     assert "systemctl" not in host.reject_canary("data").stdout, "a finished rejection cannot empty the node again"

@@ -89,7 +89,7 @@ def test_elasticsearch_oss_package_is_used_up_to_7_10(wording) -> None:
     node = make_observed_node(
         ONE, "6.8.23", engine=es, installed_as="deb", flavor="oss", home="/usr/share/elasticsearch"
     )
-    last, later = (replace(NEW, engine=es, version=Version.parse(one)) for one in ("7.10.2", "7.17.29"))
+    last, later = (replace(NEW, engine=es, version=Version.parse(version)) for version in ("7.10.2", "7.17.29"))
     line = str(build_upgrade_command(node, last))
     assert set(re.findall(r"(?:hold|packages|only|confold) (elastic[\w-]*)", line)) == {"elasticsearch-oss"}
     assert line.endswith("systemctl restart elasticsearch'")
@@ -122,11 +122,11 @@ def test_web_ui_uses_detected_unit_instead_of_guessing() -> None:
         ClusterReading(START, GREEN, make_installed_nodes(CUSTOM_INSTALL, ONE, TWO))
     )
     assert log_command.startswith("sudo journalctl --unit '*search*'")
-    found = list_suggested_commands(
+    commands = list_suggested_commands(
         ClusterReading(START, GREEN, make_installed_nodes(STANDARD_INSTALL, ONE, TWO)),
         units={ONE: "a.service", THREE: "c.service"},
     )
-    assert found[-1] == "sudo systemctl start c.service"
+    assert commands[-1] == "sudo systemctl start c.service"
 
 
 @pytest.mark.parametrize(

@@ -140,7 +140,7 @@ def test_missing_metric_is_treated_as_overload(figures: dict[str, object], lost:
     load = compute_load_level(make_nodes(), now)
     assert (load is LoadLevel.ALARM) == (None in figures.values())
     assert compute_load_level(make_nodes(), make_nodes(**{**figures, lost: None})) is LoadLevel.ALARM
-    assert bool(assess_load(make_nodes(), now, Gates()).why) == (load is not LoadLevel.CALM)
+    assert bool(assess_load(make_nodes(), now, Gates()).reason) == (load is not LoadLevel.CALM)
 
 
 @pytest.mark.parametrize(

@@ -38,7 +38,9 @@ def make_nodes(version: str = "8.19.21", engine: EngineKind = ES, **more: object
 
 
 def make_plan(*indices: ObservedIndex, bodies: tuple[IndexBody, ...] = (), **more: object) -> ReindexPlan:
-    shards = [make_shard_copy(NAMES[0], primary=True, index=one.name, size_bytes=len(one.name)) for one in indices]
+    shards = [
+        make_shard_copy(NAMES[0], primary=True, index=index.name, size_bytes=len(index.name)) for index in indices
+    ]
     observed = make_observation(**{"indices": indices, "shards": tuple(shards), "nodes": make_nodes(), **more})
     return plan_rebuilds(observed, TARGET, {body.name: body for body in bodies})
 
@@ -49,7 +51,7 @@ def test_only_old_indices_are_rebuilt_smallest_first() -> None:
         make_observed_index("books", **OLD),
         make_observed_index("new", created_by=ES, created_on=Version(8, 0, 0)),
     )
-    assert [(one.index, one.new) for one in result.rebuilds] == [
+    assert [(rebuild.index, rebuild.new) for rebuild in result.rebuilds] == [
         ("books", "rebuilt-8-books"),
         ("orders-2019", "rebuilt-8-orders-2019"),
     ]
@@ -57,9 +59,10 @@ def test_only_old_indices_are_rebuilt_smallest_first() -> None:
 
 
 def test_tasks_index_is_deleted_instead_of_rebuilt() -> None:
-    assert [(one.index, one.new) for one in make_plan(make_observed_index(".tasks", system=True, **OLD)).rebuilds] == [
-        (".tasks", None)
-    ]
+    assert [
+        (rebuild.index, rebuild.new)
+        for rebuild in make_plan(make_observed_index(".tasks", system=True, **OLD)).rebuilds
+    ] == [(".tasks", None)]
 
 
 @pytest.mark.parametrize(

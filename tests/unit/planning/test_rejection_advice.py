@@ -27,13 +27,13 @@ def test_rejection_requires_old_version_node_and_non_red_cluster(
 ) -> None:
     canary, *others = (node.name for node in CLUSTER.nodes)
     members = [
-        replace(make_observed_node(name), version=Version.parse(one))
-        for name, one in zip(others, versions, strict=True)
+        replace(make_observed_node(name), version=Version.parse(version))
+        for name, version in zip(others, versions, strict=True)
     ]
-    found = find_rejection_obstacle(CLUSTER, canary, OLD, "3.4.0", RejectionContext(members, (), health))
-    assert (found is None) is is_possible
-    if found:
-        assert found.reason == wording
+    obstacle = find_rejection_obstacle(CLUSTER, canary, OLD, "3.4.0", RejectionContext(members, (), health))
+    assert (obstacle is None) is is_possible
+    if obstacle:
+        assert obstacle.reason == wording
 
 
 def test_canary_upgrade_command_saves_files_for_rejection() -> None:

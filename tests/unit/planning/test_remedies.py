@@ -47,7 +47,7 @@ DECIDERS = (
 ONE_NODE = make_rule_input(
     cluster=replace(CLUSTER, nodes=CLUSTER.nodes[:1]), nodes=(make_observed_node(NAMES[0]),), shards=()
 )
-PROBLEM_INPUTS = (*BLOCKS.values(), *WARNS.values(), *(one for one, _ in BLOCKS_ORDER.values()), ONE_NODE)
+PROBLEM_INPUTS = (*BLOCKS.values(), *WARNS.values(), *(inputs for inputs, _ in BLOCKS_ORDER.values()), ONE_NODE)
 MOUNTED = {"index.store.type": "snapshot", "index.store.snapshot.partial": "true"}
 
 
@@ -70,7 +70,7 @@ def adapt_input_to_task(inputs: RuleInput, task: str) -> RuleInput:
 def get_command_options(command: str) -> set[str]:
     app = typer.Typer()
     app.command()(getattr(moves, command))
-    return {name for one in typer.main.get_command(app).params for name in one.opts}
+    return {name for param in typer.main.get_command(app).params for name in param.opts}
 
 
 def format_finding(finding: Finding) -> str:
@@ -80,9 +80,9 @@ def format_finding(finding: Finding) -> str:
 @pytest.mark.parametrize("task", TASKS)
 def test_restart_and_move_findings_do_not_mention_upgrades(task: str) -> None:
     texts = {
-        format_finding(one)
+        format_finding(finding)
         for problem in PROBLEM_INPUTS
-        for one in plan_and_forecast(adapt_input_to_task(problem, task))[2]
+        for finding in plan_and_forecast(adapt_input_to_task(problem, task))[2]
     }
     texts |= {
         suggest_allocation_remedy(adapt_input_to_task(make_rule_input(), task), "books", decider)
@@ -95,21 +95,23 @@ def test_restart_and_move_findings_do_not_mention_upgrades(task: str) -> None:
 
 
 def test_finding_lists_all_commands_from_its_remedy() -> None:
-    findings = [one for problem in PROBLEM_INPUTS for one in plan_and_forecast(problem)[2]]
+    findings = [finding for problem in PROBLEM_INPUTS for finding in plan_and_forecast(problem)[2]]
     findings += [
-        one
+        finding
         for task in TASKS
         for problem in PROBLEM_INPUTS
-        for one in plan_and_forecast(adapt_input_to_task(problem, task))[2]
+        for finding in plan_and_forecast(adapt_input_to_task(problem, task))[2]
     ]
-    in_text = {one: {part for part, to_copy in split_copyable_parts(one.remedy) if to_copy} for one in findings}
+    in_text = {
+        finding: {part for part, to_copy in split_copyable_parts(finding.remedy) if to_copy} for finding in findings
+    }
     assert sum(map(bool, in_text.values())) >= 20
-    assert [one for one, expected in in_text.items() if set(one.as_dict()["commands"]) != expected] == []
+    assert [finding for finding, expected in in_text.items() if set(finding.as_dict()["commands"]) != expected] == []
 
 
 def test_remedies_for_running_task_do_not_suggest_strategy() -> None:
     running = [replace(problem, node=node) for problem in PROBLEM_INPUTS for node in problem.cluster.nodes]
-    texts = {format_finding(one) for inputs in running for one in check_node(inputs)}
+    texts = {format_finding(finding) for inputs in running for finding in check_node(inputs)}
     texts |= {suggest_allocation_remedy(running[0], "books", decider) for decider in DECIDERS}
     assert {text for text in texts if "strateg" in text} == set()
 
@@ -151,7 +153,7 @@ def test_mounted_index_moves_within_tier_or_blocks_restart(role: str, settings: 
     assert forecast is not None
     assert [target.node for target in forecast.nodes[0].targets] == [NAMES[2]]
     findings = plan_and_forecast(make_restart_input("data+master", role, "data"))[2]
-    (finding,) = (one for one in findings if one.severity is Severity.BLOCK)
+    (finding,) = (candidate for candidate in findings if candidate.severity is Severity.BLOCK)
     assert finding.remedy == wording
 
 
@@ -161,7 +163,9 @@ def is_destructive(option: RemedyOption, inputs: RuleInput) -> bool:
         names = unquote(path.split("/")[1]).split(",")
         if method == "DELETE" and (not path.startswith("/_") or path.startswith("/_dangling")):
             return True
-        started = [sum(one.is_serving for one in group) for key, group in inputs.seen.groups.items() if key[0] in names]
+        started = [
+            sum(copy.is_serving for copy in group) for key, group in inputs.seen.groups.items() if key[0] in names
+        ]
         if (body or {}).get("index.number_of_replicas", math.inf) + 1 < max(started, default=0):
             return True
     return False
@@ -170,7 +174,7 @@ def is_destructive(option: RemedyOption, inputs: RuleInput) -> bool:
 def test_destructive_remedy_option_has_warning_and_comes_last() -> None:
     everywhere = tuple(make_shard_copy(name, primary=name == NAMES[0]) for name in NAMES)
     problems = (*PROBLEM_INPUTS, make_rule_input(indices=(make_observed_index(replicas=2),), shards=everywhere))
-    offered = [(one.remedy, inputs) for inputs in problems for one in plan_and_forecast(inputs)[2]]
+    offered = [(finding.remedy, inputs) for inputs in problems for finding in plan_and_forecast(inputs)[2]]
     offered += [
         (suggest_allocation_remedy(inputs, "books", decider), inputs) for inputs in problems for decider in DECIDERS
     ]
@@ -182,9 +186,9 @@ def test_destructive_remedy_option_has_warning_and_comes_last() -> None:
 
 
 def get_remedy_write_requests(rule: str, inputs: RuleInput) -> list[RestRequest]:
-    found = next(one for one in plan_and_forecast(inputs)[2] if one.rule == rule)
+    finding = next(candidate for candidate in plan_and_forecast(inputs)[2] if candidate.rule == rule)
     return [
-        request for option in parse_remedy_options(found.remedy) for request in option.requests if request[0] != "GET"
+        request for option in parse_remedy_options(finding.remedy) for request in option.requests if request[0] != "GET"
     ]
 
 
@@ -236,14 +240,17 @@ def test_remedy_backs_up_security_index_before_deleting_it() -> None:
 
 
 def test_remedy_preserves_allocation_exclusion_of_running_task() -> None:
-    key, ours, theirs = "cluster.routing.allocation.exclude._id", f"id-{NAMES[0]}", f"id-{NAMES[1]}"
-    for value, left in ((ours, []), (f"{ours},{theirs}", [{"persistent": {key: ours}}])):
-        inputs = make_rule_input(settings=ClusterSettings({key: value}), own_tokens=frozenset({ours}))
+    key, task_exclusion, user_exclusion = "cluster.routing.allocation.exclude._id", f"id-{NAMES[0]}", f"id-{NAMES[1]}"
+    for value, expected in (
+        (task_exclusion, []),
+        (f"{task_exclusion},{user_exclusion}", [{"persistent": {key: task_exclusion}}]),
+    ):
+        inputs = make_rule_input(settings=ClusterSettings({key: value}), own_tokens=frozenset({task_exclusion}))
         assert [
             body
             for option in parse_remedy_options(suggest_allocation_remedy(inputs, "books", "filter"))
             for _, _, body in option.requests
-        ] == left
+        ] == expected
 
 
 def test_requests_for_many_indices_stay_below_url_length_limit() -> None:

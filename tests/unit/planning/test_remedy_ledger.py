@@ -33,7 +33,7 @@ def test_every_remedy_has_test_or_documented_exemption() -> None:
     assert of_cases <= LEDGER.keys()
     for name, entry in LEDGER.items():
         if not isinstance(entry, VerifiedRemedy):
-            assert entry.why, name
+            assert entry.reason, name
         elif entry.test:
             file, _, function = entry.test.partition("::")
             assert f"def {function}(" in (TESTS / file).read_text("utf-8"), name
@@ -53,36 +53,42 @@ def find_usage_error(line: str, leaves: dict[str, Any]) -> str | None:
     A command without arguments is only a mention of that command, so its required parameters are not checked.
     """
     tokens = shlex.split(re.split(r" [>|&]", line)[0].replace("\0", "VALUE"))
-    name = next((one for one in (" ".join(tokens[:2]), tokens[0]) if one in leaves), None)
+    name = next((candidate for candidate in (" ".join(tokens[:2]), tokens[0]) if candidate in leaves), None)
     if name is None:
         chosen = "VALUE" in tokens[:2] and (
-            tokens[0] == "VALUE" or any(one.startswith(f"{tokens[0]} ") for one in leaves)
+            tokens[0] == "VALUE" or any(candidate.startswith(f"{tokens[0]} ") for candidate in leaves)
         )
         return None if chosen or tokens[0].startswith("--") else "no such command"
     params = leaves[name].params
-    options = {token: one for one in params for token in (*one.opts, *one.secondary_opts) if token.startswith("-")}
-    positionals = [one for one in params if not one.opts[0].startswith("-")]
-    rest, given, arguments = iter(tokens[len(name.split()) :]), [], []
+    options = {
+        token: param for param in params for token in (*param.opts, *param.secondary_opts) if token.startswith("-")
+    }
+    positionals = [param for param in params if not param.opts[0].startswith("-")]
+    rest, used_options, arguments = iter(tokens[len(name.split()) :]), [], []
     for token in rest:
         if not token.startswith("-"):
             arguments.append(token)
         elif token != "--help":
             if token not in options:
                 return f"no option {token}"
-            given.append(options[token])
+            used_options.append(options[token])
             if not options[token].is_flag:
                 next(rest, None)
-    if len(arguments) > len(positionals) and not any(one.nargs == -1 for one in positionals):
+    if len(arguments) > len(positionals) and not any(param.nargs == -1 for param in positionals):
         return "too many arguments"
-    needed = [one for one in params if one.required or (name, one.name) == ("upgrade", "to")]  # checked at run time
-    missing = [one.name for one in needed if one not in (*given, *positionals[: len(arguments)])]
+    needed = [
+        param for param in params if param.required or (name, param.name) == ("upgrade", "to")
+    ]  # checked at run time
+    missing = [param.name for param in needed if param not in (*used_options, *positionals[: len(arguments)])]
     return f"{missing[0]} is missing" if arguments and missing else None
 
 
 def test_all_printed_shardlift_commands_are_valid(leaves: dict[str, Any]) -> None:
     printed = list(sources.iter_shardlift_commands())
     assert len(printed) > 150
-    assert [(one.owner, one.text, error) for one in printed if (error := find_usage_error(one.text, leaves))] == []
+    assert [
+        (command.owner, command.text, error) for command in printed if (error := find_usage_error(command.text, leaves))
+    ] == []
 
 
 @pytest.mark.parametrize(

@@ -51,7 +51,7 @@ class FakeIsm:
     async def send_call(self, call: Call, read: Callable[[Any], Any]) -> Any:
         if call is cluster_objects.STATE:
             created = {name: {"index.creation_date": str(NOW_MS - days * DAY_MS)} for name, days in AGES.items()}
-            return read({"metadata": {"indices": {name: {"settings": one} for name, one in created.items()}}})
+            return read({"metadata": {"indices": {name: {"settings": settings} for name, settings in created.items()}}})
         if self.status != 200:
             raise EngineError("refused", status=self.status)
         return read({} if call.path == "/_alias" else self._respond(call, *call.path.split("/")[3:]))
@@ -62,13 +62,16 @@ class FakeIsm:
             self.policies[name] = call.body["policy"]
             return {"_id": name, "_version": 1, "policy": {"policy": self.policies[name]}}
         if action == "policies":
-            found = [
-                {"_id": key, "_seq_no": 0, "_primary_term": 1, "policy": one} for key, one in self.policies.items()
+            entries = [
+                {"_id": key, "_seq_no": 0, "_primary_term": 1, "policy": policy}
+                for key, policy in self.policies.items()
             ]
-            return {"policies": found, "total_policies": len(found)}
+            return {"policies": entries, "total_policies": len(entries)}
         if action == "explain":
-            found = {key: {"index": key, "policy_id": one, "enabled": True} for key, one in self.managed.items()}
-            return found | {"total_managed_indices": len(found)}
+            entries = {
+                key: {"index": key, "policy_id": policy_id, "enabled": True} for key, policy_id in self.managed.items()
+            }
+            return entries | {"total_managed_indices": len(entries)}
         failed = []
         if action == "add":
             self.managed[name] = call.body["policy_id"]
@@ -103,7 +106,7 @@ async def test_recreated_ism_policy_is_not_attached_to_expired_indices() -> None
     report = await complete_restore(target)
     assert target.policies["keep"]["ism_template"] == [{"index_patterns": ["logs-*"], "priority": 0}]
     assert target.managed == {"logs-young": "keep"}
-    assert [one.resume for one in report.suspended] == ['POST _plugins/_ism/add/logs-old {"policy_id": "keep"}']
+    assert [entry.resume for entry in report.suspended] == ['POST _plugins/_ism/add/logs-old {"policy_id": "keep"}']
 
 
 @pytest.mark.parametrize("managed", [{}, {"logs-old": "keep"}], ids=["before-the-sweep", "after-the-sweep"])
@@ -117,9 +120,11 @@ async def test_existing_ism_template_is_not_applied_to_expired_index(managed: di
 @pytest.mark.parametrize("status", [403, 503])
 async def test_restore_warns_if_ism_cannot_be_queried(status: int, wording) -> None:
     report = await complete_restore(FakeIsm(status=status))
-    assert any("ISM" in one for one in report.warnings)
+    assert any("ISM" in warning for warning in report.warnings)
     assert report.warnings == wording
-    assert [(one.name, "shardlift_restore" in one.remedy) for one in report.missing] == [("keep", True)]
+    assert [(dependency.name, "shardlift_restore" in dependency.remedy) for dependency in report.missing] == [
+        ("keep", True)
+    ]
 
 
 def is_deleted_by_policy(
@@ -131,8 +136,8 @@ def is_deleted_by_policy(
     index = IndexLinks(settings, None if rolled_days_ago is None else NOW_MS - rolled_days_ago * DAY_MS)
     aliases = {"logs-1": {"logs": {"is_write_index": writes}}}
     target = ClusterObjects({kind: {"p": {"policy": policy}}}, aliases, indices={"logs-1": index})
-    (found,) = find_policy_assignments({"logs-1": "logs-1"}, ClusterObjects(), target, NOW_MS)
-    return found.deletes
+    (assignment,) = find_policy_assignments({"logs-1": "logs-1"}, ClusterObjects(), target, NOW_MS)
+    return assignment.deletes
 
 
 def test_ilm_age_is_measured_from_rollover() -> None:

@@ -23,8 +23,10 @@ def plan_alias_actions(saved: dict, current: dict, indices: tuple[str, ...] = ()
     changes = plan_aliases(["old"], ClusterObjects(aliases=saved), target)
     return [
         entry
-        for one in changes
-        for entry in ([one.reason] if isinstance(one, MissingDependency) else [action["add"] for action in one.actions])
+        for change in changes
+        for entry in (
+            [change.reason] if isinstance(change, MissingDependency) else [action["add"] for action in change.actions]
+        )
     ]
 
 
@@ -52,7 +54,7 @@ def test_alias_moved_to_another_index_is_not_restored(wording) -> None:
 )
 def test_restoring_alias_preserves_current_write_index(current: dict, writers: dict[str, bool]) -> None:
     actions = plan_alias_actions({"old": {"a": WRITES}, "peer": {"a": READS}}, current)
-    assert {one["index"]: one["is_write_index"] for one in actions} == writers
+    assert {action["index"]: action["is_write_index"] for action in actions} == writers
 
 
 def test_alias_with_unknown_filter_is_not_restored(wording) -> None:
@@ -71,16 +73,21 @@ def test_dependency_search_handles_nested_processors_and_cycles() -> None:
     pipelines = {"first": {"processors": steps}, "second": {"processors": [{"pipeline": {"name": "first"}}]}}
     settings = {"index.default_pipeline": "first", "index.final_pipeline": "_none"}
     target = ClusterObjects(indices={"books": IndexLinks(settings)})
-    found = find_missing_dependencies({"books": "books"}, ClusterObjects({PIPELINE: pipelines}), target)
-    assert {one.name: one.optional for one in found} == {"first": False, "second": False, "fix": False, "custom": True}
+    missing = find_missing_dependencies({"books": "books"}, ClusterObjects({PIPELINE: pipelines}), target)
+    assert {dependency.name: dependency.optional for dependency in missing} == {
+        "first": False,
+        "second": False,
+        "fix": False,
+        "custom": True,
+    }
 
 
 def test_template_is_restored_only_if_not_superseded() -> None:
     saved, index = ClusterObjects({LEGACY: {"old": {"index_patterns": ["logs-*"]}}}), {"logs-1": IndexLinks()}
     newer = {ObjectKind.INDEX_TEMPLATE: {"new": {"index_patterns": ["logs*"]}}}
     for definitions, expected in (({}, ["old"]), (newer, [])):
-        found = find_missing_dependencies({"logs-1": "logs-1"}, saved, ClusterObjects(definitions, indices=index))
-        assert [one.name for one in found] == expected
+        missing = find_missing_dependencies({"logs-1": "logs-1"}, saved, ClusterObjects(definitions, indices=index))
+        assert [dependency.name for dependency in missing] == expected
 
 
 def test_built_in_templates_are_not_restored() -> None:
@@ -99,8 +106,8 @@ def test_parser_reads_data_stream_aliases_and_drops_template_dates() -> None:
     """The sample data follows `DataStreamMetadata` and `ComposableIndexTemplate` in Elasticsearch 9.2."""
     streams = {"data_stream_aliases": {"all": {"data_streams": ["logs"], "write_data_stream": "logs"}}}
     template = {"index_patterns": ["logs"], "created_date_millis": 1, "modified_date_millis": 2}
-    found = parse_cluster_objects(
+    objects = parse_cluster_objects(
         {"metadata": {"data_stream": streams, "index_template": {"index_template": {"t": template}}}}
     )
-    assert found.aliases == {"logs": {"all": None}}
-    assert found.get_definitions(ObjectKind.INDEX_TEMPLATE) == {"t": {"index_patterns": ["logs"]}}
+    assert objects.aliases == {"logs": {"all": None}}
+    assert objects.get_definitions(ObjectKind.INDEX_TEMPLATE) == {"t": {"index_patterns": ["logs"]}}

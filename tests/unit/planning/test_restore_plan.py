@@ -93,7 +93,7 @@ def test_predicted_names_match_engine_rename_pattern() -> None:
     ):
         if before + group + after:
             renaming = RenamePattern.from_java_regex(f"{start}{before}{group}{after}{end}", "x$1y" if group else "x")
-            expected = [re.sub(renaming.pattern, renaming.replacement.replace("$1", r"\g<1>"), one) for one in names]
+            expected = [re.sub(renaming.pattern, renaming.replacement.replace("$1", r"\g<1>"), name) for name in names]
             assert [*map(renaming.apply, names)] == expected, renaming
             assert RenamePattern.from_java_regex(renaming.pattern, renaming.replacement) == renaming
     assert RenamePattern.from_java_regex("(.*)", "old-$1").pattern == "^(.*)"
@@ -127,7 +127,7 @@ def test_restore_is_rejected_if_any_node_is_older_than_snapshot(
     taken_by: str, runs: str, readable: bool, wording
 ) -> None:
     snapshot = ObservedSnapshot("one", SnapshotState.SUCCESS, (), None, None, 0, 0, taken_by)
-    releases = (one.split(":") for one in runs.split())
+    releases = (reference.split(":") for reference in runs.split())
     nodes = [
         ObservedNode("", "", "", "", EngineKind(kind), Version.parse(at), frozenset(), {}, ()) for kind, at in releases
     ]
@@ -202,8 +202,8 @@ def test_backing_indices_are_restored_into_existing_data_stream(wording) -> None
     contents = SnapshotContents((first, second), ("logs",))
 
     def plan_replacement(wanted: str, *members: str) -> RestorePlan:
-        taken = {"logs": NameKind.DATA_STREAM} | dict.fromkeys(members, NameKind.INDEX)
-        return plan_restore(contents, wanted, RenamePattern(), taken, replace(REPLACE, streams={"logs": members}))
+        existing = {"logs": NameKind.DATA_STREAM} | dict.fromkeys(members, NameKind.INDEX)
+        return plan_restore(contents, wanted, RenamePattern(), existing, replace(REPLACE, streams={"logs": members}))
 
     assert plan_replacement(first, first, second).names == (first,)
     plan = plan_replacement("logs", second, third)

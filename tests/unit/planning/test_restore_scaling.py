@@ -55,8 +55,8 @@ def prepare_large_stream_replacement(indices: int) -> Callable[[], RestorePlan]:
     streams = build_streams(indices, per_stream=indices)
     contents = build_contents(streams)
     context = RestoreContext(RestoreOptions(replace=True), ClusterObjects(data_streams=streams), streams)
-    taken = dict.fromkeys(contents.indices, NameKind.INDEX) | dict.fromkeys(streams, NameKind.DATA_STREAM)
-    return lambda: plan_restore(contents, "", RenamePattern(), taken, context)
+    existing = dict.fromkeys(contents.indices, NameKind.INDEX) | dict.fromkeys(streams, NameKind.DATA_STREAM)
+    return lambda: plan_restore(contents, "", RenamePattern(), existing, context)
 
 
 @pytest.mark.parametrize(

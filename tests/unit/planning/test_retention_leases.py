@@ -95,17 +95,22 @@ def _make_shard_stats(leases: dict[str, int], checkpoint: int = 4994) -> dict[st
 
 
 def test_only_leases_of_requested_node_are_parsed() -> None:
-    own, other = "peer_recovery/X1", "peer_recovery/Y2"
+    lease_id, other = "peer_recovery/X1", "peer_recovery/Y2"
     shards = {
-        "late": [{"0": _make_shard_stats({own: 0, other: 4995})}, {"1": _make_shard_stats({own: 4995, other: 0})}],
-        "alone": [{"0": _make_shard_stats({own: 0})}],
-        "followed": [{"0": _make_shard_stats({own: 0, "cluster-following-index": 0})}],
+        "late": [
+            {"0": _make_shard_stats({lease_id: 0, other: 4995})},
+            {"1": _make_shard_stats({lease_id: 4995, other: 0})},
+        ],
+        "alone": [{"0": _make_shard_stats({lease_id: 0})}],
+        "followed": [{"0": _make_shard_stats({lease_id: 0, "cluster-following-index": 0})}],
         "gone": [{"0": _make_shard_stats({other: 4995})}],
         "elder": [{"0": {"docs": {"count": 1}, "store": {"size_in_bytes": 1}, "seq_no": {"global_checkpoint": 0}}}],
     }
-    found = parsers.parse_retention_leases({"nodes": {"X1": {"timestamp": 62_500, "indices": {"shards": shards}}}})
-    assert found == tuple(RetentionLease("late", *one, 4_146_395, 12.5) for one in [(0, 4995, 4995), (1, 4995, 0)])
-    assert [one.needs_file_recovery for one in found] == [True, False]
+    leases = parsers.parse_retention_leases({"nodes": {"X1": {"timestamp": 62_500, "indices": {"shards": shards}}}})
+    assert leases == tuple(
+        RetentionLease("late", *values, 4_146_395, 12.5) for values in [(0, 4995, 4995), (1, 4995, 0)]
+    )
+    assert [lease.needs_file_recovery for lease in leases] == [True, False]
     assert parsers.parse_retention_leases({}) == (), "the node is not in the cluster"
     assert parsers.parse_retention_leases({"nodes": {"X1": {"timestamp": 62_500}}}) == (), "it has no copy"
 

@@ -195,7 +195,9 @@ def test_warning_example_triggers_only_its_rule(rule: str) -> None:
 @pytest.mark.parametrize("rule", sorted(BLOCKS_ORDER))
 def test_unsafe_batch_order_triggers_only_its_rule(rule: str) -> None:
     bad, order = BLOCKS_ORDER[rule]
-    (finding,) = (one for one in check_batches(bad, make_node_batches(*order)) if one.severity is Severity.BLOCK)
+    (finding,) = (
+        candidate for candidate in check_batches(bad, make_node_batches(*order)) if candidate.severity is Severity.BLOCK
+    )
     assert finding.rule == rule
     assert all((finding.subject, finding.reason, finding.evidence, finding.remedy))
 
@@ -235,8 +237,8 @@ def test_voting_exclusions_of_running_task_are_ignored() -> None:
 
 def test_node_with_last_shard_copy_cannot_stop() -> None:
     node = CLUSTER.nodes[0]
-    alone = (make_shard_copy(node.name, primary=True),)
-    assert "last_started_copy" in {f.rule for f in check_node(make_rule_input(node=node, shards=alone))}
+    single_copy = (make_shard_copy(node.name, primary=True),)
+    assert "last_started_copy" in {f.rule for f in check_node(make_rule_input(node=node, shards=single_copy))}
     elsewhere = (make_shard_copy(NAMES[1], primary=True),)
     assert check_node(make_rule_input(node=node, shards=elsewhere)) == ()
 
@@ -313,15 +315,15 @@ def test_externally_excluded_node_cannot_stop() -> None:
 
 
 def test_old_or_incomplete_backup_warns() -> None:
-    held = frozenset({"books"})
+    snapshotted = frozenset({"books"})
     now = make_observation().at
     for backup in (ObservedBackup("s1", now - timedelta(days=3)), ObservedBackup("s1", now, partial="s2")):
-        inputs = make_rule_input(backup_check=True, snapshotted=held, backups={"books": backup})
+        inputs = make_rule_input(backup_check=True, snapshotted=snapshotted, backups={"books": backup})
         (finding,) = check_plan(inputs)
         assert (finding.rule, finding.severity, finding.subject) == ("indices_backed_up", Severity.WARN, "books")
         assert "s1" in finding.evidence
     fresh = ObservedBackup("s1", now - timedelta(hours=3))
-    assert check_plan(make_rule_input(backup_check=True, snapshotted=held, backups={"books": fresh})) == ()
+    assert check_plan(make_rule_input(backup_check=True, snapshotted=snapshotted, backups={"books": fresh})) == ()
 
 
 @pytest.mark.parametrize(
@@ -340,8 +342,8 @@ def test_disk_usage_is_compared_with_effective_low_watermark(low: str, headroom:
     key = "cluster.routing.allocation.disk.watermark.low"
     values = {key: low} | ({} if headroom is None else {key + ".max_headroom": headroom})
     nodes = (*(make_observed_node(name) for name in NAMES[:2]), make_observed_node(NAMES[2], disk_available_bytes=140))
-    found = get_rule_ids(check_plan(make_rule_input(nodes=nodes, settings=ClusterSettings(defaults=values))))
-    assert found == ({"disk_watermarks"} if above else set())
+    rule_ids = get_rule_ids(check_plan(make_rule_input(nodes=nodes, settings=ClusterSettings(defaults=values))))
+    assert rule_ids == ({"disk_watermarks"} if above else set())
     off = ClusterSettings({"cluster.routing.allocation.disk.threshold_enabled": "false"}, defaults=values)
     assert check_plan(make_rule_input(nodes=nodes, settings=off)) == ()
 
@@ -361,9 +363,9 @@ def test_largest_shard_must_fit_on_one_node() -> None:
         make_shard_copy(NAMES[0], primary=True, size_bytes=650),
         make_shard_copy(NAMES[1], primary=False, size_bytes=650),
     )
-    found = check_plan(make_rule_input(nodes=nodes, shards=shards))
-    assert {finding.subject for finding in found} == set(NAMES[:2])
-    assert all(finding.rule == "disk_room" and "largest" in finding.evidence for finding in found)
+    findings = check_plan(make_rule_input(nodes=nodes, shards=shards))
+    assert {finding.subject for finding in findings} == set(NAMES[:2])
+    assert all(finding.rule == "disk_room" and "largest" in finding.evidence for finding in findings)
 
 
 def test_free_space_counts_only_within_same_tier_and_forced_zone() -> None:
@@ -381,8 +383,8 @@ def test_free_space_counts_only_within_same_tier_and_forced_zone() -> None:
     assert check_plan(replace(tiers, seen=replace(tiers.seen, nodes=mixed))) == ()
     forced = {AWARENESS + "force.zone.values": "zone-a,zone-b", AWARENESS + "attributes": "zone"}
     zones = (*mixed[:2], replace(mixed[2], attributes={"zone": "zone-b"}))
-    found = check_plan(replace(tiers, seen=replace(tiers.seen, nodes=zones, settings=ClusterSettings(forced))))
-    assert {f.subject for f in found if f.rule == "disk_room"} == set(NAMES[:2])
+    findings = check_plan(replace(tiers, seen=replace(tiers.seen, nodes=zones, settings=ClusterSettings(forced))))
+    assert {f.subject for f in findings if f.rule == "disk_room"} == set(NAMES[:2])
 
 
 def test_unknown_shard_size_defaults_to_used_disk_space() -> None:
@@ -394,8 +396,8 @@ def test_unknown_shard_size_defaults_to_used_disk_space() -> None:
 def test_initializing_copy_takes_size_from_other_copies() -> None:
     nodes = tuple(make_observed_node(name, disk_available_bytes=400) for name in NAMES)
     new = replace(make_shard_copy(NAMES[0], primary=False, size_bytes=None), state=CopyState.INITIALIZING)
-    found = check_plan(make_rule_input(nodes=nodes, shards=(new, make_shard_copy(NAMES[1], primary=True))))
-    assert not [finding for finding in found if finding.rule == "disk_room"]
+    findings = check_plan(make_rule_input(nodes=nodes, shards=(new, make_shard_copy(NAMES[1], primary=True))))
+    assert not [finding for finding in findings if finding.rule == "disk_room"]
 
 
 def test_closed_index_with_replicas_does_not_block() -> None:
@@ -410,16 +412,18 @@ def test_closed_index_with_replicas_does_not_block() -> None:
 
 def test_auto_expanded_index_needs_only_minimum_replica_count() -> None:
     for value, fits in (("0-all", True), ("1-5", True), ("2-5", False), ("false", False)):
-        one = make_observed_index(replicas=2, settings={"index.auto_expand_replicas": value})
-        assert (check_plan(make_rule_input(indices=(one,))) == ()) is fits, value
+        index = make_observed_index(replicas=2, settings={"index.auto_expand_replicas": value})
+        assert (check_plan(make_rule_input(indices=(index,))) == ()) is fits, value
 
 
 def test_temporary_shard_limit_overrun_only_warns_on_elasticsearch_6() -> None:
     nodes = tuple(make_observed_node(name, "6.8.23", engine=ES) for name in NAMES)
     for limit, severity in (("2", Severity.WARN), ("1", Severity.BLOCK)):  # 1 is still exceeded after the upgrade
         settings = ClusterSettings({"cluster.max_shards_per_node": limit})
-        found = check_plan(make_rule_input(nodes=nodes, indices=(make_observed_index(primaries=3),), settings=settings))
-        assert "shard_limit_room" in get_rule_ids(found, severity)
+        findings = check_plan(
+            make_rule_input(nodes=nodes, indices=(make_observed_index(primaries=3),), settings=settings)
+        )
+        assert "shard_limit_room" in get_rule_ids(findings, severity)
     off = ClusterSettings({"cluster.max_shards_per_node": "-1"})
     assert "shard_limit_room" not in get_rule_ids(
         check_plan(make_rule_input(indices=(make_observed_index(primaries=3),), settings=off))
@@ -450,8 +454,8 @@ def test_default_headroom_is_ignored_if_watermark_is_set() -> None:
     defaults = {key: "85%", key + ".max_headroom": "120b"}
     nodes = (*(make_observed_node(name) for name in NAMES[:2]), make_observed_node(NAMES[2], disk_available_bytes=140))
     assert check_plan(make_rule_input(nodes=nodes, settings=ClusterSettings(defaults=defaults))) == ()
-    own = ClusterSettings(persistent={key: "85%"}, defaults=defaults)
-    assert get_rule_ids(check_plan(make_rule_input(nodes=nodes, settings=own))) == {"disk_watermarks"}
+    settings = ClusterSettings(persistent={key: "85%"}, defaults=defaults)
+    assert get_rule_ids(check_plan(make_rule_input(nodes=nodes, settings=settings))) == {"disk_watermarks"}
     both = ClusterSettings(persistent={key: "85%", key + ".max_headroom": "120b"})
     assert check_plan(make_rule_input(nodes=nodes, settings=both)) == ()
 
@@ -467,8 +471,8 @@ def test_archived_settings_remedy_contains_reset_request() -> None:
 
 def test_remote_store_migration_must_finish_before_upgrade() -> None:
     key = "cluster.remote_store.compatibility_mode"
-    (found,) = check_plan(make_rule_input(settings=ClusterSettings({key: "mixed"})))
-    assert (found.rule, key in found.evidence, "mixed" in found.evidence) == ("cluster_writable", True, True)
+    (finding,) = check_plan(make_rule_input(settings=ClusterSettings({key: "mixed"})))
+    assert (finding.rule, key in finding.evidence, "mixed" in finding.evidence) == ("cluster_writable", True, True)
     assert check_plan(make_rule_input(settings=ClusterSettings({key: "strict"}))) == ()
 
 
@@ -479,9 +483,9 @@ def test_frozen_shards_do_not_count_toward_regular_shard_limit() -> None:
 
 def test_disabled_allocation_is_detected_at_index_level() -> None:
     off = make_observed_index(settings={"index.routing.allocation.enable": "none"})
-    (found,) = check_plan(make_rule_input(indices=(off,)))
-    assert (found.rule, found.subject) == ("allocation_enabled", off.name)
-    assert found.remedy == 'PUT books/_settings {"index.routing.allocation.enable": null}'
+    (finding,) = check_plan(make_rule_input(indices=(off,)))
+    assert (finding.rule, finding.subject) == ("allocation_enabled", off.name)
+    assert finding.remedy == 'PUT books/_settings {"index.routing.allocation.enable": null}'
 
 
 def test_search_role_is_checked_before_upgrade_to_opensearch_3() -> None:
@@ -489,9 +493,9 @@ def test_search_role_is_checked_before_upgrade_to_opensearch_3() -> None:
         searching = make_observed_node(NAMES[2], roles=frozenset(roles))
         inputs = make_rule_input(nodes=(*map(make_observed_node, NAMES[:2]), searching), **more)
         return [
-            str(one.severity)
-            for one in check_plan(inputs)
-            if (one.rule, one.subject) == ("searchable_snapshots", NAMES[2])
+            str(finding.severity)
+            for finding in check_plan(inputs)
+            if (finding.rule, finding.subject) == ("searchable_snapshots", NAMES[2])
         ]
 
     mounted = {
@@ -509,16 +513,18 @@ def test_search_role_is_checked_before_upgrade_to_opensearch_3() -> None:
 
 def test_downgrade_remedy_suggests_snapshot_not_upgrade_path() -> None:
     newer = make_rule_input(nodes=tuple(make_observed_node(name, "99.0.0") for name in NAMES))
-    (found,) = [one for one in check_plan(newer) if one.rule == "version_hop_allowed"]
-    assert "hops" not in found.remedy
-    assert "snapshot" in found.remedy
+    (finding,) = [candidate for candidate in check_plan(newer) if candidate.rule == "version_hop_allowed"]
+    assert "hops" not in finding.remedy
+    assert "snapshot" in finding.remedy
 
 
 def test_frozen_tier_node_is_exempt_from_disk_checks() -> None:
     """A frozen tier node reserves 90% of its disk for the snapshot cache at startup."""
     full = make_observed_node(NAMES[2], roles=frozenset({"data_frozen"}), disk_available_bytes=40)
-    found = get_rule_ids(check_plan(make_rule_input(nodes=(*(make_observed_node(name) for name in NAMES[:2]), full))))
-    assert not found & {"disk_watermarks", "disk_room"}
+    rule_ids = get_rule_ids(
+        check_plan(make_rule_input(nodes=(*(make_observed_node(name) for name in NAMES[:2]), full)))
+    )
+    assert not rule_ids & {"disk_watermarks", "disk_room"}
 
 
 def test_elasticsearch_upgrade_to_third_version_is_blocked() -> None:
@@ -529,16 +535,18 @@ def test_elasticsearch_upgrade_to_third_version_is_blocked() -> None:
     )
     for target, blocked in ((Version(9, 2, 8), True), (Version(9, 2, 4), False)):
         image = replace(NEW, engine=EngineKind.ELASTICSEARCH, version=target)
-        found = [
-            one for one in check_plan(make_rule_input(nodes=nodes, image=image)) if one.rule == "version_hop_allowed"
+        findings = [
+            finding
+            for finding in check_plan(make_rule_input(nodes=nodes, image=image))
+            if finding.rule == "version_hop_allowed"
         ]
-        assert [("9.2.4" in one.remedy) for one in found] == [True] * blocked
+        assert [("9.2.4" in finding.remedy) for finding in findings] == [True] * blocked
 
 
 def test_upgrade_from_release_candidate_is_blocked() -> None:
     nodes = (make_observed_node(NAMES[0], unfinished=True), *(make_observed_node(name) for name in NAMES[1:]))
-    (found,) = check_plan(make_rule_input(nodes=nodes))
-    assert (found.rule, found.subject, found.severity) == ("version_hop_allowed", NAMES[0], Severity.BLOCK)
+    (finding,) = check_plan(make_rule_input(nodes=nodes))
+    assert (finding.rule, finding.subject, finding.severity) == ("version_hop_allowed", NAMES[0], Severity.BLOCK)
 
 
 def test_elasticsearch_with_x_pack_cannot_upgrade_to_opensearch() -> None:
@@ -549,10 +557,12 @@ def test_elasticsearch_with_x_pack_cannot_upgrade_to_opensearch() -> None:
             make_observed_node(name, "7.10.2", engine=EngineKind.ELASTICSEARCH, attributes=attributes) for name in NAMES
         )
         target = replace(NEW, version=Version(1, 3, 20))
-        found = [
-            one for one in check_plan(make_rule_input(nodes=nodes, image=target)) if one.rule == "version_hop_allowed"
+        findings = [
+            finding
+            for finding in check_plan(make_rule_input(nodes=nodes, image=target))
+            if finding.rule == "version_hop_allowed"
         ]
-        assert bool(found) is blocked, found
+        assert bool(findings) is blocked, findings
 
 
 def test_rollback_space_check_ignores_transient_watermarks() -> None:

@@ -49,11 +49,11 @@ def make_input_with_ldap(
 
 
 def list_methods(inputs: RuleInput) -> list[str]:
-    return [one.evidence.partition(": ")[2] for one in check_plan(inputs) if one.rule == "logins_tested"]
+    return [finding.evidence.partition(": ")[2] for finding in check_plan(inputs) if finding.rule == "logins_tested"]
 
 
 def is_blocked(inputs: RuleInput) -> bool:
-    return any((one.rule, one.severity) == ("known_faults", BLOCK) for one in check_plan(inputs))
+    return any((finding.rule, finding.severity) == ("known_faults", BLOCK) for finding in check_plan(inputs))
 
 
 @pytest.mark.parametrize(
@@ -70,7 +70,7 @@ def is_blocked(inputs: RuleInput) -> bool:
 )
 def test_ldap_bug_blocks_only_affected_releases(config: dict[str, object], affected: list[str]) -> None:
     releases = ("2.19.6", "3.0.0", "3.1.0", "3.4.0", "3.5.0", "3.6.0", "3.7.0", "3.8.0")
-    assert [one for one in releases if is_blocked(make_input_with_ldap(one, config))] == affected
+    assert [release for release in releases if is_blocked(make_input_with_ldap(release, config))] == affected
 
 
 def test_ldap_bug_requires_ldap_authentication_and_role_backend() -> None:
@@ -139,7 +139,7 @@ def test_only_enabled_external_realms_are_listed(realms: dict[str, str]) -> None
 
 def test_active_directory_bug_warns_if_realm_is_present_or_unknown() -> None:
     def has_known_issue(inputs: RuleInput) -> bool:
-        return "known_faults" in {one.rule for one in check_plan(inputs)}
+        return "known_faults" in {finding.rule for finding in check_plan(inputs)}
 
     without = make_input_with_realms({}, "9.0.0")
     unknown = replace(without, seen=replace(without.seen, readiness=Readiness(deprecations=())))

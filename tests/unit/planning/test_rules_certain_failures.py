@@ -49,8 +49,8 @@ WATERMARK = "cluster.routing.allocation.disk.watermark."
 RAISED = {WATERMARK + "low": "97%", WATERMARK + "high": "98%", WATERMARK + "flood_stage": "99%"}
 
 
-def list_findings(asked: RuleInput) -> list[tuple[str, Severity]]:
-    return [(one.rule, one.severity) for one in check_plan(asked)]
+def list_findings(inputs: RuleInput) -> list[tuple[str, Severity]]:
+    return [(finding.rule, finding.severity) for finding in check_plan(inputs)]
 
 
 def make_default_installation(size: int, **more: object) -> RuleInput:
@@ -58,10 +58,12 @@ def make_default_installation(size: int, **more: object) -> RuleInput:
     plugins = tuple(ObservedPlugin(name, "2.19.4.0") for name in bundled_plugins.PLUGINS)
     names = NAMES[:size]
     indices = [
-        make_observed_index(name, settings=own, replicas=min(1, size - 1))
-        for name, own in bundled_plugins.INDICES.items()
+        make_observed_index(name, settings=settings, replicas=min(1, size - 1))
+        for name, settings in bundled_plugins.INDICES.items()
     ]
-    copies = [make_shard_copy(node, primary=node == names[0], index=one.name) for one in indices for node in names[:2]]
+    copies = [
+        make_shard_copy(node, primary=node == names[0], index=index.name) for index in indices for node in names[:2]
+    ]
     readiness = Readiness(
         templates=tuple(ObservedTemplate(f"_index_template/{name}", {}) for name in bundled_plugins.TEMPLATES),
         hosts=tuple(ObservedHost(name, bundled_plugins.NODE_SETTINGS, java=21, own_java=False) for name in names),
@@ -88,14 +90,16 @@ def test_default_installation_has_no_findings(version: str) -> None:
     for inputs in (make_default_installation(3), make_default_installation(1, downtime=True, keep_problems={})):
         hosts = {name: replace(host, offered=("2.19.4", version)) for name, host in inputs.hosts.items()}
         assert [
-            one for one in list_findings(replace(inputs, image=target, hosts=hosts)) if one[0] != "known_faults"
+            finding
+            for finding in list_findings(replace(inputs, image=target, hosts=hosts))
+            if finding[0] != "known_faults"
         ] == []
 
 
 def test_check_by_url_reports_archived_settings_but_not_knn_defaults() -> None:
     by_url = make_default_installation(3)
     by_url = replace(by_url, hosts={}, cluster=replace(by_url.cluster, id=""))
-    findings = {one.rule: one for one in check_plan(by_url)}
+    findings = {finding.rule: finding for finding in check_plan(by_url)}
     assert "no_removed_settings" not in findings
     assert '"archived.*": null' in findings["no_archived_settings"].remedy
     without_knn = replace(by_url, seen=replace(by_url.seen, nodes=tuple(map(make_observed_node, NAMES))))
@@ -105,7 +109,9 @@ def test_check_by_url_reports_archived_settings_but_not_knn_defaults() -> None:
 def test_runbook_clears_archived_settings_before_each_update() -> None:
     inputs = make_default_installation(3)
     plan, _, _ = plan_and_forecast(inputs)
-    updates = [one.command for one in build_runbook(inputs, plan) if one.command.startswith("PUT _cluster/settings")]
+    updates = [
+        action.command for action in build_runbook(inputs, plan) if action.command.startswith("PUT _cluster/settings")
+    ]
     assert all('"archived.*": null' in command for command in (*updates[::2], updates[-1]))
     assert len(updates) > len(NAMES)
 
@@ -134,7 +140,7 @@ def test_full_cluster_restart_requires_replicas_to_be_allocatable() -> None:
 def test_transient_watermark_does_not_hide_single_node_flood_stage(wording) -> None:
     full = (make_observed_node(NAMES[0], disk_available_bytes=40),)
     blocked = check_plan(make_full_restart_input(1, nodes=full, settings=ClusterSettings({}, RAISED)))
-    reasons = [one.reason for one in blocked if one.rule == "disk_watermarks"]
+    reasons = [finding.reason for finding in blocked if finding.rule == "disk_watermarks"]
     assert reasons
     assert reasons == wording
 
@@ -213,7 +219,7 @@ def test_upgrades_that_break_log_shippers_are_reported(source: str, target: str,
         image=replace(NEW, engine=EngineKind(new_engine), version=Version.parse(new_version)),
         operated=True,
     )
-    reasons = [one.reason for one in check_plan(inputs) if one.rule == "write_clients_supported"]
+    reasons = [finding.reason for finding in check_plan(inputs) if finding.rule == "write_clients_supported"]
     assert [words in reason for reason in reasons] == ([True] if words else [])
     assert reasons == wording
 
@@ -238,4 +244,4 @@ def test_nested_sort_bug_is_reported_only_with_nested_documents() -> None:
     nodes = tuple(make_observed_node(name, "1.3.20") for name in NAMES)
     for nested in (True, False):
         inputs = make_rule_input(nodes=nodes, image=OLD, readiness=Readiness(nested_documents=nested))
-        assert any("nested" in one.reason for one in check_plan(inputs)) is nested
+        assert any("nested" in finding.reason for finding in check_plan(inputs)) is nested

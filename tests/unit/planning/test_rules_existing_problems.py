@@ -32,7 +32,8 @@ def make_input_with_disks(*free: int | None, version: str = "2.19.4", **more: ob
     `free` lists the free bytes on each node's 1000-byte disk.
     """
     nodes = tuple(
-        make_observed_node(name, version, disk_available_bytes=one) for name, one in zip(NAMES, free, strict=False)
+        make_observed_node(name, version, disk_available_bytes=free_bytes)
+        for name, free_bytes in zip(NAMES, free, strict=False)
     )
     shards = (make_shard_copy(NAMES[0], primary=True),)
     return make_full_restart_input(
@@ -79,7 +80,7 @@ PROBLEMS = {
         "4 of 9",
     ),
 }
-TRANSIENT_FLOOD = {f"cluster.routing.allocation.disk.watermark.{one}": "950b" for one in ("high", "flood_stage")}
+TRANSIENT_FLOOD = {f"cluster.routing.allocation.disk.watermark.{level}": "950b" for level in ("high", "flood_stage")}
 HARMLESS = {
     "low watermark on a single node": make_input_with_disks(120),
     "high watermark that no version enforces": make_input_with_disks(
@@ -100,18 +101,18 @@ def test_existing_problem_warns_but_does_not_block(name: str, kind: TaskKind) ->
     inputs, rule, expected = PROBLEMS[name]
     inputs = replace(inputs, kind=kind, chosen=None if kind is TaskKind.UPGRADING else frozenset(NAMES))
     findings = check_plan(inputs)
-    assert {(one.rule, one.severity, expected in str(one)) for one in findings if one.rule in RULES} == {
-        (rule, WARN, True)
-    }
-    assert {one.severity for one in (*findings, *check_node(replace(inputs, node=CLUSTER.nodes[0])))} == {WARN}
+    assert {
+        (finding.rule, finding.severity, expected in str(finding)) for finding in findings if finding.rule in RULES
+    } == {(rule, WARN, True)}
+    assert {finding.severity for finding in (*findings, *check_node(replace(inputs, node=CLUSTER.nodes[0])))} == {WARN}
 
 
 @pytest.mark.parametrize("name", HARMLESS)
 def test_harmless_condition_does_not_warn(name: str) -> None:
-    assert [one for one in check_plan(HARMLESS[name]) if one.rule in RULES] == []
+    assert [finding for finding in check_plan(HARMLESS[name]) if finding.rule in RULES] == []
 
 
 def test_remedy_makes_transient_shard_limit_persistent() -> None:
     inputs, rule, _ = PROBLEMS["limit raised until the restart"]
-    (remedy,) = (one.remedy for one in check_plan(inputs) if one.rule == rule)
+    (remedy,) = (finding.remedy for finding in check_plan(inputs) if finding.rule == rule)
     assert parse_remedy_options(remedy)[0].requests == [("PUT", "/_cluster/settings", {"persistent": {PER_NODE: 102}})]

@@ -41,8 +41,8 @@ def test_older_installed_version_blocks_without_suggesting_upgrade() -> None:
     ids=["same", "other", "old agent"],
 )
 def test_third_party_package_is_compared_by_engine_version(engine_version: str, severities: list[Severity]) -> None:
-    found = check_restart(InstalledPackage("deb", "wazuh-indexer", "4.14.0-1", "installed", engine_version))
-    assert [finding.severity for finding in found] == severities
+    findings = check_restart(InstalledPackage("deb", "wazuh-indexer", "4.14.0-1", "installed", engine_version))
+    assert [finding.severity for finding in findings] == severities
 
 
 @pytest.mark.parametrize(

@@ -57,15 +57,15 @@ def get_startup_findings(
         ({"masked": True}, BLOCK, "masked"),
         ({"untried": ("/etc/opensearch/jvm.options",)}, WARN, "jvm.options"),
         ({"interferes": ("puppet.service",)}, WARN, "puppet.service"),
-        ({"unasked": "no route to host"}, WARN, "no route to host"),
+        ({"unreachable_reason": "no route to host"}, WARN, "no route to host"),
     ],
 )
 def test_startup_problem_blocks_only_if_failure_is_certain(
     kind: TaskKind, change: dict[str, object], severity: Severity | None, evidence: str
 ) -> None:
-    found = get_startup_findings(change, kind)
-    assert [finding.severity for finding in found] == ([severity] if severity else [])
-    assert all(evidence in finding.evidence for finding in found)
+    findings = get_startup_findings(change, kind)
+    assert [finding.severity for finding in findings] == ([severity] if severity else [])
+    assert all(evidence in finding.evidence for finding in findings)
 
 
 @pytest.mark.parametrize(
@@ -94,8 +94,8 @@ def test_unselected_nodes_are_not_checked() -> None:
 
 def test_expired_certificate_listed_by_engine_only_warns_on_restart() -> None:
     ready = Readiness(expiry={"http.p12": make_rule_input().seen.at - timedelta(days=1)})
-    found = check_plan(make_rule_input(kind=TaskKind.REBOOTING, chosen=frozenset(NAMES), readiness=ready))
-    assert [finding.severity for finding in found if finding.rule == "certificates_valid"] == [WARN]
+    findings = check_plan(make_rule_input(kind=TaskKind.REBOOTING, chosen=frozenset(NAMES), readiness=ready))
+    assert [finding.severity for finding in findings if finding.rule == "certificates_valid"] == [WARN]
 
 
 X_PACK = "xpack.security.transport.ssl:\n  enabled: true\n  certificate: certs/node.crt\n"
@@ -121,9 +121,9 @@ async def test_restart_check_queries_hosts_but_not_package_repositories(tmp_path
     agent, hosts = make_remote_hosts(tmp_path, inspect_startup=[HOST], read_config_file=[PLUGIN.encode()])
     cluster = replace(CLUSTER, nodes=tuple(replace(node, image_id="opensearch:2.19.4") for node in CLUSTER.nodes))
     reports = await fetch_host_reports(hosts, cluster, NEW, replace(RESTART, policy=Policy(script="/patch.sh")))
-    assert {name: (one.scripted, one.transport_certificates) for name, one in reports.items()} == dict.fromkeys(
-        NAMES, (True, ("/certs/node.pem",))
-    )
+    assert {
+        name: (report.scripted, report.transport_certificates) for name, report in reports.items()
+    } == dict.fromkeys(NAMES, (True, ("/certs/node.pem",)))
     assert {verb for verb, *_ in agent.calls} == {"inspect_startup", "read_config_file"}
 
 
@@ -133,4 +133,6 @@ async def test_unreachable_host_does_not_fail_check(tmp_path: Path) -> None:
     assert await fetch_host_reports(hosts, CLUSTER, NEW, replace(replacement, hosts={NAMES[0]: "spare"})) == {}
     assert await fetch_host_reports(hosts, CLUSTER, NEW, replace(RESTART, policy=Policy(by_hand=True))) == {}
     assert agent.calls == []
-    assert (await fetch_host_reports(hosts, CLUSTER, NEW, replacement))[NAMES[0]].unasked == "no route to host"
+    assert (await fetch_host_reports(hosts, CLUSTER, NEW, replacement))[
+        NAMES[0]
+    ].unreachable_reason == "no route to host"

@@ -16,15 +16,17 @@ DATA_NODE = "/usr/share/graylog-datanode/dist/opensearch-2.19.4-linux-x64"
 
 def get_product_warnings(running: str, target: str, *indices: str, home: str = "", **more: object) -> list[str]:
     """Return the product compatibility warnings. Major versions of 6 and above are treated as Elasticsearch."""
-    old, new = (EngineKind.ELASTICSEARCH if int(one[0]) >= 6 else EngineKind.OPENSEARCH for one in (running, target))
+    old, new = (
+        EngineKind.ELASTICSEARCH if int(version[0]) >= 6 else EngineKind.OPENSEARCH for version in (running, target)
+    )
     nodes = tuple(make_observed_node(name, running, engine=old, home=home) for name in NAMES)
     image = replace(NEW, engine=new, version=Version.parse(target))
     inputs = make_rule_input(
         nodes=nodes, image=image, indices=(make_observed_index(), *map(make_observed_index, indices)), **more
     )
-    found = [one for one in check_plan(inputs) if one.rule in {"wazuh_supported", "graylog_supported"}]
-    assert all(one.severity is Severity.WARN for one in found)
-    return [f"{one.reason}; {one.remedy}" for one in found]
+    findings = [finding for finding in check_plan(inputs) if finding.rule in {"wazuh_supported", "graylog_supported"}]
+    assert all(finding.severity is Severity.WARN for finding in findings)
+    return [f"{finding.reason}; {finding.remedy}" for finding in findings]
 
 
 @pytest.mark.parametrize(

@@ -32,24 +32,24 @@ def test_rule_invariants_hold_for_any_cluster(asked: RuleInput, order: list) -> 
 
 
 def assert_findings_are_complete(inputs: RuleInput, order: list) -> None:
-    found = [*check_plan(inputs), *check_batches(inputs, [order[:2], order[2:]])]
+    findings = [*check_plan(inputs), *check_batches(inputs, [order[:2], order[2:]])]
     for node in CLUSTER.nodes:
-        found += check_node(replace(inputs, node=node))
-    for finding in found:
+        findings += check_node(replace(inputs, node=node))
+    for finding in findings:
         assert all((finding.rule, finding.subject, finding.reason, finding.evidence, finding.remedy))
 
 
 def assert_last_copy_blocks_stop(inputs: RuleInput) -> None:
     """Compare the last-copy rule with a naive implementation that does not use the safety kernel."""
     for node in CLUSTER.nodes:
-        held = {one.group for one in inputs.seen.shards if one.node == node.name}
-        kept = {
-            one.group
-            for one in inputs.seen.shards
-            if one.node not in {None, node.name} and one.state in {CopyState.STARTED, CopyState.RELOCATING}
+        on_node = {copy.group for copy in inputs.seen.shards if copy.node == node.name}
+        elsewhere = {
+            copy.group
+            for copy in inputs.seen.shards
+            if copy.node not in {None, node.name} and copy.state in {CopyState.STARTED, CopyState.RELOCATING}
         }
-        found = {finding.rule for finding in check_node(replace(inputs, node=node))}
-        assert ("last_started_copy" in found) == bool(held - kept)
+        rule_ids = {finding.rule for finding in check_node(replace(inputs, node=node))}
+        assert ("last_started_copy" in rule_ids) == bool(on_node - elsewhere)
 
 
 def assert_missing_data_blocks_plan(inputs: RuleInput) -> None:
@@ -63,5 +63,5 @@ def assert_unknown_disk_blocks_plan(inputs: RuleInput) -> None:
     incomplete = replace(
         inputs, strategy=Strategy.DRAIN, seen=replace(inputs.seen, nodes=nodes, settings=ClusterSettings())
     )
-    found = {finding.rule for finding in check_plan(incomplete) if finding.severity is Severity.BLOCK}
-    assert ({"disk_room", "disk_watermarks"} <= found) == any(node.is_data_node for node in nodes)
+    rule_ids = {finding.rule for finding in check_plan(incomplete) if finding.severity is Severity.BLOCK}
+    assert ({"disk_room", "disk_watermarks"} <= rule_ids) == any(node.is_data_node for node in nodes)

@@ -55,19 +55,19 @@ def make_deprecation(group: str = "index_settings", subject: str = "books", **mo
 
 
 def summarize_findings(findings: tuple[Finding, ...]) -> list[tuple[str, str]]:
-    return [(str(one.severity), one.remedy) for one in findings]
+    return [(str(finding.severity), finding.remedy) for finding in findings]
 
 
 def test_deprecation_level_determines_finding_severity(wording) -> None:
-    found = (
+    deprecations = (
         make_deprecation(settings=("index.a",)),
         make_deprecation(subject="films", settings=("index.a",)),
-        make_deprecation("templates", "t", message="later", in_passing=True),
+        make_deprecation("templates", "t", message="later", resolved_by_upgrade=True),
         make_deprecation("cluster_settings", "", message="warned", critical=False, settings=("b.c",)),
         make_deprecation(subject="old", message="too old", rebuild=True),
         make_deprecation("node_settings", "", message="in a file"),
     )
-    inputs = make_elasticsearch_9_input(*found, settings=ClusterSettings(transient={"b.c": "1"}))
+    inputs = make_elasticsearch_9_input(*deprecations, settings=ClusterSettings(transient={"b.c": "1"}))
     index, (severity, remedy), cluster = summarize_findings(check_plan(inputs))
     assert index == ("block", 'PUT books,films/_settings {"index.a": null}')
     assert (severity, "https://why" in remedy) == ("warn", True)
@@ -75,7 +75,7 @@ def test_deprecation_level_determines_finding_severity(wording) -> None:
     assert cluster == ("warn", 'PUT _cluster/settings {"transient": {"b.c": null}}')
     assert check_plan(inputs)[0].subject == "books, films"
     manual = check_plan(replace(inputs, operated=True))
-    assert [one.reason for one in manual if one.severity is Severity.BLOCK] == ["gone", "in a file"]
+    assert [finding.reason for finding in manual if finding.severity is Severity.BLOCK] == ["gone", "in a file"]
 
 
 def test_unreadable_deprecations_warn_only_before_major_upgrade() -> None:
@@ -89,7 +89,7 @@ def test_unreadable_deprecations_warn_only_before_major_upgrade() -> None:
 def test_current_deprecations_do_not_apply_to_later_hop() -> None:
     current = make_elasticsearch_9_input(make_deprecation())
     hop = PlannedHop(EngineKind.ELASTICSEARCH, Version(8, 19, 0), current.image)
-    assert [one.rule for one in check_plan(current)] == ["deprecations_resolved"]
+    assert [finding.rule for finding in check_plan(current)] == ["deprecations_resolved"]
     assert check_plan(predict_rule_input(current, (hop,), OLD)) == ()
 
 
@@ -116,10 +116,10 @@ def test_removed_setting_finding_lists_all_affected_templates(wording) -> None:
 )
 def test_template_setting_blocks_only_for_unsupported_values(key: str, value: str, blocked: bool) -> None:
     ready = Readiness((ObservedTemplate("_index_template/v", {key: value}),))
-    found = check_plan(make_rule_input(readiness=ready))
-    assert [f"{key}: {value}" in one.evidence and "_index_template/v" in one.evidence for one in found] == [
-        True
-    ] * blocked
+    findings = check_plan(make_rule_input(readiness=ready))
+    assert [
+        f"{key}: {value}" in finding.evidence and "_index_template/v" in finding.evidence for finding in findings
+    ] == [True] * blocked
 
 
 def test_ilm_template_only_warns_when_migrating_to_opensearch() -> None:
@@ -137,9 +137,13 @@ def test_removed_index_setting_blocks_and_archived_setting_warns(wording) -> Non
         make_observed_index("v", settings={"index.knn.space_type": "cosinesimil"}),
         make_observed_index("z", settings={"archived.index.x": "1"}),
     )
-    found = check_plan(make_rule_input(readiness=Readiness(), indices=indices))
-    assert {(one.subject, str(one.severity)) for one in found} == {("a", "block"), ("v", "block"), ("z", "warn")}
-    remedies = {one.subject: one.remedy for one in found}
+    findings = check_plan(make_rule_input(readiness=Readiness(), indices=indices))
+    assert {(finding.subject, str(finding.severity)) for finding in findings} == {
+        ("a", "block"),
+        ("v", "block"),
+        ("z", "warn"),
+    }
+    remedies = {finding.subject: finding.remedy for finding in findings}
     assert remedies["a"].startswith(f'POST a/_close, PUT a/_settings {{"{MMAP}": null}}, POST a/_open; ')
     assert "DELETE v" in remedies["v"]
     assert remedies["v"] == wording
@@ -147,10 +151,12 @@ def test_removed_index_setting_blocks_and_archived_setting_warns(wording) -> Non
 
 
 def test_remedy_does_not_reopen_closed_index() -> None:
-    found = check_plan(
+    findings = check_plan(
         make_rule_input(readiness=Readiness(), indices=(make_observed_index("a", settings={MMAP: "dvd"}, closed=True),))
     )
-    assert [one.remedy for one in found if one.evidence == MMAP] == [f'PUT a/_settings {{"{MMAP}": null}}']
+    assert [finding.remedy for finding in findings if finding.evidence == MMAP] == [
+        f'PUT a/_settings {{"{MMAP}": null}}'
+    ]
 
 
 @pytest.mark.parametrize("operated", [False, True])
@@ -161,15 +167,21 @@ def test_version_override_in_file_blocks_unless_disabled_in_cluster(
     key = "compatibility.override_main_response_version"
     ready = Readiness(hosts=(ObservedHost("a", {key: "true"}, 21, own_java=False),))
     settings = ClusterSettings({} if stored is None else {key: stored})
-    found = check_plan(make_rule_input(readiness=ready, settings=settings, operated=operated))
-    remedies = [one.remedy for one in found if one.rule == "clients_supported" and one.severity is Severity.BLOCK]
-    assert [("opensearch.yml" in one, "PUT _cluster" in one) for one in remedies] == [(True, bool(stored))] * blocked
+    findings = check_plan(make_rule_input(readiness=ready, settings=settings, operated=operated))
+    remedies = [
+        finding.remedy
+        for finding in findings
+        if finding.rule == "clients_supported" and finding.severity is Severity.BLOCK
+    ]
+    assert [("opensearch.yml" in remedy, "PUT _cluster" in remedy) for remedy in remedies] == [
+        (True, bool(stored))
+    ] * blocked
 
 
 def test_cluster_setting_overrides_config_file_for_known_issue() -> None:
     key = "cluster.remote_store.publication.enabled"
     ready = Readiness(hosts=(ObservedHost("a", {key: "true"}, 21, own_java=False),))
-    assert [one.rule for one in check_plan(make_rule_input(readiness=ready))] == ["known_faults"]
+    assert [finding.rule for finding in check_plan(make_rule_input(readiness=ready))] == ["known_faults"]
     assert check_plan(make_rule_input(readiness=ready, settings=ClusterSettings({key: "false"}))) == ()
 
 
@@ -202,8 +214,8 @@ def test_cms_collector_warns_only_if_java_version_changes(running: str, java: in
         for name, collector in zip(NAMES, ("ConcurrentMarkSweep", "G1 Young Generation"), strict=False)
     )
     inputs = make_rule_input(nodes=nodes, image=image, operated=True, readiness=Readiness(deprecations=(), hosts=hosts))
-    found = [one.subject for one in check_plan(inputs) if one.rule == "jvm_options_fit"]
-    assert found == ([NAMES[0]] if warns else [])
+    subjects = [finding.subject for finding in check_plan(inputs) if finding.rule == "jvm_options_fit"]
+    assert subjects == ([NAMES[0]] if warns else [])
 
 
 @pytest.mark.parametrize(
@@ -227,9 +239,9 @@ def test_new_index_forecast_uses_last_weeks_creation_rate(
         )
         for at in range(1, 400)
     )
-    found = warn_about_new_indices("books", replace(now, indices=indices), timedelta(hours=7).total_seconds())
-    assert [one.severity for one in found] == ([Severity.WARN] if expected else [])
-    assert all(str(expected) in one.reason for one in found)
+    findings = warn_about_new_indices("books", replace(now, indices=indices), timedelta(hours=7).total_seconds())
+    assert [finding.severity for finding in findings] == ([Severity.WARN] if expected else [])
+    assert all(str(expected) in finding.reason for finding in findings)
 
 
 def test_unreadable_security_documents_warning_shows_missing_privilege() -> None:
@@ -250,14 +262,14 @@ def test_elastic_clients_two_major_versions_behind_are_reported() -> None:
 @pytest.mark.parametrize(("days", "severity"), [(-3, ["block"]), (0.5, ["block"]), (7, ["warn"]), (30, [])])
 def test_certificate_severity_depends_on_time_until_expiry(days: float, severity: list[str]) -> None:
     ready = Readiness(expiry={"certs/node.pem": make_observation().at + timedelta(days=days)})
-    assert [str(one.severity) for one in check_plan(make_rule_input(readiness=ready))] == severity
+    assert [str(finding.severity) for finding in check_plan(make_rule_input(readiness=ready))] == severity
 
 
 def test_remote_clusters_in_config_file_are_reported_for_minor_upgrade() -> None:
     host = ObservedHost("a", {"cluster.remote.paris.seeds": "x:9300"}, java=21, own_java=False)
     image = replace(NEW, version=Version(2, 20, 0))
-    (found,) = check_plan(make_rule_input(image=image, readiness=Readiness(hosts=(host,))))
-    assert (found.rule, found.evidence) == ("others_in_order", "paris")
+    (finding,) = check_plan(make_rule_input(image=image, readiness=Readiness(hosts=(host,))))
+    assert (finding.rule, finding.evidence) == ("others_in_order", "paris")
     assert (
         check_plan(make_rule_input(image=replace(NEW, version=Version(2, 19, 5)), readiness=Readiness(hosts=(host,))))
         == ()
@@ -266,8 +278,8 @@ def test_remote_clusters_in_config_file_are_reported_for_minor_upgrade() -> None
 
 def test_monitoring_cluster_must_be_upgraded_first(wording) -> None:
     settings = ClusterSettings({"xpack.monitoring.exporters.main.host": "x"})
-    found = check_plan(make_elasticsearch_9_input(settings=settings))
-    (finding,) = (one for one in found if one.rule == "others_in_order")
+    findings = check_plan(make_elasticsearch_9_input(settings=settings))
+    (finding,) = (candidate for candidate in findings if candidate.rule == "others_in_order")
     assert finding.remedy == wording
 
 
@@ -307,9 +319,11 @@ def test_known_issues_depend_on_source_target_and_plugins(
 ) -> None:
     nodes = tuple(make_observed_node(name, running, plugins=plugins) for name in NAMES)
     image = replace(NEW, version=Version.parse(target))
-    found = [one for one in check_plan(make_rule_input(nodes=nodes, image=image)) if one.rule == "known_faults"]
-    assert [one.severity is Severity.BLOCK for one in found] == ([] if blocks is None else [blocks])
-    assert all(one.evidence.startswith("https://") for one in found)
+    findings = [
+        finding for finding in check_plan(make_rule_input(nodes=nodes, image=image)) if finding.rule == "known_faults"
+    ]
+    assert [finding.severity is Severity.BLOCK for finding in findings] == ([] if blocks is None else [blocks])
+    assert all(finding.evidence.startswith("https://") for finding in findings)
 
 
 @pytest.mark.parametrize(
@@ -330,8 +344,8 @@ def test_known_issue_is_reported_only_if_upgrade_causes_it(
     nodes = tuple(
         make_observed_node(name, running[at % len(running)], plugins=plugins) for at, name in enumerate(NAMES)
     )
-    found = check_plan(make_rule_input(nodes=nodes, image=replace(NEW, version=Version.parse(target))))
-    assert [one.severity for one in found if one.rule == "known_faults"] == [Severity.WARN] * warns
+    findings = check_plan(make_rule_input(nodes=nodes, image=replace(NEW, version=Version.parse(target))))
+    assert [finding.severity for finding in findings if finding.rule == "known_faults"] == [Severity.WARN] * warns
 
 
 @pytest.mark.parametrize("home", ["/usr/share/wazuh-indexer", "/usr/share/graylog-datanode/dist/opensearch"])
@@ -340,7 +354,7 @@ def test_cluster_on_target_version_gets_no_upgrade_warnings(home: str) -> None:
         nodes = tuple(make_observed_node(name, str(version), home=home) for name in NAMES)
         settings = ClusterSettings({"xpack.monitoring.exporters.main.host": "x"})
         findings = check_plan(make_rule_input(nodes=nodes, settings=settings, readiness=Readiness()))
-        return sum(one.rule in {"others_in_order", "wazuh_supported", "graylog_supported"} for one in findings)
+        return sum(finding.rule in {"others_in_order", "wazuh_supported", "graylog_supported"} for finding in findings)
 
     assert (count_findings(Version(3, 3, 2)), count_findings(NEW.version)) == (2, 0)
 
@@ -350,9 +364,9 @@ def test_plugin_bundled_with_elasticsearch_8_needs_no_package(name: str, asks: b
     installed = replace(HOST.installed, package="elasticsearch", version="7.17.29")
     host = replace(HOST, installed=installed, extra_plugins=(ObservedPlugin(name, "7.17.29"),), offered=("8.19.0",))
     image = replace(NEW, engine=EngineKind.ELASTICSEARCH, version=Version(8, 19, 0))
-    nodes = tuple(make_observed_node(one, "7.17.29", engine=EngineKind.ELASTICSEARCH) for one in NAMES)
-    found = check_plan(make_rule_input(nodes=nodes, image=image, hosts={NAMES[0]: host}))
-    blockers = [(one.rule, one.evidence) for one in found if one.severity is Severity.BLOCK]
+    nodes = tuple(make_observed_node(node_name, "7.17.29", engine=EngineKind.ELASTICSEARCH) for node_name in NAMES)
+    findings = check_plan(make_rule_input(nodes=nodes, image=image, hosts={NAMES[0]: host}))
+    blockers = [(finding.rule, finding.evidence) for finding in findings if finding.severity is Severity.BLOCK]
     assert (("hosts_ready", f"{name} 7.17.29") in blockers) is asks
 
 
@@ -363,9 +377,11 @@ def test_restart_skips_release_compatibility_rules() -> None:
 
 
 def test_removed_settings_and_known_issue_data_are_valid() -> None:
-    assert all(one.source and one.gone for one in load_removed_settings())
-    assert len({(one.name, *one.gone.values()) for one in load_removed_settings()}) == len(load_removed_settings())
-    fault = next(one for one in list_release_issues(EngineKind.ELASTICSEARCH, Version(9, 2, 4)) if one.running)
+    assert all(setting.source and setting.gone for setting in load_removed_settings())
+    assert len({(setting.name, *setting.gone.values()) for setting in load_removed_settings()}) == len(
+        load_removed_settings()
+    )
+    fault = next(issue for issue in list_release_issues(EngineKind.ELASTICSEARCH, Version(9, 2, 4)) if issue.running)
     assert fault.is_applicable({(EngineKind.ELASTICSEARCH, Version(9, 1, 10))}, ())
     assert not fault.is_applicable({(EngineKind.ELASTICSEARCH, Version(8, 19, 0))}, ())
 
@@ -391,8 +407,8 @@ def test_removed_cluster_setting_is_reported_before_upgrade(wording) -> None:
 def test_expiring_endpoint_certificate_warns(hours: int, found: list[str]) -> None:
     end = make_observation().at + timedelta(hours=hours)
     findings = check_plan(make_rule_input(readiness=Readiness(served={"https://a": end, "https://b": end})))
-    assert [str(one.severity) for one in findings] == found
-    assert all("https://a" in one.evidence and "https://b" in one.evidence for one in findings)
+    assert [str(finding.severity) for finding in findings] == found
+    assert all("https://a" in finding.evidence and "https://b" in finding.evidence for finding in findings)
 
 
 def test_certificate_found_by_engine_and_endpoint_is_reported_once() -> None:
@@ -407,9 +423,9 @@ def test_recommended_release_fixes_known_issue_and_has_no_blockers() -> None:
         if named := re.match(r"upgrade (?:directly )?to \w+ ([\d.]*\d)", table["better"]):
             better = resolve_release_reference(f"{table['engine']}:{named[1]}", ())
             assert better is not None, table["better"]
-            left = list_release_issues(better.engine, better.version)
-            assert table["what"] not in {one.what for one in left}, table["better"]
-            assert not [one for one in left if one.blocks and one.running is None], table["better"]
+            remaining_issues = list_release_issues(better.engine, better.version)
+            assert table["what"] not in {issue.what for issue in remaining_issues}, table["better"]
+            assert not [issue for issue in remaining_issues if issue.blocks and issue.running is None], table["better"]
 
 
 @pytest.mark.parametrize(("running", "target", "blocked"), [("2.11.1", "2.13.0", True), ("2.13.0", "2.19.4", False)])
@@ -419,12 +435,12 @@ def test_target_without_security_analytics_codec_is_blocked(running: str, target
         replace(NEW, version=Version.parse(target)),
         tuple(make_observed_node(name, running) for name in NAMES),
     )
-    found = check_plan(
+    findings = check_plan(
         make_rule_input(
             nodes=nodes, image=image, indices=(make_observed_index(".opensearch-sap-correlation-metadata"),)
         )
     )
-    assert [one.severity for one in found if one.rule == "known_faults"] == [Severity.BLOCK] * blocked
+    assert [finding.severity for finding in findings if finding.rule == "known_faults"] == [Severity.BLOCK] * blocked
 
 
 def test_renamed_cluster_setting_is_reported_with_new_name(wording) -> None:

@@ -42,8 +42,8 @@ def test_missing_node_is_repaired_first_and_does_not_block_plan(strategy: Strate
 def test_other_nodes_cannot_stop_before_repair() -> None:
     assert get_rule_ids(check_node(replace(ONE_MISSING, node=LAST)), BLOCK) == set()
     for node in (FIRST, SECOND):
-        found = get_rule_ids(check_node(replace(ONE_MISSING, node=node)), BLOCK)
-        assert {"nodes_present", "unavailable_budget", "one_master_at_a_time", "cluster_healthy"} <= found
+        rule_ids = get_rule_ids(check_node(replace(ONE_MISSING, node=node)), BLOCK)
+        assert {"nodes_present", "unavailable_budget", "one_master_at_a_time", "cluster_healthy"} <= rule_ids
     assert get_rule_ids(check_batches(ONE_MISSING, ([SECOND], [LAST], [FIRST])), BLOCK) == {
         "unavailable_budget",
         "one_master_at_a_time",
@@ -135,8 +135,8 @@ def test_elasticsearch_6_quorum_uses_minimum_master_nodes(minimum: str, *, allow
     nodes = tuple(make_observed_node(name, "6.8.23", engine=EngineKind.ELASTICSEARCH) for name in NAMES)
     settings = ClusterSettings(defaults={"discovery.zen.minimum_master_nodes": minimum})
     inputs = make_rule_input(nodes=nodes, voting=None, settings=settings)
-    for found in (check_plan(inputs), check_node(replace(inputs, node=FIRST))):
-        assert ("master_quorum" not in get_rule_ids(found, BLOCK)) is allowed
+    for findings in (check_plan(inputs), check_node(replace(inputs, node=FIRST))):
+        assert ("master_quorum" not in get_rule_ids(findings, BLOCK)) is allowed
 
 
 def test_last_old_master_cannot_stop_while_old_nodes_remain() -> None:
@@ -149,8 +149,10 @@ def test_last_old_master_cannot_stop_while_old_nodes_remain() -> None:
 
 def test_single_node_tier_warns() -> None:
     inputs = make_input_with_roles("data_hot+master", "data_hot+master", "data_cold+master", shards=())
-    found = check_batches(inputs, ([LAST], [SECOND], [FIRST]))
-    assert [(finding.rule, finding.severity, finding.subject) for finding in found] == [("tier_stays", WARN, LAST.name)]
+    findings = check_batches(inputs, ([LAST], [SECOND], [FIRST]))
+    assert [(finding.rule, finding.severity, finding.subject) for finding in findings] == [
+        ("tier_stays", WARN, LAST.name)
+    ]
 
 
 def test_batch_can_share_auto_expanded_index_if_one_copy_remains() -> None:
@@ -160,5 +162,5 @@ def test_batch_can_share_auto_expanded_index_if_one_copy_remains() -> None:
         nodes=make_input_with_roles("data", "data", "data+master").seen.nodes, indices=(everywhere,), shards=copies
     )
     assert check_batches(replace(base, budget=2), ([FIRST, SECOND],)) == ()
-    alone = replace(base, budget=2, seen=replace(base.seen, shards=copies[:2]))
-    assert get_rule_ids(check_batches(alone, ([FIRST, SECOND],)), BLOCK) == {"no_shared_shards"}
+    two_copies = replace(base, budget=2, seen=replace(base.seen, shards=copies[:2]))
+    assert get_rule_ids(check_batches(two_copies, ([FIRST, SECOND],)), BLOCK) == {"no_shared_shards"}

@@ -59,7 +59,7 @@ def make_input(
 
 def get_findings(question: RuleInput) -> list[Finding]:
     findings = check_plan(question) if question.node is None else check_node(question)
-    return [one for one in findings if one.rule == "copies_can_return"]
+    return [finding for finding in findings if finding.rule == "copies_can_return"]
 
 
 def make_elasticsearch_overrides(version: str, *roles: str, **more: object) -> dict[str, object]:
@@ -151,7 +151,7 @@ REFUSED = {
     "a large replica beside another one": (
         make_input(
             nodes=FULL,
-            shards=tuple(replace(one, size_bytes=70) for one in EVERYWHERE),
+            shards=tuple(replace(copy, size_bytes=70) for copy in EVERYWHERE),
             indices=(make_observed_index(replicas=2),),
         ),
         "disk_threshold",
@@ -159,7 +159,7 @@ REFUSED = {
     ),
     "a large replica on Elasticsearch 8": (
         make_input(
-            shards=tuple(replace(one, size_bytes=70) for one in EVERYWHERE[:2]),
+            shards=tuple(replace(copy, size_bytes=70) for copy in EVERYWHERE[:2]),
             **make_elasticsearch_overrides("8.19.0", disk_available_bytes=160),
         ),
         "disk_threshold",
@@ -190,7 +190,7 @@ ACCEPTED = {
     ),
     "a small replica on a full disk": make_input(nodes=FULL, shards=EVERYWHERE),
     "a size that OpenSearch does not know": make_input(
-        nodes=FULL, shards=tuple(replace(one, size_bytes=70) for one in EVERYWHERE[:2])
+        nodes=FULL, shards=tuple(replace(copy, size_bytes=70) for copy in EVERYWHERE[:2])
     ),
     "an upgrade beside a newer replica": make_input(
         nodes=(make_observed_node(A), make_observed_node(B, "3.4.0"), make_observed_node(C))
@@ -214,7 +214,9 @@ def test_allocatable_replica_has_no_findings(case: str) -> None:
 
 
 def test_patch_version_mismatch_only_warns() -> None:
-    assert [one.severity for one in get_findings(make_restart_input("2.19.4", "2.19.5", "2.19.4"))] == [Severity.WARN]
+    assert [finding.severity for finding in get_findings(make_restart_input("2.19.4", "2.19.5", "2.19.4"))] == [
+        Severity.WARN
+    ]
 
 
 def test_node_check_considers_only_node_being_stopped() -> None:
@@ -241,7 +243,7 @@ def test_copies_with_same_cause_are_grouped_into_one_finding(wording) -> None:
 
 def test_blocked_copy_gets_no_additional_rebuild_warning() -> None:
     findings = plan_and_forecast(make_input({f"{INDEX_ROUTING}require._name": A}, strategy=Strategy.DRAIN))[2]
-    assert {one.severity for one in findings if "books[" in one.subject} == {Severity.BLOCK}
+    assert {finding.severity for finding in findings if "books[" in finding.subject} == {Severity.BLOCK}
 
 
 def test_replicas_unassigned_until_canary_approval_are_reported(wording) -> None:
@@ -254,7 +256,7 @@ def test_replicas_unassigned_until_canary_approval_are_reported(wording) -> None
     )
     plan, _, findings = plan_and_forecast(limited)
     assert plan is not None
-    (finding,) = (one for one in findings if one.rule == "drain_can_end")
+    (finding,) = (candidate for candidate in findings if candidate.rule == "drain_can_end")
     assert finding.subject.endswith(f" on {plan.nodes[0].name}")
     assert "2" in finding.reason.split()
     assert finding.reason == wording

@@ -23,8 +23,10 @@ FORCED_ZONES = AWARENESS + "force.zone.values"
 
 
 def get_zone_findings(*inputs: object) -> list[tuple[str, Severity]]:
-    found = check_plan(make_zone_migration_input(*inputs))  # type: ignore[arg-type]
-    return [(one.rule, one.severity) for one in found if one.rule in {"zone_ceiling", "zones_present"}]
+    findings = check_plan(make_zone_migration_input(*inputs))  # type: ignore[arg-type]
+    return [
+        (finding.rule, finding.severity) for finding in findings if finding.rule in {"zone_ceiling", "zones_present"}
+    ]
 
 
 @pytest.mark.parametrize(
@@ -42,14 +44,16 @@ def test_move_that_changes_forced_zones_warns(forced: str | None, replicas: int,
 
 def test_finding_lists_forced_zones_during_and_after_move(wording) -> None:
     (finding,) = (
-        one
-        for one in check_plan(make_zone_migration_input({0: "zone-c"}, "zone-a,zone-b"))
-        if one.rule == "zone_ceiling"
+        candidate
+        for candidate in check_plan(make_zone_migration_input({0: "zone-c"}, "zone-a,zone-b"))
+        if candidate.rule == "zone_ceiling"
     )
     assert re.findall(r"zone-\w(?:,zone-\w)*", finding.reason) == ["zone-b", "zone-b,zone-c"]
     assert finding.reason == wording
     (finding,) = (
-        one for one in check_plan(make_zone_migration_input({0: "zone-b"}, "zone-a")) if one.rule == "zone_ceiling"
+        candidate
+        for candidate in check_plan(make_zone_migration_input({0: "zone-b"}, "zone-a"))
+        if candidate.rule == "zone_ceiling"
     )
     assert re.findall(r"zone-\w", finding.reason) == ["zone-b"]
     assert finding.reason == wording
@@ -87,7 +91,9 @@ def test_awareness_is_enabled_only_if_all_copies_can_be_allocated(wording) -> No
         inputs = make_zone_migration_input(zones, None, replicas, "zone-b")
         seen = replace(inputs.seen, settings=ClusterSettings(**more))  # type: ignore[arg-type]
         inputs = replace(inputs, seen=seen, spreads=True)
-        return should_enable_awareness(inputs), [one.reason for one in check_plan(inputs) if one.rule == "zone_ceiling"]
+        return should_enable_awareness(inputs), [
+            finding.reason for finding in check_plan(inputs) if finding.rule == "zone_ceiling"
+        ]
 
     assert check_awareness(1, {0: "zone-c"})[0]
     assert check_awareness(1, {0: "zone-c"})[1][0] == wording(name="enabled")
@@ -130,5 +136,5 @@ def test_zone_rules_support_custom_awareness_attribute() -> None:
         ("zone-d", {"zones_present"}),
     ):
         aware = {AWARENESS + "attributes": "rack_id,host", AWARENESS + "force.rack_id.values": forced}
-        found = check_plan(make_rule_input(nodes=(*nodes, empty), settings=ClusterSettings(defaults=aware)))
-        assert get_rule_ids(found, Severity.BLOCK) & {"disk_room", "zones_present"} == rules, forced
+        findings = check_plan(make_rule_input(nodes=(*nodes, empty), settings=ClusterSettings(defaults=aware)))
+        assert get_rule_ids(findings, Severity.BLOCK) & {"disk_room", "zones_present"} == rules, forced

@@ -56,8 +56,8 @@ def find_lost_shards_naively(stopping: frozenset[str]) -> set[Shard]:
     lost = set()
     for shard, (states, _) in enumerate(PLACEMENTS):
         table = {name: state for name, state in zip(NAMES, states, strict=False) if state is not None}
-        left = {state for name, state in table.items() if name not in stopping}
-        if table.keys() & stopping and not left & {CopyState.STARTED, CopyState.RELOCATING}:
+        remaining = {state for name, state in table.items() if name not in stopping}
+        if table.keys() & stopping and not remaining & {CopyState.STARTED, CopyState.RELOCATING}:
             lost.add(("books", shard))
     return lost
 
@@ -123,7 +123,7 @@ def test_quorum_check_matches_naive_vote_count(size: int) -> None:
         for excluded in stops if size < 4 else (frozenset(),):
             quorum = build_electorate(nodes, VotingConfig(config, excluded))
             allowed = {stopping for stopping in stops if quorum.find_quorum_problem(stopping) is None}
-            assert allowed == {one for one in stops if can_elect_master(nodes, config, excluded, one)}
+            assert allowed == {stopping for stopping in stops if can_elect_master(nodes, config, excluded, stopping)}
             assert all(stopping - {name} in allowed for stopping in allowed for name in stopping)
 
 

@@ -40,12 +40,12 @@ def capture_remedy_command(call: Callable[[], object]) -> str:
     ]
 
 
-def run_shell_command(line: str, folder: Path, typed: str = "\n") -> str:
+def run_shell_command(line: str, directory: Path, typed: str = "\n") -> str:
     """Run a command in bash and return its output.
 
     The command has no controlling terminal, so that openssl reads passwords from standard input.
     """
-    options = {"cwd": folder, "input": typed, "text": True, "timeout": 60, "start_new_session": True}
+    options = {"cwd": directory, "input": typed, "text": True, "timeout": 60, "start_new_session": True}
     return subprocess.run(["/bin/bash", "-ec", line], stdout=subprocess.PIPE, check=True, **options).stdout
 
 
@@ -95,7 +95,7 @@ def test_remedy_fixes_audit_directory_permissions(folder: Path) -> None:
 
 @pytest.mark.parametrize("closed", ["", "java"], ids=["folder", "file"])
 def test_remedy_grants_engine_user_access_to_file(fast_home: Path, closed: str) -> None:
-    engine_user = NodeUser("stranger", os.geteuid() + 1, os.getegid() + 1, (), drops=True)
+    engine_user = NodeUser("stranger", os.geteuid() + 1, os.getegid() + 1, (), drops_privileges=True)
     file = fast_home / "a b" / "java"
     file.parent.mkdir()
     file.touch()

@@ -67,9 +67,9 @@ def test_elasticsearch_6_gets_temporary_master_only_if_quorum_is_safe(
     plan, _, findings = plan_and_forecast(inputs)
     assert plan is not None, findings
     assert any(node.has_temporary_master for node in plan.nodes) is added
-    found = [one for one in findings if one.rule == "master_quorum"]
-    assert [one.severity for one in found] == ([] if added else [Severity.WARN])
-    assert all("minimum_master_nodes" in one.evidence for one in found)
+    quorum_findings = [finding for finding in findings if finding.rule == "master_quorum"]
+    assert [finding.severity for finding in quorum_findings] == ([] if added else [Severity.WARN])
+    assert all("minimum_master_nodes" in finding.evidence for finding in quorum_findings)
 
 
 def test_surge_plan_has_spare_node_and_temporary_master() -> None:

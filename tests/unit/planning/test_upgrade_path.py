@@ -64,10 +64,10 @@ def get_shipped_image(reference: str) -> Image:
     ],
 )
 def test_upgrade_paths_are_found_in_shipped_catalog(start: str, target: str, via: list[str], way: list[str]) -> None:
-    found = find_upgrade_path(
-        parse_release(start), get_shipped_image(target), SHIPPED, [get_shipped_image(one) for one in via]
+    path = find_upgrade_path(
+        parse_release(start), get_shipped_image(target), SHIPPED, [get_shipped_image(reference) for reference in via]
     )
-    assert [image.reference for image in found] == way
+    assert [image.reference for image in path] == way
 
 
 def test_path_prefers_image_with_highest_priority() -> None:
@@ -85,7 +85,7 @@ def make_index_with_version(name: str, created: str | None) -> ObservedIndex:
 
 def test_each_hop_lists_indices_to_rebuild() -> None:
     stops = ["elasticsearch:7.10.2", "opensearch:1.3.20", "opensearch:2.19.4", "opensearch:3.4.0"]
-    path = [get_shipped_image(one) for one in stops]
+    path = [get_shipped_image(reference) for reference in stops]
     old = [
         make_index_with_version("from-6.8", "elasticsearch:6.8.23"),
         make_index_with_version("from-7.10", "elasticsearch:7.10.2"),
@@ -129,14 +129,14 @@ def count_minimum_hops(start: Release, goal: Image, images: tuple[Image, ...]) -
     """
     reached = {start}
     for count in range(1, len(images) + 2):
-        if any(_can_upgrade(one, goal) for one in reached):
+        if any(_can_upgrade(release, goal) for release in reached):
             return count
-        reached |= {(to.engine, to.version) for to in images for one in reached if _can_upgrade(one, to)}
+        reached |= {(to.engine, to.version) for to in images for release in reached if _can_upgrade(release, to)}
     return None
 
 
-def _can_upgrade(one: Release, to: Image) -> bool:
-    return find_upgrade_problem(*one, to.engine, to.version) is None
+def _can_upgrade(release: Release, to: Image) -> bool:
+    return find_upgrade_problem(*release, to.engine, to.version) is None
 
 
 @settings(max_examples=100)
@@ -153,8 +153,12 @@ def test_upgrade_path_is_valid_and_shortest(start: Release, goal: Release, image
         assert set(path[:-1]) <= set(images)
         lines = [(image.engine, image.version.major, image.version.minor) for image in path[:-1]]
         for line, image in zip(lines, path[:-1], strict=True):
-            same = [one for one in images if (one.engine, one.version.major, one.version.minor) == line]
-            assert image.version == max(one.version for one in same)
+            same = [
+                candidate
+                for candidate in images
+                if (candidate.engine, candidate.version.major, candidate.version.minor) == line
+            ]
+            assert image.version == max(candidate.version for candidate in same)
 
 
 @settings(max_examples=100)

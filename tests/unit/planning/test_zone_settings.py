@@ -74,7 +74,7 @@ async def test_check_predicts_forced_zones_without_changing_them(lab: Simulation
     enable_forced_awareness(lab, BEFORE)
     report = await lab.service.check_move(make_migrate_request(lab))
     assert report.blocking == ()
-    (finding,) = (one for one in report.findings if one.rule == "zone_ceiling")
+    (finding,) = (candidate for candidate in report.findings if candidate.rule == "zone_ceiling")
     assert finding.severity is Severity.WARN
     assert {DURING, AFTER} <= set(finding.reason.split())
     assert finding.reason == wording
@@ -228,18 +228,20 @@ def test_forced_zones_never_reduce_allocatable_copies(zones: list[str], data: st
         tuple(zone for zone in forced if zone not in end.values()),
         tuple(sorted({*end.values()} - {*zones} - {*forced})),
     )
-    held = change.get_interim_zones(forced)
+    interim = change.get_interim_zones(forced)
     final = change.get_final_zones(forced, {*end.values()})
     assert final == change.get_final_zones(final, {*end.values()}), "after a crash, the result is the same"
     assert count_allocatable_copies(copies, [*end.values()], final) == count_allocatable_copies(
         copies, [*end.values()], ()
     )
-    assert {*end.values(), *final} == {*end.values(), *held}, "the number of zones stays, so no copy moves"
+    assert {*end.values(), *final} == {*end.values(), *interim}, "the number of zones stays, so no copy moves"
     moments = [where]
     for mover in moves:
         moments.append(moments[-1] | {mover: moves[mover]})
     for at, mover in zip([where, *moments], [None, *moves, None], strict=True):
         present = [zone for name, zone in at.items() if name != mover]
         if present:
-            assert count_allocatable_copies(copies, present, held) == count_allocatable_copies(copies, present, ())
-            assert count_allocatable_copies(copies, present, held) >= count_allocatable_copies(copies, present, forced)
+            assert count_allocatable_copies(copies, present, interim) == count_allocatable_copies(copies, present, ())
+            assert count_allocatable_copies(copies, present, interim) >= count_allocatable_copies(
+                copies, present, forced
+            )

@@ -54,8 +54,8 @@ def today(tool: Any) -> Interface:
     try:
         results = tool.record_command_outputs(run_command)
     finally:
-        for one in apps:
-            one.close()
+        for app in apps:
+            app.close()
     settings = {name: tool._to_json_value(field.default) for name, field in Settings.model_fields.items()}
     return {"commands": tool.describe_commands(), "settings": settings, "answers": results, **tool.describe_api()}
 
@@ -76,10 +76,12 @@ def diff_commands(old: Interface, new: Interface) -> Iterator[str]:
             # An option that accepts a unit has a string default, so compare numerically.
             if option in before and _normalize_default(was.get("default")) != _normalize_default(spec.get("default")):
                 yield f"{name}: {option} is {spec.get('default')} by default, not {was.get('default')}"
-            if option in before and any(was.get(one, False) != spec.get(one, False) for one in ("flag", "many")):
+            if option in before and any(was.get(key, False) != spec.get(key, False) for key in ("flag", "many")):
                 yield f"{name}: {option} takes other values"
             yield from (
-                f"{name}: {option} refuses {one}" for one in was.get("choices", ()) if one not in spec["choices"]
+                f"{name}: {option} refuses {choice}"
+                for choice in was.get("choices", ())
+                if choice not in spec["choices"]
             )
 
 
@@ -125,7 +127,7 @@ def diff_routes(old: Interface, new: Interface) -> Iterator[str]:
 def diff_testing_api(old: Interface, new: Interface) -> Iterator[str]:
     yield from describe_removed("shardlift.testing:", old, new)
     for name in old.keys() & new.keys():
-        yield from (f"shardlift.testing: {name} has no {one}" for one in old[name] if one not in new[name])
+        yield from (f"shardlift.testing: {name} has no {member}" for member in old[name] if member not in new[name])
 
 
 PARTS: dict[str, Callable[[Interface, Interface], Iterator[str]]] = {
@@ -140,11 +142,11 @@ PARTS: dict[str, Callable[[Interface, Interface], Iterator[str]]] = {
 def test_interfaces_of_earlier_releases_are_still_supported(today: Interface) -> None:
     releases = [json.loads(file.read_text()) for file in FILES]
     assert len(releases) == 5
-    found = set(chain.from_iterable(PARTS[part](old[part], today[part]) for old in releases for part in PARTS))
-    assert sorted(found - DIFFERENT.keys()) == [], (
+    differences = set(chain.from_iterable(PARTS[part](old[part], today[part]) for old in releases for part in PARTS))
+    assert sorted(differences - DIFFERENT.keys()) == [], (
         "either repair this, or name the reason in DIFFERENT and docs/updating.md"
     )
-    assert sorted(DIFFERENT.keys() - found) == [], "no difference any more"
+    assert sorted(DIFFERENT.keys() - differences) == [], "no difference any more"
 
 
 def test_recording_includes_successful_upgrade_path_and_reindex() -> None:

@@ -39,8 +39,8 @@ def reference() -> Any:
 def commands(reference: Any) -> dict[str, set[str]]:
     """Return a mapping from each CLI command to its option names."""
     return {
-        words: {"--help"} | {name for one in command.params for name in (*one.opts, *one.secondary_opts)}
-        for words, command in reference.list_leaf_commands().items()
+        command_name: {"--help"} | {name for param in command.params for name in (*param.opts, *param.secondary_opts)}
+        for command_name, command in reference.list_leaf_commands().items()
     }
 
 
@@ -74,8 +74,8 @@ def test_documented_commands_options_and_make_targets_exist(path: Path, commands
         assert set(re.findall(r"^make ([a-z-]+)\b(?!NAME)", code)) <= targets, code
         if chosen := re.match(r"make (bench|test)(?: NAME|-long SUITE)=([a-z-]+)", code):
             assert "-".join(chosen.groups()) in targets, code
-        found = re.search(rf"(?:(?:^|sudo |bin/|&& )shardlift (?:--url \S+ )?|^(?=(?:{groups}) ))([a-z][^&|]*)", code)
-        words = found[1].split() if found else []
+        match = re.search(rf"(?:(?:^|sudo |bin/|&& )shardlift (?:--url \S+ )?|^(?=(?:{groups}) ))([a-z][^&|]*)", code)
+        words = match[1].split() if match else []
         if len(words) > 1 or not set(words) <= COMMANDS.keys():  # prose can mention a command group on its own
             name = next((" ".join(words[:count]) for count in (1, 2) if " ".join(words[:count]) in commands), None)
             assert name is not None, code
@@ -91,13 +91,17 @@ def test_command_reference_lists_every_visible_option(reference: Any):
     known = load_manual_pages()
     for name, command in reference.list_leaf_commands().items():
         section = get_manual_text(known, f"commands#{make_heading_anchor(name)}")
-        options = {word for one in command.params if not one.hidden for word in one.opts if word.startswith("--")}
+        options = {
+            option for param in command.params if not param.hidden for option in param.opts if option.startswith("--")
+        }
         assert options - {"--json"} <= set(re.findall(r"--[\w-]+", section)), name
 
 
 def test_only_update_page_mentions_earlier_builds():
     builds = [path.stem for path in (ROOT / "tests/data/offers").glob("*.json")]
-    assert [name for name, text in load_manual_pages().items() if any(one in text for one in builds)] == ["updating"]
+    assert [name for name, text in load_manual_pages().items() if any(build in text for build in builds)] == [
+        "updating"
+    ]
 
 
 def test_every_page_is_listed_for_its_audience():
@@ -146,12 +150,12 @@ def test_changelog_is_available_as_docs_page():
 
 def test_docs_pages_referenced_in_source_exist():
     """Messages refer to pages as `shardlift docs PAGE`, because most users have no source checkout."""
-    known, found = load_manual_pages(), set()
+    known, referenced = load_manual_pages(), set()
     for path in (*(ROOT / "src").rglob("*.*"), *(ROOT / "trials").rglob("*.*")):
         if path.suffix in {".py", ".html", ".sh", ".toml"}:
-            found |= {words.split("`")[0] for words in path.read_text("utf-8").split("`shardlift docs ")[1:]}
-    assert len(found) > 5
-    for page in found - {"PAGE"} | set(tomllib.loads((ROOT / "docs" / "aliases.toml").read_text("utf-8"))):
+            referenced |= {fragment.split("`")[0] for fragment in path.read_text("utf-8").split("`shardlift docs ")[1:]}
+    assert len(referenced) > 5
+    for page in referenced - {"PAGE"} | set(tomllib.loads((ROOT / "docs" / "aliases.toml").read_text("utf-8"))):
         get_manual_text(known, page)
     for path in (*(ROOT / "src").rglob("*.py"), *(ROOT / "trials").rglob("*.py")):
         for name in re.findall(r"\bdocs/([a-z_/-]+\.md)", path.read_text("utf-8")):

@@ -26,8 +26,8 @@ def find_test_imports(source: str) -> Iterator[str]:
 def test_no_module_imports_a_test_module() -> None:
     files = [file for name in ("benchmarks", "tests", "tools", "trials") for file in (ROOT / name).rglob("*.py")]
     assert Path(__file__) in files
-    found = [f"{file}: {statement}" for file in files for statement in find_test_imports(file.read_text("utf-8"))]
-    assert found == [], "move the shared code to tests/support"
+    violations = [f"{file}: {statement}" for file in files for statement in find_test_imports(file.read_text("utf-8"))]
+    assert violations == [], "move the shared code to tests/support"
 
 
 @pytest.mark.parametrize(

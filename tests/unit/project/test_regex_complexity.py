@@ -37,12 +37,12 @@ EXEMPT = {
 def iter_regex_uses(file: Path) -> Iterator[tuple[int, re.Pattern[Any] | None, str]]:
     """Yield (line, pattern, method) for each regex use in the file. The pattern is None if it is built dynamically."""
     nodes = list(ast.walk(ast.parse(file.read_text("utf-8"))))
-    calls = [(one, one.func) for one in nodes if isinstance(one, ast.Call) and isinstance(one.func, ast.Attribute)]
-    names = {one.value: ast.unparse(one.targets[0]) for one in nodes if isinstance(one, ast.Assign)}
+    calls = [(node, node.func) for node in nodes if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute)]
+    names = {node.value: ast.unparse(node.targets[0]) for node in nodes if isinstance(node, ast.Assign)}
     for call, function in calls:
         if ast.unparse(function.value) != "re" or function.attr not in {*METHODS, "compile"}:
             continue
-        used = {one.attr for _, one in calls if ast.unparse(one.value) == names.get(call)} & METHODS
+        used = {attribute.attr for _, attribute in calls if ast.unparse(attribute.value) == names.get(call)} & METHODS
         for method in [function.attr] if function.attr != "compile" else sorted(used) or ["finditer"]:
             yield call.lineno, _compile_pattern(file, call), method
 
@@ -50,8 +50,10 @@ def iter_regex_uses(file: Path) -> Iterator[tuple[int, re.Pattern[Any] | None, s
 def _compile_pattern(file: Path, call: ast.Call) -> re.Pattern[Any] | None:
     package = SOURCE if file.is_relative_to(SOURCE) else TRIALS
     module = importlib.import_module(".".join(file.relative_to(package.parent).with_suffix("").parts))
-    given = [*call.args[1:], *(one.value for one in call.keywords)]
-    flags = [text for one in given if re.fullmatch(r"re\.[A-Z]+( \| re\.[A-Z]+)*", text := ast.unparse(one))]
+    arguments = [*call.args[1:], *(keyword.value for keyword in call.keywords)]
+    flags = [
+        text for argument in arguments if re.fullmatch(r"re\.[A-Z]+( \| re\.[A-Z]+)*", text := ast.unparse(argument))
+    ]
     try:
         pattern: re.Pattern[Any] = eval(f"re.compile({', '.join([ast.unparse(call.args[0]), *flags])})", vars(module))
     except NameError:
@@ -60,15 +62,15 @@ def _compile_pattern(file: Path, call: ast.Call) -> re.Pattern[Any] | None:
 
 
 def list_slow_patterns(file: Path) -> list[str]:
-    found = []
+    slow_patterns = []
     for line, pattern, method in iter_regex_uses(file):
         text = (
             "texts that this test cannot know"
             if pattern is None
             else StepCountingMatcher(pattern, method).find_superlinear_input()
         )
-        found += [f"{file}:{line}: {method} is slow on {text}"] if text else []
-    return found
+        slow_patterns += [f"{file}:{line}: {method} is slow on {text}"] if text else []
+    return slow_patterns
 
 
 def test_all_regexes_run_in_linear_time() -> None:
@@ -78,11 +80,11 @@ def test_all_regexes_run_in_linear_time() -> None:
     built pattern needs an entry in `EXEMPT`.
     """
     sources = sorted((*SOURCE.rglob("*.py"), *TRIALS.rglob("*.py")))
-    files = [one for one in sources if re.search(r"\bre\.", one.read_text("utf-8"))]
+    files = [path for path in sources if re.search(r"\bre\.", path.read_text("utf-8"))]
     assert SOURCE / "model" / "values" / "times.py" in files
     exempt = {SOURCE / name for name in EXEMPT}
-    found = [line for file in files if file not in exempt for line in list_slow_patterns(file)]
-    assert not found, "\n".join(found)
+    slow_patterns = [line for file in files if file not in exempt for line in list_slow_patterns(file)]
+    assert not slow_patterns, "\n".join(slow_patterns)
     assert [name for name in EXEMPT if not list_slow_patterns(SOURCE / name)] == [], "these need no exemption"
 
 

@@ -39,4 +39,4 @@ def test_remedies_with_commands_use_advise_helper() -> None:
         for remedy in find_remedies(file)
     }
     assert len(remedies) > 100
-    assert [place for place, text in remedies.items() if COMMAND.search(text)] == []
+    assert [location for location, text in remedies.items() if COMMAND.search(text)] == []

@@ -47,7 +47,9 @@ def test_removed_settings_list_matches_each_release(reference: str) -> None:
 
 def test_settings_that_need_manual_action_have_reason_and_remedy() -> None:
     assert all(
-        one.instead and one.why != "it was removed" and not one.new for one in load_removed_settings() if one.decide
+        setting.alternative and setting.reason != "it was removed" and not setting.new
+        for setting in load_removed_settings()
+        if setting.decide
     )
 
 
@@ -105,9 +107,11 @@ def test_security_settings_are_not_removed_automatically(name: str, value: str, 
     assert name in refused.value.message
     assert refused.value.message == wording
     variants = ({}, {"operated": True, "hosts": {NAMES[0]: HOST}}, {"operated": True})
-    found = [one for variant in variants for one in check_removed_settings(old, new, {name: value}, **variant)]
-    assert [one.severity for one in found] == [Severity.BLOCK, Severity.BLOCK, Severity.WARN]
-    assert "hunter2" not in f"{found} {refused.value.message}"
+    findings = [
+        finding for variant in variants for finding in check_removed_settings(old, new, {name: value}, **variant)
+    ]
+    assert [finding.severity for finding in findings] == [Severity.BLOCK, Severity.BLOCK, Severity.WARN]
+    assert "hunter2" not in f"{findings} {refused.value.message}"
 
 
 def test_http_enabled_is_removed_automatically_only_if_true() -> None:

@@ -26,7 +26,9 @@ async def run_until_canary(world: ApiProject) -> tuple[str, list[str]]:
     body = {"image": NEW, "policy": {"canary": True}}
     started = (await world.call("POST", f"/api/v1/clusters/{world.cluster.id}/upgrade", body=body)).json()
     service, task = world.service, await world.service.load_task(started["task_id"])
-    async with run_loops(service, service.create_runner(mine=lambda one: one == world.cluster.id), Loops.RUNNER):
+    async with run_loops(
+        service, service.create_runner(can_lease=lambda cluster_id: cluster_id == world.cluster.id), Loops.RUNNER
+    ):
         while task.waits is None or task.waits.kind is not WaitKind.APPROVAL:
             task = await service.wait_for_task_change(task.id, task.revision, 5)
     return task.id, started["snapshot_warnings"]
@@ -34,7 +36,7 @@ async def run_until_canary(world: ApiProject) -> tuple[str, list[str]]:
 
 async def test_approval_without_snapshot_requires_confirmation(world: ApiProject) -> None:
     task_id, warnings = await run_until_canary(world)
-    browser, url = await sign_in_with_token(world.api, world.mine.token), f"/tasks/{task_id}"
+    browser, url = await sign_in_with_token(world.api, world.credentials.token), f"/tasks/{task_id}"
     assert (len(warnings), f'href="{url}/approve"' in (await browser.get(url)).text) == (1, True)
     assert 'name="sure"' in (await browser.get(f"{url}/approve")).text
     assert (await browser.submit_form(f"{url}/do/approve")).status_code == 400
@@ -48,7 +50,7 @@ async def test_approval_with_snapshot_needs_no_confirmation(world: ApiProject) -
     while (await world.service.snapshots.find(world.cluster, "before")).seen.ended_at is None:
         await world.service.clock.sleep(0.02)
     task_id, warnings = await run_until_canary(world)
-    browser, url = await sign_in_with_token(world.api, world.mine.token), f"/tasks/{task_id}"
+    browser, url = await sign_in_with_token(world.api, world.credentials.token), f"/tasks/{task_id}"
     page = (await browser.get(url)).text
     assert (warnings, f'action="{url}/do/approve"' in page, "The last usable snapshot is" in page) == ([], True, True)
     assert (await browser.submit_form(f"{url}/do/approve")).status_code == 303
@@ -74,5 +76,11 @@ async def test_task_response_is_consistent_during_concurrent_update(
 async def test_missing_or_incomplete_snapshot_causes_warning(wording) -> None:
     complete = SnapshotCoverage(2, (), "books", START - timedelta(days=3))
     unusable = (None, SnapshotCoverage(2, None), replace(complete, missing=("logs",)), SnapshotCoverage(1, ("books",)))
-    assert [bool(describe_snapshot_gap(one)) for one in (complete, *unusable)] == [False, True, True, True, True]
+    assert [bool(describe_snapshot_gap(coverage)) for coverage in (complete, *unusable)] == [
+        False,
+        True,
+        True,
+        True,
+        True,
+    ]
     assert describe_point_of_no_return(complete, START) == wording

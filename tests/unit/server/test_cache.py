@@ -23,7 +23,7 @@ def test_cache_evicts_least_recently_used_values(acts: list[tuple[int, ...]]) ->
             model.pop(key, None)
             if weight[0] <= 10:
                 model[key] = number, weight[0]
-            while sum(one for _, one in model.values()) > 10:
+            while sum(entry_weight for _, entry_weight in model.values()) > 10:
                 model.popitem(last=False)
         else:
             assert cache.get(key) == model.get(key, (None, 0))[0]

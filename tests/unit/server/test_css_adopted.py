@@ -42,9 +42,9 @@ def nodes(start: Callable[..., AdoptableCluster]) -> AdoptableCluster:
 @pytest.fixture
 async def world(fast_home: Path, nodes: AdoptableCluster) -> AsyncIterator[ApiProject]:
     async with open_api(fast_home, clock=ManualElapsedClock(), key_rate_per_s=0) as api:
-        mine = await api.service.create_project("mine")
-        adopted = await api.service.adopt(mine.project_id, "prod", Access((nodes.url,), "Basic bGlmdDp4"))
-        yield ApiProject(api, mine, adopted.cluster)
+        credentials = await api.service.create_project("mine")
+        adopted = await api.service.adopt(credentials.project_id, "prod", Access((nodes.url,), "Basic bGlmdDp4"))
+        yield ApiProject(api, credentials, adopted.cluster)
 
 
 async def fetch_cluster_detail(world: ApiProject, *, after_s: float = 0) -> dict[str, Any]:
@@ -124,7 +124,7 @@ async def test_snapshot_uses_existing_cluster_repository(world, nodes, repositor
         await world.call("POST", world.get_cluster_path("/index_snapshot/setting"), body={"bucket": bucket})
     ).raise_for_status()
     (await world.call("POST", world.get_cluster_path("/index_snapshot"), body={"name": "before"})).raise_for_status()
-    assert [name for name, taken in nodes.repositories.items() if taken] == [chosen]
+    assert [name for name, snapshots in nodes.repositories.items() if snapshots] == [chosen]
     nodes.version = "9.2.4"
     (listed,) = (await world.call("GET", world.get_cluster_path("/index_snapshots"))).json()["backups"]
     assert (listed["name"], listed["version"]) == ("before", "8.19.0")

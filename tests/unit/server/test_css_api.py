@@ -50,21 +50,21 @@ async def test_idle_cluster_detail_matches_list_entry(world: ApiProject) -> None
     assert [node["status"] for node in body["instances"]] == ["200"] * 3
     assert body["datastore"]["subVersion"] == world.service.backend.get_image(world.cluster.image_id).display_name
     assert body["instances"][0]["volume"]["size"] > 0
-    clusters = f"/v1.0/{world.mine.project_id}/clusters"
+    clusters = f"/v1.0/{world.credentials.project_id}/clusters"
     assert (await world.call("GET", clusters)).json() == {"totalSize": 1, "clusters": [body]}
     assert (await world.call("GET", clusters, {"start": 2})).json() == {"totalSize": 1, "clusters": []}
 
 
 async def test_cluster_name_instead_of_id_returns_404(world: ApiProject) -> None:
     """After a 404, clients fall back to searching the cluster list for the name."""
-    path = f"/v1.0/{world.mine.project_id}/clusters/{world.cluster.name}"
+    path = f"/v1.0/{world.credentials.project_id}/clusters/{world.cluster.name}"
     assert_error(await world.call("GET", path, token=True), 404, "CSS.0016")
 
 
 async def test_key_cannot_access_clusters_of_other_projects(world: ApiProject) -> None:
-    theirs = (await make_api_project(world.api)).cluster.id
+    other_cluster_id = (await make_api_project(world.api)).cluster.id
     for method, rest in (("GET", ""), ("GET", "/target/same/images"), ("POST", UPGRADE), ("PUT", "/upgrade/x/retry")):
-        path = f"/v1.0/{world.mine.project_id}/clusters/{theirs}{rest}"
+        path = f"/v1.0/{world.credentials.project_id}/clusters/{other_cluster_id}{rest}"
         assert_error(await world.call(method, path, body=make_upgrade_body(world)), 403, "CSS.0015")
 
 
@@ -75,7 +75,7 @@ async def test_upgrade_details_are_paginated_newest_first(world: ApiProject) -> 
     ids = [(await store_finished_task(world)).id for _ in range(12)][::-1]
 
     async def fetch_page_ids(**query: object) -> list[str]:
-        return [one["id"] for one in await fetch_upgrade_details(world, **query)]
+        return [detail["id"] for detail in await fetch_upgrade_details(world, **query)]
 
     assert await fetch_page_ids() == ids[:10]
     assert await fetch_page_ids(start=11) == await fetch_page_ids(offset=11) == ids[10:]
@@ -96,10 +96,10 @@ async def test_pagination_error_identifies_invalid_parameter(world: ApiProject, 
 
 async def test_action_mode_filters_by_task_type(world: ApiProject) -> None:
     upgrade, move = await store_finished_task(world), await store_finished_task(world, kind=TaskKind.AZ_MIGRATION)
-    assert [one["id"] for one in await fetch_upgrade_details(world)] == [upgrade.id]
+    assert [detail["id"] for detail in await fetch_upgrade_details(world)] == [upgrade.id]
     assert await fetch_upgrade_details(world) == await fetch_upgrade_details(world, action_mode="UPGRADING")
     moved = await fetch_upgrade_details(world, action_mode="AZ_MIGRATION")
-    assert [one["id"] for one in moved] == [move.id]
+    assert [detail["id"] for detail in moved] == [move.id]
     assert "imageInfo" not in moved[0]
     assert_error(
         await world.call("GET", world.get_cluster_path("/upgrade/detail"), {"action_mode": "OTHER"}), 400, "CSS.0001"
@@ -112,7 +112,7 @@ async def test_action_mode_filters_by_task_type(world: ApiProject) -> None:
 async def test_css_lists_images_by_upgrade_type(world: ApiProject) -> None:
     path = world.get_cluster_path("/target/cross/images")
     listing = (await world.call("GET", path)).json()
-    shown = [one["id"] for one in listing["imageInfoList"]]
+    shown = [image["id"] for image in listing["imageInfoList"]]
     assert shown == [image.id for image in await world.service.list_targets(world.cluster.id, "cross")]
     assert (listing["needUploadUpgradePlugin"], listing["totalSize"], len(shown) > 2) == (False, len(shown), True)
     page = (await world.call("GET", path, {"offset": 1, "limit": 1})).json()
@@ -257,8 +257,8 @@ async def test_unknown_retry_mode_is_rejected(world: ApiProject) -> None:
 
 
 async def test_retry_requires_task_of_same_cluster(world: ApiProject) -> None:
-    theirs = await (await make_api_project(world.api)).start_upgrade()
-    for task_id in (str(uuid4()), theirs.id, "no%00name", "%ff"):
+    other_task = await (await make_api_project(world.api)).start_upgrade()
+    for task_id in (str(uuid4()), other_task.id, "no%00name", "%ff"):
         assert_error(await send_retry(world, task_id, {"retry_mode": "abort"}), 400, "CSS.0082")
 
 
@@ -305,10 +305,10 @@ async def test_traceback_is_logged_but_not_sent_to_client(world: ApiProject, mon
 
 async def test_task_shows_queued_message_only_while_queued(world: ApiProject, wording) -> None:
     others = [
-        await add_cluster(world.api, world.mine, f"other-{at}", "az-a")
+        await add_cluster(world.api, world.credentials, f"other-{at}", "az-a")
         for at in range(world.service.settings.project_clusters_max)
     ]
-    ahead = [await world.service.upgrade(UpgradeRequest(one.id, NEW)) for one in others]
+    ahead = [await world.service.upgrade(UpgradeRequest(cluster.id, NEW)) for cluster in others]
     await world.start_upgrade()
     queued = (await fetch_upgrade_details(world))[0]["currentNodeDetail"][0]["desc"]
     assert queued != SubStep.DATA_MIGRATION.desc

@@ -76,7 +76,7 @@ async def test_target_zone_must_be_configured_or_used_in_project(world: ApiProje
     message = assert_error(response, 404, "CSS.5012")["error_msg"]
     assert "az-c" in message
     assert message == wording
-    await add_cluster(world.api, world.mine, "films", "az-d")
+    await add_cluster(world.api, world.credentials, "films", "az-d")
     assert (
         await world.call("POST", world.get_cluster_path(MIGRATE), body=make_migration_body(target_az="az-d"))
     ).status_code == 200

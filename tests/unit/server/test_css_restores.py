@@ -18,24 +18,26 @@ COPY = {"renamePattern": "index-(.+)", "renameReplacement": "copy-$1"}
 
 
 async def test_snapshot_is_restored_into_another_cluster_in_project(world: ApiProject, wording) -> None:
-    spare = await add_cluster(world.api, world.mine, "spare", "az-a", image=NEW)
+    spare = await add_cluster(world.api, world.credentials, "spare", "az-a", image=NEW)
     path = world.get_cluster_path(f"{TAKE}/{(await take_css_snapshot(world, 'saved'))['id']}/restore")
     response = await world.call("POST", path, body={"targetCluster": spare.id, **COPY})
     assert (response.status_code, response.content) == (201, b"")
-    while (found := (await world.call("GET", "/api/v1/clusters/spare/restores")).json())["restores"][0]["indices"][0][
+    while (listing := (await world.call("GET", "/api/v1/clusters/spare/restores")).json())["restores"][0]["indices"][0][
         "left"
     ]:
-        assert found["restores"][0]["status"] == "RUNNING"
-    assert (found["indices"], found["restores"][0]["status"]) == (["copy-1", "index-1"], "SUCCESS")
+        assert listing["restores"][0]["status"] == "RUNNING"
+    assert (listing["indices"], listing["restores"][0]["status"]) == (["copy-1", "index-1"], "SUCCESS")
     assert (await world.call("GET", "/api/v1/clusters/books/restores")).json()["restores"] == []
     assert (await world.call("GET", world.get_cluster_path(LIST))).json()["backups"][0]["restoreStatus"] == ""
     records = (await world.call("GET", "/api/v1/audit")).json()["records"]
-    (record,) = (one for one in records if one["action"] == "snapshot.restore")
+    (record,) = (entry for entry in records if entry["action"] == "snapshot.restore")
     assert (record["cluster_id"], record["subject"]) == (spare.id, "books/saved")
 
     await world.call("POST", "/api/v1/clusters/spare/snapshots", body={"name": "newer"})
-    back = "/api/v1/clusters/spare/snapshots/newer/restore"
-    while (response := await world.call("POST", back, body={"into": "books", "rename": "new-*"})).status_code == 409:
+    restore_path = "/api/v1/clusters/spare/snapshots/newer/restore"
+    while (
+        response := await world.call("POST", restore_path, body={"into": "books", "rename": "new-*"})
+    ).status_code == 409:
         assert (response.json()["error"], "newer" in response.json()["message"]) == ("busy", True)
     assert (response.status_code, "OpenSearch 2.19.4" in response.text) == (412, True)
     assert response.json()["message"] == wording
@@ -46,7 +48,7 @@ async def test_invalid_restore_returns_documented_error(world: ApiProject) -> No
         world.get_cluster_path(f"{TAKE}/{(await take_css_snapshot(world, 'saved'))['id']}/restore"),
         {"target_cluster": world.cluster.id},
     )
-    theirs = (await make_api_project(world.api)).cluster.id
+    other_cluster_id = (await make_api_project(world.api)).cluster.id
     for body, status, code in (
         (None, 400, "CSS.0006"),
         (COPY, 400, "CSS.0001"),
@@ -54,20 +56,20 @@ async def test_invalid_restore_returns_documented_error(world: ApiProject) -> No
         (valid | COPY | {"replace_exist_indices": True}, 400, "CSS.5140"),
         (valid | COPY | {"indices": "missing"}, 400, "CSS.0001"),
         (valid | COPY | {"renamePattern": "(a+)+"}, 400, "CSS.0001"),
-        (COPY | {"target_cluster": theirs}, 403, "CSS.0015"),
+        (COPY | {"target_cluster": other_cluster_id}, 403, "CSS.0015"),
     ):
         assert_error(await world.call("POST", path, body=body), status, code)
     assert_error(await world.call("POST", world.get_cluster_path(f"{TAKE}/none/restore"), body=valid), 404, "CSS.0016")
     native = "/api/v1/clusters/books/snapshots/saved/restore"
-    assert (await world.call("POST", native, body={"into": theirs, "rename": "new-*"})).status_code == 404
+    assert (await world.call("POST", native, body={"into": other_cluster_id, "rename": "new-*"})).status_code == 404
     assert (await world.call("POST", native, body={"rename": "New *"})).json()["field"] == "rename"
     assert (await world.call("GET", "/api/v1/clusters/books/restores")).json()["indices"] == ["index-1"]
 
 
 async def test_restore_form_keeps_input_on_error_and_redirects_to_target(world: ApiProject, wording) -> None:
-    spare = await add_cluster(world.api, world.mine, "spare", "az-a")
+    spare = await add_cluster(world.api, world.credentials, "spare", "az-a")
     await take_css_snapshot(world, "saved")
-    async with open_web_session(world, Role.OPERATOR, world.mine.project_id) as client:
+    async with open_web_session(world, Role.OPERATOR, world.credentials.project_id) as client:
         form = {
             "csrf": extract_csrf_token(await client.get("/clusters/books/snapshots")),
             "snapshot": "saved",
@@ -89,13 +91,13 @@ async def test_restore_form_keeps_input_on_error_and_redirects_to_target(world: 
 
 async def test_administrator_can_replace_index_through_css_api(world: ApiProject) -> None:
     path = world.get_cluster_path(f"{TAKE}/{(await take_css_snapshot(world, 'saved'))['id']}/restore")
-    world.mine = await world.service.keys.create(world.mine.project_id, administrator=True)
+    world.credentials = await world.service.keys.create(world.credentials.project_id, administrator=True)
     response = await world.call(
         "POST", path, body={"target_cluster": world.cluster.id, "replace_exist_indices": "true"}
     )
     assert (response.status_code, response.content) == (201, b"")
     backups = (await world.call("GET", world.get_cluster_path(LIST))).json()["backups"]
-    assert [(one["name"].partition("-")[0], bool(one["restoreStatus"])) for one in backups] == [
+    assert [(backup["name"].partition("-")[0], bool(backup["restoreStatus"])) for backup in backups] == [
         ("before", False),
         ("saved", True),
     ]
@@ -104,6 +106,6 @@ async def test_administrator_can_replace_index_through_css_api(world: ApiProject
 async def test_error_suggests_same_command_in_api_and_web_ui(world: ApiProject) -> None:
     error = (await world.call("GET", "/api/v1/clusters/books/comparisons/last")).json()
     assert error["commands"] == ["shardlift compare books --to VERSION"]
-    async with open_web_session(world, Role.OPERATOR, world.mine.project_id) as client:
+    async with open_web_session(world, Role.OPERATOR, world.credentials.project_id) as client:
         page = await client.get("/clusters/books/comparisons/last/report", headers={"Accept": "text/html"})
     assert (page.status_code, page.text.count("data-copy")) == (404, 1)

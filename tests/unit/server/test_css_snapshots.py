@@ -54,9 +54,9 @@ async def test_invalid_snapshot_request_returns_documented_error(world: ApiProje
     assert "index-1" in misspelled.text
     assert misspelled.json()["error_msg"] == wording
     assert_error(await world.call("POST", world.get_cluster_path(TAKE)), 400, "CSS.0006")
-    theirs = f"/v1.0/{world.mine.project_id}/clusters/{(await make_api_project(world.api)).cluster.id}"
+    other_path = f"/v1.0/{world.credentials.project_id}/clusters/{(await make_api_project(world.api)).cluster.id}"
     for method, path in (("POST", TAKE), ("GET", LIST), ("GET", POLICY)):
-        assert_error(await world.call(method, theirs + path, body=valid), 403, "CSS.0015")
+        assert_error(await world.call(method, other_path + path, body=valid), 403, "CSS.0015")
     await take_css_snapshot(world, "before-upgrade")
     assert_error(await world.call("POST", world.get_cluster_path(TAKE), body=valid), 400, "CSS.0001")
     assert_error(await world.call("DELETE", world.get_cluster_path(f"{TAKE}/none")), 404, "CSS.0016")

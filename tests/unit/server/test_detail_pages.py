@@ -82,11 +82,11 @@ class RandomWriter:
         task, node, order = self._pick_step()
         done = self._rng.random() < 0.8
         orders = range(13) if done and self._rng.random() < 0.5 else [order]
-        for one in orders:
+        for step_order in orders:
             await self._journal.end_step(
                 task.id,
                 node,
-                one,
+                step_order,
                 status=StepStatus.SUCCESS if done else StepStatus.FAILED,
                 desc=f'é "{self._rng.random()}"',
                 evidence={} if done else {"log": ["a", "b"]},
@@ -143,7 +143,10 @@ async def test_cached_page_equals_uncached_page(fast_home: Path, seed: int) -> N
     async with open_lab(fast_home, nodes=4) as lab, open_second_connection(lab) as other:
         lease = await lab.service.leases.claim(lab.cluster.id)
         assert lease is not None
-        writers = [RandomWriter(lab, one, Journal(one, lease), rng) for one in (lab.service.store.database, other)]
+        writers = [
+            RandomWriter(lab, database, Journal(database, lease), rng)
+            for database in (lab.service.store.database, other)
+        ]
         writers[1].tasks = writers[0].tasks
         lab.service.store = counted = CountingStore(lab.service.store.database)
         pages = UpgradeDetailCache(lab.service)
@@ -166,7 +169,11 @@ async def test_cached_page_is_not_served_to_other_project(lab: SimulationLab) ->
 
 async def test_repeated_polls_return_identical_responses(fast_home: Path) -> None:
     async with open_polling_client(fast_home) as poller:
-        responses = [await poller.poll(), await poller.poll(), await poller.get({"X-Auth-Token": poller.mine.token})]
+        responses = [
+            await poller.poll(),
+            await poller.poll(),
+            await poller.get({"X-Auth-Token": poller.credentials.token}),
+        ]
         assert len({response.headers.pop("x-request-id") for response in responses}) == 3
         assert [response.status_code for response in responses] == [200] * 3
         assert responses[0].content == responses[1].content == responses[2].content
@@ -179,9 +186,9 @@ async def test_cached_response_still_requires_valid_signature(fast_home: Path) -
         assert (await poller.poll()).status_code == (await poller.poll()).status_code == 200
         other = await poller.lab.service.create_project("other")
         assert (await poller.poll(other)).status_code == 403
-        theirs = poller.url.replace(poller.mine.project_id, other.project_id)
-        assert (await poller.poll(other, theirs)).status_code == 403
-        assert (await poller.poll(replace(poller.mine, sk="wrong"))).status_code == 401
+        other_url = poller.url.replace(poller.credentials.project_id, other.project_id)
+        assert (await poller.poll(other, other_url)).status_code == 403
+        assert (await poller.poll(replace(poller.credentials, sk="wrong"))).status_code == 401
         good = poller.sign_request()
         for name in ("Authorization", "X-Sdk-Date", "Host"):
             for at in range(0, len(good[name]), 7):
@@ -190,7 +197,9 @@ async def test_cached_response_still_requires_valid_signature(fast_home: Path) -
                 assert (await poller.get(tampered)).status_code == 401, (name, at)
         old = poller.lab.clock.now() - timedelta(minutes=16)
         assert (
-            await poller.get(sign_request("GET", poller.url, ak=poller.mine.ak, sk=poller.mine.sk, now=old))
+            await poller.get(
+                sign_request("GET", poller.url, ak=poller.credentials.ak, sk=poller.credentials.sk, now=old)
+            )
         ).status_code == 401
 
 
@@ -199,7 +208,7 @@ async def test_poll_sees_changes_made_by_another_process(fast_home: Path) -> Non
         poller.cluster_id = poller.lab.cluster.id  # belongs to the lab's project, not the caller's
         assert (await poller.poll()).status_code == 403
         async with other.write() as connection:
-            await connection.exec_driver_sql("UPDATE cluster SET project_id = ?", (poller.mine.project_id,))
+            await connection.exec_driver_sql("UPDATE cluster SET project_id = ?", (poller.credentials.project_id,))
         assert (await poller.poll()).json() == (await poller.poll()).json() == {"totalSize": 0, "detailList": []}
         await Store(other).remove_cluster(poller.cluster_id)
         assert (await poller.poll()).status_code == 403

@@ -82,16 +82,16 @@ async def test_new_zone_is_allowed_if_no_zones_are_configured(fast_home: Path) -
 
 def test_check_warns_about_new_zone(books: Callable[..., tuple[int, Any, str]]) -> None:
     code, out, _ = books("migrate", "books", "--from", "zone-a", "--to", "zone-z", "--check", "--json")
-    new = [(one["severity"], one["subject"]) for one in out["findings"] if one["rule"] == "zone_known"]
+    new = [(finding["severity"], finding["subject"]) for finding in out["findings"] if finding["rule"] == "zone_known"]
     assert (code, new) == (0, [("warn", "zone-z")])
     code, out, _ = books("migrate", "books", "--from", "zone-a", "--to", "zone-a,zone-z", "--check", "--json")
-    assert [one["subject"] for one in out["findings"] if one["rule"] == "zone_known"] == ["zone-z"]
+    assert [finding["subject"] for finding in out["findings"] if finding["rule"] == "zone_known"] == ["zone-z"]
 
 
 def test_cli_restart_skips_unknown_node_with_warning(books: Callable[..., tuple[int, Any, str]], wording) -> None:
     args = ("restart", "books", "--node", "books-ess-esn-1-1,books-ess-esn-2", "--json")
     code, out, _ = books(*args, "--check")
-    assert (code, [one["subject"] for one in out["findings"] if one["rule"] == "names_known"]) == (
+    assert (code, [finding["subject"] for finding in out["findings"] if finding["rule"] == "names_known"]) == (
         0,
         ["books-ess-esn-2"],
     )
@@ -137,7 +137,7 @@ async def test_batch_size_is_upper_bound_and_keeps_explicit_strategy(
 ) -> None:
     groups, data = (NodeGroup(InstanceType.ESS, nodes),), Simulation(data_bytes=2**20, indices=1, speed=10_000)
     request = CreateClusterRequest(
-        world.mine.project_id, "many", OLD, groups, ("a", "b", "c"), "sim", chosen, simulation=data
+        world.credentials.project_id, "many", OLD, groups, ("a", "b", "c"), "sim", chosen, simulation=data
     )
     world.cluster = await world.service.create_cluster(request)
     body = {"target_image_id": world.target.id, "upgrade_type": "cross", "agency": "a", "batch_size": 2}
@@ -158,11 +158,13 @@ async def test_check_of_busy_cluster_includes_ok_and_findings_fields(world: ApiP
     upgrade, zones = {"image": NEW}, {"source": "az-a", "target": "az-c"}
     for path, body in {"checks": upgrade, "plan": upgrade, "restart/checks": {}, "migrate/checks": zones}.items():
         response = await world.call("POST", f"/api/v1/clusters/books/{path}", body=body)
-        found = assert_error(response, 409, "CSS.0011")
-        assert found["ok"] is False
-        assert [(one["rule"], one["severity"]) for one in found["findings"]] == [("cluster_free", "block")]
-        error = deserialize_error(found)  # as the CLI prints it
-        assert (error.exit_code, error.as_dict()["ok"], error.as_dict()["findings"]) == (5, False, found["findings"])
+        refusal = assert_error(response, 409, "CSS.0011")
+        assert refusal["ok"] is False
+        assert [(finding["rule"], finding["severity"]) for finding in refusal["findings"]] == [
+            ("cluster_free", "block")
+        ]
+        error = deserialize_error(refusal)  # as the CLI prints it
+        assert (error.exit_code, error.as_dict()["ok"], error.as_dict()["findings"]) == (5, False, refusal["findings"])
 
 
 def test_legacy_master_and_client_node_names_are_accepted(shardlift: Callable[..., tuple[int, Any, str]]) -> None:
@@ -172,7 +174,7 @@ def test_legacy_master_and_client_node_names_are_accepted(shardlift: Callable[..
         old = f"roles-ess-{kind}-{letters}-1-1"
         for args in (("restart", "roles", "--node", old), ("replace", "roles", old)):
             _, out, _ = shardlift(*args, "--check", "--json")
-            assert [one["name"] for one in out["forecast"]["nodes"]] == [f"roles-ess-{kind}-esn-1-1"]
+            assert [node["name"] for node in out["forecast"]["nodes"]] == [f"roles-ess-{kind}-esn-1-1"]
     assert shardlift("restart", "roles", "--node", "roles-ess-emn-1-1", "--check")[0] == 2
 
 
@@ -249,8 +251,8 @@ class LocalClusterServerStub:
 
     def send(self, method: str, path: str, body: bytes | None) -> tuple[int, bytes]:
         self.methods.append(method)
-        found = {"cluster_id": "c", "name": "real", "driver": "local", "busy_with": None, "nodes": [{}, {}, {}]}
-        return 200, json.dumps(found).encode()
+        cluster = {"cluster_id": "c", "name": "real", "driver": "local", "busy_with": None, "nodes": [{}, {}, {}]}
+        return 200, json.dumps(cluster).encode()
 
     def sleep(self, seconds: float) -> None:
         raise AssertionError

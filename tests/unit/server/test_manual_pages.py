@@ -14,7 +14,7 @@ pytestmark = pytest.mark.asyncio(loop_scope="session")
 
 
 async def test_manual_has_no_broken_links_or_anchors(world: ApiProject) -> None:
-    browser = await sign_in_with_token(world.api, world.mine.token)
+    browser = await sign_in_with_token(world.api, world.credentials.token)
     shown = {
         f"/help/{name}": (await browser.get(f"/help/{name}")).raise_for_status().text for name in load_manual_pages()
     }
@@ -28,7 +28,7 @@ async def test_manual_has_no_broken_links_or_anchors(world: ApiProject) -> None:
 
 
 async def test_moved_page_keeps_its_url_and_its_links(world: ApiProject) -> None:
-    browser = await sign_in_with_token(world.api, world.mine.token)
+    browser = await sign_in_with_token(world.api, world.credentials.token)
 
     assert 'href="/help/dev/decisions/jobs"' in (await browser.get("/help/decisions/README")).text
     assert 'id="failover"' in (await browser.get("/help/several-servers")).text
@@ -36,4 +36,6 @@ async def test_moved_page_keeps_its_url_and_its_links(world: ApiProject) -> None
 
 @pytest.mark.parametrize("name", ["none", "..%2FCONTRIBUTING", "%2Fetc%2Fpasswd", "aliases.toml"])
 async def test_help_route_serves_only_manual_pages(world: ApiProject, name: str) -> None:
-    assert (await (await sign_in_with_token(world.api, world.mine.token)).get(f"/help/{name}")).status_code == 404
+    assert (
+        await (await sign_in_with_token(world.api, world.credentials.token)).get(f"/help/{name}")
+    ).status_code == 404

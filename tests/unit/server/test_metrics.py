@@ -32,24 +32,24 @@ async def fetch_metrics_text(world: ApiProject, token: str) -> str:
 
 async def scrape_metrics(world: ApiProject, token: str) -> dict[tuple[str, ...], float]:
     samples = [
-        one
+        sample
         for family in text_string_to_metric_families(await fetch_metrics_text(world, token))
-        for one in family.samples
+        for sample in family.samples
     ]
-    return {(one.name, *(one.labels[name] for name in sorted(one.labels))): one.value for one in samples}
+    return {(sample.name, *(sample.labels[name] for name in sorted(sample.labels))): sample.value for sample in samples}
 
 
 @pytest.mark.asyncio(loop_scope="session")
 async def test_metrics_include_latest_task_of_each_cluster(world: ApiProject) -> None:
-    name = world.cluster.name, world.mine.project
-    assert ("shardlift_task_nodes", *name, "waiting") not in await scrape_metrics(world, world.mine.token)
+    name = world.cluster.name, world.credentials.project
+    assert ("shardlift_task_nodes", *name, "waiting") not in await scrape_metrics(world, world.credentials.token)
     await world.service.pause((await world.store_task(at_rest=True)).id)
-    found = await scrape_metrics(world, world.mine.token)
-    assert [key for key in found if key[0] == "shardlift_task_info"] == [
+    metrics = await scrape_metrics(world, world.credentials.token)
+    assert [key for key in metrics if key[0] == "shardlift_task_info"] == [
         ("shardlift_task_info", name[0], "upgrading", name[1], "paused")
     ]
-    assert found["shardlift_task_nodes", *name, "waiting"] == 3
-    assert ("shardlift_task_last_progress_timestamp_seconds", *name) in found
+    assert metrics["shardlift_task_nodes", *name, "waiting"] == 3
+    assert ("shardlift_task_last_progress_timestamp_seconds", *name) in metrics
 
 
 @pytest.mark.asyncio(loop_scope="session")
@@ -68,22 +68,22 @@ async def test_disk_above_flood_stage_is_reported_in_all_summaries(world: ApiPro
 async def test_administrator_scrapes_all_projects_and_viewer_only_its_own(fast_home: Path) -> None:
     async with open_api(fast_home) as api:
         worlds = [await make_api_project(api) for _ in range(2)]
-        for one in worlds:
-            await one.store_task(at_rest=True)
+        for project in worlds:
+            await project.store_task(at_rest=True)
         for permissions, visible in (({"viewer": True}, [True, False]), ({"administrator": True}, [True, True])):
-            key = await api.service.keys.create(worlds[0].mine.project_id, **permissions)
+            key = await api.service.keys.create(worlds[0].credentials.project_id, **permissions)
             text = await fetch_metrics_text(worlds[0], key.token)
-            assert [one.mine.project in text for one in worlds] == visible
+            assert [tenant.credentials.project in text for tenant in worlds] == visible
 
 
 @pytest.mark.asyncio(loop_scope="session")
 async def test_same_cluster_name_in_two_projects_yields_separate_series(world: ApiProject) -> None:
     other = await make_api_project(world.api)
-    for one in (world, other):
-        await one.store_task(at_rest=True)
-    found = await scrape_metrics(world, str(world.api.app.state.owner_token))
-    for one in (world, other):
-        assert ("shardlift_task_nodes", "books", one.mine.project, "waiting") in found
+    for project in (world, other):
+        await project.store_task(at_rest=True)
+    metrics = await scrape_metrics(world, str(world.api.app.state.owner_token))
+    for project in (world, other):
+        assert ("shardlift_task_nodes", "books", project.credentials.project, "waiting") in metrics
 
 
 @pytest.mark.asyncio(loop_scope="session")
@@ -95,7 +95,8 @@ async def test_metrics_endpoint_requires_token(world: ApiProject) -> None:
 @pytest.mark.asyncio(loop_scope="session")
 async def test_alert_rules_use_only_exported_metrics(world: ApiProject) -> None:
     known = {
-        family.name for family in text_string_to_metric_families(await fetch_metrics_text(world, world.mine.token))
+        family.name
+        for family in text_string_to_metric_families(await fetch_metrics_text(world, world.credentials.token))
     }
     referenced = set(re.findall(r"shardlift_\w+", RULES.read_text("utf-8")))
     assert len(referenced) == 7
@@ -112,7 +113,7 @@ def test_alert_rules_use_only_existing_task_states() -> None:
         "waits_for_approval": replace(task, between_nodes=Wait(WaitKind.APPROVAL, "approval")),
         "waits_for_person": replace(task, between_nodes=Wait(WaitKind.HOST, "the host")),
     }
-    assert {state: get_state_label(one) for state, one in cases.items()} == {state: state for state in cases}
+    assert {state: get_state_label(case) for state, case in cases.items()} == {state: state for state in cases}
     assert get_state_label(replace(cases["failed"], aborting=True)) == "aborted", "nobody has to repair it"
     named = re.findall(r'shardlift_task_info\{state=~?"([^"]+)"', RULES.read_text("utf-8"))
     assert {state for states in named for state in states.split("|")} == set(cases)

@@ -99,8 +99,8 @@ async def test_administrator_creates_and_deletes_clusters_in_any_project(fast_ho
         accepted = await call_api(api, administrator, "POST", "/clusters?project=tenant", SMALL_CLUSTER)
         done = await wait_for_operation(api, administrator, accepted)
         assert (done["status"], done["action"], done["subject"]) == ("SUCCESS", "cluster.create", "books")
-        mine = (await call_api(api, tenant, "GET", "/clusters")).json()["clusters"]
-        assert [(one["cluster_id"], len(one["nodes"])) for one in mine] == [(done["cluster_id"], 3)]
+        clusters = (await call_api(api, tenant, "GET", "/clusters")).json()["clusters"]
+        assert [(cluster["cluster_id"], len(cluster["nodes"])) for cluster in clusters] == [(done["cluster_id"], 3)]
         assert (await call_api(api, administrator, "GET", "/clusters")).json()["total"] == 0
         assert (await call_api(api, administrator, "GET", "/clusters?project=*")).json()["total"] == 1
         assert_error(await call_api(api, administrator, "GET", "/clusters/books"), 404, "CSS.0016")
@@ -172,13 +172,13 @@ async def test_administrator_manages_projects_keys_and_agencies(fast_home: Path)
         for name in ("", "*"):  # `?project=*` means all projects
             assert_error(await call_api(api, administrator, "POST", "/projects", {"name": name}), 400, "CSS.0001")
         listed = (await call_api(api, administrator, "GET", "/projects")).json()
-        assert {one["name"] for one in listed["projects"]} == {"default", "tenant", "new"}
+        assert {project["name"] for project in listed["projects"]} == {"default", "tenant", "new"}
 
         second = await call_api(api, administrator, "POST", "/keys?project=new", {"name": "ops", "administrator": True})
         other = Credentials(**second.json())
         assert (await call_api(api, other, "GET", "/projects")).status_code == 200
         keys = (await call_api(api, other, "GET", "/keys")).json()["keys"]
-        assert [(one["ak"], one["name"], one["administrator"]) for one in keys] == [
+        assert [(key["ak"], key["name"], key["administrator"]) for key in keys] == [
             (new.ak, "", False),
             (other.ak, "ops", True),
         ]
@@ -188,7 +188,10 @@ async def test_administrator_manages_projects_keys_and_agencies(fast_home: Path)
         rotate = f"/keys/{new.ak}/rotate?project=new"
         assert_error(await call_api(api, administrator, "POST", rotate, {"overlap_s": -1}), 400, "CSS.0001")
         rotated = Credentials(**(await call_api(api, administrator, "POST", rotate, {"overlap_s": 0})).json())
-        assert [(await call_api(api, one, "GET", "/keys")).status_code for one in (new, rotated)] == [401, 200]
+        assert [(await call_api(api, credentials, "GET", "/keys")).status_code for credentials in (new, rotated)] == [
+            401,
+            200,
+        ]
         assert (await call_api(api, administrator, "DELETE", f"/keys/{new.ak}?project=new")).json()["ak"] == new.ak
         assert_error(await call_api(api, administrator, "DELETE", f"/keys/{other.ak}?project=*"), 400, "CSS.0001")
         assert (
@@ -206,7 +209,7 @@ async def test_administrator_manages_projects_keys_and_agencies(fast_home: Path)
         assert (await call_api(api, administrator, "DELETE", "/agencies/mover?project=new")).json()["total"] == 0
         records = (await call_api(api, administrator, "GET", "/audit?project=new")).json()["records"]
         assert {"project.create", "key.create", "key.rotate", "key.revoke", "agency.create"} <= {
-            one["action"] for one in records
+            record["action"] for record in records
         }
 
 
@@ -266,15 +269,15 @@ async def test_owner_can_manage_hooks_image_files_and_master_key(fast_home: Path
         )
         assert (pulled["status"], pulled["stage"]) == ("SUCCESS", "unpacking opensearch:2.19.9")
         images = (await call_api(api, None, "GET", "/images")).json()["images"]
-        assert [one["reference"] for one in images if one["pulled"]] == ["opensearch:2.19.9"]
+        assert [image["reference"] for image in images if image["pulled"]] == ["opensearch:2.19.9"]
         assert_error(await call_api(api, None, "POST", "/images/opensearch:9.9.9/pull"), 404, "CSS.0016")
 
         master = (await call_api(api, None, "GET", "/masterkey")).json()
         rotated = (await call_api(api, None, "POST", "/masterkey/rotate")).json()
         assert (master["key_ids"], master["secrets"]) == ([rotated["old_id"]], 2)
         records = (await call_api(api, None, "GET", "/audit")).json()["records"]
-        assert {(one["actor"], one["door"]) for one in records} == {("user:alice", "command")}
-        assert created["cluster_id"] in {one["cluster_id"] for one in records}
+        assert {(record["actor"], record["door"]) for record in records} == {("user:alice", "command")}
+        assert created["cluster_id"] in {record["cluster_id"] for record in records}
 
 
 @pytest.mark.parametrize(("name", "administrators"), [("default", [("first",)]), ("a customer", [])])

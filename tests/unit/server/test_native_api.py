@@ -69,9 +69,11 @@ async def test_cluster_detail_includes_live_node_status(world: ApiProject) -> No
 
 async def test_api_lists_images_and_upgrade_targets(world: ApiProject) -> None:
     listing = (await world.call("GET", "/api/v1/images")).json()
-    assert [one["image_id"] for one in listing["images"]] == [image.id for image in world.service.backend.list_images()]
+    assert [entry["image_id"] for entry in listing["images"]] == [
+        image.id for image in world.service.backend.list_images()
+    ]
     cross = (await world.call("GET", make_cluster_path(world, "/targets"), {"upgrade_type": "cross"})).json()
-    assert world.target.id in [one["image_id"] for one in cross["images"]]
+    assert world.target.id in [image["image_id"] for image in cross["images"]]
     assert (await world.call("GET", make_cluster_path(world, "/targets"), {"upgrade_type": "Cross"})).json() == cross
     assert (
         await world.call("GET", make_cluster_path(world, "/targets"), {"upgrade_type": "CROSS_ENGINE"})
@@ -132,7 +134,9 @@ async def test_refused_upgrade_returns_structured_findings(world: ApiProject) ->
     assert (checked["ok"], checked["plan"]) == (False, None)
     for path in ("/plan", "/upgrade"):
         error = assert_error(await world.call("POST", make_cluster_path(world, path), body=body), 412, "CSS.0083")
-        assert [(one["rule"], one["subject"]) for one in error["findings"]] == [("indices_backed_up", "index-1")]
+        assert [(finding["rule"], finding["subject"]) for finding in error["findings"]] == [
+            ("indices_backed_up", "index-1")
+        ]
     await world.start_upgrade()
     assert_error(await world.call("POST", make_cluster_path(world, "/upgrade"), body=IMAGE), 409, "CSS.0011")
 

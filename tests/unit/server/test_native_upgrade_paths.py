@@ -62,7 +62,7 @@ async def test_upgrade_path_is_checked_started_and_aborted(fast_home: Path, via:
         assert (ended["status"], ended["ended_at"] is None) == ("ABORTED", False)
         assert (await call_api("POST", "/abort", status=412))["error"] == "refused"
         records = (await api.service.audit.list()).items
-        assert {"route.begin", "route.resume", "route.abort"} <= {one.action for one in records}
+        assert {"route.begin", "route.resume", "route.abort"} <= {record.action for record in records}
 
 
 async def test_invalid_upgrade_path_is_rejected_with_reason(fast_home: Path) -> None:

@@ -11,7 +11,7 @@ pytestmark = pytest.mark.asyncio(loop_scope="session")
 
 
 async def test_rebuild_page_keeps_system_indices_choice(world: ApiProject) -> None:
-    cluster = await add_cluster(world.api, world.mine, "rebuild-form", "az-a")
+    cluster = await add_cluster(world.api, world.credentials, "rebuild-form", "az-a")
     browser = await sign_in_with_link(world.api, await create_sign_in_link(world.api, world.api.app.state.owner_token))
     for value, ending in (("", ">"), ("yes", " checked>")):
         page = await browser.get(f"/clusters/{cluster.id}/rebuild", params={"image": NEW, "system_indices": value})

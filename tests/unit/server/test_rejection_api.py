@@ -15,10 +15,12 @@ pytestmark = pytest.mark.asyncio(loop_scope="session")
 
 
 async def test_rejecting_canary_in_web_ui_aborts_upgrade_group(world: ApiProject, wording) -> None:
-    service, later = world.service, await add_cluster(world.api, world.mine, "later", "a")
-    clusters, browser = (world.cluster, later), await sign_in_with_token(world.api, world.mine.token)
-    await service.upgrades.enqueue([UpgradeRequest(one.id, NEW, policy=Policy(canary=True)) for one in clusters])
-    runner = service.create_runner(mine={one.id for one in clusters}.__contains__)
+    service, later = world.service, await add_cluster(world.api, world.credentials, "later", "a")
+    clusters, browser = (world.cluster, later), await sign_in_with_token(world.api, world.credentials.token)
+    await service.upgrades.enqueue(
+        [UpgradeRequest(cluster.id, NEW, policy=Policy(canary=True)) for cluster in clusters]
+    )
+    runner = service.create_runner(can_lease={cluster.id for cluster in clusters}.__contains__)
     await runner.finish_pending_work()
     (task,) = (await service.list_tasks(world.cluster.id)).items
     early = await world.call("POST", f"/api/v1/tasks/{task.id}/reject")
@@ -44,7 +46,7 @@ async def test_rejecting_canary_in_web_ui_aborts_upgrade_group(world: ApiProject
     retried = await world.call("PUT", world.get_cluster_path(f"/upgrade/{task.id}/retry"))
     assert retried.is_client_error
     assert retried.json()["error_msg"] == wording
-    assert [(await service.upgrade_paths.load_latest(one)).status for one in clusters] == [
+    assert [(await service.upgrade_paths.load_latest(cluster)).status for cluster in clusters] == [
         UpgradePathStatus.ABORTED
     ] * 2
     assert (await service.list_tasks(later.id)).total == 0

@@ -67,12 +67,12 @@ async def open_keys_as_other_process(home: Path, api: StreamingApi) -> AsyncIter
 async def test_revoking_key_closes_its_streams_and_long_polls(fast_home: Path, elsewhere: bool, signed: bool) -> None:
     async with open_streaming_api(fast_home) as api, open_keys_as_other_process(fast_home, api) as other:
         task = await api.lab.submit_upgrade()
-        leaked = await api.lab.service.keys.create(api.mine.project_id)
+        leaked = await api.lab.service.keys.create(api.credentials.project_id)
         paths = (f"/api/v1/tasks/{task.id}/events", f"/api/v1/clusters/{api.lab.cluster.id}/events")
-        kept = api.open_stream(paths[0], signed=signed)
+        unaffected = api.open_stream(paths[0], signed=signed)
         streams = [api.open_stream(path, who=leaked, signed=signed) for path in paths]
         poll = api.open_stream(make_long_poll_path(task.id), who=leaked, signed=signed)
-        for client in (kept, *streams):
+        for client in (unaffected, *streams):
             await client.wait_for_events("task")
         await wait_for_stream_count(api, 4)
         before = [stream.raw for stream in streams]
@@ -80,9 +80,9 @@ async def test_revoking_key_closes_its_streams_and_long_polls(fast_home: Path, e
         await wait_for_stream_count(api, 1)
         assert (poll.status, json.loads(poll.raw)["error_code"]) == (401, "APIGW.0301")
         await api.lab.service.pause(task.id)
-        await kept.wait_for_events("task", 2)
+        await unaffected.wait_for_events("task", 2)
         assert [stream.raw for stream in streams] == before
-        kept.gone.set()
+        unaffected.gone.set()
         await api.wait_until_closed()
 
 
@@ -93,7 +93,7 @@ async def test_stream_with_old_secret_closes_when_overlap_ends(fast_home: Path, 
         path = f"/api/v1/tasks/{task.id}/events"
         before = api.open_stream(path, signed=signed)
         await before.wait_for_events("task")
-        rotated = await api.lab.service.keys.rotate(api.mine.ak, overlap_s=600)
+        rotated = await api.lab.service.keys.rotate(api.credentials.ak, overlap_s=600)
         within = api.open_stream(path, signed=signed)
         new = api.open_stream(path, who=rotated, signed=signed)
         await new.wait_for_events("task")
@@ -119,7 +119,7 @@ async def test_query_count_does_not_grow_with_waiting_clients(fast_home: Path) -
             for client in clients:
                 await client.wait_for_events("task")
             await api.lab.clock.sleep(events.HEARTBEAT_S / 3)
-            counts = [sum(one[0] == "task" for one in client.events) for client in clients]
+            counts = [sum(received[0] == "task" for received in client.events) for client in clients]
             statements.clear()
             now = await api.lab.service.load_task(task.id)
             await (api.lab.service.resume if now.paused else api.lab.service.pause)(task.id)

@@ -30,7 +30,7 @@ async def test_unknown_fields_are_accepted_and_listed(world: ApiProject, path: s
 
 @pytest.mark.parametrize("path", _PATHS)
 async def test_misplaced_safety_option_is_rejected(world: ApiProject, path: str) -> None:
-    for field, value, place in (
+    for field, value, hint in (
         ("canary", True, '"policy": {"canary"'),
         ("window", "sat 01:00-05:00", '"policy": {"windows"'),
         ("gates", {"heap_percent": 90}, '"policy": {"gates"'),
@@ -42,7 +42,7 @@ async def test_misplaced_safety_option_is_rejected(world: ApiProject, path: str)
     ):
         response = await post_request(world, path, image=NEW, **{field: value})
         assert (response.status_code, response.json().get("field")) == (400, field)
-        assert place in response.json()["remedy"]
+        assert hint in response.json()["remedy"]
     assert (await world.service.list_tasks(world.cluster.id)).total == 0
 
 

@@ -51,8 +51,8 @@ class Option:
 
 def make_flag(name: str) -> Option:
     css = {"backup_check": {"indices_backup_check": True}, "load_check": {"cluster_load_check": True}}.get(name)
-    words = (f"--{name.replace('_', '-')}",)
-    return Option(words, {name: True}, {name: "yes"}, lambda _, rules: getattr(rules, name), css=css)
+    args = (f"--{name.replace('_', '-')}",)
+    return Option(args, {name: True}, {name: "yes"}, lambda _, rules: getattr(rules, name), css=css)
 
 
 OPTIONS = {name: make_flag(name) for name in RULE_FLAGS} | {
@@ -97,7 +97,7 @@ OPTIONS = {name: make_flag(name) for name in RULE_FLAGS} | {
 
 
 async def test_option_table_covers_every_request_field() -> None:
-    declared = {one.name for kind in (UpgradeRequest, Policy) for one in fields(kind)}
+    declared = {option.name for kind in (UpgradeRequest, Policy) for option in fields(kind)}
     internal, restart_only = {"cluster_id", "image", "policy", "needs_batches"}, {"script", "reboot"}
     assert declared - internal - restart_only == OPTIONS.keys()
 
@@ -118,18 +118,18 @@ class OptionSender:
     async def send_cli(self, option: Option, *words: str) -> bool | None:
         if option.words is None:
             return None
-        given = [{"C": self.cluster.name, "URL": self.url}.get(word, word) for word in words]
+        argv = [{"C": self.cluster.name, "URL": self.url}.get(word, word) for word in words]
         application = _Application(self.world, asyncio.get_running_loop())
-        code = await asyncio.to_thread(run, [*given, "--to", NEW, *option.words, "--json"], Session(application))
+        code = await asyncio.to_thread(run, [*argv, "--to", NEW, *option.words, "--json"], Session(application))
         return code == 2 or f"{option.words[0]} has no effect" in self.capsys.readouterr().err
 
     async def send_native(self, option: Option, path: str) -> bool | None:
         if option.body is None:
             return None
-        more = {"groups": {"clusters": [self.cluster.id]}, "checks": {"urls": [self.url]}}.get(
+        extra_fields = {"groups": {"clusters": [self.cluster.id]}, "checks": {"urls": [self.url]}}.get(
             path.partition("/")[0], {}
         )
-        body = json.dumps({"image": NEW, **more, **option.body}).encode()
+        body = json.dumps({"image": NEW, **extra_fields, **option.body}).encode()
         status, text = await send_as_owner(
             self.world, "POST", f"/api/v1/{path.replace('C', f'clusters/{self.cluster.id}')}", body
         )
@@ -230,7 +230,7 @@ async def test_no_option_is_silently_ignored(
         if option.only_starts and not starts:
             continue
         if starts or not hasattr(caller, "cluster"):
-            caller.cluster = await add_cluster(world.api, world.mine, f"options-{next(_NUMBERS)}", "az-a")
+            caller.cluster = await add_cluster(world.api, world.credentials, f"options-{next(_NUMBERS)}", "az-a")
         checked.clear()
         is_reported = await send(caller, option, *arguments)
         jobs = await JobStore(world.service.store.database).list_for_cluster(caller.cluster.id, JobKind.UPGRADE)
@@ -248,10 +248,10 @@ def is_option_applied(name: str, option: Option, checked: list, jobs: tuple, wor
     A job runs long after its check, so it must store the option.
     """
     if not jobs:
-        return any(option.in_check(*one) for one in checked)
+        return any(option.in_check(*entry) for entry in checked)
     (job,) = jobs
     if name == "via":
         return world.service.backend.get_image(_VIA).id in job.images
     default = UpgradeRequest(job.cluster_id, job.request.image)
-    stored, baseline = (one if hasattr(one, name) else one.policy for one in (job.request, default))
+    stored, baseline = (request if hasattr(request, name) else request.policy for request in (job.request, default))
     return getattr(stored, name) != getattr(baseline, name)

@@ -38,14 +38,14 @@ def extract_form_error(response: httpx.Response) -> str:
 
 
 async def test_sign_in_link_is_single_use_and_sets_restricted_cookie(world: ApiProject, wording) -> None:
-    link = await world.service.sessions.create_link(SessionUser("ann", Role.OPERATOR, world.mine.project_id))
+    link = await world.service.sessions.create_link(SessionUser("ann", Role.OPERATOR, world.credentials.project_id))
     async with create_anonymous_client(world) as client, create_anonymous_client(world) as other:
         response = await client.get(f"/enter/{link}")
         assert {"HttpOnly", "SameSite=lax", "Path=/"} <= set(response.headers["set-cookie"].split("; "))
         assert (await client.get("/")).status_code == 200
-        again = await other.get(f"/enter/{link}")
-        assert again.status_code == 404
-        assert extract_heading(again) == wording
+        reused = await other.get(f"/enter/{link}")
+        assert reused.status_code == 404
+        assert extract_heading(reused) == wording
         redirect = await other.get("/clusters/books")
         assert (redirect.status_code, redirect.headers["location"]) == (303, "/sign-in?next=/clusters/books")
         assert (await other.get("/?filter=you")).headers["location"] == "/sign-in?next=/%3Ffilter%3Dyou"
@@ -56,11 +56,11 @@ async def test_sign_in_link_is_single_use_and_sets_restricted_cookie(world: ApiP
 
 
 async def test_token_session_ends_when_key_is_revoked(world: ApiProject, wording) -> None:
-    key = await world.service.keys.create(world.mine.project_id, "page")
+    key = await world.service.keys.create(world.credentials.project_id, "page")
     async with create_anonymous_client(world) as client:
-        wrong = await client.post("/sign-in", data={"token": "no"})
-        assert wrong.status_code == 401
-        assert extract_form_error(wrong) == wording
+        rejected = await client.post("/sign-in", data={"token": "no"})
+        assert rejected.status_code == 401
+        assert extract_form_error(rejected) == wording
         for next_url, expected in (("//evil.example", "/"), ("/clusters/books", "/clusters/books")):
             response = await client.post("/sign-in", data={"token": key.token, "next": next_url})
             assert response.headers["location"] == expected
@@ -70,14 +70,14 @@ async def test_token_session_ends_when_key_is_revoked(world: ApiProject, wording
 
 
 async def test_unknown_host_header_and_invalid_csrf_token_are_rejected(world: ApiProject, wording) -> None:
-    async with create_anonymous_client(world, base="http://evil.example") as stranger:
-        response = await stranger.get("/sign-in")
+    async with create_anonymous_client(world, base="http://evil.example") as foreign_client:
+        response = await foreign_client.get("/sign-in")
         assert response.status_code == 403
         assert extract_heading(response) == wording
     async with create_anonymous_client(world, base="http://192.0.2.1:8450") as direct:
         assert (await direct.get("/sign-in")).status_code == 200
     task = await world.start_upgrade()
-    async with open_web_session(world, Role.OPERATOR, world.mine.project_id) as client:
+    async with open_web_session(world, Role.OPERATOR, world.credentials.project_id) as client:
         for form in ({}, {"csrf": ""}, {"csrf": "0" * 64}):
             response = await client.post(f"/tasks/{task.id}/do/pause", data=form)
             assert response.status_code == 403
@@ -86,12 +86,12 @@ async def test_unknown_host_header_and_invalid_csrf_token_are_rejected(world: Ap
         form = {"csrf": extract_csrf_token(await client.get(f"/tasks/{task.id}"))}
         assert (await client.post(f"/tasks/{task.id}/do/pause", data=form)).status_code == 303
         assert (await world.service.load_task(task.id)).paused
-    records = (await world.service.audit.list(world.mine.project_id)).items
+    records = (await world.service.audit.list(world.credentials.project_id)).items
     assert ("person:ann", "page", "pause", "accepted") in {(r.actor, r.door, r.action, r.outcome) for r in records}
 
 
 async def test_runbook_does_not_render_instructions_as_commands(world: ApiProject) -> None:
-    async with open_web_session(world, Role.OPERATOR, world.mine.project_id) as client:
+    async with open_web_session(world, Role.OPERATOR, world.credentials.project_id) as client:
         page = await client.get(f"/clusters/{world.cluster.name}/upgrade/commands?image=3.4.0")
     assert ("<span>Download opensearch:3.4.0" in page.text, "Run on" in page.text) == (True, False)
 
@@ -103,7 +103,7 @@ async def test_users_see_only_their_project_and_viewers_are_read_only(world: Api
             assert (await client.get(path)).status_code == 404
         assert "event: signed-out" in (await client.get(f"/live/tasks/{task.id}")).text
         assert extract_heading(await client.get("/")) == wording
-    async with open_web_session(world, Role.VIEWER, world.mine.project_id) as client:
+    async with open_web_session(world, Role.VIEWER, world.credentials.project_id) as client:
         page = await client.get(f"/tasks/{task.id}")
         names = {"task_id": task.id, "name": world.cluster.name, "action": "pause", "kind": "restart"}
         paths = {route.path for part in routes.ROUTERS for route in part.routes if "POST" in route.methods}
@@ -143,14 +143,14 @@ async def test_only_owner_can_submit_urls_hosts_or_file_paths(world: ApiProject,
 
 
 async def test_upgrade_page_explains_why_no_plan_is_available(world: ApiProject, wording) -> None:
-    newest = await add_cluster(world.api, world.mine, "newest", "a", image="opensearch:3.8.0")
+    newest = await add_cluster(world.api, world.credentials, "newest", "a", image="opensearch:3.8.0")
     half = replace(
-        make_cluster(world.mine.project_id, world.target, "half"), status=ClusterStatus.CREATING, driver="sim"
+        make_cluster(world.credentials.project_id, world.target, "half"), status=ClusterStatus.CREATING, driver="sim"
     )
     half = replace(half, nodes=tuple(replace(node, rest_url=node.url) for node in half.nodes))
     await world.service.store.add_cluster(half)
     task = await world.start_upgrade()
-    async with open_web_session(world, Role.OPERATOR, world.mine.project_id) as client:
+    async with open_web_session(world, Role.OPERATOR, world.credentials.project_id) as client:
         assert "/upgrade" not in (await client.get("/clusters/newest")).text
         for cluster in (newest, half, world.cluster):
             page = await client.get(f"/clusters/{cluster.id}/upgrade")
@@ -176,7 +176,7 @@ async def test_plan_form_handles_values_too_long_for_url(world: ApiProject) -> N
 
 async def test_full_cluster_restart_starts_only_after_plan_is_shown(world: ApiProject, wording) -> None:
     url = f"/clusters/{world.cluster.id}/upgrade"
-    async with open_web_session(world, Role.OPERATOR, world.mine.project_id) as client:
+    async with open_web_session(world, Role.OPERATOR, world.credentials.project_id) as client:
         page = await client.get(f"{url}?image=opensearch:3.4.0")
         form = {
             "csrf": extract_csrf_token(page),
@@ -198,7 +198,7 @@ async def test_full_cluster_restart_starts_only_after_plan_is_shown(world: ApiPr
 async def test_remedy_button_enables_shard_allocation(world: ApiProject, wording) -> None:
     async with world.service.backend.open_engine(world.cluster) as engine:
         await engine.put_setting("persistent", ALLOCATION_ENABLE, "none")
-    async with open_web_session(world, Role.OPERATOR, world.mine.project_id) as client:
+    async with open_web_session(world, Role.OPERATOR, world.credentials.project_id) as client:
         blocked = await client.get("/clusters/books/upgrade")
         (url,) = re.findall(r'action="([^"]+/allocation[^"]*)"', blocked.text)
         response = await client.post(url, data={"csrf": extract_csrf_token(blocked)}, follow_redirects=True)
@@ -211,8 +211,8 @@ async def test_wall_display_session_is_extended_while_in_use(fast_home: Path) ->
     async with open_api(fast_home, clock=clock) as api:
         sessions, guest = api.service.sessions, SessionUser("ann", Role.OPERATOR, None).guest
         wall, other = [
-            (await sessions.redeem_link(await sessions.create_link(guest, shared=True, wall=one))).token
-            for one in (True, False)
+            (await sessions.redeem_link(await sessions.create_link(guest, shared=True, wall=is_wall))).token
+            for is_wall in (True, False)
         ]
         for _ in range(10):
             clock.advance(SHARED_LINK_TTL_S / 2)
@@ -259,7 +259,7 @@ async def test_shared_link_expires_after_one_week(fast_home: Path, wording) -> N
 
 
 async def test_invalid_form_value_shows_error_message(world: ApiProject) -> None:
-    async with open_web_session(world, Role.OPERATOR, world.mine.project_id) as client:
+    async with open_web_session(world, Role.OPERATOR, world.credentials.project_id) as client:
         path = f"/clusters/{world.cluster.name}/upgrade"
         for query, expected in (
             ({"image": "opensearch:9.9.9"}, "the catalog has no image"),
@@ -285,7 +285,7 @@ async def test_error_page_never_links_to_external_site(world: ApiProject) -> Non
 
 async def test_cluster_list_filters_by_name_and_state(world: ApiProject, wording) -> None:
     await world.service.pause((await world.store_task(at_rest=True)).id)
-    async with open_web_session(world, Role.VIEWER, world.mine.project_id) as client:
+    async with open_web_session(world, Role.VIEWER, world.credentials.project_id) as client:
         for query, found in (("", True), ("?search=BOO", True), ("?filter=you", True), ("?filter=failed", False)):
             page = await client.get(f"/{query}")
             assert (f'id="cluster-{world.cluster.id}"' in page.text) is found, query
@@ -296,19 +296,21 @@ async def test_cluster_list_filters_by_name_and_state(world: ApiProject, wording
 
 async def test_open_pages_and_sessions_are_limited_per_guest(world: ApiProject, wording) -> None:
     pages = world.api.app.state.pages
-    async with open_web_session(world, Role.VIEWER, world.mine.project_id) as client, AsyncExitStack() as others:
+    async with open_web_session(world, Role.VIEWER, world.credentials.project_id) as client, AsyncExitStack() as others:
         for _ in range(500):
             others.enter_context(
-                pages.reserve_slot(SessionUser("ann", Role.VIEWER, world.mine.project_id).rate_limit_key)
+                pages.reserve_slot(SessionUser("ann", Role.VIEWER, world.credentials.project_id).rate_limit_key)
             )
         response = await client.get("/live/overview")
         assert response.status_code == 429
         assert response.json()["error_msg"] == wording
 
     store, now = SessionStore(world.service.store.database), world.service.clock.now()
-    owner, guest = f"owner of {world.mine.ak}", f"guest of {world.mine.ak}"
-    for number, person in enumerate((owner, *[guest] * 4)):
-        row = SessionRow(f"{world.mine.ak} {number}", "session", None, 1, person, "", now + timedelta(hours=number + 1))
+    owner, guest = f"owner of {world.credentials.ak}", f"guest of {world.credentials.ak}"
+    for number, user in enumerate((owner, *[guest] * 4)):
+        row = SessionRow(
+            f"{world.credentials.ak} {number}", "session", None, 1, user, "", now + timedelta(hours=number + 1)
+        )
         await store.add(row, now, most_of_one=3, most_of_link=3)
-    left = [await store.find(f"{world.mine.ak} {number}", now) is not None for number in range(5)]
-    assert left == [True, False, True, True, True], "the oldest session of the guest is gone, and no other"
+    retained = [await store.find(f"{world.credentials.ak} {number}", now) is not None for number in range(5)]
+    assert retained == [True, False, True, True, True], "the oldest session of the guest is gone, and no other"

@@ -54,18 +54,18 @@ def kill_first_node(world: ApiProject, cluster: Cluster) -> str:
 
 @shared
 async def test_suggested_next_cluster_is_healthy(world: ApiProject) -> None:
-    kill_first_node(world, await add_cluster(world.api, world.mine, "dev-1", "az-a"))
-    await add_cluster(world.api, world.mine, "dev-2", "az-a")
+    kill_first_node(world, await add_cluster(world.api, world.credentials, "dev-1", "az-a"))
+    await add_cluster(world.api, world.credentials, "dev-2", "az-a")
     task = await world.store_task(status=TaskStatus.SUCCESS, ended_at=START, done=39)
-    text = await fetch_page_text(await sign_in_with_token(world.api, world.mine.token), f"/tasks/{task.id}")
+    text = await fetch_page_text(await sign_in_with_token(world.api, world.credentials.token), f"/tasks/{task.id}")
     assert re.findall(r"Next: ([\w-]+)", text) == ["dev-2"]
 
 
 @shared
 async def test_wall_display_prioritizes_down_node_over_paused_task(world: ApiProject, wording) -> None:
     task = await world.store_task(at_rest=True, paused=True)
-    node = kill_first_node(world, await add_cluster(world.api, world.mine, "shop", "az-a"))
-    browser = await sign_in_with_token(world.api, world.mine.token)
+    node = kill_first_node(world, await add_cluster(world.api, world.credentials, "shop", "az-a"))
+    browser = await sign_in_with_token(world.api, world.credentials.token)
     wall = await fetch_main_html(browser, "/wall")
     assert find_texts(r'<div class="count bad"><b>1</b>(.*?)</div>', wall) == wording
     (heading,) = find_texts(r"<h1>.*?</h1>", wall)
@@ -79,7 +79,10 @@ async def test_wall_display_prioritizes_down_node_over_paused_task(world: ApiPro
 
 @shared
 async def test_error_shows_who_aborted_task_and_activity_lists_refusals(world: ApiProject, wording) -> None:
-    task, key = await world.store_task(at_rest=True), await world.service.keys.create(world.mine.project_id, "deploy")
+    task, key = (
+        await world.store_task(at_rest=True),
+        await world.service.keys.create(world.credentials.project_id, "deploy"),
+    )
     browser, who = await sign_in_with_token(world.api, key.token), f"deploy (key {key.ak[:8]})"
     await browser.submit_form(f"/tasks/{task.id}/do/abort", confirm="books")
     (heading,) = find_texts(r"<h1>.*?</h1>", (await browser.submit_form(f"/tasks/{task.id}/do/resume")).text)
@@ -107,25 +110,34 @@ def test_every_form_action_has_audit_log_label() -> None:
 
 async def test_project_names_are_shown_only_to_multi_project_users(fast_home: Path) -> None:
     async with open_api(fast_home) as api:
-        one, other = await make_api_project(api), await make_api_project(api)
+        project, other = await make_api_project(api), await make_api_project(api)
         owner = await sign_in_with_link(
             api, f"/enter/{await api.service.sessions.create_link(SessionUser('ann', Role.OWNER, None))}"
         )
-        found = await fetch_main_html(owner, f"/?search={one.mine.project}")
-        (row,) = find_texts(r'<th role="rowheader".*?</th>', found)
-        assert ("books" in row, one.mine.project in row, other.mine.project in strip_tags(found)) == (True, True, False)
-        assert f"{other.mine.project} / books" in await fetch_page_text(owner, f"/clusters/{other.cluster.id}")
+        page = await fetch_main_html(owner, f"/?search={project.credentials.project}")
+        (row,) = find_texts(r'<th role="rowheader".*?</th>', page)
+        assert ("books" in row, project.credentials.project in row, other.credentials.project in strip_tags(page)) == (
+            True,
+            True,
+            False,
+        )
+        assert f"{other.credentials.project} / books" in await fetch_page_text(owner, f"/clusters/{other.cluster.id}")
         groups = find_texts(r"<summary>.*?</summary>", await fetch_main_html(owner, "/?group=version"))
-        (group,) = (text for text in groups if one.mine.project in text)
+        (group,) = (text for text in groups if project.credentials.project in text)
         assert group.startswith("1 ")
-        assert one.mine.project not in await fetch_page_text(await sign_in_with_token(api, one.mine.token), "/")
+        assert project.credentials.project not in await fetch_page_text(
+            await sign_in_with_token(api, project.credentials.token), "/"
+        )
 
 
 @shared
 async def test_plan_url_works_only_in_session_that_submitted_form(world: ApiProject) -> None:
-    mine, other = [await sign_in_with_token(world.api, world.mine.token) for _ in range(2)]
-    url = (await mine.submit_form("/clusters/books/nodes/restart/checks")).headers["location"]
-    assert ['<section id="state"' in await fetch_main_html(one, url) for one in (mine, other)] == [True, False]
+    submitter, other = [await sign_in_with_token(world.api, world.credentials.token) for _ in range(2)]
+    url = (await submitter.submit_form("/clusters/books/nodes/restart/checks")).headers["location"]
+    assert ['<section id="state"' in await fetch_main_html(browser, url) for browser in (submitter, other)] == [
+        True,
+        False,
+    ]
 
 
 @shared

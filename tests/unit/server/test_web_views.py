@@ -70,9 +70,9 @@ def test_eta_is_shown_as_single_time_not_range(wording) -> None:
 
 
 def test_time_per_node_is_based_on_completed_nodes(wording) -> None:
-    answer = render_plain_text(summarize_sample_task(make_cluster_state(2 * STEPS + 10)).facts[2].answer)
-    assert "13 min" in answer
-    assert answer == wording
+    text = render_plain_text(summarize_sample_task(make_cluster_state(2 * STEPS + 10)).facts[2].answer)
+    assert "13 min" in text
+    assert text == wording
 
 
 def test_time_per_node_matches_eta_after_slow_canary() -> None:
@@ -89,13 +89,13 @@ def test_time_per_node_matches_eta_after_slow_canary() -> None:
 
 
 def test_cluster_summary_keeps_failure_cause_after_task_ends(wording) -> None:
-    state = make_cluster_state(10, there=(TWO, THREE), status=TaskStatus.FAILED, ended_at=START, aborting=True)
+    state = make_cluster_state(10, live_nodes=(TWO, THREE), status=TaskStatus.FAILED, ended_at=START, aborting=True)
     state = replace_task_step(
         state, 10, status=StepStatus.FAILED, end=START, evidence={"cause": "no heap", "log": ["a: no heap"]}
     )
-    found = summarize_cluster_problem(state, may_act=True)
-    assert (ONE in found.sentence, "No heap" in found.sentence, found.log) == (True, True, ("a: no heap",))
-    assert [found.sentence, found.steps[0].title, found.steps[1].text] == wording
+    summary = summarize_cluster_problem(state, may_act=True)
+    assert (ONE in summary.sentence, "No heap" in summary.sentence, summary.log) == (True, True, ("a: no heap",))
+    assert [summary.sentence, summary.steps[0].title, summary.steps[1].text] == wording
     rejoined = summarize_idle_cluster(replace(state, seen=make_cluster_state().seen))
     assert "No heap" in rejoined.detail
     assert rejoined.detail == wording
@@ -120,19 +120,19 @@ def test_first_node_eta_is_estimated_from_data_size(wording) -> None:
 
 
 def test_pause_request_is_visible_to_viewers(wording) -> None:
-    found = summarize_task(
+    summary = summarize_task(
         make_cluster_state(STEPS + 3, paused=True), [AuditRecord(START, "ann", "pause", accepted=True)], may_act=False
     )
-    assert (TWO in found.sentence, "ann" in found.sentence) == (True, True)
-    assert render_plain_text(found.sentence) == wording
+    assert (TWO in summary.sentence, "ann" in summary.sentence) == (True, True)
+    assert render_plain_text(summary.sentence) == wording
 
 
 def test_waiting_for_gates_requires_no_operator_action() -> None:
     waits = Wait(WaitKind.GATES, "its gates", {"task_id": "t", "findings": [{"subject": TWO, "evidence": "90 ms"}]})
     state = make_cluster_state(STEPS, between_nodes=waits, policy=Policy(gates=Gates(search_latency_ms=50)))
-    found = summarize_sample_task(state)
-    assert (found.facts[0].answer, found.actions, state.state) == ("No", (), SummaryState.WAITING)
-    assert f"{TWO}: 90 ms" in render_plain_text(found.detail)
+    summary = summarize_sample_task(state)
+    assert (summary.facts[0].answer, summary.actions, state.state) == ("No", (), SummaryState.WAITING)
+    assert f"{TWO}: 90 ms" in render_plain_text(summary.detail)
     assert [choice.sure != "" for choice in list_menu_actions(state) if choice.key == "remove_gates"] == [True]
 
 
@@ -140,10 +140,10 @@ def test_host_command_is_shown_once_in_full(wording) -> None:
     line = "sudo bash -ec 'DISABLE_INSTALL_DEMO_CONFIG=true apt-get install opensearch=3.4.0'"
     wait = Wait(WaitKind.HOST, f"you: on {ONE}, run `{line}`", {"task_id": "t", "node": ONE, "todo": f"run `{line}`"})
     state = replace_task_step(make_cluster_state(6, policy=Policy(by_hand=True)), 6, progress=wait.as_progress())
-    found = summarize_sample_task(state)
-    assert (ONE in found.sentence, found.commands) == (True, (line,))
-    assert render_plain_text(found.sentence) == wording(name="command")
-    assert "apt-get" not in found.detail
+    summary = summarize_sample_task(state)
+    assert (ONE in summary.sentence, summary.commands) == (True, (line,))
+    assert render_plain_text(summary.sentence) == wording(name="command")
+    assert "apt-get" not in summary.detail
     stopped = replace_task_step(make_cluster_state(10, policy=Policy(by_hand=True)), 10, progress=wait.as_progress())
     assert render_plain_text(summarize_sample_task(stopped).sentence) == wording(name="stopped")
     again = summarize_sample_task(
@@ -164,25 +164,25 @@ def test_canary_approval_is_urgent_only_if_replicas_are_missing(wording) -> None
 
     assert render_plain_text(summarize_approval_wait().facts[0].why) == wording(name="can_reject")
     assert render_plain_text(summarize_approval_wait(can_return=False).facts[0].why) == wording(name="cannot_reject")
-    found = summarize_approval_wait(missing_replicas="2 replicas are unassigned")
-    assert found.facts[0].why != summarize_approval_wait().facts[0].why
-    assert render_plain_text(found.facts[0].why) == wording(name="urgent")
-    assert "2 replicas are unassigned" in found.detail
+    summary = summarize_approval_wait(missing_replicas="2 replicas are unassigned")
+    assert summary.facts[0].why != summarize_approval_wait().facts[0].why
+    assert render_plain_text(summary.facts[0].why) == wording(name="urgent")
+    assert "2 replicas are unassigned" in summary.detail
 
 
 def test_node_is_reported_down_only_if_absence_is_unexpected(wording) -> None:
-    assert make_cluster_state(8, there=(TWO, THREE)).down_nodes == (), "the task has stopped it"
-    assert make_cluster_state(8, there=(TWO,)).down_nodes == (THREE,)
-    fact = build_action_required_fact(make_cluster_state(8, there=(TWO,)), may_act=True)
+    assert make_cluster_state(8, live_nodes=(TWO, THREE)).down_nodes == (), "the task has stopped it"
+    assert make_cluster_state(8, live_nodes=(TWO,)).down_nodes == (THREE,)
+    fact = build_action_required_fact(make_cluster_state(8, live_nodes=(TWO,)), may_act=True)
     assert THREE in fact.why
     assert render_plain_text(fact.why) == wording
-    done = make_cluster_state(STEPS, there=(TWO, THREE))
+    done = make_cluster_state(STEPS, live_nodes=(TWO, THREE))
     assert done.down_nodes == (ONE,)
     assert replace(done, seen=replace(done.seen, at=START + timedelta(minutes=9))).down_nodes == (), (
         "that reading is old"
     )
     ended = make_cluster_state(
-        3 * STEPS, there=(ONE, TWO), status=TaskStatus.SUCCESS, ended_at=START + timedelta(minutes=39)
+        3 * STEPS, live_nodes=(ONE, TWO), status=TaskStatus.SUCCESS, ended_at=START + timedelta(minutes=39)
     )
     assert (summarize_sample_task(ended).state, summarize_sample_task(ended).facts[2].answer) == (
         SummaryState.TROUBLE,
@@ -193,10 +193,10 @@ def test_node_is_reported_down_only_if_absence_is_unexpected(wording) -> None:
 def test_user_impact_is_measured_against_stored_baseline(wording) -> None:
     def describe_user_impact(load: LoadCounters) -> str:
         state = make_cluster_state(3)
-        found = describe_client_impact(
+        impact = describe_client_impact(
             replace(state, seen=replace(state.seen, load=load), series=TimeSeries(before=LoadCounters(10, 120)))
         )
-        return render_plain_text(f"{found.answer}: {found.why}")
+        return render_plain_text(f"{impact.answer}: {impact.why}")
 
     slower = describe_user_impact(LoadCounters(10, 600))
     assert ("60 ms" in slower, "12 ms" in slower) == (True, True)
@@ -237,7 +237,7 @@ def test_failure_log_is_escaped_in_html() -> None:
     state = replace_task_step(state, 10, status=StepStatus.FAILED, end=START, evidence=evidence)
     page = render_content(
         "node.html",
-        standing=state,
+        cluster_state=state,
         task=state.task,
         name=ONE,
         log=(),
@@ -261,10 +261,10 @@ def test_check_summary_counts_host_issues_and_blockers(wording) -> None:
         Remedy(request, [request]),
         FindingTag.ALLOCATION_CAN_BE_ENABLED,
     )
-    found = build_check_verdict(by_hand, "go", [off], ())
-    assert found.sentence == wording(name="1_blocker")
-    assert found.steps[0].command == request
-    assert found.steps[0].actions[0].label == wording(name="button")
+    verdict = build_check_verdict(by_hand, "go", [off], ())
+    assert verdict.sentence == wording(name="1_blocker")
+    assert verdict.steps[0].command == request
+    assert verdict.steps[0].actions[0].label == wording(name="button")
 
 
 def test_only_vendor_urls_are_rendered_as_links() -> None:
@@ -292,10 +292,12 @@ def test_node_label_uses_number_from_node_name() -> None:
 
 
 def test_canary_is_compared_with_old_nodes(wording) -> None:
-    found = CanaryComparison("books", {ONE: 90.0, TWO: 4.0}, {ONE: ("[WARN ] a", "[INFO ] b"), TWO: ("[INFO ] c",)})
+    comparison = CanaryComparison(
+        "books", {ONE: 90.0, TWO: 4.0}, {ONE: ("[WARN ] a", "[INFO ] b"), TWO: ("[INFO ] c",)}
+    )
     anomalies = {
-        what: render_plain_text(own)
-        for what, own, _, flagged in compare_canary_metrics(make_cluster_state(11), ONE, found)
+        metric: render_plain_text(canary_value)
+        for metric, canary_value, _, flagged in compare_canary_metrics(make_cluster_state(11), ONE, comparison)
         if flagged
     }
     assert list(anomalies.values()) == ["90 ms", "1"]
@@ -316,22 +318,24 @@ def test_overview_lists_unreachable_cluster_first_and_groups_others(wording) -> 
     others = [named(f"c-{at:03}", newer=IMAGE if at % 2 else None) for at in range(198)]
     dead = named("shop", seen=ClusterReading(START, problem="refused", since=START))
     half = replace(named("half"), cluster=replace(CLUSTER, name="half", status=ClusterStatus.CREATING), newer=IMAGE)
-    found = build_overview([*others, half, dead], {}, may_act=True)
-    assert found.state is SummaryState.TROUBLE
-    assert found.headline == wording
-    assert [row.standing.cluster.name for row in found.rows] == ["shop", "half"]
-    assert [row.act for row in found.rows] == wording
-    assert [(len(group.members), group.newer) for group in found.groups] == [(99, IMAGE), (99, None)]
+    overview = build_overview([*others, half, dead], {}, may_act=True)
+    assert overview.state is SummaryState.TROUBLE
+    assert overview.headline == wording
+    assert [row.cluster_state.cluster.name for row in overview.rows] == ["shop", "half"]
+    assert [row.act for row in overview.rows] == wording
+    assert [(len(group.members), group.newer) for group in overview.groups] == [(99, IMAGE), (99, None)]
     assert len(build_overview([*others, half, dead], {"filter": "failed"}, may_act=True).rows) == 1
 
 
 @given(st.lists(st.sampled_from("abcd")), st.lists(st.sampled_from("abcde")))
 def test_applying_patch_reproduces_new_page(old: list[str], new: list[str]) -> None:
     patched = [
-        line for one in diff_lines(old, new) for line in ([one] if isinstance(one, str) else old[one[0] : sum(one)])
+        line
+        for chunk in diff_lines(old, new)
+        for line in ([chunk] if isinstance(chunk, str) else old[chunk[0] : sum(chunk)])
     ]
     assert patched == new
-    assert not any(isinstance(one, str) and one in old for one in diff_lines(old, new))
+    assert not any(isinstance(chunk, str) and chunk in old for chunk in diff_lines(old, new))
 
 
 def test_timeline_compresses_long_waits() -> None:

@@ -25,7 +25,9 @@ async def test_host_activities_are_tracked_until_request_ends(tmp_path: Path) ->
     activities, seen = Activities(), []
 
     def fake_rehearse(*_: object) -> Rehearsal:
-        seen.extend((one.node, one.what.split()[0], one.ended) for one in activities.list_for_cluster("one"))
+        seen.extend(
+            (activity.node, activity.what.split()[0], activity.ended) for activity in activities.list_for_cluster("one")
+        )
         assert activities.list_for_cluster("another") == ()
         return Rehearsal(starts=True)
 
@@ -61,8 +63,8 @@ class SlowServer:
 
     name = "a server"
 
-    def __init__(self, *looks: tuple[int, object]) -> None:
-        self.poll_responses = list(looks)
+    def __init__(self, *poll_responses: tuple[int, object]) -> None:
+        self.poll_responses = list(poll_responses)
 
     def send(self, _method: str, path: str, _body: bytes | None) -> tuple[int, bytes]:
         assert path == "/api/v1/clusters/books/activities"

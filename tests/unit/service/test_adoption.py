@@ -58,9 +58,9 @@ def test_adopt_registers_cluster_and_forget_removes_it(
     monkeypatch.setenv("SHARDLIFT_CLUSTER_PASSWORD", "hidden-horse")
     cluster = start()
     copied = f" {cluster.url.upper()}/_cluster/health?pretty"
-    code, found, err = shardlift("cluster", "adopt", "prod", copied, "--user", "lift", "--json")
-    assert (code, found["silent"]) == (0, []), err
-    assert found["places"]["data 1"] == {
+    code, output, err = shardlift("cluster", "adopt", "prod", copied, "--user", "lift", "--json")
+    assert (code, output["silent"]) == (0, []), err
+    assert output["places"]["data 1"] == {
         "installed_as": "deb",
         "folders": {"home": "/usr/share/elasticsearch", "data": "/data/1,/data/2"},
     }
@@ -79,7 +79,7 @@ def test_adopt_registers_cluster_and_forget_removes_it(
 
 
 def test_adopting_again_refreshes_nodes(shardlift: Command, start: Callable[..., AdoptableCluster], wording) -> None:
-    first, second = start(), start(silent=frozenset(NAMES[1:]))
+    first, second = start(), start(unreachable=frozenset(NAMES[1:]))
     _, before, _ = shardlift("cluster", "adopt", "prod", first.url, "--json")
     code, _, err = shardlift("cluster", "adopt", "prod", second.url)
     assert (code, err) == (0, wording)
@@ -182,8 +182,8 @@ def test_multiple_reachable_urls_suppress_single_address_warning(
 def test_zone_is_read_from_allocation_awareness_attribute(
     shardlift: Command, start: Callable[..., AdoptableCluster]
 ) -> None:
-    _, found, _ = shardlift("cluster", "adopt", "search.prod", start(rack="rack_id").url, "--json")
-    assert [node["zone"] for node in found["cluster"]["nodes"]] == ["zone-a"] * 3
+    _, output, _ = shardlift("cluster", "adopt", "search.prod", start(rack="rack_id").url, "--json")
+    assert [node["zone"] for node in output["cluster"]["nodes"]] == ["zone-a"] * 3
 
 
 def test_unsupported_operations_on_adopted_cluster_are_rejected(
@@ -215,8 +215,8 @@ async def test_node_left_down_by_failed_upgrade_stays_registered(
         failed = make_task(known, make_image("9.1.0"), id="t1", status=TaskStatus.FAILED)
         await service.store.add_task(failed)
         some = start(down=frozenset(NAMES[1:2]))
-        again = (await service.adopt(project_id, "prod", Access((some.url,)))).cluster
-        assert {node.name: node.id for node in again.nodes} == {node.name: node.id for node in known.nodes}
+        readopted = (await service.adopt(project_id, "prod", Access((some.url,)))).cluster
+        assert {node.name: node.id for node in readopted.nodes} == {node.name: node.id for node in known.nodes}
         await service.abort(failed.id)
         later = (await service.adopt(project_id, "prod", Access((some.url,)))).cluster
         assert {node.name for node in later.nodes} == set(NAMES) - set(NAMES[1:2])
@@ -253,9 +253,9 @@ async def test_adopted_cluster_nodes_can_move_to_spare_hosts(
         assert await service.spare_hosts.remove(cluster, "h8") == {"h9": "zone-c"}
         with pytest.raises(NotFoundError, match="h8"):
             await service.spare_hosts.remove(cluster, "h8")
-        with pytest.raises(UsageError, match=node.name) as taken:
+        with pytest.raises(UsageError, match=node.name) as raised:
             await service.spare_hosts.add(cluster, node.address, "zone-b")
-        assert (taken.value.field, taken.value.value) == ("host", node.address)
+        assert (raised.value.field, raised.value.value) == ("host", node.address)
         known = await service.load_cluster(cluster.id)
         keys = Encryption(service.settings.master_key_path)
         by_name = replace(

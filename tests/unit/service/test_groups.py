@@ -29,11 +29,11 @@ def extract_texts(html: str, tag: str) -> list[str]:
 
 
 async def test_web_ui_checks_orders_and_starts_group_upgrade(world: ApiProject, wording) -> None:
-    books, staging = world.cluster, await add_cluster(world.api, world.mine, "staging", "a")
-    mail = await add_cluster(world.api, world.mine, "mail", "a", image="opensearch:3.8.0")
+    books, staging = world.cluster, await add_cluster(world.api, world.credentials, "staging", "a")
+    mail = await add_cluster(world.api, world.credentials, "mail", "a", image="opensearch:3.8.0")
     browser, selected = (
-        await sign_in_with_token(world.api, world.mine.token),
-        {f"cluster:{one.id}": "yes" for one in (books, staging)},
+        await sign_in_with_token(world.api, world.credentials.token),
+        {f"cluster:{cluster.id}": "yes" for cluster in (books, staging)},
     )
     job = await browser.submit_form("/groups/checks", image=NEW, **selected, **{f"cluster:{mail.id}": "yes"})
     group_id = job.headers["location"].rpartition("/")[2]
@@ -59,20 +59,20 @@ async def test_web_ui_checks_orders_and_starts_group_upgrade(world: ApiProject, 
     assert (await browser.submit_form(url, **selected, **order)).status_code == 400
 
     await world.service.upgrade_paths.abort(books)
-    found = (await world.call("GET", f"/api/v1{url}", token=True)).json()
-    assert (found["status"], found["clusters"][1]["text"]) == ("RUNNING", wording)
-    assert [one["route"]["group_id"] for one in found["clusters"]] == [group_id] * 2
+    group = (await world.call("GET", f"/api/v1{url}", token=True)).json()
+    assert (group["status"], group["clusters"][1]["text"]) == ("RUNNING", wording)
+    assert [cluster["route"]["group_id"] for cluster in group["clusters"]] == [group_id] * 2
     await world.service.upgrade_paths.abort(staging)
     assert (await world.call("GET", f"/api/v1{url}", token=True)).json()["status"] == "ABORTED"
 
 
 async def test_cluster_status_line_identifies_blocking_index(world: ApiProject, wording) -> None:
-    await add_cluster(world.api, world.mine, "mail", "a", image="elasticsearch:7.17.28")
+    await add_cluster(world.api, world.credentials, "mail", "a", image="elasticsearch:7.17.28")
     body = {"clusters": ["mail"], "image": "elasticsearch:9.2.8"}
     (path,) = (await world.call("POST", "/api/v1/groups/checks", body=body, token=True)).json()["clusters"]
     assert (path["ok"], " 1 index " in path["text"]) == (True, True)
     report = await world.service.check(UpgradeRequest(path["cluster_id"], body["image"]))
-    (old,) = (one for one in report.findings if one.rule == "index_compatible")
+    (old,) = (finding for finding in report.findings if finding.rule == "index_compatible")
     cluster = await world.service.load_cluster(path["cluster_id"])
     hop = HopReport(PlannedHop(cluster.engine, cluster.version, world.target), replace(report, findings=(old,)), 0)
     blocked = describe_member_check(GroupMemberCheck(cluster, (hop,))).text
@@ -97,18 +97,20 @@ async def test_group_validates_names_first_and_parses_policy_once(world: ApiProj
 async def test_group_cannot_span_projects(world: ApiProject, wording) -> None:
     other = await make_api_project(world.api)
     clusters = [world.cluster, other.cluster]
-    found = build_overview(
+    overview = build_overview(
         await state_loader.load_cluster_states(world.service, clusters), {"group": "version"}, may_act=True
     )
-    assert [len(group.members) for group in found.groups] == [1, 1]
+    assert [len(group.members) for group in overview.groups] == [1, 1]
     with pytest.raises(UsageError) as raised:
-        await world.service.upgrades.enqueue([UpgradeRequest(one.id, NEW) for one in clusters])
+        await world.service.upgrades.enqueue([UpgradeRequest(cluster.id, NEW) for cluster in clusters])
     assert (raised.value.field, raised.value.message) == ("clusters", wording)
 
     body = {"clusters": ["books", other.cluster.id], "image": NEW}
     assert (await world.call("POST", "/api/v1/groups", body=body, token=True)).status_code == 404
-    theirs = await other.call("POST", "/api/v1/groups", body=body | {"clusters": ["books"]}, token=True)
-    assert (await world.call("GET", f"/api/v1/groups/{theirs.json()['group_id']}", token=True)).status_code == 404
+    other_response = await other.call("POST", "/api/v1/groups", body=body | {"clusters": ["books"]}, token=True)
+    assert (
+        await world.call("GET", f"/api/v1/groups/{other_response.json()['group_id']}", token=True)
+    ).status_code == 404
     await world.service.upgrade_paths.abort(other.cluster)
 
 
@@ -119,7 +121,7 @@ async def test_upgrade_is_blocked_immediately_if_snapshot_cannot_start(
     url, body = "/api/v1/clusters/books", {"image": NEW, "snapshot": True, "clusters": ["books"]}
     for path, status in ((f"{url}/checks", 200), (f"{url}/route", 412), ("/api/v1/groups", 412)):
         response = await world.call("POST", path, body=body, token=True)
-        blocks = [one["rule"] for one in response.json()["findings"] if one["severity"] == "block"]
+        blocks = [finding["rule"] for finding in response.json()["findings"] if finding["severity"] == "block"]
         assert (response.status_code, blocks) == (status, ["snapshot_possible"]), path
     assert (await world.call("POST", f"{url}/route/checks", body=body, token=True)).json()["ok"] is False
     assert (await world.call("POST", f"{url}/upgrade", body=body, token=True)).status_code == 400

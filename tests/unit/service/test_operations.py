@@ -34,7 +34,9 @@ async def test_operations_canceled_at_shutdown_are_audited(fast_home: Path) -> N
         await api.service.operations.close()
         assert (await api.service.operations.show(operation_id)).status is OperationStatus.FAILED
         records = (await api.service.audit.list()).items
-        assert [(one.action, one.subject, one.outcome) for one in records] == [("cluster.create", "books", "failed")]
+        assert [(record.action, record.subject, record.outcome) for record in records] == [
+            ("cluster.create", "books", "failed")
+        ]
 
 
 async def test_lost_audit_record_is_logged(fast_home: Path, monkeypatch, capfd) -> None:
@@ -68,5 +70,5 @@ async def test_downloads_do_not_exhaust_thread_pool(fast_home: Path, monkeypatch
             assert not started_pulls.acquire(blocking=False)
         finally:
             release.set()
-        for one in operations:
-            assert (await api.service.operations.show(one.id, 60)).status is OperationStatus.SUCCESS
+        for operation in operations:
+            assert (await api.service.operations.show(operation.id, 60)).status is OperationStatus.SUCCESS

@@ -119,8 +119,8 @@ def test_policy_round_trips_through_json() -> None:
     assert policy.gates == Gates(
         search_latency_ms=200, rejections=0, heap_percent=85.5, on_breach=BreachAction.PAUSE, wait_timeout_s=60
     )
-    for one in (policy, Policy(), Policy(gates=Gates(disk_percent=1))):
-        assert decode_policy(encode_policy(one)) == one
+    for candidate in (policy, Policy(), Policy(gates=Gates(disk_percent=1))):
+        assert decode_policy(encode_policy(candidate)) == candidate
     assert decode_policy({}) == Policy(), "a task of an older release has no policy"
 
 
@@ -186,9 +186,9 @@ def make_observation(*changes: dict[str, object], names: tuple[str, ...] = (A, B
     padded = (*changes, *({} for _ in names))
     nodes = [
         make_observed_node(
-            name, heap_used_percent=40, disk_total_bytes=100, disk_available_bytes=60, **COUNTERS, **more
+            name, heap_used_percent=40, disk_total_bytes=100, disk_available_bytes=60, **COUNTERS, **overrides
         )
-        for name, more in zip(names, padded, strict=False)
+        for name, overrides in zip(names, padded, strict=False)
     ]
     return healthy(nodes=tuple(nodes))
 
@@ -224,11 +224,11 @@ def test_gates_are_evaluated_from_two_observations(gates: Gates, change: dict[st
 
 def test_counter_gates_skip_newly_joined_node() -> None:
     gates = Gates(search_latency_ms=0, rejections=0, heap_percent=30)
-    found = check_gates(make_observation(names=(A,)), make_observation(names=(A, B)), gates)
-    assert [(finding.rule, finding.subject) for finding in found] == [("gate_heap", A), ("gate_heap", B)]
+    findings = check_gates(make_observation(names=(A,)), make_observation(names=(A, B)), gates)
+    assert [(finding.rule, finding.subject) for finding in findings] == [("gate_heap", A), ("gate_heap", B)]
 
 
 def test_all_gates_close_if_cluster_is_unreachable() -> None:
-    found = report_unknown_gates(Gates(rejections=0, disk_percent=90), "no elected master")
-    assert [finding.rule for finding in found] == ["gate_rejections", "gate_disk"]
-    assert all("no elected master" in finding.evidence for finding in found)
+    findings = report_unknown_gates(Gates(rejections=0, disk_percent=90), "no elected master")
+    assert [finding.rule for finding in findings] == ["gate_rejections", "gate_disk"]
+    assert all("no elected master" in finding.evidence for finding in findings)

@@ -138,7 +138,10 @@ def _assert_tables_match_scan(world: SimWorld) -> None:
         assert world.list_node_copies(name) == [copy for copy in copies if copy.node == name]
         assert sorted(world.get_allocated_copies(name), key=lambda copy: copy.number) == placed
         tally = world.get_node_usage(name)
-        assert (tally.copies, tally.bytes) == (len(placed), sum(world.indices[one.index].copy_bytes for one in placed))
+        assert (tally.copies, tally.bytes) == (
+            len(placed),
+            sum(world.indices[copy.index].copy_bytes for copy in placed),
+        )
     for group in world.shards:
         assert world.get_shard_copies(group) == [copy for copy in copies if copy.group == group]
     assert routing.list_unassigned() == [copy for copy in copies if copy.node is None]
@@ -154,8 +157,8 @@ def _assert_deciders_match_scan(world: SimWorld) -> None:
     for key in (f"{_ALLOCATION}.exclude._name", f"{_ALLOCATION}.enable"):
         assert world.effective_settings.get(key) == world.get_setting(key)
     started = [copy for copy in world.copies if copy.state is CopyState.STARTED]
-    found = movement.find_relocation_candidates(world)
-    assert [copy for copy in found if copy in started and find_reasons_to_move(world, copy)] == [
+    candidates = movement.find_relocation_candidates(world)
+    assert [copy for copy in candidates if copy in started and find_reasons_to_move(world, copy)] == [
         copy for copy in started if find_reasons_to_move(world, copy)
     ]
     closed = {name for name, node in world.nodes.items() if is_node_blocked(world, node)}
@@ -173,7 +176,7 @@ def _build_expected_copy(world: SimWorld, copy: SimShardCopy, *, sizes: bool) ->
 
 async def _fetch_node_stats(world: SimWorld) -> dict[str, tuple[str, int | None, int | None, float | None]]:
     seen = await SimEngine(world).fetch_nodes()
-    return {one.name: (str(one.version), one.disk_available_bytes, one.write_total, one.load_1m) for one in seen}
+    return {node.name: (str(node.version), node.disk_available_bytes, node.write_total, node.load_1m) for node in seen}
 
 
 def test_engine_reports_current_node_stats() -> None:

@@ -97,9 +97,9 @@ async def test_rebalancing_during_upgrade_causes_version_deadlock(rebalance: str
         world.put_cluster_setting("transient", EXCLUDE, None)
         await world.clock.sleep(120)
         await wait_until_stable(world)
-    left = world.list_node_copies(second)
-    assert bool(left) is stuck
-    assert all(not copy.primary for copy in left)
+    remaining = world.list_node_copies(second)
+    assert bool(remaining) is stuck
+    assert all(not copy.primary for copy in remaining)
 
 
 def pin_index_to_node(world: SimWorld) -> None:
@@ -218,8 +218,8 @@ async def test_master_is_lost_without_majority_of_voters(nodes: int, leaving: in
     await world.clock.sleep(5)
     if majority:
         assert await engine.fetch_elected_master() == list_node_names(world)[0], "the master stays"
-        left = nodes - leaving
-        assert len(world.voters) == (max(left - (left % 2 == 0), 3)), "at least three voters"
+        remaining = nodes - leaving
+        assert len(world.voters) == (max(remaining - (remaining % 2 == 0), 3)), "at least three voters"
         return
     with pytest.raises(EngineError, match="no elected master"):
         await engine.fetch_nodes()

@@ -20,7 +20,7 @@ async def test_concurrent_watchers_get_independent_results(fast_home: Path) -> N
         database = api.service.store.database
         watch = DatabaseWatcher(database, api.clock)
         projects = [await api.service.create_project(f"project {number}") for number in range(20)]
-        tokens = [hashlib.sha256(one.token.encode()).hexdigest() for one in projects]
+        tokens = [hashlib.sha256(project.token.encode()).hexdigest() for project in projects]
 
         async def add_projects() -> None:
             for number in range(30):
@@ -30,6 +30,6 @@ async def test_concurrent_watchers_get_independent_results(fast_home: Path) -> N
             await asyncio.sleep(number / 100)
             await watch.wait_until(lambda _seen: False, Subscription(token=token), 0.5)
 
-        await asyncio.gather(add_projects(), *(watch_token(*one) for one in enumerate(tokens)))
+        await asyncio.gather(add_projects(), *(watch_token(*item) for item in enumerate(tokens)))
         with pytest.raises(SignedOutError):
             await watch.wait_until(lambda _seen: False, Subscription(token="unknown"), 0.5)

@@ -82,8 +82,8 @@ async def test_sub_step_start_time_survives_crash_but_resets_on_retry(lab: Simul
     await lab.clock.sleep(7200)
     assert (await lab.service.retry(task.id)).execute_times == 2
     await journal.start_step(task.id, first, 0, lab.clock.now())
-    again = (await lab.reload_task(task)).steps[0]
-    assert (again.begin, again.attempts, again.evidence) == (lab.clock.now(), 3, {"a": 1})
+    reloaded = (await lab.reload_task(task)).steps[0]
+    assert (reloaded.begin, reloaded.attempts, reloaded.evidence) == (lab.clock.now(), 3, {"a": 1})
 
 
 @pytest.mark.parametrize(("order", "again"), [(1, range(2)), (6, range(7)), (10, [10])])
@@ -132,8 +132,8 @@ async def test_sub_steps_are_reset_after_manual_start_or_revert(lab: SimulationL
     await advance_to_step(journal, task, first, 8, RUNNING)
     await journal.reopen_steps(task.id, [first], last=SubStep.NODE_SHUTDOWN)
     assert await load_step_statuses(lab, task, first) == [WAITING] * 7 + [SUCCESS] + [WAITING] * 5
-    kept = (await lab.reload_task(task)).get_node_steps(first)
-    assert (kept[0].attempts, kept[0].evidence, kept[8].begin is None) == (1, {"at": 0}, False)
+    steps = (await lab.reload_task(task)).get_node_steps(first)
+    assert (steps[0].attempts, steps[0].evidence, steps[8].begin is None) == (1, {"at": 0}, False)
     await journal.end_step(task.id, first, 8, status=FAILED, desc="no", evidence={}, at=lab.clock.now())
     await journal.record_node_revert(task.id, first)
     rows = (await lab.reload_task(task)).get_node_steps(first)
@@ -193,9 +193,9 @@ async def test_undo_log_tracks_each_change_until_reverted(lab: SimulationLab) ->
     await journal.update_applied_value(first.id, "1,2")
     await journal.update_original_value(first.id, "0")
     await journal.mark_change_restored(second.id, "another client changed it")
-    assert [(one.before, one.ours) for one in await journal.list_unrestored_changes()] == [("0", "1,2")]
+    assert [(change.before, change.ours) for change in await journal.list_unrestored_changes()] == [("0", "1,2")]
     assert await list_unrestored_settings(database) == ((lab.cluster.id, task.id, "a.first"),)
-    assert [(one.key, reverted) for one, reverted in await load_undo_log(database, task.id)] == [
+    assert [(change.key, reverted) for change, reverted in await load_undo_log(database, task.id)] == [
         ("a.first", False),
         ("b.second", True),
     ]
@@ -213,16 +213,16 @@ async def test_tasks_are_listed_newest_first(lab: SimulationLab) -> None:
     since = lab.clock.now()
     new, store, cluster = await lab.submit_upgrade(), lab.service.store, lab.cluster
     total, tasks = await store.list_tasks(cluster.id, TaskKind.UPGRADING)
-    assert (total, [one.id for one in tasks]) == (2, [new.id, old.id])
+    assert (total, [task.id for task in tasks]) == (2, [new.id, old.id])
     total, (second,) = await store.list_tasks(cluster.id, start=2, limit=1)
     assert (total, second.id) == (2, old.id)
-    revisions = {one.id: one.revision for one in tasks}
+    revisions = {task.id: task.revision for task in tasks}
     assert await store.load_task_revisions(cluster.project_id, cluster.id, TaskKind.UPGRADING, 1, 10) == (2, revisions)
     assert await store.load_task_revisions("another", cluster.id, TaskKind.UPGRADING, 1, 10) is None
-    assert {one.id for one in await store.load_tasks_by_id([old.id, "no such"])} == {old.id}
+    assert {task.id for task in await store.load_tasks_by_id([old.id, "no such"])} == {old.id}
     assert (await store.load_latest_tasks([cluster.id]))[cluster.id].id == new.id
-    assert [one.id for one in await store.list_recent_tasks(since)] == [new.id]
-    assert [one.id for one in await store.list_running_tasks(cluster.id)] == [new.id]
+    assert [task.id for task in await store.list_recent_tasks(since)] == [new.id]
+    assert [task.id for task in await store.list_running_tasks(cluster.id)] == [new.id]
     await journal.end_task(new.id, TaskStatus.SUCCESS, None, lab.clock.now())
     assert (await store.load_latest_tasks([cluster.id], brief=True))[cluster.id].steps == ()
 
@@ -233,8 +233,8 @@ async def test_cluster_can_be_replaced_only_while_idle(lab: SimulationLab) -> No
     await store.replace_cluster(moved)
     assert await store.list_zones(cluster.project_id) == {"zone-d"}
     assert await store.load_node_addresses() == {node.address for node in cluster.nodes}
-    total, (found,) = await store.list_clusters(cluster.project_id)
-    assert (total, found.nodes) == (1, moved.nodes)
+    total, (listed,) = await store.list_clusters(cluster.project_id)
+    assert (total, listed.nodes) == (1, moved.nodes)
     assert [name for _, name in await store.list_projects()] == ["lab"]
     await lab.submit_upgrade()
     with pytest.raises(BusyError):
@@ -303,13 +303,13 @@ async def test_job_persists_all_request_options(lab: SimulationLab) -> None:
     options = {"agency": "a", "upgrade_type": "cross", "batch_size": 2, "policy": policy, "rehearse": False}
     flags = dict.fromkeys((*RULE_FLAGS, "needs_batches", "snapshot", "reindex", "system_indices"), True)
     request = UpgradeRequest(lab.cluster.id, NEW.id, Strategy.DRAIN, **options, **flags)
-    unset = [one.name for one in fields(request) if getattr(request, one.name) == one.default]
+    unset = [field.name for field in fields(request) if getattr(request, field.name) == field.default]
     assert unset == ["via"], "give the new option a value; the job's images replace `via`"
     jobs, job = JobStore(lab.service.store.database), make_job(lab, "r", request=request)
     await jobs.add(job)
     assert await jobs.get(job.id) == job
     intent = build_upgrade_intent(lab.cluster, request)
-    options = {one.name for one in fields(request)} - {
+    options = {field.name for field in fields(request)} - {
         "cluster_id",
         "image",
         "upgrade_type",
@@ -324,6 +324,6 @@ async def test_job_persists_all_request_options(lab: SimulationLab) -> None:
 async def test_time_series_is_overwritten_and_ignored_for_missing_task(lab: SimulationLab) -> None:
     database, task = lab.service.store.database, await lab.submit_upgrade()
     series = TimeSeries(LoadCounters(1, 2)).add_point(Point(lab.clock.now(), LoadCounters(3, 4), 2**40))
-    for one in (TimeSeries(), series):
-        await write_series(database, {task.id: one, "gone": one})
+    for value in (TimeSeries(), series):
+        await write_series(database, {task.id: value, "gone": value})
     assert (await load_series(database, task.id), await load_series(database, "gone")) == (series, TimeSeries())

@@ -49,8 +49,8 @@ async def test_wall_clock_jump_does_not_expire_lease(lab: SimulationLab) -> None
 async def test_first_claim_trusts_wall_clock_only_with_local_database(lab: SimulationLab) -> None:
     _, _, other, clock = await set_up_contended_lease(lab)
     clock.jump_s = 86_400
-    taken = await other.claim(lab.cluster.id)
-    assert (taken is None) is lab.service.store.database.shared
+    claimed = await other.claim(lab.cluster.id)
+    assert (claimed is None) is lab.service.store.database.shared
 
 
 class HangingLeases(Leases):
@@ -90,9 +90,9 @@ async def test_other_process_can_claim_expired_lease(lab: SimulationLab) -> None
     assert await other.list_claimable() == ()
     await lab.clock.sleep(1)
     assert await other.list_claimable() == (lab.cluster.id,)
-    taken = await other.claim(lab.cluster.id)
-    assert taken is not None
-    assert taken.epoch == lease.epoch + 1
+    claimed = await other.claim(lab.cluster.id)
+    assert claimed is not None
+    assert claimed.epoch == lease.epoch + 1
     await holder.renew(lease)
     assert lease.lost
 

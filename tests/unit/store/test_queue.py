@@ -29,7 +29,7 @@ async def test_oldest_task_runs_first_and_pausing_frees_its_slot(fast_home: Path
         first, second, third = [await world.start_upgrade() for world in worlds]
         claimable, ids = service.leases.list_claimable, [world.cluster.id for world in worlds]
         assert await claimable() == (ids[0],)
-        assert [(await service.load_task(one.id)).queue_position for one in (first, second, third)] == [None, 1, 2]
+        assert [(await service.load_task(entry.id)).queue_position for entry in (first, second, third)] == [None, 1, 2]
         reason = (await service.load_task(third.id)).blocked_by or ""
         assert reason == wording
         assert (await service.load_task(third.id)).waits.kind is WaitKind.QUEUE
@@ -44,7 +44,7 @@ async def test_oldest_task_runs_first_and_pausing_frees_its_slot(fast_home: Path
         assert lease is not None
         await service.resume(first.id)
         assert await claimable() == (), "the running task keeps its place, although it is younger"
-        assert [(await service.load_task(one.id)).queue_position for one in (first, second, third)] == [1, None, 2]
+        assert [(await service.load_task(entry.id)).queue_position for entry in (first, second, third)] == [1, None, 2]
         journal = Journal(service.store.database, lease)
         await journal.end_task(second.id, TaskStatus.SUCCESS, None, service.clock.now())
         await service.leases.release(lease)
@@ -62,7 +62,7 @@ async def test_reverting_leftover_settings_has_priority_over_new_tasks(fast_home
             await connection.execute(update(task).where(task.c.id == last.id).values(status="SUCCESS"))
             row = {"cluster_id": last.cluster_id, "task_id": last.id, **leftover}
             await connection.execute(insert(setting_change).values(row))
-        assert await service.leases.list_claimable() == (last.cluster_id, *(one.cluster.id for one in worlds[:2]))
+        assert await service.leases.list_claimable() == (last.cluster_id, *(world.cluster.id for world in worlds[:2]))
 
 
 @pytest.mark.databases
@@ -75,17 +75,17 @@ async def test_process_claims_only_clusters_in_its_site(fast_home: Path) -> None
         async with database.write() as connection:
             for site, cluster_id in places.items():
                 await connection.execute(update(cluster).where(cluster.c.id == cluster_id).values(site=site))
-        for sites, found in ((("rome",), ("rome",)), (("berlin",), ("berlin",)), (("oslo",), ()), (None, places)):
+        for sites, expected in ((("rome",), ("rome",)), (("berlin",), ("berlin",)), (("oslo",), ()), (None, places)):
             leases = Leases(database, service.clock, "worker", 8, sites=sites)
-            assert {*await leases.list_claimable()} == {places[site] for site in found}
+            assert {*await leases.list_claimable()} == {places[site] for site in expected}
 
 
 @pytest.mark.databases
 async def test_each_project_has_its_own_queue(fast_home: Path) -> None:
-    async with open_service_with_clusters(fast_home, 1, project_clusters_max=1) as (service, (one,)):
-        tasks = [await one.start_upgrade(), await (await make_api_project(one.api)).start_upgrade()]
+    async with open_service_with_clusters(fast_home, 1, project_clusters_max=1) as (service, (world,)):
+        tasks = [await world.start_upgrade(), await (await make_api_project(world.api)).start_upgrade()]
         assert len(await service.leases.list_claimable()) == 2
-        assert [(await service.load_task(one.id)).queue_position for one in tasks] == [None, None]
+        assert [(await service.load_task(entry.id)).queue_position for entry in tasks] == [None, None]
 
 
 async def test_tasks_survive_migration_from_oldest_schema(fast_home: Path) -> None:

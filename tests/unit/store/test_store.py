@@ -150,12 +150,12 @@ class _FakePooledConnection:
 
 def test_transaction_pooling_is_rejected() -> None:
     postgresql.require_session_pooling(_FakePooledConnection(1, 1), _FakePooledConnection(2))  # type: ignore[arg-type]
-    for one, other in (
+    for connection, other in (
         (_FakePooledConnection(1, 1), _FakePooledConnection(1)),
         (_FakePooledConnection(1, 3), _FakePooledConnection(2)),
     ):
         with pytest.raises(UsageError) as raised:
-            postgresql.require_session_pooling(one, other)  # type: ignore[arg-type]
+            postgresql.require_session_pooling(connection, other)  # type: ignore[arg-type]
         assert raised.value.field == "SHARDLIFT_DATABASE_URL"
 
 
@@ -175,7 +175,7 @@ async def test_waiting_clients_reload_only_changed_rows(lab: SimulationLab) -> N
     )
     assert seen.revisions == {task.id: task.revision}
     assert seen.newest == {lab.cluster.id: [(task.id, task.revision)]}
-    assert [seen.is_token_valid(one, lab.clock.now()) for one in (token, "0" * 64)] == [True, False]
+    assert [seen.is_token_valid(candidate, lab.clock.now()) for candidate in (token, "0" * 64)] == [True, False]
     lease = await lab.service.leases.claim(lab.cluster.id)
     assert lease is not None
     await Journal(database, lease).start_step(task.id, task.total[1], 0, lab.clock.now())
@@ -235,9 +235,9 @@ async def test_snapshot_settings_and_notes_are_persisted(lab: SimulationLab) -> 
     await store.write_settings(cluster_id, SnapshotSettings(automatic=True), now)
     await store.enable(cluster_id)
     await store.advance_schedule(cluster_id, now + timedelta(days=1))
-    (found,) = await store.list_schedules()
-    assert (found.cluster_id, found.until) == (cluster_id, now + timedelta(days=1))
-    assert (found.settings.enabled, found.settings.automatic) == (True, True)
+    (schedule,) = await store.list_schedules()
+    assert (schedule.cluster_id, schedule.until) == (cluster_id, now + timedelta(days=1))
+    assert (schedule.settings.enabled, schedule.settings.automatic) == (True, True)
     await store.write_note(cluster_id, "old", SnapshotNote("before the upgrade"), ())
     await store.write_note(cluster_id, "new", SnapshotNote(automatic=True), ("old",))
     assert await store.load_notes(cluster_id) == {

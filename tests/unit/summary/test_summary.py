@@ -37,10 +37,10 @@ def test_red_cluster_is_reported_and_listed_first(books, wording) -> None:
     heading, first, second = books("cluster", "list")[1].splitlines()
     assert (heading.split()[-1], first.split()[0], first.split()[4]) == ("NOW", "zebra", "Red:")
     assert "3.8.0" in second
-    found = books("cluster", "show", "zebra", "--json")[1]
-    assert (found["status"], found["now"]["state"], found["summary"]["state"]) == ("200", "trouble", "trouble")
-    assert found["now"]["down_nodes"] == ["zebra-ess-esn-2-1"]
-    assert shown.startswith(f"✗ {found['summary']['sentence']}")
+    output = books("cluster", "show", "zebra", "--json")[1]
+    assert (output["status"], output["now"]["state"], output["summary"]["state"]) == ("200", "trouble", "trouble")
+    assert output["now"]["down_nodes"] == ["zebra-ess-esn-2-1"]
+    assert shown.startswith(f"✗ {output['summary']['sentence']}")
 
 
 def test_failed_task_shows_cause_and_next_step(books, wording) -> None:
@@ -82,12 +82,12 @@ def test_preparing_hosts_requires_no_operator_action(capsys, wording) -> None:
     waits = Wait(WaitKind.PREPARE, "its hosts", {"hosts": {ONE: "downloading opensearch:3.4.0", TWO: "rehearses"}})
     state = make_cluster_state(0, between_nodes=waits, at_rest=True)
     state = replace_task_step(state, 0, status=StepStatus.WAITING, begin=None, progress={})
-    found = summarize_sample_task(state)
-    assert (found.state, found.facts[0].answer) == (SummaryState.RUNNING, "No")
-    assert render_plain_text(found.detail) == f"{ONE}: downloading opensearch:3.4.0; {TWO}: rehearses."
+    summary = summarize_sample_task(state)
+    assert (summary.state, summary.facts[0].answer) == (SummaryState.RUNNING, "No")
+    assert render_plain_text(summary.detail) == f"{ONE}: downloading opensearch:3.4.0; {TWO}: rehearses."
     assert format_status_line(state, may_act=True) == ("", wording)
     assert get_state_label(state.task) == "prepares"
-    add_summary(OutputBuffer(make_stdout_console()), SummaryDocument.model_validate(found).model_dump()).print()
+    add_summary(OutputBuffer(make_stdout_console()), SummaryDocument.model_validate(summary).model_dump()).print()
     headline, detail, *_ = capsys.readouterr().out.splitlines()
     assert headline == wording
     assert detail.startswith(f"  {ONE}: downloading")
@@ -96,10 +96,10 @@ def test_preparing_hosts_requires_no_operator_action(capsys, wording) -> None:
 def test_host_problem_is_read_from_evidence_with_legacy_fallback(wording) -> None:
     def summarize_wait(**keys: str) -> tuple[str, str]:
         wait = Wait(WaitKind.HOST, "you: start h2 again", {"task_id": "t", "node": ONE, "todo": "", **keys})
-        found = summarize_sample_task(
+        summary = summarize_sample_task(
             replace_task_step(make_cluster_state(10, policy=Policy(by_hand=True)), 10, progress=wait.as_progress())
         )
-        return found.sentence, found.detail
+        return summary.sentence, summary.detail
 
     sentence, detail = summarize_wait(problem="other words")
     assert (sentence, detail) == (wording, "Other words.")

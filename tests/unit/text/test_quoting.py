@@ -44,7 +44,11 @@ def test_name_is_url_encoded_in_request(name: str) -> None:
 
 
 def test_name_with_special_characters_is_quoted() -> None:
-    assert [quote_name(one) for one in ("data-1", "n1: sudo sh", 'a" \n')] == ["data-1", '"n1: sudo sh"', '"a\\" \\n"']
+    assert [quote_name(name) for name in ("data-1", "n1: sudo sh", 'a" \n')] == [
+        "data-1",
+        '"n1: sudo sh"',
+        '"a\\" \\n"',
+    ]
 
 
 def test_requests_and_commands_are_not_built_with_f_strings() -> None:
@@ -60,20 +64,20 @@ def test_requests_and_commands_are_not_built_with_f_strings() -> None:
 
 def _flatten_f_string(node: ast.JoinedStr) -> str:
     """Return the f-string's text with NUL for each interpolated value, except for trusted module constants."""
-    values = (one.value if isinstance(one, ast.FormattedValue) else one for one in node.values)
+    values = (part.value if isinstance(part, ast.FormattedValue) else part for part in node.values)
     return "".join(
-        str(one.value)
-        if isinstance(one, ast.Constant)
+        str(part.value)
+        if isinstance(part, ast.Constant)
         else "X"
-        if isinstance(one, ast.Name) and one.id.isupper()
+        if isinstance(part, ast.Name) and part.id.isupper()
         else "\0"
-        for one in values
+        for part in values
     )
 
 
 def _has_unquoted_value(text: str) -> bool:
     spans = [span for span in _SPAN.findall(text) if "\0" in span and span != "\0"]
-    return any(not _HARMLESS.search(one) for one in (*spans, *_REQUEST.findall(text), *_SHELL.findall(text)))
+    return any(not _HARMLESS.search(fragment) for fragment in (*spans, *_REQUEST.findall(text), *_SHELL.findall(text)))
 
 
 @pytest.mark.parametrize("text", ["DELETE \0", "PUT \0/_settings {}", "PUT _x \0", "sudo rm \0", "run `a \0`"])

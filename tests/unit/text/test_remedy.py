@@ -55,7 +55,11 @@ def test_restore_report_lists_follow_up_requests():
         report_detached_index(".ds-logs-1", "logs", EngineKind.OPENSEARCH),
     )
     report = RestoreReport(missing=missing, warnings=(advise("run `{}`", RETRY),))
-    assert [one.split(" {")[0] for one in report.commands] == ["PUT _index_template/logs", "POST _reindex", RETRY]
+    assert [command.split(" {")[0] for command in report.commands] == [
+        "PUT _index_template/logs",
+        "POST _reindex",
+        RETRY,
+    ]
 
 
 def test_explanation_omits_missing_remedy():
@@ -81,11 +85,13 @@ def test_text_is_split_at_longest_matching_command():
 
 def test_error_commands_are_assigned_to_their_findings():
     error = {"findings": [{"remedy": f"run `{RETRY}`"}, {"remedy": "add a node"}], "commands": [RETRY]}
-    assert [one["commands"] for one in list_findings(error)] == [[RETRY], []]
+    assert [finding["commands"] for finding in list_findings(error)] == [[RETRY], []]
 
 
 def test_check_and_refused_upgrade_list_same_commands(books):
     arguments = ("books", "--to", "3.4", "--backup-check", "--json")
-    (finding,) = (one for one in books("check", *arguments)[1]["findings"] if one["rule"] == "indices_backed_up")
+    (finding,) = (
+        candidate for candidate in books("check", *arguments)[1]["findings"] if candidate["rule"] == "indices_backed_up"
+    )
     assert finding["commands"] == ["shardlift snapshot create books"]
     assert books("upgrade", *arguments)[1]["commands"] == finding["commands"]

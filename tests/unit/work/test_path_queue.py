@@ -16,8 +16,8 @@ pytestmark = pytest.mark.asyncio(loop_scope="session")
 
 
 async def queue_upgrades(world: ApiProject, *names: str) -> list[Cluster]:
-    clusters = [world.cluster, *[await add_cluster(world.api, world.mine, name, "a") for name in names]]
-    await world.service.upgrades.enqueue([UpgradeRequest(one.id, NEW) for one in clusters])
+    clusters = [world.cluster, *[await add_cluster(world.api, world.credentials, name, "a") for name in names]]
+    await world.service.upgrades.enqueue([UpgradeRequest(cluster.id, NEW) for cluster in clusters])
     return clusters
 
 
@@ -25,12 +25,16 @@ async def advance_paths(world: ApiProject, clusters: list[Cluster]) -> list[str]
     """Advance all upgrade paths. For each, return "begun", "ended", or the name of the cluster it is waiting for."""
     paths = world.service.upgrade_paths
     for _ in range(2 * len(clusters)):
-        idle = {one.id for one in clusters if not await world.service.store.list_running_tasks(one.id)}
-        await world.service.create_runner(mine=idle.__contains__).finish_pending_work()
-    found = [await paths.load_latest(one) for one in clusters]
+        idle = {cluster.id for cluster in clusters if not await world.service.store.list_running_tasks(cluster.id)}
+        await world.service.create_runner(can_lease=idle.__contains__).finish_pending_work()
+    latest_paths = [await paths.load_latest(cluster) for cluster in clusters]
     return [
-        "ended" if one.status is UpgradePathStatus.ABORTED else "begun" if one.begun else one.waits.evidence["before"]
-        for one in found
+        "ended"
+        if path.status is UpgradePathStatus.ABORTED
+        else "begun"
+        if path.begun
+        else path.waits.evidence["before"]
+        for path in latest_paths
     ]
 
 
@@ -45,10 +49,10 @@ async def test_abort_skips_queued_path_but_ends_group_if_path_is_running(world: 
 
 
 async def test_group_with_busy_cluster_is_not_queued(world: ApiProject) -> None:
-    other = await add_cluster(world.api, world.mine, "other", "a")
+    other = await add_cluster(world.api, world.credentials, "other", "a")
     await world.start_upgrade()
     with pytest.raises(BusyError):
-        await world.service.upgrades.enqueue([UpgradeRequest(one.id, NEW) for one in (other, world.cluster)])
+        await world.service.upgrades.enqueue([UpgradeRequest(cluster.id, NEW) for cluster in (other, world.cluster)])
     assert await world.service.upgrade_paths.list_for_cluster(other) == ()
 
 
@@ -59,7 +63,7 @@ async def test_snapshot_waits_for_maintenance_window(world: ApiProject) -> None:
         UpgradeRequest(world.cluster.id, NEW, policy=Policy(windows=(window,))),
     )
     await world.service.upgrades.enqueue([replace(request, snapshot=True)])
-    await world.service.create_runner(mine=world.cluster.id.__eq__).finish_pending_work()
+    await world.service.create_runner(can_lease=world.cluster.id.__eq__).finish_pending_work()
     path = await paths.load_latest(world.cluster)
     assert (path.begun, await world.service.snapshots.list(world.cluster)) == (0, ())
     assert path.look_at - datetime.now(UTC) > timedelta(days=1)

@@ -75,7 +75,7 @@ def inject_crash_after(lab: SimulationLab, call: str) -> None:
 async def test_rebuild_is_refused_if_account_may_have_read_filters(lab: SimulationLab, filters: ReadFilters) -> None:
     rebuilder, _ = make_restricted_rebuilder(lab, filters)
     effects: list[str] = []
-    lab.fault = lambda _when, what, _where: effects.append(what)
+    lab.fault = lambda _when, effect, _where: effects.append(effect)
     with pytest.raises(RefusedError):
         await rebuilder.rebuild_index(REBUILD)
     assert not {"create_index", "block_writes"} & set(effects)

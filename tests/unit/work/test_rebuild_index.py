@@ -41,8 +41,8 @@ async def build_plan(lab: SimulationLab) -> ReindexPlan:
 async def rebuild_indices(lab: SimulationLab, check: Callable[[], None] = lambda: None) -> None:
     engine = lab.service.backend.open_engine(lab.cluster)
     rebuilder = Reindexer(engine, lab.clock, check, lambda _copied, _total: None)
-    for one in (await build_plan(lab)).rebuilds:
-        await rebuilder.rebuild_index(one)
+    for rebuild in (await build_plan(lab)).rebuilds:
+        await rebuilder.rebuild_index(rebuild)
 
 
 async def create_data_stream(lab: SimulationLab) -> None:
@@ -97,7 +97,7 @@ async def test_crash_at_any_point_loses_no_documents(lab: SimulationLab) -> None
         except Crash:
             write_documents(lab, documents)
         assert len(reached) < 100, "the work must come to an end"
-    assert {what for _, what, _ in reached} >= {"create_index", "block_writes", "begin_reindex", "replace_index"}
+    assert {effect for _, effect, _ in reached} >= {"create_index", "block_writes", "begin_reindex", "replace_index"}
     assert {name: count_documents(lab.world, f"rebuilt-8-{name}") for name in documents} == documents
     assert all(index.is_writable for index in lab.world.indices.values())
     assert lab.world.count_lost_writes() == {}
@@ -119,7 +119,7 @@ async def test_data_stream_stays_writable_and_complete_after_crashes(lab: Simula
         except Crash:
             assert lab.world.indices[await fetch_write_index(lab)].is_writable
         assert len(reached) < 100, "the work must come to an end"
-    assert {what for _, what, _ in reached} >= {"rollover", "replace_in_stream", "delete_index"}
+    assert {effect for _, effect, _ in reached} >= {"rollover", "replace_in_stream", "delete_index"}
     members = {name for name, index in lab.world.indices.items() if index.data_stream == "logs"}
     assert f".rebuilt-8-{STREAM[1:]}" in members
     assert STREAM not in lab.world.indices
@@ -184,7 +184,7 @@ async def test_abort_removes_write_block(lab: SimulationLab) -> None:
 async def test_rebuild_makes_no_changes_after_losing_lease(lab: SimulationLab) -> None:
     make_indices_outdated(lab)
     reached: list[str] = []
-    lab.fault = lambda _when, what, _where: reached.append(what)
+    lab.fault = lambda _when, effect, _where: reached.append(effect)
 
     def check_lease() -> None:
         if "begin_reindex" in reached:
@@ -198,7 +198,7 @@ async def test_rebuild_makes_no_changes_after_losing_lease(lab: SimulationLab) -
 async def test_existing_write_block_is_preserved(lab: SimulationLab) -> None:
     make_indices_outdated(lab)
     lab.world.indices["index-0"].settings["index.blocks.write"] = "true"
-    assert [one.blocks_writes for one in (await build_plan(lab)).rebuilds] == [False, True]
+    assert [rebuild.blocks_writes for rebuild in (await build_plan(lab)).rebuilds] == [False, True]
     await rebuild_indices(lab)
     assert not lab.world.indices["rebuilt-8-index-0"].is_writable
     assert lab.world.indices["rebuilt-8-index-1"].is_writable

@@ -49,8 +49,8 @@ async def start_restore(lab: SimulationLab, rename: str = "", snapshot: str = "s
 
 async def fetch_restore_state(lab: SimulationLab, after_s: float = 600) -> SnapshotRestoreState:
     await lab.clock.sleep(after_s)
-    (found,) = (await lab.service.restores.list_restores(lab.cluster)).restores
-    return found
+    (restore,) = (await lab.service.restores.list_restores(lab.cluster)).restores
+    return restore
 
 
 async def test_renamed_restore_has_snapshot_documents_and_no_aliases(lab: SimulationLab) -> None:
@@ -126,11 +126,11 @@ async def test_restore_is_refused_while_snapshot_or_task_is_running(lab: Simulat
 
 
 async def replace_index(
-    lab: SimulationLab, confirm: str = "lab-1", patience: RequestDeadline | None = None
+    lab: SimulationLab, confirm: str = "lab-1", deadline: RequestDeadline | None = None
 ) -> StartedRestore:
     options = RestoreOptions(replace=True, confirm=confirm)
     return await lab.service.restores.start_restore(
-        lab.cluster, "saved", renaming=RenamePattern(), options=options, patience=patience
+        lab.cluster, "saved", renaming=RenamePattern(), options=options, deadline=deadline
     )
 
 
@@ -163,15 +163,15 @@ async def test_index_missing_from_safety_snapshot_is_reported(tmp_path: Path, wo
         assert raised.value.field == "confirm"
         assert raised.value.message == wording
         started = await replace_index(lab)
-        assert (started.unsaved, [name in one for one in started.report.warnings]) == ((name,), [True])
+        assert (started.unsaved, [name in warning for warning in started.report.warnings]) == ((name,), [True])
 
 
 async def test_nothing_is_replaced_if_safety_snapshot_times_out(lab: SimulationLab, wording) -> None:
     with pytest.raises(BusyError) as raised:
-        await replace_index(lab, patience=RequestDeadline(0))
+        await replace_index(lab, deadline=RequestDeadline(0))
     (safety_snapshot,) = lab.world.snapshots.keys() - {"saved"}
     assert raised.value.message.replace(safety_snapshot, "<safety-snapshot>") == wording
-    assert (lab.world.restores, any(one.closed for one in lab.world.indices.values())) == ({}, False)
+    assert (lab.world.restores, any(index.closed for index in lab.world.indices.values())) == ({}, False)
 
 
 @pytest.mark.parametrize("when", ["before", "after"])
@@ -184,7 +184,7 @@ async def test_index_is_not_left_closed_after_failure(lab: SimulationLab, when: 
     lab.fault = fail_call
     with nullcontext() if (when, call) == ("after", "begin_restore") else pytest.raises(EngineError):
         await replace_index(lab)
-    assert [one.closed for one in lab.world.indices.values()] == [False]
+    assert [index.closed for index in lab.world.indices.values()] == [False]
 
 
 async def test_restore_still_starts_if_interrupted_after_closing_index(lab: SimulationLab) -> None:

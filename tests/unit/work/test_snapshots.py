@@ -36,8 +36,8 @@ NIGHTLY = SnapshotSettings(enabled=True, automatic=True, prefix="nightly", perio
 )
 def test_snapshot_due_time_follows_schedule(frequency: str, now: str, due: str) -> None:
     at = datetime.fromisoformat(now).replace(tzinfo=UTC)
-    found = replace(NIGHTLY, frequency=frequency).get_last_due_time(at)
-    assert found == datetime.fromisoformat(due).replace(tzinfo=UTC)
+    due_time = replace(NIGHTLY, frequency=frequency).get_last_due_time(at)
+    assert due_time == datetime.fromisoformat(due).replace(tzinfo=UTC)
 
 
 class OffsetClock(Clock):
@@ -84,7 +84,7 @@ class SnapshotHarness:
         await self.lab.clock.sleep(600)
 
     async def list_names(self) -> list[str]:
-        return [one.seen.name for one in await self.snapshots.list(await self.load_cluster())]
+        return [snapshot.seen.name for snapshot in await self.snapshots.list(await self.load_cluster())]
 
 
 async def test_automatic_snapshots_are_taken_once_and_expire(fast_home: Path) -> None:
@@ -102,10 +102,10 @@ async def test_automatic_snapshots_are_taken_once_and_expire(fast_home: Path) ->
         assert len(taken) == 4
         assert all(name.startswith("nightly-") for name in taken[:3])
         await harness.advance_days(1)
-        left = await harness.list_names()
-        assert len(left) == 4, "there is a new snapshot, and the first one has expired"
-        assert set(taken) - set(left) == {taken[2]}
-        assert "by-hand" in left
+        remaining = await harness.list_names()
+        assert len(remaining) == 4, "there is a new snapshot, and the first one has expired"
+        assert set(taken) - set(remaining) == {taken[2]}
+        assert "by-hand" in remaining
         off = replace(NIGHTLY, automatic=False)
         await harness.snapshots.configure(await harness.load_cluster(), off, delete_automatic=True)
         await harness.advance_days(5)
@@ -154,9 +154,9 @@ async def test_recreated_index_is_not_covered_by_earlier_snapshot(fast_home: Pat
         await engine.indices.delete("index-0")
         await engine.indices.create(IndexBody("index-0", {"index.number_of_shards": "1"}))
         report = await lab.service.check(UpgradeRequest(lab.cluster.id, NEW.id, backup_check=True))
-        (found,) = [one for one in report.blocking if one.rule == "indices_backed_up"]
-        assert found.subject == "index-0"
-        assert found.evidence == wording
+        (finding,) = [candidate for candidate in report.blocking if candidate.rule == "indices_backed_up"]
+        assert finding.subject == "index-0"
+        assert finding.evidence == wording
 
 
 async def test_automatic_snapshot_waits_for_running_task(fast_home: Path, wording) -> None:
@@ -210,9 +210,9 @@ async def test_partial_snapshot_does_not_count_as_backup(fast_home: Path, wordin
         await lab.service.snapshots.create(lab.cluster, "by-hand")
         lab.world.kill_node(lab.cluster.nodes[0].name)
         await lab.clock.sleep(600)
-        (taken,) = await lab.service.snapshots.list(lab.cluster)
-        assert taken.seen.state is SnapshotState.PARTIAL
-        assert taken.seen.failed_shards > 0
+        (snapshot,) = await lab.service.snapshots.list(lab.cluster)
+        assert snapshot.seen.state is SnapshotState.PARTIAL
+        assert snapshot.seen.failed_shards > 0
         engine = SimEngine(lab.world)
         seen = await engine.observe()
         assert seen.snapshotted == frozenset()
@@ -237,9 +237,9 @@ async def test_snapshot_is_marked_automatic_even_if_response_is_lost(fast_home: 
         lab.fault = drop_first_response
         await harness.advance_days(1)
         await harness.advance_days(0)
-        (taken,) = await harness.snapshots.list(await harness.load_cluster())
+        (snapshot,) = await harness.snapshots.list(await harness.load_cluster())
         assert lost
-        assert taken.automatic
+        assert snapshot.automatic
 
 
 async def test_snapshot_is_refused_if_task_starts_while_waiting_for_lease(fast_home: Path) -> None:

@@ -124,9 +124,9 @@ def inspect(
     """Report how the engine is installed on each host. Only refreshes the hosts' package indexes."""
     client = get_api_client(context)
     with suppress(ShardliftError):  # the inspection reports its own error, and can succeed without the REST API
-        found = client.get("clusters", cluster)
-        down = [node["name"] for node in found["nodes"] if node["answers"] is False]
-        kind = get_cluster_type(found["driver"])
+        cluster_info = client.get("clusters", cluster)
+        down = [node["name"] for node in cluster_info["nodes"] if node["answers"] is False]
+        kind = get_cluster_type(cluster_info["driver"])
         if down and not kind.created and not kind.by_hand:
             _print_diagnosis_hint(down, command("shardlift diagnose {}", cluster))
     hosts = client.get("clusters", cluster, "hosts")
@@ -184,9 +184,9 @@ def forget(
 ) -> None:
     """Remove an adopted cluster from Shardlift, with its credentials and tasks. The cluster itself keeps running."""
     client = get_api_client(context)
-    found = client.get("clusters", cluster, states=False)
-    client.delete("adoptions", found["cluster_id"], force=force)
+    cluster_info = client.get("clusters", cluster, states=False)
+    client.delete("adoptions", cluster_info["cluster_id"], force=force)
     if as_json:
-        print_json({"cluster_id": found["cluster_id"], "name": found["name"], "forgotten": True})
+        print_json({"cluster_id": cluster_info["cluster_id"], "name": cluster_info["name"], "forgotten": True})
     else:
-        print_notice(f"forgot {found['name']}; the cluster itself was not changed")
+        print_notice(f"forgot {cluster_info['name']}; the cluster itself was not changed")

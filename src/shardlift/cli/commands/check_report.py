@@ -37,18 +37,18 @@ def merge_upgrade_path(check: Document, path: Document | None) -> Document:
 
 def collect_report_facts(report: Document) -> dict[str, str]:
     """Return the labeled details for the report: cluster size, version and the facts of the summary."""
-    found = {"Cluster": pluralize(report["nodes"], "node")}
+    facts = {"Cluster": pluralize(report["nodes"], "node")}
     if "indices" in report:
         indices = pluralize(report["indices"], "index", "indices")
         copies = report["shards"]
-        found["Cluster"] += f", {indices}, {pluralize(copies, 'shard copy', 'shard copies')}"
-    found["Version"] = " and ".join(map(format_release, report["running"]))
-    found |= format_summary_facts(report.get("summary") or {})
+        facts["Cluster"] += f", {indices}, {pluralize(copies, 'shard copy', 'shard copies')}"
+    facts["Version"] = " and ".join(map(format_release, report["running"]))
+    facts |= format_summary_facts(report.get("summary") or {})
     if "policy" in report:
-        found |= describe_policy_for_report(
+        facts |= describe_policy_for_report(
             report["policy"], (report["path"]["hops"][0] if report["path"] else report)["plan"]
         )
-    return found | ({"Breaking changes": report["read_first"]} if report.get("read_first") else {})
+    return facts | ({"Breaking changes": report["read_first"]} if report.get("read_first") else {})
 
 
 def group_findings(report: Document) -> dict[str, list[Document]]:

@@ -118,12 +118,12 @@ def role(
     """Print the minimal role that `shardlift check URL` needs on a secured cluster, ready to paste."""
     from shardlift.engine.roles import build_role, get_comparison_role, get_recovery_role, get_restore_role  # noqa: PLC0415 - slow
 
-    found = build_role(engine, upgrades=upgrade)
+    definition = build_role(engine, upgrades=upgrade)
     if as_json:
         print_json(build_role(engine, upgrades=upgrade, samples=compare))
         return
     further = get_recovery_role(engine) if upgrade else None
-    roles = {"shardlift": found} | ({} if further is None else {"shardlift_way_back": further})
+    roles = {"shardlift": definition} | ({} if further is None else {"shardlift_way_back": further})
     roles |= {"shardlift_restore": get_restore_role(engine)} if upgrade else {}
     roles |= {"shardlift_compare": get_comparison_role(engine)} if compare else {}
     if engine is EngineKind.OPENSEARCH:
@@ -153,17 +153,17 @@ def list_(context: typer.Context, project: Project = None, as_json: AsJson = Fal
     if as_json:
         print_json({"total": len(clusters), "clusters": clusters})
         return
-    clusters.sort(key=lambda one: (_get_current_status(one)["urgency"], one["name"]))
-    twins = len({one["name"] for one in clusters}) < len(clusters)  # names can repeat across projects
+    clusters.sort(key=lambda cluster: (_get_current_status(cluster)["urgency"], cluster["name"]))
+    twins = len({cluster["name"] for cluster in clusters}) < len(clusters)  # names can repeat across projects
     rows = [
         (
-            one["name"],
-            one["cluster_id"] if twins else "",
-            format_cluster_release(one),
-            len(one["nodes"]),
-            _get_current_status(one)["text"],
+            cluster["name"],
+            cluster["cluster_id"] if twins else "",
+            format_cluster_release(cluster),
+            len(cluster["nodes"]),
+            _get_current_status(cluster)["text"],
         )
-        for one in clusters
+        for cluster in clusters
     ]
     empty = "no clusters yet; add one with `shardlift cluster adopt`"
     print_table(["NAME", "ID", "VERSION", "NODES", "NOW"], rows, empty=empty, drop=("NODES", "VERSION"))
@@ -190,16 +190,16 @@ def delete(
 ) -> None:
     """Stop a cluster's nodes and delete all their data. Not allowed while a task is running."""
     client = get_api_client(context)
-    found = client.get("clusters", cluster, project=project, states=False)
+    cluster_info = client.get("clusters", cluster, project=project, states=False)
     if not yes and (
-        is_interactive() or get_cluster_type(found["driver"]).real
+        is_interactive() or get_cluster_type(cluster_info["driver"]).real
     ):  # a simulated cluster has no data to lose
-        _confirm_deletion(found)
-    wait_for_operation(client, client.delete("clusters", found["cluster_id"]))
+        _confirm_deletion(cluster_info)
+    wait_for_operation(client, client.delete("clusters", cluster_info["cluster_id"]))
     if as_json:
-        print_json({"cluster_id": found["cluster_id"], "name": found["name"], "deleted": True})
+        print_json({"cluster_id": cluster_info["cluster_id"], "name": cluster_info["name"], "deleted": True})
     else:
-        print_notice(f"deleted cluster {found['name']} and its data")
+        print_notice(f"deleted cluster {cluster_info['name']} and its data")
 
 
 def _confirm_deletion(cluster: Document) -> None:

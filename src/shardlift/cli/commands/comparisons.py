@@ -85,9 +85,10 @@ def compare(
     cluster_id = client.get("clusters", cluster, states=False)["cluster_id"]
     with get_cli_session(context).run_cluster_tasks(cluster_id, [JobKind.COMPARE]):
         started = client.post("clusters", cluster, "comparisons", body=body)
-        for one in started["queries_left_out"]:
+        for omission in started["queries_left_out"]:
             print_notice(
-                f"{queries}, line {format_names(one['names'], one['count'])}: {one['reason']}", lead="skipped: "
+                f"{queries}, line {format_names(omission['names'], omission['count'])}: {omission['reason']}",
+                lead="skipped: ",
             )
         follow_or_abort(client, started["operation"], "stopping the comparison and deleting its sandbox ...")
     address = ("clusters", cluster, "comparisons", started["comparison_id"])
@@ -96,7 +97,7 @@ def compare(
         print_json(result)
     else:
         render_comparison(result).print()
-    if show_values and not all(one["example"] for one in result["differences"]):
+    if show_values and not all(difference["example"] for difference in result["differences"]):
         print_notice("values are unavailable because another process ran the comparison; run it again to see them")
     if report is not None:
         save_report(client.get(*address, "report", values=show_values)["html"], report, "--report")
@@ -121,21 +122,23 @@ def render_comparison(result: Document) -> OutputBuffer:
     state = "warn" if passed != (summary["state"] == "ok") else "ok" if passed else "block"
     sheet = add_summary(OutputBuffer(make_stdout_console()), summary | {"state": state})
     old, new = (result[end].partition(":")[2] for end in ("from", "to"))
-    generated = [one for one in result["differences"] if not one.get("application", True)]
-    for one in (one for one in result["differences"] if one not in generated):
-        severe = one.get("alters_results", one["breaks"])
-        shown = one["example"] or one
+    generated = [entry for entry in result["differences"] if not entry.get("application", True)]
+    for difference in (candidate for candidate in result["differences"] if candidate not in generated):
+        severe = difference.get("alters_results", difference["breaks"])
+        shown = difference["example"] or difference
         lead = Text.assemble(sheet.get_status_symbol("block" if severe else "warn"), " ")
-        sheet.add_blank_line().text(one["title"], lead=lead, style="bold" if severe else "")
+        sheet.add_blank_line().text(difference["title"], lead=lead, style="bold" if severe else "")
         responses = {old: shown["old"], new if new != old else "Then": shown["new"]}
-        sheet.add_fields({**one["places"], "Example": shown.get("request", one["shape"]), **responses}, indent=_INDENT)
-        sheet.text(one["remedy"], indent=_INDENT)
+        sheet.add_fields(
+            {**difference["places"], "Example": shown.get("request", difference["shape"]), **responses}, indent=_INDENT
+        )
+        sheet.text(difference["remedy"], indent=_INDENT)
     if generated:
         sheet.add_blank_line().text("Engine changes found only by generated queries", style="bold")
-    for one in generated:
-        shown = one["example"] or one
-        sheet.text(one["title"], lead=Text("- "), indent=2)
-        if one["example"]:
+    for difference in generated:
+        shown = difference["example"] or difference
+        sheet.text(difference["title"], lead=Text("- "), indent=2)
+        if difference["example"]:
             sheet.add_fields({"Example": shown["request"], old: shown["old"], new: shown["new"]}, indent=_INDENT)
     if generated:
         sheet.text("Use --report or --json for an example and a remedy for each.", indent=2)

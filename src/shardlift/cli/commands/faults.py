@@ -46,7 +46,7 @@ def add(
     as_json: AsJson = False,
 ) -> None:
     """Add a fault to a simulated cluster."""
-    given = {
+    request_body = {
         "cluster": cluster,
         "kind": kind,
         "node": node,
@@ -62,7 +62,7 @@ def add(
         "delay_s": delay and parse_value(parse_duration, delay, "--delay"),
         "cut": cut or None,
     }
-    added = get_api_client(context, alone=True).post("faults", body=given)
+    added = get_api_client(context, alone=True).post("faults", body=request_body)
     if as_json:
         print_json(added)
         return
@@ -103,12 +103,12 @@ def _parse_json_or_text(text: str) -> object:
         return text
 
 
-def _print_faults(found: Document, *, as_json: bool) -> None:
+def _print_faults(response: Document, *, as_json: bool) -> None:
     if as_json:
-        print_json(found)
+        print_json(response)
         return
     rows = [
         [fault[name] for name in ("fault_id", "kind", "node", "order", "call", "status", "factor", "times")]
-        for fault in found["faults"]
+        for fault in response["faults"]
     ]
     print_table(["ID", "KIND", "NODE", "ORDER", "CALL", "STATUS", "FACTOR", "TIMES"], rows, empty="no faults")

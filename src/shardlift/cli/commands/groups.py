@@ -67,28 +67,28 @@ def _needs_multiple_hops(client: NativeApiClient, body: Document) -> bool:
     return bool(body["via"]) or any(cluster.get("hops_needed") != 1 for cluster in clusters)
 
 
-def _confirm_hops(found: Document, *, reindex: bool, as_json: bool) -> None:
+def _confirm_hops(group: Document, *, reindex: bool, as_json: bool) -> None:
     """Print the check result and prompt to confirm a multi-hop upgrade. Raises RefusedError unless confirmed."""
     if not as_json:
-        _print_group(found)
-    if not found["ok"]:
-        stuck = [f"{one['name']}: {one['text']}" for one in found["clusters"] if not one["ok"]]
+        _print_group(group)
+    if not group["ok"]:
+        stuck = [f"{entry['name']}: {entry['text']}" for entry in group["clusters"] if not entry["ok"]]
         remedy = "`shardlift check CLUSTER --to VERSION` shows all of a cluster's findings and remedies"
         raise RefusedError(
             f"no upgrade was started: {' '.join(stuck)}" if as_json else "no upgrade was started", remedy=remedy
         )
-    if any(hop["rebuild_first"] for one in found["clusters"] for hop in one["hops"]):
+    if any(hop["rebuild_first"] for entry in group["clusters"] for hop in entry["hops"]):
         print_notice(
             "Shardlift copies each old index into a new one, then deletes it. The index is read-only during the copy"
             if reindex
             else "with --reindex, Shardlift rebuilds the old indices. Otherwise you must rebuild them"
         )
-    for one in found["clusters"] if reindex else ():
+    for cluster in group["clusters"] if reindex else ():
         warnings = (
-            describe_missing_snapshots(hop.get("not_in_snapshot")) for hop in one["hops"] if hop["rebuild_first"]
+            describe_missing_snapshots(hop.get("not_in_snapshot")) for hop in cluster["hops"] if hop["rebuild_first"]
         )
         for warning in dict.fromkeys(filter(None, warnings)):
-            print_notice(f"{one['name']}: {warning}")
+            print_notice(f"{cluster['name']}: {warning}")
     if as_json or not is_interactive() or not typer.confirm("Run these hops in order?", err=True):
         raise RefusedError(
             "this requires an upgrade path of several hops; nothing was started", remedy="add --yes to run these hops"
@@ -99,11 +99,11 @@ def _watch_group(session: Session, group: Document, last: str, *, as_json: bool)
     """Watch the group's upgrades. For a single cluster, the result is its upgrade path, as with `route watch`."""
     client = session.get_client()
     if len(group["clusters"]) == 1:
-        outcome = follow_upgrade_path(session, last, may_ask=not as_json, is_new=True)
+        outcome = follow_upgrade_path(session, last, can_prompt=not as_json, is_new=True)
         if not as_json:
             print_path_after_watch(client, outcome)
         return outcome
-    unfinished = follow_group_members(session, group["clusters"], last, may_ask=not as_json)
+    unfinished = follow_group_members(session, group["clusters"], last, can_prompt=not as_json)
     if unfinished is not None and unfinished.document is None:
         return unfinished
     group = client.get("groups", group["group_id"])
@@ -117,7 +117,9 @@ def _watch_group(session: Session, group: Document, last: str, *, as_json: bool)
 def _print_group(group: Document) -> None:
     """Print the summary of a group or its check, followed by one line per cluster."""
     sheet = add_summary(OutputBuffer(make_stdout_console()), group["summary"])
-    rows = [(sheet.get_status_symbol(one["state"]), one["name"], one["text"]) for one in group["clusters"]]
+    rows = [
+        (sheet.get_status_symbol(cluster["state"]), cluster["name"], cluster["text"]) for cluster in group["clusters"]
+    ]
     if group.get("status") != UpgradePathStatus.SUCCESS:  # after success, all rows would be identical
         sheet.add_blank_line().add_table(("", "", ""), rows, indent=2)
     sheet.print()

@@ -83,8 +83,8 @@ def hook(
         }
         result = client.put("clusters", cluster, "hook", body=body)
     if result["left_out"]:
-        what = "add them again manually" if none else "the new hook will add them again"
-        print_notice(f"currently not in the load balancer: {', '.join(result['left_out'])}; {what}")
+        advice = "add them again manually" if none else "the new hook will add them again"
+        print_notice(f"currently not in the load balancer: {', '.join(result['left_out'])}; {advice}")
     if not none:
         print_notice(
             "tested: every node is in the load balancer"
@@ -160,7 +160,9 @@ def _read_lines(option: str, name: str) -> list[str]:
 
 def _parse_node_types(text: str) -> tuple[InstanceType, ...]:
     try:
-        return tuple(dict.fromkeys(InstanceType(one) for one in parse_comma_list(normalize_node_types(text)) or ("",)))
+        return tuple(
+            dict.fromkeys(InstanceType(name) for name in parse_comma_list(normalize_node_types(text)) or ("",))
+        )
     except ValueError:
         known = ", ".join(InstanceType)
         raise UsageError("unknown node type", field="--types", value=text, remedy=f"the types are {known}") from None

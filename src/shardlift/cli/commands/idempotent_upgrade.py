@@ -90,8 +90,8 @@ def _print_unchanged(states: Sequence[Document]) -> None:
 
 def _follow_running_upgrade(session: Session, state: Document, *, as_json: bool) -> CommandResult:
     if state["route_id"] is None:
-        return follow_task(session, state["task_id"], may_ask=not as_json)
-    return follow_path_with_predecessors(session, state["ref"], may_ask=not as_json)
+        return follow_task(session, state["task_id"], can_prompt=not as_json)
+    return follow_path_with_predecessors(session, state["ref"], can_prompt=not as_json)
 
 
 def _show_running_upgrade(session: Session, state: Document, *, as_json: bool) -> CommandResult:

@@ -20,11 +20,11 @@ app = typer.Typer(no_args_is_help=True)
 @app.command("list")
 def list_(context: typer.Context, as_json: AsJson = False) -> None:
     """List all images, most recommended first."""
-    found = get_api_client(context).get("images")
+    response = get_api_client(context).get("images")
     if as_json:
-        print_json(found)
+        print_json(response)
         return
-    references = Counter(image["reference"] for image in found["images"])  # duplicates differ only by name
+    references = Counter(image["reference"] for image in response["images"])  # duplicates differ only by name
     rows = [
         (
             image["reference"],
@@ -34,7 +34,7 @@ def list_(context: typer.Context, as_json: AsJson = False) -> None:
             format_size(image["size_bytes"]),
             "yes" if image["pulled"] else "",
         )
-        for image in found["images"]
+        for image in response["images"]
     ]
     columns = ["IMAGE", "RELEASED", "NAME", "JAVA", "SIZE", "PULLED"]
     print_table(columns, rows, empty="the catalog is empty", drop=["JAVA", "SIZE"])
@@ -72,13 +72,13 @@ def add(
 @app.command("refresh")
 def refresh(context: typer.Context, as_json: AsJson = False) -> None:
     """Report releases that are newer than those in the catalog. Makes no changes."""
-    found = get_api_client(context).post("images", "refresh")
+    response = get_api_client(context).post("images", "refresh")
     if as_json:
-        print_json(found)
+        print_json(response)
         return
-    rows = [(release,) for release in found["releases"]]
+    rows = [(release,) for release in response["releases"]]
     print_table(["NEW RELEASE"], rows, empty="the Maven repository lists no newer releases")
-    if found["releases"]:
+    if response["releases"]:
         print_notice("to add one, download its archive, then run `shardlift image add FILE`")
 
 

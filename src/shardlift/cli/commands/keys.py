@@ -40,9 +40,9 @@ def create(
 @app.command("list")
 def list_(context: typer.Context, project: Project = None, as_json: AsJson = False) -> None:
     """List all keys, without their secrets. Use --project to list only one project's keys."""
-    found = get_api_client(context).get("keys", project=project)
+    response = get_api_client(context).get("keys", project=project)
     if as_json:
-        print_json(found)
+        print_json(response)
         return
     rows = [
         (
@@ -52,7 +52,7 @@ def list_(context: typer.Context, project: Project = None, as_json: AsJson = Fal
             "administrator" if key["administrator"] else "viewer" if key.get("viewer") else "project",
             *map(format_timestamp, (key["created_at"], key["last_used_at"], key["previous_until"])),
         )
-        for key in found["keys"]
+        for key in response["keys"]
     ]
     columns = ["AK", "NAME", "PROJECT", "RIGHTS", "CREATED", "LAST USED", "OLD SECRET UNTIL"]
     print_table(columns, rows, empty="no keys", drop=["CREATED", "LAST USED"])

@@ -29,11 +29,11 @@ def create(
 @app.command("list")
 def list_(context: typer.Context, as_json: AsJson = False) -> None:
     """List all projects."""
-    found = get_api_client(context).get("projects")
+    response = get_api_client(context).get("projects")
     if as_json:
-        print_json(found)
+        print_json(response)
     else:
-        rows = [(project["name"], project["project_id"]) for project in found["projects"]]
+        rows = [(project["name"], project["project_id"]) for project in response["projects"]]
         print_table(["NAME", "ID"], rows, empty="no projects yet; `shardlift serve` creates the first one")
 
 

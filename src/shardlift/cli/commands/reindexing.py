@@ -45,23 +45,23 @@ def reindex(
     plan = client.post("clusters", cluster, "reindex", "checks", body=body)
     if not as_json:
         _print_reindex_plan(plan, cluster, image)
-    if any(one["new"] == one["index"] for one in plan["rebuilds"]):
+    if any(rebuild["new"] == rebuild["index"] for rebuild in plan["rebuilds"]):
         print_notice(STOP_DASHBOARDS)
     done = False
     if plan["rebuilds"] and not check:
         if not yes:
             old = format_count(len(plan["rebuilds"]), "old index", "old indices")
-            again = (
+            rerun_command = (
                 command("shardlift reindex {} --for {} --yes", cluster, image) + " --system-indices" * system_indices
             )
             names = plan.get("not_in_snapshot")  # an older server omits it
             unsaved = f" (not in any snapshot: {format_names(names)})" if names else ""
-            require_confirmation(f"Rebuild {old}?", f"this deletes {old} after copying them{unsaved}", again)
+            require_confirmation(f"Rebuild {old}?", f"this deletes {old} after copying them{unsaved}", rerun_command)
         cluster_id = client.get("clusters", cluster, states=False)["cluster_id"]
         with get_cli_session(context).run_cluster_tasks(cluster_id, [JobKind.REINDEX]):
             operation = client.post("clusters", cluster, "reindex", body=body)
-            kept = "the indices that were already rebuilt are kept. Run the command again for the rest"
-            follow_or_abort(client, operation, "stopping the rebuild and allowing writes again ...", kept)
+            abort_note = "the indices that were already rebuilt are kept. Run the command again for the rest"
+            follow_or_abort(client, operation, "stopping the rebuild and allowing writes again ...", abort_note)
         done = True
     if as_json:
         print_json(plan | {"done": done})

@@ -23,7 +23,7 @@ def save_task_report(client: NativeApiClient, task: str, file: Path | None, *, a
 
 def describe_policy_for_report(policy: Document, plan: Document | None) -> dict[str, str]:
     """Describe an accepted policy as labeled fields for a change request. `plan` is None if a check blocks."""
-    windows = [str(one) for typed in policy["windows"] for one in Window.parse_all(typed)]
+    windows = [str(window) for typed in policy["windows"] for window in Window.parse_all(typed)]
     fields = {
         "Maintenance window": " or ".join(windows) or "None (any time)",
         "Gates": ", ".join(f"{name}={limit}" for name, limit in (policy["gates"] or {}).items()) or "None",

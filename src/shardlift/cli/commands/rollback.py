@@ -17,12 +17,15 @@ def confirm_and_start_rollback(session: Session, ref: str, *, yes: bool, rehears
     client = session.get_client()
     check = client.post("tasks", ref, "rollback", "checks")
     name = check["cluster_name"]
-    kept = check["kept"]
+    rollback_data = check["kept"]
     if not yes:
-        loss = f"loses all writes since {format_timestamp(kept['since'])}, including changes to users and passwords"
+        loss = (
+            f"loses all writes since {format_timestamp(rollback_data['since'])}, "
+            "including changes to users and passwords"
+        )
         require_terminal(f"rolling back {name} {loss}", f"run `{command('shardlift task rollback {} --yes', ref)}`")
     sheet = OutputBuffer(make_stderr_console()).add_headline(
-        "warn", f"All nodes of {name} will stop and roll back to {format_release(kept['release'])}."
+        "warn", f"All nodes of {name} will stop and roll back to {format_release(rollback_data['release'])}."
     )
     for line in check["losses"]:
         sheet.text(line, indent=2)
@@ -31,7 +34,9 @@ def confirm_and_start_rollback(session: Session, ref: str, *, yes: bool, rehears
         confirm_by_typing_name(name, f"Type {name} to roll back", "nothing was changed")
     skip = {} if rehearse else {"rehearse": False}  # older servers reject this field
     # Use the upgrade's ID, because `ref` may resolve to a different task by the time the user confirms.
-    return post_and_show_progress(client, name, "rollback", body={"confirm": name, **skip}, task=kept["task_id"])
+    return post_and_show_progress(
+        client, name, "rollback", body={"confirm": name, **skip}, task=rollback_data["task_id"]
+    )
 
 
 def finalize_upgrade(session: Session, ref: str, *, as_json: bool) -> None:
@@ -41,21 +46,22 @@ def finalize_upgrade(session: Session, ref: str, *, as_json: bool) -> None:
         print_json(result)
         return
     name = result["cluster_name"]
-    kept = result["kept"]
-    left = result["left"]
+    rollback_data = result["kept"]
+    leftovers = result["left"]
     headline = (
-        f"Finalized the upgrade of {name}. A rollback to {format_release(kept['release'])} is no longer possible."
+        f"Finalized the upgrade of {name}. "
+        f"A rollback to {format_release(rollback_data['release'])} is no longer possible."
     )
-    sheet = OutputBuffer(make_stdout_console()).add_headline("warn" if left else "ok", headline)
-    if left:
+    sheet = OutputBuffer(make_stdout_console()).add_headline("warn" if leftovers else "ok", headline)
+    if leftovers:
         sheet.text("These hosts have not deleted their rollback data yet:", indent=2)
     else:
-        data = f" ({format_size(kept['size_bytes'])})" if kept["size_bytes"] else ""
+        data = f" ({format_size(rollback_data['size_bytes'])})" if rollback_data["size_bytes"] else ""
         sheet.text(f"The rollback data{data} was deleted from its hosts.", indent=2)
-    for line in left:
+    for line in leftovers:
         sheet.text(line, indent=4)
     sheet.print()
-    if left:
+    if leftovers:
         print_notice(
             "the server will retry" if session.has_server() else "`shardlift serve` will retry when it is running"
         )

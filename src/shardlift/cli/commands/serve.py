@@ -37,8 +37,8 @@ def serve(
     reject_url_option(context)
     configure_logs(as_json=not sys.stderr.isatty())
     options = {"host": host, "port": port, "tls_cert_file": tls_cert, "tls_key_file": tls_key}
-    given = {name: value for name, value in options.items() if value is not None}
-    settings = load_settings(**given)
+    overrides = {name: value for name, value in options.items() if value is not None}
+    settings = load_settings(**overrides)
 
     async def announce_ready(service: Service, url: str) -> None:
         _print_if_interactive(
@@ -60,11 +60,11 @@ def worker(context: typer.Context, *, as_json: AsJson = False) -> None:
     reject_url_option(context)
     configure_logs(as_json=not sys.stderr.isatty())
     settings = load_settings()
-    place = f" for the site {settings.site}" if settings.site else ""
+    site_suffix = f" for the site {settings.site}" if settings.site else ""
     code = run_worker(
         settings,
         lambda: _print_if_interactive(
-            f"The worker is running{place}. Press Ctrl-C to stop; other processes take over its tasks."
+            f"The worker is running{site_suffix}. Press Ctrl-C to stop; other processes take over its tasks."
         ),
     )
     if as_json:

@@ -90,21 +90,21 @@ def list_(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) 
     """List a cluster's snapshots, newest first, and the status of its restores."""
     client = get_api_client(context)
     restores = None
-    found = client.get("clusters", cluster, "snapshots")
+    response = client.get("clusters", cluster, "snapshots")
     with suppress(ShardliftError):  # not supported by older servers
         restores = client.get("clusters", cluster, "restores")["restores"]
     if as_json:
-        print_json(found | {"restores": restores})
+        print_json(response | {"restores": restores})
         return
     rows = [
         (
-            one["name"],
-            format_timestamp(one["started_at"]),
-            one.get("version"),
-            len(one["indices"]),
-            _format_snapshot_state(one),
+            snapshot["name"],
+            format_timestamp(snapshot["started_at"]),
+            snapshot.get("version"),
+            len(snapshot["indices"]),
+            _format_snapshot_state(snapshot),
         )
-        for one in found["snapshots"]
+        for snapshot in response["snapshots"]
     ]
     empty = f"no snapshots yet; take one with `{command('shardlift snapshot create {}', cluster)}`"
     print_table(["NAME", "STARTED", "VERSION", "INDICES", "STATE"], rows, empty=empty, drop=("INDICES",))
@@ -198,8 +198,8 @@ def rotate(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False)
         sheet.add_headline("ok", "No repository needs rotation.").print()
         return
     sheet.add_headline("ok", f"Rotated {pluralize(len(rotated), 'repository', 'repositories')}.")
-    for one in rotated:
-        name, location, archive = (quote_name(one[key]) for key in ("repository", "location", "archive"))
+    for rotation in rotated:
+        name, location, archive = (quote_name(rotation[key]) for key in ("repository", "location", "archive"))
         sheet.text(f"{name} now writes to {location}. Its earlier snapshots are in the read-only repository {archive}.")
     sheet.text("Take a new snapshot now. It will be a full copy:")
     sheet.command(command("shardlift snapshot create {}", cluster)).print()
@@ -222,9 +222,9 @@ def _confirm_restore(consequence: str, cluster: str) -> None:
 
 
 def _get_listed_snapshot(wanted: Document, listed: list[Document]) -> Document:
-    for one in listed:
-        if one["snapshot_id"] == wanted["snapshot_id"]:
-            return one
+    for snapshot in listed:
+        if snapshot["snapshot_id"] == wanted["snapshot_id"]:
+            return snapshot
     raise NotFoundError(f"another client deleted snapshot {wanted['name']} meanwhile", remedy="take a new snapshot")
 
 

@@ -27,16 +27,16 @@ def status(
     """Show the status of all clusters, most urgent first, or of one cluster and its nodes."""
     session = get_cli_session(context)
     client = session.get_client()
-    found = (
+    response = (
         client.get("status", all=everything or as_json)
         if cluster is None
         else client.get("clusters", cluster, "status")
     )
     if as_json:
-        print_json(found)
+        print_json(response)
     elif cluster is None:
-        print_status_overview(found)
-        for one in (one for one in found["clusters"] if one["now"].get("interrupted")):
-            print_notice(format_watch_hint(session, command("shardlift task watch {}", one["name"])))
+        print_status_overview(response)
+        for entry in (candidate for candidate in response["clusters"] if candidate["now"].get("interrupted")):
+            print_notice(format_watch_hint(session, command("shardlift task watch {}", entry["name"])))
     else:
-        print_cluster_status(found, everything=everything)
+        print_cluster_status(response, everything=everything)

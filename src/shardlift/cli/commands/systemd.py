@@ -146,8 +146,8 @@ def _create_service_user() -> None:
     from shardlift.hosts.local.users import find_user  # noqa: PLC0415 - as above
 
     if find_user(_NAME) is None:
-        place = ("--home-dir", str(SYSTEM_STATE_DIR), "--no-create-home", "--shell", "/usr/sbin/nologin")
-        _run_system_command("useradd", "--system", "--user-group", *place, _NAME)
+        account_options = ("--home-dir", str(SYSTEM_STATE_DIR), "--no-create-home", "--shell", "/usr/sbin/nologin")
+        _run_system_command("useradd", "--system", "--user-group", *account_options, _NAME)
 
 
 def _restart_service() -> None:

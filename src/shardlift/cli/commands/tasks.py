@@ -56,7 +56,7 @@ def list_(
     if as_json:
         print_json(page)
         return
-    for task in (one for one in page["tasks"] if one.get("interrupted")):
+    for task in (candidate for candidate in page["tasks"] if candidate.get("interrupted")):
         add_task_summary(OutputBuffer(make_stdout_console()), task, _fetch_task_status(client, task)).print()
     print_tasks(page["tasks"], {image["image_id"]: image["version"] for image in client.get("images")["images"]})
     for task in filter(_is_in_progress, page["tasks"]):
@@ -78,23 +78,23 @@ def show(
     client = get_api_client(context)
     path = find_upgrade_path(client, task)
     try:
-        found = client.get("tasks", task, summary=as_json)
+        task_info = client.get("tasks", task, summary=as_json)
     except NotFoundError as error:
         if path is not None and is_path_newer_than_task(path, None):
             error.remedy = describe_pending_upgrade(path, task)
         raise
-    later = path if path is not None and is_path_newer_than_task(path, found) else None
-    status = found if as_json else _fetch_task_status(client, found)
+    later = path if path is not None and is_path_newer_than_task(path, task_info) else None
+    status = task_info if as_json else _fetch_task_status(client, task_info)
     if as_json:
         is_pending = later is not None and later["status"] == UpgradePathStatus.RUNNING
-        print_json(found | {"pending_upgrade": later if is_pending else None})
+        print_json(task_info | {"pending_upgrade": later if is_pending else None})
     else:
         if later is not None:
             OutputBuffer(make_stdout_console()).text(describe_pending_upgrade(later, task), style="bold").text(
                 "The previous task:"
             ).print()
-        print_task(found, status, verbose=verbose)
-    if _is_in_progress(found) and (as_json or not status.get("interrupted")):
+        print_task(task_info, status, verbose=verbose)
+    if _is_in_progress(task_info) and (as_json or not status.get("interrupted")):
         warn_if_no_server(get_cli_session(context), status)
 
 
@@ -128,7 +128,9 @@ def watch(
 
     If the cluster has a pending upgrade, for example during its snapshot, this waits for that upgrade's next task.
     """
-    raise typer.Exit(follow_current_task(get_cli_session(context), task, may_ask=not as_json).report(as_json=as_json))
+    raise typer.Exit(
+        follow_current_task(get_cli_session(context), task, can_prompt=not as_json).report(as_json=as_json)
+    )
 
 
 @app.command("report")
@@ -205,7 +207,7 @@ def reject(
     rejected = get_api_client(context).post("tasks", task, "reject")
     if watch:
         since = rejected["revision"]
-        outcome = follow_task(session, rejected["task_id"], may_ask=not as_json, since=since, undoing=True)
+        outcome = follow_task(session, rejected["task_id"], can_prompt=not as_json, since=since, undoing=True)
         raise typer.Exit(outcome.report(as_json=as_json))
     _print_action_result(session, rejected, as_json=as_json, first="Rejected.")
 
@@ -223,8 +225,8 @@ def policy(
     as_json: AsJson = False,
 ) -> None:
     """Change the gates and maintenance windows of a running task. Other policy settings are unchanged."""
-    for named, taken, option in ((gate, no_gates, "--no-gates"), (window, no_windows, "--no-windows")):
-        if named and taken:
+    for named, cleared, option in ((gate, no_gates, "--no-gates"), (window, no_windows, "--no-windows")):
+        if named and cleared:
             raise UsageError(
                 f"{option} cannot be combined with new values",
                 field=option,
@@ -242,9 +244,9 @@ def policy(
     if as_json:
         print_json(changed)
         return
-    words = describe_task_policy(changed["policy"]) or "no canary, gate or maintenance window"
+    description = describe_task_policy(changed["policy"]) or "no canary, gate or maintenance window"
     when = "starting with the next node" if changed["status"] == TaskStatus.RUNNING else "after its retry"
-    OutputBuffer(make_stdout_console()).add_headline("ok", f"The task uses this policy {when}: {words}.").print()
+    OutputBuffer(make_stdout_console()).add_headline("ok", f"The task uses this policy {when}: {description}.").print()
 
 
 @app.command("retry")
@@ -282,7 +284,7 @@ def abort(
     ending = client.post("tasks", task, "abort")
     task = ending["task_id"]
     if watch:
-        outcome = follow_task(session, task, may_ask=not as_json)
+        outcome = follow_task(session, task, can_prompt=not as_json)
         code = outcome.report(as_json=as_json)
         raise typer.Exit(code if outcome.left_early else 0)
     _print_action_result(
@@ -324,7 +326,7 @@ def show_or_watch_task(session: Session, task: Document, *, watch: bool, as_json
     `first` is an opening sentence that names the action taken, such as "Resumed."
     """
     if watch:
-        outcome = follow_started_task(session, task, may_ask=not as_json, since=task["revision"])
+        outcome = follow_started_task(session, task, can_prompt=not as_json, since=task["revision"])
     else:
         outcome = show_started(session, task, as_json=as_json, first=first, new=not first)
     return outcome.report(as_json=as_json)
@@ -346,9 +348,9 @@ def show_started(
             first = "Accepted."  # the summary describes the problem and does not acknowledge the request
         sheet = add_task_summary(OutputBuffer(make_stdout_console()), task, status, first)
         if new:
-            what = convert_facts_to_fields(status.get("facts", ())).get("task")
+            description = convert_facts_to_fields(status.get("facts", ())).get("task")
             sheet.add_fields(
-                {"task": what, "policy": describe_task_policy(task["policy"]), "id": task["task_id"]}, indent=2
+                {"task": description, "policy": describe_task_policy(task["policy"]), "id": task["task_id"]}, indent=2
             )
         if not (hint and status.get("interrupted")):  # the hint shows the same command
             add_next_steps(sheet, status.get("summary"), status)

@@ -51,7 +51,7 @@ def watch(context: typer.Context, cluster: ClusterRef, _: Verbose = False, as_js
 
     In a group, this first follows the preceding clusters.
     """
-    outcome = follow_path_with_predecessors(get_cli_session(context), cluster, may_ask=not as_json)
+    outcome = follow_path_with_predecessors(get_cli_session(context), cluster, can_prompt=not as_json)
     if not as_json:
         print_path_after_watch(get_api_client(context), outcome)
     raise typer.Exit(outcome.report(as_json=as_json))
@@ -111,7 +111,7 @@ def start_upgrade_path(
     started = post_and_show_progress(client, ref, "route", body=body)
     print_snapshot_warnings(started)
     if watch:
-        outcome = follow_upgrade_path(session, ref, may_ask=not as_json, is_new=True)
+        outcome = follow_upgrade_path(session, ref, can_prompt=not as_json, is_new=True)
         if not as_json:
             print_path_after_watch(client, outcome)
         return outcome
@@ -144,11 +144,11 @@ def format_upgrade_command(ref: str, body: Document, extra_flag: str) -> str:
     """Return the `shardlift upgrade` command that matches a request body, with one extra flag appended."""
     policy = body["policy"]
     valued = [
-        *(("--via", one) for one in body["via"]),
+        *(("--via", via) for via in body["via"]),
         ("--strategy", body["strategy"]),
         ("--batch-size", body["batch_size"] > 1 and body["batch_size"]),
         *(("--gate", f"{name}={value}") for name, value in (policy.get("gates") or {}).items()),
-        *(("--window", one) for one in policy.get("windows", ())),
+        *(("--window", window) for window in policy.get("windows", ())),
         ("--host-command", shlex.join(policy.get("host_command", ()))),
     ]
     flags = {
@@ -163,7 +163,7 @@ def format_upgrade_command(ref: str, body: Document, extra_flag: str) -> str:
     given = [(option, value) for option, value in valued if value]
     arguments = (*(f"{option} {{}}" for option, _ in given), *(flag for flag, on in flags.items() if on), extra_flag)
     return command(
-        "shardlift upgrade {} --to {} " + " ".join(arguments), ref, body["image"], *(one for _, one in given)
+        "shardlift upgrade {} --to {} " + " ".join(arguments), ref, body["image"], *(value for _, value in given)
     )
 
 

@@ -243,9 +243,14 @@ def _make_missing_target_error(client: NativeApiClient, ref: str) -> UsageError:
     """Build the error for a missing --to option, listing the releases that a single upgrade can reach."""
     remedy = "add --to with a version from `shardlift image list`"
     with suppress(ShardliftError):  # the usage error takes precedence
-        kinds = (client.get("clusters", ref, "targets", upgrade_type=one) for one in ("cross", "same", "cross-engine"))
-        found = [sorted(page["images"], key=lambda one: Version.parse(one["version"]), reverse=True) for page in kinds]
-        images = [image for page in found for image in page]
+        kinds = (
+            client.get("clusters", ref, "targets", upgrade_type=upgrade_type)
+            for upgrade_type in ("cross", "same", "cross-engine")
+        )
+        image_lists = [
+            sorted(page["images"], key=lambda entry: Version.parse(entry["version"]), reverse=True) for page in kinds
+        ]
+        images = [image for page in image_lists for image in page]
         if not images:
             return UsageError(f"--to is missing, and there is no known newer version for {ref}", remedy=remedy)
         versions: dict[str, dict[str, None]] = {}
@@ -357,7 +362,7 @@ def _start_upgrade(
     print_warnings(task, ref)
     print_snapshot_warnings(task)
     if watch:
-        return follow_task(session, task["task_id"], may_ask=not as_json, since=task["revision"])
+        return follow_task(session, task["task_id"], can_prompt=not as_json, since=task["revision"])
     return show_started(session, task, as_json=as_json, new=True)
 
 

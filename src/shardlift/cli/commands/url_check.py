@@ -52,6 +52,6 @@ def _suggest_adoption(sheet: OutputBuffer, result: Document, url: str, credentia
     if result["adopt_with"] == "compose":
         lead, options = "The nodes run in containers.", {**credentials}
         args = ["--compose", "DIRECTORY", *([] if result["is_local"] else ["--ssh", f"USER@{urlsplit(url).hostname}"])]
-    args += [word for option, value in options.items() if value is not None for word in (option, value) if word]
+    args += [arg for option, value in options.items() if value is not None for arg in (option, value) if arg]
     sheet.add_blank_line().text(f"{lead} To get a rehearsal and a rollback, adopt the cluster:")
-    sheet.command(command("shardlift cluster adopt {}", name) + "".join(f" {shlex.quote(str(word))}" for word in args))
+    sheet.command(command("shardlift cluster adopt {}", name) + "".join(f" {shlex.quote(str(arg))}" for arg in args))

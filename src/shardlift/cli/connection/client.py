@@ -99,12 +99,12 @@ class NativeApiClient:
         items: list[Document] = []
         while True:  # ends with the last page
             page = self.get(*path, **query, start=len(items) + 1, limit=page_size)
-            found = page.get(path[-1])
+            page_items = page.get(path[-1])
             total = page.get("total")
-            if not isinstance(found, list) or not isinstance(total, int):
+            if not isinstance(page_items, list) or not isinstance(total, int):
                 raise self._make_bad_response_error(f"a document without {path[-1]}")
-            items += found
-            if len(items) >= total or not found:
+            items += page_items
+            if len(items) >= total or not page_items:
                 return items
 
     def sleep(self, seconds: float) -> None:
@@ -219,16 +219,16 @@ class ServerConnection:
     def _make_connection_error(self, cause: object) -> ShardliftError:
         from shardlift.model.values.addresses import format_host_port  # noqa: PLC0415 - as above
 
-        place = format_host_port(self.name)
+        address = format_host_port(self.name)
         if isinstance(cause, ssl.SSLCertVerificationError):
             return UsageError(
-                f"the server's certificate at {place} is not trusted: {cause.verify_message}",
+                f"the server's certificate at {address} is not trusted: {cause.verify_message}",
                 field="--url",
                 value=self.name,
                 remedy="set SHARDLIFT_TLS_CA_FILE to the certificate of the CA that signed it",
             )
         return RetryableRequestError(
-            f"the server at {place} is not responding: {cause}",
+            f"the server at {address} is not responding: {cause}",
             field="--url",
             value=self.name,
             remedy="check the URL, and that `shardlift serve` is running there"
@@ -248,8 +248,8 @@ def _build_request_path(path: tuple[str, ...], query: Mapping[str, object]) -> s
         raise UsageError(
             f"{error.object!r} contains invalid Unicode characters", remedy="check your terminal's encoding"
         ) from None
-    given = {name: str(value).lower() if isinstance(value, bool) else value for name, value in query.items()}
-    if query_string := urlencode({name: value for name, value in given.items() if value is not None}):
+    params = {name: str(value).lower() if isinstance(value, bool) else value for name, value in query.items()}
+    if query_string := urlencode({name: value for name, value in params.items() if value is not None}):
         address = f"{address}?{query_string}"
     return address
 

@@ -175,7 +175,7 @@ class _ClusterRunner:
     def __init__(self, service: Service, cluster_id: str, kinds: Collection[JobKind]) -> None:
         self._service = service
         self._cluster_id = cluster_id
-        self._runner = service.create_runner(kinds, mine=self._should_run_cluster)
+        self._runner = service.create_runner(kinds, can_lease=self._should_run_cluster)
         self._loops = AsyncExitStack()
 
     async def start(self) -> None:

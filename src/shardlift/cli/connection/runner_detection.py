@@ -80,7 +80,7 @@ def _is_lease_owner_alive(owner: str | None) -> bool:
     """Return whether a valid lease's owner, such as an earlier release or a remote command, may still be running."""
     if owner is None:
         return False
-    place, _, pid = owner.rpartition(":")
-    if place.partition(":")[2] != socket.gethostname() or not pid.isdecimal():
+    prefix, _, pid = owner.rpartition(":")
+    if prefix.partition(":")[2] != socket.gethostname() or not pid.isdecimal():
         return True
     return int(pid) != os.getpid() and read_process_start_mark(int(pid)) is not None

@@ -42,8 +42,8 @@ class LocalConnection:
 
     name = "the local server"
 
-    def __init__(self, folder: Path, *, alone: bool = False) -> None:
-        self._state_dir = folder
+    def __init__(self, directory: Path, *, alone: bool = False) -> None:
+        self._state_dir = directory
         self._alone = alone
         self._embedded: InProcessConnection | None = None
         self._cluster: tuple[str, Collection[JobKind]] | None = None
@@ -125,8 +125,8 @@ class Session:
 
     @property
     def state_dir(self) -> Path:
-        given = os.environ.get("SHARDLIFT_HOME")
-        return resolve_state_dir(given) if given else get_default_state_dir()
+        configured = os.environ.get("SHARDLIFT_HOME")
+        return resolve_state_dir(configured) if configured else get_default_state_dir()
 
     def get_client(self, *, alone: bool = False) -> NativeApiClient:
         """Return an API client for --url or the state directory. Raises UsageError if the URL has no token."""

@@ -59,18 +59,18 @@ class ActivityView:
 
     def show(self, activities: list[Document]) -> None:
         self._last = activities or self._last  # the list is empty just before the response arrives
-        for number, one in enumerate(activities if self.logs else ()):
-            if (number, one["ended"]) not in self._logged:
-                self._logged.add((number, one["ended"]))
-                took = f": {format_duration(one['took_s'])}" if one["ended"] else " ..."
-                print_log_line(f"{one['node']}: {one['what']}{took}")
+        for number, activity in enumerate(activities if self.logs else ()):
+            if (number, activity["ended"]) not in self._logged:
+                self._logged.add((number, activity["ended"]))
+                took = f": {format_duration(activity['took_s'])}" if activity["ended"] else " ..."
+                print_log_line(f"{activity['node']}: {activity['what']}{took}")
 
     def finish(self, done: str) -> None:
         """Mark all activities as finished once the response has arrived, and print the summary line."""
-        self.show([one | {"ended": True} for one in self._last])
+        self.show([activity | {"ended": True} for activity in self._last])
         if self._last and not self.logs:
             sheet = OutputBuffer(make_stderr_console())
-            hosts = pluralize(len({one["node"] for one in self._last}), "host")
+            hosts = pluralize(len({activity["node"] for activity in self._last}), "host")
             add_status_row(
                 sheet,
                 sheet.get_status_symbol("ok"),
@@ -82,16 +82,20 @@ class ActivityView:
             sheet.print()
 
     def draw(self, sheet: OutputBuffer) -> None:
-        running = [one for one in self._last if not one["ended"]]
+        running = [entry for entry in self._last if not entry["ended"]]
         took_s = time.monotonic() - self._started_s
         if running or took_s >= _SPINNER_DELAY_S:
             add_status_row(
                 sheet, get_spinner_frame(sheet), "", f"Checking {self._cluster}", format_duration(took_s), indent=0
             )
         shown = running[: max(min(_MAX_LIVE_ROWS, get_max_view_height(sheet) - 2), 0)]
-        for one in shown:
+        for activity in shown:
             add_status_row(
-                sheet, sheet.get_status_symbol("running"), one["node"], f"{one['what']}", format_duration(one["took_s"])
+                sheet,
+                sheet.get_status_symbol("running"),
+                activity["node"],
+                f"{activity['what']}",
+                format_duration(activity["took_s"]),
             )
-        if more := len(running) - len(shown):
-            add_status_row(sheet, sheet.get_status_symbol("running"), "", f"{more} more in progress")
+        if hidden_count := len(running) - len(shown):
+            add_status_row(sheet, sheet.get_status_symbol("running"), "", f"{hidden_count} more in progress")

@@ -31,7 +31,12 @@ def render_check_report(report: Document, cluster: str, *, reindex: bool = False
         sheet.text(refusal, indent=2, lead="Not read: ", hang=4)
     if report["ok"] or state != "ok":  # otherwise the verdict already reports that all nodes run the target
         action_rules = {step["rule"] for step in summary.get("steps", ())}
-        add_findings(sheet, (one for hop in hops for one in list_findings(hop)), cluster=cluster, to_mind=action_rules)
+        add_findings(
+            sheet,
+            (finding for hop in hops for finding in list_findings(hop)),
+            cluster=cluster,
+            action_rules=action_rules,
+        )
     _add_file_changes(sheet, report.get("file_changes", ()))
     if "hops" in report:
         _add_hops(sheet, hops, cluster, reindex=reindex)
@@ -59,8 +64,8 @@ def _add_file_changes(sheet: OutputBuffer, changes: Iterable[Document]) -> None:
     for change in changes:
         nodes = ", ".join(change["nodes"])
         host = change.get("new_host")
-        what = f"write this file on {host}, the new host of {nodes}" if host else f"change this file on {nodes}"
-        sheet.add_blank_line().text(f"Shardlift will {what}:", style="bold")
+        instruction = f"write this file on {host}, the new host of {nodes}" if host else f"change this file on {nodes}"
+        sheet.add_blank_line().text(f"Shardlift will {instruction}:", style="bold")
         for line in change["diff"].splitlines():
             sheet.command(line)
 
@@ -76,12 +81,12 @@ def _add_hops(sheet: OutputBuffer, hops: Sequence[Document], cluster: str, *, re
             for field, verb in (("bytes_to_copy", "move"), ("download_bytes", "download"))
             if hop[field]
         ]
-        rules = sorted({one["rule"] for one in hop["findings"] if one["severity"] == "block"})
+        rules = sorted({finding["rule"] for finding in hop["findings"] if finding["severity"] == "block"})
         blocked = [f"blocked by {format_names(rules)}"] if rules else []
         sheet.text("; ".join((f"{source} to {target}", *amounts, *blocked)), indent=2, lead=f"{number}  ")
         if old := hop["rebuild_first"]:
             how = command("shardlift reindex {} --for {}", cluster, hop["to"])
-            way = (
+            remedy = (
                 "Shardlift first copies each one into a new index, then deletes the old one. Each index is read-only "
                 "during its copy."
                 if reindex
@@ -90,13 +95,13 @@ def _add_hops(sheet: OutputBuffer, hops: Sequence[Document], cluster: str, *, re
             sheet.text(
                 f"This version cannot open {pluralize(len(old), 'index', 'indices')}: {format_names(old)}.", indent=5
             )
-            add_remedy(sheet, way, [how], indent=5)
+            add_remedy(sheet, remedy, [how], indent=5)
             if reindex and (warning := describe_missing_snapshots(hop.get("not_in_snapshot"))):
                 sheet.text(warning, indent=5)
 
 
 def _add_passed_check_count(sheet: OutputBuffer, hops: Sequence[Document]) -> None:
-    found = {one["rule"] for hop in hops for one in hop["findings"]}
-    if hops[0].get("forecast") and (passed := len(set(hops[0].get("rules_held", ())) - found)):
-        other = "other " if found else ""
+    reported_rules = {finding["rule"] for hop in hops for finding in hop["findings"]}
+    if hops[0].get("forecast") and (passed := len(set(hops[0].get("rules_held", ())) - reported_rules)):
+        other = "other " if reported_rules else ""
         sheet.text(f"{pluralize(passed, f'{other}check')} passed. Nothing was changed.")

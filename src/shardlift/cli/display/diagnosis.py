@@ -48,9 +48,9 @@ def print_diagnosis(diagnosis: Document) -> None:
 def _add_node(sheet: OutputBuffer, node: Document) -> None:
     state = _STATES.get(node["state"], f"is {node['state']}")
     restarts = f" ({pluralize(node['restarts'], 'restart')})" if node["restarts"] else ""
-    way_out = _WAYS_OUT.get(node["way_out"], "").format(format_release(node["target"]) if node["target"] else "")
+    recovery = _WAYS_OUT.get(node["way_out"], "").format(format_release(node["target"]) if node["target"] else "")
     mark = "trouble" if node["state"] in {"restarting", "failed", "stopped"} else "unknown"
-    sheet.add_headline(mark, f"{_format_name(node)} {state}{restarts}. {way_out or 'The way out is unknown.'}")
+    sheet.add_headline(mark, f"{_format_name(node)} {state}{restarts}. {recovery or 'The way out is unknown.'}")
     sheet.text(node["reason"], indent=2).add_blank_line()
     old = [f"{name} ({format_release(release)})" for name, release in node["old_indices"].items()]
     fields = {
@@ -94,6 +94,6 @@ def _format_ranges(releases: Sequence[str]) -> str:
     for _, group in groupby(releases, key=lambda release: release.partition(".")[0]):
         first, *later = group
         newest = later[-1].partition(":")[2] if later else ""
-        more = f" and {pluralize(len(later), 'later release')} up to {newest}" if later else ""
-        parts.append(format_release(first) + more)
+        suffix = f" and {pluralize(len(later), 'later release')} up to {newest}" if later else ""
+        parts.append(format_release(first) + suffix)
     return "; ".join(parts)

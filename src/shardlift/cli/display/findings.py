@@ -24,12 +24,16 @@ _ENGINES = ("opensearch", "elasticsearch")
 
 
 def add_findings(
-    sheet: OutputBuffer, findings: Iterable[Mapping[str, Any]], *, cluster: str = "", to_mind: Collection[str] = ()
+    sheet: OutputBuffer, findings: Iterable[Mapping[str, Any]], *, cluster: str = "", action_rules: Collection[str] = ()
 ) -> OutputBuffer:
-    """Add findings to the output, blocking ones first. `to_mind` lists the rules whose warnings require action."""
+    """Add findings to the output, blocking ones first. `action_rules` lists the rules whose warnings require action."""
 
-    def get_display_state(found: Mapping[str, str]) -> str:
-        return "needs_operator" if found["severity"] == "warn" and found["rule"] in to_mind else found["severity"]
+    def get_display_state(finding_data: Mapping[str, str]) -> str:
+        return (
+            "needs_operator"
+            if finding_data["severity"] == "warn" and finding_data["rule"] in action_rules
+            else finding_data["severity"]
+        )
 
     for finding in sorted(
         merge_repeated_findings(collapse_findings(findings)), key=get_display_state

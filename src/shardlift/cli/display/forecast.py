@@ -27,8 +27,8 @@ def add_plan(sheet: OutputBuffer, check: Document, title: str = "Plan") -> Outpu
     if check.get("downtime"):
         return _add_full_restart_plan(sheet, [node["name"] for node in forecast["nodes"]], title)
     nodes = [
-        planned.get(one["name"], {}) | one | {"elected": one["name"] == check.get("elected_master")}
-        for one in forecast["nodes"]
+        planned.get(node["name"], {}) | node | {"elected": node["name"] == check.get("elected_master")}
+        for node in forecast["nodes"]
     ]
     groups = list(_group_similar_nodes(nodes))
     sheet.add_blank_line().text(f"{title}: {_describe_plan_scope(nodes, check['strategy'])}", style="bold")
@@ -121,7 +121,7 @@ def _describe_planned_actions(group: Sequence[Document]) -> Iterator[str]:
 
 
 def _format_target_nodes(group: Sequence[Document]) -> str:
-    names = sorted(one["node"] for one in group[0]["targets"])
+    names = sorted(target["node"] for target in group[0]["targets"])
     if len(group) > 1:
         return "other nodes"
     return " and ".join(names) if len(names) <= _TARGETS_MAX else f"{len(names) + group[0]['other_targets']} nodes"
@@ -132,9 +132,9 @@ def _iter_plan_notes(forecast: Document, nodes: Sequence[Document], *, folded: b
         yield f"The temporary master {first['spare']} runs in {first['spare_zone']}. It joins first and leaves last."
     if forecast["waiting"]:
         yield f"{pluralize(forecast['waiting'], 'copy', 'copies')} will remain unassigned at the end."
-    known = [one for one in forecast["peaks"] if one["total_bytes"]]
+    known = [peak for peak in forecast["peaks"] if peak["total_bytes"]]
     if forecast["size_bytes"] and known:
-        fullest = max(known, key=lambda one: one["used_bytes"] / one["total_bytes"])
+        fullest = max(known, key=lambda peak: peak["used_bytes"] / peak["total_bytes"])
         share = fullest["used_bytes"] / fullest["total_bytes"] * 100
         yield f"Peak disk usage is {share:.0f}% of {format_size(fullest['total_bytes'])}, on {fullest['node']}."
     if folded:

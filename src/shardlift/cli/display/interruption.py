@@ -110,8 +110,10 @@ def _describe_interrupted_state(
             tasks = _fetch_latest_task(session.get_client(), cluster_id)
             names = [name for task in tasks for name in _list_possibly_down_nodes(task)]
             if not any(task["status"] == TaskStatus.RUNNING for task in tasks):
-                left = f", and {format_names(names)} may be down" if names else ""
-                return advise("no task is running{}. For the result, or to continue, run `{}`", left, watch_command)
+                down_note = f", and {format_names(names)} may be down" if names else ""
+                return advise(
+                    "no task is running{}. For the result, or to continue, run `{}`", down_note, watch_command
+                )
             down = f"{format_names(names)} may be down, and " if names else "no node is left stopped, but "
     return advise(
         "the task was interrupted: {}the cluster settings are still changed. To continue, run `{}`. To abort and "

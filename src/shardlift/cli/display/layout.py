@@ -83,15 +83,15 @@ class OutputBuffer:
         """Add a paragraph after `lead`. Continuation lines start at column `hang`, by default below the first line."""
         first = Text.assemble(" " * indent, lead if isinstance(lead, Text) else to_printable(lead))
         hang = first.cell_len if hang is None else hang
-        commands = [to_printable(one) for one in get_commands(text)]
+        commands = [to_printable(command) for command in get_commands(text)]
         line, *rest = _wrap_with_commands(to_printable(text), commands, self.width - first.cell_len, self.width - hang)
         if first.plain.strip() and first.cell_len + cell_len(line) > self.width and self.width < PIPE_WIDTH:
             line, rest = "", [line, *rest]
         self.lines.append(Text.assemble(first, (line, style)))
         self.lines[-1].rstrip()
-        for one in rest:  # unbreakable lines get a smaller indent
-            at = hang if hang + cell_len(one) <= self.width else min(hang, indent + len(_GAP))
-            self.lines.append(Text.assemble(" " * at, (one if at == hang else one.lstrip(), style)))
+        for wrapped_line in rest:  # unbreakable lines get a smaller indent
+            at = hang if hang + cell_len(wrapped_line) <= self.width else min(hang, indent + len(_GAP))
+            self.lines.append(Text.assemble(" " * at, (wrapped_line if at == hang else wrapped_line.lstrip(), style)))
         return self
 
     def command(self, text: str, *, indent: int = 2) -> Self:
@@ -115,7 +115,7 @@ class OutputBuffer:
         `drop` lists the columns to remove in a narrow terminal, least important first. The last column wraps. If the
         table still does not fit, each row is shown as a block of fields.
         """
-        cells = [[one if isinstance(one, Text) else _format_value(one) for one in row] for row in rows]
+        cells = [[cell if isinstance(cell, Text) else _format_value(cell) for cell in row] for row in rows]
         widths = {
             at: max(cell_len(name), widest)
             for at, name in enumerate(columns)
@@ -180,11 +180,11 @@ def _wrap_with_commands(text: str, commands: Sequence[str], first_room: int, roo
 
 def _wrap_words(text: str, first_room: int, room: int) -> Iterator[str]:
     line = ""
-    left = first_room
+    remaining = first_room
     for word in _WORD.findall(text):
-        if (line or left < room) and cell_len(line) + bool(line) + cell_len(word) > left:
+        if (line or remaining < room) and cell_len(line) + bool(line) + cell_len(word) > remaining:
             yield line
-            line, left = "", room
+            line, remaining = "", room
         line = f"{line} {word}" if line else word
     if line:
         yield line

@@ -66,23 +66,32 @@ def _draw_progress(sheet: OutputBuffer, operation: Document, started_s: float) -
 
 def _measure_progress(operation: Document) -> tuple[float | None, str]:
     """Return the completed fraction (None if the total is unknown) and a text such as "3 of 10 queries"."""
-    unit = next((one for one in ("bytes", "documents", "queries") if operation.get(f"done_{one}") is not None), None)
+    unit = next(
+        (
+            candidate
+            for candidate in ("bytes", "documents", "queries")
+            if operation.get(f"done_{candidate}") is not None
+        ),
+        None,
+    )
     if unit is None:
         return None, ""
     in_bytes = unit == "bytes"
     done = operation[f"done_{unit}"]
     total = operation[f"total_{unit}"]
-    amount = " of ".join(format_size(one) if in_bytes else f"{one:,}" for one in ((done, total) if total else (done,)))
+    amount = " of ".join(
+        format_size(value) if in_bytes else f"{value:,}" for value in ((done, total) if total else (done,))
+    )
     return done / total if total else None, amount if in_bytes else f"{amount} {unit}"
 
 
 def pull_upgrade_image(client: NativeApiClient, cluster: str, image: str) -> None:
     """Download the image with a progress bar before upgrading real nodes. The upgrade would do it silently."""
-    found = client.get("clusters", cluster, states=False)
-    kind = get_cluster_type(found["driver"])
-    if not (kind.created and kind.real) or found["busy_with"] is not None:
+    cluster_info = client.get("clusters", cluster, states=False)
+    kind = get_cluster_type(cluster_info["driver"])
+    if not (kind.created and kind.real) or cluster_info["busy_with"] is not None:
         return
-    image = normalize_release(image, found["engine"])
+    image = normalize_release(image, cluster_info["engine"])
     if client.get("images", image)["pulled"]:
         return
     try:

@@ -63,26 +63,26 @@ def wait_for_restore(client: NativeApiClient, started: Document) -> RestoreSumma
 
 
 def _fetch_restore_summary(client: NativeApiClient, started: Document) -> RestoreSummary:
-    found = client.get("clusters", started["cluster_id"], "restores")
+    response = client.get("clusters", started["cluster_id"], "restores")
     names = started["indices"].values()
-    if gone := sorted({*names} - {*found["indices"]}):
+    if gone := sorted({*names} - {*response["indices"]}):
         raise NotFoundError(
             f"another client deleted {format_names([*map(quote_name, gone)])} during the restore",
             remedy=(
                 f"`{command('shardlift snapshot list {}', started['cluster'])}` shows the status of the other indices"
             ),
         )
-    known = {one.index: one for restore in found["restores"] for one in _parse_index_restores(restore)}
+    known = {index.index: index for restore in response["restores"] for index in _parse_index_restores(restore)}
     # A relocated primary no longer reports its snapshot, but it only relocates once it is fully restored.
     indices = [known.get(name, IndexRestore(name, started["snapshot"], 0)) for name in names]
     return summarize_restore(started["snapshot"], started["cluster"], indices, started["total_bytes"])
 
 
 def _parse_index_restores(restore: Document) -> list[IndexRestore]:
-    known = {one.name for one in fields(IndexRestore)}
+    known = {field.name for field in fields(IndexRestore)}
     return [
-        IndexRestore(snapshot=restore["snapshot"], **{key: value for key, value in one.items() if key in known})
-        for one in restore["indices"]
+        IndexRestore(snapshot=restore["snapshot"], **{key: value for key, value in index.items() if key in known})
+        for index in restore["indices"]
     ]
 
 
@@ -141,7 +141,7 @@ def _describe_aliases(started: Document) -> str:
         return "none, because the indices are renamed"
     if started.get("replaced"):  # they keep their current aliases
         return ""
-    return "see below" if any(one["kind"] == "alias" for one in started.get("missing", ())) else "not restored"
+    return "see below" if any(entry["kind"] == "alias" for entry in started.get("missing", ())) else "not restored"
 
 
 def _build_result_fields(started: Document) -> dict[str, object]:
@@ -151,7 +151,7 @@ def _build_result_fields(started: Document) -> dict[str, object]:
     replaced = [
         *map(quote_name, started.get("replaced", ())),
         *["the global state"] * started.get("global_state", False),
-        *(f"the feature state {quote_name(one)}" for one in started.get("feature_states", ())),
+        *(f"the feature state {quote_name(feature)}" for feature in started.get("feature_states", ())),
     ]
     return {
         "Indices": format_names([*map(quote_name, indices.values())]),
@@ -167,9 +167,9 @@ def _build_result_fields(started: Document) -> dict[str, object]:
 def print_restore_statuses(cluster: str, restores: list[Document]) -> None:
     """Print all unfinished restores, and the newest finished ones."""
     sheet = OutputBuffer(make_stdout_console())
-    finished = [one for one in restores if one["status"] == "SUCCESS"]
-    for one in (one for one in restores if one not in finished[_FINISHED_SHOWN:]):
-        summary = summarize_restore(one["snapshot"], cluster, _parse_index_restores(one))
+    finished = [entry for entry in restores if entry["status"] == "SUCCESS"]
+    for restore in (candidate for candidate in restores if candidate not in finished[_FINISHED_SHOWN:]):
+        summary = summarize_restore(restore["snapshot"], cluster, _parse_index_restores(restore))
         sheet.add_headline(summary.state, summary.sentence)
         if summary.state != "ok":
             sheet.text(summary.advice or f"So far: {summary.amount}.", indent=2)

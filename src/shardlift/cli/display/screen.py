@@ -198,9 +198,9 @@ def add_progress_bar(sheet: OutputBuffer, fraction: float, label: str = "") -> N
         label = ""
     width = room - (len(label) + 2 if label else 0)
     full = int(width * min(max(fraction, 0), 1))
-    done, left = "=-" if sheet.ascii_only else "━─"
+    done, remaining = "=-" if sheet.ascii_only else "━─"
     sheet.lines.append(
-        Text.assemble("  ", (done * full, "cyan"), (left * (width - full), "dim"), label and f"  {label}")
+        Text.assemble("  ", (done * full, "cyan"), (remaining * (width - full), "dim"), label and f"  {label}")
     )
 
 

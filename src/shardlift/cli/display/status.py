@@ -26,14 +26,18 @@ _COLUMNS = ("NODE", "ZONE", "ROLES", "VERSION", "HEAP", "DISK", "NOW")
 def print_status_overview(status: Document) -> None:
     """Print one line for each cluster in the status response."""
     sheet = OutputBuffer(make_stdout_console()).text(f"{status['sentence']}.", style="bold").add_blank_line()
-    names = Counter(one["name"] for one in status["clusters"])
+    names = Counter(entry["name"] for entry in status["clusters"])
     rows = []
-    for one in status["clusters"]:
-        state = one["now"]["state"]
-        is_degraded = state in {"ok", "upgradable"} and not one["needs_nothing"]  # such as a yellow cluster
-        id_suffix = f" (id {one['cluster_id']})" if names[one["name"]] > 1 else ""  # same name in another project
-        name = Text.assemble(sheet.get_status_symbol("warn" if is_degraded else state), " ", to_printable(one["name"]))
-        rows.append((name, one["now"]["text"] + id_suffix))
+    for cluster in status["clusters"]:
+        state = cluster["now"]["state"]
+        is_degraded = state in {"ok", "upgradable"} and not cluster["needs_nothing"]  # such as a yellow cluster
+        id_suffix = (
+            f" (id {cluster['cluster_id']})" if names[cluster["name"]] > 1 else ""
+        )  # same name in another project
+        name = Text.assemble(
+            sheet.get_status_symbol("warn" if is_degraded else state), " ", to_printable(cluster["name"])
+        )
+        rows.append((name, cluster["now"]["text"] + id_suffix))
     sheet.add_table(("", ""), rows)
     if status["others"]:
         sheet.text(f"{status['others']} (--all lists them)", lead=Text.assemble(sheet.get_status_symbol("ok"), " "))
@@ -95,7 +99,7 @@ def _group_similar_nodes(nodes: Sequence[Document]) -> list[list[Document]]:
     groups = [
         part
         for group in similar.values()
-        for part in ([[one] for one in group] if _should_list_individually(group) else [group])
+        for part in ([[member] for member in group] if _should_list_individually(group) else [group])
     ]
     return sorted(groups, key=lambda group: (group[0]["state"] is None, len(group) > 1))
 
@@ -119,5 +123,5 @@ def _build_node_row(sheet: OutputBuffer, group: Sequence[Document], *, zoned: bo
 
 
 def _format_percent_range(values: Iterable[int | None]) -> str:
-    known = [one for one in values if one is not None]
+    known = [value for value in values if value is not None]
     return "" if not known else f"{known[0]:>2}%" if min(known) == max(known) else f"{min(known)}-{max(known)}%"

@@ -29,10 +29,10 @@ def add_next_steps(sheet: OutputBuffer, summary: Document | None, task: Document
         sheet.text("On the host:")
     for line in summary["commands"]:
         sheet.command(line)
-    steps = [one for one in summary["steps"] if not but or one["command"] != but]
+    steps = [candidate for candidate in summary["steps"] if not but or candidate["command"] != but]
     for number, step in enumerate(steps, 1):
         lead = f"{number}. " if len(steps) > 1 else ""
-        commands = list(filter(None, (step["command"], *(one["command"] for one in step["actions"]))))
+        commands = list(filter(None, (step["command"], *(candidate["command"] for candidate in step["actions"]))))
         sheet.text(step["title"] + ("" if step["text"] else ":" if commands else "."), lead=lead)
         if step["text"]:
             sheet.text(Remedy(step["text"], step.get("commands", ())), indent=len(lead) or 2)

@@ -76,7 +76,7 @@ def print_task(task: Document, status: Document, *, verbose: bool) -> None:
     """Print a task's summary, facts, nodes and next steps."""
     sheet = add_task_summary(OutputBuffer(make_stdout_console()), task, status).add_blank_line()
     moved = task["bytes_moved"]
-    more = {
+    extra_fields = {
         "strategy": task["strategy"],
         "policy": describe_task_policy(task["policy"]),
         "moved": format_size(moved) if moved else None,
@@ -84,7 +84,7 @@ def print_task(task: Document, status: Document, *, verbose: bool) -> None:
         "message": task["fail_message"] if verbose or not status.get("summary") else None,
         "id": task["task_id"],
     }
-    sheet.add_fields(convert_facts_to_fields(status.get("facts", ())) | more, indent=2).add_blank_line()
+    sheet.add_fields(convert_facts_to_fields(status.get("facts", ())) | extra_fields, indent=2).add_blank_line()
     lines = {node["name"]: node for node in status.get("nodes", ())}
     _add_nodes(sheet, task | {"interrupted": status.get("interrupted", False)}, lines, verbose=verbose)
     add_next_steps(sheet.add_blank_line(), status.get("summary"), status).print()
@@ -163,13 +163,13 @@ def _build_step_row(sheet: OutputBuffer, task: Document, row: Document, *, verbo
     if not verbose and progress.get("kind") == WaitKind.HOST:
         label = "waiting for work on the host"  # the next steps show the command
     elif row["status"] == StepStatus.RUNNING:
-        left = progress.get("bytes_left")
+        bytes_left = progress.get("bytes_left")
         limit = progress.get("recovery_limit_bytes_per_s")
         parts = (
             f"waiting for {progress['waiting_for']}" if progress.get("waiting_for") else label,
-            f"{format_size(left)} left" if left else "",
+            f"{format_size(bytes_left)} left" if bytes_left else "",
             f"recovery limit {format_size(limit)}/s" if limit else "",
-            f"held back: {held}" if (held := progress.get("recovery_limit_held_back")) else "",
+            f"held back: {held_back}" if (held_back := progress.get("recovery_limit_held_back")) else "",
         )
         label = ", ".join(filter(None, parts))
     name = Text.assemble(sheet.get_status_symbol(_MARKS[row["status"]]), " ", to_printable(row["name"]))

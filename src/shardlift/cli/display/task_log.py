@@ -36,9 +36,9 @@ class TaskLog:
     def print_header(self) -> None:
         task = self._tracker.task
         live = self._tracker.live
-        what = f"{self._tracker.summarized_task['cluster_name']}: {live['title']}" if live else "the task"
+        subject = f"{self._tracker.summarized_task['cluster_name']}: {live['title']}" if live else "the task"
         how = "started" if self._is_new else f"is at {len(self._done)} of {pluralize(task['nodes_total'], 'node')}"
-        print_log_line(f"{what} {how}, task {task['task_id']} (times in UTC)")
+        print_log_line(f"{subject} {how}, task {task['task_id']} (times in UTC)")
 
     def print_new_events(self) -> None:
         """Print the events since the last call."""
@@ -68,16 +68,16 @@ class TaskLog:
             return f"{row['name']} failed: {row['desc']}"
         if row["status"] == StepStatus.RUNNING and order == SubStep.DATA_MIGRATION and progress.get("shards_left"):
             copies = format_count(progress["shards_left"], "copy", "copies")
-            left = progress.get("bytes_left")
-            return f"relocating {copies}{f' ({format_size(left)})' if left else ''} to other nodes"
+            bytes_left = progress.get("bytes_left")
+            return f"relocating {copies}{f' ({format_size(bytes_left)})' if bytes_left else ''} to other nodes"
         return self._describe_result(row) if is_step_done(row) else ""
 
     def _describe_result(self, row: Document) -> str:
         tracker = self._tracker
         order = row["order"]
         if order == SubStep.NODE_START:
-            away = tracker.format_node_downtime(row["node"])
-            return f"started{away and f' after {away}'}"
+            downtime = tracker.format_node_downtime(row["node"])
+            return f"started{downtime and f' after {downtime}'}"
         if order == SubStep.CLUSTER_REJOIN:
             version = row["evidence"].get("version")  # as reported by the node
             return f"rejoined running {version}" if version else "rejoined"
@@ -100,7 +100,9 @@ class TaskLog:
         if waits and (waits["kind"] != WaitKind.OTHER or task["at_rest"] or task["waiting_for"]):
             # Overrides for other waits, such as --no-windows, are not suggested as the next step.
             if waits["kind"] in {WaitKind.APPROVAL, WaitKind.PAUSE}:
-                actions = [one for at, one in enumerate(waits["actions"]) if not at or one == WaitAction.REJECT]
+                actions = [
+                    action for at, action in enumerate(waits["actions"]) if not at or action == WaitAction.REJECT
+                ]
                 commands = build_wait_commands(actions, waits["evidence"])
             state = f"waiting for {waits['reason']}"
         elif task["aborting"]:

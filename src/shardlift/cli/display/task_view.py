@@ -29,13 +29,13 @@ class TaskView:
     """The live view of a running task.
 
     `hop`: a label for the task's position in an upgrade path.
-    `asks`: the approval prompt is shown.
+    `is_prompting`: the approval prompt is shown.
     `confirms`: the operator has pressed `y` once and must confirm the approval.
     """
 
     followed: TaskTracker
     hop: str = ""
-    asks: bool = False
+    is_prompting: bool = False
     confirms: bool = False
     _printed: str = ""
 
@@ -69,14 +69,14 @@ class TaskView:
         live = tracker.live
         if summary:
             sheet.add_headline(summary["state"], summary["sentence"])
-        steps = sum(map(is_step_done, (one for name in task["current_nodes"] for one in tracker.nodes[name])))
+        steps = sum(map(is_step_done, (row for name in task["current_nodes"] for row in tracker.nodes[name])))
         part = (task["nodes_completed"] + steps / len(SubStep)) / max(task["nodes_total"], 1)
         add_progress_bar(sheet, part, ": ".join(filter(None, (self.hop, live.get("title")))))
         sheet.add_blank_line()
         add_cluster_health(below, live)
         if summary and summary["state"] != "running":
             self._add_wait_details(below, get_max_view_height(sheet) - len(sheet.lines) - len(below.lines) - 5)
-        if self.asks:
+        if self.is_prompting:
             below.add_blank_line().text(self.prompt_text, style="bold")
         if task.get("phase") == Phase.PREPARES:
             add_status_row(
@@ -118,13 +118,13 @@ class TaskView:
         done = sum(is_step_done(rows[-1]) for rows in nodes.values())
         shown = active
         if len(active) > room - 2:  # in a batch, most nodes are waiting for the one with a running sub-step
-            shown = sorted(active, key=lambda name: all(one["status"] != StepStatus.RUNNING for one in nodes[name]))
+            shown = sorted(active, key=lambda name: all(row["status"] != StepStatus.RUNNING for row in nodes[name]))
             del shown[max(room - 3, 1) :]
         if done:
             add_status_row(sheet, sheet.get_status_symbol("ok"), "", f"{pluralize(done, 'node')} done")
         self._add_node_rows(sheet, shown, brief=len(active) > _WAITS_SHOWN)
-        if more := len(active) - len(shown):
-            add_status_row(sheet, sheet.get_status_symbol("running"), "", f"{more} more in progress")
+        if hidden_count := len(active) - len(shown):
+            add_status_row(sheet, sheet.get_status_symbol("running"), "", f"{hidden_count} more in progress")
         if later := len(nodes) - done - len(active):
             add_status_row(sheet, sheet.get_status_symbol("later"), "", f"{pluralize(later, 'node')} to go")
 
@@ -138,7 +138,7 @@ class TaskView:
         """Return a node's symbol, status text and elapsed time. Nothing is animated while waiting for an operator."""
         tracker = self.followed
         rows = self.followed.nodes[name]
-        current = next((one for one in rows if not is_step_done(one)), None)
+        current = next((row for row in rows if not is_step_done(row)), None)
         if current is None:
             downtime = tracker.format_node_downtime(name)
             text = filter(None, (tracker.live.get("version"), downtime and f"was down for {downtime}"))
@@ -156,8 +156,10 @@ class TaskView:
             label = "canary, waiting for approval" if kind == WaitKind.APPROVAL else f"{step}: waiting for an operator"
             return sheet.get_status_symbol("needs_operator"), label, ""
         if progress.get("waiting_for") and progress.get("kind") != WaitKind.APPROVAL and not brief:
-            left = progress.get("bytes_left")
-            step += f": waiting for {progress['waiting_for']}{f'; {format_size(left)} left' if left else ''}"
+            bytes_left = progress.get("bytes_left")
+            step += (
+                f": waiting for {progress['waiting_for']}{f'; {format_size(bytes_left)} left' if bytes_left else ''}"
+            )
         return get_spinner_frame(sheet), step, format_elapsed_time(current["begin"], None)
 
 
@@ -197,7 +199,9 @@ def add_result_details(sheet: OutputBuffer, tracker: TaskTracker, retry: str, ab
         {"cluster": live.get("health"), "nodes": live.get("releases"), "note": notes}, indent=2
     )
     if task["status"] == TaskStatus.FAILED and not task["aborting"]:
-        steps = [one for one in summary.get("steps", ()) if all(action["kind"] != "retry" for action in one["actions"])]
+        steps = [
+            step for step in summary.get("steps", ()) if all(action["kind"] != "retry" for action in step["actions"])
+        ]
         add_next_steps(sheet.add_blank_line(), {"commands": (), "steps": steps, "actions": ()}, {})
         sheet.add_blank_line().text("Then retry:" if steps else "Fix the cause, then retry:").command(retry)
         sheet.text("Or abort the task:").command(abort)

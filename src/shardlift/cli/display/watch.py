@@ -42,7 +42,7 @@ class CanaryIsWaitingError(Exception):
 
 
 def follow_task(
-    session: Session, ref: str, *, may_ask: bool, since: int | None = None, undoing: bool = False
+    session: Session, ref: str, *, can_prompt: bool, since: int | None = None, undoing: bool = False
 ) -> CommandResult:
     """Follow a task until it ends, running it if no server does. The exit code is 0 on success, otherwise 1.
 
@@ -65,17 +65,20 @@ def follow_task(
             tracker = TaskTracker(client.get("tasks", task_id, summary=True))
             if since is None and task["status"] == TaskStatus.RUNNING and task["revision"] != tracker.task["revision"]:
                 since = task["revision"]
-            last = follow_with_recovery(session, tracker, since, may_ask=may_ask)
+            last = follow_with_recovery(session, tracker, since, can_prompt=can_prompt)
     except CanaryIsWaitingError as waiting:
         print_waiting_canary(session, waiting.tracker)
         return CommandResult(0, waiting.tracker.get_full_task(), left_early=True)
     except KeyboardInterrupt:
         if tracker is not None and not tracker.is_running:  # the watch may have moved on to the recovery task
             task_id = tracker.summarized_task.get("undone_by") or task_id
-        again = command("shardlift task watch {}", task_id)
+        watch_command = command("shardlift task watch {}", task_id)
         end = command("shardlift task abort {} --watch", task_id)
-        again, end = _shorten_reference_if_terminal(again, tracker), _shorten_reference_if_terminal(end, tracker)
-        return report_interruption(session, cluster_id, again, end, lambda: client.get("tasks", task_id))
+        watch_command, end = (
+            _shorten_reference_if_terminal(watch_command, tracker),
+            _shorten_reference_if_terminal(end, tracker),
+        )
+        return report_interruption(session, cluster_id, watch_command, end, lambda: client.get("tasks", task_id))
     if undoing and (recovery_id := tracker.summarized_task.get("undone_by")):
         last = tracker = TaskTracker(client.get("tasks", recovery_id, summary=True))
     print_task_result(last)
@@ -115,19 +118,19 @@ def print_waiting_canary(session: Session, tracker: TaskTracker) -> None:
 
 
 def follow_with_recovery(
-    session: Session, tracker: TaskTracker, since: int | None, *, may_ask: bool, hop: str = ""
+    session: Session, tracker: TaskTracker, since: int | None, *, can_prompt: bool, hop: str = ""
 ) -> TaskTracker:
     """Follow a task and then its recovery task, if any. Return the one whose result should be shown."""
     client = session.get_client()
     has_new_events = tracker.is_running or since is not None
-    _Watcher(session, tracker, since, may_ask=may_ask, hop=hop).follow()
+    _Watcher(session, tracker, since, can_prompt=can_prompt, hop=hop).follow()
     if tracker.task["status"] == TaskStatus.SUCCESS or not (recovery_id := tracker.summarized_task.get("undone_by")):
         return tracker
     recovery = TaskTracker(client.get("tasks", recovery_id, summary=True))
     if recovery.is_running and can_redraw():
         OutputBuffer(make_stderr_console()).add_headline(*describe_task_result(tracker)).print()
     if recovery.is_running or has_new_events:
-        _Watcher(session, recovery, 0 if has_new_events else None, may_ask=False).follow()
+        _Watcher(session, recovery, 0 if has_new_events else None, can_prompt=False).follow()
         tracker.refresh_summary(client)
     return tracker if recovery.task["status"] == TaskStatus.SUCCESS else recovery
 
@@ -136,10 +139,10 @@ class _Watcher:
     """Shows one task until it ends, either as a live view or as a log."""
 
     def __init__(
-        self, session: Session, followed: TaskTracker, since: int | None, *, may_ask: bool, hop: str = ""
+        self, session: Session, followed: TaskTracker, since: int | None, *, can_prompt: bool, hop: str = ""
     ) -> None:
         self._client, self._tracker = session.get_client(), followed
-        self._can_prompt = may_ask and is_interactive()
+        self._can_prompt = can_prompt and is_interactive()
         self._until_approval = session.until_approval
         self._has_explained_approval = False
         self._warned: set[str] = set()
@@ -234,8 +237,8 @@ class _Watcher:
         return action
 
     def _set_prompt_visible(self, *, is_open: bool) -> None:
-        if is_open != self._view.asks:
-            self._view.asks = is_open
+        if is_open != self._view.is_prompting:
+            self._view.is_prompting = is_open
             if self._screen:
                 self._screen.refresh()
             elif is_open:

@@ -19,22 +19,22 @@ from shardlift.text.quoting import command
 from shardlift.text.remedy import advise
 
 
-def follow_current_task(session: Session, ref: str, *, may_ask: bool) -> CommandResult:
+def follow_current_task(session: Session, ref: str, *, can_prompt: bool) -> CommandResult:
     """Follow the task that `ref` identifies. For a cluster with a pending upgrade, wait for that upgrade's task."""
     client = session.get_client()
     try:
         path = find_upgrade_path(client, ref)  # first, so that a task that starts meanwhile is found
         task = _find_task(client, ref, path)
     except KeyboardInterrupt:
-        again = command("shardlift task watch {}", ref)
+        watch_command = command("shardlift task watch {}", ref)
         end = command("shardlift task abort {} --watch", ref)
-        return report_interruption(session, None, again, end, dict)
+        return report_interruption(session, None, watch_command, end, dict)
     if path is not None and is_path_newer_than_task(path, task):
         last_hop = None if session.until_approval else path["hop"] + 1
-        outcome = follow_path_with_predecessors(session, ref, may_ask=may_ask, last_hop=last_hop)
+        outcome = follow_path_with_predecessors(session, ref, can_prompt=can_prompt, last_hop=last_hop)
         return _to_task_result(client, outcome, path["hop"], last_hop)
     assert task is not None, "a running path supersedes it"
-    return follow_started_task(session, task, may_ask=may_ask)
+    return follow_started_task(session, task, can_prompt=can_prompt)
 
 
 def _find_task(client: NativeApiClient, ref: str, path: Document | None) -> Document | None:
@@ -47,14 +47,16 @@ def _find_task(client: NativeApiClient, ref: str, path: Document | None) -> Docu
         return None
 
 
-def follow_started_task(session: Session, task: Document, *, may_ask: bool, since: int | None = None) -> CommandResult:
+def follow_started_task(
+    session: Session, task: Document, *, can_prompt: bool, since: int | None = None
+) -> CommandResult:
     """Follow the task. With `--until approval`, a later hop's canary can be the one to wait for."""
     client = session.get_client()
     path = find_upgrade_path(client, task["cluster_id"]) if session.until_approval else None
     hops = [hop["task_id"] for hop in path["hops"]] if path and path["status"] == UpgradePathStatus.RUNNING else []
     if task["task_id"] not in hops[:-1]:
-        return follow_task(session, task["task_id"], may_ask=may_ask, since=since)
-    outcome = follow_upgrade_path(session, task["cluster_id"], may_ask=may_ask)
+        return follow_task(session, task["task_id"], can_prompt=can_prompt, since=since)
+    outcome = follow_upgrade_path(session, task["cluster_id"], can_prompt=can_prompt)
     return _to_task_result(client, outcome, 0, None)
 
 
@@ -93,7 +95,7 @@ def _to_task_result(
 
 
 def follow_path_with_predecessors(
-    session: Session, ref: str, *, may_ask: bool, last_hop: int | None = None
+    session: Session, ref: str, *, can_prompt: bool, last_hop: int | None = None
 ) -> CommandResult:
     """Follow a cluster's upgrade path, after the earlier paths of its group.
 
@@ -103,16 +105,16 @@ def follow_path_with_predecessors(
     path = client.get("clusters", ref, "route")
     if path["status"] == UpgradePathStatus.RUNNING and not path["hop"] and path.get("group_id"):
         members = client.get("groups", path["group_id"])["clusters"]
-        before = members[: [one["cluster_id"] for one in members].index(path["cluster_id"])]
-        if outcome := follow_group_members(session, before, ref, may_ask=may_ask):
+        before = members[: [member["cluster_id"] for member in members].index(path["cluster_id"])]
+        if outcome := follow_group_members(session, before, ref, can_prompt=can_prompt):
             return (
                 outcome if outcome.document is None else replace(outcome, document=client.get("clusters", ref, "route"))
             )
-    return follow_upgrade_path(session, ref, may_ask=may_ask, last_hop=last_hop)
+    return follow_upgrade_path(session, ref, can_prompt=can_prompt, last_hop=last_hop)
 
 
 def follow_group_members(
-    session: Session, members: Sequence[Document], last: str, *, may_ask: bool
+    session: Session, members: Sequence[Document], last: str, *, can_prompt: bool
 ) -> CommandResult | None:
     """Follow each running path of a group. Return the result of the first unfinished one, or None if all ended.
 
@@ -123,7 +125,10 @@ def follow_group_members(
         if not _is_member_running(client, member):
             continue
         outcome = follow_upgrade_path(
-            session, _resolve_cluster_reference(client, member), may_ask=may_ask, is_new=not member["route"]["hop"]
+            session,
+            _resolve_cluster_reference(client, member),
+            can_prompt=can_prompt,
+            is_new=not member["route"]["hop"],
         )
         if outcome.left_early or _is_member_running(client, member):
             if last not in {member["name"], member["cluster_id"]}:
@@ -138,7 +143,7 @@ def _is_member_running(client: NativeApiClient, member: Document) -> bool:
     The task of an aborted path may still have to restart a node.
     """
     path = client.get("clusters", member["cluster_id"], "route")
-    runs = any(one["status"] == UpgradePathStatus.RUNNING for one in (path, *path["hops"]))
+    runs = any(entry["status"] == UpgradePathStatus.RUNNING for entry in (path, *path["hops"]))
     return runs and path["route_id"] == member["route"]["route_id"]
 
 

@@ -37,7 +37,7 @@ _PATH_SUMMARY_S = 10.0
 
 
 def follow_upgrade_path(
-    session: Session, ref: str, *, may_ask: bool, is_new: bool = False, last_hop: int | None = None
+    session: Session, ref: str, *, can_prompt: bool, is_new: bool = False, last_hop: int | None = None
 ) -> CommandResult:
     """Follow an upgrade path's tasks until it ends, running them if no server does.
 
@@ -45,7 +45,7 @@ def follow_upgrade_path(
     the path has just started. With `last_hop`, the result is that of this hop, which has not started yet.
     """
     client = session.get_client()
-    again = command("shardlift route watch {}", ref)
+    watch_command = command("shardlift route watch {}", ref)
     cluster_id = None
     try:
         path = client.get("clusters", ref, "route")
@@ -58,7 +58,7 @@ def follow_upgrade_path(
             print_notice(NO_SERVER_NOTICE)
             session.has_shown_no_server_notice = True
         with run_with_graceful_shutdown(session, path["cluster_id"], path=True):
-            path = _follow_hops(session, path, may_ask=may_ask, is_new=is_new, last_hop=last_hop)
+            path = _follow_hops(session, path, can_prompt=can_prompt, is_new=is_new, last_hop=last_hop)
         has_succeeded = last_hop is not None and path["hops"][last_hop - 1]["status"] == TaskStatus.SUCCESS
         if not has_succeeded:
             _print_path_result(client, ref, path)
@@ -66,12 +66,16 @@ def follow_upgrade_path(
         print_waiting_canary(session, waiting.tracker)
         return CommandResult(0, client.get("clusters", ref, "route"), left_early=True)
     except KeyboardInterrupt:
-        end = f"{command('shardlift route abort {}', ref)}; {again}"
-        return report_interruption(session, cluster_id, again, end, lambda: client.get("clusters", ref, "route"))
+        end = f"{command('shardlift route abort {}', ref)}; {watch_command}"
+        return report_interruption(
+            session, cluster_id, watch_command, end, lambda: client.get("clusters", ref, "route")
+        )
     has_failed = any(hop["status"] == TaskStatus.FAILED for hop in path["hops"])  # then the next command is a retry
     has_more = not has_succeeded or last_hop != path["hops_total"]
     if path["status"] == UpgradePathStatus.RUNNING and has_more and not (has_failed and session.has_server()):
-        print_notice(("its upgrade path has more hops; " if has_succeeded else "") + format_watch_hint(session, again))
+        print_notice(
+            ("its upgrade path has more hops; " if has_succeeded else "") + format_watch_hint(session, watch_command)
+        )
     return CommandResult(0 if has_succeeded or path["status"] == UpgradePathStatus.SUCCESS else 1, path)
 
 
@@ -81,7 +85,7 @@ def print_path_after_watch(client: NativeApiClient, outcome: CommandResult) -> N
         print_upgrade_path(client, outcome.document, as_json=False)
 
 
-def _follow_hops(session: Session, path: Document, *, may_ask: bool, is_new: bool, last_hop: int | None) -> Document:
+def _follow_hops(session: Session, path: Document, *, can_prompt: bool, is_new: bool, last_hop: int | None) -> Document:
     """Show each hop's task. Return the path once it has ended or waits for an operator, or after `last_hop`."""
     client = session.get_client()
     known = 0 if is_new else path["hop"] if last_hop is None else last_hop - 1
@@ -99,7 +103,7 @@ def _follow_hops(session: Session, path: Document, *, may_ask: bool, is_new: boo
         hop = f"hop {shown} of {path['hops_total']}" if path["hops_total"] > 1 else ""
         if shown > known:
             print_warnings(tracker.task, tracker.summarized_task.get("cluster_name", ""))
-        last = follow_with_recovery(session, tracker, 0 if shown > known else None, may_ask=may_ask, hop=hop)
+        last = follow_with_recovery(session, tracker, 0 if shown > known else None, can_prompt=can_prompt, hop=hop)
         print_task_result(last, hop, path_goes_on=shown < path["hops_total"])
         path = client.get("clusters", path["cluster_id"], "route")
     return path

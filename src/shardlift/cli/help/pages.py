@@ -33,18 +33,20 @@ def list_command_examples(name: str) -> list[str]:
 
 def print_root_help(root: Any, summaries: Mapping[str, str]) -> None:
     """Print the top-level help, with the first steps and all commands."""
-    purpose, *more = _split_help_paragraphs(root)
+    purpose, *paragraphs = _split_help_paragraphs(root)
     sheet = _make_help_buffer().text(purpose, style="bold").add_blank_line()
     sheet.add_table(
-        ["", ""], [(one, Text(purpose_text, "dim")) for one, purpose_text in load_help_texts()["first_steps"]], indent=2
+        ["", ""],
+        [(example, Text(purpose_text, "dim")) for example, purpose_text in load_help_texts()["first_steps"]],
+        indent=2,
     )
     width = max(map(len, summaries))
     for title, names in load_help_texts()["command_groups"].items():
         _add_section(sheet, title, [(name, summaries[name]) for name in names.split()], width)
     _add_section(
-        sheet, "Options", [(_format_parameter_label("", one), _format_parameter_help(one)) for one in root.params]
+        sheet, "Options", [(_format_parameter_label("", param), _format_parameter_help(param)) for param in root.params]
     )
-    for paragraph in more:
+    for paragraph in paragraphs:
         sheet.add_blank_line().text(paragraph)
     sheet.print()
 
@@ -59,7 +61,11 @@ def print_help(name: str, command: Any) -> None:
         _add_section(
             sheet,
             "Commands",
-            [(word, _split_help_paragraphs(one)[0]) for word, one in subcommands.items() if not one.hidden],
+            [
+                (subcommand_name, _split_help_paragraphs(subcommand)[0])
+                for subcommand_name, subcommand in subcommands.items()
+                if not subcommand.hidden
+            ],
         )
         sheet.add_blank_line().text(f"Run `shardlift {name} COMMAND --help` for options and examples.").print()
         return
@@ -76,7 +82,7 @@ def print_help(name: str, command: Any) -> None:
 def describe_parameters(name: str, command: Any) -> dict[str, list[tuple[str, str]]]:
     """Return the label and the help text of each visible argument and option, by group title."""
     return {
-        title: [(_format_parameter_label(name, one), _format_parameter_help(one)) for one in params]
+        title: [(_format_parameter_label(name, param), _format_parameter_help(param)) for param in params]
         for title, params in _group_parameters(command.params)
     }
 
@@ -85,10 +91,10 @@ def format_usage(name: str, command: Any) -> str:
     """Return a command's usage line, with its arguments and required options."""
     if hasattr(command, "commands"):
         return f"shardlift {name} COMMAND"
-    needed = (one for one in command.params if one.required or not _is_option(one))
+    needed = (param for param in command.params if param.required or not _is_option(param))
     labels = (
-        _format_parameter_label(name, one) if one.required else f"[{_format_parameter_label(name, one)}]"
-        for one in needed
+        _format_parameter_label(name, param) if param.required else f"[{_format_parameter_label(name, param)}]"
+        for param in needed
     )
     return " ".join(("shardlift", name, *labels))
 
@@ -101,7 +107,7 @@ def _make_help_buffer() -> OutputBuffer:
 
 
 def _split_help_paragraphs(command: Any) -> list[str]:
-    return [" ".join(one.split()) for one in inspect.cleandoc(command.help or "").split("\n\n")]
+    return [" ".join(paragraph.split()) for paragraph in inspect.cleandoc(command.help or "").split("\n\n")]
 
 
 def _add_section(sheet: OutputBuffer, title: str, entries: Sequence[tuple[str, str]], width: int = 0) -> None:
@@ -115,13 +121,16 @@ def _add_section(sheet: OutputBuffer, title: str, entries: Sequence[tuple[str, s
 
 
 def _group_parameters(parameters: Sequence[Any]) -> Iterator[tuple[str, list[Any]]]:
-    options = [one for one in parameters if _is_option(one) and not one.hidden]
+    options = [param for param in parameters if _is_option(param) and not param.hidden]
     named = load_help_texts()["option_groups"] if len(options) > _FEW_OPTIONS else {}
     title_of = {option: title for title, names in named.items() for option in names.split()}
-    groups: dict[str, list[Any]] = {"Arguments": [one for one in parameters if not _is_option(one)], "Options": []}
+    groups: dict[str, list[Any]] = {
+        "Arguments": [param for param in parameters if not _is_option(param)],
+        "Options": [],
+    }
     groups |= {title: [] for title in named}
-    for one in options:
-        groups[title_of.get(one.opts[0], "Options")].append(one)
+    for option in options:
+        groups[title_of.get(option.opts[0], "Options")].append(option)
     return ((title, params) for title, params in groups.items() if params)
 
 
@@ -140,17 +149,17 @@ def _format_parameter_label(name: str, parameter: Any) -> str:
     kind = parameter.bare_type()
     values = load_help_texts()["values"]
     by_kind = "FILE" if kind == "Path" or first.endswith("-file") else "N" if kind in {"int", "float"} else ""
-    own = parameter.metavar or by_kind or first.lstrip("-").upper()
+    default_metavar = parameter.metavar or by_kind or first.lstrip("-").upper()
     value = (
         "KIND"
         if first in values and _list_choices(parameter)
-        else values.get(f"{name} {first}", values.get(first, own))
+        else values.get(f"{name} {first}", values.get(first, default_metavar))
     )
     return f"{spellings} {value}"
 
 
 def _list_choices(parameter: Any) -> list[str]:
-    return [_format_value(one) for one in parameter.type_descriptor.choices or ()]
+    return [_format_value(choice) for choice in parameter.type_descriptor.choices or ()]
 
 
 def _format_parameter_help(parameter: Any) -> str:

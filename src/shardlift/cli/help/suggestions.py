@@ -13,7 +13,7 @@ _RESTORE_ARGUMENTS = 2  # of `snapshot restore`
 
 def suggest_command(arguments: Sequence[str]) -> str:
     """Return the remedy for a command line that could not be parsed."""
-    positional = [one for one in arguments if not one.startswith("-")]
+    positional = [argument for argument in arguments if not argument.startswith("-")]
     first = positional[:1]
     rest = positional[1:]
     if "-h" in arguments or first == ["help"]:

@@ -91,7 +91,7 @@ def split_command_option(command: str, option: str) -> list[str]:
 
 def normalize_node_types(text: str) -> str:
     """Convert role names such as `data` or `cluster_manager` to CSS node types. The server validates them."""
-    roles = (match_keyword(one, (*_ROLE_ALIASES, *ROLES.values())) for one in parse_comma_list(text))
+    roles = (match_keyword(name, (*_ROLE_ALIASES, *ROLES.values())) for name in parse_comma_list(text))
     return ",".join(ROLES.get(_ROLE_ALIASES.get(role, role), role) for role in roles)
 
 

@@ -37,7 +37,7 @@ def read_query_file(file: Path) -> dict[str, object]:
         raise make_error(f"is a corrupt gzip file: {error}", "copy it again") from None
     except OSError as error:
         raise make_error(f"cannot be read: {error.strerror}", "specify a file with searches") from None
-    sampling = {"gaps": list(sampler.gaps.items()), "skipped": [asdict(one) for one in sampler.omissions]}
+    sampling = {"gaps": list(sampler.gaps.items()), "skipped": [asdict(omission) for omission in sampler.omissions]}
     return {"queries": "\n".join(sampler.kept), **({"sampling": sampling} if sampler.gaps else {})}
 
 

@@ -86,9 +86,9 @@ def parse_json(text: str, line: int, object_lines: Sequence[int] = ()) -> JsonEn
     lines = iter(object_lines)
 
     def attach_line_number(pairs: list[tuple[str, Any]]) -> JsonObject:
-        found = JsonObject(pairs)
-        found.line = next(lines, line)
-        return found
+        json_object = JsonObject(pairs)
+        json_object.line = next(lines, line)
+        return json_object
 
     try:
         value = json.loads(
@@ -105,6 +105,8 @@ def parse_json(text: str, line: int, object_lines: Sequence[int] = ()) -> JsonEn
 def _is_too_deep(value: Any) -> bool:
     level = [value]
     for _ in range(_DEPTH_MAX):
-        containers = [one.values() if isinstance(one, dict) else one for one in level if isinstance(one, dict | list)]
-        level = [inner for one in containers for inner in one]
+        containers = [
+            item.values() if isinstance(item, dict) else item for item in level if isinstance(item, dict | list)
+        ]
+        level = [inner for container in containers for inner in container]
     return bool(level)

@@ -50,16 +50,16 @@ class QueryFile:
     @classmethod
     def from_text(cls, text: str, gaps: Mapping[int, int] | None = None) -> QueryFile:
         """Parse a query file. `gaps` comes from `LogSampler` and restores the line numbers of the original file."""
-        found = cls()
-        found._read_entries(deque(scan_entries(text)), _ANY_INDEX)
+        query_file = cls()
+        query_file._read_entries(deque(scan_entries(text)), _ANY_INDEX)
         ordered = sorted((gaps or {}).items())
         dropped = [0, *itertools.accumulate(count for _, count in ordered)]
 
         def to_original_line(line: int) -> int:
             return line + dropped[bisect.bisect(ordered, line, key=lambda gap: gap[0])]
 
-        queries = [replace(one, line=to_original_line(one.line)) for one in found.queries]
-        return cls(queries, [(to_original_line(line), reason) for line, reason in found.skipped])
+        queries = [replace(query, line=to_original_line(query.line)) for query in query_file.queries]
+        return cls(queries, [(to_original_line(line), reason) for line, reason in query_file.skipped])
 
     def _read_entries(self, entries: deque[Entry], defaults: Query) -> None:
         while entries:
@@ -71,7 +71,7 @@ class QueryFile:
                 case RequestLine():
                     self._read_request(entry, RequestTarget.parse(entry.method, entry.target), entries)
                 case JsonEntry(value=list(items)) if items:
-                    entries.extendleft(JsonEntry(_get_line_number(one, entry.line), one) for one in reversed(items))
+                    entries.extendleft(JsonEntry(_get_line_number(item, entry.line), item) for item in reversed(items))
                 case JsonEntry() if logged := parse_log_record(entry.value, entry.line):
                     entries.appendleft(SkippedEntry(entry.line, logged) if isinstance(logged, Skip) else logged)
                 case JsonEntry() if not _is_header(entry.value):
@@ -87,7 +87,7 @@ class QueryFile:
         line = request.line
         bodies = _pop_bodies(target, following) if request.bodies is None else request.bodies
         if isinstance(query, Skip):
-            self.skipped += [(line, query), *((one.line, Skip.OTHER_BODY) for one in bodies if one.line != line)]
+            self.skipped += [(line, query), *((body.line, Skip.OTHER_BODY) for body in bodies if body.line != line)]
         elif "_msearch" in target.path and len(request.target) > _MSEARCH_URL_MAX:
             self.skipped.append((line, Skip.OTHER_PATH))
         elif "_msearch" in target.path:
@@ -110,7 +110,7 @@ class QueryFile:
         bodies = [JsonEntry(line, problem=entry.problem)] if entry.problem else bodies
         operation = str(record.get("operation-type", "search"))
         if nested := [record[key] for key in _OPERATION_LISTS if isinstance(record.get(key), dict | list)]:
-            self._read_entries(deque(JsonEntry(_get_line_number(one, line), one) for one in nested), defaults)
+            self._read_entries(deque(JsonEntry(_get_line_number(item, line), item) for item in nested), defaults)
         elif url := record.get("path") or record.get("url"):
             method = str(record.get("method", "GET"))
             request = RequestLine(line, method if method.isalpha() else "GET", str(url), bodies)
@@ -127,7 +127,7 @@ class QueryFile:
         elif bodies or "operation-type" in record:
             self._add_query(query, record, bodies[0] if bodies else JsonEntry(line, {}))
         elif record.keys() & _SEARCH:
-            rest = {key: one for key, one in record.items() if key not in {"index", "indices"}}
+            rest = {key: value for key, value in record.items() if key not in {"index", "indices"}}
             self._add_query(query, record, JsonEntry(line, rest))
         else:
             is_logged = has_slow_log_fields(json.dumps(record))
@@ -153,10 +153,10 @@ def _get_line_number(value: object, default: int) -> int:
 
 
 def _extract_params(record: Mapping[str, Any]) -> dict[str, str]:
-    found = {key: record[key] for key in ("routing", "search_type") if key in record}
+    params = {key: record[key] for key in ("routing", "search_type") if key in record}
     for key in ("params", "request-params"):
-        found |= record[key] if isinstance(record.get(key), dict) else {}
-    return {key: _format_param(one) for key, one in found.items()}
+        params |= record[key] if isinstance(record.get(key), dict) else {}
+    return {key: _format_param(value) for key, value in params.items()}
 
 
 def _format_param(value: object) -> str:

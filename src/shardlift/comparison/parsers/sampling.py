@@ -27,7 +27,7 @@ def join_log_entries(lines: Iterable[tuple[str, int]]) -> Iterator[tuple[str, in
     block_bytes = 0
     for text, size_bytes in lines:
         if block and text == "}":
-            joined = "\n".join([*(one for one, _ in block), text])
+            joined = "\n".join([*(part for part, _ in block), text])
             if parse_log_line(_to_one_line(joined), 0) is not None:
                 yield joined, block_bytes + size_bytes
                 block, block_bytes = [], 0
@@ -95,7 +95,9 @@ class LogSampler:
         key = hashlib.sha256(compute_shape_key(query).encode()).digest()
         similar = self._shapes.get(key, [])
         used = max((self._queries + 1) / _QUERIES_MAX, (self._bytes + size_bytes) / SAMPLE_BYTES_MAX)
-        if similar and (len(similar) == _PER_SHAPE or 2 * used > 1 or any(one.body == query.body for one in similar)):
+        if similar and (
+            len(similar) == _PER_SHAPE or 2 * used > 1 or any(other.body == query.body for other in similar)
+        ):
             return Skip.SAME_SHAPE
         if used > 1:
             return Skip.SAMPLE_FULL

@@ -52,14 +52,14 @@ def scan_body(text: str, line: int) -> list[JsonEntry]:
     scanner = _Scanner(text)
     values = []
     while scanner.skip_to_entry():
-        found = scanner.read_value()
-        values.append(JsonEntry(line, found.value, found.problem))
+        entry = scanner.read_value()
+        values.append(JsonEntry(line, entry.value, entry.problem))
     return values
 
 
-def _render_default(found: re.Match[str]) -> str:
+def _render_default(match: re.Match[str]) -> str:
     """Render a Jinja expression as its default, which Rally and OpenSearch Benchmark use unless it is overridden."""
-    return found[1].replace("'", '"') if found[2] else found[1].strip("'\"")
+    return match[1].replace("'", '"') if match[2] else match[1].strip("'\"")
 
 
 def _convert_request(request: CurlRequest, line: int) -> RequestLine:
@@ -76,8 +76,8 @@ def _summarize_operation(tokens: Sequence[str]) -> dict[str, str] | None:
         if key in _OUTLINE and colon == ":":
             fields.append((depth, key.strip('"'), value.strip('"')))
     depths = [depth for depth, key, _ in fields if key == "operation-type"]
-    own = [(key, value) for depth, key, value in fields if [depth] == depths]
-    return dict(own) if own and len(own) == len(dict(own)) else None
+    operation_fields = [(key, value) for depth, key, value in fields if [depth] == depths]
+    return dict(operation_fields) if operation_fields and len(operation_fields) == len(dict(operation_fields)) else None
 
 
 @dataclass(slots=True)
@@ -94,10 +94,10 @@ class _Scanner:
         script = ShellScript(self.text)
         while self.skip_to_entry():
             line = self.line
-            if found := self._consume_match(_DEFINITION.match(self.text, self.position)):
-                self._define_variable(found[1], self._resolve_variables(found[2].strip()))
-            elif found := self._consume_match(_REQUEST.match(self.text, self.position)):
-                yield self._read_request(line, found)
+            if match := self._consume_match(_DEFINITION.match(self.text, self.position)):
+                self._define_variable(match[1], self._resolve_variables(match[2].strip()))
+            elif match := self._consume_match(_REQUEST.match(self.text, self.position)):
+                yield self._read_request(line, match)
             elif logged := self._peek_log_entry():
                 self._skip_line()
                 yield SkippedEntry(line, logged) if isinstance(logged, Skip) else logged
@@ -148,15 +148,15 @@ class _Scanner:
         while not (parts and (depth <= 0 or self._is_at_new_entry(parts[-1]))) and (
             token := self._consume_match(_TOKEN.match(self.text, self.position))
         ):
-            word = self._resolve_variables(token[0]) if token["long"] is None else json.dumps(token["long"])
-            has_template |= bool(token["template"]) and word == token[0]
-            depth += (word in {"{", "["}) - (word in {"}", "]"})
-            if word == "{":
+            lexeme = self._resolve_variables(token[0]) if token["long"] is None else json.dumps(token["long"])
+            has_template |= bool(token["template"]) and lexeme == token[0]
+            depth += (lexeme in {"{", "["}) - (lexeme in {"}", "]"})
+            if lexeme == "{":
                 opened.append(self.line)
-            elif word == "}" and opened:
+            elif lexeme == "}" and opened:
                 closed.append(opened.pop())
-            if word != "\n":
-                parts.append(word)
+            if lexeme != "\n":
+                parts.append(lexeme)
             self._skip_comments()
         if has_template:
             return JsonEntry(first_line, _summarize_operation(parts), Skip.VARIABLE), depth <= 0
@@ -177,13 +177,13 @@ class _Scanner:
             return None
         return parse_log_line(self.text[self.position : self._find_line_end()], self.line)
 
-    def _read_request(self, line: int, found: re.Match[str]) -> RequestLine:
-        target = [" ".join(found[2].split()).partition(" #")[0].partition(" //")[0]]
-        while more := self._consume_match(_PARAMETERS.match(self.text, self.position)):
-            target.append(more[1].strip())
+    def _read_request(self, line: int, match: re.Match[str]) -> RequestLine:
+        target = [" ".join(match[2].split()).partition(" #")[0].partition(" //")[0]]
+        while continuation := self._consume_match(_PARAMETERS.match(self.text, self.position)):
+            target.append(continuation[1].strip())
         while self._consume_match(_HTTP_HEADER.match(self.text, self.position)):
             pass
-        return RequestLine(line, found[1], self._resolve_variables("".join(target).partition(" HTTP/")[0]))
+        return RequestLine(line, match[1], self._resolve_variables("".join(target).partition(" HTTP/")[0]))
 
     def _read_commands(self, script: ShellScript) -> Iterator[Entry]:
         if self._next_request < self.position:
@@ -199,7 +199,7 @@ class _Scanner:
         self._variables[name] = value if len(value) <= VALUE_MAX else f"{{{{{name}}}}}"
 
     def _resolve_variables(self, text: str) -> str:
-        return _VARIABLE.sub(lambda one: self._variables.get(one[1], one[0]), text) if self._variables else text
+        return _VARIABLE.sub(lambda match: self._variables.get(match[1], match[0]), text) if self._variables else text
 
     def _skip_comments(self) -> None:
         while self._consume_match(_IGNORED.match(self.text, self.position)) or self._skip_block_comment():
@@ -222,10 +222,10 @@ class _Scanner:
         end = self.text.find("\n", self.position)
         return len(self.text) if end < 0 else end
 
-    def _consume_match(self, found: re.Match[str] | None) -> re.Match[str] | None:
-        if found:
-            self._advance(found.end())
-        return found
+    def _consume_match(self, match: re.Match[str] | None) -> re.Match[str] | None:
+        if match:
+            self._advance(match.end())
+        return match
 
     def _advance(self, end: int) -> None:
         self.line += self.text.count("\n", self.position, end)

@@ -59,7 +59,7 @@ class ShellScript:
             resume = end if position < self._unclosed_until else self._find_line_end(position)
             self._unclosed_until = end
             return [(position, Skip.INVALID_COMMAND)], resume
-        entries = [(command.position, one) for command in commands for one in _classify_command(command)]
+        entries = [(command.position, entry) for command in commands for entry in _classify_command(command)]
         is_command = self._has_started or self._is_common_command(position)
         return entries or [(position, Skip.SHELL if is_command else Skip.UNRECOGNIZED)], parser.position
 

@@ -95,17 +95,17 @@ class ShellParser:
             if command.words or separator != "\n":
                 previous = separator
             if not separator or (separator == "\n" and previous not in {"&&", "||", "|"}):
-                return sorted(self.commands, key=lambda one: one.position)
+                return sorted(self.commands, key=lambda entry: entry.position)
 
     def _read_command(self) -> tuple[Command, str]:
         """Return the next simple command and the separator after it, which is empty at the end of the text."""
         command = Command()
         redirection = ""
         separator = ""
-        while not separator and (found := self._peek(_UNQUOTED)):
-            if found.lastgroup in {"space", "continuation", "comment", "separator", "redirection"}:
-                self.position, separator = found.end(), found["separator"] or ""
-                redirection = found["redirection"] or redirection
+        while not separator and (match := self._peek(_UNQUOTED)):
+            if match.lastgroup in {"space", "continuation", "comment", "separator", "redirection"}:
+                self.position, separator = match.end(), match["separator"] or ""
+                redirection = match["redirection"] or redirection
                 continue
             start = self.position
             word = self._read_word()
@@ -126,43 +126,43 @@ class ShellParser:
 
     def _read_word(self) -> Word:
         parts = []
-        while (found := self._peek(_UNQUOTED)) and found.lastgroup not in {"space", "separator", "redirection"}:
-            self.position, kind = found.end(), str(found.lastgroup)
+        while (match := self._peek(_UNQUOTED)) and match.lastgroup not in {"space", "separator", "redirection"}:
+            self.position, kind = match.end(), str(match.lastgroup)
             if kind == "unclosed":
                 raise UnclosedError
             if kind == "double":
                 parts.append(self._read_quoted(_IN_DOUBLE_QUOTES, '"'))
             elif kind == "escaped":
-                parts.append(Word(_ESCAPE.sub(lambda one: _IN_DOLLAR_QUOTES.get(one[0], one[0]), found[kind])))
+                parts.append(Word(_ESCAPE.sub(lambda escape: _IN_DOLLAR_QUOTES.get(escape[0], escape[0]), match[kind])))
             elif kind in {"plain", "single", "literal"}:
-                parts.append(Word(found[kind], is_quoted=kind != "plain"))
+                parts.append(Word(match[kind], is_quoted=kind != "plain"))
             elif kind != "continuation":
-                parts.append(self._expand_expression(found, is_quoted=False))
+                parts.append(self._expand_expression(match, is_quoted=False))
         return _join_word_parts(parts)
 
     def _read_quoted(self, escapes: Mapping[str, str], closing: str = "") -> Word:
         parts = [Word("", is_quoted=True)]
-        while found := self._peek(_QUOTED):
-            self.position = found.end()
-            if found[0] == closing:
+        while match := self._peek(_QUOTED):
+            self.position = match.end()
+            if match[0] == closing:
                 return _join_word_parts(parts)
-            is_text = found.lastgroup in {"plain", "escape"}
+            is_text = match.lastgroup in {"plain", "escape"}
             parts.append(
-                Word(escapes.get(found[0], found[0])) if is_text else self._expand_expression(found, is_quoted=True)
+                Word(escapes.get(match[0], match[0])) if is_text else self._expand_expression(match, is_quoted=True)
             )
         if closing:
             raise UnclosedError
         return _join_word_parts(parts)
 
-    def _expand_expression(self, found: re.Match[str], *, is_quoted: bool) -> Word:
-        name = found["name"] or found["braced"] or ""
+    def _expand_expression(self, match: re.Match[str], *, is_quoted: bool) -> Word:
+        name = match["name"] or match["braced"] or ""
         value = self.variables.get(name)
         if value is not None and (is_quoted or len(value.split()) <= 1):  # the shell would split it into words
             return Word(value)
-        if found.lastgroup in {"substitution", "list"}:
+        if match.lastgroup in {"substitution", "list"}:
             self._read_substitution()
-        elif found["backticks"] or "$(" in name:
-            self.commands.append(Command(found.start(), [Word(found[0], expands=True)]))
+        elif match["backticks"] or "$(" in name:
+            self.commands.append(Command(match.start(), [Word(match[0], expands=True)]))
         return Word(f"${{{name if name.isidentifier() else '_'}}}", expands=True)
 
     def _read_substitution(self) -> None:
@@ -201,11 +201,11 @@ class ShellParser:
             self.variables |= dict.fromkeys(word.text for word in rest)
         elif program is None or program in DECLARATIONS:
             for word in rest:
-                if found := ASSIGNMENT.match(word.text):
-                    value = word.text[found.end() :]
-                    is_known = not (word.expands or found[2]) and len(value) <= VALUE_MAX
-                    is_same = self.variables.get(found[1], value) == value
-                    self.variables[found[1]] = value if is_known and is_same else None
+                if match := ASSIGNMENT.match(word.text):
+                    value = word.text[match.end() :]
+                    is_known = not (word.expands or match[2]) and len(value) <= VALUE_MAX
+                    is_same = self.variables.get(match[1], value) == value
+                    self.variables[match[1]] = value if is_known and is_same else None
 
     def _peek(self, pattern: re.Pattern[str]) -> re.Match[str] | None:
         return pattern.match(self.text, self.position, self.end)

@@ -34,8 +34,8 @@ _DECODER = json.JSONDecoder(strict=False)
 def parse_log_line(text: str, line: int, depth: int = 0) -> Query | Skip | None:
     """Parse a log line into a query or a skip reason. Return None if the text is not a log line."""
     entry = text[prefix.end() :] if (prefix := _PREFIX.match(text)) else text
-    if (found := _parse_json_line(entry, line, depth)) is not None:
-        return found
+    if (parsed := _parse_json_line(entry, line, depth)) is not None:
+        return parsed
     has_fields = "took_millis[" in text and not text.lstrip().startswith(("{", '"', "#", "//"))
     is_container_output = _CONTAINER_PREFIX.match(text) and not has_search_api_name(text) and "curl" not in text
     if has_fields or is_container_output or _TEXT_LINE.match(text) or _TEXT_LINE.match(entry):
@@ -50,15 +50,15 @@ def parse_log_record(record: object, line: int, depth: int = 0) -> Query | Skip 
     """
     if not isinstance(record, dict):
         return None
-    fields = {key.removeprefix(_ECS_PREFIX): one for key, one in record.items()}
+    fields = {key.removeprefix(_ECS_PREFIX): value for key, value in record.items()}
     if "search_type" in fields and ("took_millis" in fields or fields.keys() >= {"source", "message"}):
         return _parse_fields(fields, line)
-    inner = next((one for key in _WRAPPERS if isinstance(one := fields.get(key), str)), "").strip()
+    inner = next((wrapped for key in _WRAPPERS if isinstance(wrapped := fields.get(key), str)), "").strip()
     is_from_docker = fields.keys() >= {"log", "stream"}
     if depth == _WRAPPERS_MAX or not (is_from_docker or has_slow_log_fields(inner)):
         return None
-    found = parse_log_line(inner, line, depth + 1)
-    return found or (Skip.OTHER_LAYOUT if has_slow_log_fields(inner) else Skip.OTHER_LOG)
+    parsed = parse_log_line(inner, line, depth + 1)
+    return parsed or (Skip.OTHER_LAYOUT if has_slow_log_fields(inner) else Skip.OTHER_LOG)
 
 
 def has_slow_log_fields(text: str) -> bool:
@@ -70,8 +70,8 @@ def _parse_json_line(text: str, line: int, depth: int) -> Query | Skip | None:
     if not text.startswith("{") or not (has_layout or text.startswith(_DOCKER_LINE) or has_slow_log_fields(text)):
         return None
     record = parse_json(text, line).value
-    if (found := parse_log_record(record, line, depth)) is not None or not has_layout:
-        return found
+    if (parsed := parse_log_record(record, line, depth)) is not None or not has_layout:
+        return parsed
     if not isinstance(record, dict):
         return Skip.TRUNCATED if "slowlog" in text else Skip.OTHER_LOG
     if not any(key.removeprefix(_ECS_PREFIX) in {"message", "source"} for key in record):
@@ -93,12 +93,12 @@ def _parse_fields(fields: Mapping[str, Any], line: int) -> Query | Skip:
 
 
 def _parse_message(text: str, line: int) -> Query | Skip:
-    head, found, source = text.partition(f" {_ECS_PREFIX}source=")
-    if found and "search_type=" in head:  # Elasticsearch 8 with the log4j2.properties of 7
+    head, separator, source = text.partition(f" {_ECS_PREFIX}source=")
+    if separator and "search_type=" in head:  # Elasticsearch 8 with the log4j2.properties of 7
         quoted = _QUOTED.match(source)
         return _build_query(head, parse_json(quoted[0], line).value or "", line) if quoted else Skip.TRUNCATED
-    head, found, source = text.partition(_SOURCE)
-    if found and "search_type[" in head:
+    head, separator, source = text.partition(_SOURCE)
+    if separator and "search_type[" in head:
         return _build_query(head, source, line)
     # The pattern `%.10000m` drops the start of a long message.
     return Skip.TRUNCATED if _SEARCH_LOGGER.search(head[:500]) or has_slow_log_fields(text) else Skip.OTHER_LOG

@@ -46,7 +46,7 @@ class RequestTarget:
     @classmethod
     def parse(cls, method: str, url: str) -> RequestTarget:
         path, _, params = _remove_host(url).partition("?")
-        parts = tuple(unquote(one) for one in path.split("/") if one)
+        parts = tuple(unquote(segment) for segment in path.split("/") if segment)
         return cls(method.upper(), parts, dict(parse_qsl(params, keep_blank_values=True)))
 
     @property
@@ -78,7 +78,9 @@ class RequestTarget:
             return Skip.OTHER_LANGUAGE
         if ends_in_search:  # plugins have searches for their own objects, such as monitors
             return Skip.NOT_A_SEARCH if self.path[0].startswith("_") else Skip.OTHER_PATH
-        if has_path_variable(last) and not any(one.startswith("_") and one != "_all" for one in self.path[:-1]):
+        if has_path_variable(last) and not any(
+            segment.startswith("_") and segment != "_all" for segment in self.path[:-1]
+        ):
             return Skip.VARIABLE
         proxied = self.params.get("path", "")  # set by the Kibana or Dashboards console
         return Skip.OTHER_PATH if has_search_api_name(last) or has_search_api_name(proxied) else Skip.NOT_A_SEARCH

@@ -25,12 +25,12 @@ def has_variable(query: Query) -> bool:
     if any(map(has_path_variable, (*query.indices, *query.endpoint))):
         return True
     rendered = {"template": {"source", "inline"}, "_simulate": {"pipeline"}}.get(query.endpoint[-1], set())
-    return _has_placeholder([query.params, {key: one for key, one in query.body.items() if key not in rendered}])
+    return _has_placeholder([query.params, {key: value for key, value in query.body.items() if key not in rendered}])
 
 
 def _has_placeholder(value: Any) -> bool:
     if isinstance(value, dict):  # the `collate` query of a phrase suggester is a template
-        return any(_has_placeholder(key) or _has_placeholder(one) for key, one in value.items() if key != "collate")
+        return any(_has_placeholder(key) or _has_placeholder(item) for key, item in value.items() if key != "collate")
     if isinstance(value, list):
         return any(map(_has_placeholder, value))
     return isinstance(value, str) and bool(_PLACEHOLDER.search(value))

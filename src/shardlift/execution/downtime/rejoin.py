@@ -90,9 +90,9 @@ class ClusterRejoinSteps:
             await require_no_stray_nodes(ctx.engine, missing)
             for node in () if ctx.policy.is_operator_managed else missing:
                 if await ctx.hosts.find_process(node) is None:
-                    what = f"the engine process on {node.name} exited before it joined the cluster"
+                    message = f"the engine process on {node.name} exited before it joined the cluster"
                     raise await make_engine_exit_error(
-                        ctx, node, what, remedy="fix the cause shown in the log, then try again"
+                        ctx, node, message, remedy="fix the cause shown in the log, then try again"
                     )
         reason = (
             await diagnose_missing_node(ctx.engine, missing[0], ctx.cluster.nodes, members)

@@ -61,8 +61,8 @@ class FullRestartState:
                 return frozenset(member.name for member in await self.context.engine.fetch_nodes()) & {*self.task.total}
             except EngineError:
                 return frozenset()
-        found = await map_concurrently(self.nodes, self.context.hosts.find_process)
-        return frozenset(name for name, process in zip(self.task.total, found, strict=True) if process is not None)
+        processes = await map_concurrently(self.nodes, self.context.hosts.find_process)
+        return frozenset(name for name, process in zip(self.task.total, processes, strict=True) if process is not None)
 
     async def is_in_service(self) -> bool:
         """Return whether the cluster is still running unchanged, which means that the downtime has not started."""

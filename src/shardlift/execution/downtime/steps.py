@@ -78,14 +78,14 @@ class FullRestartSteps:
         )  # `resume` may have changed that
         if self._downtime.task.plan.keeps is None or self._downtime.has_changed_nodes:
             return StepResult("Not needed: each node keeps its shard copies.")
-        kept = self._build_rollback_record()
+        rollback_data = self._build_rollback_record()
         async with self._lock:
-            await self._downtime.journal.record_rollback_data(kept)
-        await ctx.report({"waiting_for": f"the host to save {kept.release} for a rollback"})
+            await self._downtime.journal.record_rollback_data(rollback_data)
+        await ctx.report({"waiting_for": f"the host to save {rollback_data.release} for a rollback"})
         ctx.check_lease()
         await ctx.rollback_driver.save_rollback_release(ctx.node, key=ctx.task_id)
         return StepResult(
-            f"No shards are relocated. Saved {kept.release} for a rollback, with plugins and configuration."
+            f"No shards are relocated. Saved {rollback_data.release} for a rollback, with plugins and configuration."
         )
 
     def _build_rollback_record(self, size_bytes: int = 0) -> RollbackData:

@@ -51,7 +51,7 @@ class DriverOperations:
         ctx.check_lease()
         stopped = await ctx.driver.stop(ctx.node, timeout_s=ctx.settings.stop_timeout_s)
         evidence: dict[str, object] = {"killed": stopped.killed, "took_s": round(stopped.took_s, 3)}
-        if stopped.already:
+        if stopped.already_done:
             return StepResult("The engine process had already exited.", evidence)
         if stopped.killed:
             return StepResult(
@@ -157,13 +157,13 @@ class DriverOperations:
                 _PROCESS_POLL_INTERVAL_S, POLL_IDLE_FACTOR * (ctx.clock.elapsed_s() - checked_s)
             )
             if not alive:
-                what = "the engine process exited before it responded"
+                message = "the engine process exited before it responded"
                 remedy = "fix the cause shown in the log, then try again: Shardlift repeats only this sub-step"
-                raise await make_engine_exit_error(ctx, ctx.node, what, remedy=remedy, pid=process.pid)
+                raise await make_engine_exit_error(ctx, ctx.node, message, remedy=remedy, pid=process.pid)
         if (current := await ctx.hosts.find_process(ctx.node)) is None or current.pid != process.pid:
-            what = "the engine process exited before it responded, and its service manager restarted it"
+            message = "the engine process exited before it responded, and its service manager restarted it"
             raise await make_engine_exit_error(
-                ctx, ctx.node, what, remedy="fix the cause, then try again", pid=process.pid
+                ctx, ctx.node, message, remedy="fix the cause, then try again", pid=process.pid
             )
         raise StepFailedError(
             f"the engine did not respond within {ctx.settings.boot_timeout_s:.0f} s",

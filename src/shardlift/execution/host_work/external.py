@@ -60,12 +60,12 @@ async def check_node_rejoined(ctx: StepContext, member: ObservedNode | None) -> 
         await ctx.relocate(_parse_host(member.address))
     elif ctx.node.rest_url is not None:  # an adopted node may get a new address from DHCP or a new container
         try:
-            place = (await ctx.engine.fetch_node_locations()).get(member.name)
+            location = (await ctx.engine.fetch_node_locations()).get(member.name)
         except EngineError:
-            place = None
-        if place is None:  # it has not responded yet
+            location = None
+        if location is None:  # it has not responded yet
             return None
-        if (address := _parse_host(place[0])) not in {"", ctx.node.address}:
+        if (address := _parse_host(location[0])) not in {"", ctx.node.address}:
             await ctx.relocate(address)
             return StepResult(f"{message}, at {address} instead of {ctx.node.address}.")
     return StepResult(f"{message}.")

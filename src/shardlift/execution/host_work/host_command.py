@@ -118,12 +118,12 @@ async def _run_host_command(ctx: StepContext, action: str) -> dict[str, object]:
     if ctx.other_program.get(_STATE_DIR_KEY, state_dir_id) != state_dir_id:
         await _wait_for_orphaned_command(ctx)
     timeout_s = ctx.settings.host_command_timeout_s
-    what = f"your script {command[0]} to {action} the node"
+    description = f"your script {command[0]} to {action} the node"
     stopping = {STOPPING: True} if action == "stop" else {}
     while True:  # after a suspension, the recorded deadline could pass while the script is still running
         start_s, until = ctx.clock.elapsed_s(), ctx.clock.now() + timedelta(seconds=timeout_s + _MAX_CLOCK_SKEW_S)
         await ctx.report(
-            {"waiting_for": what, _STATE_DIR_KEY: state_dir_id, _DEADLINE_KEY: until.isoformat(), **stopping}
+            {"waiting_for": description, _STATE_DIR_KEY: state_dir_id, _DEADLINE_KEY: until.isoformat(), **stopping}
         )
         if not await ctx.recheck_stop() and ctx.clock.elapsed_s() - start_s < _MAX_CLOCK_SKEW_S / 2:
             break

@@ -168,9 +168,11 @@ class _StopMonitor:
     async def _find_reallocation_blocker(self) -> str | None:
         if self._ctx.clock.elapsed_s() >= self._rule_at_s:
             findings = copies_can_return(await fetch_stop_rule_input(self._ctx))
-            found = next((finding for finding in findings if finding.severity is Severity.BLOCK), None)
+            blocker = next((finding for finding in findings if finding.severity is Severity.BLOCK), None)
             self._no_return = (
-                None if found is None else f"{found.reason}: {found.subject} ({found.evidence}); remedy: {found.remedy}"
+                None
+                if blocker is None
+                else f"{blocker.reason}: {blocker.subject} ({blocker.evidence}); remedy: {blocker.remedy}"
             )
             self._rule_at_s = self._ctx.clock.elapsed_s() + _RULE_INTERVAL_S
         return self._no_return
@@ -205,8 +207,8 @@ async def _build_instruction(ctx: StepContext, member: ObservedNode | None) -> s
 
 async def _fetch_data_paths(ctx: StepContext, member: ObservedNode | None) -> str:
     """Return `path.data` as the running node reports it. Empty if unknown."""
-    place = None if member is None else (await ctx.engine.fetch_node_locations()).get(member.name)
-    return place[2].get("data", "") if place else ""
+    location = None if member is None else (await ctx.engine.fetch_node_locations()).get(member.name)
+    return location[2].get("data", "") if location else ""
 
 
 async def _prompt_operator(ctx: StepContext, reason: str, todo: str, **more: str) -> None:

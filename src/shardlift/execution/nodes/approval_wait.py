@@ -29,9 +29,9 @@ def describe_approval_wait(ctx: StepContext, canary: ObservedNode, held: int | N
 
 async def observe_approval_wait(ctx: StepContext, canary: ObservedNode) -> Wait:
     """Build the canary's approval wait status from the cluster's current state. Raises EngineError."""
-    held, missing = await fetch_canary_shard_status(ctx)
-    wait = describe_approval_wait(ctx, canary, held, missing)
-    if held or not await _can_revert(ctx):
+    shard_count, missing = await fetch_canary_shard_status(ctx)
+    wait = describe_approval_wait(ctx, canary, shard_count, missing)
+    if shard_count or not await _can_revert(ctx):
         return wait
     return Wait(wait.kind, wait.reason, {**wait.evidence, CAN_REVERT: True})
 

@@ -18,15 +18,15 @@ async def diagnose_missing_node(
 
     `nodes`: the nodes that the cluster should have.
     """
-    own = quote_name(node.name)
-    known = {one.name for one in nodes}
+    quoted_name = quote_name(node.name)
+    known = {other.name for other in nodes}
     host = node.address if ":" not in node.address else f"[{node.address}]"
     address = f"{host}:{node.transport_port}"
-    renamed = next((name for name, one in members.items() if one.address == address and name not in known), None)
+    renamed = next((name for name, member in members.items() if member.address == address and name not in known), None)
     if renamed is not None:
         return (
-            f"a node named {quote_name(renamed)} joined from the address of {own}: "
-            f"set node.name to {own} on that host, "
+            f"a node named {quote_name(renamed)} joined from the address of {quoted_name}: "
+            f"set node.name to {quoted_name} on that host, "
             "and restart it"
         )
     return await diagnose_stray_node(engine, node)

@@ -14,7 +14,9 @@ from shardlift.model import NodePlan, Task
 
 def list_pending_moves(context: ClusterContext, task: Task) -> list[NodePlan]:
     return [
-        one for one in task.plan.nodes if one.host and one.host.address != context.cluster.get_node(one.name).address
+        node_plan
+        for node_plan in task.plan.nodes
+        if node_plan.host and node_plan.host.address != context.cluster.get_node(node_plan.name).address
     ]
 
 

@@ -131,7 +131,7 @@ class ResumeState:
             return False
         if self._is_step_done(name, SubStep.PLUGIN_INSTALLATION) or not await self.is_node_running(name):
             return False
-        member = next((one for one in await self.engine.fetch_nodes() if one.name == name), None)
+        member = next((candidate for candidate in await self.engine.fetch_nodes() if candidate.name == name), None)
         if member is None or not self._is_as_planned(plan, member):
             return False
         # Check the running node rather than the host's files, because an engine loads plugins only at startup.
@@ -190,7 +190,9 @@ class ResumeState:
         ]
         if started and self.operated:  # the host work is complete, unless the old version is running again
             target = self.image.engine, self.image.version
-            done = {one.name for one in await self.engine.fetch_nodes() if (one.engine, one.version) == target}
+            done = {
+                member.name for member in await self.engine.fetch_nodes() if (member.engine, member.version) == target
+            }
             started = [name for name in started if name not in done]
         if not started:
             return

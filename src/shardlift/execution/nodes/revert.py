@@ -93,8 +93,8 @@ async def _return_to_old_host(ctx: StepContext, host: NewHost) -> NodeRevertResu
     # It may have joined from the new host under a different name, and received shard copies.
     address = f"[{host.address}]:" if ":" in host.address else f"{host.address}:"
     members = await ctx.engine.fetch_nodes()
-    names = {ctx.node.name, *(one.name for one in members if one.address.startswith(address))}
-    is_member = any(one.name in names for one in members) or any(
+    names = {ctx.node.name, *(member.name for member in members if member.address.startswith(address))}
+    is_member = any(member.name in names for member in members) or any(
         copy.node in names for copy in await ctx.engine.fetch_shards()
     )
     if is_member or host.model:

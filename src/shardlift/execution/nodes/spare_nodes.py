@@ -78,7 +78,7 @@ async def take_over_spare_data(ctx: StepContext) -> None:
             remedy="look for its data in the node directories of the cluster, then report this error",
         )
     if await ctx.hosts.find_process(spare) is not None:
-        spare_ctx = _make_unabortable(create_spare_context(ctx, spare, also_away=frozenset({ctx.node.name})))
+        spare_ctx = _make_unabortable(create_spare_context(ctx, spare, also_down=frozenset({ctx.node.name})))
         await run_with_raised_recovery_limit(spare_ctx, move_last_copies)
         await _stop_spare(spare_ctx)
     ctx.check_lease()
@@ -128,7 +128,7 @@ async def decommission_spare(ctx: StepContext, spare: Node) -> None:
 
     Raises StepFailedError while it has the only started copy of a shard, or while the cluster needs its vote.
     """
-    spare_ctx = _make_unabortable(create_spare_context(ctx, spare, also_away=frozenset()))
+    spare_ctx = _make_unabortable(create_spare_context(ctx, spare, also_down=frozenset()))
     if await ctx.hosts.find_process(spare) is None:
         await _wait_for_spare_to_leave(ctx, spare)
         if await _is_spare_needed(spare_ctx):
@@ -207,9 +207,9 @@ async def _start_spare(ctx: StepContext, spare: Node) -> None:
         if spare.name in members and await ctx.engine.is_reachable(spare.name):
             return
         if await ctx.hosts.find_process(spare) is None:
-            what = f"the spare node {spare.name} exited before it joined the cluster"
+            message = f"the spare node {spare.name} exited before it joined the cluster"
             remedy = "fix the cause shown in the log, then try again; or use a different strategy"
-            raise await make_engine_exit_error(ctx, spare, what, remedy=remedy)
+            raise await make_engine_exit_error(ctx, spare, message, remedy=remedy)
     raise StepFailedError(
         f"the spare node {spare.name} did not join within {ctx.settings.boot_timeout_s:.0f} s",
         evidence={"log": list(await ctx.hosts.read_log_tail(spare))},
@@ -232,7 +232,9 @@ async def _wait_for_spare_to_leave(ctx: StepContext, spare: Node) -> None:
 
 async def _exclude_spare_from_voting(spare_ctx: StepContext) -> None:
     """Exclude the spare node from voting, so that the cluster keeps its majority when it stops."""
-    member = next((one for one in await spare_ctx.engine.fetch_nodes() if one.name == spare_ctx.node.name), None)
+    member = next(
+        (candidate for candidate in await spare_ctx.engine.fetch_nodes() if candidate.name == spare_ctx.node.name), None
+    )
     if member is None or not member.is_master_eligible:
         return
     if not await spare_ctx.undo_log.exclude_from_voting(spare_ctx.node.name):
@@ -294,12 +296,12 @@ def prefer_relocation_target(ctx: StepContext, name: str) -> StepContext:
     return replace(ctx, upgraded_batches=(*ctx.upgraded_batches, frozenset({name})))
 
 
-def create_spare_context(ctx: StepContext, spare: Node, *, also_away: frozenset[str]) -> StepContext:
+def create_spare_context(ctx: StepContext, spare: Node, *, also_down: frozenset[str]) -> StepContext:
     """Return a copy of the context in which sub-steps operate on the spare node."""
     plan = replace(
         ctx.plan, name=spare.name, drained=True, moves_last_copies=False, repair=False, canary=False, spare=None
     )
-    return replace(ctx, node=spare, plan=plan, also_away=also_away)
+    return replace(ctx, node=spare, plan=plan, also_down=also_down)
 
 
 def _make_unabortable(ctx: StepContext) -> StepContext:

@@ -22,9 +22,11 @@ from shardlift.text.remedy import advise
 async def find_stop_blocker(ctx: StepContext) -> StepFailedError | None:
     """Return an error that explains why the node cannot stop now, or None if stopping is safe."""
     if ctx.rejects is not None:
-        found = await fetch_rejection_obstacle(ctx.engine, ctx.cluster, ctx.node.name, ctx.image, ctx.plan.from_version)
-        if found is not None:
-            return StepFailedError(found.reason, remedy=found.remedy)
+        obstacle = await fetch_rejection_obstacle(
+            ctx.engine, ctx.cluster, ctx.node.name, ctx.image, ctx.plan.from_version
+        )
+        if obstacle is not None:
+            return StepFailedError(obstacle.reason, remedy=obstacle.remedy)
     members = await ctx.engine.fetch_nodes()
     if down := await _find_down_nodes(ctx, members):
         return _make_down_nodes_error(ctx, down, members)
@@ -53,8 +55,8 @@ async def fetch_stop_rule_input(ctx: StepContext) -> RuleInput:
         await ctx.build_rule_input(await ctx.engine.observe()),
         node_plan=ctx.plan,
         downtime=ctx.policy.downtime,
-        mates=ctx.also_away,
-        budget=1 + sum(node.name in ctx.also_away for node in ctx.cluster.nodes),
+        batch_peers=ctx.also_down,
+        budget=1 + sum(node.name in ctx.also_down for node in ctx.cluster.nodes),
         holds_replicas=await ctx.undo_log.find_value_change(ALLOCATION_ENABLE) is not None,
     )
 

@@ -51,10 +51,10 @@ async def _is_unchanged(downtime: FullRestartState, ctx: StepContext) -> bool:
 
 
 async def _decide_rollback(downtime: FullRestartState, ctx: StepContext) -> RecoveryResult:
-    if downtime.task.plan.keeps is None or (kept := await downtime.journal.load_rollback_data()) is None:
+    if downtime.task.plan.keeps is None or (rollback_data := await downtime.journal.load_rollback_data()) is None:
         return RecoveryResult(("there is no rollback data, so the old version can only be recovered from a snapshot",))
     try:
-        reason = await _prepare_automatic_rollback(downtime, ctx, kept)
+        reason = await _prepare_automatic_rollback(downtime, ctx, rollback_data)
     except WrongRollbackVersionError as error:
         return RecoveryResult((f"there is no rollback, because {error.message}",))
     except DriverError as error:

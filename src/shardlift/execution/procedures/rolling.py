@@ -67,11 +67,11 @@ class RollingProcedure(Procedure):
             return
         if await self.run.retry(lambda: self.run.resume_state.is_stopped_externally(ctx.node.name)):
             return
-        alone = not ctx.also_away
-        if alone:  # if someone has restarted the node, this setting keeps its replicas from recovering
+        is_only_node_down = not ctx.also_down
+        if is_only_node_down:  # if someone has restarted the node, this setting keeps its replicas from recovering
             await self.run.retry(lambda: self.run.undo_log.revert_changes(key=ALLOCATION_ENABLE))
         await self._run_with_retries(ctx, SubStep.SAFETY_CHECK)
-        if alone and step > SubStep.ALLOCATION_HOLD:
+        if is_only_node_down and step > SubStep.ALLOCATION_HOLD:
             await self._run_with_retries(ctx, SubStep.ALLOCATION_HOLD)
         if step > SubStep.TRAFFIC_REMOVAL:  # the load balancer may have restarted and lost our changes
             await self._run_with_retries(ctx, SubStep.TRAFFIC_REMOVAL)

@@ -55,7 +55,7 @@ class _Progress:
     observed_s: float = 0.0  # when the current poll started reading the shards
     left: int = 0
     reasserted: int = 0
-    why: str = ""
+    reason: str = ""
 
 
 async def evacuate_node(ctx: StepContext) -> StepResult:
@@ -81,11 +81,11 @@ async def _drain_node(ctx: StepContext) -> StepResult:
         await ctx.engine.fetch_health(wait_stable=True, timeout_s=_LONG_POLL_S)
         progress.observed_s = ctx.clock.elapsed_s()
         shards = await ctx.engine.fetch_shards()
-        left = [copy for copy in shards if copy.node == ctx.node.name]
-        progress.groups |= {copy.group for copy in left}
-        if len(left) != progress.left:  # a small copy can relocate between two polls
-            progress.left, progress.allowed_since_s = len(left), None
-        if not left:
+        remaining = [copy for copy in shards if copy.node == ctx.node.name]
+        progress.groups |= {copy.group for copy in remaining}
+        if len(remaining) != progress.left:  # a small copy can relocate between two polls
+            progress.left, progress.allowed_since_s = len(remaining), None
+        if not remaining:
             await ctx.count_recoveries()
             count = len(progress.groups)
             return StepResult(
@@ -93,14 +93,14 @@ async def _drain_node(ctx: StepContext) -> StepResult:
                 {"copies_moved": count, "bytes_moved": sum(moved.values())},
             )
         member = await require_cluster_member(ctx)
-        moving = any(copy.state in (CopyState.RELOCATING, CopyState.INITIALIZING) for copy in left)
+        moving = any(copy.state in (CopyState.RELOCATING, CopyState.INITIALIZING) for copy in remaining)
         await ctx.adjust_rate(moving)
-        relocating = sum(copy.state is CopyState.RELOCATING for copy in left)
-        await report_relocation(ctx, len(left), relocating, f"; {progress.why}" if progress.why else "")
+        relocating = sum(copy.state is CopyState.RELOCATING for copy in remaining)
+        await report_relocation(ctx, len(remaining), relocating, f"; {progress.reason}" if progress.reason else "")
         if moving:
-            progress.stuck, progress.why, progress.allowed_since_s = frozenset(), "", None
+            progress.stuck, progress.reason, progress.allowed_since_s = frozenset(), "", None
             continue
-        done = await _evaluate_remaining_copies(ctx, left, shards, progress)
+        done = await _evaluate_remaining_copies(ctx, remaining, shards, progress)
         if done is not None:
             await ctx.count_recoveries()
             return done
@@ -143,22 +143,22 @@ async def _evaluate_remaining_copies(
     Returns the result if they can stay, or None to keep waiting. Raises StepFailedError if the evacuation has stalled.
     """
     unreplicated = find_last_copies(shards, {ctx.node.name})
-    held = [copy for copy in left if copy.group in unreplicated]
-    explained = [await ctx.engine.explain_allocation(copy) for copy in (held or left)[:_EXPLAINED_MAX]]
+    last_copies = [copy for copy in left if copy.group in unreplicated]
+    explained = [await ctx.engine.explain_allocation(copy) for copy in (last_copies or left)[:_EXPLAINED_MAX]]
     movable = [reason for reason in explained if reason.can_move != "no"]
     _fail_if_allowed_moves_stall(ctx, movable, progress)
     if movable:
-        progress.stuck, progress.why = frozenset(), f"{_format_explanation(movable[0])} ({movable[0].can_move})"
+        progress.stuck, progress.reason = frozenset(), f"{_format_explanation(movable[0])} ({movable[0].can_move})"
         return None
-    if not held:
-        kept = _format_shard_names(left)
+    if not last_copies:
+        kept_names = _format_shard_names(left)
         return StepResult(
             f"{SubStep.DATA_MIGRATION.desc} {len(left)} copies remain, because no other node can hold them; each has "
             "a started copy on another node.",
-            {"copies_kept": kept, "why": [_format_explanation(reason) for reason in explained[:_NAMED_MAX]]},
+            {"copies_kept": kept_names, "why": [_format_explanation(reason) for reason in explained[:_NAMED_MAX]]},
         )
-    progress.why = _format_explanation(explained[0])
-    stuck = frozenset(copy.group for copy in held)
+    progress.reason = _format_explanation(explained[0])
+    stuck = frozenset(copy.group for copy in last_copies)
     if stuck != progress.stuck or not all(_is_permanently_blocked(reason) for reason in explained):
         progress.stuck, progress.stuck_since_s = stuck, ctx.clock.elapsed_s()
         return None
@@ -179,7 +179,7 @@ def _fail_if_allowed_moves_stall(ctx: StepContext, movable: list[Explanation], p
         raise StepFailedError(
             f"{len(movable)} shard copies can be relocated off the node, but none has moved for "
             f"{now_s - progress.allowed_since_s:.0f} s",
-            evidence={"shards_left": [f"{one.index}[{one.shard}]" for one in movable[:_NAMED_MAX]]},
+            evidence={"shards_left": [f"{copy.index}[{copy.shard}]" for copy in movable[:_NAMED_MAX]]},
             remedy='search the elected master\'s log for "failing shard", fix the cause, then try again',
         )
 

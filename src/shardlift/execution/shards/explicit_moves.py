@@ -35,7 +35,7 @@ class _EvacuationState:
 
     `everything`: move all copies, not only those without a started copy on a node that stays up.
     `planned`: moves that have not started, with their sizes in bytes.
-    `begun`: the sizes in bytes of the copies that the engine has started to move.
+    `started`: the sizes in bytes of the copies that the engine has started to move.
     `plan_at_s`: the earliest time to plan again.
     `stuck`: why copies cannot move, according to the latest plan.
     `snapshot`: whether primaries are waiting for a running snapshot, according to the latest plan.
@@ -44,7 +44,7 @@ class _EvacuationState:
     everything: bool
     planned: list[tuple[Move, int]] = field(default_factory=list)
     sizes_bytes: dict[Group, int] = field(default_factory=dict)
-    begun: dict[Group, int] = field(default_factory=dict)
+    started: dict[Group, int] = field(default_factory=dict)
     tries: Counter[Group] = field(default_factory=Counter)
     plan_at_s: float = 0.0
     stuck: tuple[Finding, ...] = ()
@@ -82,7 +82,7 @@ async def move_all_copies(ctx: StepContext, deadline: Deadline) -> Mapping[Group
             await ctx.engine.fetch_health(wait_stable=True, timeout_s=wait_s)
         else:
             await ctx.clock.sleep(wait_s)
-    return state.begun
+    return state.started
 
 
 async def move_last_copies(ctx: StepContext) -> StepResult:
@@ -97,7 +97,7 @@ async def move_last_copies(ctx: StepContext) -> StepResult:
         moving = _find_relocating_shards(shards, ctx.node.name)
         if not unreplicated and not moving:
             await ctx.count_recoveries()
-            return build_partial_evacuation_result(ctx, len(state.begun))
+            return build_partial_evacuation_result(ctx, len(state.started))
         started = await _start_next_moves(ctx, state, unreplicated - moving, moving)
         detail = f"; {state.stuck[0].reason} ({state.stuck[0].evidence})" if state.stuck else ""
         detail += "; primaries are waiting for a snapshot to finish" if state.snapshot else ""
@@ -123,9 +123,11 @@ async def _start_next_moves(
     if waiting and not state.planned and not moving and ctx.clock.elapsed_s() >= state.plan_at_s:
         await _plan_moves(ctx, state, waiting)
     verdicts = await start_relocations(ctx, state.planned, state.sizes_bytes, moving)
-    state.tries.update({one.move.group: 1 if one.allowed else _TRIES_MAX for one in verdicts})
-    started = {one.move.group: state.sizes_bytes.get(one.move.group, 0) for one in verdicts if one.allowed}
-    state.begun |= started
+    state.tries.update({verdict.move.group: 1 if verdict.allowed else _TRIES_MAX for verdict in verdicts})
+    started = {
+        verdict.move.group: state.sizes_bytes.get(verdict.move.group, 0) for verdict in verdicts if verdict.allowed
+    }
+    state.started |= started
     await ctx.adjust_rate(bool(moving or started))
     return len(started)
 
@@ -145,15 +147,15 @@ async def _plan_moves(ctx: StepContext, state: _EvacuationState, groups: frozens
     )
     state.snapshot = observation.running_snapshots is not None and bool(groups & primaries)
     groups -= primaries
-    found = plan_evacuation(
+    plan = plan_evacuation(
         await ctx.build_rule_input(observation),
         ctx.node.name,
         groups,
         first=first,
         preferred=ctx.get_upgraded_nodes(observation),
-        closed=ctx.also_away,
+        closed=ctx.also_down,
     )
-    state.planned, state.stuck = list(zip(found.moves, found.sizes_bytes, strict=True)), found.stuck
+    state.planned, state.stuck = list(zip(plan.moves, plan.sizes_bytes, strict=True)), plan.stuck
     state.sizes_bytes |= {move.group: size for move, size in state.planned}
     now_s = ctx.clock.elapsed_s()
     state.plan_at_s = now_s + max(
@@ -180,12 +182,12 @@ def _find_movable_shards(shards: tuple[ShardCopy, ...], node: str) -> frozenset[
     return frozenset(copy.group for copy in shards if copy.node == node and copy.state is CopyState.STARTED) - busy
 
 
-def _find_last_copy_shards(shards: tuple[ShardCopy, ...], node: str, away: frozenset[str]) -> frozenset[Group]:
-    """Return the shards started on the node that would have no started copy if all nodes in `away` stopped.
+def _find_last_copy_shards(shards: tuple[ShardCopy, ...], node: str, down: frozenset[str]) -> frozenset[Group]:
+    """Return the shards started on the node that would have no started copy if all nodes in `down` stopped.
 
     A recovering copy cannot move. If another node of the batch has the started copy, that node moves it.
     """
-    return find_last_copies(shards, away) & {copy.group for copy in shards if copy.node == node and copy.is_serving}
+    return find_last_copies(shards, down) & {copy.group for copy in shards if copy.node == node and copy.is_serving}
 
 
 def _find_relocating_shards(shards: tuple[ShardCopy, ...], node: str) -> frozenset[Group]:
@@ -202,9 +204,9 @@ async def report_relocation(
 
 def build_partial_evacuation_result(ctx: StepContext, moved: int) -> StepResult:
     if ctx.plan.fresh_data or ctx.plan.host is not None:
-        left = f"Relocated {moved} unreplicated shards off the node" if moved else "No shards are relocated"
+        summary = f"Relocated {moved} unreplicated shards off the node" if moved else "No shards are relocated"
         return StepResult(
-            f"{left}. The node rejoins empty, and its shard copies are rebuilt from other nodes.",
+            f"{summary}. The node rejoins empty, and its shard copies are rebuilt from other nodes.",
             {"copies_moved": moved} if moved else {},
         )
     if not moved:

@@ -47,17 +47,17 @@ async def relocate_new_shards(ctx: StepContext) -> LateCopies:
     if leaving or not here:
         return LateCopies(leaving)
     observation = await ctx.engine.observe()
-    found = plan_evacuation(
+    plan = plan_evacuation(
         await ctx.build_rule_input(observation),
         ctx.node.name,
         here,
         preferred=ctx.get_upgraded_nodes(observation),
-        closed=ctx.also_away,
+        closed=ctx.also_down,
     )
-    verdicts = await start_relocations(ctx, list(zip(found.moves, found.sizes_bytes, strict=True)), {}, ())
-    return LateCopies(frozenset(one.move.group for one in verdicts if one.allowed), found.stuck)
+    verdicts = await start_relocations(ctx, list(zip(plan.moves, plan.sizes_bytes, strict=True)), {}, ())
+    return LateCopies(frozenset(verdict.move.group for verdict in verdicts if verdict.allowed), plan.stuck)
 
 
-def _is_expected_to_start(copy: ShardCopy, away: frozenset[str]) -> bool:
+def _is_expected_to_start(copy: ShardCopy, down: frozenset[str]) -> bool:
     """Return whether the shard copy is recovering on a node that stays up, or is waiting for its own node."""
-    return copy.unassigned_reason != _NEW if copy.node is None else copy.node not in away
+    return copy.unassigned_reason != _NEW if copy.node is None else copy.node not in down

@@ -42,12 +42,12 @@ class UnassignedShardExplainer:
             ctx.check_lease()
             await ctx.engine.retry_failed_allocations()
             self._retry_at_s = ctx.clock.elapsed_s() + _RETRY_INTERVAL_S
-        copy = min(copies, key=lambda one: (not one.primary, not is_waiting_for_node(one)))
+        copy = min(copies, key=lambda candidate: (not candidate.primary, not is_waiting_for_node(candidate)))
         body = {"index": copy.index, "shard": copy.shard, "primary": copy.primary}
         self.remedy = f"find the cause with {request('GET _cluster/allocation/explain', body=body)} and fix it"
         message = (
             f"{len(copies)} shard copies remain unassigned: "
-            f"{format_names(format_shard_names(one.group for one in copies))}"
+            f"{format_names(format_shard_names(candidate.group for candidate in copies))}"
         )
         with suppress(EngineError):  # it may have been assigned by now
             message += await self._describe_reason(observation, await ctx.engine.explain_allocation(copy))
@@ -81,9 +81,9 @@ def _find_blocking_decision(explanation: Explanation, node: str) -> Decision | N
 
     If the node already holds another copy of that shard, return the decision for a different node.
     """
-    against = [one for one in explanation.decisions if one.verdict == "NO"]
-    taken = {one.node for one in against if one.decider == "same_shard"}
-    return min(against, key=lambda one: (one.node in taken, one.node != node), default=None)
+    against = [decision for decision in explanation.decisions if decision.verdict == "NO"]
+    occupied = {decision.node for decision in against if decision.decider == "same_shard"}
+    return min(against, key=lambda decision: (decision.node in occupied, decision.node != node), default=None)
 
 
 async def fetch_canary_shard_status(ctx: StepContext) -> tuple[int, str]:
@@ -92,13 +92,13 @@ async def fetch_canary_shard_status(ctx: StepContext) -> tuple[int, str]:
     A canary that was started manually after its task had failed may have received shards.
     """
     shards = await ctx.engine.fetch_shards()
-    held = sum(copy.node == ctx.node.name for copy in shards)
+    shard_count = sum(copy.node == ctx.node.name for copy in shards)
     missing = [copy.group for copy in shards if copy.node is None and not copy.primary]
     if not missing:
-        return held, ""
+        return shard_count, ""
     started = Counter(copy.group for copy in shards if copy.is_serving)
     single = sum(started[group] == 1 for group in set(missing))
-    return held, (
+    return shard_count, (
         f"{len(missing)} replicas are unassigned until then ({format_names(format_shard_names(set(missing)))}), "
         f"and {single} shards "
         "have only one copy"

@@ -57,7 +57,7 @@ class _RecoveryRateController:
     After a crash, it starts again from the original limit.
 
     `known`: the expected value if no other client changed it; None means the value in the undo log.
-    `why`: why Shardlift leaves the limit unchanged.
+    `unchanged_reason`: why Shardlift leaves the limit unchanged.
     `held_back`: why the limit is not higher.
     """
 
@@ -67,29 +67,29 @@ class _RecoveryRateController:
     base_bytes: int = 0
     present_bytes: int = 0
     highest_bytes: int = 0
-    why: str = ""
+    unchanged_reason: str = ""
     held_back: str = ""
-    begun: bool = False
+    has_started: bool = False
     seen: tuple[ObservedNode, ...] = ()
-    look_at_s: float = 0.0
+    next_poll_s: float = 0.0
 
     async def adjust_limit(self, moving: bool) -> None:
         """Measure the node load and adjust the limit, at most once per poll interval."""
         start_s = self.ctx.clock.elapsed_s()
-        if self.why or start_s < self.look_at_s:
+        if self.unchanged_reason or start_s < self.next_poll_s:
             return
         try:
-            if self.begun or await self._read_base_limit():
+            if self.has_started or await self._read_base_limit():
                 await self._update_limit(moving=moving)
         except EngineError as error:
             # It is unknown whether the change was applied, so start again from the original limit.
-            self.begun = False
+            self.has_started = False
             self.known = None
             if error.status in _REJECTED_STATUSES:
-                self.why = f"the cluster rejected the change: {error.message}"
+                self.unchanged_reason = f"the cluster rejected the change: {error.message}"
             _log.info("the recovery limit is unchanged for now", task=self.ctx.task_id, error=error.message)
         now_s = self.ctx.clock.elapsed_s()
-        self.look_at_s = now_s + max(_POLL_INTERVAL_S, POLL_IDLE_FACTOR * (now_s - start_s))
+        self.next_poll_s = now_s + max(_POLL_INTERVAL_S, POLL_IDLE_FACTOR * (now_s - start_s))
 
     async def report_progress(self, progress: Mapping[str, object]) -> None:
         """Report progress together with the current recovery limit."""
@@ -97,16 +97,16 @@ class _RecoveryRateController:
 
     def build_evidence(self) -> dict[str, object]:
         """Return journal evidence of how the limit was raised, or why it was not."""
-        evidence: dict[str, object] = {"recovery_limit_left": self.why} if self.why else {}
+        evidence: dict[str, object] = {"recovery_limit_left": self.unchanged_reason} if self.unchanged_reason else {}
         if self.highest_bytes > self.base_bytes:
             evidence["recovery_limit_before_bytes_per_s"] = self.base_bytes
             evidence["recovery_limit_raised_to_bytes_per_s"] = self.highest_bytes
         return evidence
 
     def _get_limit_status(self) -> dict[str, object]:
-        if self.why:
-            return {"recovery_limit_left": self.why}
-        if not self.begun:
+        if self.unchanged_reason:
+            return {"recovery_limit_left": self.unchanged_reason}
+        if not self.has_started:
             return {}
         evidence: dict[str, object] = {"recovery_limit_bytes_per_s": self.present_bytes}
         return evidence | ({"recovery_limit_held_back": self.held_back} if self.held_back else {})
@@ -115,9 +115,9 @@ class _RecoveryRateController:
         """Read the cluster's current recovery limit. Returns False if Shardlift must not change it."""
         undo_log = self.ctx.undo_log
         engine = self.ctx.engine
-        ours = await undo_log.set_limit(RECOVERY_LIMIT, None, known=None)
-        if not ours or await undo_log.is_limit_overridden(RECOVERY_LIMIT):
-            self.why = _CHANGED_EXTERNALLY
+        owns_limit = await undo_log.set_limit(RECOVERY_LIMIT, None, known=None)
+        if not owns_limit or await undo_log.is_limit_overridden(RECOVERY_LIMIT):
+            self.unchanged_reason = _CHANGED_EXTERNALLY
             return False
         settings = await engine.fetch_settings(defaults=True)
         self.before = settings.transient.get(RECOVERY_LIMIT, settings.persistent.get(RECOVERY_LIMIT))
@@ -125,22 +125,22 @@ class _RecoveryRateController:
         nodes = () if self.before is not None else await engine.fetch_nodes()
         base_bytes = find_base_recovery_limit(self.before, configured, settings.defaults.get(RECOVERY_LIMIT), nodes)
         if base_bytes is None:
-            self.why = "there is no limit, or it differs between nodes"
+            self.unchanged_reason = "there is no limit, or it differs between nodes"
             return False
-        self.known, self.seen, self.begun = (self.before,), (), True
+        self.known, self.seen, self.has_started = (self.before,), (), True
         self.base_bytes = self.present_bytes = base_bytes
         return True
 
     async def _update_limit(self, *, moving: bool) -> None:
-        found = await self._measure_load() if moving else _IDLE
+        assessment = await self._measure_load() if moving else _IDLE
         factor = self.ctx.settings.recovery_raise_max
-        wanted_bytes = compute_next_recovery_limit(self.base_bytes, self.present_bytes, found.load, factor)
-        self.held_back = found.why
+        wanted_bytes = compute_next_recovery_limit(self.base_bytes, self.present_bytes, assessment.load, factor)
+        self.held_back = assessment.reason
         if wanted_bytes == self.present_bytes == self.base_bytes:
             return  # we have not changed it
         value = None if wanted_bytes == self.base_bytes else format_recovery_limit(wanted_bytes)
         if not await self.ctx.undo_log.set_limit(RECOVERY_LIMIT, value, known=self.known):
-            self.why = _CHANGED_EXTERNALLY
+            self.unchanged_reason = _CHANGED_EXTERNALLY
             return
         self.known = (self.before if value is None else value,)
         self.present_bytes = wanted_bytes
@@ -153,6 +153,6 @@ class _RecoveryRateController:
         except EngineError:
             nodes = ()
         gates = (await self.ctx.control()).policy.gates or Gates()
-        found = assess_load(self.seen, nodes, gates)
+        assessment = assess_load(self.seen, nodes, gates)
         self.seen = nodes
-        return found
+        return assessment

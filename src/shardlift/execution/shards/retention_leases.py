@@ -67,5 +67,5 @@ async def wait_for_retention_leases(ctx: StepContext) -> tuple[tuple[RetentionLe
         )
     if len(samples) <= 1 or not rate:
         return rebuilt, {}
-    again = wait_s is not None or needs_another_lease_wait(samples, rate)
-    return rebuilt, {"leases_waited_s": round(ctx.clock.elapsed_s() - start_s, 3), "leases_again": again}
+    wait_again = wait_s is not None or needs_another_lease_wait(samples, rate)
+    return rebuilt, {"leases_waited_s": round(ctx.clock.elapsed_s() - start_s, 3), "leases_again": wait_again}

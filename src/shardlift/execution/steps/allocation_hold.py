@@ -22,8 +22,8 @@ async def hold_shard_allocation(ctx: StepContext) -> StepResult:
     for feature in sorted(await ctx.engine.fetch_active_features()):
         refusal = await ctx.undo_log.pause_jobs(feature)
         notes += f" {feature} jobs {'are paused' if refusal is None else f'could not be paused: {refusal}'}."
-    held = await _hold_replicas(ctx)
-    return replace(held, desc=held.desc + notes)
+    result = await _hold_replicas(ctx)
+    return replace(result, desc=result.desc + notes)
 
 
 async def _hold_replicas(ctx: StepContext) -> StepResult:

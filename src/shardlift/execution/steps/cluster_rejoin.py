@@ -151,9 +151,9 @@ async def _wait_for_join(ctx: StepContext) -> ObservedNode:
             continue
         await require_no_stray_nodes(ctx.engine, [ctx.node])
         if await ctx.hosts.find_process(ctx.node) is None:
-            what = "the engine process exited before it joined the cluster"
+            message = "the engine process exited before it joined the cluster"
             remedy = "fix the cause shown in the log, start the node, then try again"
-            raise await make_engine_exit_error(ctx, ctx.node, what, remedy=remedy)
+            raise await make_engine_exit_error(ctx, ctx.node, message, remedy=remedy)
     else:
         reason = await diagnose_missing_node(ctx.engine, ctx.node, ctx.cluster.nodes, members)
         raise StepFailedError(
@@ -224,7 +224,7 @@ async def _wait_until_stable(ctx: StepContext, progress: Mapping[str, object]) -
             present = {member.name for member in members}
             missing = [node.name for node in ctx.cluster.nodes if node.name not in present]
             if missing:
-                gone = [name for name in missing if name not in ctx.also_away]
+                gone = [name for name in missing if name not in ctx.also_down]
                 now_s = ctx.clock.elapsed_s()
                 gone_since_s = (now_s if gone_since_s is None else gone_since_s) if gone else None
                 if gone_since_s is not None and observed_s - gone_since_s >= _MISSING_NODE_TIMEOUT_S:
@@ -278,7 +278,7 @@ class _RecoveryProgress:
         start_s = self._ctx.clock.elapsed_s()
         if start_s < self._read_at_s and not self.is_stalled:
             return
-        copied = sum(one.bytes for one in await self._ctx.engine.fetch_recoveries())
+        copied = sum(recovery.bytes for recovery in await self._ctx.engine.fetch_recoveries())
         now_s = self._ctx.clock.elapsed_s()
         self._read_at_s = start_s + POLL_IDLE_FACTOR * (now_s - start_s)
         if self._last_state != (seen := (health.initializing, health.relocating, copied)):

@@ -42,7 +42,7 @@ async def migrate_node_data(ctx: StepContext) -> StepResult:
     result = await evacuate_node(prefer_relocation_target(ctx, ctx.plan.fills or spare.name))
     if ctx.plan.takes_over:
         # The spare node stops to hand over its data directory, so its unreplicated shards must move too.
-        spare_ctx = create_spare_context(ctx, spare, also_away=frozenset({ctx.node.name}))
+        spare_ctx = create_spare_context(ctx, spare, also_down=frozenset({ctx.node.name}))
         await run_with_raised_recovery_limit(spare_ctx, move_last_copies)
     return StepResult(
         f"{result.desc} The spare node {spare.name} takes its place.",

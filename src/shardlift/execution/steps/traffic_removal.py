@@ -68,10 +68,10 @@ async def _wait_for_requests(
         idle_polls = idle_polls + 1 if pending.is_idle else 0
         if idle_polls >= (_IDLE_POLLS if left_s else 1):  # nothing is still in transit after the full timeout
             waited_s = ctx.clock.elapsed_s() - start_s
-            more = {**pending.evidence, "waited_s": round(waited_s, 3)}
+            wait_evidence = {**pending.evidence, "waited_s": round(waited_s, 3)}
             return StepResult(
                 f"The node receives no client traffic: {response}. No requests are in flight after {waited_s:.1f} s.",
-                evidence | more,
+                evidence | wait_evidence,
             )
         await ctx.report({"waiting_for": f"in-flight requests to finish: {pending}", **pending.evidence})
     evidence |= {**pending.evidence, "waited_s": round(ctx.clock.elapsed_s() - start_s, 3)}

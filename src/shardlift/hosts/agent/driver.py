@@ -64,7 +64,7 @@ class AgentDriver(Driver):
                 f"the engine on {node.name} is still running {_KILL_TIMEOUT_S:.0f} s after SIGKILL",
                 remedy="it is stuck in the kernel, usually on a failed disk or network mount: fix that, then try again",
             )
-        return StopResult(already=already and not killed, killed=killed, took_s=get_loop_time() - start_s)
+        return StopResult(already_done=already and not killed, killed=killed, took_s=get_loop_time() - start_s)
 
     async def _wait_for_exit(self, node: Node, timeout_s: float) -> bool:
         deadline = Deadline(timeout_s)
@@ -124,5 +124,5 @@ class AgentDriver(Driver):
 def summarize_changes(changes: Sequence[ConfigChange], kept: tuple[str, ...] = ()) -> ConfigRestoreResult:
     notes = tuple(note for change in changes for note in change.notes)
     return ConfigRestoreResult(
-        already=False, translated=notes, kept=kept, diffs=tuple(one.diff for one in changes if one.diff)
+        already_done=False, translated=notes, kept=kept, diffs=tuple(change.diff for change in changes if change.diff)
     )

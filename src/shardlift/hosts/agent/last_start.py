@@ -115,8 +115,8 @@ def explain_log_tail(unit: str, result: str, log: Sequence[str]) -> str:
     prefixes = (f"{unit}: ", "Failed to start ", "Stopping ", "Stopped ")
     systemd = [line for line in journal if line.startswith(prefixes)]
     exit_info = ProcessExit(out_of_memory=result == "oom-kill")
-    for found in filter(None, map(_JOURNAL_EXIT.search, systemd)):
-        exit_info = _build_exit(found[1], found[2], out_of_memory=exit_info.out_of_memory)
+    for match in filter(None, map(_JOURNAL_EXIT.search, systemd)):
+        exit_info = _build_exit(match[1], match[2], out_of_memory=exit_info.out_of_memory)
     if systemd and (result not in _ENGINE_RESULTS or exit_info.status in _SETUP_STATUSES):
         return _format_systemd_error([line for line in systemd if line.startswith(unit)] or systemd)
     before_exit = list(takewhile(lambda line: not _JOURNAL_EXIT.search(line), journal))

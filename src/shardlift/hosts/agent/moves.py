@@ -37,7 +37,7 @@ class Footprint:
     `account`: its user, UID, group and GID.
     `owners`: ("user" or "group", name) for the owners of its files and for its supplementary groups.
     `needs`: required programs and files that are not moved.
-    `stays`: files that the move is not permitted to read.
+    `unreadable_files`: files that the move is not permitted to read.
     `map_count`: vm.max_map_count, unless one of the moved files sets it.
     `certificates`: the real path and the base64 certificate (empty if unknown), by the file name in the settings.
     `mentions`: files that contain the host's address.
@@ -48,7 +48,7 @@ class Footprint:
     places: tuple[NodeDirectory, ...] = ()
     owners: tuple[tuple[str, str], ...] = ()
     needs: tuple[str, ...] = ()
-    stays: tuple[str, ...] = ()
+    unreadable_files: tuple[str, ...] = ()
     map_count: int = 0
     certificates: Mapping[str, tuple[str, str]] = field(default_factory=dict)
     mentions: tuple[str, ...] = ()
@@ -88,7 +88,7 @@ class SpareHostReport:
     map_count: int = 0
     paths: Mapping[str, PathStatus] = field(default_factory=dict)
     certificates: Mapping[str, str] = field(default_factory=dict)
-    lacks: tuple[tuple[str, str], ...] = ()
+    missing_accounts: tuple[tuple[str, str], ...] = ()
     resolves: frozenset[tuple[str, str]] = frozenset()
 
 
@@ -115,9 +115,9 @@ class MoveAgent(NodeAgent):
             ),
             owners=tuple(dict.fromkeys((*((kind, name) for kind, name in response.get_rows("owner")), *members))),
             needs=response.get_values("needs"),
-            stays=response.get_values("stays"),
+            unreadable_files=response.get_values("stays"),
             map_count=int(response.get_value("map_count") or 0),
-            certificates={file: (path, found) for file, path, found in response.get_rows("certificate")},
+            certificates={file: (path, certificate) for file, path, certificate in response.get_rows("certificate")},
             mentions=response.get_values("mentions"),
         )
 
@@ -137,8 +137,8 @@ class MoveAgent(NodeAgent):
             paths={
                 path: PathStatus(a, b, c, d, has == "filled") for path, a, b, c, d, has in response.get_rows("path")
             },
-            certificates={path: found for path, found in response.get_rows("certificate")},  # noqa: C416  (rows are lists)
-            lacks=tuple((kind, name) for kind, name in response.get_rows("lacks")),
+            certificates={path: certificate for path, certificate in response.get_rows("certificate")},  # noqa: C416  (rows are lists)
+            missing_accounts=tuple((kind, name) for kind, name in response.get_rows("lacks")),
             resolves=frozenset((name, address) for name, address in response.get_rows("resolves")),
         )
 

@@ -198,7 +198,7 @@ class AgentResponse:
         self._lines = [line.split("\t") for line in stdout.decode(errors="replace").split("\n") if line]
 
     def get_rows(self, name: str) -> list[list[str]]:
-        return [values for found, *values in self._lines if found == name]
+        return [values for row_name, *values in self._lines if row_name == name]
 
     def get_row(self, name: str, length: int) -> list[str]:
         """Return the values of the first row with this name, padded with empty strings to `length`."""

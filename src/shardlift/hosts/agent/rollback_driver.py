@@ -44,7 +44,7 @@ class AgentRollbackDriver(AgentDriver, RollbackDriver):
             if text
         }
 
-    def _require_package(self, answer: AgentResponse) -> None:
+    def _require_package(self, response: AgentResponse) -> None:
         """Raise DriverError if the host lacks its current package and Shardlift cannot upload it."""
 
     async def save_rollback_release(self, node: Node, *, key: str) -> None:

@@ -49,7 +49,7 @@ async def check_node(services: Services, sources: Sources, node: ComposeNode, ve
     service = node.service
     docker = services.docker
     containers = await docker.list_services(service)
-    running = [one for one in containers if one.status == "running" and one.is_active]
+    running = [candidate for candidate in containers if candidate.status == "running" and candidate.is_active]
     if not containers:
         yield make_blocker(
             service, "the service has no container", "Docker lists none", advise("run `docker compose up -d`")
@@ -57,7 +57,10 @@ async def check_node(services: Services, sources: Sources, node: ComposeNode, ve
         return
     if len(running) > 1:
         yield make_blocker(
-            service, "the service has several replicas", format_names([one.name for one in running]), "scale it to 1"
+            service,
+            "the service has several replicas",
+            format_names([candidate.name for candidate in running]),
+            "scale it to 1",
         )
     container = (running or containers)[0]
     lost = None if container.is_placeholder else await check_node_files(services, sources, node, container)
@@ -136,9 +139,9 @@ def _check_mounts(node: ComposeNode, container: Container, lost: Finding | None)
     if lost is not None:
         yield lost
     for mount in container.mounts:
-        if any(is_below(mount.target, f"{node.home}/{one}") for one in ("plugins", "modules", "lib")) or is_below(
-            node.home, mount.target
-        ):
+        if any(
+            is_below(mount.target, f"{node.home}/{directory}") for directory in ("plugins", "modules", "lib")
+        ) or is_below(node.home, mount.target):
             yield make_blocker(
                 node.service,
                 "a mount would carry programs of the old version into the new one",
@@ -173,7 +176,9 @@ async def check_writable(services: Services, sources: Sources, upgrade: Upgrade)
         File(find_defining_file(sources.files, service).name) for service in upgrade.nodes
     }
     images = [plan.old_image for plan in upgrade.nodes.values()]
-    async for finding in check_other_projects(services.docker, [one.path for one in files if not one.volume], images):
+    async for finding in check_other_projects(
+        services.docker, [other_file.path for other_file in files if not other_file.volume], images
+    ):
         yield finding
     for file in sorted(files, key=str):
         if not await services.project.is_writable(file):

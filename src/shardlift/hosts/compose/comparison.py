@@ -50,7 +50,7 @@ class ComposeSandbox(Sandbox):
         container = await self._services.require_container(self._node.service)
         await services.pull_helper_image()
         response = await services.make_helper(self._node, container).run_verb("room", "-")
-        disk, free = (int(one) * 1024 for one in response.get_row("disk_kib", 2))
+        disk, free = (int(kib) * 1024 for kib in response.get_row("disk_kib", 2))
         release = (await services.images.read_contents(container.image_id, self._node.home)).release
         memory = int(response.get_value("memory_kib")) * 1024
         repositories = await self._list_repositories(container)
@@ -77,7 +77,9 @@ class ComposeSandbox(Sandbox):
         environment: dict[str, str | None] = dict.fromkeys((*list_settings(changed), *_SECRETS))
         environment |= {key: value for key, value in list_settings(changed).items() if can_affect_results(key)}
         contents = await services.images.read_contents(image, node.home)
-        environment |= dict(_SWITCHES[one] for one in (*contents.plugins, *contents.modules) if one in _SWITCHES)
+        environment |= dict(
+            _SWITCHES[component] for component in (*contents.plugins, *contents.modules) if component in _SWITCHES
+        )
         environment |= {
             "DISABLE_INSTALL_DEMO_CONFIG": "true",
             "cluster.name": "sandbox",
@@ -103,9 +105,9 @@ class ComposeSandbox(Sandbox):
 
         return await exchange_requests(self._services.docker.host.name, requests, each_s, send_batch)
 
-    async def remove(self, *, tidy: bool) -> None:
+    async def remove(self, *, cleanup: bool) -> None:
         await self._copy.remove()
-        if tidy and (await self._services.state.read()).upgrade is None:
+        if cleanup and (await self._services.state.read()).upgrade is None:
             await self._services.images.remove_staging_tags()
 
     async def _list_repositories(self, container: Container) -> tuple[str, ...]:
@@ -115,6 +117,6 @@ class ComposeSandbox(Sandbox):
             settings = parse_settings(content or b"", self._settings_file) | list_settings(container.environment)
         except DriverError:
             return ()
-        paths = (posixpath.join(self._node.home, one) for one in settings.get("path.repo", "").split(",") if one)
+        paths = (posixpath.join(self._node.home, path) for path in settings.get("path.repo", "").split(",") if path)
         mounts = {path: container.find_mount(path) for path in paths}
         return tuple(path for path, mount in mounts.items() if mount and mount.target not in self._node.data_paths)

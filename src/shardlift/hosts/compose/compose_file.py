@@ -68,26 +68,26 @@ class ComposeFile:
         else:
             value = f"{name}={value}" if is_list else value
             entry = f"- {_quote(value)}" if is_list else f"{name}: {_quote(value)}"
-        key, own = self._find_own_entry(parent, name)
-        if key is None or own is None:
+        key, value_node = self._find_own_entry(parent, name)
+        if key is None or value_node is None:
             return self._insert(parent, entry) if is_service else self._append(parent, entry)
-        start, end = self._find_lines(key, own)
-        if own in self._aliases.values():
+        start, end = self._find_lines(key, value_node)
+        if value_node in self._aliases.values():
             if not is_service:
                 raise self._build_anchor_error(path)
             renamed = self.replace_source(key, _ANCHOR_KEY)  # Compose ignores this key, and the aliases keep the value
             return renamed[:start] + self._format_lines(parent, entry) + renamed[start:]
-        if value is None or not own.value:
+        if value is None or not value_node.value:
             return self._replace_lines(start, end, self._format_lines(parent, entry))
-        return self.replace_source(own, _format_replacement(self.get_source(own), value))
+        return self.replace_source(value_node, _format_replacement(self.get_source(value_node), value))
 
     def remove(self, path: Path) -> str:
         """Remove a variable. If it is inherited, shared or the only entry in its block, unset it instead."""
         parent = self._require_own_block(path[:-1])
-        key, own = self._find_own_entry(parent, path[-1])
-        if key is None or own is None or len(parent.value) == 1 or own in self._aliases.values():
+        key, value_node = self._find_own_entry(parent, path[-1])
+        if key is None or value_node is None or len(parent.value) == 1 or value_node in self._aliases.values():
             return self.set_value(path, None)
-        start, end = self._find_lines(key, own)
+        start, end = self._find_lines(key, value_node)
         rest = ComposeFile(self.name, self._replace_lines(start, end, ""))
         return rest.text if rest.find(*path) is None else rest.remove(path)
 
@@ -100,24 +100,24 @@ class ComposeFile:
         """Give the service its own editable block if possible, with a merge key for the mapping that it shared."""
         parent = self._require_own_block(("services", service))
         shared = self.find("services", service, name)
-        key, own = self._find_own_entry(parent, name)
+        key, value_node = self._find_own_entry(parent, name)
         if shared is None:
             return self._insert(parent, f"{name}:")
-        if own is shared or not isinstance(shared, MappingNode) or not shared.anchor:
+        if value_node is shared or not isinstance(shared, MappingNode) or not shared.anchor:
             return self.text
         merge = f"  <<: *{shared.anchor}"
-        if key is None or own is None:
+        if key is None or value_node is None:
             return self._insert(parent, f"{name}:", merge)
-        start, end = self._find_lines(key, own)
+        start, end = self._find_lines(key, value_node)
         return self._replace_lines(start, end, self._format_lines(parent, f"{name}:", merge))
 
     def add_placeholder(self, service: str) -> str:
         """Replace the service's entrypoint with a placeholder, and comment out the original."""
         parent = self._require_own_block(("services", service))
-        key, own = self._find_own_entry(parent, "entrypoint")
-        if key is None or own is None:
+        key, value_node = self._find_own_entry(parent, "entrypoint")
+        if key is None or value_node is None:
             return self._insert(parent, _HOLD + _HOLD_NOTE)
-        start, end = self._find_lines(key, own)
+        start, end = self._find_lines(key, value_node)
         if HOLD_MESSAGE in self.text[start:end]:
             return self.text
         if any(start <= anchor.start_mark.index < end for anchor in self._aliases.values()):
@@ -127,10 +127,10 @@ class ComposeFile:
 
     def remove_placeholder(self, service: str) -> str:
         """Remove the placeholder entrypoint and restore the original one."""
-        key, own = self._find_own_entry(self.find("services", service), "entrypoint")
-        if key is None or own is None or HOLD_MESSAGE not in self.get_source(own):
+        key, value_node = self._find_own_entry(self.find("services", service), "entrypoint")
+        if key is None or value_node is None or HOLD_MESSAGE not in self.get_source(value_node):
             return self.text
-        start, end = self._find_lines(key, own)
+        start, end = self._find_lines(key, value_node)
         lines = self.text[end:].split("\n")
         count = len(list(takewhile(lambda line: not line or line.startswith(_DISABLED), lines)))
         return self.text[:start] + "\n".join(
@@ -168,7 +168,7 @@ class ComposeFile:
 
     def _find_own_entry(self, parent: Node | None, name: str) -> tuple[Node | None, Node | None]:
         entries = list_entries(parent, merged=False)
-        return next(((key, value) for found, key, value in entries if found == name), (None, None))
+        return next(((key, value) for entry_name, key, value in entries if entry_name == name), (None, None))
 
     def _find_lines(self, key: Node, value: Node) -> tuple[int, int]:
         """Return the start and end offsets of the lines that an entry occupies."""

@@ -56,37 +56,39 @@ class Container:
     working_dir: str = ""
 
     @classmethod
-    def parse(cls, found: Mapping[str, Any]) -> Container:
-        config = found["Config"]
-        state = found["State"]
-        host = found["HostConfig"]
+    def parse(cls, data: Mapping[str, Any]) -> Container:
+        config = data["Config"]
+        state = data["State"]
+        host = data["HostConfig"]
         mounts = [
-            ContainerMount(one["Type"], one.get("Name") or one["Source"], one["Destination"].rstrip("/"))
-            for one in found["Mounts"]
+            ContainerMount(mount["Type"], mount.get("Name") or mount["Source"], mount["Destination"].rstrip("/"))
+            for mount in data["Mounts"]
         ]
         mounts += [ContainerMount("tmpfs", "", target.rstrip("/")) for target in host.get("Tmpfs") or ()]
         modes = (host.get(key) or "" for key in ("NetworkMode", "PidMode", "IpcMode"))
         # In Elastic's images, the engine is a member of group 0, through which it may have access to a bind mount.
         image_groups = ("0",) if "ELASTIC_CONTAINER=true" in (config["Env"] or ()) else ()
         return cls(
-            id=found["Id"],
-            name=found["Name"].removeprefix("/"),
+            id=data["Id"],
+            name=data["Name"].removeprefix("/"),
             image=config["Image"],
-            image_id=found["Image"],
+            image_id=data["Image"],
             status=state["Status"],
             pid=state["Pid"],
             started_at_s=datetime.fromisoformat(state["StartedAt"]).timestamp(),
-            restart_count=found["RestartCount"],
+            restart_count=data["RestartCount"],
             exit_code=state["ExitCode"],
             labels=config["Labels"] or {},
             mounts=tuple(mounts),
             published_ports=frozenset(int(port.partition("/")[0]) for port in host.get("PortBindings") or ()),
             groups=(*(host.get("GroupAdd") or ()), *image_groups),
             command=" ".join((*(config["Entrypoint"] or ()), *(config["Cmd"] or ()))),
-            environment={name: value for name, _, value in (one.partition("=") for one in config["Env"] or ())},
+            environment={
+                name: value for name, _, value in (variable.partition("=") for variable in config["Env"] or ())
+            },
             finished_at_s=datetime.fromisoformat(state["FinishedAt"]).timestamp(),
             oom_killed=state["OOMKilled"],
-            created_at_s=datetime.fromisoformat(found["Created"]).timestamp(),
+            created_at_s=datetime.fromisoformat(data["Created"]).timestamp(),
             namespaces_from=tuple(mode.partition(":")[2] for mode in modes if mode.startswith("container:")),
             volumes_from=tuple(source.partition(":")[0] for source in host.get("VolumesFrom") or ()),
             user=config.get("User", ""),
@@ -140,11 +142,11 @@ class Container:
 
 def list_sidecars(containers: Sequence[Container], service: str) -> list[Container]:
     """Return the active containers attached to the service, directly or indirectly, in dependency order."""
-    parents = [one for one in containers if one.service == service]
+    parents = [container for container in containers if container.service == service]
     sidecars = list[Container]()
     while parents:
-        candidates = (one for one in containers if one.is_active and one not in sidecars)
-        parents = [one for one in candidates if any(map(one.is_attached_to, parents))]
+        candidates = (container for container in containers if container.is_active and container not in sidecars)
+        parents = [container for container in candidates if any(map(container.is_attached_to, parents))]
         sidecars += parents
     return sidecars
 

@@ -47,7 +47,7 @@ async def list_changed_files(services: Services, sources: Sources, container: Co
     changes = re.findall(r"(?m)^([ACD]) (.*)$", output.decode(errors="replace"))
     parents = {posixpath.dirname(path) for _, path in changes}
     resolved = sources.services.get(container.service, {})
-    injected = {one.get("target") for kind in ("configs", "secrets") for one in resolved.get(kind, ())}
+    injected = {entry.get("target") for kind in ("configs", "secrets") for entry in resolved.get(kind, ())}
     return {path for kind, path in changes if kind != "D" and container.find_mount(path) is None} - parents - injected
 
 
@@ -86,12 +86,12 @@ async def _has_own_secrets(services: Services, node: ComposeNode, container: Con
     paths = f"{node.home}/bin/{engine}-keystore", f"{node.config}/{engine}.keystore"
     argv = ("docker", "exec", f"--user={user}", container.id, "sh", "-c", _LIST_KEYSTORE, "sh", *paths)
     result = await services.docker.run_unchecked(argv)
-    own = _parse_entries(result.stdout) - {"keystore.seed"}
+    secrets = _parse_entries(result.stdout) - {"keystore.seed"}
     if container.environment.get("ELASTIC_PASSWORD") or container.environment.get("ELASTIC_PASSWORD_FILE"):
-        own.discard("bootstrap.password")
-        if own:  # the entrypoint may have added that password to a keystore shipped in the image
-            own -= _parse_entries(await services.images.run_script(container.image_id, _LIST_KEYSTORE, *paths))
-    return bool(result.code or own)
+        secrets.discard("bootstrap.password")
+        if secrets:  # the entrypoint may have added that password to a keystore shipped in the image
+            secrets -= _parse_entries(await services.images.run_script(container.image_id, _LIST_KEYSTORE, *paths))
+    return bool(result.code or secrets)
 
 
 def _parse_entries(output: bytes) -> set[str]:

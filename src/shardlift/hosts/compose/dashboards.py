@@ -43,13 +43,13 @@ _POLL_S = 1.0
 
 def list_dashboards(sources: Sources, engine: EngineKind) -> list[str]:
     """Return the services that run Kibana or Dashboards, by the name of their image, build context or service."""
-    found = []
+    dashboards = []
     for service, resolved in sources.services.items():
         image = split_image(resolved.get("image", ""))[0]
         context = resolved.get("build", {}).get("context", "")
         if {posixpath.basename(image), posixpath.basename(context), service} & {*_NAMES[engine]}:
-            found.append(service)
-    return found
+            dashboards.append(service)
+    return dashboards
 
 
 def is_known_dashboards(service: str, definition: Mapping[str, Any]) -> bool:
@@ -60,7 +60,11 @@ def is_known_dashboards(service: str, definition: Mapping[str, Any]) -> bool:
 
 async def stop_dashboards(services: Services, names: Sequence[str]) -> None:
     """Stop the named services that are running, and record them so that they are restarted later."""
-    running = [one.service for one in await services.docker.list_services() if one.service in names and one.is_active]
+    running = [
+        container.service
+        for container in await services.docker.list_services()
+        if container.service in names and container.is_active
+    ]
     if running:
         async with services.state.update() as state:
             state.stopped.update(running)
@@ -72,7 +76,11 @@ async def suspend_dashboards(services: Services) -> None:
     sources = await services.project.load()
     candidates = list_dashboards(sources, EngineKind.OPENSEARCH)
     names = {name for name in candidates if is_known_dashboards(name, sources.services[name])}
-    running = {one.service for one in await services.docker.list_services() if one.service in names and one.is_active}
+    running = {
+        container.service
+        for container in await services.docker.list_services()
+        if container.service in names and container.is_active
+    }
     async with services.state.update() as state:
         state.suspended.update(running)
     await asyncio.gather(*(services.stop(service, _STOP_TIMEOUT_S) for service in running))

@@ -56,22 +56,22 @@ async def check_dashboards_user(services: Services, container: Container, target
     )
     if option := _USER_OPTION.search(container.command):
         user = option[1]
-        place = "--elasticsearch.username"
+        location = "--elasticsearch.username"
     elif user := environment.get("ELASTICSEARCH_USERNAME", ""):
-        place = "ELASTICSEARCH_USERNAME"
+        location = "ELASTICSEARCH_USERNAME"
     else:
-        content, place = await services.read_file(container, path) or b"", f"elasticsearch.username in {path}"
+        content, location = await services.read_file(container, path) or b"", f"elasticsearch.username in {path}"
         try:
             user = parse_settings(content, "kibana.yml").get("elasticsearch.username", "")
         except DriverError as error:
             return make_warning(
                 container.service, "Kibana's user is unknown", error.message, "if it is elastic, " + remedy
             )
-        user = _VARIABLE.sub(lambda found: environment.get(found[1], found[2] or ""), user)
+        user = _VARIABLE.sub(lambda match: environment.get(match[1], match[2] or ""), user)
     if user.strip("\"'") != "elastic":
         return None
     reason = f"Kibana {target} does not start with the user elastic"
-    return make_blocker(container.service, reason, f"{place} is elastic", remedy)
+    return make_blocker(container.service, reason, f"{location} is elastic", remedy)
 
 
 def _find_config(container: Container, home: str) -> str:

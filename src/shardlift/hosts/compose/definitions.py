@@ -23,7 +23,7 @@ def flatten_definition(model: Model, service: str) -> dict[str, Any]:
         entries = flat.pop(key, None) or {}
         flat |= {f"{key}.{name}": value for name, value in entries.items()}
     for kind in ("volumes", "networks", "configs", "secrets"):
-        names = (one if isinstance(one, str) else one.get("source") for one in definition.get(kind, ()))
+        names = (entry if isinstance(entry, str) else entry.get("source") for entry in definition.get(kind, ()))
         flat |= {f"{kind}.{name}": model[kind][name] for name in names if name in model.get(kind, {})}
     return flat
 
@@ -47,13 +47,13 @@ def list_changed_services(before: Model, after: Model) -> set[str]:
 
 def list_dependencies(model: Model, services: Iterable[str]) -> set[str]:
     """Return the direct and indirect dependencies of the given services."""
-    found = set[str]()
+    dependencies = set[str]()
     pending = list(services)
     while pending:
-        new = {*model["services"].get(pending.pop(), {}).get("depends_on", ())} - found
-        found |= new
+        new = {*model["services"].get(pending.pop(), {}).get("depends_on", ())} - dependencies
+        dependencies |= new
         pending += new
-    return found
+    return dependencies
 
 
 def get_environment(model: Model, service: str) -> dict[str, str]:

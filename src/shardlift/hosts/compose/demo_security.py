@@ -38,22 +38,22 @@ async def select_demo_files(
 ) -> set[str]:
     """Return the changed paths that the demo installer would recreate in a new container of the same image."""
     settings = f"{node.config}/{_SETTINGS}"
-    found = set[str]()
+    demo_files = set[str]()
     certificates = [name for name in _CERTIFICATES if f"{node.config}/{name}" in changed]
     fresh = await _run_installer(services, node, container, container.image_id) if certificates else {}
     for name in certificates:
         if fresh.get(name) and fresh[name] == await services.read_file(container, f"{node.config}/{name}"):
-            found |= {f"{node.config}/{one}" for one in (name, *_CERTIFICATES[name])}
+            demo_files |= {f"{node.config}/{filename}" for filename in (name, *_CERTIFICATES[name])}
     if any(fresh.values()):
-        found |= {path for path in changed if _OTHER_FILES.fullmatch(posixpath.relpath(path, node.home))}
+        demo_files |= {path for path in changed if _OTHER_FILES.fullmatch(posixpath.relpath(path, node.home))}
     if settings in changed:
         expected = fresh.get(_SETTINGS) or await services.images.read_default_file(container.image_id, settings)
         current = parse_settings(await services.read_file(container, settings) or b"", _SETTINGS)
         if container.environment.get("DISABLE_SECURITY_PLUGIN") == "true":  # early images write it to the file
             current.pop(_DISABLED, None)
         if current == parse_settings(expected or b"", _SETTINGS):
-            found.add(settings)
-    return found
+            demo_files.add(settings)
+    return demo_files
 
 
 async def check_demo_ca(services: Services, node: ComposeNode, container: Container, new_image: str) -> Finding | None:
@@ -87,7 +87,7 @@ def has_different_public_key(first: bytes, second: bytes) -> bool:
     Only the keys are compared, because a CA that was renewed with the same key still works.
     """
     try:
-        keys = [x509.load_pem_x509_certificate(one).public_key() for one in (first, second)]
+        keys = [x509.load_pem_x509_certificate(pem).public_key() for pem in (first, second)]
     except ValueError:
         return False
     return keys[0] != keys[1]

@@ -59,13 +59,15 @@ async def discover_project(host: SshHost, requested: ComposeProject, diagnose: s
             remedy=advise("specify the directory that `docker compose ls` shows, or start the project. ")
             + "Swarm stacks and containers from `docker run` are not supported",
         )
-    running = [one for one in containers if one.status == "running"]
+    running = [container for container in containers if container.status == "running"]
     try:
-        found = zip(running, await map_concurrently(running, lambda one: probe_node(docker, one)), strict=True)
+        probed = zip(
+            running, await map_concurrently(running, lambda container: probe_node(docker, container)), strict=True
+        )
     except DriverError as error:  # a container in a restart loop can exit at any moment
         error.remedy = advise("{}. If the node keeps restarting, run `{}`", error.remedy or "try again", diagnose)
         raise
-    nodes = [(container, node) for container, node in found if node is not None]
+    nodes = [(container, node) for container, node in probed if node is not None]
     if not nodes:
         raise _make_usage_error(
             requested.directory,
@@ -83,7 +85,7 @@ async def list_project_containers(host: SshHost, requested: ComposeProject) -> t
     """Return a Docker client, and the containers that Compose has created from the requested directory."""
     docker, directory = await _open_docker(host, requested)
     everything = await docker.list_containers(f"label={LABEL}oneoff=False")
-    return docker, [one for one in everything if await _is_in_project(docker, one, directory)]
+    return docker, [container for container in everything if await _is_in_project(docker, container, directory)]
 
 
 def read_project_labels(project: ComposeProject, container: Container) -> ComposeProject:
@@ -202,7 +204,7 @@ async def _is_in_project(docker: Docker, container: Container, requested: str) -
 
 def _require_supported(containers: Sequence[Container], nodes: Sequence[ComposeNode], directory: str) -> None:
     require_single_project(containers, directory)
-    if any(one.get_label("version").startswith("1.") for one in containers):
+    if any(container.get_label("version").startswith("1.") for container in containers):
         raise _make_usage_error(
             directory, "these containers were created by Compose 1", advise("recreate them with `docker compose up -d`")
         )
@@ -212,7 +214,7 @@ def _require_supported(containers: Sequence[Container], nodes: Sequence[ComposeN
             f"the engine in {format_names(bundled)} is part of Wazuh or Graylog, which upgrade it themselves",
             _URL_REMEDY,
         )
-    if len({list_label_files(one) for one in containers}) > 1:
+    if len({list_label_files(container) for container in containers}) > 1:
         raise _make_usage_error(
             directory,
             "the nodes were created from different Compose files",
@@ -222,7 +224,7 @@ def _require_supported(containers: Sequence[Container], nodes: Sequence[ComposeN
 
 def require_single_project(containers: Sequence[Container], directory: str) -> None:
     """Raise UsageError unless the nodes' containers belong to one project, and each has its own service."""
-    if len(names := sorted({one.get_label("project") for one in containers})) > 1:
+    if len(names := sorted({container.get_label("project") for container in containers})) > 1:
         raise _make_usage_error(
             directory,
             f"several projects run from {directory}: {format_names(names)}. "
@@ -230,7 +232,9 @@ def require_single_project(containers: Sequence[Container], directory: str) -> N
             "upgrading one would also change the others at their next start",
             SEPARATE_PROJECTS_REMEDY,
         )
-    if replicated := [name for name, count in Counter(one.service for one in containers).items() if count > 1]:
+    if replicated := [
+        name for name, count in Counter(container.service for container in containers).items() if count > 1
+    ]:
         raise _make_usage_error(
             directory,
             f"the service {format_names(replicated)} has several replicas, which Compose cannot upgrade one at a time",

@@ -111,7 +111,7 @@ class Docker:
 
     async def list_containers(self, *filters: str) -> tuple[Container, ...]:
         """Return all containers that match Docker's filters, newest first."""
-        argv = ("sh", "-c", _LIST, "process", *(f"--filter={one}" for one in filters))
+        argv = ("sh", "-c", _LIST, "process", *(f"--filter={condition}" for condition in filters))
         result = await self.run_unchecked(argv)
         if "no such object" in result.stderr.lower():  # it was removed between the two commands
             return await self.list_containers(*filters)
@@ -141,8 +141,10 @@ class Docker:
 
     async def connect(self, service: str, port: int) -> socket.socket:
         """Open a TCP connection inside a service's container. Implements `Relay`, and so raises OSError."""
-        service = next((one.service for one in self.project.nodes.values() if one.service.lower() == service), service)
-        filters = (f"--filter={one}" for one in (*self._build_label_filters(service), "status=running"))
+        service = next(
+            (node.service for node in self.project.nodes.values() if node.service.lower() == service), service
+        )
+        filters = (f"--filter={condition}" for condition in (*self._build_label_filters(service), "status=running"))
         argv = ("env", f"RELAY={_RELAY}", f"PORT={port}", "sh", "-c", _EXEC, "relay", *filters)
         try:
             await self._verify_engine()
@@ -178,11 +180,11 @@ class Docker:
         if self._is_verified:
             return
         result = await self._call_once(("docker", "info", "--format", "{{.ID}}"), b"", _TIMEOUT_S)
-        found = result.stdout.decode().strip()
-        if found != self.project.docker_id:
+        docker_id = result.stdout.decode().strip()
+        if docker_id != self.project.docker_id:
             raise DriverError(
                 f"{self.host.name}: this is not the Docker engine on which the project was adopted"
-                if found
+                if docker_id
                 else f"{self.host.name}: cannot access Docker: {summarize_error(result)}",
                 remedy="check DOCKER_HOST and the Docker context of Shardlift's user, or adopt the project again",
             )

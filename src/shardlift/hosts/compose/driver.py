@@ -44,8 +44,8 @@ _REVERT_STOP_S = 60.0
 class ComposeDriver(ComposeInspection, RevertDriver):
     """The Compose driver for rolling tasks, reverts and rejections. `ComposeRollbackDriver` adds rollback support."""
 
-    def __init__(self, services: Services, nodes: Collection[Node], catalogue: ImageCatalog) -> None:
-        super().__init__(services, nodes, catalogue)
+    def __init__(self, services: Services, nodes: Collection[Node], catalog: ImageCatalog) -> None:
+        super().__init__(services, nodes, catalog)
         self._restart_counts: dict[str, int] = {}  # of the containers that this run has started
         self._has_planned = False
 
@@ -214,10 +214,10 @@ class ComposeDriver(ComposeInspection, RevertDriver):
         del zone
         upgrade = (await self._services.state.read()).upgrade
         if upgrade is None or upgrade.key != key or self._has_release(node, image):
-            return ConfigRestoreResult(already=False, translated=(), kept=())
+            return ConfigRestoreResult(already_done=False, translated=(), kept=())
         plan = upgrade.nodes[self._get_compose_node(node).service]
         return ConfigRestoreResult(
-            already=False, translated=plan.settings.notes, kept=(), diffs=tuple(one.diff for one in plan.edits)
+            already_done=False, translated=plan.settings.notes, kept=(), diffs=tuple(edit.diff for edit in plan.edits)
         )
 
     async def list_plugins(self, node: Node) -> tuple[ObservedPlugin, ...]:
@@ -317,7 +317,9 @@ class ComposeDriver(ComposeInspection, RevertDriver):
         await helper.run_operation("empty", key)
         async with services.state.update() as state:
             state.incomplete.discard(spec.service)
-        return ConfigRestoreResult(already=False, translated=(), kept=(), diffs=tuple(edit.diff for edit in removed))
+        return ConfigRestoreResult(
+            already_done=False, translated=(), kept=(), diffs=tuple(edit.diff for edit in removed)
+        )
 
     async def clean_up(self, *, key: str, hosts: Collection[str] = ()) -> None:
         """Clean up after a task. Pulled images are kept, like those that the user pulls."""

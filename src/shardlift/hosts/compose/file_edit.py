@@ -68,11 +68,11 @@ class FileEdit:
             low = next((positions[at] + 1 for at in reversed(range(start)) if at in positions), 0)
             high = next((positions[at] for at in range(end, len(before)) if at in positions), len(lines))
             source, target = (before[start:end], new) if forward else (new, before[start:end])
-            if source and (found := _find_sublist(lines, source, low, high)) is not None:
+            if source and (position := _find_sublist(lines, source, low, high)) is not None:
                 # Keep a block that this edit created if other entries have been added to it.
-                following = _measure_indent(lines[found + len(source) :])
+                following = _measure_indent(lines[position + len(source) :])
                 if forward or not following > _measure_indent(source) >= _measure_indent(before[end:]):
-                    lines[found : found + len(source)] = target
+                    lines[position : position + len(source)] = target
             elif target and _find_sublist(lines, target, low, high) is None:
                 if not source:
                     lines[low:low] = target

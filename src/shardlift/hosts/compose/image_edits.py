@@ -44,9 +44,9 @@ class VersionedValue:
         """Replace the old value in `source`, or else just the old image tag. Return None if neither occurs."""
         tags = (split_image(self.old)[1], split_image(self.new)[1]) if self.path == ("image",) else ("", "")
         for old, new in ((self.old, self.new), tags):
-            found = list(re.finditer(rf"(?<![\w./]){re.escape(old)}(?![\w.:/@-])", source)) if old else []
-            if found and (old == self.old or split_image(self.old)[0] == split_image(self.new)[0]):
-                return source[: found[-1].start()] + new + source[found[-1].end() :]
+            matches = list(re.finditer(rf"(?<![\w./]){re.escape(old)}(?![\w.:/@-])", source)) if old else []
+            if matches and (old == self.old or split_image(self.old)[0] == split_image(self.new)[0]):
+                return source[: matches[-1].start()] + new + source[matches[-1].end() :]
         return None
 
 
@@ -107,13 +107,13 @@ def plan_image_change(sources: Sources, service: str, old_version: str, new_vers
     if builds:
         candidates: dict[Path, str] = {("image",): image}
         candidates |= {("build", "args", name): value for name, value in resolved["build"].get("args", {}).items()}
-        found = {path: old for path, old in candidates.items() if old and version.search(old)}
-        if not found.keys() - {("image",)}:
+        versioned = {path: old for path, old in candidates.items() if old and version.search(old)}
+        if not versioned.keys() - {("image",)}:
             raise DriverError(
                 f"the service {service} is built, and none of its build arguments contains the version {old_version}",
                 remedy=f"use `ARG VERSION` in the Dockerfile's FROM line, and set it to {old_version} in `build.args`",
             )
-        values = [VersionedValue(path, old, version.sub(new_version, old)) for path, old in found.items()]
+        values = [VersionedValue(path, old, version.sub(new_version, old)) for path, old in versioned.items()]
     else:
         repository, tag = split_image(image)
         tag = tag.partition("@")[0]
@@ -136,8 +136,8 @@ def plan_image_change(sources: Sources, service: str, old_version: str, new_vers
 def require_isolated_edit(sources: Sources, file: ComposeFile, service: str, text: str) -> None:
     """Raise DriverError if an edit intended for one service would also change other services."""
     others = file.list_changed_services(text) - {service}
-    for one in sources.files:
-        for name, definition in (one.resolve("services") or {}).items():
+    for other_file in sources.files:
+        for name, definition in (other_file.resolve("services") or {}).items():
             parent = definition.get("extends") if isinstance(definition, Mapping) else None
             if parent in (service, {"service": service}):
                 others.add(name)

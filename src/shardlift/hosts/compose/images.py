@@ -49,12 +49,14 @@ class DockerImages:
         elif await self._docker.find_image(staged) is None:
             changed = change.apply_to(model["services"][service])
             build = {key: value for key, value in changed["build"].items() if key not in {"tags", "cache_to"}}
-            alone: dict[str, Any] = {key: changed[key] for key in ("platform",) if key in changed}
-            own = {
-                "services": {service: alone | {"image": staged, "build": build}},
+            platform_options: dict[str, Any] = {key: changed[key] for key in ("platform",) if key in changed}
+            build_model = {
+                "services": {service: platform_options | {"image": staged, "build": build}},
                 "secrets": model.get("secrets", {}),
             }
-            await self._docker.run_with_model("shardlift-staged", own, "build", action=f"build the image of {service}")
+            await self._docker.run_with_model(
+                "shardlift-staged", build_model, "build", action=f"build the image of {service}"
+            )
 
     async def read_contents(self, image: str, home: str) -> ImageContents:
         image_id = await self._docker.find_image(image)
@@ -65,8 +67,10 @@ class DockerImages:
             output = await self._docker.run(*_RUN, image_id, "-c", script, "sh", home, action=f"inspect {image}")
             names = output.decode(errors="replace")
             engine = _ENGINE_JAR.search(names)
-            found = re.findall(r"(?m)^(plugins|modules)/([^*/\n]+)/$", names)
-            plugins, modules = (tuple(name for kind, name in found if kind == one) for one in ("plugins", "modules"))
+            matches = re.findall(r"(?m)^(plugins|modules)/([^*/\n]+)/$", names)
+            plugins, modules = (
+                tuple(name for kind, name in matches if kind == directory) for directory in ("plugins", "modules")
+            )
             self._contents[image_id] = ImageContents(f"{engine[1]}:{engine[2]}" if engine else "", plugins, modules)
         return self._contents[image_id]
 
@@ -110,7 +114,9 @@ class DockerImages:
         """Remove Shardlift's temporary image tags. Images with another tag or a container are kept."""
         project = self.get_staging_name("", "").partition(":")[0]
         argv = ("docker", "images", f"--filter=reference={project}-*", "--format", "{{.Repository}}:{{.Tag}}")
-        own = {self.get_staging_name(one.service, "") for one in await self._docker.list_services()}
+        staging_names = {
+            self.get_staging_name(container.service, "") for container in await self._docker.list_services()
+        }
         names = (await self._docker.run(*argv, action="list images")).decode().split()
-        if staged := [name for name in names if f"{name.partition(':')[0]}:" in own]:
+        if staged := [name for name in names if f"{name.partition(':')[0]}:" in staging_names]:
             await self._docker.run_unchecked(("docker", "rmi", *staged))

@@ -33,10 +33,10 @@ class ComposeInspection(Hosts):
 
     inspects = True
 
-    def __init__(self, services: Services, nodes: Collection[Node], catalogue: ImageCatalog) -> None:
+    def __init__(self, services: Services, nodes: Collection[Node], catalog: ImageCatalog) -> None:
         self._services = services
         self._nodes = tuple(nodes)
-        self._catalog = catalogue
+        self._catalog = catalog
 
     async def inspect_new_host(self, node: Node, host: str) -> NewHost:
         raise DriverError(
@@ -89,16 +89,19 @@ class ComposeInspection(Hosts):
                 report = (await self._inspect_project([node], None))[0][node.name]
                 container = await self._services.require_container(spec.service)
             except DriverError as error:
-                reports[node.name] = HostReport(unasked=error.explanation)
+                reports[node.name] = HostReport(unreachable_reason=error.explanation)
                 continue
             findings = tuple(checks.check_memory_mounts(spec, container))
-            findings += tuple([one async for one in check_external_sidecars(self._services, container)])
+            findings += tuple([finding async for finding in check_external_sidecars(self._services, container)])
             with suppress(DriverError):  # a restart needs no files, and the report has this error
                 sources, version = await self._services.project.load(), report.installed.version
                 if drift := await checks.check_node_drift(self._services, sources, spec, container, version):
                     reason = "a restart keeps the container, so it does not apply changes in the Compose files"
                     findings += (replace(drift, severity=Severity.WARN, reason=reason),)
-            obstacles = [(f"{one.reason}: {one.evidence}", one.remedy) for one in _list_blocking_findings([report])]
+            obstacles = [
+                (f"{finding.reason}: {finding.evidence}", finding.remedy)
+                for finding in _list_blocking_findings([report])
+            ]
             reports[node.name] = replace(report, findings=findings, cannot_empty=[*obstacles, report.cannot_empty][0])
         return reports
 
@@ -115,12 +118,12 @@ class ComposeInspection(Hosts):
                 with track_activity(node.name, "checking its container and the Compose files"):
                     reports[node.name] = await self._inspect_node(sources, node)
             if image is not None and (upgrade := await self._plan_upgrade(image)) is not None:
-                shared += [one async for one in checks.check_writable(self._services, sources, upgrade)]
+                shared += [item async for item in checks.check_writable(self._services, sources, upgrade)]
                 for service in upgrade.dashboards:
-                    found = checks.check_dashboards(self._services, sources, service, image.version)
-                    shared += [one async for one in found]
+                    dashboards_findings = checks.check_dashboards(self._services, sources, service, image.version)
+                    shared += [item async for item in dashboards_findings]
                 shared += await self._check_images(upgrade, image)
-                shared += [one async for one in checks.check_side_effects(self._services, sources, upgrade)]
+                shared += [item async for item in checks.check_side_effects(self._services, sources, upgrade)]
                 for node in nodes:
                     if finding := await self._check_mixed_versions(node, upgrade):
                         reports[node.name] = replace(reports[node.name], rolling_findings=(finding,))
@@ -144,7 +147,9 @@ class ComposeInspection(Hosts):
         spec = self._get_compose_node(node)
         report = self._build_base_report(node)
         project = self._services.project
-        findings = [one async for one in checks.check_node(self._services, sources, spec, report.installed.version)]
+        findings = [
+            finding async for finding in checks.check_node(self._services, sources, spec, report.installed.version)
+        ]
         container = await self._services.find_container(spec.service)
         obstacle = None
         try:
@@ -180,13 +185,15 @@ class ComposeInspection(Hosts):
             plan = upgrade.nodes.get(spec.service)
             if plan is None or await self._services.docker.find_image(plan.staged) is None:
                 continue
-            old, new = [await images.read_contents(one, spec.home) for one in (plan.old_image_id, plan.staged)]
+            old, new = [
+                await images.read_contents(image_ref, spec.home) for image_ref in (plan.old_image_id, plan.staged)
+            ]
             if new.release != target.reference:
                 evidence = f"{plan.new_image} contains {new.release or f'no engine in {spec.home}'}"
                 remedy = "correct the image, or use the build argument in the Dockerfile's FROM line"
                 findings.append(make_blocker(node.name, f"the new image is not {target.reference}", evidence, remedy))
             elif missing := [
-                one for one in old.plugins if one not in new.plugins and not is_built_in_plugin(one, target)
+                plugin for plugin in old.plugins if plugin not in new.plugins and not is_built_in_plugin(plugin, target)
             ]:
                 remedy = "if your indices need them, install them in a Dockerfile with a version argument"
                 findings.append(
@@ -229,7 +236,7 @@ class ComposeInspection(Hosts):
 
 
 def _list_blocking_findings(reports: Iterable[HostReport]) -> list[Finding]:
-    return [one for report in reports for one in report.findings if one.severity is Severity.BLOCK]
+    return [finding for report in reports for finding in report.findings if finding.severity is Severity.BLOCK]
 
 
 def _list_diffs(upgrade: Upgrade) -> tuple[str, ...]:

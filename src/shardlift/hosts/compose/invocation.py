@@ -53,12 +53,12 @@ def build_model_invocation(
     project: ComposeProject, name: str, model: Mapping[str, Any], arguments: Sequence[str]
 ) -> Invocation:
     """Build a Compose command that runs a resolved model as project `name`. Secrets can still refer to variables."""
-    own = ComposeProject(project.directory, name=name, files=("-",), env_files=project.env_files)
+    model_project = ComposeProject(project.directory, name=name, files=("-",), env_files=project.env_files)
     script = (
         *_generate_setup_commands(project, project.directory),
         f'printf %s {shlex.quote(json.dumps(model))} | "$@"',
     )
-    return _wrap_script(script, (*_list_options(own), *arguments))
+    return _wrap_script(script, (*_list_options(model_project), *arguments))
 
 
 def make_mirror_path() -> str:

@@ -29,7 +29,9 @@ async def explain_container_exit(services: Services, container: Container) -> st
 async def _read_previous_exit(services: Services, container: Container) -> ProcessExit:
     """Read the previous exit status from Docker's events, because an automatic restart resets the container state."""
     period = f"--since={container.finished_at_s - _EVENT_MARGIN_S:.6f}", f"--until={container.started_at_s:.6f}"
-    filters = (f"--filter={one}" for one in (f"container={container.id}", "event=start", "event=oom", "event=die"))
+    filters = (
+        f"--filter={condition}" for condition in (f"container={container.id}", "event=start", "event=oom", "event=die")
+    )
     result = await services.docker.run_unchecked(("docker", "events", *period, *filters, f"--format={_EVENT}"))
     exit_info = ProcessExit()
     oom_killed = False

@@ -29,7 +29,7 @@ async def check_other_projects(
     output = await docker.run("readlink", "-mz", "--", *paths, action="resolve the paths of the Compose files")
     real = dict(zip(paths, output.split(b"\0"), strict=False))
     for name, inputs in sorted(readers.items()):
-        if shared := sorted(path for path in edited if real[path] in {real[one] for one in inputs}):
+        if shared := sorted(path for path in edited if real[path] in {real[input_path] for input_path in inputs}):
             reason = "another project shares files that the upgrade edits, so its next start would also be an upgrade"
             yield make_blocker("", reason, f"the project {name} uses {format_names(shared)}", SEPARATE_PROJECTS_REMEDY)
 

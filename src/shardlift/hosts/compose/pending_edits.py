@@ -61,18 +61,20 @@ class PendingEdits:
             return
         model = await self._project.resolve()
         plan = state.find_plan(service)
-        own = plan.edited_keys if plan else set()
+        own_keys = plan.edited_keys if plan else set()
         if any(node.service == service for node in self._docker.project.nodes.values()):
-            own.add("entrypoint")  # set by the placeholder
+            own_keys.add("entrypoint")  # set by the placeholder
         edited = [
             key
             for key in list_changed_keys(recorded.digests, hash_definition(model, service))
-            if key not in own and decode_setting(key.removeprefix("environment.")) not in BOOTSTRAP
+            if key not in own_keys and decode_setting(key.removeprefix("environment.")) not in BOOTSTRAP
         ]
         if not edited:
             return
-        is_ours = any(one.id == recorded.placeholder for one in await self._docker.list_services(service))
-        if is_ours or await self._project.needs_recreation(service):
+        is_own_placeholder = any(
+            container.id == recorded.placeholder for container in await self._docker.list_services(service)
+        )
+        if is_own_placeholder or await self._project.needs_recreation(service):
             raise PendingEditError(
                 f"the service {service} was edited during the task: {format_names(edited)}",
                 remedy=advise("{}; then try again", advise_pending_edit(service)),

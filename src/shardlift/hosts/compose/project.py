@@ -148,7 +148,7 @@ class ProjectFiles:
 
     async def _list_used_profiles(self) -> set[str]:
         """Return one profile for each service in use, choosing the profile that enables the fewest unused services."""
-        used = {one.service for one in await self._docker.list_services()}
+        used = {container.service for container in await self._docker.list_services()}
         used |= {node.service for node in self._docker.project.nodes.values()}
         profiles: dict[str, list[str]] = {}
         for file in await self.read_compose_files():
@@ -216,7 +216,7 @@ class ProjectFiles:
             path = pending.pop()
             if path not in files and (text := await self.read(File(path))) is not None:
                 files[path] = ComposeFile(path, text)
-                included = (posixpath.join(posixpath.dirname(path), one) for one in list_includes(files[path]))
+                included = (posixpath.join(posixpath.dirname(path), include) for include in list_includes(files[path]))
                 pending[:0] = map(posixpath.normpath, included)
         return tuple(reversed(files.values()))
 

@@ -122,7 +122,7 @@ class ComposeRehearsal:
 
 def _list_roles(settings: Mapping[str, str], variables: Mapping[str, str | None]) -> list[str]:
     """Return the configured roles. The engine resolves `${NAME}` and `${NAME:DEFAULT}` from its environment."""
-    roles = _PLACEHOLDER.sub(lambda found: variables.get(found[1]) or found[2] or "", settings.get("node.roles", ""))
+    roles = _PLACEHOLDER.sub(lambda match: variables.get(match[1]) or match[2] or "", settings.get("node.roles", ""))
     return re.findall(r"\w+", roles)
 
 

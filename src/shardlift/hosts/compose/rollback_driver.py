@@ -169,7 +169,7 @@ class ComposeRollbackDriver(ComposeDriver, RollbackDriver):
             return
         if plan.old_image_id in state.archives:
             owner, digest = state.archives[plan.old_image_id]
-            node = next(one for one in self._nodes if self._get_compose_node(one).service == owner)
+            node = next(candidate for candidate in self._nodes if self._get_compose_node(candidate).service == owner)
             helper = await self._open_helper(node)
             data_key = state.kept[owner]
             # Earlier releases stored archives without layers. Loading one would create an image that cannot start.

@@ -70,7 +70,8 @@ class NodeCopy:
         label = self._filter.removeprefix("label=")
         names = self._list_volumes()
         mounts = [
-            f"--mount=type=volume,source={self._name}-{one},target=/sandbox/{one},volume-label={label}" for one in names
+            f"--mount=type=volume,source={self._name}-{volume},target=/sandbox/{volume},volume-label={label}"
+            for volume in names
         ]
         options = self._services.make_helper(self._node, container).build_options()
         await self._docker.run(
@@ -79,7 +80,7 @@ class NodeCopy:
             f"--volumes-from={container.id}:ro", *mounts, *options, self._services.helper_image,
             *build_agent_command("supervise", "-", str(idle_s), str(free_mib)), action="create the sandbox",
         )  # fmt: skip
-        chown = ("chown", self._node.user, *(f"/sandbox/{one}" for one in names))
+        chown = ("chown", self._node.user, *(f"/sandbox/{volume}" for volume in names))
         await self._docker.run("docker", "exec", "--user=0", self._name, *chown, action="create the sandbox")
 
     async def run_in_supervisor(
@@ -119,12 +120,12 @@ class NodeCopy:
         )
         deadline = Deadline(launch.timeout_s)
         while not AgentResponse(await self.run_in_supervisor("listens", str(launch.port))).get_value("result"):
-            (found,) = await docker.list_containers(f"name=^{name}$")
-            if found.status != "running":
-                log = await self._services.read_log(found, 200)
-                if found.exit_code == 137 or any(map(_OUT_OF_MEMORY.search, log)):  # noqa: PLR2004  (SIGKILL)
+            (started,) = await docker.list_containers(f"name=^{name}$")
+            if started.status != "running":
+                log = await self._services.read_log(started, 200)
+                if started.exit_code == 137 or any(map(_OUT_OF_MEMORY.search, log)):  # noqa: PLR2004  (SIGKILL)
                     raise InconclusiveStartError(f"the copy ran out of memory, with a heap of {launch.heap_mib} MiB")
-                return explain_exit(ProcessExit(found.exit_code), log)
+                return explain_exit(ProcessExit(started.exit_code), log)
             if deadline.has_expired():
                 raise InconclusiveStartError(f"the copy of the node did not start within {launch.timeout_s:.0f} s")
         return None
@@ -142,17 +143,20 @@ class NodeCopy:
     ) -> dict[str, Any]:
         node = self._node
         resolved = model["services"][self._node.service]
-        own = {key: path for key, path in self._list_volumes().items() if key != "config" or container.find_mount(path)}
-        volumes: dict[str, Any] = {key: {"external": True, "name": f"{self._name}-{key}"} for key in own}
+        volume_paths = {
+            key: path for key, path in self._list_volumes().items() if key != "config" or container.find_mount(path)
+        }
+        volumes: dict[str, Any] = {key: {"external": True, "name": f"{self._name}-{key}"} for key in volume_paths}
         mounts: list[dict[str, Any]] = [
-            {"type": "volume", "source": key, "target": path, "volume": {"nocopy": True}} for key, path in own.items()
+            {"type": "volume", "source": key, "target": path, "volume": {"nocopy": True}}
+            for key, path in volume_paths.items()
         ]
         logs = launch.logs_path or f"{node.home}/logs"
         if container.find_mount(logs):
             mounts.append({"type": "tmpfs", "target": logs, "tmpfs": {"mode": 0o1777}})
-        replaced = {*own.values(), logs, *(f"{node.config}/{file}" for file in launch.files)}
+        replaced = {*volume_paths.values(), logs, *(f"{node.config}/{file}" for file in launch.files)}
         for mount in container.mounts:
-            copied = "config" in own and is_below(mount.target, node.config)
+            copied = "config" in volume_paths and is_below(mount.target, node.config)
             if mount.kind != "tmpfs" and mount.target not in replaced and not copied:
                 volumes |= {mount.source: {"external": True}} if mount.kind == "volume" else {}
                 source = _escape_dollars(mount.source)
@@ -176,8 +180,8 @@ class NodeCopy:
         }  # fmt: skip
         injected: dict[str, Any] = {}
         for kind in ("configs", "secrets"):  # those from files are among the mounts
-            service[kind] = [one for one in resolved.get(kind, ()) if "file" not in model[kind][one["source"]]]
-            injected[kind] = {one["source"]: model[kind][one["source"]] for one in service[kind]}
+            service[kind] = [entry for entry in resolved.get(kind, ()) if "file" not in model[kind][entry["source"]]]
+            injected[kind] = {entry["source"]: model[kind][entry["source"]] for entry in service[kind]}
         return {"services": {"node": service}, "volumes": volumes, **injected}
 
 

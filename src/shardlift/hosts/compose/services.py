@@ -48,8 +48,10 @@ class Services:
 
     async def find_container(self, service: str) -> Container | None:
         """Return the service's container. If an interrupted change has left two, prefer the running one."""
-        found = await self.docker.list_services(service)
-        return next((one for one in found if one.is_active), found[0] if found else None)
+        containers = await self.docker.list_services(service)
+        return next(
+            (container for container in containers if container.is_active), containers[0] if containers else None
+        )
 
     async def require_container(self, service: str) -> Container:
         if (container := await self.find_container(service)) is None:
@@ -86,10 +88,12 @@ class Services:
         """
         containers = await self.docker.list_services()
         nodes = {node.service for node in self.docker.project.nodes.values()}
-        if sidecars := [one for one in list_sidecars(containers, service) if one.service not in nodes]:
+        if sidecars := [
+            container for container in list_sidecars(containers, service) if container.service not in nodes
+        ]:
             async with self.state.update() as state:
                 for sidecar in sidecars:
-                    parents = {one.service for one in containers if sidecar.is_attached_to(one)}
+                    parents = {container.service for container in containers if sidecar.is_attached_to(container)}
                     state.sidecars.setdefault(sidecar.service, sorted(parents))
 
     async def replace_container(self, service: str, *, force: bool) -> None:
@@ -120,12 +124,12 @@ class Services:
         if before is not None and before.is_placeholder:
             return before
         await self.project.recreate(service, "--timeout=60", start=True)
-        held = await self.require_container(service)
-        if not held.is_placeholder:
+        placeholder = await self.require_container(service)
+        if not placeholder.is_placeholder:
             await self.stop(service, 60)
             raise DriverError(f"the hold in {file.name} has no effect on {service}", remedy="report this error")
-        await self.pending_edits.record_placeholder(service, held.id)
-        return held
+        await self.pending_edits.record_placeholder(service, placeholder.id)
+        return placeholder
 
     async def release_hold(self, service: str) -> bool:
         """Remove the service's placeholder from the Compose files, and return whether there was one."""
@@ -180,8 +184,8 @@ class Services:
         container = await self.require_container(service)
         plan = state.find_plan(service)
         problem = None
-        found = list_data_sources(node, container)
-        if found != (sources := state.data_sources.get(service, found)):
+        actual_sources = list_data_sources(node, container)
+        if actual_sources != (sources := state.data_sources.get(service, actual_sources)):
             problem = f"its data was in {', '.join(sources)}", "mount that at its data path again"
         elif plan is not None:
             switched = state.is_switched(service)

@@ -75,7 +75,7 @@ def list_settings(environment: Variables) -> dict[str, str]:
 
 
 def parse_settings(content: bytes, name: str) -> dict[str, str]:
-    return {key: ",".join(one.words) for key, one in SettingsFile(content, name).settings.items()}
+    return {key: ",".join(setting.words) for key, setting in SettingsFile(content, name).settings.items()}
 
 
 async def translate_node_settings(
@@ -169,7 +169,7 @@ def change_environment(
     removed = [name for name in _list_obsolete_variables(environment, after) if name not in overrides]
     changed: Variables = {**dict.fromkeys((*removed, *overrides)), **added}
     for name, value in added.items():
-        old_name = next((one for one in removed if environment[one] == value), None)
+        old_name = next((candidate for candidate in removed if environment[candidate] == value), None)
         if old_name is None or name in environment:
             editor.set_entry("environment", name, value)
         else:

@@ -46,10 +46,14 @@ _SHELL_EXIT_S = 5
 async def stop_service(docker: Docker, service: str, timeout_s: float) -> StopResult:
     started_s = get_loop_time()
     with limit_pause(STOP_CHECK_VALID_S):
-        active = [one.id for one in await docker.list_services(service) if one.is_active]
-        wrapped = {one: pids for one in active if timeout_s and (pids := await _find_wrapped_engines(docker, one))}
+        active = [candidate.id for candidate in await docker.list_services(service) if candidate.is_active]
+        wrapped = {
+            container_id: pids
+            for container_id in active
+            if timeout_s and (pids := await _find_wrapped_engines(docker, container_id))
+        }
     if not active:
-        return StopResult(already=True, killed=False, took_s=get_loop_time() - started_s)
+        return StopResult(already_done=True, killed=False, took_s=get_loop_time() - started_s)
     for container, pids in wrapped.items():  # this fails when the container exits, so only `docker stop` counts
         argv = ("sh", "-c", _STOP_ENGINE, "sh", _TERMINATE, container, f"{timeout_s:.0f}", *pids)
         await docker.run_unchecked(argv, timeout_s=timeout_s + 60)
@@ -57,7 +61,7 @@ async def stop_service(docker: Docker, service: str, timeout_s: float) -> StopRe
     codes = await docker.run(
         "sh", "-c", _STOP, f"{left_s:.0f}", *active, action=f"stop {service}", timeout_s=left_s + 60
     )
-    return StopResult(already=False, killed=_KILLED in map(int, codes.split()), took_s=get_loop_time() - started_s)
+    return StopResult(already_done=False, killed=_KILLED in map(int, codes.split()), took_s=get_loop_time() - started_s)
 
 
 async def _find_wrapped_engines(docker: Docker, container: str) -> list[str]:

@@ -75,7 +75,9 @@ async def reattach_sidecars(services: Services) -> list[str]:
         state = await services.state.read()
         for service, names in state.sidecars.items():
             parents = [
-                one for name in names if (one := await services.find_container(name)) is not None and one.is_active
+                container
+                for name in names
+                if (container := await services.find_container(name)) is not None and container.is_active
             ]
             if len(parents) == len(names) and service not in state.stopped:
                 await _reattach_sidecar(services, service, parents)
@@ -85,8 +87,8 @@ async def reattach_sidecars(services: Services) -> list[str]:
 
 async def _reattach_sidecar(services: Services, service: str, parents: Sequence[Container]) -> None:
     containers = await services.docker.list_services(service)
-    is_detached = any(not one.is_attached_to(parent) for one in containers for parent in parents)
-    if not containers or is_detached or any(one.status == "created" for one in containers):
+    is_detached = any(not candidate.is_attached_to(parent) for candidate in containers for parent in parents)
+    if not containers or is_detached or any(candidate.status == "created" for candidate in containers):
         await services.replace_container(service, force=True)
         return
     started_s = max(parent.started_at_s for parent in parents)

@@ -55,8 +55,12 @@ async def plan_upgrade(services: Services, nodes: Nodes, target: Image, key: str
             if is_known_dashboards(service, sources.services[service]):
                 skipped[service] = error.message, str(error.remedy)
             continue
-        found, image = await services.find_container(service), sources.services[service].get("image", "")
-        old = (found.image, found.image_id) if found else (image or f"{services.docker.project.name}-{service}", "")
+        existing, image = await services.find_container(service), sources.services[service].get("image", "")
+        old = (
+            (existing.image, existing.image_id)
+            if existing
+            else (image or f"{services.docker.project.name}-{service}", "")
+        )
         dashboards[service] = ServicePlan(*old, _get_staged_image_name(services, service, change, version), change)
     final, extended = await plan_final_edits(services, sources, {**plans, **dashboards})
     plans, dashboards = ({service: extended[service] for service in group} for group in (plans, dashboards))
@@ -77,10 +81,10 @@ async def _plan_settings(
     target: Image,
     staged: str,
 ) -> SettingsChange:
-    own = await services.read_file(container, f"{node.config}/{source.engine}.yml") or b""
+    current_config = await services.read_file(container, f"{node.config}/{source.engine}.yml") or b""
     release = EngineRelease(target.engine, target.version, secured=True)
     change = await translate_node_settings(
-        services.project, sources, container, node.config, own, source=source, target=release
+        services.project, sources, container, node.config, current_config, source=source, target=release
     )
     for name in (JVM_OPTIONS_FILE, LOG4J_FILE):  # a mounted copy has the defaults of the old version
         path = f"{node.config}/{name}"

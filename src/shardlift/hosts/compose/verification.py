@@ -54,7 +54,11 @@ async def verify_result(services: Services, names: Iterable[str]) -> None:
     containers = await services.docker.list_services()
     affected = set(names)
     affected |= {sidecar.service for service in affected for sidecar in list_sidecars(containers, service)}
-    running = {one.service: one for one in containers if one.service in affected and one.is_active}
+    running = {
+        candidate.service: candidate
+        for candidate in containers
+        if candidate.service in affected and candidate.is_active
+    }
     if running and await services.project.needs_recreation(*sorted(running)):
         sources = await services.project.load()
         for container in running.values():
@@ -76,6 +80,6 @@ def _build_error(finding: Finding, context: str = "") -> DriverError:
 
 async def _record_definitions(services: Services, sources: Sources, service: str) -> None:
     containers = await services.docker.list_services()
-    if any(one.service == service and one.is_active for one in containers):
-        sidecars = (one.service for one in list_sidecars(containers, service))
+    if any(container.service == service and container.is_active for container in containers):
+        sidecars = (sidecar.service for sidecar in list_sidecars(containers, service))
         await services.pending_edits.record(sources.model, (service, *sidecars))

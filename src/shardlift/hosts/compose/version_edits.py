@@ -89,8 +89,8 @@ def _find_version_source(sources: Sources, changes: Mapping[str, ImageChange]) -
             file = find_defining_file(sources.files, service, *value.path)
             node = file.find("services", service, *value.path)
             text = file.get_source(node) if isinstance(node, ScalarNode) else ""
-            if found := next(_edit_variables(sources, text, value), None):
-                name, variables[name], edit = found
+            if variable_edit := next(_edit_variables(sources, text, value), None):
+                name, variables[name], edit = variable_edit
                 edits[edit] = None
             elif node is not None and (new := value.substitute(text)):
                 edits[FileEdit(File(file.name), file.text, file.replace_source(node, new))] = None
@@ -145,8 +145,10 @@ def _is_one_shot(sources: Sources, service: str, containers: Collection[Containe
     Exit code 0 is not sufficient, because a stopped server can have it too.
     """
     definition = sources.services.get(service, {})
-    own = [one for one in containers if one.service == service]
-    has_completed = bool(own) and all(one.status == "exited" and not one.exit_code for one in own)
+    service_containers = [container for container in containers if container.service == service]
+    has_completed = bool(service_containers) and all(
+        container.status == "exited" and not container.exit_code for container in service_containers
+    )
     is_server = definition.get("restart") in {"always", "unless-stopped"} or bool(definition.get("ports"))
     is_awaited = any(
         other.get("depends_on", {}).get(service, {}).get("condition") == "service_completed_successfully"

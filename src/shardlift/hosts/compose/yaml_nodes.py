@@ -42,9 +42,9 @@ def parse_nodes(name: str, text: str) -> tuple[Node | None, dict[Node, Node]]:
         documents = list(reader.compose_all("\n".join(map(_replace_tabs, text.split("\n")))))
     except YAMLError as error:  # its message quotes the file, which can have passwords
         mark = error.problem_mark if isinstance(error, MarkedYAMLError) else None
-        place = f" at line {mark.line + 1}" if mark else ""
+        location = f" at line {mark.line + 1}" if mark else ""
         raise DriverError(
-            f"Shardlift cannot parse {name}{place}", remedy="correct or simplify the YAML there, then try again"
+            f"Shardlift cannot parse {name}{location}", remedy="correct or simplify the YAML there, then try again"
         ) from None
     documents = [document for document in documents if document.value]
     if len(documents) > 1:

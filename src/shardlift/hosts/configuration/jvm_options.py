@@ -58,53 +58,66 @@ def translate_jvm_options(own: bytes, new: bytes, java: int, old: bytes | Engine
     """
     text = decode_config(own)
     require_within_size_limit(text, JVM_OPTIONS_FILE)
-    mine = _split_lines(text)
-    theirs = _split_lines(decode_config(new))
+    current_lines = _split_lines(text)
+    new_lines = _split_lines(decode_config(new))
     if isinstance(old, bytes):
         defaults = _strip_lines(_split_lines(decode_config(old)))
     else:
-        defaults = infer_default_jvm_options(old.engine, old.version, _strip_lines(mine))
-    known = defaults | _strip_lines(theirs)
-    refused = {line for line in mine if line.strip() not in known and _is_rejected(line, java)}
-    deleted = _collect_option_names(defaults, java) - _collect_option_names(mine, java)
-    notes = [_describe_rejected_option(line, java) for line in mine if line in refused]
-    mine = [_convert_to_percentage(line) if line in refused else line for line in mine]
+        defaults = infer_default_jvm_options(old.engine, old.version, _strip_lines(current_lines))
+    known = defaults | _strip_lines(new_lines)
+    refused = {line for line in current_lines if line.strip() not in known and _is_rejected(line, java)}
+    deleted = _collect_option_names(defaults, java) - _collect_option_names(current_lines, java)
+    notes = [_describe_rejected_option(line, java) for line in current_lines if line in refused]
+    current_lines = [_convert_to_percentage(line) if line in refused else line for line in current_lines]
     kept = {
-        line.strip() for line in mine if line not in refused and (line.strip() not in known or _is_heap_option(line))
+        line.strip()
+        for line in current_lines
+        if line not in refused and (line.strip() not in known or _is_heap_option(line))
     }
     # If both files set an option, Java uses the last one. So the operator's line replaces the new one.
     unwanted = deleted | _collect_option_names(kept, java)
     return ConfigChange.from_texts(
         JVM_OPTIONS_FILE,
         text,
-        _interleave_lines(mine, theirs, kept, lambda line: not _collect_option_names([line], java) & unwanted),
+        _interleave_lines(
+            current_lines, new_lines, kept, lambda line: not _collect_option_names([line], java) & unwanted
+        ),
         notes,
     )
 
 
 def merge_lines(own: bytes, old: bytes, new: bytes) -> bytes:
     """Three-way merge a file of independent lines: apply the changes between `old` and `own` to `new`."""
-    mine, before, theirs = (_split_lines(decode_config(content)) for content in (own, old, new))
-    deleted = _strip_lines(before) - _strip_lines(mine)
-    kept = _strip_lines(mine) - _strip_lines(before)
-    return encode_config(_interleave_lines(mine, theirs, kept, lambda line: line.strip() not in deleted))
+    current_lines, before, new_lines = (_split_lines(decode_config(content)) for content in (own, old, new))
+    deleted = _strip_lines(before) - _strip_lines(current_lines)
+    kept = _strip_lines(current_lines) - _strip_lines(before)
+    return encode_config(_interleave_lines(current_lines, new_lines, kept, lambda line: line.strip() not in deleted))
 
 
-def _interleave_lines(mine: list[str], theirs: list[str], kept: Collection[str], wanted: Callable[[str], bool]) -> str:
+def _interleave_lines(
+    current_lines: list[str], new_lines: list[str], kept: Collection[str], wanted: Callable[[str], bool]
+) -> str:
     """Combine the wanted lines of the new file with the kept lines, each placed after its current predecessor."""
     merged: list[str] = []
-    matcher = SequenceMatcher(None, [line.strip() for line in mine], [line.strip() for line in theirs], autojunk=False)
+    matcher = SequenceMatcher(
+        None, [line.strip() for line in current_lines], [line.strip() for line in new_lines], autojunk=False
+    )
     for kind, first, last, new_first, new_last in matcher.get_opcodes():
         if kind == "equal":
-            merged += mine[first:last]
+            merged += current_lines[first:last]
             continue
-        merged += [line for line in theirs[new_first:new_last] if wanted(line)]
-        for before, line in pairwise(["#", *mine][first : last + 1]):
+        merged += [line for line in new_lines[new_first:new_last] if wanted(line)]
+        for before, line in pairwise(["#", *current_lines][first : last + 1]):
             if line.strip() in kept:
                 if not before.strip() and merged and merged[-1].strip():
                     merged.append("")
                 merged.append(line)
-        if merged and merged[-1].strip() in kept and not mine[last - 1].strip() and "".join(mine[last : last + 1]):
+        if (
+            merged
+            and merged[-1].strip() in kept
+            and not current_lines[last - 1].strip()
+            and "".join(current_lines[last : last + 1])
+        ):
             merged.append("")
     return "".join(f"{line}\n" for line in merged)
 
@@ -125,10 +138,10 @@ def _strip_version_prefix(line: str) -> str:
 
 def _is_applicable(line: str, java: int) -> bool:
     """Return whether the line is an option that applies to this Java version."""
-    found = _JAVA_VERSION_PREFIX.match(line)
-    if found is None:
+    match = _JAVA_VERSION_PREFIX.match(line)
+    if match is None:
         return line.startswith("-")
-    first, dash, last = found.groups()
+    first, dash, last = match.groups()
     return int(first) <= java <= int(last or (java if dash else first))
 
 
@@ -141,7 +154,7 @@ def _is_heap_option(line: str) -> bool:
 
 
 def _convert_to_percentage(line: str) -> str:
-    return _FRACTION.sub(lambda found: f"{found[1]}Percentage={100 / int(found[2]):.1f}", line)
+    return _FRACTION.sub(lambda match: f"{match[1]}Percentage={100 / int(match[2]):.1f}", line)
 
 
 def _describe_rejected_option(line: str, java: int) -> str:
@@ -161,5 +174,5 @@ def _get_option_name(option: str) -> str:
         return "heap"
     if _COLLECTOR.match(option):
         return "collector"
-    found = _NAME.match(option)
-    return re.sub(r"^(-XX:)[+-]", r"\1", found[0]) if found else option
+    match = _NAME.match(option)
+    return re.sub(r"^(-XX:)[+-]", r"\1", match[0]) if match else option

@@ -65,16 +65,16 @@ def rewrite_for_move(
 def update_forced_zones(content: bytes, file: str, forced: ForcedZones, zones: Collection[str]) -> bytes:
     """Update the forced awareness zones, if the file sets them, for data nodes in `zones`."""
     settings = SettingsFile(content, file)
-    found = settings.settings.get(forced.setting)
-    if found is None or "${" in found.value:
+    setting = settings.settings.get(forced.setting)
+    if setting is None or "${" in setting.value:
         return content
-    before = tuple(word.strip() for part in found.words for word in part.split(",") if word.strip())
+    before = tuple(zone.strip() for part in setting.words for zone in part.split(",") if zone.strip())
     after = forced.get_final_zones(before, zones)
     if after == before:
         return content
     value = (
         _quote_yaml_string(",".join(after))
-        if found.value[0] not in "[-"
+        if setting.value[0] not in "[-"
         else f"[{', '.join(map(_quote_yaml_string, after))}]"
     )
     return settings.apply_edits(Edits(values={forced.setting: value})).encode()
@@ -83,15 +83,15 @@ def update_forced_zones(content: bytes, file: str, forced: ForcedZones, zones: C
 def extract_host_names(content: bytes, file: str) -> frozenset[str]:
     """Return the host names in a settings file or `HOSTS_FILE`."""
     if file == HOSTS_FILE:
-        words = decode_config(content).split()
+        values = decode_config(content).split()
     else:
-        found = (
-            one
-            for name, one in SettingsFile(content, file).settings.items()
+        host_settings = (
+            setting
+            for name, setting in SettingsFile(content, file).settings.items()
             if name in _SEED_SETTINGS or _ADDRESS_SETTING.fullmatch(name)
         )
-        words = [word.strip() for one in found for part in one.words for word in part.split(",")]
-    return frozenset(name for word in words if _HOST.fullmatch(name := word.partition(":")[0]))
+        values = [value.strip() for setting in host_settings for part in setting.words for value in part.split(",")]
+    return frozenset(name for value in values if _HOST.fullmatch(name := value.partition(":")[0]))
 
 
 def plan_bootstrap_removal(content: bytes, file: str) -> ConfigChange:
@@ -130,5 +130,5 @@ def replace_host_names(text: str, names: Mapping[str, str]) -> str:
     """Replace host names and addresses in the text, matching whole words only."""
     if not names:
         return text
-    words = "|".join(map(re.escape, sorted(names, key=len, reverse=True)))
-    return re.sub(rf"(?<![\w.:-])({words})(?![\w.-])", lambda found: names[found[0]], text)
+    alternatives = "|".join(map(re.escape, sorted(names, key=len, reverse=True)))
+    return re.sub(rf"(?<![\w.:-])({alternatives})(?![\w.-])", lambda match: names[match[0]], text)

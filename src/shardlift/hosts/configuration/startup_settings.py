@@ -20,8 +20,8 @@ def parse_engine_options(command_lines: bytes, environment: Mapping[str, str]) -
     for line in command_lines.decode(errors="replace").split("\0\n"):
         arguments = line.split("\0")
         if _MAIN_CLASS in arguments:
-            own = arguments[arguments.index(_MAIN_CLASS) + 1 :]
-            pairs = (re.sub(r"^--?E=?", "", argument).partition("=") for argument in own)
+            engine_arguments = arguments[arguments.index(_MAIN_CLASS) + 1 :]
+            pairs = (re.sub(r"^--?E=?", "", argument).partition("=") for argument in engine_arguments)
             return {key: _resolve_variable(value, environment) for key, separator, value in pairs if separator}
     return None
 
@@ -29,10 +29,10 @@ def parse_engine_options(command_lines: bytes, environment: Mapping[str, str]) -
 def parse_file_settings(content: bytes, environment: Mapping[str, str]) -> dict[str, str]:
     """Return the settings in a settings file. Raises DriverError if it is invalid."""
     settings = SettingsFile(content, SETTINGS_FILE).settings
-    return {key: _resolve_variable(",".join(one.words), environment) for key, one in settings.items()}
+    return {key: _resolve_variable(",".join(setting.words), environment) for key, setting in settings.items()}
 
 
 def _resolve_variable(value: str, environment: Mapping[str, str]) -> str:
     """Replace a value that consists of a known variable. A default is ignored, because a script may set the name."""
-    found = _VARIABLE.fullmatch(value)
-    return environment.get(found[1], value) if found else value
+    match = _VARIABLE.fullmatch(value)
+    return environment.get(match[1], value) if match else value

@@ -148,7 +148,7 @@ def _is_elasticsearch_8(release: EngineRelease) -> bool:
 
 def _parse_roles(setting: Setting) -> tuple[str, ...]:
     """Parse `node.roles`, which is either a list or a comma-separated string."""
-    return tuple(word.strip() for words in setting.words for word in words.split(",") if word.strip())
+    return tuple(role.strip() for value in setting.words for role in value.split(",") if role.strip())
 
 
 def _replace_role_flags(settings: Mapping[str, Setting], target: EngineRelease, edits: Edits, notes: list[str]) -> None:
@@ -184,18 +184,19 @@ def _rename_rejected_settings(
 ) -> None:
     """Record a new name in `new_names` for each setting that the target rejects, or None to remove it."""
     for name, setting in settings.items():
-        word = ",".join(setting.words)
-        value = str(_BOOLEANS[word]).lower() if word in _BOOLEANS else word
+        joined = ",".join(setting.words)
+        value = str(_BOOLEANS[joined]).lower() if joined in _BOOLEANS else joined
         removed = None if name in new_names else find_removed_setting_value(name, value, target.engine, target.version)
         if removed is None:
             continue
         if removed.decide:
             raise DriverError(
-                f"{target} rejects {name}, and Shardlift does not remove it: {removed.why}", remedy=removed.instead
+                f"{target} rejects {name}, and Shardlift does not remove it: {removed.reason}",
+                remedy=removed.alternative,
             )
         new = None if removed.new is None else removed.rename_key(name)
         if new is None:
-            notes.append(f"Shardlift removes {name}, which {target} rejects: {removed.why}")
+            notes.append(f"Shardlift removes {name}, which {target} rejects: {removed.reason}")
         elif new in settings:
             notes.append(f"Shardlift removes {name}, which {target} rejects: the file already has {new}")
             new = None

@@ -32,7 +32,7 @@ class Setting:
     `value`: the source text of the value, with an alias resolved.
     `words`: the items of a list, or the single scalar value.
     `parts`: the entries of a section.
-    `in_line`: the section is written in flow style, with braces.
+    `is_inline`: the section is written in flow style, with braces.
     """
 
     prefix: str
@@ -43,7 +43,7 @@ class Setting:
     value: str
     words: tuple[str, ...] = ()
     parts: tuple[Setting, ...] = ()
-    in_line: bool = False
+    is_inline: bool = False
 
     @property
     def name(self) -> str:
@@ -86,7 +86,7 @@ class SettingsFile:
         self._body = _BARE_RETURN.sub("\n", self._original)  # YAML accepts that line ending too
         self._entries = _parse_file(self._body, name)
         self.settings: Mapping[str, Setting] = {
-            one.name: one for entry in self._entries for one in entry.iter_settings()
+            setting.name: setting for entry in self._entries for setting in entry.iter_settings()
         }
 
     def apply_edits(self, edits: Edits) -> str:
@@ -94,7 +94,7 @@ class SettingsFile:
         text = self._body
         entries = self._entries
         first = next(
-            (entry for entry in entries if any(one.name in edits.names for one in entry.iter_settings())), None
+            (entry for entry in entries if any(setting.name in edits.names for setting in entry.iter_settings())), None
         )
         indent = text[_find_line_start(text, entries[0].start) : entries[0].start] if entries else ""
         end = "\r\n" if "\r\n" in text else "\n"
@@ -114,7 +114,8 @@ class SettingsFile:
     def map_values(self, change: Callable[[Setting, str], str]) -> str:
         """Return the text with each value replaced by the result of `change(setting, text_after_key)`."""
         changes = [
-            (one.key_end, one.end, change(one, self._body[one.key_end : one.end])) for one in self.settings.values()
+            (setting.key_end, setting.end, change(setting, self._body[setting.key_end : setting.end]))
+            for setting in self.settings.values()
         ]
         return self._render_changes(changes)
 
@@ -127,14 +128,14 @@ class SettingsFile:
     def _require_settings(self, text: str, edits: Edits) -> None:
         """Parse the edited text, and raise DriverError unless it has exactly the expected settings."""
         expected = dict(edits.added)
-        for name, one in self.settings.items():
+        for name, setting in self.settings.items():
             if (new := edits.names.get(name, name)) is not None:
-                expected[new] = edits.values.get(name, one.value)
+                expected[new] = edits.values.get(name, setting.value)
         try:
-            found = {one.name: one.value for entry in _parse_file(text, self.name) for one in entry.iter_settings()}
+            actual = {item.name: item.value for entry in _parse_file(text, self.name) for item in entry.iter_settings()}
         except DriverError:
-            found = {}
-        if found != expected:
+            actual = {}
+        if actual != expected:
             names = ", ".join([*edits.names, *edits.values, *edits.added])
             raise DriverError(
                 f"Shardlift cannot change {names} in {self.name} without affecting other settings",
@@ -196,7 +197,7 @@ def _parse_file(text: str, file: str) -> tuple[Setting, ...]:
     for setting in (setting for entry in entries for setting in entry.iter_settings()):
         first = seen.setdefault(setting.name, setting)
         if first is not setting:
-            lines = " and ".join(str(text.count("\n", 0, one.start) + 1) for one in (first, setting))
+            lines = " and ".join(str(text.count("\n", 0, occurrence.start) + 1) for occurrence in (first, setting))
             raise DriverError(
                 f"{file} sets {setting.name} twice, on lines {lines}", remedy="remove one of them, then try again"
             )
@@ -216,8 +217,8 @@ def _parse_section(section: MappingNode, text: str, prefix: str, file: str) -> I
         parts: tuple[Setting, ...] = ()
         # ruamel reports the anchor's position for an alias, and the next key's position for an empty value.
         if value_start < start or value.start_mark.index == value.end_mark.index:
-            found = _NO_VALUE.match(text, key_end)
-            end = found.end() if found else key_end
+            match = _NO_VALUE.match(text, key_end)
+            end = match.end() if match else key_end
         elif isinstance(value, MappingNode):
             parts = tuple(_parse_section(value, text, f"{prefix}{key.value}.", file))
         in_line = isinstance(value, CollectionNode) and bool(value.flow_style)
@@ -245,9 +246,9 @@ def _generate_replacements(text: str, entry: Setting, edits: Edits, top: tuple[i
     `top`: the offset and indentation at which to insert a setting that moves out of its section.
     """
     settings = list(entry.iter_settings())
-    names = [(one.prefix, edits.names.get(one.name, one.name)) for one in settings]
+    names = [(setting.prefix, edits.names.get(setting.name, setting.name)) for setting in settings]
     leaves = all(new is None or not new.startswith(prefix) for prefix, new in names)
-    if entry.parts and (not entry.in_line or any(one.name in edits.values for one in settings)):
+    if entry.parts and (not entry.is_inline or any(setting.name in edits.values for setting in settings)):
         if leaves:  # the engine rejects an empty section
             yield _find_line_start(text, entry.start), _find_line_end(text, entry.key_end), ""
         for part in entry.parts:
@@ -255,7 +256,7 @@ def _generate_replacements(text: str, entry: Setting, edits: Edits, top: tuple[i
         return
     if entry.name in edits.values:
         yield entry.key_end, entry.end, f": {edits.values[entry.name]}"
-    if all(one.name not in edits.names for one in settings):
+    if all(setting.name not in edits.names for setting in settings):
         return
     start = _find_line_start(text, entry.start)
     end = _find_line_end(text, entry.end)
@@ -284,5 +285,5 @@ def _find_line_start(text: str, offset: int) -> int:
 
 
 def _find_line_end(text: str, offset: int) -> int:
-    found = text.find("\n", offset)
-    return len(text) if found < 0 else found + 1
+    newline = text.find("\n", offset)
+    return len(text) if newline < 0 else newline + 1

@@ -27,19 +27,20 @@ def allocate_endpoints(home: Path, count: int, taken: frozenset[str]) -> tuple[E
     The first candidate is derived from the state directory's path, so two state directories on one machine rarely
     collide. Each address is tested by binding both ports.
     """
-    found: list[Endpoint] = []
+    endpoints: list[Endpoint] = []
     for address in _generate_candidates(home):
-        if len(found) == count:
-            return tuple(found)
+        if len(endpoints) == count:
+            return tuple(endpoints)
         if address in taken:
             continue
         free = _can_bind(address)
         if free is None:
             return _allocate_localhost_ports(count, taken)
         if free:
-            found.append((address, HTTP_PORT, TRANSPORT_PORT))
+            endpoints.append((address, HTTP_PORT, TRANSPORT_PORT))
     raise DriverError(
-        f"only {len(found)} of {count} addresses in 127/8 are free", remedy="delete clusters that you no longer need"
+        f"only {len(endpoints)} of {count} addresses in 127/8 are free",
+        remedy="delete clusters that you no longer need",
     )
 
 

@@ -120,8 +120,12 @@ class LocalDriver(AgentRollbackDriver, Provisioner):
             image = self._store.load_unpacked_image(image_id)
             user = self._users.assign_ownership(paths)
             program = image.path.absolute() / "bin" / str(image.engine)
-            for path, what in ((program, "the engine"), (paths.config, "its configuration"), (paths.data, "its data")):
-                user.require_access(path, what)
+            for path, description in (
+                (program, "the engine"),
+                (paths.config, "its configuration"),
+                (paths.data, "its data"),
+            ):
+                user.require_access(path, description)
             _create_snapshot_dir(paths, user)  # the engine fails to start if a configured directory is missing
             variables = initial_config.build_environment(
                 paths, image, self._select_java(image, user), self._settings.jvm_options
@@ -275,14 +279,14 @@ class LocalDriver(AgentRollbackDriver, Provisioner):
         files |= {} if change.content == await self.read_config_file(node, target) else {target: change.content}
         notes += change.notes
         for other in {*EngineKind} - {image.engine}:
-            left = {
+            obsolete = {
                 get_settings_filename(other): f"{get_settings_filename(other)} is now {target}",
                 f"{other}.keystore": f"{release} cannot read {other}.keystore and creates a new keystore: "
                 f"add your secure settings again with {image.engine}-keystore",
             }
-            for name in sorted(kept & left.keys()):
+            for name in sorted(kept & obsolete.keys()):
                 files[name] = None
-                notes.append(left[name])
+                notes.append(obsolete[name])
                 kept.remove(name)
         return files, notes, sorted(kept - {target})
 
@@ -357,8 +361,8 @@ def _prepare_restore(paths: NodePaths, key: str) -> None:
         )
     if not paths.config.exists() and (paths.root / f"config.{key}.new").exists():
         (paths.root / f"config.{key}.new").rename(paths.config)
-    for left in paths.root.glob(f"config.{key}.*"):
-        untrusted_dirs.remove_tree(left, ignore_errors=True)
+    for leftover in paths.root.glob(f"config.{key}.*"):
+        untrusted_dirs.remove_tree(leftover, ignore_errors=True)
 
 
 def _transfer_old_data(paths: NodePaths) -> None:

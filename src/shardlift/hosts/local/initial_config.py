@@ -108,8 +108,8 @@ def build_bootstrap_args(engine: EngineKind, version: Version, masters: tuple[st
     release = EngineRelease(engine, version)
     if not masters or not release.is_at_least("7.0.0", "1.0.0"):
         return ()
-    word = "cluster_manager" if release.is_opensearch and release.is_at_least("0.0.0", "2.0.0") else "master"
-    return (f"-Ecluster.initial_{word}_nodes={','.join(masters)}",)
+    role = "cluster_manager" if release.is_opensearch and release.is_at_least("0.0.0", "2.0.0") else "master"
+    return (f"-Ecluster.initial_{role}_nodes={','.join(masters)}",)
 
 
 def build_environment(paths: NodePaths, image: UnpackedImage, java: Jvm, options: str) -> dict[str, str]:

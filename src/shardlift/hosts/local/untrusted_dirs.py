@@ -61,8 +61,8 @@ def walk_tree(parent: int, prefix: str = "", depth: int = 0) -> Iterator[OpenEnt
             f"directories are nested more than {_DEPTH_MAX} deep at {prefix[:80]!r}...",
             remedy="the engine does not create such directories; remove them, then try again",
         )
-    with os.scandir(parent) as found:
-        for name in (entry.name for entry in found):
+    with os.scandir(parent) as entries:
+        for name in (entry.name for entry in entries):
             with contextlib.suppress(FileNotFoundError):
                 seen = os.stat(name, dir_fd=parent, follow_symlinks=False)
                 if stat.S_ISREG(seen.st_mode) or stat.S_ISDIR(seen.st_mode):

@@ -30,22 +30,23 @@ from shardlift.text.remedy import advise
 class NodeUser:
     """The user that engine processes run as.
 
-    `drops`: Shardlift runs as root, and the agent drops privileges to this user. Otherwise it is Shardlift's own user.
+    `drops_privileges`: Shardlift runs as root, and the agent drops privileges to this user. Otherwise it is Shardlift's
+    own user.
     """
 
     name: str
     uid: int
     gid: int
     groups: tuple[int, ...]
-    drops: bool
+    drops_privileges: bool
 
-    def take_ownership(self, *folders: Path) -> None:
+    def take_ownership(self, *directories: Path) -> None:
         """Recursively make this user the owner of the directories. Does nothing for Shardlift's own user.
 
         A directory that the user already owns is skipped. Links inside the directories are never followed.
         """
-        if self.drops:
-            for directory in folders:
+        if self.drops_privileges:
+            for directory in directories:
                 untrusted_dirs.chown_tree(directory, self.uid, self.gid)
 
     def find_inaccessible_path(self, path: Path) -> Path | None:
@@ -81,7 +82,7 @@ class NodeUser:
         return bool(entry.st_mode & other_bit)
 
 
-UNPRIVILEGED_USER = NodeUser("others", -1, -1, (), drops=False)
+UNPRIVILEGED_USER = NodeUser("others", -1, -1, (), drops_privileges=False)
 """A user with no special permissions, such as a cluster's newly created user."""
 
 
@@ -92,17 +93,17 @@ def resolve_node_user(name: str) -> NodeUser:
     """
     if uid := os.geteuid():
         return NodeUser(
-            _find_username(uid) or str(uid), uid, os.getegid(), (*os.getgroups(), os.getegid()), drops=False
+            _find_username(uid) or str(uid), uid, os.getegid(), (*os.getgroups(), os.getegid()), drops_privileges=False
         )
-    found = find_user(name)
-    if found is None or found.uid == 0:
+    user = find_user(name)
+    if user is None or user.uid == 0:
         raise UsageError(
-            f"engines cannot run as {name!r}: " + ("this user is root" if found else "this user does not exist"),
+            f"engines cannot run as {name!r}: " + ("this user is root" if user else "this user does not exist"),
             field="SHARDLIFT_NODE_USER",
             value=name,
             remedy="set SHARDLIFT_NODE_USER to an existing user other than root, or leave it empty",
         )
-    return found
+    return user
 
 
 def find_user(name: str) -> NodeUser | None:
@@ -112,7 +113,7 @@ def find_user(name: str) -> NodeUser | None:
     except KeyError:
         return None
     groups = {entry.pw_gid, *(group.gr_gid for group in grp.getgrall() if name in group.gr_mem)}
-    return NodeUser(name, entry.pw_uid, entry.pw_gid, tuple(sorted(groups)), drops=True)
+    return NodeUser(name, entry.pw_uid, entry.pw_gid, tuple(sorted(groups)), drops_privileges=True)
 
 
 def find_directory_owner(directory: Path) -> NodeUser | None:
@@ -170,7 +171,7 @@ class SystemUsers:
     def assign_ownership(self, paths: NodePaths) -> NodeUser:
         """Make the node's user the owner of a stopped node's directories, and deny access to other clusters' users."""
         user = self.ensure_node_user(paths)
-        if user.drops:
+        if user.drops_privileges:
             os.chown(paths.root, 0, user.gid)
             paths.root.chmod(0o750)
             paths.root.parent.chmod(0o711)
@@ -180,9 +181,9 @@ class SystemUsers:
     def ensure_cluster_user(self, cluster_id: str) -> NodeUser:
         """Return the cluster's own system user, and create it if it is missing. Raises DriverError if that fails."""
         name = make_account_name(cluster_id)
-        found = find_user(name)
-        if found is not None:
-            return found
+        user = find_user(name)
+        if user is not None:
+            return user
         with self._acquire_lock():
             output = "" if find_user(name) else self._create_user(name, f"Shardlift cluster {cluster_id}")
         created = find_user(name)
@@ -197,15 +198,15 @@ class SystemUsers:
     def remove(self, cluster_id: str) -> None:
         """Delete the cluster's system user, if there is one. Raises DriverError while that user has processes."""
         name = make_account_name(cluster_id)
-        found = find_user(name)
-        if found is None:
+        user = find_user(name)
+        if user is None:
             return
         # userdel also refuses if there are zombies, which can persist forever in a container. Check for live processes
         # here instead, and use --force.
         running = [
             process
             for process in psutil.process_iter()
-            if _is_running_as(process, found.uid) and _is_in_same_namespace(process)
+            if _is_running_as(process, user.uid) and _is_in_same_namespace(process)
         ]
         if running:
             pid = running[0].pid
@@ -229,10 +230,10 @@ class SystemUsers:
     def _create_user(self, name: str, comment: str) -> str:
         # After a crash there may be a group without its user.
         group = ("--gid", name) if _is_group(name) else ("--user-group",)
-        place = ("--no-create-home", "--home-dir", "/nonexistent", "--shell", "/usr/sbin/nologin")
+        home_options = ("--no-create-home", "--home-dir", "/nonexistent", "--shell", "/usr/sbin/nologin")
         uid = _find_unused_uid()
         number = () if uid is None else ("--uid", str(uid))
-        return self._run("useradd", "--system", *number, *group, *place, "--comment", comment, name)
+        return self._run("useradd", "--system", *number, *group, *home_options, "--comment", comment, name)
 
     def _run(self, program: str, *arguments: str) -> str:
         """Run a user management program, and return its error output or the reason that it could not run."""
@@ -256,11 +257,11 @@ def _find_unused_uid() -> int | None:
     Container images use this range too (postgres and redis run as 999), and a process with the same UID could read the
     cluster's data.
     """
-    taken = {entry.pw_uid for entry in pwd.getpwall()} | {entry.gr_gid for entry in grp.getgrall()}
+    used_ids = {entry.pw_uid for entry in pwd.getpwall()} | {entry.gr_gid for entry in grp.getgrall()}
     for process in psutil.process_iter():
         with suppress(psutil.Error):
-            taken.update(process.uids())
-    return next((uid for uid in _SYSTEM_IDS if uid not in taken), None)
+            used_ids.update(process.uids())
+    return next((uid for uid in _SYSTEM_IDS if uid not in used_ids), None)
 
 
 def _is_in_same_namespace(process: psutil.Process) -> bool:

@@ -60,9 +60,9 @@ class TlsPeers:
 def decode_certificate(text: str) -> x509.Certificate | None:
     """Decode a base64 DER certificate from the host agent, or return None if it is missing or invalid."""
     with suppress(ValueError):
-        found = x509.load_der_x509_certificate(b64decode(text))
-        _get_subject_names(found)  # parsing is lazy, so corrupt fields fail only when read
-        return found
+        certificate = x509.load_der_x509_certificate(b64decode(text))
+        _get_subject_names(certificate)  # parsing is lazy, so corrupt fields fail only when read
+        return certificate
     return None
 
 
@@ -80,7 +80,9 @@ def get_certificate_files(settings: SettingsFile) -> dict[str, str]:
 
 def list_identity_files(settings: SettingsFile) -> tuple[str, ...]:
     """Return the node's certificate and key files. A new host may provide its own files at these paths."""
-    return tuple(word for name, one in settings.settings.items() if _OWN_FILE.fullmatch(name) for word in one.words)
+    return tuple(
+        path for name, setting in settings.settings.items() if _OWN_FILE.fullmatch(name) for path in setting.words
+    )
 
 
 def check_node_certificates(
@@ -88,8 +90,8 @@ def check_node_certificates(
 ) -> Iterator[Finding]:
     """Yield findings for certificates that peers would reject or that cannot be verified yet, without duplicates."""
     seen = set[tuple[str, str]]()
-    found = [finding for one in served for finding in _check_layer(quote_name(node), host, one, peers, now)]
-    for finding in sorted(found, key=lambda one: one.severity):  # blocking findings first
+    findings = [finding for layer in served for finding in _check_layer(quote_name(node), host, layer, peers, now)]
+    for finding in sorted(findings, key=lambda item: item.severity):  # blocking findings first
         if (finding.reason, finding.remedy) not in seen:
             seen.add((finding.reason, finding.remedy))
             yield finding
@@ -191,7 +193,10 @@ def _check_nodes_dn(host: str, served: LayerCertificate, peers: TlsPeers, advice
 
 def _is_node_certificate(certificate: x509.Certificate, settings: SettingsFile) -> bool:
     oid = _get_setting_value(settings, rf"{_PLUGIN}\.cert\.oid") or _NODE_OID
-    if any(one.dotted_string == oid for one in _get_alt_names(certificate).get_values_for_type(x509.RegisteredID)):
+    if any(
+        registered_id.dotted_string == oid
+        for registered_id in _get_alt_names(certificate).get_values_for_type(x509.RegisteredID)
+    ):
         return True
     subject = certificate.subject.rfc4514_string({NameOID.EMAIL_ADDRESS: "EMAILADDRESS"})
     patterns = _get_setting_values(settings, rf"{_PLUGIN}\.nodes_dn")
@@ -227,7 +232,7 @@ def is_name_covered(certified: Collection[str], name: str) -> bool:
 def _get_subject_names(certificate: x509.Certificate) -> frozenset[str]:
     """Return a certificate's host names and IP addresses. The common name is used only if it has no DNS names."""
     listed = _get_alt_names(certificate)
-    common = [str(one.value) for one in certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)]
+    common = [str(attribute.value) for attribute in certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)]
     names = (*(listed.get_values_for_type(x509.DNSName) or common), *listed.get_values_for_type(x509.IPAddress))
     return frozenset(str(name).lower() for name in names)
 
@@ -240,7 +245,7 @@ def _get_alt_names(certificate: x509.Certificate) -> x509.SubjectAlternativeName
 
 
 def _get_setting_values(settings: SettingsFile, pattern: str) -> tuple[str, ...]:
-    return next((one.words for name, one in settings.settings.items() if re.fullmatch(pattern, name)), ())
+    return next((setting.words for name, setting in settings.settings.items() if re.fullmatch(pattern, name)), ())
 
 
 def _get_setting_value(settings: SettingsFile, pattern: str) -> str:

@@ -56,8 +56,10 @@ def replace_address(node: Node, address: str) -> Node:
 
 
 async def read_host_config_files(hosts: SystemdDriver, node: Node) -> Files:
-    found = {name: await hosts.read_config_file(node, name) for name in (*hosts.list_settings_files(node), HOSTS_FILE)}
-    return {name: content for name, content in found.items() if content is not None}
+    contents = {
+        name: await hosts.read_config_file(node, name) for name in (*hosts.list_settings_files(node), HOSTS_FILE)
+    }
+    return {name: content for name, content in contents.items() if content is not None}
 
 
 def list_url_hosts(access: Access | None) -> frozenset[str]:
@@ -75,8 +77,8 @@ async def map_host_names(
     """
     used = {
         name
-        for file, own in (await read_host_config_files(hosts, witness)).items()
-        for name in extract_host_names(own, file)
+        for file, content in (await read_host_config_files(hosts, witness)).items()
+        for name in extract_host_names(content, file)
     }
     used |= {name for name in called if re.match(r"[A-Za-z][^:]*$", name)}
     new_report = await hosts.get_agent(replace_address(witness, new)).inspect_spare_host(
@@ -90,7 +92,7 @@ async def map_host_names(
     known = [name for name in new_report.names if (name, new) in witness_report.resolves]
 
     def choose_new_name(name: str) -> str:
-        return min(known, key=lambda one: ("." in one) != ("." in name), default=new)
+        return min(known, key=lambda candidate: ("." in candidate) != ("." in name), default=new)
 
     return {name: choose_new_name(name) for name in sorted(old_names)} | {old: new}
 
@@ -126,8 +128,8 @@ class NodeMove:
         arrival = NodeDestination(node.name, listens, host.zone_attribute, "" if zone == model.zone else zone)
         move = cls(hosts, node, model, host, files, names if host.model else listens, arrival, access)
         if not host.zone_attribute:  # the plan of an older release
-            found = (name for name, one in move.settings.settings.items() if one.words == (model.zone,))
-            attribute = next((name.removeprefix(ATTRIBUTE) for name in found if name.startswith(ATTRIBUTE)), "")
+            zone_settings = (name for name, setting in move.settings.settings.items() if setting.words == (model.zone,))
+            attribute = next((name.removeprefix(ATTRIBUTE) for name in zone_settings if name.startswith(ATTRIBUTE)), "")
             move = replace(move, arrival=replace(arrival, attribute=attribute, zone=arrival.zone if attribute else ""))
         return move
 
@@ -167,7 +169,7 @@ class NodeMove:
             self.model.address, "/", build_spare_host_queries(old)
         )
         if served is not None:  # by now the agent has verified whose data this is
-            new = replace(new, paths={path: replace(one, filled=False) for path, one in new.paths.items()})
+            new = replace(new, paths={path: replace(status, filled=False) for path, status in new.paths.items()})
         layers = []
         for layer, file in get_certificate_files(self.settings).items():
             path, present = old.certificates.get(file, (file, ""))
@@ -185,7 +187,7 @@ class NodeMove:
 
     def _check_stale_references(self, old: Footprint) -> list[Finding]:
         """Return findings for the old zone or address in places that Shardlift does not rewrite."""
-        found = []
+        findings = []
         name = quote_name(self.model.name)
         host = self.host.name
         settings = self.settings
@@ -193,12 +195,12 @@ class NodeMove:
         if self.arrival.zone and self.model.zone and setting not in settings.settings:
             reason = f"Shardlift cannot change the zone of {name}"
             evidence = f"{settings.name} has no {setting}"
-            found.append(
+            findings.append(
                 make_blocker(host, reason, evidence, "move that setting from the unit's command line to this file")
             )
         if files := [path for path in old.mentions if PurePosixPath(path).name not in self.files]:
             reason = f"{format_names(files)} of {name} will still contain the address {self.model.address}"
-            found.append(
+            findings.append(
                 make_warning(
                     host,
                     reason,
@@ -206,7 +208,7 @@ class NodeMove:
                     "check whether the old address matters there",
                 )
             )
-        return found
+        return findings
 
     async def install_on_new_host(self, key: str) -> None:
         """Install the node's release and files on the new host, skipping archives that are already staged."""
@@ -235,9 +237,9 @@ class NodeMove:
         config = next(row[1] for row in facts if row[0] == "config")
         key_files = (PurePosixPath(config, file) for file in list_identity_files(self.settings))
         rows += [
-            ("own", str(one.relative_to(config)))
-            for one in key_files
-            if one.is_relative_to(config) and ".." not in one.parts
+            ("own", str(key_file.relative_to(config)))
+            for key_file in key_files
+            if key_file.is_relative_to(config) and ".." not in key_file.parts
         ]
         await hosts.get_agent(moved).install_node(key, hosts.get_unit(self.node), package, version, rows)
 

@@ -48,7 +48,10 @@ make_warning = partial(_build_finding, Severity.WARN)
 def build_spare_host_queries(old: Footprint) -> Iterator[Row]:
     """Yield the spare host queries whose results `check_spare_host` and the certificate checks need."""
     yield ("account", *old.account)
-    yield from (("path", path) for path in dict.fromkeys((old.config, *(one.path for one in old.places), *old.needs)))
+    yield from (
+        ("path", path)
+        for path in dict.fromkeys((old.config, *(directory.path for directory in old.places), *old.needs))
+    )
     yield from (("certificate", path) for path in dict.fromkeys(path for path, _ in old.certificates.values()))
     yield from old.owners
 
@@ -57,8 +60,8 @@ def check_spare_host(node: str, host: str, old: Footprint, new: SpareHostReport)
     """Yield findings for the node's requirements that the host does not meet, except for certificates."""
     node, (user, _, group, _) = quote_name(node), old.account
     for directory in (NodeDirectory("config", old.config, "/", "", writable=False), *old.places):
-        if (found := new.paths.get(directory.path)) is not None:
-            yield from _check_directory(node, host, user, directory, found)
+        if (status := new.paths.get(directory.path)) is not None:
+            yield from _check_directory(node, host, user, directory, status)
     missing = [path for path in old.needs if new.paths[path].state in {"missing", "locked"}]
     if missing:
         reason = f"{node} uses {format_names(missing)}, which is missing on {host}"
@@ -68,10 +71,14 @@ def check_spare_host(node: str, host: str, old: Footprint, new: SpareHostReport)
             "Shardlift does not copy programs, or files of other users",
             "install them on the new host first",
         )
-    if old.stays:
-        reason = f"{format_names(old.stays)} of {node} will not be copied"
+    if old.unreadable_files:
+        reason = f"{format_names(old.unreadable_files)} of {node} will not be copied"
         yield make_warning(host, reason, f"the user {user} cannot read them", "copy them manually after the move")
-    lacks = [f"the {kind} {name}" for kind, name in new.lacks if (kind, name) not in {("user", user), ("group", group)}]
+    lacks = [
+        f"the {kind} {name}"
+        for kind, name in new.missing_accounts
+        if (kind, name) not in {("user", user), ("group", group)}
+    ]
     if lacks:
         reason = f"{host} does not have {format_names(lacks)}, so their files will be owned by root"
         yield make_warning(host, reason, f"{node} has them on its current host", "create them on the new host first")
@@ -86,38 +93,40 @@ def check_spare_host(node: str, host: str, old: Footprint, new: SpareHostReport)
         )
 
 
-def _check_directory(node: str, host: str, user: str, directory: NodeDirectory, found: PathStatus) -> Iterator[Finding]:
+def _check_directory(
+    node: str, host: str, user: str, directory: NodeDirectory, status: PathStatus
+) -> Iterator[Finding]:
     path = directory.path
     used = f"{node} uses {directory.path}"
-    if found.state == "closed":
-        chmod = command("chmod o+x {}", found.last)
+    if status.state == "closed":
+        chmod = command("chmod o+x {}", status.last)
         yield make_blocker(
-            host, f"the user {user} cannot enter {found.last}", used, advise("run `{}` on {}", chmod, host)
+            host, f"the user {user} cannot enter {status.last}", used, advise("run `{}` on {}", chmod, host)
         )
     elif (
         directory.kind == "repo"
         and directory.mount != "/"
-        and (found.mount == "/" or found.state in {"missing", "locked"})
+        and (status.mount == "/" or status.state in {"missing", "locked"})
     ):
-        absent = found.state in {"missing", "locked"}
+        absent = status.state in {"missing", "locked"}
         yield (make_blocker if absent or directory.system.startswith(_SHARED_FILE_SYSTEMS) else make_warning)(
             host,
             f"the snapshot directory {path} {'does not exist' if absent else 'is on the system disk'} on {host}",
             f"{node} has it in path.repo, on the {directory.system} mount {directory.mount}",
             f"mount it on {host}, and add it to /etc/fstab",
         )
-    elif found.state == "locked" or (directory.writable and _is_readonly(directory, found)):
+    elif status.state == "locked" or (directory.writable and _is_readonly(directory, status)):
         install = command("install -d -o {} {}", user, path)
         if directory.kind == "repo":  # other hosts write there, too
             remedy = f"mount it read-write, and give {user} the same UID as on the other hosts"
         else:
             remedy = advise("create the user {} on {} if it is missing, and run `{}`", user, host, install)
         yield make_blocker(host, f"the user {user} cannot write to {path}", used, remedy)
-    elif directory.kind == "data" and found.filled:
+    elif directory.kind == "data" and status.filled:
         yield make_blocker(
             host, f"the data directory {path} is not empty", used, "find out whose data this is, and move it elsewhere"
         )
-    elif directory.kind == "data" and directory.mount != "/" and found.mount == "/":
+    elif directory.kind == "data" and directory.mount != "/" and status.mount == "/":
         yield make_warning(
             host,
             f"the data directory {path} will be on the system disk of {host}",
@@ -126,6 +135,6 @@ def _check_directory(node: str, host: str, user: str, directory: NodeDirectory, 
         )
 
 
-def _is_readonly(directory: NodeDirectory, found: PathStatus) -> bool:
+def _is_readonly(directory: NodeDirectory, status: PathStatus) -> bool:
     """Return whether the directory will remain read-only. Shardlift never changes a snapshot directory's owner."""
-    return found.state == "readonly" or (found.state == "adoptable" and directory.kind == "repo")
+    return status.state == "readonly" or (status.state == "adoptable" and directory.kind == "repo")

@@ -14,10 +14,12 @@ _PLUGIN_CERTIFICATE = re.compile(
 _X_PACK = "xpack.security.transport.ssl."
 
 
-def list_transport_certificates(content: bytes, folder: str) -> tuple[str, ...]:
+def list_transport_certificates(content: bytes, directory: str) -> tuple[str, ...]:
     """Return the PEM files that other nodes are certain to verify, given a settings file and its directory."""
     try:
-        settings = {name: one.value.strip("\"'") for name, one in SettingsFile(content, "settings").settings.items()}
+        settings = {
+            name: setting.value.strip("\"'") for name, setting in SettingsFile(content, "settings").settings.items()
+        }
     except DriverError:  # the settings cannot be parsed
         return ()
     files = []
@@ -29,4 +31,4 @@ def list_transport_certificates(content: bytes, folder: str) -> tuple[str, ...]:
         and settings.get(f"{_X_PACK}verification_mode") != "none"
     ):
         files += [file for name, file in settings.items() if name == f"{_X_PACK}certificate"]
-    return tuple(str(PurePosixPath(folder, file)) for file in files)
+    return tuple(str(PurePosixPath(directory, file)) for file in files)

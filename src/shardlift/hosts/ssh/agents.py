@@ -35,8 +35,8 @@ class HostAgents:
 
     async def find_engines(self, nodes: Mapping[str, tuple[str, int]]) -> Mapping[str, DiscoveredEngine]:
         """Return each node's installation, by name. `nodes` maps names to the address and PID that the node reports."""
-        found = await map_concurrently(nodes.values(), lambda node: self.get_agent(node[0]).discover_engine(node[1]))
-        return dict(zip(nodes, found, strict=True))
+        engines = await map_concurrently(nodes.values(), lambda node: self.get_agent(node[0]).discover_engine(node[1]))
+        return dict(zip(nodes, engines, strict=True))
 
     async def close(self) -> None:
         await self._connections.close()

@@ -141,15 +141,15 @@ class SshHost:
         if root and await self._connections.fetch_username(self.name) != "root":
             first = f"{await self._password.verify_on_host(self)}\n".encode() if self._needs_password else b""
             argv = (*_SUDO, *((*_READ_PASSWORD, "-p", "") if first else ("-n",)), "--", *argv)
-        ours, theirs = socket.socketpair()
+        local_end, remote_end = socket.socketpair()
         try:
-            ours.sendall(first)
-            ours.setblocking(False)
-            await self._connections.attach(self.name, shlex.join(argv), theirs)
+            local_end.sendall(first)
+            local_end.setblocking(False)
+            await self._connections.attach(self.name, shlex.join(argv), remote_end)
         except BaseException:
-            ours.close()
+            local_end.close()
             raise
-        return ours
+        return local_end
 
     async def run_sudo(self, *arguments: str, stdin: bytes = b"", password: str | None = None) -> CompletedCommand:
         """Run sudo. Raises DriverError if it is not installed or the sudoers file forbids the command.

@@ -71,29 +71,29 @@ class RemoteHosts(SystemdDriver, MachineDriver):
         await self.get_agent(model).require_programs(Purpose.MOVE_OUT, installed.kind)
         await self.agent_of(host).require_programs(Purpose.MOVE_IN | Purpose.INSTALL)
         (data_dir, *_) = await self.get_agent(model).list_data_dirs(unit)
-        found = await self.agent_of(host).inspect_spare_host(
+        report = await self.agent_of(host).inspect_spare_host(
             model.address, data_dir
         )  # no retries: the operator is waiting
         for address in (host, model.address):
             await self.agent_of(address).require_safe_protocol("move a node safely")
-        if problem := _find_host_problem(found, str(release.engine), str(release.version)):
+        if problem := _find_host_problem(report, str(release.engine), str(release.version)):
             raise DriverError(f"{node.name} cannot move to {host}: {problem[0]}", remedy=problem[1])
-        if found.address != host:  # from now on, Shardlift connects there by the address
-            await self.agent_of(found.address).inspect_spare_host(model.address, data_dir)
-        names = await map_host_names(self, node.address, found.address, model, list_url_hosts(self.access))
+        if report.address != host:  # from now on, Shardlift connects there by the address
+            await self.agent_of(report.address).inspect_spare_host(model.address, data_dir)
+        names = await map_host_names(self, node.address, report.address, model, list_url_hosts(self.access))
         source_name = "" if model is node else model.name
-        return NewHost(host, node.address, found.address, found.free_bytes, source_name, names=tuple(names.items()))
+        return NewHost(host, node.address, report.address, report.free_bytes, source_name, names=tuple(names.items()))
 
     async def _select_source_node(self, node: Node) -> Node:
         """Return the node to copy files from: the node itself, or a similar one if its host or installation is lost."""
         problem: DriverError | None = None
-        for one in (node, *sorted(self._list_other_nodes(node), key=lambda other: other.roles != node.roles)):
+        for candidate in (node, *sorted(self._list_other_nodes(node), key=lambda other: other.roles != node.roles)):
             try:
-                await self.agent_of(one.address).fetch_installed_package(self.get_unit(one))
+                await self.agent_of(candidate.address).fetch_installed_package(self.get_unit(candidate))
             except DriverError as error:
                 problem = problem or error
             else:
-                return one
+                return candidate
         assert problem is not None, "there is at least one node"
         raise problem
 
@@ -109,23 +109,23 @@ class RemoteHosts(SystemdDriver, MachineDriver):
                 move = await self._plan_move(nodes[name], hosts[name], to_zones.get(name))
                 return move, await move.check_new_host(await move.fetch_footprint(), _parse_settings_files(before))
 
-        found = await map_concurrently(hosts, preview_move)
+        previews = await map_concurrently(hosts, preview_move)
         now = dict(before)
-        left = dict[str, Files]()
-        for move, _ in found:
+        old_host_files = dict[str, Files]()
+        for move, _ in previews:
             name = move.node.name
-            own = now.pop(name, None)
-            left |= {} if own is None else {name: own}
-            own = own or now[move.model.name]
+            node_files = now.pop(name, None)
+            old_host_files |= {} if node_files is None else {name: node_files}
+            node_files = node_files or now[move.model.name]
             now = {other: _replace_host_names(files, move.names) for other, files in now.items()}
-            now[name] = _replace_host_names(own, move.names, move)
+            now[name] = _replace_host_names(node_files, move.names, move)
         if forced is not None:
             now = {name: self._apply_forced_zones(files, forced, to_zones) for name, files in now.items()}
-        stay = {name: files for name, files in now.items() if name not in hosts} | left
+        stay = {name: files for name, files in now.items() if name not in hosts} | old_host_files
         return MovePreview(
-            tuple(finding for _, findings in found for finding in findings),
+            tuple(finding for _, findings in previews for finding in findings),
             {name: _diff_files(before[name], files) for name, files in stay.items()},
-            {move.node.name: _diff_files(move.files, now[move.node.name]) for move, _ in found},
+            {move.node.name: _diff_files(move.files, now[move.node.name]) for move, _ in previews},
         )
 
     async def prepare_new_host(self, node: Node, host: NewHost, *, key: str, zone: str | None) -> None:
@@ -139,11 +139,13 @@ class RemoteHosts(SystemdDriver, MachineDriver):
             )
         served = {int(address.rpartition(":")[2]): certificate for address, certificate in rehearsal.served}
         nodes = _parse_settings_files(await self._read_files(self._list_other_nodes(node))) | {node.name: move.settings}
-        found = await move.check_new_host(await move.fetch_footprint(), nodes, served)
-        if blocking := [one for one in found if one.severity is Severity.BLOCK]:  # clearer than the engine's error
+        findings = await move.check_new_host(await move.fetch_footprint(), nodes, served)
+        if blocking := [
+            finding for finding in findings if finding.severity is Severity.BLOCK
+        ]:  # clearer than the engine's error
             raise DriverError(
                 f"{node.name} cannot move to {host.name}: {'; '.join(f'{x.reason} ({x.evidence})' for x in blocking)}",
-                remedy=advise("{}; then try again", join_remedies("; ", (one.remedy for one in blocking))),
+                remedy=advise("{}; then try again", join_remedies("; ", (finding.remedy for finding in blocking))),
             )
         if rehearsal.starts is False:
             raise DriverError(
@@ -174,7 +176,9 @@ class RemoteHosts(SystemdDriver, MachineDriver):
         return tuple(filter(None, await map_concurrently(self._nodes, update_node)))
 
     def _apply_forced_zones(self, files: Files, forced: ForcedZones, to_zones: Mapping[str, str]) -> Files:
-        zones = {to_zones.get(one.name, one.zone) for one in self._nodes if one.instance_type not in _NON_DATA_TYPES}
+        zones = {
+            to_zones.get(node.name, node.zone) for node in self._nodes if node.instance_type not in _NON_DATA_TYPES
+        }
         return {
             name: content if name == HOSTS_FILE else update_forced_zones(content, name, forced, zones - {""})
             for name, content in files.items()
@@ -182,15 +186,15 @@ class RemoteHosts(SystemdDriver, MachineDriver):
 
     async def _plan_move(self, node: Node, host: NewHost, zone: str | None) -> NodeMove:
         model = (
-            next(one for one in self._nodes if one.name == host.model)
+            next(member for member in self._nodes if member.name == host.model)
             if host.model
             else replace_address(node, host.source)
         )
         return await NodeMove.from_hosts(self, node, host, zone, model=model, access=self.access)
 
     async def _read_files(self, nodes: Sequence[Node]) -> dict[str, Files]:
-        found = await map_concurrently(nodes, lambda node: read_host_config_files(self, node))
-        return {node.name: files for node, files in zip(nodes, found, strict=True)}
+        files = await map_concurrently(nodes, lambda node: read_host_config_files(self, node))
+        return {node.name: files for node, files in zip(nodes, files, strict=True)}
 
     async def _rewrite_files(
         self, nodes: Sequence[Node], key: str, change: Callable[[Files], Files]
@@ -235,16 +239,16 @@ class RemoteHosts(SystemdDriver, MachineDriver):
         )
 
     def _list_other_nodes(self, node: Node) -> tuple[Node, ...]:
-        return tuple(one for one in self._nodes if one.name != node.name)
+        return tuple(other for other in self._nodes if other.name != node.name)
 
 
-def _find_host_problem(found: SpareHostReport, package: str, version: str) -> tuple[str, str] | None:
+def _find_host_problem(report: SpareHostReport, package: str, version: str) -> tuple[str, str] | None:
     """Return the reason and remedy if the host cannot receive a node, otherwise None."""
-    if found.engines:
-        return f"an engine is already running there ({', '.join(found.engines)})", "choose a host without one"
-    if not found.address:
+    if report.engines:
+        return f"an engine is already running there ({', '.join(report.engines)})", "choose a host without one"
+    if not report.address:
         return "it has no route to the other nodes", "install iproute2 on it, and check its network"
-    others = [f"{name} {number}" for name, number in found.packages if (name, number) != (package, version)]
+    others = [f"{name} {number}" for name, number in report.packages if (name, number) != (package, version)]
     if others:
         return f"it has {', '.join(others)}, and the node runs {package} {version}", "remove that package from it"
     return None

@@ -31,13 +31,13 @@ class UnitSandbox(Sandbox):
     _agent: HostAgent
     _unit: str
     _key: str
-    _bring: StageRelease
+    _stage_release: StageRelease
     _files: dict[str, Mapping[str, bytes]] = field(default_factory=dict)
     _seen: AgentResponse | None = None
 
     async def fetch_capacity(self) -> SandboxCapacity:
         report = self._seen = await self._agent.run_verb("sandbox-room", self._unit)
-        total, free = (int(one or 0) * 1024 for one in report.get_row("disk_kib", 2))
+        total, free = (int(kib or 0) * 1024 for kib in report.get_row("disk_kib", 2))
         memory = int(report.get_value("memory_kib") or 0) * 1024
         beside = bool(report.get_value("beside_data"))
         cause = report.get_value("cause")
@@ -52,7 +52,7 @@ class UnitSandbox(Sandbox):
     async def stage_release(self, image: Image) -> None:
         report = self._seen or await self._agent.run_verb("sandbox-room", self._unit)
         if report.get_value("installed") != image.reference:
-            self._files[image.reference] = await self._bring(
+            self._files[image.reference] = await self._stage_release(
                 image, report.get_value("kind"), report.get_values("edited")
             )
 
@@ -85,9 +85,9 @@ class UnitSandbox(Sandbox):
 
         return await exchange_requests(self._agent.host.name, requests, each_s, send_batch)
 
-    async def remove(self, *, tidy: bool) -> None:
+    async def remove(self, *, cleanup: bool) -> None:
         await (
             self._agent.retrying_agent.clean_up(self._key)
-            if tidy
+            if cleanup
             else self._agent.retrying_agent.run_verb("sandbox-end")
         )

@@ -44,35 +44,35 @@ def convert_for_asyncssh(file: str, temp_dir: Path, depth: int = 0) -> str:
 
 def _convert_line(line: str, temp_dir: Path, depth: int) -> str:
     """Rewrite a line so that asyncssh interprets it as OpenSSH does. Line numbers are preserved for error messages."""
-    found = _KEYWORD.match(line)
-    if found is None:
+    match = _KEYWORD.match(line)
+    if match is None:
         return line
-    keyword = found[1].lower()
+    keyword = match[1].lower()
     if keyword in _WHOLE_LINE:
-        return f"{found[1]} {line[found.end() :]}" if "=" in found[0] else line
+        return f"{match[1]} {line[match.end() :]}" if "=" in match[0] else line
     comment = next((word.start() for word in _WORD.finditer(line) if word[0].startswith("#")), None)
     if comment is not None:
         line = line[:comment].rstrip()
     if keyword == "include" and depth < _DEPTH_MAX:
         return _convert_include(line, temp_dir, depth)
-    value = _convert_value(keyword, line[found.end() :])
-    return "" if value is None else line[: found.end()] + value
+    value = _convert_value(keyword, line[match.end() :])
+    return "" if value is None else line[: match.end()] + value
 
 
 def _convert_value(keyword: str, text: str) -> str | None:
     """Convert an option value for asyncssh, or return None if the option should be omitted."""
-    word = text.strip().strip('"')
+    value = text.strip().strip('"')
     if keyword in _TIMES:
-        return None if word == "none" else _TIME.sub(lambda time: str(_parse_duration(time[1])), text)
+        return None if value == "none" else _TIME.sub(lambda time: str(_parse_duration(time[1])), text)
     if keyword == "host":  # only spaces separate patterns, and no host has a comma or a semicolon
         return text.replace(",", ";")
-    if keyword == "pubkeyauthentication" and word.lower() in {"unbound", "host-bound"}:
+    if keyword == "pubkeyauthentication" and value.lower() in {"unbound", "host-bound"}:
         return "yes"
-    if keyword == "port" and not word.isdecimal():
+    if keyword == "port" and not value.isdecimal():
         with suppress(OSError):
-            return str(socket.getservbyname(word, "tcp"))
+            return str(socket.getservbyname(value, "tcp"))
     if keyword == "user" and not {*text} & {'"', "'"}:  # DOMAIN\ops
-        return _BACKSLASH.sub(lambda one: one[0] if one[1] else "\\\\", text)
+        return _BACKSLASH.sub(lambda match: match[0] if match[1] else "\\\\", text)
     return text
 
 
@@ -84,6 +84,6 @@ def _parse_duration(time: str) -> int:
 def _convert_include(line: str, temp_dir: Path, depth: int) -> str:
     """Rewrite an Include line to list its files in OpenSSH's order, using converted copies where necessary."""
     places = [Path("~/.ssh").expanduser() / Path(pattern).expanduser() for pattern in shlex.split(line)[1:]]
-    files = [file for place in places for file in sorted(glob(str(place))) if Path(file).is_file()]  # noqa: PTH207  (the pattern is a whole path)
+    files = [file for pattern in places for file in sorted(glob(str(pattern))) if Path(file).is_file()]  # noqa: PTH207  (the pattern is a whole path)
     readable = [convert_for_asyncssh(file, temp_dir, depth + 1) for file in files]
     return line if readable == files and not files[1:] else f"Include {shlex.join(readable)}"

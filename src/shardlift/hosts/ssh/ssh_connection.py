@@ -121,7 +121,7 @@ class Connections:
     async def attach(self, host: str, command: str, channel: socket.socket) -> None:
         """Start the command with this socket as its standard input and output, and take ownership of the socket."""
         lanes = (Destination(host, self._user, lane=lane) for lane in itertools.count(1))
-        dest = next(one for one in lanes if self._streams[one] < _STREAMS_PER_CONNECTION)
+        dest = next(candidate for candidate in lanes if self._streams[candidate] < _STREAMS_PER_CONNECTION)
         reader, writer = await asyncio.open_connection(sock=channel)
 
         def release_stream(task: asyncio.Task[None] | None = None) -> None:
@@ -192,11 +192,13 @@ class Connections:
     async def _load_config(self, dest: Destination, temp_dir: Path) -> _ConnectionConfig:
         if self._config:
             return await _ConnectionConfig.read(dest, self._config, (convert_for_asyncssh(self._config, temp_dir),))
-        own = tuple(convert_for_asyncssh(file, temp_dir) for file in _filter_existing_files(("~/.ssh/config",)))
+        user_configs = tuple(
+            convert_for_asyncssh(file, temp_dir) for file in _filter_existing_files(("~/.ssh/config",))
+        )
         with suppress(ValueError):  # asyncssh may not understand a file that OpenSSH's packages have written
             system = tuple(convert_for_asyncssh(file, temp_dir) for file in _filter_existing_files((self._system,)))
-            return await _ConnectionConfig.read(dest, "", (*own, *system))
-        return await _ConnectionConfig.read(dest, "", own)
+            return await _ConnectionConfig.read(dest, "", (*user_configs, *system))
+        return await _ConnectionConfig.read(dest, "", user_configs)
 
 
 async def _copy_streams(
@@ -330,14 +332,14 @@ class _ConnectionConfig:
         options: dict[str, Any] = {"host": dest.host, "config": list(files)}
         options |= {"username": dest.user} if dest.user else {}
         options |= {"port": dest.port} if dest.port else {}
-        found = await asyncssh.SSHClientConnectionOptions.construct(**options, client_keys=None)
-        get_option = found.config.get
-        own = [file for file in get_option("UserKnownHostsFile") or () if file != os.devnull]
-        known_files = _filter_existing_files(own or _USER_FILES) + _filter_existing_files(
+        resolved = await asyncssh.SSHClientConnectionOptions.construct(**options, client_keys=None)
+        get_option = resolved.config.get
+        user_files = [file for file in get_option("UserKnownHostsFile") or () if file != os.devnull]
+        known_files = _filter_existing_files(user_files or _USER_FILES) + _filter_existing_files(
             get_option("GlobalKnownHostsFile") or _GLOBAL_FILES
         )
         options["known_hosts"] = known = _load_known_hosts(known_files)
-        trusted, ca_keys, *_ = known.match(found.host_key_alias or found.host, "", found.port)
+        trusted, ca_keys, *_ = known.match(resolved.host_key_alias or resolved.host, "", resolved.port)
         if not ca_keys and not get_option("HostKeyAlgorithms"):
             # Prefer the known key types, but allow all of them: a reinstalled host may use a different type.
             types = {kind.decode() for key in trusted for kind in key.sig_algorithms}
@@ -348,7 +350,7 @@ class _ConnectionConfig:
                 "ignore_encrypted": True,
                 "agent_path": None,
             }
-        return cls(dest, config, found, known_files, options)
+        return cls(dest, config, resolved, known_files, options)
 
     @property
     def jump_host(self) -> Destination | None:
@@ -440,21 +442,21 @@ class _ConnectionConfig:
 
 def _load_public_keys(files: Iterable[str]) -> frozenset[bytes]:
     """Load the `.pub` file next to each private key. Unlike the key itself, it never needs a passphrase."""
-    found = set()
+    keys = set()
     for file in _filter_existing_files([f"{file}.pub" for file in files]):
         with suppress(OSError, asyncssh.KeyImportError):
-            found.add(asyncssh.read_public_key(file).public_data)
-    return frozenset(found)
+            keys.add(asyncssh.read_public_key(file).public_data)
+    return frozenset(keys)
 
 
 def _parse_proxy_jump(dest: Destination, spec: object) -> Destination | None:
     """Parse a ProxyJump value and return the last jump host, linked to the preceding ones."""
     jump = None
     for hop in spec.split(",") if isinstance(spec, str) else ():
-        found = _JUMP.fullmatch(hop.strip())
-        if found is None:
+        match = _JUMP.fullmatch(hop.strip())
+        if match is None:
             raise ValueError(f"ProxyJump {spec!r} is not [user@]host[:port]")
-        jump = Destination(found["host"], found["user"], int(found["port"]) if found["port"] else None, jump)
+        jump = Destination(match["host"], match["user"], int(match["port"]) if match["port"] else None, jump)
     if jump == dest:
         raise ValueError(f"the ProxyJump of {dest.host} forms a loop")
     return jump

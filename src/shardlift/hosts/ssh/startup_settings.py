@@ -28,7 +28,7 @@ async def read_unit_settings(agent: HostAgent, unit: str) -> StartupSettings:
     show = ["systemctl", "show", "-p", "NeedDaemonReload,EnvironmentFiles", "--", unit]
     properties = require_success(agent.host.name, await agent.run_as_user(show)).decode(errors="replace")
     path = f"{report.config}/{SETTINGS_FILE}"
-    unit_files = [one for one in report.untried if not one.startswith(f"{report.config}/") or one in properties]
+    unit_files = [file for file in report.untried if not file.startswith(f"{report.config}/") or file in properties]
     unknown = ""
     if content is None:
         unknown = f"{path} does not exist"

@@ -67,7 +67,7 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
     _nodes: Collection[Node]
     _units: Mapping[str, str]
     agent_of: Callable[[str], HostAgent]
-    _catalogue: ImageCatalog
+    _catalog: ImageCatalog
     _images: ImageStore
 
     def __post_init__(self) -> None:
@@ -150,10 +150,10 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
                         else None
                     )
             except MissingProgramsError as error:
-                return HostReport(unasked=error.message, missing_programs=error.missing)
+                return HostReport(unreachable_reason=error.message, missing_programs=error.missing)
             except DriverError as error:
                 return HostReport(
-                    unasked=error.explanation,
+                    unreachable_reason=error.explanation,
                     cannot_empty=(error.message, str(error.remedy)) if isinstance(error, OutdatedAgentError) else None,
                 )
             files = await asyncio.to_thread(list_transport_certificates, content, report.config) if content else ()
@@ -168,7 +168,7 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
 
     async def _rehearse_upgrade(self, node: Node, report: HostReport, image: Image) -> Rehearsal:
         """Test-start a copy of the node with the image and its translated configuration."""
-        edited = [one.removeprefix(f"{report.config}/") for one in report.edited]
+        edited = [path.removeprefix(f"{report.config}/") for path in report.edited]
         try:
             changes = await self._plan_config_changes(node, image, _list_files_to_merge(report.installed.kind, edited))
         except HostUnreachableError:
@@ -196,8 +196,8 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
         async def stage_release(image: Image, kind: str, edited: Collection[str]) -> dict[str, bytes]:
             await self._stage_release(image, node)
             return {
-                name: one.content
-                for name, one in (
+                name: change.content
+                for name, change in (
                     await self._plan_config_changes(node, image, _list_files_to_merge(kind, edited))
                 ).items()
             }
@@ -374,7 +374,7 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
         ):  # such as wazuh-indexer, which has its own versions and is never changed
             return node.image_id
         try:
-            return self._catalogue.find(reference).id
+            return self._catalog.find(reference).id
         except NotFoundError:  # the installed release may not be in the catalog
             return reference
 
@@ -401,7 +401,7 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
         install = partial(self._install_package, node, str(image.engine), str(image.version), key)
         async with self._host_locks[node.address]:
             is_new = await install()
-            if sum(one.address == node.address for one in self._nodes) > 1:
+            if sum(other.address == node.address for other in self._nodes) > 1:
                 await install()  # after a crash, the first call may only have waited for another node's job
         return is_new
 
@@ -527,8 +527,8 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
                 with suppress(DriverError):
                     await self.agent_of(node.address).clean_up("no-task")
 
-    def _require_package(self, answer: AgentResponse) -> None:
-        for kind, package, version in answer.get_rows("lacks"):
+    def _require_package(self, response: AgentResponse) -> None:
+        for kind, package, version in response.get_rows("lacks"):
             if self._images.extras.find(f"{package}:{version}", kind) is None:
                 raise DriverError(
                     f"no package repository of this host provides its current version, {package} {version}",
@@ -564,7 +564,7 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
     def get_release(self, node: Node) -> EngineRelease:
         """Return the release that the node ran before the task. An ID not in the catalog is `engine:version`."""
         try:
-            return _to_release(self._catalogue.find(node.image_id))
+            return _to_release(self._catalog.find(node.image_id))
         except NotFoundError:
             engine, _, version = node.image_id.partition(":")
             return EngineRelease(EngineKind(engine), Version.parse(version), secured=True)

@@ -58,7 +58,8 @@ def match_keyword(word: object, keywords: Iterable[str]) -> str:
     """Return the keyword that matches the input, ignoring case and separators, or else the normalized input."""
     typed = normalize_keyword(word)
     return next(
-        (one for one in keywords if normalize_keyword(one).replace("-", "") == re.sub("[- ]", "", typed)), typed
+        (keyword for keyword in keywords if normalize_keyword(keyword).replace("-", "") == re.sub("[- ]", "", typed)),
+        typed,
     )
 
 
@@ -72,7 +73,7 @@ class Choice(StrEnum):
 
     @classmethod
     def _missing_(cls, value: object) -> Self | None:
-        return found if isinstance(found := match_keyword(value, cls), cls) else None
+        return member if isinstance(member := match_keyword(value, cls), cls) else None
 
 
 def parse_comma_list(value: object) -> tuple[str, ...]:

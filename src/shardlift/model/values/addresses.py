@@ -26,7 +26,7 @@ def parse_cluster_urls(value: object) -> tuple[str, ...]:
     """Parse URLs from a list, or a string separated by commas, semicolons or spaces. Raises InvalidValueError."""
     return tuple(
         dict.fromkeys(
-            parse_cluster_url(word) for part in parse_comma_list(value) for word in _SEPARATOR.split(part) if word
+            parse_cluster_url(url) for part in parse_comma_list(value) for url in _SEPARATOR.split(part) if url
         )
     )
 
@@ -87,7 +87,7 @@ def format_url_with_port(url: str) -> str:
 def parse_socket_address(text: str) -> str:
     """Return a socket path or HOST:PORT, removing HAProxy, Docker or socat prefixes (`ipv4@`, `unix://`, `unix:`)."""
     plain = strip_input(text)
-    return plain[found.end() :] if (found := _FAMILY.match(plain)) else plain
+    return plain[match.end() :] if (match := _FAMILY.match(plain)) else plain
 
 
 def parse_fingerprint(text: str) -> str:

@@ -11,13 +11,13 @@ EVERY_DAY = frozenset(range(len(DAYS)))
 _MIN_PREFIX_LENGTH = 2
 # Only whole words, because `di` is Tuesday in German and Sunday in French.
 _FOREIGN = {
-    word.removesuffix("s"): day
-    for words in (
+    name.removesuffix("s"): day
+    for day_names in (
         "montag dienstag mittwoch donnerstag freitag samstag sonntag",
         "lundi mardi mercredi jeudi vendredi samedi dimanche",
         "lunes martes miércoles jueves viernes sábado domingo",
     )
-    for day, word in enumerate(words.split())
+    for day, name in enumerate(day_names.split())
 }
 # These words are ignored when specific days are given, as in `friday night` or `daily mon-fri`.
 _ANY = frozenset({"daily", "day", "days", "everyday", "nightly", "night", "nights", "always", "täglich", "*"})
@@ -33,12 +33,12 @@ _EXCEPT = re.compile(r"\b(?:except|but not)\b")
 def parse_days(text: str) -> frozenset[int]:
     """Parse days such as `Fri, Sat`, `fri-mon` or `weekdays`. Empty text means every day. Raises InvalidValueError."""
     included, *excluded = _EXCEPT.split(_WEEKDAYS.sub("weekdays", normalize_ranges(text).lower()), maxsplit=1)
-    found = _parse_day_list(included).difference(*map(_parse_day_list, excluded))
-    if not found:
+    days = _parse_day_list(included).difference(*map(_parse_day_list, excluded))
+    if not days:
         raise InvalidValueError(
             f"{text.strip()!r} excludes every day", "write days as mon-fri, sat,sun, weekdays or weekend"
         )
-    return found
+    return days
 
 
 def is_day_token(word: str) -> bool:
@@ -61,16 +61,17 @@ def _parse_day_range(part: str) -> frozenset[int]:
                 f"{name or part!r} is not a day", "write days as mon-fri, sat,sun, weekdays or weekend"
             )
         named.append(day)
-    found = frozenset((named[0] + step) % len(DAYS) for step in range((named[-1] - named[0]) % len(DAYS) + 1))
-    if named[2:] and found != {*named}:  # `fri-sat-sun` is unambiguous
-        words = [DAYS[day][:3] for day in named]
+    days = frozenset((named[0] + step) % len(DAYS) for step in range((named[-1] - named[0]) % len(DAYS) + 1))
+    if named[2:] and days != {*named}:  # `fri-sat-sun` is unambiguous
+        abbreviations = [DAYS[day][:3] for day in named]
         raise InvalidValueError(
-            f"{part!r} could mean a list of days or a range", f"write {','.join(words)} or {words[0]}-{words[-1]}"
+            f"{part!r} could mean a list of days or a range",
+            f"write {','.join(abbreviations)} or {abbreviations[0]}-{abbreviations[-1]}",
         )
-    return found
+    return days
 
 
 def _parse_day(name: str) -> int | None:
-    word = name.rstrip(".").removesuffix("s")  # fridays, thurs
-    english = (number for number, day in enumerate(DAYS) if len(word) >= _MIN_PREFIX_LENGTH and day.startswith(word))
-    return next(english, _FOREIGN.get(word))
+    stem = name.rstrip(".").removesuffix("s")  # fridays, thurs
+    english = (number for number, day in enumerate(DAYS) if len(stem) >= _MIN_PREFIX_LENGTH and day.startswith(stem))
+    return next(english, _FOREIGN.get(stem))

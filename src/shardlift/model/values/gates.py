@@ -11,7 +11,9 @@ LIMITS = ("search_latency_ms", "write_latency_ms", "rejections", "heap_percent",
 GATE_NAMES = (*LIMITS, "on_breach", "wait_timeout_s")
 _BY_SPELLING = {normalize_keyword(name): name for name in GATE_NAMES}
 _BY_SPELLING |= {
-    word.rpartition("-")[0]: name for word, name in _BY_SPELLING.items() if word.endswith(("-ms", "-s", "-percent"))
+    spelling.rpartition("-")[0]: name
+    for spelling, name in _BY_SPELLING.items()
+    if spelling.endswith(("-ms", "-s", "-percent"))
 }
 _NAMED = re.compile(r"(?:^|[ ,;])([a-z][\w-]{0,40}) ?(?:<=|==|[=:\u2264])", re.IGNORECASE)
 

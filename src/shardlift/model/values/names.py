@@ -24,24 +24,31 @@ def find_similar_names(typed: str, names: Sequence[str]) -> list[str]:
     In order of preference: names that differ only in case or separators, names that start with the input or contain it
     as whole words, and likely typos.
     """
-    word = normalize_keyword(typed)
-    if not word or len(word) > _NAME_MAX:
+    normalized = normalize_keyword(typed)
+    if not normalized or len(normalized) > _NAME_MAX:
         return []
     plain = {name: normalize_keyword(name) for name in names if name and name != typed}
-    if same := [name for name, one in plain.items() if one == word]:
+    if same := [name for name, spelling in plain.items() if spelling == normalized]:
         return same[:_MAX_SUGGESTIONS]
-    if len(word) >= _PART_MIN:
-        words = _delimit_words(word)
-        if longer := [name for name, one in plain.items() if one.startswith(word) or words in _delimit_words(one)]:
+    if len(normalized) >= _PART_MIN:
+        delimited = _delimit_words(normalized)
+        if longer := [
+            name
+            for name, spelling in plain.items()
+            if spelling.startswith(normalized) or delimited in _delimit_words(spelling)
+        ]:
             return sorted(longer, key=len)[:_MAX_SUGGESTIONS]
-    by_spelling = {one: name for name, one in list(plain.items())[:_COMPARED_MAX]}
-    return [by_spelling[one] for one in difflib.get_close_matches(word, by_spelling, _MAX_SUGGESTIONS, _RATIO_MIN)]
+    by_spelling = {spelling: name for name, spelling in list(plain.items())[:_COMPARED_MAX]}
+    return [
+        by_spelling[spelling]
+        for spelling in difflib.get_close_matches(normalized, by_spelling, _MAX_SUGGESTIONS, _RATIO_MIN)
+    ]
 
 
 def format_name_suggestion(typed: str, names: Sequence[str]) -> str:
     """Return a remedy prefix such as `did you mean books? `, or an empty string if no name is similar."""
-    found = find_similar_names(typed, names)
-    return f"did you mean {' or '.join(found)}? " if found else ""
+    similar = find_similar_names(typed, names)
+    return f"did you mean {' or '.join(similar)}? " if similar else ""
 
 
 def is_wildcard_match(name: str, pattern: str) -> bool:

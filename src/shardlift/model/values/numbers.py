@@ -70,12 +70,12 @@ def parse_number(value: object) -> float:
     else:
         digits = text.replace(",", ".")
     try:
-        found = math.nan if isinstance(value, bool) else float(digits)
+        number = math.nan if isinstance(value, bool) else float(digits)
     except ValueError:
-        found = math.nan
-    if not math.isfinite(found):
+        number = math.nan
+    if not math.isfinite(number):
         raise InvalidValueError(f"{text!r} is not a number", "write it as 200 or 50.5")
-    return found
+    return number
 
 
 def parse_percent(value: object) -> float:
@@ -85,22 +85,22 @@ def parse_percent(value: object) -> float:
     """
     text = require_short_input(value).lower()
     digits = _PERCENT.sub("", text, count=1)
-    found = parse_number(digits)
-    if digits == text and 1 <= found * 100 < 100:  # noqa: PLR2004  (looks like a ratio, as in engine settings)
+    percent = parse_number(digits)
+    if digits == text and 1 <= percent * 100 < 100:  # noqa: PLR2004  (looks like a ratio, as in engine settings)
         raise InvalidValueError(
-            f"{text} is less than one percent: did you mean {found * 100:g}?", f"write {found * 100:g}, or {text}%"
+            f"{text} is less than one percent: did you mean {percent * 100:g}?", f"write {percent * 100:g}, or {text}%"
         )
-    if not 0 <= found <= 100:  # noqa: PLR2004  (the range of a percentage)
+    if not 0 <= percent <= 100:  # noqa: PLR2004  (the range of a percentage)
         raise InvalidValueError(
             f"{strip_input(value)} is not a percentage", "write a number from 0 to 100, such as 85%"
         )
-    return found
+    return percent
 
 
 def parse_rate(value: object) -> float:
     """Convert a rate such as `5`, `5/s`, `30r/m` or `30 per minute` to events per second. Raises InvalidValueError."""
-    found = _RATE.fullmatch(_normalize_text(value))
-    return parse_number(found[1]) / _SECONDS[found[2]] if found and found[2] in _SECONDS else parse_number(value)
+    match = _RATE.fullmatch(_normalize_text(value))
+    return parse_number(match[1]) / _SECONDS[match[2]] if match and match[2] in _SECONDS else parse_number(value)
 
 
 def parse_size(value: object, unit: str = "b") -> int:
@@ -108,10 +108,10 @@ def parse_size(value: object, unit: str = "b") -> int:
 
     A bare number is already in `unit`. All units are powers of 1024. Raises InvalidValueError.
     """
-    found = _sum_quantities(_normalize_text(value), _BYTES, unit)
-    if found is None:
+    size = _sum_quantities(_normalize_text(value), _BYTES, unit)
+    if size is None:
         raise InvalidValueError(f"{strip_input(value)!r} is not a size", "write it as 50GiB, 512m or 0")
-    return int(found)
+    return int(size)
 
 
 def parse_duration(value: object, unit: str = "s") -> float:
@@ -126,16 +126,16 @@ def parse_duration(value: object, unit: str = "s") -> float:
         text = "{}h{}m{}s".format(*watch.groups())
     if bare := _BARE_END.fullmatch(text):  # systemd treats the trailing number as seconds
         raise _make_ambiguity_error(value, f"{bare[1]}h{bare[2]}m", f"{bare[1]}h{bare[2]}s")
-    found = _sum_quantities(text, _SECONDS, unit)
-    if found is None:
+    seconds = _sum_quantities(text, _SECONDS, unit)
+    if seconds is None:
         raise InvalidValueError(f"{strip_input(value)!r} is not a duration", "write it as 90s, 15m, 1h30m or 2 days")
-    return found
+    return seconds
 
 
 def parse_retention_period(value: object, unit: str = "s") -> float:
     """Parse a retention period like `parse_duration`, but reject `6M`, because systemd reads it as months."""
-    if found := re.fullmatch(r"([\d.,]+) ?M", require_short_input(value)):
-        raise _make_ambiguity_error(value, f"{found[1]}min", f"{found[1]}months")
+    if match := re.fullmatch(r"([\d.,]+) ?M", require_short_input(value)):
+        raise _make_ambiguity_error(value, f"{match[1]}min", f"{match[1]}months")
     return parse_duration(value, unit)
 
 
@@ -149,8 +149,8 @@ def parse_retention_days(value: object) -> int:
     return math.ceil(days)
 
 
-def _make_ambiguity_error(value: object, one: str, other: str) -> InvalidValueError:
-    return InvalidValueError(f"{strip_input(value)!r} could mean {one} or {other}", "specify which one you mean")
+def _make_ambiguity_error(value: object, meaning: str, other: str) -> InvalidValueError:
+    return InvalidValueError(f"{strip_input(value)!r} could mean {meaning} or {other}", "specify which one you mean")
 
 
 def _normalize_text(value: object) -> str:

@@ -37,12 +37,12 @@ def normalize_release(text: str, engine: str = "") -> str:
     script variable. A bare version is prefixed with `engine`, the cluster's engine, if that is given.
     """
     plain = strip_input(text)
-    found = _RELEASE.fullmatch(" ".join(plain.split())) if len(plain) <= _LENGTH_MAX else None
-    if found is None:
+    match = _RELEASE.fullmatch(" ".join(plain.split())) if len(plain) <= _LENGTH_MAX else None
+    if match is None:
         return plain
-    named = found["engine"]
+    named = match["engine"]
     name = ("elasticsearch" if named[0] in "eE" else "opensearch") if named else engine.lower()
-    version = found["whole"] or found["line"] or LATEST
+    version = match["whole"] or match["line"] or LATEST
     return f"{name}:{version}" if name else version
 
 
@@ -60,6 +60,8 @@ def find_similar_releases(ref: str, references: Sequence[str]) -> list[str]:
     """
     engine, _, version = ref.rpartition(":")
     for wanted in (version, f"{engine}:{version.partition('.')[0]}", f"{engine or ref}:{LATEST}"):
-        if found := [one for one in references if wanted != LATEST and is_release_match(wanted, one)]:
-            return found[-3:]
+        if matches := [
+            reference for reference in references if wanted != LATEST and is_release_match(wanted, reference)
+        ]:
+            return matches[-3:]
     return difflib.get_close_matches(ref, references, n=3, cutoff=0.6)

@@ -50,7 +50,9 @@ class RenamePattern:
         if not pattern and not replacement:
             return cls()
         inner = pattern.removeprefix("^").removesuffix("$").replace("\\.", ".")
-        before, group, after = inner.partition(next((one for one in _GROUPS if one in inner), _GROUPS[0]))
+        before, group, after = inner.partition(
+            next((candidate for candidate in _GROUPS if candidate in inner), _GROUPS[0])
+        )
         texts = before, after, replacement.replace("$1", "") if group else replacement
         if not (
             inner and replacement and len(inner + replacement) <= 2 * _LENGTH_MAX and all(map(_is_valid_literal, texts))

@@ -60,18 +60,18 @@ class WeeklyHours:
 class _TimeOfDay:
     """A parsed time of day.
 
-    `sure`: it is unambiguously AM or PM.
-    `by_24`: it uses the 24-hour clock, which also disambiguates the other end of the range.
+    `is_unambiguous`: it is unambiguously AM or PM.
+    `is_24_hour`: it uses the 24-hour clock, which also disambiguates the other end of the range.
     """
 
     minute: int
-    sure: bool = True
-    by_24: bool = False
+    is_unambiguous: bool = True
+    is_24_hour: bool = False
     whole: bool = False  # written in full, like 10:00
 
     @property
     def interpretations(self) -> tuple[int, ...]:
-        return (self.minute,) if self.sure else (self.minute, (self.minute + DAY_MIN // 2) % DAY_MIN)
+        return (self.minute,) if self.is_unambiguous else (self.minute, (self.minute + DAY_MIN // 2) % DAY_MIN)
 
 
 def parse_weekly_hours(text: str) -> tuple[WeeklyHours, ...]:
@@ -82,9 +82,9 @@ def parse_weekly_hours(text: str) -> tuple[WeeklyHours, ...]:
     parts = require_short_input(text).split(";")
     several = all(re.search(r"\d|all day", part) for part in parts)
     return tuple(
-        one
+        hours
         for part in (dict.fromkeys(parts) if several else [text])
-        for one in _parse_window(require_short_input(part))
+        for hours in _parse_window(require_short_input(part))
     )
 
 
@@ -94,31 +94,31 @@ def _parse_window(text: str) -> tuple[WeeklyHours, ...]:
     plain = normalize_ranges(_convert_cron_expression(" ".join(text.split())).replace(_EVERY_DATE, ""))
     for pattern, replacement in _REWRITES:
         plain = pattern.sub(replacement, plain)
-    found = re.search(_TIMES, plain, flags=re.IGNORECASE | re.ASCII)
-    if found is None:
+    match = re.search(_TIMES, plain, flags=re.IGNORECASE | re.ASCII)
+    if match is None:
         only_days = plain and not re.search(r"\d", plain) and all(map(is_day_token, plain.split()))
         raise InvalidValueError(
             f"{text!r} has no start and end time",
             f'write "{plain} all day", or "{plain} 01:00-05:00"' if only_days else f"write it as {_EXAMPLE}",
         )
-    before = plain[: found.start()]
-    after = plain[found.end() :].strip(" (),.").split()
+    before = plain[: match.start()]
+    after = plain[match.end() :].strip(" (),.").split()
     if not before:
-        count = next((at for at, word in enumerate(after) if word[0] in "+-" or not is_day_token(word)), len(after))
+        count = next((at for at, token in enumerate(after) if token[0] in "+-" or not is_day_token(token)), len(after))
         before, after = " ".join(after[:count]), after[count:]
-    zone = _resolve_time_zone(found["zone"], " ".join(after).strip("()"))
+    zone = _resolve_time_zone(match["zone"], " ".join(after).strip("()"))
     on = parse_days(before)
-    if found["span"]:
+    if match["span"]:
         return _split_into_days(
             on,
-            _parse_time_range(found["begin"], found["begin"])[0] % DAY_MIN,
-            _parse_duration_minutes(found["span"]),
+            _parse_time_range(match["begin"], match["begin"])[0] % DAY_MIN,
+            _parse_duration_minutes(match["span"]),
             zone,
         )
-    begin, end = _parse_time_range(found["begin"], found["end"])
-    if found["day"]:
-        return _expand_multi_day_range(text, WeeklyHours(on, begin, end, zone), parse_days(found["day"]))
-    is_night = "midnight" in found["begin"].lower() or ("night" in before.lower() and begin < DAY_MIN // 2)
+    begin, end = _parse_time_range(match["begin"], match["end"])
+    if match["day"]:
+        return _expand_multi_day_range(text, WeeklyHours(on, begin, end, zone), parse_days(match["day"]))
+    is_night = "midnight" in match["begin"].lower() or ("night" in before.lower() and begin < DAY_MIN // 2)
     if is_night and on != EVERY_DAY and end != DAY_MIN:
         first, second = (WeeklyHours(_shift_days(on, ahead), begin, end, zone) for ahead in (0, 1))
         raise InvalidValueError(
@@ -132,10 +132,10 @@ def _convert_cron_expression(text: str) -> str:
 
     Text that is not a cron expression is returned unchanged.
     """
-    found = _CRON.fullmatch(text)
-    if found is None or not {"*", "?"} & {*found.groups()}:
+    match = _CRON.fullmatch(text)
+    if match is None or not {"*", "?"} & {*match.groups()}:
         return text
-    minute, hour, *dates, weekdays, zone = found.groups()
+    minute, hour, *dates, weekdays, zone = match.groups()
     span = _CRON_HOURS.fullmatch("0-23" if hour == "*" else hour)
     if minute not in {"*", "0-59"} or span is None or {*dates} - {"*"} or "/" in weekdays:
         raise InvalidValueError(f"{text!r} is a cron expression, which has no end time", f"write it as {_EXAMPLE}")
@@ -204,22 +204,27 @@ def _parse_time_range(first: str, last: str) -> tuple[int, int]:
     """
     begin = _parse_time(first, midnight=0)
     end = _parse_time(last, midnight=DAY_MIN)
-    if (begin.sure and end.sure) or begin.by_24 or end.by_24 or (begin.whole and end.whole):
+    if (
+        (begin.is_unambiguous and end.is_unambiguous)
+        or begin.is_24_hour
+        or end.is_24_hour
+        or (begin.whole and end.whole)
+    ):
         return begin.minute, end.minute
     if first == last:
         typed = first
-        both = [_format_time(one) for one in begin.interpretations]
+        both = [_format_time(start) for start in begin.interpretations]
     else:
-        pairs = [(one, other) for one in begin.interpretations for other in end.interpretations]
+        pairs = [(start, other) for start in begin.interpretations for other in end.interpretations]
         pairs.sort(key=lambda pair: (pair[1] - pair[0]) % DAY_MIN or DAY_MIN)
-        typed, both = f"{first}-{last}", [f"{_format_time(one)}-{_format_time(other)}" for one, other in pairs[:2]]
+        typed, both = f"{first}-{last}", [f"{_format_time(start)}-{_format_time(other)}" for start, other in pairs[:2]]
     raise InvalidValueError(f"{typed} could be in the morning or in the evening", f"write {' or '.join(both)}")
 
 
 def _parse_time(text: str, *, midnight: int) -> _TimeOfDay:
-    found = _ONE_TIME.fullmatch(text.lower())
-    assert found is not None, "it is a part of _TIMES"
-    word, iso, hour, separator, minute, second, am_pm, suffix = found.groups()
+    match = _ONE_TIME.fullmatch(text.lower())
+    assert match is not None, "it is a part of _TIMES"
+    word, iso, hour, separator, minute, second, am_pm, suffix = match.groups()
     if word:
         return _TimeOfDay(midnight if word == "midnight" else DAY_MIN // 2)
     if second not in {None, "00", "59" if midnight else "00"}:

@@ -40,27 +40,27 @@ _ABBREVIATIONS = {
 
 def parse_time_zone(name: str) -> tzinfo:
     """Parse a time zone from a name, city or UTC offset. Raises InvalidValueError."""
-    word = re.sub(r"(?:(?<!\s)\s+)?([+/-])\s*", r"\1", require_short_input(name)).replace(" ", "_")
-    offset = _OFFSET.fullmatch(word)
-    if word and offset is not None:
+    normalized = re.sub(r"(?:(?<!\s)\s+)?([+/-])\s*", r"\1", require_short_input(name)).replace(" ", "_")
+    offset = _OFFSET.fullmatch(normalized)
+    if normalized and offset is not None:
         delta = timedelta(hours=int(offset[2] or 0), minutes=int(offset[3] or 0))
         if delta <= timedelta(hours=_WEST_MAX_H if offset[1] == "-" else _EAST_MAX_H):
             return timezone(-delta if offset[1] == "-" else delta) if delta else UTC
-    if word.count("/") <= _ZONE_DEPTH_MAX:  # ZoneInfo tries to import a package for each part of the name
+    if normalized.count("/") <= _ZONE_DEPTH_MAX:  # ZoneInfo tries to import a package for each part of the name
         with suppress(OSError, ValueError, LookupError):  # an unknown name, a directory, or a path outside the database
-            return ZoneInfo(word)
-    known = _ABBREVIATIONS.get(word.lower()) or _build_zone_index().get(word.lower().replace("-", "_"), ())
+            return ZoneInfo(normalized)
+    known = _ABBREVIATIONS.get(normalized.lower()) or _build_zone_index().get(normalized.lower().replace("-", "_"), ())
     if not known:
         raise InvalidValueError(f"{strip_input(name)!r} is not a time zone", "write Europe/Berlin or +02:00")
-    if len({_sample_utc_offsets(parse_time_zone(one)) for one in known}) > 1:
+    if len({_sample_utc_offsets(parse_time_zone(candidate)) for candidate in known}) > 1:
         raise InvalidValueError(f"{strip_input(name)!r} could mean {' or '.join(known)}", "specify which one you mean")
     return ZoneInfo(known[-1])
 
 
 def normalize_time_zone(name: str) -> str:
     """Return the canonical time zone name that `Window` stores, such as `Europe/Berlin`, `UTC` or `+02:00`."""
-    found = parse_time_zone(name)
-    return found.key if isinstance(found, ZoneInfo) else str(found).removeprefix("UTC") or "UTC"
+    zone = parse_time_zone(name)
+    return zone.key if isinstance(zone, ZoneInfo) else str(zone).removeprefix("UTC") or "UTC"
 
 
 def _sample_utc_offsets(tz: tzinfo) -> tuple[timedelta | None, ...]:
@@ -71,9 +71,9 @@ def _sample_utc_offsets(tz: tzinfo) -> tuple[timedelta | None, ...]:
 @cache
 def _build_zone_index() -> dict[str, tuple[str, ...]]:
     """Return all time zone names, keyed by lowercase full name and by city."""
-    found: dict[str, tuple[str, ...]] = {}
+    by_city: dict[str, tuple[str, ...]] = {}
     names = {name: name.lower().replace("-", "_") for name in sorted(available_timezones())}
-    for name, word in names.items():
-        city = word.rpartition("/")[2]
-        found[city] = (*found.get(city, ()), name)
-    return found | {word: (name,) for name, word in names.items()}
+    for name, normalized in names.items():
+        city = normalized.rpartition("/")[2]
+        by_city[city] = (*by_city.get(city, ()), name)
+    return by_city | {key: (name,) for name, key in names.items()}

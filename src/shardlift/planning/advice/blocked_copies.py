@@ -78,26 +78,26 @@ class BlockedCopies:
 
     def _collect_objections(self, copy: AllocationCopy) -> list[tuple[Decision, ...]]:
         """Return the deciders' objections to the copy, for each node that accepts shards."""
-        places = [place for place in self._state.places.values() if place.open and place.holds_data]
-        return [found for place in places if (found := list_objections(self._state, copy, place))]
+        places = [node for node in self._state.places.values() if node.open and node.holds_data]
+        return [objections for node in places if (objections := list_objections(self._state, copy, node))]
 
     def list_groups(self) -> tuple[StuckCopies, ...]:
         """Return the groups that block the evacuation, followed by the others, each in insertion order."""
-        found = [
+        groups = [
             StuckCopies(index, node, decider, held, entry.copies, tuple(entry.shards), entry.decisions)
             for (index, node, decider, held), entry in self._entries.items()
         ]
-        return tuple(sorted(found, key=lambda one: not one.held))
+        return tuple(sorted(groups, key=lambda group: not group.held))
 
 
 def _choose_main_decider(by_node: list[tuple[Decision, ...]]) -> str:
     """Choose the decider to report: the one that is the sole objector on most nodes, or else objects on most nodes."""
-    alone = Counter(decisions[0].decider for decisions in by_node if len(decisions) == 1)
+    sole_deciders = Counter(decisions[0].decider for decisions in by_node if len(decisions) == 1)
     overall = Counter(decision.decider for decisions in by_node for decision in decisions)
 
     def rank_decider(decider: str) -> tuple[bool, int, int, int]:
         # Report `same_shard` only if no other decider objects.
-        return decider != "same_shard", alone[decider], overall[decider], -_DECIDER_PRIORITY.index(decider)
+        return decider != "same_shard", sole_deciders[decider], overall[decider], -_DECIDER_PRIORITY.index(decider)
 
     return max(overall, key=rank_decider, default="no_node")
 
@@ -109,8 +109,13 @@ def _summarize_objections(by_node: list[tuple[Decision, ...]]) -> tuple[Decision
         for decision in decisions:
             by_decider[decision.decider].append(decision)
     return tuple(
-        Decision(decider, "NO", f"on {len(found)} of {len(by_node)} nodes: {found[0].explanation}", found[0].node)
-        for decider, found in sorted(by_decider.items(), key=lambda item: _DECIDER_PRIORITY.index(item[0]))
+        Decision(
+            decider,
+            "NO",
+            f"on {len(objections)} of {len(by_node)} nodes: {objections[0].explanation}",
+            objections[0].node,
+        )
+        for decider, objections in sorted(by_decider.items(), key=lambda item: _DECIDER_PRIORITY.index(item[0]))
     )
 
 
@@ -121,7 +126,7 @@ def report_blocked_copies(
     obstacles = BlockedCopies(state)
     for copy in copies:
         obstacles.add(copy, place, held=copy.is_last_copy)
-    return tuple(_build_finding(rule_input, one) for one in obstacles.list_groups()[:_FINDINGS_MAX])
+    return tuple(_build_finding(rule_input, group) for group in obstacles.list_groups()[:_FINDINGS_MAX])
 
 
 def report_stuck_copies(
@@ -133,13 +138,13 @@ def report_stuck_copies(
     `refused`: indices that a rule already blocks, so that no warning describes their copies as harmless.
     `canary`: the node that receives no copies until an operator approves it.
     """
-    stuck = [one for one in forecast.stuck if one.held or one.index not in refused]
-    stuck.sort(key=lambda one: (not one.held, one.node != canary))
+    stuck = [group for group in forecast.stuck if group.held or group.index not in refused]
+    stuck.sort(key=lambda group: (not group.held, group.node != canary))
     shown = stuck[:_FINDINGS_MAX]
-    more = stuck[_FINDINGS_MAX:]
-    findings = [_build_finding(rule_input, one, of_canary=one.node == canary) for one in shown]
-    held = forecast.unlisted_held + sum(one.copies for one in more if one.held)
-    kept = forecast.unlisted_kept + sum(one.copies for one in more if not one.held)
+    omitted = stuck[_FINDINGS_MAX:]
+    findings = [_build_finding(rule_input, group, of_canary=group.node == canary) for group in shown]
+    held = forecast.unlisted_held + sum(group.copies for group in omitted if group.held)
+    kept = forecast.unlisted_kept + sum(group.copies for group in omitted if not group.held)
     if held or kept:
         findings.append(
             (blocks if held else warns)(
@@ -184,7 +189,8 @@ def _build_finding(rule_input: RuleInput, stuck: StuckCopies, *, of_canary: bool
     return (blocks if stuck.held else warns)(
         f"{stuck.index}[{shards}] on {stuck.node}",
         reason=reason,
-        evidence="; ".join(f"{one.decider} {one.explanation}" for one in stuck.decisions) or "no other data node",
+        evidence="; ".join(f"{decision.decider} {decision.explanation}" for decision in stuck.decisions)
+        or "no other data node",
         remedy=fix,
         rule=RULE,
     )
@@ -196,19 +202,21 @@ def report_rejected_moves(rule_input: RuleInput, verdicts: Iterable[MoveVerdict]
     The engine checks only the planned target of each move, but it has more information than the allocation model.
     """
     refused: dict[tuple[str, str, bool], list[MoveVerdict]] = defaultdict(list)
-    for one in verdicts:
-        if not one.allowed:
-            reasons = [decision.decider for decision in one.decisions if decision.verdict == "NO"]
-            held = bool(find_last_copies(rule_input.seen.groups[one.move.group], {one.move.source}))
-            refused[one.move.index, reasons[0] if reasons else "", held].append(one)
+    for verdict in verdicts:
+        if not verdict.allowed:
+            reasons = [decision.decider for decision in verdict.decisions if decision.verdict == "NO"]
+            held = bool(find_last_copies(rule_input.seen.groups[verdict.move.group], {verdict.move.source}))
+            refused[verdict.move.index, reasons[0] if reasons else "", held].append(verdict)
     findings = []
-    for (index, decider, held), found in list(refused.items())[:_FINDINGS_MAX]:
-        move = found[0].move
-        reasons = [f"{one.decider}: {one.explanation}" for one in found[0].decisions if one.verdict == "NO"]
+    for (index, decider, held), group in list(refused.items())[:_FINDINGS_MAX]:
+        move = group[0].move
+        reasons = [
+            f"{decision.decider}: {decision.explanation}" for decision in group[0].decisions if decision.verdict == "NO"
+        ]
         findings.append(
             (blocks if held else warns)(
-                f"{index}[{', '.join(str(one.move.shard) for one in found[:_SHARDS_MAX])}] on {move.source}",
-                reason=f"the engine would reject {len(found)} of the planned relocations",
+                f"{index}[{', '.join(str(rejected.move.shard) for rejected in group[:_SHARDS_MAX])}] on {move.source}",
+                reason=f"the engine would reject {len(group)} of the planned relocations",
                 evidence=f"to {move.target}: {'; '.join(reasons) or 'no reason given'}",
                 remedy=suggest_allocation_remedy(rule_input, index, decider),
                 rule=RULE,
@@ -220,21 +228,21 @@ def report_rejected_moves(rule_input: RuleInput, verdicts: Iterable[MoveVerdict]
 def report_stalled_copies(rule_input: RuleInput, source: str, explained: Iterable[Explanation]) -> tuple[Finding, ...]:
     """Return findings for copies that the engine cannot relocate to any node, one per index and decider."""
     stalled: dict[tuple[str, str], list[Explanation]] = defaultdict(list)
-    for one in explained:
-        reasons = {d.decider for d in one.decisions if d.verdict == "NO" and d.node != source}
+    for explanation in explained:
+        reasons = {d.decider for d in explanation.decisions if d.verdict == "NO" and d.node != source}
         easiest = next((decider for decider in _DECIDER_PRIORITY if decider in reasons), min(reasons, default=""))
-        stalled[one.index, easiest].append(one)
+        stalled[explanation.index, easiest].append(explanation)
     findings = []
-    for (index, decider), found in list(stalled.items())[:_FINDINGS_MAX]:
+    for (index, decider), group in list(stalled.items())[:_FINDINGS_MAX]:
         reasons = {
             f"{d.node}: {d.decider}: {d.explanation}"
-            for d in found[0].decisions
+            for d in group[0].decisions
             if d.verdict == "NO" and d.node not in (source, None)
         }
         findings.append(
             blocks(
-                f"{index}[{', '.join(str(one.shard) for one in found[:_SHARDS_MAX])}] on {source}",
-                reason=f"the engine cannot relocate {len(found)} shard copies to any other node",
+                f"{index}[{', '.join(str(copy.shard) for copy in group[:_SHARDS_MAX])}] on {source}",
+                reason=f"the engine cannot relocate {len(group)} shard copies to any other node",
                 evidence="; ".join(sorted(reasons)[:_SHARDS_MAX]) or "no reason given",
                 remedy=suggest_allocation_remedy(rule_input, index, decider),
                 rule=RULE,

@@ -129,15 +129,15 @@ def _describe_upgrade_steps(
         return f"replace the container with one that runs {image.reference}, using the same settings and volumes"
     plugins = " and its matching plugins," if _has_third_party_plugins(node) else ""
     before = "" if stopped else f"download {image.reference}{plugins} and only then stop {image.engine}; "
-    what = image.reference if stopped else "all"
-    return f"{before}install {what} with the same configuration and data directory, and start it"
+    packages = image.reference if stopped else "all"
+    return f"{before}install {packages} with the same configuration and data directory, and start it"
 
 
 def _describe_nonstandard_upgrade(node: ObservedNode, image: Image) -> str:
     """Return instructions for a node that cannot use the vendor's standard package, or an empty string."""
     if product := detect_product(node.home):
         return (
-            f"stop {product.package}, upgrade its package or container to the {product.maker} release that contains "
+            f"stop {product.package}, upgrade its package or container to the {product.vendor} release that contains "
             f"{image.reference}, and start it. Do not install the engine's own package"
         )
     if node.installed_as not in {"deb", "rpm"} or node.engine is not image.engine:
@@ -193,9 +193,9 @@ def describe_manual_replacement(node: ObservedNode | None, image: Image, plan: N
         return f"{describe_data_move(data)}. Remove {BOOTSTRAP} from its settings, and start it"
     zone = f", in zone {plan.to_zone}" if plan.to_zone else ""
     product = None if node is None else detect_product(node.home)
-    what = f"the same {product.package} release" if product else f"the {image.reference} package or archive"
+    package = f"the same {product.package} release" if product else f"the {image.reference} package or archive"
     return (
-        f"install {what} on {plan.host.name}{zone}, with the node's name, settings, certificates, keystore and "
+        f"install {package} on {plan.host.name}{zone}, with the node's name, settings, certificates, keystore and "
         "plugins, and an empty data directory. Then stop and disable the engine on the old host, and start it on the "
         "new one"
     )
@@ -211,7 +211,7 @@ def describe_required_repository(node: ObservedNode, image: Image) -> str:
 
 def _has_third_party_plugins(node: ObservedNode) -> bool:
     """Return whether the node has plugins that the operator must obtain manually."""
-    return any(not is_official_plugin(one.name) and not _is_bundled(node, one.name) for one in node.plugins)
+    return any(not is_official_plugin(plugin.name) and not _is_bundled(node, plugin.name) for plugin in node.plugins)
 
 
 def _is_bundled(node: ObservedNode, plugin: str) -> bool:
@@ -220,15 +220,15 @@ def _is_bundled(node: ObservedNode, plugin: str) -> bool:
 
 def _get_plugin_paths(node: ObservedNode, image: Image) -> dict[str, str]:
     """Return the download path on the host for each plugin that the package does not include."""
-    names = (one.name for one in node.plugins if not _is_bundled(node, one.name))
+    names = (plugin.name for plugin in node.plugins if not _is_bundled(node, plugin.name))
     return {name: get_plugin_download_path(name, image) for name in names if not is_built_in_plugin(name, image)}
 
 
 def _iter_download_commands(node: ObservedNode, image: Image) -> Iterator[str]:
     version = str(image.version)
-    back = image.version < node.version
+    is_downgrade = image.version < node.version
     package = get_vendor_package_name(node, image.version)
-    download, _ = build_package_commands(node.installed_as, package, version, back=back)
+    download, _ = build_package_commands(node.installed_as, package, version, back=is_downgrade)
     if node.installed_as == "deb":
         yield command(REMEMBER_HOLD, package)
     yield from download
@@ -256,13 +256,13 @@ def iter_install_commands(node: ObservedNode, image: Image, stopped: Iterable[st
     Only names of a known form may appear in them, because the caller quotes the whole line. `stopped` contains extra
     commands to run right before the installation.
     """
-    back = image.version < node.version
+    is_downgrade = image.version < node.version
     engine = str(image.engine)
     version = str(image.version)
-    old = [one.name for one in node.plugins if not _is_bundled(node, one.name)]
+    old = [plugin.name for plugin in node.plugins if not _is_bundled(node, plugin.name)]
     tool = f"/usr/share/{engine}/bin/{engine}-plugin"
     package = get_vendor_package_name(node, image.version)
-    _, install = build_package_commands(node.installed_as, package, version, back=back)
+    _, install = build_package_commands(node.installed_as, package, version, back=is_downgrade)
     yield from _iter_download_commands(node, image)
     yield command("systemctl stop {}", engine)
     # Packages start the engine automatically, but it must not start before its plugins are installed.
@@ -274,7 +274,7 @@ def iter_install_commands(node: ObservedNode, image: Image, stopped: Iterable[st
     yield from stopped
     # Without the variable, OpenSearch's package may write its demo certificates into the configuration.
     yield f"DISABLE_INSTALL_DEMO_CONFIG=true {install}"
-    if image.engine is EngineKind.OPENSEARCH and describe_required_repository(node, image) and not back:
+    if image.engine is EngineKind.OPENSEARCH and describe_required_repository(node, image) and not is_downgrade:
         yield from _iter_jvm_options_commands(node.installed_as, version)
     for file in _get_plugin_paths(node, image).values():
         yield command("{} install --batch {}", tool, f"file://{file}")

@@ -25,7 +25,7 @@ _RESTORE_REMINDER = "; note the current values, and restore them after the task"
 
 def suggest_allocation_remedy(rule_input: RuleInput, name: str, decider: str) -> str:
     """Return a remedy that makes the decider accept copies of the index."""
-    index = next((one for one in rule_input.seen.indices if one.name == name), None)
+    index = next((candidate for candidate in rule_input.seen.indices if candidate.name == name), None)
     if index is not None and index.is_searchable_snapshot and decider in _CAPACITY_DECIDERS:
         return _suggest_mounted_index_remedy(rule_input, name)
     if suggest := _REMEDIES.get(decider):
@@ -69,7 +69,7 @@ def _suggest_in_place_strategy(rule_input: RuleInput) -> str:
 def _suggest_filter_remedy(rule_input: RuleInput, name: str, index: ObservedIndex | None) -> str:
     """Suggest removing the allocation filters that exclude a data node, while keeping the task's own exclusions."""
     settings = rule_input.seen.settings
-    own = rule_input.own_tokens
+    own_tokens = rule_input.own_tokens
     index_filters = _find_excluding_filters(
         rule_input, parse_allocation_filters(index.settings if index else {}, "index")
     )
@@ -77,30 +77,40 @@ def _suggest_filter_remedy(rule_input: RuleInput, name: str, index: ObservedInde
         rule_input,
         parse_allocation_filters({**settings.defaults, **settings.persistent, **settings.transient}, "cluster"),
     )
-    ours = {key: ",".join(word for word in found if word in own) for key, found in cluster_filters.items()}
-    kept = {key: left for key, left in ours.items() if left}
-    gone = [key for key, left in ours.items() if not left]
+    own_filters = {
+        key: ",".join(token for token in tokens if token in own_tokens) for key, tokens in cluster_filters.items()
+    }
+    kept = {key: remaining for key, remaining in own_filters.items() if remaining}
+    gone = [key for key, remaining in own_filters.items() if not remaining]
     requests = [
         *([format_index_update([name], dict.fromkeys(index_filters))] if index_filters else []),
         *([format_settings_reset(settings, dict.fromkeys(gone, ""))] if gone else []),
         *([format_settings_update(settings, kept)] if kept else []),
     ]
-    more = "relax the allocation filters to match more nodes"
-    return advise("{}, or {}{}", more, join_remedies(" and ", requests), _RESTORE_REMINDER) if requests else more
+    suggestion = "relax the allocation filters to match more nodes"
+    return (
+        advise("{}, or {}{}", suggestion, join_remedies(" and ", requests), _RESTORE_REMINDER)
+        if requests
+        else suggestion
+    )
 
 
 def _find_excluding_filters(rule_input: RuleInput, filters: tuple[AllocationFilter, ...]) -> dict[str, tuple[str, ...]]:
     """Return the filter settings that keep shard copies off a data node, with their values."""
     nodes = [node for node in rule_input.seen.nodes if node.is_data_node]
-    found = {}
-    for one in filters:
-        for key, values in one.terms:
-            foreign = tuple(word for word in values if word not in rule_input.own_tokens)
+    excluding = {}
+    for allocation_filter in filters:
+        for key, values in allocation_filter.terms:
+            foreign = tuple(token for token in values if token not in rule_input.own_tokens)
             # A node needs to match only one `include` term, so those terms are evaluated together.
-            tested = one if one.kind == "include" else AllocationFilter(one.scope, one.kind, ((key, foreign),))
+            tested = (
+                allocation_filter
+                if allocation_filter.kind == "include"
+                else AllocationFilter(allocation_filter.scope, allocation_filter.kind, ((key, foreign),))
+            )
             if foreign and any(tested.find_objection(node) for node in nodes):
-                found[f"{one.scope}.routing.allocation.{one.kind}.{key}"] = values
-    return found
+                excluding[f"{allocation_filter.scope}.routing.allocation.{allocation_filter.kind}.{key}"] = values
+    return excluding
 
 
 def _suggest_shard_limit_remedy(rule_input: RuleInput, name: str, index: ObservedIndex | None) -> str:
@@ -114,8 +124,12 @@ def _suggest_shard_limit_remedy(rule_input: RuleInput, name: str, index: Observe
         requests.append(format_index_update([name], {_INDEX_LIMIT: None}))
     if 0 < parse_limit_setting(settings.get_effective_value(_CLUSTER_LIMIT)) < len(rule_input.seen.shards):
         requests.append(format_settings_reset(settings, {_CLUSTER_LIMIT: -1}))
-    more = "add a data node"
-    return advise("{}, or {}{}", more, join_remedies(" and ", requests), _RESTORE_REMINDER) if requests else more
+    suggestion = "add a data node"
+    return (
+        advise("{}, or {}{}", suggestion, join_remedies(" and ", requests), _RESTORE_REMINDER)
+        if requests
+        else suggestion
+    )
 
 
 def _suggest_enabling_allocation(rule_input: RuleInput, name: str, index: ObservedIndex | None) -> str:

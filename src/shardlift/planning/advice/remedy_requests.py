@@ -44,9 +44,9 @@ def build_settings_reset_body(
     """Build the request body for `format_settings_reset`."""
     layers: dict[str, dict[str, str | int | None]] = {}
     for key, value in neutral.items():
-        found = [name for name in _LAYERS if key in settings.get_layer(name)]
-        for name in found or ["persistent"]:
-            layers.setdefault(name, {})[key] = None if found else value
+        set_layers = [name for name in _LAYERS if key in settings.get_layer(name)]
+        for name in set_layers or ["persistent"]:
+            layers.setdefault(name, {})[key] = None if set_layers else value
     return layers
 
 
@@ -55,12 +55,12 @@ def iter_index_updates(names: Sequence[str], values: Mapping[str, str | int | No
     part: list[str] = []
     length = 0
     for name in names:
-        more = len(quote(name, safe="", errors="surrogatepass")) + 1
-        if part and length + more > _PATH_MAX:
+        name_length = len(quote(name, safe="", errors="surrogatepass")) + 1
+        if part and length + name_length > _PATH_MAX:
             yield _format_put_settings(part, values)
             part, length = [], 0
         part.append(name)
-        length += more
+        length += name_length
     yield _format_put_settings(part, values)
 
 

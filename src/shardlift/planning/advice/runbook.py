@@ -88,10 +88,10 @@ def _iter_plan_actions(rule_input: RuleInput, plan: Plan) -> Iterator[RunbookAct
     if plan.downtime:
         yield from _iter_full_restart_actions(rule_input, plan)
         return
-    held: dict[str, str | int] = {REBALANCE: "none"}
+    overrides: dict[str, str | int] = {REBALANCE: "none"}
     if (concurrency := choose_recovery_concurrency(plan)) is not None:
-        held[RECOVERIES] = concurrency
-    for key, value in held.items():
+        overrides[RECOVERIES] = concurrency
+    for key, value in overrides.items():
         yield _build_setting_action(rule_input, "", key, value)
     paused = False
     for node in plan.nodes:
@@ -99,7 +99,7 @@ def _iter_plan_actions(rule_input: RuleInput, plan: Plan) -> Iterator[RunbookAct
         paused = not node.canary
     if paused:
         yield from _iter_upgrade_mode_actions(rule_input, "", on=False)
-    for key in reversed(held):
+    for key in reversed(overrides):
         yield _build_restore_action(rule_input, "", key)
 
 
@@ -185,8 +185,8 @@ def _iter_node_actions(rule_input: RuleInput, plan: Plan, node: NodePlan, *, pau
         yield _build_setting_action(rule_input, name, ALLOCATION_ENABLE, "primaries")
         yield RunbookAction(name, "cluster", "POST _flush")
     line = build_upgrade_command(member, image)
-    back = f"GET _cat/nodes?h=name,version shows {quote_name(name)} with {image.version}"
-    yield RunbookAction(name, name, line or describe_manual_upgrade(member, image), back, in_words=not line)
+    rejoin_check = f"GET _cat/nodes?h=name,version shows {quote_name(name)} with {image.version}"
+    yield RunbookAction(name, name, line or describe_manual_upgrade(member, image), rejoin_check, in_words=not line)
     yield from _iter_rejoin_actions(rule_input, plan, node, excluded)
 
 
@@ -197,7 +197,7 @@ def _iter_rejoin_actions(rule_input: RuleInput, plan: Plan, node: NodePlan, excl
     if node.moves_last_copies and not node.drained:
         for before, names in _group_unreplicated_indices(rule_input).items():
             yield from (
-                RunbookAction(name, "cluster", one) for one in iter_index_updates(names, {_INDEX_EXCLUDE: before})
+                RunbookAction(name, "cluster", update) for update in iter_index_updates(names, {_INDEX_EXCLUDE: before})
             )
     if node.canary:
         yield from _iter_upgrade_mode_actions(rule_input, name, on=False)
@@ -218,19 +218,19 @@ def _iter_last_copy_actions(rule_input: RuleInput, name: str, node_id: str) -> I
     """
     for before, names in _group_unreplicated_indices(rule_input).items():
         until = f"GET _cat/shards lists no copy of these indices on {quote_name(name)}"
-        for one in iter_index_updates(names, {_INDEX_EXCLUDE: f"{before},{node_id}" if before else node_id}):
-            yield RunbookAction(name, "cluster", one, until)
+        for update in iter_index_updates(names, {_INDEX_EXCLUDE: f"{before},{node_id}" if before else node_id}):
+            yield RunbookAction(name, "cluster", update, until)
 
 
 def _group_unreplicated_indices(rule_input: RuleInput) -> dict[str | None, list[str]]:
     """Return the indices that have a shard with only one started copy, grouped by the node IDs they already exclude."""
     groups = rule_input.seen.groups
     names = {index for (index, _), copies in groups.items() if sum(copy.is_serving for copy in copies) == 1}
-    found: dict[str | None, list[str]] = {}
+    by_value: dict[str | None, list[str]] = {}
     for index in rule_input.seen.indices:
         if index.name in names:
-            found.setdefault(index.settings.get(_INDEX_EXCLUDE), []).append(index.name)
-    return found
+            by_value.setdefault(index.settings.get(_INDEX_EXCLUDE), []).append(index.name)
+    return by_value
 
 
 def _build_setting_action(

@@ -47,8 +47,8 @@ def data_role(_state: AllocationState, constraints: Constraints, place: Allocati
 
 def filter(_state: AllocationState, constraints: Constraints, place: AllocationNode) -> Objection:  # noqa: A001 - the engine's name
     """Apply the cluster's `require`, `include` and `exclude` filters, then the index's."""
-    for one in constraints.filters:
-        objection = one.find_objection(place)
+    for allocation_filter in constraints.filters:
+        objection = allocation_filter.find_objection(place)
         if objection is not None:
             return objection
     return None
@@ -61,9 +61,11 @@ def data_tier(state: AllocationState, constraints: Constraints, place: Allocatio
     """
     for key, tiers in constraints.tiers:
         if key == "include._tier_preference":
-            roles = [one.roles for one in state.places.values() if one.present]
-            there = next((tier for tier in tiers if any(_is_in_tier(tier, own) for own in roles)), None)
-            fits = there is not None and _is_in_tier(there, place.roles)
+            roles = [other.roles for other in state.places.values() if other.present]
+            available_tier = next(
+                (tier for tier in tiers if any(_is_in_tier(tier, node_roles) for node_roles in roles)), None
+            )
+            fits = available_tier is not None and _is_in_tier(available_tier, place.roles)
         else:
             some = all if key.startswith("require") else any
             fits = some(_is_in_tier(tier, place.roles) for tier in tiers)
@@ -150,11 +152,11 @@ def awareness(state: AllocationState, copy: AllocationCopy, place: AllocationNod
         if value is None:
             return f"node does not contain the awareness attribute [{attribute}]"
         most = -(-index.wanted // max(state.zones[at], 1))
-        held = 1
+        zone_copies = 1
         for other in copy.group.copies:
             if other is not copy and other.place is not None and other.place.location[at] == value:
-                held += 1
-        if held > most:
+                zone_copies += 1
+        if zone_copies > most:
             return (
                 f"there are [{index.wanted}] copies of this shard and [{state.zones[at]}] values of [{attribute}]: "
                 f"at most [{most}] of them for [{value}]"
@@ -180,7 +182,7 @@ def disk_threshold(_state: AllocationState, copy: AllocationCopy, place: Allocat
     The engine is less strict: it checks the low watermark before adding the copy. But the node then accepts no more
     copies.
     """
-    most = place.most_bytes
+    most = place.max_bytes
     if most is None or place.used_bytes + copy.size_bytes <= most:
         return None
     return (
@@ -206,7 +208,7 @@ def select_deciders(state: AllocationState, index: AllocationIndex, *, located: 
 
     Set `located` if the caller has already checked awareness for the whole location.
     """
-    bounded = any(node.most_bytes is not None for node in state.places.values())
+    bounded = any(node.max_bytes is not None for node in state.places.values())
     return (
         same_shard,
         node_version,
@@ -219,7 +221,15 @@ def select_deciders(state: AllocationState, index: AllocationIndex, *, located: 
 def list_objections(state: AllocationState, copy: AllocationCopy, node: AllocationNode) -> tuple[Decision, ...]:
     """Return all objections to moving the copy to that node."""
     constraints = copy.group.index.constraints
-    found = [(one.__name__, reason) for one in NODE_DECIDERS if (reason := one(state, constraints, node)) is not None]
-    found += [(one.__name__, reason) for one in COPY_DECIDERS if (reason := one(state, copy)) is not None]
-    found += [(one.__name__, reason) for one in PAIR_DECIDERS if (reason := one(state, copy, node)) is not None]
-    return tuple(Decision(name, "NO", reason, node.name) for name, reason in found)
+    objections = [
+        (decider.__name__, reason)
+        for decider in NODE_DECIDERS
+        if (reason := decider(state, constraints, node)) is not None
+    ]
+    objections += [
+        (decider.__name__, reason) for decider in COPY_DECIDERS if (reason := decider(state, copy)) is not None
+    ]
+    objections += [
+        (decider.__name__, reason) for decider in PAIR_DECIDERS if (reason := decider(state, copy, node)) is not None
+    ]
+    return tuple(Decision(name, "NO", reason, node.name) for name, reason in objections)

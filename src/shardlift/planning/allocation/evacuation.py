@@ -29,13 +29,13 @@ class EvacuationResult:
     `moved`: the new node of each relocated copy.
     `stuck`: copies that cannot move.
     `dropped`: copies that the engine deletes, because their index now auto-expands to fewer nodes.
-    `eased`: nodes on which a swap freed capacity.
+    `freed_nodes`: nodes on which a swap freed capacity.
     """
 
     moved: dict[AllocationCopy, AllocationNode] = field(default_factory=dict)
     stuck: list[AllocationCopy] = field(default_factory=list)
     dropped: list[AllocationCopy] = field(default_factory=list)
-    eased: dict[AllocationNode, None] = field(default_factory=dict)
+    freed_nodes: dict[AllocationNode, None] = field(default_factory=dict)
 
 
 def simulate_evacuation(
@@ -68,10 +68,10 @@ def simulate_evacuation(
     result.stuck.sort(key=lambda copy: not copy.is_last_copy)
     for _ in range(_PASSES_MAX):
         # A swap may free capacity for a copy that did not fit before.
-        left = [copy for copy in result.stuck if not _retry_allocation(state, selector, result, copy)]
-        if len(left) == len(result.stuck):
+        remaining = [copy for copy in result.stuck if not _retry_allocation(state, selector, result, copy)]
+        if len(remaining) == len(result.stuck):
             break
-        result.stuck = left
+        result.stuck = remaining
     return result
 
 
@@ -94,7 +94,7 @@ def _retry_allocation(
     target = selector.select_node(copy)
     if target is None:
         # Node selection assumes that nodes only gain copies, but a swap may have freed capacity.
-        target = next((node for node in result.eased if selector.can_allocate(copy, node)), None)
+        target = next((node for node in result.freed_nodes if selector.can_allocate(copy, node)), None)
     if target is None:
         return _try_swap(state, selector, result, copy)
     state.move_copy(copy, target)
@@ -117,7 +117,7 @@ def _has_surplus_replicas(selector: NodeSelector, copy: AllocationCopy) -> bool:
     low, high = bounds
     nodes = selector.count_open_nodes(copy.group.index.constraints)
     replicas = max(low, nodes - 1 if high is None else min(high, nodes - 1))
-    return sum(one.place is not None for one in copy.group.copies) > replicas + 1
+    return sum(other.place is not None for other in copy.group.copies) > replicas + 1
 
 
 def _try_swap(state: AllocationState, selector: NodeSelector, result: EvacuationResult, copy: AllocationCopy) -> bool:
@@ -143,7 +143,7 @@ def _try_swap(state: AllocationState, selector: NodeSelector, result: Evacuation
                 if instead is not None:
                     state.move_copy(other, instead)
                     result.moved[copy], result.moved[other] = target, instead
-                    result.eased[target] = None
+                    result.freed_nodes[target] = None
                     return True
                 state.move_copy(copy, source)
             state.move_copy(other, target)
@@ -163,18 +163,18 @@ def simulate_node_stop(state: AllocationState, node: AllocationNode) -> tuple[in
     Return their number, and how many are their shard's last started copy.
     """
     node.open = node.present = False
-    alone = 0
+    last_copies = 0
     for copy in node.copies:
         if copy.is_last_copy:
-            alone += 1
+            last_copies += 1
         elif copy.is_primary:
             state.promote_replica(copy.group)
-    return len(node.copies), alone
+    return len(node.copies), last_copies
 
 
 def simulate_disk_wipe(state: AllocationState, node: AllocationNode) -> None:
     """Erase the node's disk. The engine rebuilds the shards that have a started copy elsewhere."""
-    for copy in [one for one in node.copies if not one.is_last_copy]:
+    for copy in [candidate for candidate in node.copies if not candidate.is_last_copy]:
         _drop_copy(state, copy)
     node.id = ""  # the node ID is stored in the data path
 

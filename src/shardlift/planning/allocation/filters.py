@@ -59,9 +59,9 @@ def parse_allocation_filters(settings: Mapping[str, str], scope: str) -> tuple[A
     for kind in _KINDS:
         prefix = f"{scope}.routing.allocation.{kind}."
         terms = tuple(
-            (key.removeprefix(prefix), found)
+            (key.removeprefix(prefix), values)
             for key, value in sorted(settings.items())
-            if key.startswith(prefix) and not key.startswith(f"{prefix}_tier") and (found := parse_list_setting(value))
+            if key.startswith(prefix) and not key.startswith(f"{prefix}_tier") and (values := parse_list_setting(value))
         )
         if terms:
             filters.append(AllocationFilter(scope, kind, terms))
@@ -75,13 +75,17 @@ def is_filter_match(node: FilterableNode, key: str, values: tuple[str, ...], kin
     elif key in {"_ip", "_host_ip", "_publish_ip", "_host"}:
         host = node.address.rpartition(":")[0].strip("[]")
         hit = any(
-            _compile_wildcard(value).fullmatch(one) is not None for value in values for one in (node.address, host)
+            _compile_wildcard(value).fullmatch(address) is not None
+            for value in values
+            for address in (node.address, host)
         )
         # Host names are unknown here, so a filter on one never rejects a node. The engine also checks the moves.
         return hit or (key == "_host" and kind != "exclude" and any(re.search("[^0-9.:*]", value) for value in values))
     else:
-        own = node.name if key in {"_name", "name"} else node.attributes.get(key)
-        hits = [own is not None and _compile_wildcard(value).fullmatch(own) is not None for value in values]
+        node_value = node.name if key in {"_name", "name"} else node.attributes.get(key)
+        hits = [
+            node_value is not None and _compile_wildcard(value).fullmatch(node_value) is not None for value in values
+        ]
     return all(hits) if kind == "require" else any(hits)
 
 

@@ -38,7 +38,7 @@ def parse_limit_setting(text: str | None) -> int:
 
 def parse_list_setting(text: str | None) -> tuple[str, ...]:
     """Split a comma-separated setting into its values."""
-    return tuple(word for word in map(str.strip, (text or "").split(",")) if word)
+    return tuple(item for item in map(str.strip, (text or "").split(",")) if item)
 
 
 def detect_zone_attribute(
@@ -66,8 +66,8 @@ def _guess_zone_attribute(settings: ClusterSettings, members: Collection[Observe
             (name for name in aware if settings.get_effective_value(get_forced_awareness_key(name)) is not None),
             aware[0],
         )
-    found = {
+    attributes = {
         pair for node in members for pair in node.attributes.items() if not pair[0].startswith(_BUILT_IN_ATTRIBUTES)
     }
-    places = {name for name, _ in found} - {name for name, value in found if value in _TIERS}
+    places = {name for name, _ in attributes} - {name for name, value in attributes if value in _TIERS}
     return places.pop() if len(places) == 1 and not aware else DEFAULT_ZONE_ATTRIBUTE

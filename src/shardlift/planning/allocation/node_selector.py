@@ -62,7 +62,7 @@ class _Pool:
 
 
 def _get_free_bytes(node: AllocationNode) -> int:
-    return 0 if node.most_bytes is None else node.most_bytes - node.used_bytes
+    return 0 if node.max_bytes is None else node.max_bytes - node.used_bytes
 
 
 _Location = tuple[str | None, ...] | None
@@ -120,7 +120,8 @@ class NodeSelector:
         if not group.index.segment or group.primary is not copy:
             return target
         return min(
-            (one.place.rank for one in group.copies if one is not copy and one.started and one.place), default=target
+            (other.place.rank for other in group.copies if other is not copy and other.started and other.place),
+            default=target,
         )
 
     def _select_up_to_rank(self, high: int, copy: AllocationCopy) -> AllocationNode | None:
@@ -145,7 +146,7 @@ class NodeSelector:
         common = copy.size_bytes <= self._state.common_bytes
         rejected: list[_Entry] = []
         attempts = len(heap) if self._misses < _MISSES_MAX else _ATTEMPTS_MIN
-        found: AllocationNode | None = None
+        selected: AllocationNode | None = None
         while attempts:
             node = self._peek_heap(heap)
             if node is None or (best is not None and (best.load, best.number) <= (node.load, node.number)):
@@ -154,20 +155,20 @@ class NodeSelector:
                 if decide(state, copy, node) is not None:
                     break
             else:
-                found = node
+                selected = node
                 break
             attempts -= 1
-            if common and node.most_bytes is not None and _get_free_bytes(node) < copy.size_bytes:
+            if common and node.max_bytes is not None and _get_free_bytes(node) < copy.size_bytes:
                 pool.park_node(heappop(heap))
             else:
                 rejected.append(heappop(heap))
-        if found is None and best is None:
+        if selected is None and best is None:
             self._misses += len(rejected)
             if copy.size_bytes <= pool.room:
-                found = self._find_parked_node(pool, copy, deciders)
+                selected = self._find_parked_node(pool, copy, deciders)
         for entry in rejected:
             heappush(heap, entry)
-        return found
+        return selected
 
     def _peek_heap(self, heap: list[_Entry]) -> AllocationNode | None:
         """Return the least loaded node, after correcting outdated entries."""
@@ -187,12 +188,12 @@ class NodeSelector:
         """Return the first nearly full node that accepts the copy."""
         if self._misses >= _MISSES_MAX:
             return None
-        pool.parked = [one for one in pool.parked if one[3].open and one[2] == one[3].turn]
+        pool.parked = [entry for entry in pool.parked if entry[3].open and entry[2] == entry[3].turn]
         for _, _, _, node in pool.parked:
             if all(decide(self._state, copy, node) is None for decide in deciders):
                 return node
         self._misses += len(pool.parked)
-        pool.room = max((_get_free_bytes(one[3]) for one in pool.parked), default=0)
+        pool.room = max((_get_free_bytes(entry[3]) for entry in pool.parked), default=0)
         return None
 
     def _get_pools(self, copy: AllocationCopy, high: int) -> dict[_Location, _Pool]:
@@ -201,27 +202,29 @@ class NodeSelector:
         primary = copy.group.primary
         low = 0 if primary is None or primary.place is None else primary.place.rank
         candidates = self._get_candidates(index.constraints)
-        found = candidates.pools.get((low, high))
-        if found is None:
+        pools = candidates.pools.get((low, high))
+        if pools is None:
             parts: dict[_Location, list[AllocationNode]] = {}
             for node in candidates.members:
                 if node.open and low <= node.rank <= high:
                     parts.setdefault(self._get_pool_key(node), []).append(node)
-            found = candidates.pools[low, high] = {part: _Pool(nodes) for part, nodes in parts.items()}
-        return found
+            pools = candidates.pools[low, high] = {part: _Pool(nodes) for part, nodes in parts.items()}
+        return pools
 
     def _get_pool_key(self, node: AllocationNode) -> _Location:
         return node.location if self._by_location else None
 
     def _get_candidates(self, constraints: Constraints) -> _Candidates:
-        found = self._by_constraints.get(constraints)
-        if found is None:
+        candidates = self._by_constraints.get(constraints)
+        if candidates is None:
             nodes = self._state.places.values()
-            members = {one: None for one in nodes if one.present and is_eligible_node(self._state, constraints, one)}
+            members = {
+                node: None for node in nodes if node.present and is_eligible_node(self._state, constraints, node)
+            }
             # Different filters almost always match the same nodes, so the result is shared.
             shared = constraints if constraints.has_id_filter else frozenset(node.number for node in members)
-            found = self._by_constraints[constraints] = self._shared.setdefault(shared, _Candidates(members))
-        return found
+            candidates = self._by_constraints[constraints] = self._shared.setdefault(shared, _Candidates(members))
+        return candidates
 
     def close(self, node: AllocationNode) -> None:
         """Stop allocating copies to the node, which remains in the cluster."""

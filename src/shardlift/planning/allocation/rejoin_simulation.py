@@ -76,14 +76,14 @@ def find_unassignable_copies(
     `target`: the version with which nodes rejoin.
     `skipped`: the names of deciders to skip.
     """
-    present = [one for one in rejoins if one.name in seen.members]
+    present = [entry for entry in rejoins if entry.name in seen.members]
     bare = build_allocation_state(replace(seen, settings=settings, shards=()), (), target)
     deciders: dict[str, Decider] = {"enable": _check_allocation_enabled, "shards_limit": shards_limit}
     # While nodes change zones or versions, a replica may have to wait for a later node.
-    if bare.attributes and not any(one.zone for one in present):
+    if bare.attributes and not any(entry.zone for entry in present):
         deciders["awareness"] = awareness
     if len({node.release for node in seen.nodes}) > 1 and all(
-        seen.members[one.name].release >= target for one in present
+        seen.members[entry.name].release >= target for entry in present
     ):
         deciders["node_version"] = node_version
     deciders = {name: decide for name, decide in deciders.items() if name not in skipped}
@@ -116,9 +116,12 @@ def _needs_simulation(
         if 0 < bare.node_limit < len(copies) or not counts.keys() <= bare.indices.keys():
             return True
         indices = [bare.indices[name] for name in counts]
-        if any(0 < one.limit < counts[one.name] or (one.enable != "all" and "enable" in deciders) for one in indices):
+        if any(
+            0 < index.limit < counts[index.name] or (index.enable != "all" and "enable" in deciders)
+            for index in indices
+        ):
             return True
-        if any(_check_constraints(bare, constraints, node) for constraints in {one.constraints for one in indices}):
+        if any(_check_constraints(bare, constraints, node) for constraints in {index.constraints for index in indices}):
             return True
         free = None if node.total_bytes is None else get_high_watermark_headroom(bare.settings, node.total_bytes)
         largest = max((copy.size_bytes or 0 for copy in copies), default=0)
@@ -133,8 +136,8 @@ def _has_awareness_violation(bare: AllocationState, seen: Observation) -> bool:
     spreads = {tuple([where.get(copy.node or "") for copy in group]) for group in seen.groups.values()}
     for spread in spreads:
         for at, zones in enumerate(bare.zones):
-            held = Counter(location[at] for location in spread if location is not None)
-            if None in held or max(held.values(), default=0) > -(-len(spread) // max(zones, 1)):
+            zone_counts = Counter(location[at] for location in spread if location is not None)
+            if None in zone_counts or max(zone_counts.values(), default=0) > -(-len(spread) // max(zones, 1)):
                 return True
     return False
 
@@ -163,7 +166,7 @@ class _RestartSimulation:
         node = self._state.places[rejoin.name]
         # The copy's files already count as used space, but the engine adds its size again. A node above the low
         # watermark is reported by the disk_watermarks rule.
-        above = node.most_bytes is not None and node.used_bytes > node.most_bytes
+        above = node.max_bytes is not None and node.used_bytes > node.max_bytes
         used_bytes = None if rejoin.emptied or rejoin.wiped or above else node.used_bytes
         last, replicas = self._stop_node(node)
         _apply_node_changes(state, node, rejoin)
@@ -191,10 +194,12 @@ class _RestartSimulation:
         was_open, node.open = node.open, False
         last: list[AllocationCopy] = []
         replicas: list[AllocationCopy] = []
-        for copy in [one for one in node.copies if one.started and not _is_optional_replica(one)]:
-            alone = copy.is_last_copy
-            (last if alone else replicas).append(copy)
-            if copy.is_primary and not alone:
+        for copy in [
+            candidate for candidate in node.copies if candidate.started and not _is_optional_replica(candidate)
+        ]:
+            is_last_copy = copy.is_last_copy
+            (last if is_last_copy else replicas).append(copy)
+            if copy.is_primary and not is_last_copy:
                 self._state.promote_replica(copy.group)
             self._state.move_copy(copy, None)
         node.open = was_open
@@ -205,10 +210,12 @@ class _RestartSimulation:
         constraints = copy.group.index.constraints
         if constraints not in self._eligible:
             self._eligible[constraints] = [
-                one for one in state.places.values() if one.open and is_eligible_node(state, constraints, one)
+                node for node in state.places.values() if node.open and is_eligible_node(state, constraints, node)
             ]
-        free = (one for one in self._eligible[constraints] if one is not own and same_shard(state, copy, one) is None)
-        return next((one for one in free if self._find_objection(copy, one, one.used_bytes) is None), None)
+        free = (
+            node for node in self._eligible[constraints] if node is not own and same_shard(state, copy, node) is None
+        )
+        return next((node for node in free if self._find_objection(copy, node, node.used_bytes) is None), None)
 
     def _find_objection(self, copy: AllocationCopy, node: AllocationNode, used_bytes: int | None) -> Decision | None:
         for name, decide in self._deciders.items():
@@ -238,9 +245,9 @@ def _check_watermarks(
     state: AllocationState, copy: AllocationCopy, node: AllocationNode, used_bytes: int
 ) -> str | None:
     """Check disk space as the engine does: the low watermark without the copy, and the high watermark with it."""
-    if node.most_bytes is None or node.total_bytes is None or copy.group.index.constraints.mounted:
+    if node.max_bytes is None or node.total_bytes is None or copy.group.index.constraints.mounted:
         return None
-    if used_bytes > node.most_bytes:
+    if used_bytes > node.max_bytes:
         return "the disk is above the low watermark"
     if not _is_size_known(copy, node):
         return None
@@ -256,5 +263,5 @@ def _check_watermarks(
 def _is_size_known(copy: AllocationCopy, node: AllocationNode) -> bool:
     """Return whether the engine knows the size of the unassigned replica. If not, the engine assumes zero."""
     opensearch, version = node.release
-    other_replica = any(one.started and not one.is_primary for one in copy.group.copies)
+    other_replica = any(other.started and not other.is_primary for other in copy.group.copies)
     return other_replica or (not opensearch and version >= _SIZE_OF_PRIMARY)

@@ -40,7 +40,7 @@ class AllocationNode:
     `joining`: whether it was missing from the cluster when observed.
     `rank`: the position of its version among all versions.
     `location`: its values for the awareness attributes.
-    `most_bytes`: its maximum disk usage, or None if unlimited.
+    `max_bytes`: its maximum disk usage, or None if unlimited.
     `load`: a combined measure of copies and bytes, which is 2.0 for an average node.
     """
 
@@ -54,7 +54,7 @@ class AllocationNode:
     release: Release
     location: tuple[str | None, ...]
     total_bytes: int | None = None
-    most_bytes: int | None = None
+    max_bytes: int | None = None
     used_bytes: int = 0
     peak_bytes: int = 0
     open: bool = True
@@ -83,7 +83,7 @@ class Constraints:
 
     @property
     def has_id_filter(self) -> bool:
-        return any(one.has_id_term for one in self.filters)
+        return any(allocation_filter.has_id_term for allocation_filter in self.filters)
 
 
 @dataclass(slots=True, eq=False)
@@ -200,7 +200,7 @@ class AllocationState:
 
     def is_node_full(self, place: AllocationNode) -> bool:
         """Return whether the node has no room for another copy of any size."""
-        over = place.most_bytes is not None and place.used_bytes > place.most_bytes
+        over = place.max_bytes is not None and place.used_bytes > place.max_bytes
         return over or 0 < self.node_limit <= len(place.copies)
 
     def promote_replica(self, group: ReplicationGroup) -> None:
@@ -209,8 +209,16 @@ class AllocationState:
         The copy on the newest version is chosen, or with segment replication, the copy on the oldest.
         """
         primary = group.primary
-        others = [one for one in group.copies if one is not primary and one.started and one.place is not None]
-        living = [(one.place.rank, -at, one) for at, one in enumerate(others) if one.place and one.place.present]
+        others = [
+            replica
+            for replica in group.copies
+            if replica is not primary and replica.started and replica.place is not None
+        ]
+        living = [
+            (replica.place.rank, -at, replica)
+            for at, replica in enumerate(others)
+            if replica.place and replica.place.present
+        ]
         if living:
             chosen = min if group.index.segment else max
             group.primary = chosen(living, key=lambda item: item[:2])[2]
@@ -223,10 +231,10 @@ class AllocationState:
 
     def count_zones(self) -> None:
         """Count the values of each awareness attribute among the cluster's data nodes, including forced values."""
-        data = [place for place in self.places.values() if place.present and place.holds_data]
+        data = [node for node in self.places.values() if node.present and node.holds_data]
         self.zones = tuple(
             len(
-                {place.attributes[name] for place in data if name in place.attributes}
+                {node.attributes[name] for node in data if name in node.attributes}
                 | set(parse_list_setting(self.settings.get_effective_value(get_forced_awareness_key(name))))
             )
             for name in self.attributes
@@ -286,7 +294,7 @@ def _build_present_node(
         location=tuple(node.attributes.get(name) for name in attributes),
         total_bytes=node.disk_total_bytes,
         # Without disk statistics the engine applies no limit. The disk_room rule reports that.
-        most_bytes=None
+        max_bytes=None
         if used is None or node.is_dedicated_frozen_node
         else compute_max_used_bytes(settings, node.disk_total_bytes),
         used_bytes=used or 0,
@@ -369,8 +377,8 @@ def _get_constraints(
     mounted = index.settings.get("index.store.type", "") if index.is_searchable_snapshot else ""
     if mounted == "snapshot":
         mounted = "partial" if index.settings.get("index.store.snapshot.partial") == "true" else ""
-    own = parse_allocation_filters(index.settings, "index") if index.settings else ()
-    sort = (cluster + own, wanted, mounted)
+    index_filters = parse_allocation_filters(index.settings, "index") if index.settings else ()
+    sort = (cluster + index_filters, wanted, mounted)
     return known.setdefault(sort, Constraints(*sort))
 
 
@@ -385,7 +393,7 @@ def _add_copies(state: AllocationState, shards: tuple[ShardCopy, ...]) -> None:
     known = [copy.size_bytes for copy in shards if copy.size_bytes is not None]
     mean = sum(known) // len(known) if known else 0
     largest = _get_largest_copy_sizes(shards) if len(known) < len(shards) else {}
-    data = sum(place.holds_data for place in state.places.values()) or 1
+    data = sum(node.holds_data for node in state.places.values()) or 1
     total = sum(known) + mean * (len(shards) - len(known))
     state.common_bytes = mean
     state.per_copy = data / len(shards) if shards else 0.0
@@ -415,15 +423,15 @@ def _get_largest_copy_sizes(shards: tuple[ShardCopy, ...]) -> dict[tuple[str, in
 
 def _place_copy(state: AllocationState, copy: AllocationCopy, seen: ShardCopy) -> None:
     """Put the copy on its node. The observed disk usage includes it already, unless it is still relocating there."""
-    place = state.places.get(seen.relocating_to or seen.node or "")
-    if place is None:
+    node = state.places.get(seen.relocating_to or seen.node or "")
+    if node is None:
         state.unplaced[copy] = None
         return
     arrived = seen.relocating_to is None
-    used = place.used_bytes
-    peak = place.peak_bytes
-    state.move_copy(copy, place)
+    used = node.used_bytes
+    peak = node.peak_bytes
+    state.move_copy(copy, node)
     copy.started = seen.is_serving
     if arrived:
-        place.used_bytes = used
-        place.peak_bytes = peak
+        node.used_bytes = used
+        node.peak_bytes = peak

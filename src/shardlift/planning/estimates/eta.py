@@ -196,11 +196,11 @@ def _estimate_batches(
     for number, batch in enumerate(task.plan.batches):
         nodes = [(plan, task.get_node_steps(plan.name)) for plan in batch if plan.name not in completed]
         key = tuple(_make_cache_key(plan, rows) or number for plan, rows in nodes)
-        left = cache.get(key) or _estimate_batch(nodes, stats, paces, now)
-        if left is None:
+        estimate = cache.get(key) or _estimate_batch(nodes, stats, paces, now)
+        if estimate is None:
             return None
-        cache[key] = left
-        batches.append(left)
+        cache[key] = estimate
+        batches.append(estimate)
     return batches
 
 
@@ -380,7 +380,7 @@ def _read_seconds(row: StepRow, key: str) -> float:
 
 def _compute_duration_stats(samples: Sequence[float]) -> _DurationStats:
     mean_s = fmean(samples)
-    off = sum((one - mean_s) ** 2 for one in samples) + (_PRIOR_DEVIATION * mean_s) ** 2
+    off = sum((sample - mean_s) ** 2 for sample in samples) + (_PRIOR_DEVIATION * mean_s) ** 2
     return _DurationStats(mean_s, math.sqrt(off / len(samples)), len(samples))
 
 

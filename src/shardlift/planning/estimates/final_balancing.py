@@ -108,9 +108,9 @@ def _find_movable_copy(
     for node in sorted(counts, key=counts.__getitem__, reverse=True):
         if counts[node] - counts[target] < _IMBALANCE_MIN:
             return None
-        found = next((copy for copy in node.copies if selector.can_allocate(copy, target)), None)
-        if found is not None:
-            return found
+        movable = next((copy for copy in node.copies if selector.can_allocate(copy, target)), None)
+        if movable is not None:
+            return movable
     return None
 
 

@@ -25,14 +25,14 @@ _DOCUMENT_BYTES = 1024
 def estimate_copy_rate(settings: ClusterSettings, recoveries: Iterable[Recovery]) -> float:
     """Return the expected bytes per second: the lower of the recovery limit and the measured recovery rate."""
     limit = parse_recovery_limit(settings.get_effective_value(RECOVERY_LIMIT) or "") or _DEFAULT_BYTES_PER_S
-    timed = [one for one in recoveries if one.bytes >= _MEASURED_FROM_BYTES and one.took_ms > 0]
+    timed = [recovery for recovery in recoveries if recovery.bytes >= _MEASURED_FROM_BYTES and recovery.took_ms > 0]
     if not timed:
         return limit
-    return min(limit, 1000 * sum(one.bytes for one in timed) / sum(one.took_ms for one in timed))
+    return min(limit, 1000 * sum(recovery.bytes for recovery in timed) / sum(recovery.took_ms for recovery in timed))
 
 
 def estimate_copy_bytes(copies: Iterable[RetentionLease]) -> int:
-    return sum(max(one.bytes, (one.docs or one.behind) * _DOCUMENT_BYTES) for one in copies)
+    return sum(max(copy.bytes, (copy.docs or copy.behind) * _DOCUMENT_BYTES) for copy in copies)
 
 
 def estimate_copy_cost_s(copies: Iterable[RetentionLease], bytes_per_s: float) -> float:
@@ -55,7 +55,9 @@ def choose_lease_wait_s(copies: Iterable[RetentionLease], bytes_per_s: float) ->
     saved_s = 0.0
     best_gain_s = 0.0
     best_s = None
-    for copy in sorted((one for one in copies if one.needs_file_recovery), key=estimate_next_renewal_s):
+    for copy in sorted(
+        (candidate for candidate in copies if candidate.needs_file_recovery), key=estimate_next_renewal_s
+    ):
         saved_s += estimate_copy_cost_s([copy], bytes_per_s)
         if (gain_s := saved_s - estimate_next_renewal_s(copy)) > best_gain_s:
             best_gain_s, best_s = gain_s, estimate_next_renewal_s(copy)

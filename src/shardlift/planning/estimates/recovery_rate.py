@@ -44,10 +44,10 @@ class LoadLevel(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class LoadAssessment:
-    """The load level of the busiest node. `why` gives the node name and the metric, unless all nodes are calm."""
+    """The load level of the busiest node. `reason` gives the node name and the metric, unless all nodes are calm."""
 
     load: LoadLevel
-    why: str = ""
+    reason: str = ""
 
 
 def compute_next_recovery_limit(base_bytes: int, current_bytes: int, load: LoadLevel, factor: int) -> int:
@@ -81,7 +81,7 @@ def assess_load(before: tuple[ObservedNode, ...], now: tuple[ObservedNode, ...],
         (LoadLevel.FAIR, (f"{node.name} has just joined" for node in now if node.name not in earlier)),
     )
     return next(
-        (LoadAssessment(load, reason) for load, found in checks for reason in found), LoadAssessment(LoadLevel.CALM)
+        (LoadAssessment(load, reason) for load, reasons in checks for reason in reasons), LoadAssessment(LoadLevel.CALM)
     )
 
 
@@ -114,10 +114,10 @@ def format_recovery_limit(size_bytes: int) -> str:
 
 def parse_recovery_limit(text: str) -> int | None:
     """Parse a limit such as `40mb` into bytes. Return None if it is invalid or unlimited."""
-    found = _SIZE.fullmatch(text.strip().lower())
-    if found is None or found[2] not in _UNITS:
+    match = _SIZE.fullmatch(text.strip().lower())
+    if match is None or match[2] not in _UNITS:
         return None
-    return int(float(found[1]) * 1024 ** _UNITS[found[2]]) or None
+    return int(float(match[1]) * 1024 ** _UNITS[match[2]]) or None
 
 
 def _has_memory_based_limit(node: ObservedNode) -> bool:

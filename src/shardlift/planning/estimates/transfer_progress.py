@@ -15,7 +15,7 @@ def count_bytes_moved(task: Task) -> int:
 
 def count_bytes_remaining(task: Task) -> int:
     """Return the bytes that remain to be evacuated, as estimated by the dry run."""
-    return sum(left for _, _, left in iter_evacuation_progress(task))
+    return sum(bytes_left for _, _, bytes_left in iter_evacuation_progress(task))
 
 
 def iter_evacuation_progress(task: Task) -> Iterator[tuple[StepRow, int, int]]:
@@ -24,11 +24,11 @@ def iter_evacuation_progress(task: Task) -> Iterator[tuple[StepRow, int, int]]:
         planned = 0 if node.leaving is None else node.leaving.size_bytes
         for row in task.get_node_steps(node.name)[SubStep.DATA_MIGRATION :][:1]:
             moved = row.evidence.get("bytes_moved")
-            left = row.progress.get("bytes_left")
+            bytes_left = row.progress.get("bytes_left")
             if row.status is StepStatus.SUCCESS:
                 yield row, moved if isinstance(moved, int) else 0, 0
-            elif row.status is StepStatus.RUNNING and isinstance(left, int):
-                yield row, max(planned - left, 0), left
+            elif row.status is StepStatus.RUNNING and isinstance(bytes_left, int):
+                yield row, max(planned - bytes_left, 0), bytes_left
             else:
                 yield row, 0, planned
 

@@ -36,7 +36,11 @@ def find_filter_obstacle(index: IndexBody, filters: ReadFilters) -> CopyObstacle
     """Return an obstacle if a filter may apply to the index, or if the account's filters are unknown."""
     # A role can also reach a backing index through the aliases of its data stream, which the index does not list.
     names = (index.name, *index.aliases)
-    applying = [str(one) for one in filters.known if index.data_stream is not None or one.can_match(names)]
+    applying = [
+        str(access_filter)
+        for access_filter in filters.known
+        if index.data_stream is not None or access_filter.can_match(names)
+    ]
     if applying:
         return CopyObstacle("the account's filters would leave data out of the copy", format_names(applying))
     if filters.unknown:

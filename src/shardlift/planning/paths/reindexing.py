@@ -81,7 +81,9 @@ def plan_rebuilds(
     rebuilds = []
     findings = []
     oldest = min(seen.nodes, key=lambda node: node.release)
-    for index in sorted(old, key=lambda one: (one.name not in in_place, sizes[one.name] or 0, one.name)):
+    for index in sorted(
+        old, key=lambda candidate: (candidate.name not in in_place, sizes[candidate.name] or 0, candidate.name)
+    ):
         body = bodies.get(index.name, IndexBody(index.name))
         size_bytes = sizes[index.name]
         if is_disposable_index(index):
@@ -100,8 +102,13 @@ def plan_rebuilds(
 
 def exclude_rebuilds(plan: ReindexPlan, obstacles: Mapping[str, CopyObstacle]) -> ReindexPlan:
     """Return the plan with a finding in place of each index that has an obstacle."""
-    findings = (build_rebuild_finding(name, one.reason, one.evidence, one.remedy) for name, one in obstacles.items())
-    return ReindexPlan(tuple(one for one in plan.rebuilds if one.index not in obstacles), (*plan.findings, *findings))
+    findings = (
+        build_rebuild_finding(name, obstacle.reason, obstacle.evidence, obstacle.remedy)
+        for name, obstacle in obstacles.items()
+    )
+    return ReindexPlan(
+        tuple(rebuild for rebuild in plan.rebuilds if rebuild.index not in obstacles), (*plan.findings, *findings)
+    )
 
 
 def list_not_in_snapshot(names: Iterable[str], seen: Observation) -> tuple[str, ...] | None:
@@ -114,8 +121,8 @@ def make_rebuilt_index_name(index: str, version: Version) -> str:
 
     A prefix is used so that index templates for `logs-*` do not add their settings and mappings.
     """
-    own = _REBUILT_NAME.fullmatch(index)
-    dot, name = (own[1], own[2]) if own else ("." if index.startswith(".") else "", index.removeprefix("."))
+    match = _REBUILT_NAME.fullmatch(index)
+    dot, name = (match[1], match[2]) if match else ("." if index.startswith(".") else "", index.removeprefix("."))
     return f"{dot}rebuilt-{version.major}-{name}"
 
 
@@ -155,8 +162,8 @@ def get_rebuild_marker(new: IndexBody) -> Mapping[str, Any]:
     It contains `rebuilds`, `uuid`, and whether the old index was already `blocked`. `unfiltered` is missing if an
     earlier release started the copy without checking the account's filters.
     """
-    found = new.mappings.get("_meta", {}).get("shardlift", {})
-    return found if isinstance(found, Mapping) else {}
+    marker = new.mappings.get("_meta", {}).get("shardlift", {})
+    return marker if isinstance(marker, Mapping) else {}
 
 
 def is_replacement_for(new: IndexBody, old: IndexBody) -> bool:
@@ -178,15 +185,15 @@ def build_deferred_settings(old: IndexBody, *, blocked: bool, rolled_over_ms: in
     `blocked` means that an operator had blocked writes. Lifecycle policies and data stream lifecycles count the age
     from the old index's rollover, or from its creation if it never rolled over.
     """
-    found = {key: value for key, value in old.settings.items() if key in _DEFERRED_SETTINGS}
-    managed = "index.lifecycle.name" in found
+    deferred = {key: value for key, value in old.settings.items() if key in _DEFERRED_SETTINGS}
+    managed = "index.lifecycle.name" in deferred
     if (managed or old.data_stream is not None) and "index.creation_date" in old.settings:
         date = "index.lifecycle.origination_date"
-        found[date] = old.settings.get(date, rolled_over_ms or old.settings["index.creation_date"])
+        deferred[date] = old.settings.get(date, rolled_over_ms or old.settings["index.creation_date"])
         # Otherwise the policy would try to roll over an index that no longer receives writes.
         if managed and rolled_over_ms is not None:
-            found["index.lifecycle.indexing_complete"] = "true"
-    return found | ({WRITE_BLOCK: "true"} if blocked else {})
+            deferred["index.lifecycle.indexing_complete"] = "true"
+    return deferred | ({WRITE_BLOCK: "true"} if blocked else {})
 
 
 def build_replacement_aliases(old: IndexBody) -> dict[str, Mapping[str, Any]]:
@@ -216,7 +223,7 @@ def _can_receive_writes(body: IndexBody) -> bool:
 
 def _get_index_size_bytes(seen: Observation, index: str) -> int | None:
     sizes = [copy.size_bytes for copy in seen.shards if copy.index == index and copy.node is not None]
-    return None if None in sizes or not sizes else sum(one or 0 for one in sizes)
+    return None if None in sizes or not sizes else sum(size or 0 for size in sizes)
 
 
 def _iter_rebuild_findings(
@@ -245,11 +252,11 @@ def _check_index_state(seen: Observation, index: ObservedIndex) -> Iterator[tupl
                 "{}, then try again; or {}", request("POST {}/_open", index.name), format_index_deletion(index.name)
             ),
         )
-    if found := [key for key in _OTHER_BLOCKS if index.settings.get(key) == "true"]:
+    if block_keys := [key for key in _OTHER_BLOCKS if index.settings.get(key) == "true"]:
         # While metadata is blocked, the engine accepts only a request that removes such a block and changes nothing
         # else.
-        lifts = join_remedies(" and ", (format_index_setting_request(index.name, key, None) for key in found))
-        yield ("an index block prevents it", f"{' and '.join(found)}: true", lifts + ", then try again")
+        lifts = join_remedies(" and ", (format_index_setting_request(index.name, key, None) for key in block_keys))
+        yield ("an index block prevents it", f"{' and '.join(block_keys)}: true", lifts + ", then try again")
     missing = [
         group
         for group, copies in seen.groups.items()
@@ -291,7 +298,7 @@ def _check_index_type(index: ObservedIndex, seen: Observation, *, in_place: bool
             "a CCR follower",
             advise(
                 "to convert it to a regular index permanently: {}",
-                join_remedies(", ", (request(one, index.name) for one in _UNFOLLOW)),
+                join_remedies(", ", (request(template, index.name) for template in _UNFOLLOW)),
             ),
         )
     if is_system_index(index) and not in_place:

@@ -41,8 +41,8 @@ def build_final_settings(saved: SavedIndex) -> dict[str, object]:
 
 def demote_write_aliases(index: IndexBody, refusal: str) -> IndexBody:
     """Give up the write role of each alias that has another write index, according to the engine's refusal."""
-    taken = [name for name in index.aliases if f"alias [{name}] has more than one write index" in refusal]
-    demoted = {name: {**index.aliases[name], "is_write_index": False} for name in taken}
+    conflicting = [name for name in index.aliases if f"alias [{name}] has more than one write index" in refusal]
+    demoted = {name: {**index.aliases[name], "is_write_index": False} for name in conflicting}
     return replace(index, aliases={**index.aliases, **demoted})
 
 

@@ -37,7 +37,7 @@ def choose_next_release(running: Collection[Release], images: Iterable[Image]) -
 
     A cluster that runs two releases must finish that upgrade first.
     """
-    newest = max(running, key=lambda one: (one[0] is EngineKind.OPENSEARCH, one[1]))
+    newest = max(running, key=lambda release: (release[0] is EngineKind.OPENSEARCH, release[1]))
     if len(set(running)) > 1:
         return newest
     reached = (image.version for image in images if image.engine is newest[0] and _can_upgrade(newest, image))
@@ -67,9 +67,9 @@ def _find_shortest_path(start: Release, goal: Image, stops: Collection[Image]) -
     return ()
 
 
-def _rank_path(way: tuple[Image, ...]) -> tuple[tuple[bool, Version], ...]:
+def _rank_path(path: tuple[Image, ...]) -> tuple[tuple[bool, Version], ...]:
     # OpenSearch succeeds Elasticsearch, although its version numbers start over.
-    return tuple((image.engine is EngineKind.OPENSEARCH, image.version) for image in way)
+    return tuple((image.engine is EngineKind.OPENSEARCH, image.version) for image in path)
 
 
 def _can_upgrade(release: Release, image: Image) -> bool:

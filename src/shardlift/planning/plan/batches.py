@@ -55,8 +55,8 @@ def make_batches(rule_input: RuleInput) -> Batches:
     if limit < 2 or not rule_input.strategy.should_keep_data or rule_input.unsaved:  # noqa: PLR2004  (two make a batch)
         return singles
     batches = _group_into_batches(rule_input, limit)
-    found = check_batches(replace(rule_input, budget=limit), batches)
-    return singles if any(finding.severity is Severity.BLOCK for finding in found) else batches
+    findings = check_batches(replace(rule_input, budget=limit), batches)
+    return singles if any(finding.severity is Severity.BLOCK for finding in findings) else batches
 
 
 def explain_single_node_batches(rule_input: RuleInput) -> str:
@@ -65,9 +65,9 @@ def explain_single_node_batches(rule_input: RuleInput) -> str:
     limit = min(rule_input.batch_size, data // 2)
     if limit < 2:  # noqa: PLR2004  (as above)
         return f"at most half of the {data} data nodes may be down"
-    found = check_batches(replace(rule_input, budget=limit), _group_into_batches(rule_input, limit))
+    findings = check_batches(replace(rule_input, budget=limit), _group_into_batches(rule_input, limit))
     return next(
-        (finding.reason for finding in found if finding.severity is Severity.BLOCK),
+        (finding.reason for finding in findings if finding.severity is Severity.BLOCK),
         "they must be in the same zone and tier, share no shards, and not both be needed for the master quorum",
     )
 
@@ -81,7 +81,7 @@ def _group_into_batches(rule_input: RuleInput, limit: int) -> Batches:
     # Missing nodes are repaired first, so no master is missing when the first batch stops.
     masters = count_stoppable_masters(rule_input, get_expected_masters(rule_input))
     batches: list[list[Node]] = []
-    held: set[tuple[str, int]] = set()
+    batch_shards: set[tuple[str, int]] = set()
     alone = True
     for node in prefer_canary_without_ml(_order_for_batching(rule_input), rule_input):
         shards = {copy.group for copy in seen.get_node_copies(node.name) if copy.index not in everywhere}
@@ -92,18 +92,18 @@ def _group_into_batches(rule_input: RuleInput, limit: int) -> Batches:
             and len(last) < limit
             and last[0].zone == node.zone
             and get_tier_rank(last[0], members[last[0].name]) == get_tier_rank(node, members[node.name])
-            and not shards & held
-            and sum(_is_master_eligible(rule_input, one) for one in (*last, node)) <= masters
+            and not shards & batch_shards
+            and sum(_is_master_eligible(rule_input, other) for other in (*last, node)) <= masters
         )
         if fits:
             last.append(node)
-            held |= shards
+            batch_shards |= shards
         else:
             batches.append([node])
-            held = shards
+            batch_shards = shards
         # The canary, which is the first node that needs no repair, stops alone. So does each repaired node.
         alone = repair or (
-            rule_input.canary and all(one.name not in members for batch in batches[:-1] for one in batch)
+            rule_input.canary and all(other.name not in members for batch in batches[:-1] for other in batch)
         )
     return tuple(tuple(batch) for batch in batches)
 
@@ -123,10 +123,10 @@ def _order_for_batching(rule_input: RuleInput) -> list[Node]:
     last = None if elected is None else places[elected.name]
 
     def rank_node(node: Node) -> tuple[bool, bool, bool, int, int, bool]:
-        can_lead, at, zone = place = places[node.name]
+        can_lead, at, zone = position = places[node.name]
         return (
             seen.find_node(node.name) is not None,
-            node is elected or (place == last and at == warmest),
+            node is elected or (position == last and at == warmest),
             node is elected,
             at,
             zones.index(zone),

@@ -184,9 +184,9 @@ class _PlanSimulation:
             unlisted_held=self._blocked.unlisted[True],
             unlisted_kept=self._blocked.unlisted[False],
             peaks=tuple(
-                DiskPeak(place.name, place.peak_bytes, place.total_bytes)
-                for place in self._state.places.values()
-                if place.peak_bytes
+                DiskPeak(allocation_node.name, allocation_node.peak_bytes, allocation_node.total_bytes)
+                for allocation_node in self._state.places.values()
+                if allocation_node.peak_bytes
             ),
             first_moves=tuple(self._first_moves),
             waiting=len(self._state.unplaced),
@@ -203,22 +203,22 @@ class _PlanSimulation:
         selector = self._selector
         self._start_spares(batch)
         stopping = [(node, state.places[node.name], _NodeCounters()) for node in batch]
-        for _, place, _ in stopping:
-            selector.close(place)
-        for node, place, tally in stopping:
-            self._evacuate_node(node, place, tally)
+        for _, allocation_node, _ in stopping:
+            selector.close(allocation_node)
+        for node, allocation_node, tally in stopping:
+            self._evacuate_node(node, allocation_node, tally)
             self._leaving[node.name] = OutgoingCopies(tally.copies, tally.size_bytes)
-        for node, place, tally in stopping:
-            self._stop_node(node, place, tally)
-        for node, place, _ in stopping:
-            self._take_over_spare_data(node, place)
-        for _, place, tally in stopping:
-            for copy in simulate_node_rejoin(state, selector, place):
+        for node, allocation_node, tally in stopping:
+            self._stop_node(node, allocation_node, tally)
+        for node, allocation_node, _ in stopping:
+            self._take_over_spare_data(node, allocation_node)
+        for _, allocation_node, tally in stopping:
+            for copy in simulate_node_rejoin(state, selector, allocation_node):
                 tally.rebuilt += 1
                 tally.rebuilt_bytes += copy.size_bytes
         self._last_emptied = tuple(place for node, place, _ in stopping if node.drained)
-        for node, place, tally in stopping:
-            self._evacuate_spare(node, place, tally)
+        for node, allocation_node, tally in stopping:
+            self._evacuate_spare(node, allocation_node, tally)
         return [tally.to_forecast(node, number) for node, _, tally in stopping]
 
     def _evacuate_node(self, node: NodePlan, place: AllocationNode, tally: _NodeCounters) -> None:
@@ -261,9 +261,9 @@ class _PlanSimulation:
 
     def _stop_node(self, node: NodePlan, place: AllocationNode, tally: _NodeCounters) -> None:
         if place.present:
-            waiting, alone = simulate_node_stop(self._state, place)
+            waiting, last_copies = simulate_node_stop(self._state, place)
             if not node.drained:
-                tally.waiting, tally.alone = 0 if node.fresh_data else waiting, alone
+                tally.waiting, tally.alone = 0 if node.fresh_data else waiting, last_copies
         if node.fresh_data:
             simulate_disk_wipe(self._state, place)
         if node.to_zone is not None:

@@ -46,10 +46,10 @@ def plan_evacuation(
     """
     release = rule_input.image.engine is EngineKind.OPENSEARCH, rule_input.image.version
     state = build_allocation_state(rule_input.seen, rule_input.cluster.nodes, release)
-    place = state.places.get(source)
-    if place is None:
+    source_node = state.places.get(source)
+    if source_node is None:
         return EvacuationPlan((), (), ())
-    place.open = False
+    source_node.open = False
     for name in closed:
         if name in state.places:
             state.places[name].open = False
@@ -57,14 +57,14 @@ def plan_evacuation(
     selector = NodeSelector(state)
     tiers = [[state.places[name] for name in names if name in state.places] for names in (first, preferred)]
     moved = simulate_evacuation(
-        state, selector, place, lambda copy: _get_shard_key(copy) in wanted and copy.started, tiers=tiers
+        state, selector, source_node, lambda copy: _get_shard_key(copy) in wanted and copy.started, tiers=tiers
     ).moved
     order = sorted(moved, key=_rank_move)
-    left = [copy for copy in place.copies if _get_shard_key(copy) in wanted]
+    remaining = [copy for copy in source_node.copies if _get_shard_key(copy) in wanted]
     return EvacuationPlan(
         moves=tuple(Move(*_get_shard_key(copy), source, moved[copy].name) for copy in order),
         sizes_bytes=tuple(copy.size_bytes for copy in order),
-        stuck=report_blocked_copies(rule_input, state, place, left),
+        stuck=report_blocked_copies(rule_input, state, source_node, remaining),
     )
 
 

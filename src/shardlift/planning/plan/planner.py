@@ -25,7 +25,7 @@ def plan_upgrade(rule_input: RuleInput) -> tuple[Plan | None, tuple[Finding, ...
     findings = check_plan(rule_input)
     plan = build_draft_plan(rule_input)
     nodes = {node.name: node for node in rule_input.cluster.nodes}
-    batches = tuple(tuple(nodes[one.name] for one in batch) for batch in plan.batches)
+    batches = tuple(tuple(nodes[node.name] for node in batch) for batch in plan.batches)
     findings += check_batches(replace(rule_input, budget=max(map(len, batches), default=1)), batches)
     if any(finding.severity is Severity.BLOCK for finding in findings):
         return None, findings

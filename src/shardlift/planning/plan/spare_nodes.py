@@ -32,8 +32,8 @@ def assign_spare_nodes(plan: Plan, rule_input: RuleInput) -> Plan:
         return _make_spare_name(nodes[node.name], rule_input, aware=aware) if node.drained else None
 
     batches: list[tuple[NodePlan, ...]] = []
-    for spare, found in groupby(plan.nodes, key=find_spare_name):
-        members = list(found)
+    for spare, group in groupby(plan.nodes, key=find_spare_name):
+        members = list(group)
         for before, node in zip((None, *members), members, strict=False):
             last = spare is not None and node is members[-1]
             # A canary returns without copies, and waits for an approval.
@@ -60,13 +60,13 @@ def choose_spare_roles(first: Node, *, votes: bool) -> tuple[str, ...]:
 def build_spare_nodes(plan: Plan, rule_input: RuleInput) -> tuple[Node, ...]:
     """Return the spare nodes that take copies, for the dry run. They have no address yet."""
     nodes = {node.name: node for node in rule_input.cluster.nodes}
-    found: dict[str, Node] = {}
+    spares: dict[str, Node] = {}
     for planned in plan.nodes:
-        if planned.spare is not None and planned.spare not in found and not planned.has_temporary_master:
+        if planned.spare is not None and planned.spare not in spares and not planned.has_temporary_master:
             first = nodes[planned.name]
             roles = choose_spare_roles(first, votes=needs_master_eligible_spare(rule_input))
-            found[planned.spare] = replace(first, id="", name=planned.spare, roles=roles, address="")
-    return tuple(found.values())
+            spares[planned.spare] = replace(first, id="", name=planned.spare, roles=roles, address="")
+    return tuple(spares.values())
 
 
 def _make_spare_name(node: Node, rule_input: RuleInput, *, aware: bool) -> str:

@@ -27,16 +27,19 @@ def _spread_nodes(nodes: Sequence[Node], zones: Sequence[str]) -> dict[str, str]
     now = Counter(node.zone for node in nodes)
     fullest = sorted(zones, key=lambda zone: (-now[zone], zones.index(zone)))
     quota = {zone: least + (at < odd) for at, zone in enumerate(fullest)}
-    held: Counter[str] = Counter()
+    assigned: Counter[str] = Counter()
     movers = []
     for node in nodes:
-        if held[node.zone] < quota.get(node.zone, 0):
-            held[node.zone] += 1
+        if assigned[node.zone] < quota.get(node.zone, 0):
+            assigned[node.zone] += 1
         else:
             movers.append(node)
     moves = {}
     for node in movers:
-        zone = min((zone for zone in zones if held[zone] < quota[zone]), key=lambda one: (held[one], zones.index(one)))
-        held[zone] += 1
+        zone = min(
+            (zone for zone in zones if assigned[zone] < quota[zone]),
+            key=lambda candidate: (assigned[candidate], zones.index(candidate)),
+        )
+        assigned[zone] += 1
         moves[node.name] = zone
     return moves

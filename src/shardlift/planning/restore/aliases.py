@@ -59,7 +59,7 @@ def _iter_alias_actions(
     alias: str, owners: Mapping[str, Body | None], current: Mapping[str, Body | None]
 ) -> Iterator[Body]:
     members = {owner: definition or {} for owner, definition in current.items()}
-    has_write_index = any(one.get(_WRITES) for one in members.values())
+    has_write_index = any(options.get(_WRITES) for options in members.values())
     if len(members) == 1 and _WRITES not in next(iter(members.values())):
         # The only index of an alias is its write index, but only until the alias has a second one.
         ((owner, definition),) = members.items()

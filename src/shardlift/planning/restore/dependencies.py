@@ -48,14 +48,18 @@ def find_missing_dependencies(
     `restored` maps old names to new ones.
     """
     todo = [*_iter_index_dependencies(restored, saved, target)]
-    found: dict[Key, Dependency] = {}
-    for one in todo:  # the list grows during iteration
-        if one.key not in found:
-            body = target.get_definitions(one.kind).get(one.name, saved.get_definitions(one.kind).get(one.name, {}))
-            todo += _iter_object_dependencies(one.kind, one.name, body)
-        if one.key not in found or found[one.key].optional:
-            found[one.key] = one
-    return [one for one in found.values() if one.name not in target.get_definitions(one.kind)]
+    dependencies: dict[Key, Dependency] = {}
+    for dependency in todo:  # the list grows during iteration
+        if dependency.key not in dependencies:
+            body = target.get_definitions(dependency.kind).get(
+                dependency.name, saved.get_definitions(dependency.kind).get(dependency.name, {})
+            )
+            todo += _iter_object_dependencies(dependency.kind, dependency.name, body)
+        if dependency.key not in dependencies or dependencies[dependency.key].optional:
+            dependencies[dependency.key] = dependency
+    return [
+        candidate for candidate in dependencies.values() if candidate.name not in target.get_definitions(candidate.kind)
+    ]
 
 
 def list_missing_objects(saved: ClusterObjects, target: ClusterObjects) -> list[Key]:
@@ -81,7 +85,8 @@ def build_creation_body(kind: ObjectKind, body: Body, *, typeless: bool) -> Body
     if kind is ObjectKind.ISM_POLICY and body["policy"].get("ism_template"):
         # With its original date, the policy would take over existing indices, and might delete them.
         templates = [
-            {key: one[key] for key in one if key != "last_updated_time"} for one in body["policy"]["ism_template"]
+            {key: template[key] for key in template if key != "last_updated_time"}
+            for template in body["policy"]["ism_template"]
         ]
         return {"policy": {**body["policy"], "ism_template": templates}}
     return body
@@ -97,7 +102,7 @@ def list_streams_without_template(names: Iterable[str], saved: ClusterObjects, t
 
 def is_internal_object(name: str, body: Body) -> bool:
     patterns = body.get("index_patterns", ())
-    return name.startswith(".") or (bool(patterns) and all(one.startswith(".") for one in patterns))
+    return name.startswith(".") or (bool(patterns) and all(pattern.startswith(".") for pattern in patterns))
 
 
 def _iter_index_dependencies(

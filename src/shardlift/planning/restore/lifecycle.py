@@ -146,5 +146,5 @@ def _predict_ism_deletion_ms(policy: Body, created_ms: int, rolled_ms: int) -> i
 
 def _parse_ms(value: str) -> int:
     """Parse a number with an optional time unit into milliseconds. Return 0 if it is invalid."""
-    found = _AGE.fullmatch(value)
-    return int(found[1]) * _UNIT_MS.get(found[2] or "ms", 0) if found else 0
+    match = _AGE.fullmatch(value)
+    return int(match[1]) * _UNIT_MS.get(match[2] or "ms", 0) if match else 0

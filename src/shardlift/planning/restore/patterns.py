@@ -32,5 +32,5 @@ class PatternIndex:
 
     def find(self, name: str) -> list[int]:
         """Return the positions of the groups with a matching pattern, in ascending order."""
-        candidates = (one for length in self._lengths for one in self._by_prefix.get(name[:length], ()))
+        candidates = (entry for length in self._lengths for entry in self._by_prefix.get(name[:length], ()))
         return sorted({position for position, pattern in candidates if is_pattern_match(pattern, name)})

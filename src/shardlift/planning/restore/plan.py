@@ -119,10 +119,10 @@ def plan_restore(
     replaceable = (new for old, new in indices.items() if options.replace and old not in in_new_streams)
     replaced = dict.fromkeys(new for new in replaceable if taken.get(new) in _REPLACEABLE)
     # No response lists a data stream's backing indices, so one with an unusual name could collide with a closed index.
-    unsure = [_rename_backing_index(one, renaming) for one in contents.indices if streams and one.startswith(".")]
+    unsure = [_rename_backing_index(name, renaming) for name in contents.indices if streams and name.startswith(".")]
     closed = [name for name in unsure if taken.get(name) is NameKind.CLOSED]
     _require_unused_names(
-        [one for one in (*streams.values(), *indices.values(), *closed) if one not in replaced], taken
+        [name for name in (*streams.values(), *indices.values(), *closed) if name not in replaced], taken
     )
     attached = {stream: {*members} for stream, members in context.streams.items()}
     detached = {
@@ -171,11 +171,11 @@ def _exclude_live_system_indices(
     names: Sequence[str], wanted: str, renaming: RenamePattern, taken: Collection[str]
 ) -> Sequence[str]:
     """Skip system indices that already exist in the target, so that they do not block the restore of other indices."""
-    words = {*wanted.split(",")}
+    patterns = {*wanted.split(",")}
 
     def is_incidental(name: str) -> bool:
         system = name.startswith(SYSTEM_PREFIXES) and not name.startswith(BACKING_PREFIXES)
-        return system or (name.startswith(AUDIT_LOG) and name not in words)
+        return system or (name.startswith(AUDIT_LOG) and name not in patterns)
 
     return [name for name in names if not (is_incidental(name) and renaming.apply(name) in taken)] or names
 
@@ -258,11 +258,12 @@ def require_compatible_snapshot(snapshot: ObservedSnapshot, cluster: str, nodes:
         engine = EngineKind.ELASTICSEARCH if version.major >= _FIRST_ELASTICSEARCH else EngineKind.OPENSEARCH
         forked = engine is EngineKind.ELASTICSEARCH and version <= _FORK
         if version > oldest.version if engine is oldest.engine else not forked:
-            taken = format_release(f"{engine}:{version}")
+            snapshot_release = format_release(f"{engine}:{version}")
             runs = format_release(f"{oldest.engine}:{oldest.version}")
             raise RefusedError(
-                f"{quote_name(snapshot.name)} was taken on {taken}, and {cluster} runs {runs}, which cannot read it",
-                remedy=f"restore it into a cluster that runs {taken} or later",
+                f"{quote_name(snapshot.name)} was taken on {snapshot_release}, "
+                f"and {cluster} runs {runs}, which cannot read it",
+                remedy=f"restore it into a cluster that runs {snapshot_release} or later",
             )
 
 
@@ -274,10 +275,10 @@ def require_restore_space(
     for node in (node for node in nodes if node.is_data_node and not node.is_dedicated_frozen_node):
         if node.disk_total_bytes is None or node.disk_available_bytes is None:
             return
-        kept = (
+        headroom = (
             get_high_watermark_headroom(settings, node.disk_total_bytes) if is_disk_threshold_enabled(settings) else 0
         )
-        room += max(node.disk_available_bytes - (kept or 0), 0)
+        room += max(node.disk_available_bytes - (headroom or 0), 0)
     if plan.bytes is not None and plan.bytes - plan.replaced_bytes > room:
         raise RefusedError(
             f"the primaries need {format_size(plan.bytes)}, "
@@ -287,7 +288,7 @@ def require_restore_space(
 
 
 def _rename_backing_index(index: str, renaming: RenamePattern) -> str:
-    prefix = next((one for one in BACKING_PREFIXES if index.startswith(one)), "")
+    prefix = next((candidate for candidate in BACKING_PREFIXES if index.startswith(candidate)), "")
     return prefix + renaming.apply(index.removeprefix(prefix))
 
 
@@ -306,10 +307,10 @@ def _require_valid_names(names: Collection[str], *, dots: bool = False) -> None:
 
 
 def _require_unused_names(names: Sequence[str], taken: Mapping[str, NameKind]) -> None:
-    if found := [name for name in dict.fromkeys(names) if name in taken]:
-        more = f"; also in use: {format_names([*map(quote_name, found[1:])])}" if found[1:] else ""
+    if conflicts := [name for name in dict.fromkeys(names) if name in taken]:
+        suffix = f"; also in use: {format_names([*map(quote_name, conflicts[1:])])}" if conflicts[1:] else ""
         raise RefusedError(
-            f"{quote_name(found[0])} is {taken[found[0]]}, and a restore overwrites nothing by default{more}",
+            f"{quote_name(conflicts[0])} is {taken[conflicts[0]]}, and a restore overwrites nothing by default{suffix}",
             remedy="restore under new names with --rename 'restored-*'; or choose different indices; or "
-            + ("delete it first" if taken[found[0]] is NameKind.ALIAS else "overwrite them with --replace"),
+            + ("delete it first" if taken[conflicts[0]] is NameKind.ALIAS else "overwrite them with --replace"),
         )

@@ -47,7 +47,7 @@ def select_snapshot_indices(
     """
     streams = _group_backing_indices(contents, saved_streams)
     backing = {index for members in streams.values() for index in members}
-    known = [*(one for one in contents.indices if one not in backing), *streams]
+    known = [*(name for name in contents.indices if name not in backing), *streams]
     matched = set[str]()
     explicit = set[str]()
     for pattern in wanted.split(","):
@@ -55,8 +55,8 @@ def select_snapshot_indices(
             matched -= {name for name in matched if is_pattern_match(pattern[1:], name)}
             continue
         names_system = pattern.startswith(SYSTEM_PREFIXES) and not pattern.startswith(".*")
-        found = {name for name in ([*known, *backing] if names_system else known) if is_pattern_match(pattern, name)}
-        if not found and "*" not in pattern and pattern not in backing:
+        matches = {name for name in ([*known, *backing] if names_system else known) if is_pattern_match(pattern, name)}
+        if not matches and "*" not in pattern and pattern not in backing:
             raise UsageError(
                 f"the snapshot has no index or data stream {quote_name(pattern)}",
                 field="indices",
@@ -66,11 +66,13 @@ def select_snapshot_indices(
                     f"{format_names([*map(quote_name, sorted(known))]) or 'none'}"
                 ),
             )
-        matched |= found or {pattern} & backing
-        explicit |= found if names_system else set()
+        matched |= matches or {pattern} & backing
+        explicit |= matches if names_system else set()
     matched -= {index for stream in matched & streams.keys() for index in streams[stream]}
     left_out = {
-        one for one in matched if one.startswith(_SECURITY) or (one.startswith(SYSTEM_PREFIXES) and one not in explicit)
+        name
+        for name in matched
+        if name.startswith(_SECURITY) or (name.startswith(SYSTEM_PREFIXES) and name not in explicit)
     }
     if matched == left_out and wanted != NO_INDICES:
         raise _make_empty_selection_error(wanted, sorted(left_out), contents)
@@ -105,7 +107,7 @@ def _make_empty_selection_error(wanted: str, left_out: Collection[str], contents
     if not left_out:
         problem = "nothing in the snapshot"
         remedy = "specify different indices, or choose a different snapshot"
-    elif others := [one for one in left_out if not one.startswith(_SECURITY)]:
+    elif others := [name for name in left_out if not name.startswith(_SECURITY)]:
         problem = f"only system indices: {names}"
         remedy = f"Shardlift restores system indices only if you specify them by name, such as {quote_name(others[0])}"
     else:

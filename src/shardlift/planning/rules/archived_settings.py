@@ -38,15 +38,15 @@ def no_archived_settings(rule_input: RuleInput) -> Iterator[Finding]:
         )
     if rule_input.node is not None:
         return
-    if own := [key for key, entry in dropped.items() if not entry.automatic and not key.startswith(ARCHIVED)]:
+    if removable := [key for key, entry in dropped.items() if not entry.automatic and not key.startswith(ARCHIVED)]:
         yield warns(
             reason=f"{target} does not support these cluster settings"
             + (", so Shardlift will remove them and record their values" if rule_input.cluster.id else ""),
-            evidence=_describe_settings(rule_input, own),
-            remedy=advise("before the upgrade, {}", format_settings_removal(settings, own)),
+            evidence=_describe_settings(rule_input, removable),
+            remedy=advise("before the upgrade, {}", format_settings_removal(settings, removable)),
         )
     # Without an id, the cluster was checked by URL, and may be upgraded without Shardlift.
-    if not rule_input.cluster.id and (others := [key for key in dropped if key not in own]):
+    if not rule_input.cluster.id and (others := [key for key in dropped if key not in removable]):
         yield warns(
             reason=f"{target} archives these cluster settings, and then rejects every settings update",
             evidence=_describe_settings(rule_input, others),

@@ -43,7 +43,7 @@ def nodes_present(rule_input: RuleInput) -> Iterator[Finding]:
         node.name for node in (rule_input.missing_nodes if rule_input.is_repair else rule_input.nodes_to_repair)
     }
     for node in rule_input.missing_nodes:
-        if rule_input.node is not None and node.name in {rule_input.node.name, *rule_input.mates}:
+        if rule_input.node is not None and node.name in {rule_input.node.name, *rule_input.batch_peers}:
             continue
         if node.name not in repaired:
             report = blocks
@@ -228,7 +228,7 @@ def _find_quorum_problem(rule_input: RuleInput, masters: frozenset[str]) -> str 
     if rule_input.node is not None:
         minimum = seen.settings.get_effective_value(MINIMUM_MASTERS)
         return build_electorate(seen.nodes, seen.voting, minimum).find_quorum_problem(
-            rule_input.mates | {rule_input.node.name}
+            rule_input.batch_peers | {rule_input.node.name}
         )
     # A temporary master is in the cluster while any of these is down.
     replaced = frozenset() if has_legacy_discovery(seen.nodes) else find_relocating_masters(rule_input)
@@ -249,8 +249,10 @@ def last_started_copy(rule_input: RuleInput) -> Iterator[Finding]:
         return
     other = ", or omit --no-migrate-data" if rule_input.unsaved else rule_input.suggest_strategy(Strategy.AUTO)
     for node in rule_input.nodes_to_stop:
-        if alone := find_single_copy_shards(rule_input, node.name):
-            yield report_last_started_copies(node.name, format_shard_names(alone), rule_input.seen.indices, other)
+        if single_copies := find_single_copy_shards(rule_input, node.name):
+            yield report_last_started_copies(
+                node.name, format_shard_names(single_copies), rule_input.seen.indices, other
+            )
 
 
 def find_single_copy_shards(rule_input: RuleInput, node: str) -> frozenset[Shard]:
@@ -258,10 +260,10 @@ def find_single_copy_shards(rule_input: RuleInput, node: str) -> frozenset[Shard
     groups = rule_input.seen.groups
     shards = {copy.group for copy in rule_input.seen.get_node_copies(node)}
     copies = [copy for shard in shards for copy in groups[shard]]
-    alone = find_last_copies(copies, rule_input.mates | {node})
+    single_copies = find_last_copies(copies, rule_input.batch_peers | {node})
     if rule_input.node is None and rule_input.nodes_to_repair:
-        alone -= {copy.group for copy in copies if is_replica_awaiting_rejoin(copy, groups[copy.group])}
-    return alone
+        single_copies -= {copy.group for copy in copies if is_replica_awaiting_rejoin(copy, groups[copy.group])}
+    return single_copies
 
 
 @rule(RuleStage.PLAN, mode=RestartMode.ROLLING)
@@ -296,9 +298,11 @@ def report_last_started_copies(
     because it could only reduce their number. `other` is an alternative to append to the remedy.
     """
     names = {shard.rpartition("[")[0] for shard in alone}
-    bare = sorted((one for one in indices if one.name in names and not one.replicas), key=lambda one: one.name)
+    bare = sorted(
+        (index for index in indices if index.name in names and not index.replicas), key=lambda index: index.name
+    )
     fixed, expanding = (
-        [one.name for one in bare if one.has_auto_expand_replicas is expands] for expands in (False, True)
+        [index.name for index in bare if index.has_auto_expand_replicas is expands] for expands in (False, True)
     )
     requests = [
         *([format_index_update(fixed, {"index.number_of_replicas": 1})] if fixed else []),

@@ -67,10 +67,10 @@ def check_snapshot_coverage(rule_input: RuleInput, alternative: str) -> Iterator
             tag=FindingTag.SNAPSHOT_POSSIBLE if _has_own_repository(rule_input) else None,
         )
     stale = {
-        name: f"{name}: {one.snapshot} finished at {one.ended_at:%Y-%m-%d %H:%M} UTC"
-        + (f", and the newer {one.partial} is missing shards" if one.partial else "")
-        for name, one in sorted(seen.backups.items())
-        if one.ended_at is not None and (seen.at - one.ended_at > _BACKUP_AGE_MAX or one.partial)
+        name: f"{name}: {backup.snapshot} finished at {backup.ended_at:%Y-%m-%d %H:%M} UTC"
+        + (f", and the newer {backup.partial} is missing shards" if backup.partial else "")
+        for name, backup in sorted(seen.backups.items())
+        if backup.ended_at is not None and (seen.at - backup.ended_at > _BACKUP_AGE_MAX or backup.partial)
     }
     if stale:
         yield warns(
@@ -79,21 +79,21 @@ def check_snapshot_coverage(rule_input: RuleInput, alternative: str) -> Iterator
             evidence=format_names(list(stale.values())),
             remedy=_advise_taking_snapshot(rule_input),
         )
-    for one in seen.repositories:
-        yield from _check_repository_verification(rule_input, one)
-        if one.unsafe:
+    for repository in seen.repositories:
+        yield from _check_repository_verification(rule_input, repository)
+        if repository.unsafe:
             yield warns(
-                reason=f"new snapshots in repository {quote_name(one.name)} do not count as backups",
+                reason=f"new snapshots in repository {quote_name(repository.name)} do not count as backups",
                 evidence="they may reuse files from a rolled-back upgrade, and then fail to restore",
                 remedy=advise_repository_rotation(rule_input.cluster.name),
             )
-        if one.problem:
+        if repository.problem:
             yield warns(
                 reason=(
-                    f"repository {quote_name(one.name)} is broken or slow, "
+                    f"repository {quote_name(repository.name)} is broken or slow, "
                     "so snapshots that it cannot list do not count"
                 ),
-                evidence=one.problem,
+                evidence=repository.problem,
                 remedy="repair its storage; if the engine has disabled the repository, register it again",
             )
 
@@ -177,11 +177,13 @@ def _explain_missing_backups(seen: Observation, missing: list[str]) -> str:
     if uncounted := list(dict.fromkeys(seen.uncounted[name] for name in missing if name in seen.uncounted)):
         parts.append(format_names(uncounted))
     failures = (
-        one.verification.failure for one in seen.repositories if one.verification and one.has_failed_verification
+        repository.verification.failure
+        for repository in seen.repositories
+        if repository.verification and repository.has_failed_verification
     )
     if failure := next(failures, ""):  # warnings are not shown when a request is rejected
         parts.append(failure)
-    if read_only := [one.name for one in seen.repositories if one.read_only]:
+    if read_only := [repository.name for repository in seen.repositories if repository.read_only]:
         parts.append(f"read-only repositories do not count: {format_names(read_only)}")
     return "; ".join(parts)
 
@@ -189,10 +191,10 @@ def _explain_missing_backups(seen: Observation, missing: list[str]) -> str:
 def _has_own_repository(rule_input: RuleInput) -> bool:
     """Return whether Shardlift can take a snapshot itself. A cluster without an ID is not registered."""
     cluster = rule_input.cluster
-    own = _find_own_repository(rule_input)
+    repository = _find_own_repository(rule_input)
     if not cluster.id or cluster.driver not in _ADOPTED_DRIVERS:
-        return bool(cluster.id) and not (own and (own.unsafe or own.has_failed_verification))
-    return own is not None and _is_usable(own)
+        return bool(cluster.id) and not (repository and (repository.unsafe or repository.has_failed_verification))
+    return repository is not None and _is_usable(repository)
 
 
 def _find_own_repository(rule_input: RuleInput) -> ObservedRepository | None:
@@ -209,20 +211,22 @@ def _advise_taking_snapshot(rule_input: RuleInput) -> str:
     """Return instructions for taking a snapshot of all indices in a working repository."""
     cluster = rule_input.cluster
     seen = rule_input.seen
-    working = [one for one in seen.repositories if _is_usable(one)]
+    working = [repository for repository in seen.repositories if _is_usable(repository)]
     if _has_own_repository(rule_input):
         return advise("run `shardlift snapshot create {}`", cluster.name)
-    if not working and any(one.unsafe for one in seen.repositories):
+    if not working and any(repository.unsafe for repository in seen.repositories):
         return advise_repository_rotation(cluster.name)
-    if not working and (failed := next((one for one in seen.repositories if one.has_failed_verification), None)):
+    if not working and (
+        failed := next((repository for repository in seen.repositories if repository.has_failed_verification), None)
+    ):
         return _advise_repair(rule_input, failed)
     if not working:
         return advise("register a working repository (`shardlift docs snapshots`), and take a snapshot")
-    used = Counter(one.repository for one in seen.backups.values())
+    used = Counter(backup.repository for backup in seen.backups.values())
     old = any(node.engine is EngineKind.ELASTICSEARCH and node.version < _CLOSED_SHARDS for node in seen.nodes)
     take = request(
         "PUT _snapshot/{}/{}?wait_for_completion=true",
-        max(working, key=lambda one: used[one.name]).name,
+        max(working, key=lambda repository: used[repository.name]).name,
         f"snapshot-{seen.at:%Y%m%d-%H%M%S}",
         body={"indices": "*", "expand_wildcards": "open" if old else "all"},
     )

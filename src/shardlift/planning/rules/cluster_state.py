@@ -65,8 +65,8 @@ def cluster_healthy(rule_input: RuleInput) -> Iterator[Finding]:
         )
     if unexplained:
         shown = [f"{c.index}[{c.shard}] {c.unassigned_reason or ''}".strip() for c in unexplained]
-        one = unexplained[0]
-        copy = {"index": one.index, "shard": one.shard, "primary": one.primary}
+        first = unexplained[0]
+        copy = {"index": first.index, "shard": first.shard, "primary": first.primary}
         explain = f"find the cause with {request('GET _cluster/allocation/explain', body=copy)}, and fix it"
         enable = rule_input.seen.settings.get_effective_value(ALLOCATION_ENABLE) or "all"
         restricted = rule_input.node is None and enable.lower() != "all"
@@ -75,13 +75,13 @@ def cluster_healthy(rule_input: RuleInput) -> Iterator[Finding]:
             evidence=format_names(shown),
             remedy=f"{ALLOCATION_ENABLE} is {enable}: enable shard allocation first, and wait for the replicas"
             if restricted
-            else explain + _suggest_fewer_replicas(rule_input.seen, one.index),
+            else explain + _suggest_fewer_replicas(rule_input.seen, first.index),
         )
 
 
 def _suggest_fewer_replicas(seen: Observation, name: str) -> str:
     """Return a remedy clause that drops the index's unassigned replicas, unless that would delete other copies."""
-    index = next((one for one in seen.indices if one.name == name), None)
+    index = next((candidate for candidate in seen.indices if candidate.name == name), None)
     groups = [copies for (owner, _), copies in seen.groups.items() if owner == name]
     placed = {sum(copy.node is not None and not copy.search_only for copy in copies) - 1 for copies in groups}
     if index is None or len(placed) > 1 or any(is_waiting_for_node(copy) for copies in groups for copy in copies):
@@ -156,12 +156,12 @@ def no_open_searches(rule_input: RuleInput) -> Iterator[Finding]:
     Elasticsearch, a very large number of concurrent searches can also trigger this warning.
     """
     ready = rule_input.seen.readiness
-    held = {} if ready is None else ready.open_searches
-    names = [node.name for node in rule_input.nodes_to_stop if node.name in held]
+    open_searches = {} if ready is None else ready.open_searches
+    names = [node.name for node in rule_input.nodes_to_stop if node.name in open_searches]
     if names:
         yield warns(
             reason="scrolls or points in time are open; a node stop ends them, so an export can miss documents",
-            evidence=f"open search contexts: {format_names([f'{held[name]} on {name}' for name in names])}",
+            evidence=f"open search contexts: {format_names([f'{open_searches[name]} on {name}' for name in names])}",
             remedy="let exports finish first; afterwards, repeat any export that does not check `_shards.failed`",
         )
 

@@ -48,17 +48,17 @@ _Watermark = Callable[[ClusterSettings, int], int | None]
 class _DiskPool:
     """The combined disk space, in bytes, of nodes that can exchange data.
 
-    `roomiest` lists the two nodes with the most free space.
+    `most_free` lists the two nodes with the most free space.
     """
 
     total: int = 0
     used: int = 0
-    roomiest: tuple[tuple[int, str], ...] = ()
+    most_free: tuple[tuple[int, str], ...] = ()
 
     def add(self, node: ObservedNode) -> None:
         self.total += node.disk_total_bytes or 0
         self.used += node.disk_used_bytes or 0
-        self.roomiest = tuple(sorted((*self.roomiest, (node.disk_available_bytes or 0, node.name)), reverse=True)[:2])
+        self.most_free = tuple(sorted((*self.most_free, (node.disk_available_bytes or 0, node.name)), reverse=True)[:2])
 
 
 @rule(
@@ -161,7 +161,7 @@ def _get_pool_key(node: ObservedNode, attribute: str, forced: Collection[str]) -
 
 def _find_space_problem(rule_input: RuleInput, node: ObservedNode, pool: _DiskPool) -> str | None:
     sizes = [_estimate_copy_bytes(rule_input.seen, copy) for copy in rule_input.seen.get_node_copies(node.name)]
-    known = [one for one in sizes if one is not None]
+    known = [size for size in sizes if size is not None]
     # If a copy's size is unknown, use the node's disk usage as an upper bound.
     need = sum(known) if len(known) == len(sizes) else max(node.disk_used_bytes or 0, sum(known))
     total = pool.total - (node.disk_total_bytes or 0)
@@ -171,7 +171,7 @@ def _find_space_problem(rule_input: RuleInput, node: ObservedNode, pool: _DiskPo
     if used / total > _DISK_USED_MAX:
         return f"{used / total:.0%} of {format_size(total)} would be used, the limit is {_DISK_USED_MAX:.0%}"
     largest = max(known, default=0)
-    room = next((free for free, name in pool.roomiest if name != node.name), 0)
+    room = next((free for free, name in pool.most_free if name != node.name), 0)
     if largest <= room:
         return None
     return f"its largest shard is {format_size(largest)}, and no other node has more than {format_size(room)} free"
@@ -215,7 +215,7 @@ def disk_watermarks(rule_input: RuleInput) -> Iterator[Finding]:
             yield existing
         if rule_input.downtime:
             after = _check_disk_after_restart(rule_input, node, settings)
-            yield from (one for one in after if existing is None or one.severity is Severity.BLOCK)
+            yield from (finding for finding in after if existing is None or finding.severity is Severity.BLOCK)
             continue
         returns = rule_input.node is None or (
             rule_input.node.name == node.name and rule_input.strategy.should_keep_data
@@ -241,15 +241,19 @@ def _is_above_watermark(node: ObservedNode, watermark: _Watermark, settings: Clu
 def _find_existing_problem(rule_input: RuleInput, node: ObservedNode, after: ClusterSettings) -> Finding | None:
     """Return a warning if the disk prevents writes or new indices, both now and with the settings `after` the task."""
 
-    def is_persistently_above(one: ObservedNode, watermark: _Watermark) -> bool:
-        return _is_above_watermark(one, watermark, rule_input.seen.settings) and _is_above_watermark(
-            one, watermark, after
+    def is_persistently_above(data_node: ObservedNode, watermark: _Watermark) -> bool:
+        return _is_above_watermark(data_node, watermark, rule_input.seen.settings) and _is_above_watermark(
+            data_node, watermark, after
         )
 
     def is_index_creation_blocked() -> bool:
-        data = [one for one in rule_input.seen.nodes if one.is_data_node and not one.is_dedicated_frozen_node]
+        data = [
+            data_node
+            for data_node in rule_input.seen.nodes
+            if data_node.is_data_node and not data_node.is_dedicated_frozen_node
+        ]
         enforced = len(data) > 1 or node.version >= _FIRST_ENFORCED_ALONE[node.engine]
-        return enforced and all(is_persistently_above(one, get_high_watermark_headroom) for one in data)
+        return enforced and all(is_persistently_above(data_node, get_high_watermark_headroom) for data_node in data)
 
     if rule_input.node is not None:
         return None
@@ -274,7 +278,7 @@ def _check_disk_after_restart(
     seen = rule_input.seen
     free = node.disk_available_bytes
     total = node.disk_total_bytes
-    alone = len(get_expected_data_nodes(rule_input)) == 1
+    is_only_data_node = len(get_expected_data_nodes(rule_input)) == 1
 
     def is_above(watermark: _Watermark, in_force: ClusterSettings = settings) -> bool:
         return _is_above_watermark(node, watermark, in_force)
@@ -287,7 +291,7 @@ def _check_disk_after_restart(
         reason = "after the restart, the disk would be above the flood stage, which blocks all writes"
     elif is_above(get_low_watermark_headroom) and replicated:
         report, reason = blocks, "the disk is above the low watermark, so the node's replicas would stay unassigned"
-    elif alone and free is not None and total is not None:
+    elif is_only_data_node and free is not None and total is not None:
         target = rule_input.image
         already = node.version >= _FIRST_ENFORCED_ALONE[node.engine] and is_above(
             get_high_watermark_headroom, seen.settings
@@ -300,7 +304,7 @@ def _check_disk_after_restart(
             return
         report, reason = blocks, "the disk is above the high watermark, so after the restart no index can be created"
     else:
-        refused = "writes" if alone else "replicas"
+        refused = "writes" if is_only_data_node else "replicas"
         report, reason = (
             warns,
             f"the disk usage is above the low watermark or unknown, so the node may not accept {refused}",

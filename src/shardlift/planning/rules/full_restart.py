@@ -41,7 +41,9 @@ def _suggest_full_restart(rule_input: RuleInput) -> str:
 
 def add_full_restart_remedy(rule_input: RuleInput, findings: tuple[Finding, ...]) -> tuple[Finding, ...]:
     """Add a `--downtime` suggestion to the first finding that blocks the plan because the cluster is too small."""
-    first = next((one for one in findings if one.severity is Severity.BLOCK and one.rule in _TOO_SMALL), None)
+    first = next(
+        (finding for finding in findings if finding.severity is Severity.BLOCK and finding.rule in _TOO_SMALL), None
+    )
     if first is None or not needs_full_restart(rule_input):
         return findings
     offer = replace(
@@ -49,7 +51,7 @@ def add_full_restart_remedy(rule_input: RuleInput, findings: tuple[Finding, ...]
         remedy=advise("{}; or {}", first.remedy, _suggest_full_restart(rule_input)),
         tag=FindingTag.DOWNTIME_POSSIBLE,
     )
-    return tuple(offer if one is first else one for one in findings)
+    return tuple(offer if finding is first else finding for finding in findings)
 
 
 @rule(RuleStage.PLAN, mode=RestartMode.FULL_CLUSTER)
@@ -138,7 +140,7 @@ def cluster_can_form(rule_input: RuleInput) -> Iterator[Finding]:
     }
     counts["master_nodes"] = len(masters)
     for host in (
-        _drop_removed_settings(one, rule_input) for one in (ready.hosts if ready else ()) if one.node in masters
+        _drop_removed_settings(entry, rule_input) for entry in (ready.hosts if ready else ()) if entry.node in masters
     ):
         if never := _find_excessive_node_count(host, "gateway.recover_after_", counts):
             yield blocks(

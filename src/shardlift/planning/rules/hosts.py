@@ -82,7 +82,7 @@ def version_hop_allowed(rule_input: RuleInput) -> Iterator[Finding]:
     for engine, version in sorted(seen):
         reason = find_upgrade_problem(engine, version, rule_input.image.engine, rule_input.image.version)
         if reason is not None:
-            back = engine is rule_input.image.engine and rule_input.image.version < version
+            is_downgrade = engine is rule_input.image.engine and rule_input.image.version < version
             yield blocks(
                 reason=f"{format_release(f'{engine}:{version}')} cannot be upgraded to "
                 f"{format_release(rule_input.image.reference)} in one "
@@ -91,7 +91,7 @@ def version_hop_allowed(rule_input: RuleInput) -> Iterator[Finding]:
                 remedy=advise(
                     "choose a newer version (`shardlift image list`); to downgrade, {}", _advise_downgrade(rule_input)
                 )
-                if back
+                if is_downgrade
                 else advise(
                     "run `shardlift upgrade CLUSTER --to IMAGE`, which finds an upgrade path with several hops; or "
                     "choose a different target (`shardlift image list`)"
@@ -129,7 +129,7 @@ def _check_release_known(rule_input: RuleInput) -> Iterator[Finding]:
     offered = any(str(image.version) in host.offered for host in rule_input.hosts.values())
     if image.sha256 or image.version in known or offered or not rule_input.pending_nodes:
         return
-    nearest = max((one for one in known if one < image.version), default=min(known))
+    nearest = max((release for release in known if release < image.version), default=min(known))
     yield warns(
         reason=f"{format_release(image.reference)} is not a known release",
         evidence=f"the closest known release is {nearest}, and the latest is {max(known)}",

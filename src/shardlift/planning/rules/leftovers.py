@@ -53,18 +53,22 @@ def iter_foreign_exclusions(rule_input: RuleInput) -> Iterator[ForeignExclusion]
         attribute = key.removeprefix(_EXCLUDE)
         excluded = parse_list_setting(settings.get_effective_value(key))
         foreign = {
-            word: hit
-            for word in excluded
-            if word not in rule_input.own_tokens
+            token: hit
+            for token in excluded
+            if token not in rule_input.own_tokens
             and (
                 hit := {
-                    node.name for node in rule_input.seen.nodes if is_filter_match(node, attribute, (word,), "exclude")
+                    node.name for node in rule_input.seen.nodes if is_filter_match(node, attribute, (token,), "exclude")
                 }
             )
         }
         if foreign:
-            left = ",".join(word for word in excluded if word not in foreign)
-            undo = format_settings_update(settings, {key: left}) if left else format_settings_reset(settings, {key: ""})
+            remaining = ",".join(token for token in excluded if token not in foreign)
+            undo = (
+                format_settings_update(settings, {key: remaining})
+                if remaining
+                else format_settings_reset(settings, {key: ""})
+            )
             yield ForeignExclusion(key, list(foreign), frozenset().union(*foreign.values()), undo)
 
 
@@ -110,17 +114,17 @@ def bootstrap_over(rule_input: RuleInput) -> Iterator[Finding]:
     ready = rule_input.seen.readiness
     if ready is None or not rule_input.operated:
         return  # Shardlift removes the line from its own nodes
-    found = {host.node: key for host in ready.hosts for key in _BOOTSTRAP & host.settings.keys()}
-    if found:
-        in_container = found.keys() & ready.containers
-        place = (
+    key_by_node = {host.node: key for host in ready.hosts for key in _BOOTSTRAP & host.settings.keys()}
+    if key_by_node:
+        in_container = key_by_node.keys() & ready.containers
+        location = (
             "each container's environment or configuration file" if in_container else "each node's configuration file"
         )
         yield warns(
-            format_names(list(found)),
-            reason=f"{min(found.values())} is still set",
+            format_names(list(key_by_node)),
+            reason=f"{min(key_by_node.values())} is still set",
             evidence="a node that loses its data directory would form a separate cluster",
-            remedy=f"remove the setting from {place}; it is only needed to bootstrap a new cluster",
+            remedy=f"remove the setting from {location}; it is only needed to bootstrap a new cluster",
         )
 
 
@@ -141,12 +145,12 @@ def allocation_enabled(rule_input: RuleInput) -> Iterator[Finding]:
             tag=FindingTag.ALLOCATION_CAN_BE_ENABLED,
         )
     for index in rule_input.seen.indices:
-        own = index.settings.get(_INDEX_ENABLE, "all")
-        if own.lower() != "all":
+        index_value = index.settings.get(_INDEX_ENABLE, "all")
+        if index_value.lower() != "all":
             yield blocks(
                 index.name,
                 reason="shard allocation is restricted for this index, so a restart would leave its copies unassigned",
-                evidence=f"{_INDEX_ENABLE} is {own!r}",
+                evidence=f"{_INDEX_ENABLE} is {index_value!r}",
                 remedy=format_index_setting_request(index.name, _INDEX_ENABLE, None),
             )
 
@@ -207,4 +211,4 @@ def format_settings_removal(settings: ClusterSettings, keys: Iterable[str]) -> s
     layers = {
         name: {key: None for key in keys if key in settings.get_layer(name)} for name in ("persistent", "transient")
     }
-    return request("PUT _cluster/settings", body={name: found for name, found in layers.items() if found})
+    return request("PUT _cluster/settings", body={name: values for name, values in layers.items() if values})

@@ -38,11 +38,11 @@ def node_can_start(rule_input: RuleInput) -> Iterator[Finding]:
         if name not in stopping:
             continue
         yield from _check_data_path_can_be_emptied(name, host, rule_input)
-        if host.unasked:
+        if host.unreachable_reason:
             yield warns(
                 name,
                 reason="Shardlift cannot query the host, so it cannot verify that the node will start again",
-                evidence=host.unasked,
+                evidence=host.unreachable_reason,
                 remedy="fix the cause and check again, because the task also needs that host",
             )
             continue

@@ -22,10 +22,10 @@ _TIER_NAMES = (*TIERS, "data", "without data", "dedicated masters")
 
 @dataclass(frozen=True, slots=True)
 class _Batch:
-    """Nodes that stop together. `away` lists the nodes that are down then, assuming earlier batches have rejoined."""
+    """Nodes that stop together. `down` lists the nodes that are down then, assuming earlier batches have rejoined."""
 
     nodes: tuple[Node, ...]
-    away: frozenset[str]
+    down: frozenset[str]
 
     @property
     def names(self) -> frozenset[str]:
@@ -33,7 +33,7 @@ class _Batch:
 
     @property
     def healthy_nodes(self) -> tuple[Node, ...]:
-        return tuple(node for node in self.nodes if node.name not in self.away)
+        return tuple(node for node in self.nodes if node.name not in self.down)
 
     def __str__(self) -> str:
         return format_names([node.name for node in self.nodes])
@@ -41,8 +41,8 @@ class _Batch:
 
 def _iter_batches(rule_input: RuleInput) -> Iterator[_Batch]:
     missing = {node.name for node in rule_input.missing_nodes}
-    mates = (node for node in rule_input.cluster.nodes if node.name in rule_input.mates)
-    together = () if rule_input.node is None else (rule_input.node, *mates)
+    peers = (node for node in rule_input.cluster.nodes if node.name in rule_input.batch_peers)
+    together = () if rule_input.node is None else (rule_input.node, *peers)
     for nodes in rule_input.batches or ((together,) if together else ()):
         yield _Batch(nodes, frozenset(missing))
         missing -= {node.name for node in nodes}
@@ -59,7 +59,7 @@ def unavailable_budget(rule_input: RuleInput) -> Iterator[Finding]:
     if not rule_input.batches and rule_input.node is None and len(out) > rule_input.budget:
         yield _report_too_many_down(rule_input, rule_input.cluster.name, f"not in the cluster: {format_names(out)}")
     for batch in _iter_batches(rule_input):
-        others = sorted(batch.away - batch.names)
+        others = sorted(batch.down - batch.names)
         if batch.healthy_nodes and len(others) + len(batch.nodes) > rule_input.budget:
             seen = f"{len(batch.nodes)} would stop together; not in the cluster: {format_names(others) or 'none'}"
             yield _report_too_many_down(rule_input, str(batch), seen)
@@ -89,12 +89,14 @@ def tier_order(rule_input: RuleInput) -> Iterator[Finding]:
         for node in rule_input.pending_nodes
         if (member := seen.find_node(node.name)) is not None and node.name != seen.elected
     }
-    left = Counter(placed.values())
+    remaining = Counter(placed.values())
     for batch in _iter_batches(rule_input):
         in_batch = [placed[node.name] for node in batch.nodes if node.name in placed]
-        left.subtract(in_batch)
+        remaining.subtract(in_batch)
         for can_lead, at in sorted(set(in_batch)):
-            colder = [one for (leads, one), count in left.items() if leads is can_lead and one < at and count > 0]
+            colder = [
+                rank for (leads, rank), count in remaining.items() if leads is can_lead and rank < at and count > 0
+            ]
             if colder:
                 yield blocks(
                     str(batch),
@@ -116,7 +118,7 @@ def one_master_at_a_time(rule_input: RuleInput) -> Iterator[Finding]:
     limit = count_stoppable_masters(rule_input, masters)
     for batch in _iter_batches(rule_input):
         in_batch = [node.name for node in batch.nodes if node.name in masters]
-        missing = sorted((batch.away & masters) - batch.names)
+        missing = sorted((batch.down & masters) - batch.names)
         too_many = len(in_batch) > (1 if missing else limit)
         if too_many or (missing and any(node.name in masters for node in batch.healthy_nodes)):
             yield blocks(
@@ -189,20 +191,20 @@ def tier_stays(rule_input: RuleInput) -> Iterator[Finding]:
     another tier.
     """
     members = rule_input.seen.members
-    held: dict[str, set[str]] = {}
+    nodes_by_role: dict[str, set[str]] = {}
     for member in rule_input.seen.nodes:
         for role in member.roles:
             if role == "data" or role.startswith("data_"):
-                held.setdefault(role, set()).add(member.name)
+                nodes_by_role.setdefault(role, set()).add(member.name)
     for batch in _iter_batches(rule_input):
         roles = {role for node in batch.healthy_nodes if node.name in members for role in members[node.name].roles}
-        for role in sorted(roles & held.keys()):
-            if held[role] <= batch.names:
+        for role in sorted(roles & nodes_by_role.keys()):
+            if nodes_by_role[role] <= batch.names:
                 report = warns if len(batch.nodes) == 1 else blocks
                 yield report(
                     str(batch),
                     reason=f"no node with the role {role} would be running at that point",
-                    evidence=f"nodes with this role: {format_names(sorted(held[role]))}",
+                    evidence=f"nodes with this role: {format_names(sorted(nodes_by_role[role]))}",
                     remedy=f"add a node with the role {role}"
                     + (", or put these nodes into different batches" if len(batch.nodes) > 1 else ""),
                 )

@@ -110,9 +110,11 @@ def zones_present(rule_input: RuleInput) -> Iterator[Finding]:
         forced = parse_list_setting(settings.get_effective_value(key))
         missing = [value for value in forced if value not in here]
         if missing:
-            left = ",".join(value for value in forced if value in here)
+            remaining = ",".join(value for value in forced if value in here)
             shorter = (
-                format_settings_update(settings, {key: left}) if left else format_settings_reset(settings, {key: ""})
+                format_settings_update(settings, {key: remaining})
+                if remaining
+                else format_settings_reset(settings, {key: ""})
             )
             yield blocks(
                 reason=f"forced awareness reserves shard copies for a {attribute} that has no data node",
@@ -220,7 +222,9 @@ def _find_exhausted_limit(rule_input: RuleInput, shards: int) -> Iterator[Findin
     key = min(totals, key=totals.__getitem__)
     cleared = " without the transient value" if rule_input.downtime and key in seen.settings.transient else ""
     # One request raises both limits, because OpenSearch rejects a node limit above the cluster limit.
-    raised = {one: limit for one in totals if (limit := _suggest_limit(shards, nodes[one])) > int(values[one])}
+    raised = {
+        setting: limit for setting in totals if (limit := _suggest_limit(shards, nodes[setting])) > int(values[setting])
+    }
     yield warns(
         reason="the shard limit leaves too little room for new indices; applications such as Kibana and Dashboards "
         "may fail to start",
@@ -237,12 +241,12 @@ def searchable_snapshots(rule_input: RuleInput) -> Iterator[Finding]:
     `search` with other roles, and dedicated `search` nodes while such indices exist. Upgrade those manually, with the
     role `warm`.
     """
-    found = [index.name for index in rule_input.seen.indices if index.is_searchable_snapshot]
-    yield from _check_search_role(rule_input, mounted=bool(found))
-    if found:
+    names = [index.name for index in rule_input.seen.indices if index.is_searchable_snapshot]
+    yield from _check_search_role(rule_input, mounted=bool(names))
+    if names:
         yield warns(
-            format_names(found),
-            reason=f"{pluralize(len(found), 'index is', 'indices are')} mounted from snapshots, so each relocation "
+            format_names(names),
+            reason=f"{pluralize(len(names), 'index is', 'indices are')} mounted from snapshots, so each relocation "
             "reads from the repository",
             evidence="index.store.type is snapshot or remote_snapshot",
             remedy=advise(
@@ -280,8 +284,8 @@ def dangling_indices(rule_input: RuleInput) -> Iterator[Finding]:
 
     An evacuation does not relocate them, so they are lost when their node is emptied. Import or delete them.
     """
-    found = rule_input.seen.dangling
-    if found is None:
+    dangling = rule_input.seen.dangling
+    if dangling is None:
         elastic = (node for node in rule_input.seen.nodes if node.engine is EngineKind.ELASTICSEARCH)
         too_old = any(node.version < _FIRST_DANGLING for node in elastic)
         yield warns(
@@ -289,10 +293,12 @@ def dangling_indices(rule_input: RuleInput) -> Iterator[Finding]:
             evidence="Elasticsearch before 7.9 cannot list them" if too_old else "GET _dangling failed",
             remedy="search the node logs for 'dangling'; if GET _cat/indices lists every index you expect, continue",
         )
-    elif found:
+    elif dangling:
         yield warns(
-            format_names(list(found)),
-            reason=f"{pluralize(len(found), 'index is', 'indices are')} dangling, and would be lost in an evacuation",
+            format_names(list(dangling)),
+            reason=(
+                f"{pluralize(len(dangling), 'index is', 'indices are')} dangling, and would be lost in an evacuation"
+            ),
             evidence="GET _dangling lists them",
             remedy=advise(
                 "for each index_uuid in GET _dangling, import the index with {}; or {}, which deletes all its "

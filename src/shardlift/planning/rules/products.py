@@ -43,7 +43,9 @@ def wazuh_supported(rule_input: RuleInput) -> Iterator[Finding]:
         )
     elif indexers:
         yield _warn_about_bundled_engine(rule_input, WAZUH, "server and dashboard")
-    elif alerts and any((one.engine, one.version.major) != (target.engine, target.version.major) for one in seen.nodes):
+    elif alerts and any(
+        (node.engine, node.version.major) != (target.engine, target.version.major) for node in seen.nodes
+    ):
         yield warns(
             reason="Wazuh uses this cluster, and officially supports only its own indexer",
             evidence=format_names(alerts),
@@ -66,7 +68,7 @@ def graylog_supported(rule_input: RuleInput) -> Iterator[Finding]:
         yield _warn_about_bundled_engine(rule_input, DATA_NODE, "servers")
         return
     templates = () if seen.readiness is None else seen.readiness.templates
-    signs = [one.path for one in templates if one.path == _GRAYLOG_TEMPLATE]
+    signs = [template.path for template in templates if template.path == _GRAYLOG_TEMPLATE]
     signs += [index.name for index in seen.indices if _GRAYLOG_INDEX.fullmatch(index.name)]
     line = target.engine, target.version.major, target.version.minor
     if signs and any((node.engine, node.version.major, node.version.minor) != line for node in seen.nodes):
@@ -89,8 +91,8 @@ def _describe_graylog_support(target: Image) -> str:
 def _warn_about_bundled_engine(rule_input: RuleInput, product: Product, others: str) -> Finding:
     nodes = [node for node in rule_input.seen.nodes if detect_product(node.home) is product]
     return warns(
-        reason=f"the engine is part of {product.name}, and {product.maker} supports only the bundled version",
+        reason=f"the engine is part of {product.name}, and {product.vendor} supports only the bundled version",
         evidence=f"{format_names([node.name for node in nodes])} run from {nodes[0].home}",
         remedy=f"make sure that your next {product.package} release contains {rule_input.image.reference}, and "
-        f"upgrade the {product.maker} {others} to the same version: {product.guide}",
+        f"upgrade the {product.vendor} {others} to the same version: {product.guide}",
     )

@@ -63,10 +63,12 @@ def find_known_issues(rule_input: RuleInput, *, assume_authentication: bool) -> 
     seen = rule_input.seen
     ready = rule_input.seen.readiness
     faults = list_release_issues(image.engine, image.version)
-    features = {plugin.name for node in seen.nodes for plugin in node.plugins} | {one.name for one in seen.indices}
+    features = {plugin.name for node in seen.nodes for plugin in node.plugins} | {index.name for index in seen.indices}
     for setting in {fault.setting for fault in faults if fault.setting is not None}:
         key, _, value = setting.partition("=")
-        if _is_setting_in_effect(rule_input, key, value) or any(one.settings.get(key) == value for one in seen.indices):
+        if _is_setting_in_effect(rule_input, key, value) or any(
+            index.settings.get(key) == value for index in seen.indices
+        ):
             features.add(setting)
     if ready is not None:
         features |= {"type=nested"} if ready.nested_documents else set()
@@ -131,34 +133,37 @@ def deprecations_resolved(rule_input: RuleInput) -> Iterator[Finding]:
         return
     groups: dict[tuple[str, str, bool], list[Deprecation]] = {}
     too_old = {index.name for index in rule_input.seen.indices if find_index_incompatibility(target, index)}
-    for one in ready.deprecations:
+    for deprecation in ready.deprecations:
         # `index_compatible` reports old indices. Shardlift translates the files of its own nodes.
-        is_old = one.rebuild or (one.group == "index_settings" and one.subject in too_old)
-        if not is_old and (one.group != "node_settings" or rule_input.operated):
-            groups.setdefault((one.group, one.message, one.critical and not one.in_passing), []).append(one)
-    for (group, message, forbids), found in groups.items():
-        subjects = [one.subject for one in found if one.subject]
+        is_old = deprecation.rebuild or (deprecation.group == "index_settings" and deprecation.subject in too_old)
+        if not is_old and (deprecation.group != "node_settings" or rule_input.operated):
+            groups.setdefault(
+                (deprecation.group, deprecation.message, deprecation.critical and not deprecation.resolved_by_upgrade),
+                [],
+            ).append(deprecation)
+    for (group, message, forbids), deprecations in groups.items():
+        subjects = [entry.subject for entry in deprecations if entry.subject]
         report = blocks if forbids else warns
         yield report(
             format_names(subjects),
             reason=message,
-            evidence=found[0].details or f"{group} of {_format_deprecations_request(rule_input)}",
-            remedy=_advise_deprecation_fix(rule_input, found),
+            evidence=deprecations[0].details or f"{group} of {_format_deprecations_request(rule_input)}",
+            remedy=_advise_deprecation_fix(rule_input, deprecations),
         )
 
 
-def _advise_deprecation_fix(rule_input: RuleInput, found: list[Deprecation]) -> str:
+def _advise_deprecation_fix(rule_input: RuleInput, deprecations: list[Deprecation]) -> str:
     """Return a request that resolves a group of identical deprecations, or a pointer to their documentation."""
     settings = rule_input.seen.settings
-    one = found[0]
+    deprecation = deprecations[0]
     # The engine also reports cluster settings under `node_settings`.
-    if not one.subject and {*settings.persistent, *settings.transient}.intersection(one.settings):
-        return format_settings_removal(settings, one.settings)
-    if one.settings and one.group == "index_settings":
-        alike = [other.subject for other in found if other.settings == one.settings]
-        return format_index_update(alike, dict.fromkeys(one.settings))
+    if not deprecation.subject and {*settings.persistent, *settings.transient}.intersection(deprecation.settings):
+        return format_settings_removal(settings, deprecation.settings)
+    if deprecation.settings and deprecation.group == "index_settings":
+        alike = [other.subject for other in deprecations if other.settings == deprecation.settings]
+        return format_index_update(alike, dict.fromkeys(deprecation.settings))
     return (
-        f"follow {one.url or 'the breaking changes of the target version'}, "
+        f"follow {deprecation.url or 'the breaking changes of the target version'}, "
         f"and verify that {_format_deprecations_request(rule_input)} "
         "no longer lists it"
     )
@@ -257,7 +262,7 @@ def clients_supported(rule_input: RuleInput) -> Iterator[Finding]:
     old = sorted(
         agent
         for agent in ready.agents
-        if (found := _ELASTIC_PROGRAM.search(agent)) and int(found[2]) < target.version.major - 1
+        if (match := _ELASTIC_PROGRAM.search(agent)) and int(match[2]) < target.version.major - 1
     )
     if old:
         yield warns(

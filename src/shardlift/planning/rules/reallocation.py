@@ -33,22 +33,22 @@ def copies_can_return(rule_input: RuleInput) -> Iterator[Finding]:
     running task waits up to `SHARDLIFT_SAFETY_TIMEOUT_S`. The rule also applies to `--downtime`, which would lose such
     a replica too.
     """
-    found = list_unassignable_copies(rule_input)
+    unassignable = list_unassignable_copies(rule_input)
     by_cause: dict[tuple[str, str], list[UnassignableCopy]] = {}
     remedies: dict[tuple[str, str], str] = {}
-    for one in found:
-        decider = one.objection.decider
-        if (one.index, decider) not in remedies:
-            remedies[one.index, decider] = (
-                suggest_reallocation_remedy(rule_input, one.index, decider, one.objection.node or "") or ""
+    for copy in unassignable:
+        decider = copy.objection.decider
+        if (copy.index, decider) not in remedies:
+            remedies[copy.index, decider] = (
+                suggest_reallocation_remedy(rule_input, copy.index, decider, copy.objection.node or "") or ""
             )
-        by_cause.setdefault((decider, remedies[one.index, decider]), []).append(one)
+        by_cause.setdefault((decider, remedies[copy.index, decider]), []).append(copy)
     minors = {(node.engine, node.version.major, node.version.minor) for node in rule_input.seen.nodes}
     for (decider, fix), copies in islice(by_cause.items(), _FINDINGS_MAX):
-        count = f"{'at least ' if len(found) == _COPIES_MAX else ''}{len(copies)}"
+        count = f"{'at least ' if len(unassignable) == _COPIES_MAX else ''}{len(copies)}"
         objection = copies[0].objection
         yield (warns if decider == "node_version" and len(minors) == 1 else blocks)(
-            format_names([f"{one.index}[{one.shard}] on {one.objection.node}" for one in copies]),
+            format_names([f"{entry.index}[{entry.shard}] on {entry.objection.node}" for entry in copies]),
             reason=f"{count} shard copies would stay unassigned after their node restarts ({decider})",
             evidence=f"{objection.node}: {objection.explanation}; no other node accepts the copy",
             remedy=fix,
@@ -66,10 +66,10 @@ def list_unassignable_copies(rule_input: RuleInput) -> list[UnassignableCopy]:
         skipped.append("enable")  # see `allocation_enabled`
         if not rule_input.downtime and any(finding.severity is Severity.BLOCK for finding in zones_present(rule_input)):
             skipped.append("awareness")
-    found = find_unassignable_copies(
+    unassignable = find_unassignable_copies(
         rule_input.seen, _predict_settings_after_stop(rule_input), target, _iter_planned_rejoins(rule_input), skipped
     )
-    return list(islice(found, _COPIES_MAX))
+    return list(islice(unassignable, _COPIES_MAX))
 
 
 def suggest_reallocation_remedy(rule_input: RuleInput, index: str, decider: str, node: str) -> str | None:
@@ -106,14 +106,18 @@ def _predict_settings_after_stop(rule_input: RuleInput) -> ClusterSettings:
 
     Before a task starts, the exclusions that `no_leftover_excludes` reports are removed too.
     """
-    leftovers = {one.key: one.words for one in iter_foreign_exclusions(rule_input)} if rule_input.node is None else {}
+    leftovers = (
+        {exclusion.key: exclusion.words for exclusion in iter_foreign_exclusions(rule_input)}
+        if rule_input.node is None
+        else {}
+    )
     settings = rule_input.seen.settings
     layers = []
     for layer in (settings.persistent, settings.transient, settings.defaults):
         kept = dict(layer)
         for key in [key for key in layer if key.startswith(_EXCLUDE)]:
             gone = {*rule_input.own_tokens, *leftovers.get(key, ())}
-            kept[key] = ",".join(word for word in parse_list_setting(layer[key]) if word not in gone)
+            kept[key] = ",".join(token for token in parse_list_setting(layer[key]) if token not in gone)
         if rule_input.holds_replicas:
             kept.pop(ALLOCATION_ENABLE, None)
         layers.append(kept)

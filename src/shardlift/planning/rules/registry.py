@@ -138,9 +138,9 @@ def check_one_node_cluster(rule_input: RuleInput) -> tuple[Finding, ...]:
     """
     rules = tuple(rule for rule in PLAN_RULES if RestartMode.ROLLING in rule.mode)
     with_downtime = replace(rule_input, downtime=True, strategy=Strategy.IN_PLACE, canary=False)
-    found = *_run_rules((availability.data_nodes_minimum,), rule_input), *_run_rules(rules, with_downtime)
+    findings = *_run_rules((availability.data_nodes_minimum,), rule_input), *_run_rules(rules, with_downtime)
     order_of = [rule.id for rule in PLAN_RULES]
-    return tuple(sorted(found, key=lambda finding: order_of.index(finding.rule)))
+    return tuple(sorted(findings, key=lambda finding: order_of.index(finding.rule)))
 
 
 def check_hosts(rule_input: RuleInput) -> tuple[Finding, ...]:

@@ -66,10 +66,10 @@ def _list_keys_and_pairs(settings: Mapping[str, str]) -> list[str]:
     return [*settings, *(f"{key}: {value}" for key, value in settings.items())]
 
 
-def _group_by_setting(found: Iterable[tuple[str, Iterable[str]]]) -> dict[str, list[str]]:
+def _group_by_setting(objects: Iterable[tuple[str, Iterable[str]]]) -> dict[str, list[str]]:
     """Map each setting to the objects that use it, because there are far fewer settings than indices."""
     users: dict[str, list[str]] = {}
-    for name, settings in found:
+    for name, settings in objects:
         for key in settings:
             users.setdefault(key, []).append(name)
     return users
@@ -80,21 +80,21 @@ def _iter_removed_settings(
 ) -> Iterator[tuple[str, list[str], RemovedSetting]]:
     """Yield the settings that the oldest node supports and the target version does not."""
     oldest = min(rule_input.seen.nodes, key=lambda node: node.release)
-    found = {
+    removed_by_key = {
         key: removed
         for key in users
         if (removed := find_removed_setting(key, rule_input.image.engine, rule_input.image.version)) is not None
         and find_removed_setting(key, oldest.engine, oldest.version) is None
     }
-    with_value = {key.partition(": ")[0] for key in found if ": " in key}
-    for key in sorted(found.keys() - with_value):
-        yield key, users[key], found[key]
+    with_value = {key.partition(": ")[0] for key in removed_by_key if ": " in key}
+    for key in sorted(removed_by_key.keys() - with_value):
+        yield key, users[key], removed_by_key[key]
 
 
 def _describe_replacement(key: str, removed: RemovedSetting) -> str:
     if removed.new is not None:
         return f"; its new name is {removed.rename_key(key)}"
-    return "" if removed.instead is None else f"; {removed.instead}"
+    return "" if removed.alternative is None else f"; {removed.alternative}"
 
 
 def _advise_static_setting_removal(rule_input: RuleInput, names: list[str], key: str) -> str:
@@ -119,7 +119,7 @@ def _advise_static_setting_removal(rule_input: RuleInput, names: list[str], key:
 def _check_archived_settings(rule_input: RuleInput, indices: Mapping[str, list[str]]) -> Iterator[Finding]:
     # OpenSearch's `MetadataUpdateSettingsService` treats archived settings as static.
     static = any(
-        one.engine is EngineKind.OPENSEARCH and one.version.major >= _OPENSEARCH_2 for one in rule_input.seen.nodes
+        node.engine is EngineKind.OPENSEARCH and node.version.major >= _OPENSEARCH_2 for node in rule_input.seen.nodes
     )
     for key in sorted(indices):
         if key.startswith(_ARCHIVED):
@@ -136,18 +136,22 @@ def _check_archived_settings(rule_input: RuleInput, indices: Mapping[str, list[s
 
 
 def _check_index_settings(rule_input: RuleInput, indices: Mapping[str, list[str]]) -> Iterator[Finding]:
-    found = list(_iter_removed_settings(rule_input, indices))
+    removals = list(_iter_removed_settings(rule_input, indices))
     reported: set[tuple[str, ...]] = set()
-    for key, names, removed in found:
-        if removed.harm is not None:
+    for key, names, removed in removals:
+        if removed.consequence is not None:
             # One new index resolves all settings that cause the same problem.
-            alike = tuple(one for one, users, entry in found if (users, entry.harm) == (names, removed.harm))
+            alike = tuple(
+                setting
+                for setting, users, entry in removals
+                if (users, entry.consequence) == (names, removed.consequence)
+            )
             if alike in reported:
                 continue
             reported.add(alike)
             yield blocks(
                 format_names(names),
-                reason=f"the target version does not support a setting of these indices: {removed.harm}",
+                reason=f"the target version does not support a setting of these indices: {removed.consequence}",
                 evidence=", ".join(alike),
                 remedy=advise(
                     "create a new index without the setting{}. Copy the documents, and switch the clients to the new "
@@ -181,7 +185,7 @@ def _check_node_settings(rule_input: RuleInput, ready: Readiness) -> Iterator[Fi
         if removed.automatic or not nodes or not (stops or (not translated and ready.deprecations is None)):
             continue
         if stops:
-            remedy = str(removed.instead)
+            remedy = str(removed.alternative)
         elif removed.new is not None:
             remedy = f"rename it to {removed.rename_key(key)} in {file} before you start the new version"
         else:
@@ -189,7 +193,7 @@ def _check_node_settings(rule_input: RuleInput, ready: Readiness) -> Iterator[Fi
         yield (blocks if stops else warns)(
             format_names(nodes),
             reason=f"these nodes have a setting that prevents {rule_input.image.reference} from starting",
-            evidence=f"{key}: {removed.why}" if removed.new is None else key,
+            evidence=f"{key}: {removed.reason}" if removed.new is None else key,
             remedy=remedy,
             tag=FindingTag.NODE_WOULD_NOT_START,
         )

@@ -72,11 +72,13 @@ def way_back_exists(rule_input: RuleInput) -> Iterator[Finding]:
             remedy=remedy,
         )
     if not (rule_input.snapshot_first or rule_input.backup_check):  # `indices_backed_up` reports the same
-        for one in check_snapshot_coverage(rule_input, suggest_snapshot_option(rule_input)):
+        for finding in check_snapshot_coverage(rule_input, suggest_snapshot_option(rule_input)):
             # A rejected request shows no warnings, and fixing the cause is often easier than taking a snapshot.
             causes = [f"{name}: {problem}" for name, problem in (rule_input.keep_problems or {}).items()][:1]
-            evidence = "; ".join(filter(None, (one.evidence, *causes)))
-            yield replace(one, reason=f"this upgrade cannot be rolled back, and {one.reason}", evidence=evidence)
+            evidence = "; ".join(filter(None, (finding.evidence, *causes)))
+            yield replace(
+                finding, reason=f"this upgrade cannot be rolled back, and {finding.reason}", evidence=evidence
+            )
 
 
 def find_storage_problems(seen: Observation) -> dict[str, str]:

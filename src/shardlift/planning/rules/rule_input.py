@@ -32,7 +32,7 @@ class RuleInput(RuleOptions):
     Rules check the whole plan, unless `node` or `batches` is set.
 
     `node`: the node that is about to stop.
-    `mates`: the nodes that stop at the same time.
+    `batch_peers`: the nodes that stop at the same time.
     `node_plan`: the plan for that node.
     `holds_replicas`: whether the task itself has restricted `allocation.enable`.
     `batches`: the sequence of batches to check. The nodes of a batch stop together.
@@ -78,7 +78,7 @@ class RuleInput(RuleOptions):
     to_zones: Mapping[str, str] = field(default_factory=dict)
     unsaved: bool = False
     spreads: bool = False
-    mates: frozenset[str] = frozenset()
+    batch_peers: frozenset[str] = frozenset()
     operated: bool = False
     hosts: Mapping[str, HostReport] = field(default_factory=dict)
     new_hosts: Mapping[str, NewHost] = field(default_factory=dict)

@@ -30,7 +30,7 @@ def write_clients_supported(rule_input: RuleInput) -> Iterator[Finding]:
     """
     seen = rule_input.seen
     target = rule_input.image
-    templates = [one.path for one in seen.readiness.templates] if seen.readiness else []
+    templates = [template.path for template in seen.readiness.templates] if seen.readiness else []
     names = (*templates, *(index.name for index in seen.indices))
     signs = [name for name in names if name.rpartition("/")[2].startswith(_SHIPPERS)]
     if not signs and not rule_input.operated:
@@ -75,7 +75,11 @@ def date_formats_compatible(rule_input: RuleInput) -> Iterator[Finding]:
     if ready is None or not from_6 or target.version.major == _LAST_WITH_JODA:
         return
     for template, formats in ready.date_formats.items():
-        if changed := [one for one in formats if _has_incompatible_date_pattern(one) and not template.startswith(".")]:
+        if changed := [
+            date_format
+            for date_format in formats
+            if _has_incompatible_date_pattern(date_format) and not template.startswith(".")
+        ]:
             yield warns(
                 quote_name(template),
                 reason="a date pattern in this template changes its meaning, so its next index may reject documents",
@@ -91,5 +95,5 @@ def _has_incompatible_date_pattern(formats: str) -> bool:
     A leading 8 already selects java.time. Text in single quotes is literal.
     """
     letters = ("".join(pattern.split("'")[::2]) for pattern in formats.split("||"))
-    custom = (one for one in letters if not _BUILT_IN_FORMAT.search(one))
-    return not formats.startswith("8") and any(_CHANGED_LETTERS.intersection(one) for one in custom)
+    custom = (pattern for pattern in letters if not _BUILT_IN_FORMAT.search(pattern))
+    return not formats.startswith("8") and any(_CHANGED_LETTERS.intersection(pattern) for pattern in custom)

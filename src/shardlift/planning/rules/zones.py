@@ -57,9 +57,9 @@ def get_settings_during_move(rule_input: RuleInput) -> ClusterSettings:
     change = plan_forced_zones(rule_input)
     if change is None:
         return settings
-    held = ",".join(change.get_interim_zones(parse_list_setting(settings.get_effective_value(change.setting))))
+    interim_zones = ",".join(change.get_interim_zones(parse_list_setting(settings.get_effective_value(change.setting))))
     layer = "transient" if change.setting in settings.transient else "persistent"
-    return replace(settings, **{layer: {**settings.get_layer(layer), change.setting: held}})
+    return replace(settings, **{layer: {**settings.get_layer(layer), change.setting: interim_zones}})
 
 
 def should_enable_awareness(rule_input: RuleInput) -> bool:

@@ -91,7 +91,9 @@ class Caller:
 
     def bind_cluster(self, cluster: Cluster) -> ClusterCaller:
         """Return a copy of the caller that includes the cluster from the request path."""
-        return ClusterCaller(**{one.name: getattr(self, one.name) for one in fields(Caller)}, cluster=cluster)
+        return ClusterCaller(
+            **{attribute.name: getattr(self, attribute.name) for attribute in fields(Caller)}, cluster=cluster
+        )
 
 
 @dataclass(frozen=True, slots=True)

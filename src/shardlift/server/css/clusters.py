@@ -123,7 +123,7 @@ async def _fetch_cluster_details(service: Service, clusters: Sequence[Cluster]) 
 
     Tasks are read after the clusters, so that a busy cluster always has a task.
     """
-    newest = await service.store.load_latest_tasks([one.id for one in clusters], brief=True)
+    newest = await service.store.load_latest_tasks([cluster.id for cluster in clusters], brief=True)
 
     async def fetch_detail(cluster: Cluster) -> ClusterDetail:
         task = newest.get(cluster.id)
@@ -172,7 +172,9 @@ def _get_failure_reason(cluster: Cluster, task: Task | None, presence: ClusterMe
         return FailedReason(error_msg=f"the cluster is not responding: {presence.problem}")
     if cluster.busy_with:
         return None
-    missing = [node.name for node in cluster.nodes if presence.there is not None and node.name not in presence.there]
+    missing = [
+        node.name for node in cluster.nodes if presence.up_nodes is not None and node.name not in presence.up_nodes
+    ]
     problems = [f"out of the cluster: {format_names(missing)}"] if missing else []
     if task is not None and task.status in _FAILED and (missing or not task.aborting):
         text = "; ".join([*problems, f"task {task.id} is {task.status}: {task.fail_message}"])
@@ -211,8 +213,8 @@ def _build_instance(node: Node, status: ClusterStatus, spec: str, size_bytes: in
 
 def _get_instance_status(cluster: Cluster, node: Node, task: Task | None, presence: ClusterMembership) -> ClusterStatus:
     """Return a node's status. Without live data, it is unavailable from its shutdown until it rejoins."""
-    if presence.there is not None:
-        return ClusterStatus.AVAILABLE if node.name in presence.there else ClusterStatus.UNAVAILABLE
+    if presence.up_nodes is not None:
+        return ClusterStatus.AVAILABLE if node.name in presence.up_nodes else ClusterStatus.UNAVAILABLE
     if task is None or cluster.status is not ClusterStatus.AVAILABLE:
         return cluster.status
     rows = {row.order: row.status for row in task.get_node_steps(node.name)}

@@ -11,4 +11,4 @@ PREPARATION_TIMEOUT_S = 50.0  # the SDKs time out after 120 s, and nginx after 6
 
 def create_request_deadline(request: Request) -> RequestDeadline:
     """Create the preparation deadline for a request. Call this as soon as the request arrives."""
-    return RequestDeadline(request.app.state.patience_s, request.is_disconnected)
+    return RequestDeadline(request.app.state.preparation_timeout_s, request.is_disconnected)

@@ -63,7 +63,7 @@ async def update_az(
         strict.check_zones(found.cluster, request)
     await found.service.agencies.authorize_task(found.project_id, agency, TaskKind.AZ_MIGRATION)
     try:
-        await found.service.start_move(request, found.project_id, patience=create_request_deadline(http))
+        await found.service.start_move(request, found.project_id, deadline=create_request_deadline(http))
     except DriverError as error:
         raise ApiError(UNSUPPORTED, to_css_error(error).detail) from None
     except UsageError as error:
@@ -96,7 +96,7 @@ async def replace_node(
 
     The new node has the same ID, name and address. You can safely send this request twice.
     """
-    node = next((one for one in found.cluster.nodes if one.id == instance_id.lower()), None)
+    node = next((candidate for candidate in found.cluster.nodes if candidate.id == instance_id.lower()), None)
     if node is None:
         raise ApiError(NO_NODE)
     if strict.is_strict(http):
@@ -110,31 +110,31 @@ async def replace_node(
             raise
 
 
-async def _start_task(http: Request, found: ClusterCaller, request: ReplaceRequest | RestartRequest) -> None:
+async def _start_task(http: Request, caller: ClusterCaller, request: ReplaceRequest | RestartRequest) -> None:
     """Start a replacement or restart task. Raises CSS.5140 if the cluster does not support it."""
     try:
-        await found.service.start_move(request, found.project_id, patience=create_request_deadline(http))
+        await caller.service.start_move(request, caller.project_id, deadline=create_request_deadline(http))
     except (UsageError, DriverError) as error:
         if isinstance(error, UsageError) and error.field != "cluster":
             raise
         raise ApiError(UNSUPPORTED, to_css_error(error).detail) from None
 
 
-async def _is_replacing_node(found: ClusterCaller, node: str) -> bool:
+async def _is_replacing_node(caller: ClusterCaller, node: str) -> bool:
     """Return whether the running task is already replacing this node, which indicates a repeated request."""
-    newest = (await found.service.list_tasks(found.cluster.id, kind=TaskKind.REPLACING, limit=1)).items
+    newest = (await caller.service.list_tasks(caller.cluster.id, kind=TaskKind.REPLACING, limit=1)).items
     return bool(newest) and newest[0].status is TaskStatus.RUNNING and newest[0].total == (node,)
 
 
 @authorize_as(Service.start_move)
-async def _restart(http: Request, found: CssCluster) -> None:
+async def _restart(http: Request, caller: CssCluster) -> None:
     """Start a rolling restart of all nodes, or of the given ones.
 
     Refused if a shard would lose its last started copy during the restart.
     """
-    body = parse_css_body(schemas.RestartBody, found.body, required=False)
-    request = RestartRequest(found.cluster.id, by=body.type, value=body.value)
-    await _start_task(http, found, request)
+    body = parse_css_body(schemas.RestartBody, caller.body, required=False)
+    request = RestartRequest(caller.cluster.id, by=body.type, value=body.value)
+    await _start_task(http, caller, request)
 
 
 # Clients use both API versions and all of these spellings. Each one performs a rolling restart.

@@ -34,13 +34,13 @@ class UpgradeDetailCache:
 
         Raises NotFoundError if the project has no such cluster.
         """
-        found = await self._service.store.load_task_revisions(project_id, cluster_id, kind, start, limit)
-        if found is None:
+        page = await self._service.store.load_task_revisions(project_id, cluster_id, kind, start, limit)
+        if page is None:
             raise NotFoundError(f"cluster {cluster_id!r} not found", field="cluster", value=cluster_id)
         images = self._service.backend.list_images()
         if images != self._images:  # a task's JSON includes its image
             self._images, self._cached = images, Cache(_CACHED_MAX_BYTES)
-        total, revisions = found
+        total, revisions = page
         rendered = {task_id: self._cached.get((task_id, revision)) for task_id, revision in revisions.items()}
         missing = [task_id for task_id, json in rendered.items() if json is None]
         for stored in await self._service.store.load_tasks_by_id(missing):

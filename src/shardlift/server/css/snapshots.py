@@ -213,9 +213,12 @@ async def list_snapshots(found: CssCluster) -> SnapshotList:
     restored = {}
     with suppress(EngineError):  # the list is still useful without restore statuses
         restores = (await found.service.restores.list_restores(found.cluster)).restores if snapshots else ()
-        restored = {one.snapshot: _RESTORE_STATUS[one.status] for one in restores}
+        restored = {restore.snapshot: _RESTORE_STATUS[restore.status] for restore in restores}
     return SnapshotList(
-        backups=[_build_snapshot_detail(found.cluster, one, restored.get(one.seen.name, "")) for one in snapshots]
+        backups=[
+            _build_snapshot_detail(found.cluster, snapshot, restored.get(snapshot.seen.name, ""))
+            for snapshot in snapshots
+        ]
     )
 
 
@@ -250,7 +253,7 @@ async def restore_snapshot(
                 indices=body.indices,
                 renaming=renaming,
                 options=options,
-                patience=create_request_deadline(request),
+                deadline=create_request_deadline(request),
             )
     except InvalidValueError as error:
         raise make_usage_error(error, "rename_pattern", body.rename_pattern) from None
@@ -349,9 +352,9 @@ async def show_vpcep_connection(found: CssCluster) -> Response:
     raise ApiError(NO_VPC_ENDPOINT)
 
 
-async def _configure_snapshots(found: ClusterCaller, settings: SnapshotSettings, *, delete: bool = False) -> None:
+async def _configure_snapshots(caller: ClusterCaller, settings: SnapshotSettings, *, delete: bool = False) -> None:
     with _translate_errors():
-        await found.service.snapshots.configure(found.cluster, settings, delete_automatic=delete)
+        await caller.service.snapshots.configure(caller.cluster, settings, delete_automatic=delete)
 
 
 def _apply_policy(settings: SnapshotSettings, body: PolicyBody | SettingBody) -> SnapshotSettings:

@@ -77,7 +77,9 @@ def check_zones(cluster: Cluster, request: MigrateRequest) -> None:
 
 def check_replacement(cluster: Cluster, node: Node) -> None:
     """Raise ApiError if the node to replace is the only data node in its zone."""
-    data_nodes = [one for one in cluster.nodes if one.zone == node.zone and one.instance_type in _DATA_NODE_TYPES]
+    data_nodes = [
+        other for other in cluster.nodes if other.zone == node.zone and other.instance_type in _DATA_NODE_TYPES
+    ]
     if data_nodes == [node]:
         raise _make_strict_error(
             CHECK_FAILED, f"replaces a data node only if its zone has another one, and {node.zone} has none"

@@ -186,9 +186,9 @@ async def retry_upgrade_task(
         raise ApiError(NOT_RETRYABLE, to_css_error(error).detail) from None
 
 
-async def _start_upgrade(request: Request, found: ClusterCaller, sequential: UpgradeRequest, batch_size: int) -> None:
+async def _start_upgrade(request: Request, caller: ClusterCaller, sequential: UpgradeRequest, batch_size: int) -> None:
     """Start the upgrade in batches if possible. Otherwise, upgrade one node at a time and log the reason."""
-    strategy = found.cluster.strategy
+    strategy = caller.cluster.strategy
     reason = ""
     deadline = create_request_deadline(request)
     if strategy is Strategy.DRAIN and request.app.state.emulation is not None:
@@ -196,7 +196,7 @@ async def _start_upgrade(request: Request, found: ClusterCaller, sequential: Upg
     if batch_size > 1 and strategy.should_keep_data:
         batched = replace(sequential, strategy=strategy, batch_size=batch_size, needs_batches=True)
         try:
-            await found.service.upgrade(batched, found.project_id, patience=deadline)
+            await caller.service.upgrade(batched, caller.project_id, deadline=deadline)
         except UsageError as error:
             if error.field != "batch_size":
                 raise
@@ -205,19 +205,19 @@ async def _start_upgrade(request: Request, found: ClusterCaller, sequential: Upg
             return
     elif batch_size > 1:
         reason = f"batch_size is {batch_size}, but the cluster's strategy {strategy} stops one node at a time"
-    await found.service.upgrade(sequential, found.project_id, patience=deadline)
+    await caller.service.upgrade(sequential, caller.project_id, deadline=deadline)
     if reason:
         remedy = "see `shardlift docs strategies#batches` for when nodes can form a batch"
-        _log.warning("no_batches", cluster=found.cluster.name, reason=reason, remedy=remedy)
+        _log.warning("no_batches", cluster=caller.cluster.name, reason=reason, remedy=remedy)
 
 
-async def _load_cluster_task(found: ClusterCaller, action_id: str) -> Task:
+async def _load_cluster_task(caller: ClusterCaller, action_id: str) -> Task:
     if not is_valid_ref(action_id):
         raise ApiError(NO_TASK)
     try:
-        task = await found.service.load_task(action_id, found.project_id)
+        task = await caller.service.load_task(action_id, caller.project_id)
     except NotFoundError:
         raise ApiError(NO_TASK) from None
-    if task.cluster_id != found.cluster.id:
+    if task.cluster_id != caller.cluster.id:
         raise ApiError(NO_TASK)
     return task

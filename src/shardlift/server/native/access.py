@@ -68,9 +68,9 @@ async def resolve_caller_cluster(cluster: ClusterRef, caller: CallerDep) -> Clus
 
 async def resolve_cluster_for_check(cluster: ClusterRef, caller: CallerDep) -> ClusterCaller:
     """Look up a cluster and authorize checking it, so that a 403 takes precedence over a 400 for the body."""
-    found = await resolve_caller_cluster(cluster, caller)
-    authorize_check(caller.service.backend, found.cluster)
-    return found
+    cluster_caller = await resolve_caller_cluster(cluster, caller)
+    authorize_check(caller.service.backend, cluster_caller.cluster)
+    return cluster_caller
 
 
 TaskRef = Annotated[str, Path(description="Task ID or its prefix, or a cluster name")]

@@ -171,10 +171,10 @@ class ComparisonReport(Document):
 
 
 def _serialize_comparison(
-    found: ClusterCaller, job: Job, examples: Sequence[Example] | None = None
+    caller: ClusterCaller, job: Job, examples: Sequence[Example] | None = None
 ) -> ComparisonDocument:
     comparison = job.comparison
-    name = found.cluster.name
+    name = caller.cluster.name
     assert comparison is not None, "each job of this kind has one"
     outcome = comparison.outcome or Outcome(queries_left_out=comparison.unread)
     operation = convert_job_to_operation(job, name)
@@ -219,7 +219,9 @@ async def begin_comparison(found: ClusterDep) -> ComparisonDocument:
         body.values,
         fail_on=parse_comma_list(body.fail_on),
         gaps=dict(body.sampling.gaps),
-        skipped=tuple(Omission(str(one.reason), one.count, tuple(one.names)) for one in body.sampling.skipped),
+        skipped=tuple(
+            Omission(str(omission.reason), omission.count, tuple(omission.names)) for omission in body.sampling.skipped
+        ),
     )
     return _serialize_comparison(found, await found.service.comparisons.start(found.cluster, request))
 
@@ -245,8 +247,8 @@ async def show_comparison_report(found: ClusterDep, comparison: Ref, values: Wit
     )
 
 
-async def _load_comparison(found: ClusterCaller, ref: str, *, values: bool) -> tuple[Job, Sequence[Example] | None]:
+async def _load_comparison(caller: ClusterCaller, ref: str, *, values: bool) -> tuple[Job, Sequence[Example] | None]:
     if values:
         require_permission(Permission.COMPARE)  # before any 404
-    job = await found.service.comparisons.find(found.cluster, ref)
-    return job, found.service.comparisons.get_examples(job) if values else None
+    job = await caller.service.comparisons.find(caller.cluster, ref)
+    return job, caller.service.comparisons.get_examples(job) if values else None

@@ -170,19 +170,19 @@ async def cluster_events(
     return EventStream(_encode_events(_iter_cluster_events(found, last)))
 
 
-async def _iter_cluster_events(found: ClusterCaller, last: tuple[str, int]) -> AsyncIterator[ServerSentEvent]:
-    deadline_s = found.clock.elapsed_s() + STREAM_MAX_S
+async def _iter_cluster_events(caller: ClusterCaller, last: tuple[str, int]) -> AsyncIterator[ServerSentEvent]:
+    deadline_s = caller.clock.elapsed_s() + STREAM_MAX_S
     yield ServerSentEvent(comment="events of a cluster", retry=_RETRY_MS)
-    yield _build_cluster_event(found)
-    busy = found.cluster.busy_with
+    yield _build_cluster_event(caller)
+    busy = caller.cluster.busy_with
     revisions = None
     sent: dict[str, int] | None = None
-    follower = found.service.follower
+    follower = caller.service.follower
     try:
-        while found.clock.elapsed_s() < deadline_s:
+        while caller.clock.elapsed_s() < deadline_s:
             before, revisions = (
                 revisions,
-                await follower.wait_for_cluster_tasks(found.cluster.id, revisions, HEARTBEAT_S, found.token),
+                await follower.wait_for_cluster_tasks(caller.cluster.id, revisions, HEARTBEAT_S, caller.token),
             )
             if revisions == before:
                 yield _HEARTBEAT
@@ -192,14 +192,14 @@ async def _iter_cluster_events(found: ClusterCaller, last: tuple[str, int]) -> A
                     continue
                 task = await follower.load_task(task_id, revision)
                 for event in _build_task_events(
-                    task, sent.get(task_id, _NO_REVISION), found.clock.now(), f"{task.id}:{task.revision}"
+                    task, sent.get(task_id, _NO_REVISION), caller.clock.now(), f"{task.id}:{task.revision}"
                 ):
                     yield event
                 sent[task_id] = task.revision
-            now = await follower.load_cluster(found.cluster.id, revisions)
+            now = await follower.load_cluster(caller.cluster.id, revisions)
             if now.busy_with != busy:
                 busy = now.busy_with
-                yield _build_cluster_event(replace(found, cluster=now))
+                yield _build_cluster_event(replace(caller, cluster=now))
     except (NotFoundError, SignedOutError):
         return  # the cluster was deleted or the key was revoked
 
@@ -230,5 +230,5 @@ def _build_task_events(task: Task, seen: int, now: datetime, event_id: str) -> l
     return [*steps, ServerSentEvent(event="task", data=TaskHead.from_task(task, now), id=event_id)]
 
 
-def _build_cluster_event(found: ClusterCaller) -> ServerSentEvent:
-    return ServerSentEvent(event="cluster", data=ClusterDocument.from_cluster(found.cluster))
+def _build_cluster_event(caller: ClusterCaller) -> ServerSentEvent:
+    return ServerSentEvent(event="cluster", data=ClusterDocument.from_cluster(caller.cluster))

@@ -136,9 +136,9 @@ async def show_group(group_id: Annotated[str, Path(description="ID of the group"
 
 async def _parse_requests(caller: Caller) -> tuple[GroupBody, Sequence[UpgradeRequest]]:
     body = parse_native_body(GroupBody, caller.body)
-    found = {ref: await resolve_caller_cluster(ref, caller) for ref in dict.fromkeys(body.clusters)}
-    validate_group([found[ref].cluster for ref in body.clusters])
-    return body, [build_upgrade_request(one, body) for one in found.values()]
+    callers = {ref: await resolve_caller_cluster(ref, caller) for ref in dict.fromkeys(body.clusters)}
+    validate_group([callers[ref].cluster for ref in body.clusters])
+    return body, [build_upgrade_request(cluster_caller, body) for cluster_caller in callers.values()]
 
 
 def _build_cluster_fields(line: GroupMemberLine) -> dict[str, object]:

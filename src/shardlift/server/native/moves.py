@@ -26,7 +26,7 @@ from shardlift.service.service import Service
 from shardlift.summary import summaries
 
 router = APIRouter(prefix="/api/v1/clusters/{cluster}", tags=["native"])
-_AS_NODE_TYPE = BeforeValidator(lambda word: str(match_keyword(word, InstanceType)))
+_AS_NODE_TYPE = BeforeValidator(lambda value: str(match_keyword(value, InstanceType)))
 
 
 class MigrateBody(RequestBody):
@@ -129,30 +129,32 @@ async def check_restart(found: ClusterDep) -> CheckAnswer:
     return await _run_checks(found, _parse_restart_request(found))
 
 
-def _parse_migrate_request(found: ClusterCaller) -> MigrateRequest:
-    body = parse_native_body(MigrateBody, found.body)
-    request = MigrateRequest(found.cluster.id, body.source, body.target, body.inst_type, backup_check=body.backup_check)
-    return apply_request_policy(found, request, body.policy)
+def _parse_migrate_request(caller: ClusterCaller) -> MigrateRequest:
+    body = parse_native_body(MigrateBody, caller.body)
+    request = MigrateRequest(
+        caller.cluster.id, body.source, body.target, body.inst_type, backup_check=body.backup_check
+    )
+    return apply_request_policy(caller, request, body.policy)
 
 
-def _parse_replace_request(found: ClusterCaller) -> ReplaceRequest:
-    body = parse_native_body(ReplaceBody, found.body)
-    request = ReplaceRequest(found.cluster.id, body.node, migrate_data=body.migrate_data, host=body.host)
-    return apply_request_policy(found, request, body.policy)
+def _parse_replace_request(caller: ClusterCaller) -> ReplaceRequest:
+    body = parse_native_body(ReplaceBody, caller.body)
+    request = ReplaceRequest(caller.cluster.id, body.node, migrate_data=body.migrate_data, host=body.host)
+    return apply_request_policy(caller, request, body.policy)
 
 
-def _parse_restart_request(found: ClusterCaller) -> RestartRequest:
-    body = parse_native_body(RestartBody, found.body)
-    request = RestartRequest(found.cluster.id, body.by, body.value, Policy(script=body.script, reboot=body.reboot))
-    return apply_request_policy(found, request, body.policy)
+def _parse_restart_request(caller: ClusterCaller) -> RestartRequest:
+    body = parse_native_body(RestartBody, caller.body)
+    request = RestartRequest(caller.cluster.id, body.by, body.value, Policy(script=body.script, reboot=body.reboot))
+    return apply_request_policy(caller, request, body.policy)
 
 
-async def _start_task(found: ClusterCaller, request: Move) -> TaskDocument:
-    with summarize_refusal(found, request):
-        return TaskDocument.from_task(await found.service.start_move(request, found.scope), found.clock.now())
+async def _start_task(caller: ClusterCaller, request: Move) -> TaskDocument:
+    with summarize_refusal(caller, request):
+        return TaskDocument.from_task(await caller.service.start_move(request, caller.scope), caller.clock.now())
 
 
-async def _run_checks(found: ClusterCaller, request: Move) -> CheckAnswer:
-    report = await found.service.check_move(request, found.scope)
-    summary = await summaries.summarize_move_check(found.service, found.cluster, request, report)
+async def _run_checks(caller: ClusterCaller, request: Move) -> CheckAnswer:
+    report = await caller.service.check_move(request, caller.scope)
+    summary = await summaries.summarize_move_check(caller.service, caller.cluster, request, report)
     return attach_summary(CheckAnswer.model_validate(report), summary)

@@ -13,10 +13,10 @@ from shardlift.service.permissions import authorize_request_values
 Asked = TypeVar("Asked", UpgradeRequest, MigrateRequest, ReplaceRequest, RestartRequest)
 
 
-def apply_request_policy(found: ClusterCaller, request: Asked, body: PolicyBody, *, canary: bool = False) -> Asked:
+def apply_request_policy(caller: ClusterCaller, request: Asked, body: PolicyBody, *, canary: bool = False) -> Asked:
     """Return the request with the body's policy applied. `canary` is the default if the body omits it."""
     policy = replace(request.policy, by_hand=body.by_hand, host_command=body.host_command, downtime=body.downtime)
     # Authorize first, so that a 403 takes precedence over a 400 for an invalid gate or window.
-    authorize_request_values(found.service.spare_hosts, found.cluster, replace(request, policy=policy))
+    authorize_request_values(caller.service.spare_hosts, caller.cluster, replace(request, policy=policy))
     canary = canary and not body.downtime if body.canary is None else body.canary
     return replace(request, policy=replace(policy, canary=canary, gates=body.limits.gates, windows=body.limits.windows))

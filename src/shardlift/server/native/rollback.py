@@ -55,10 +55,10 @@ async def check_rollback(caller: CallerDep, task: TaskDep) -> RollbackCheck:
     Only for administrators. Contacts neither the cluster nor its hosts. If no rollback is possible, the error explains
     why.
     """
-    kept = await caller.service.rollbacks.load_rollback_data(task)
+    rollback_data = await caller.service.rollbacks.load_rollback_data(task)
     cluster = await caller.service.load_cluster(task.cluster_id)
-    lost = list(describe_rollback_losses(kept, caller.clock.now()))
-    return RollbackCheck(cluster_id=cluster.id, cluster_name=cluster.name, kept=kept, losses=lost)
+    lost = list(describe_rollback_losses(rollback_data, caller.clock.now()))
+    return RollbackCheck(cluster_id=cluster.id, cluster_name=cluster.name, kept=rollback_data, losses=lost)
 
 
 @router.post(

@@ -112,14 +112,14 @@ async def status_of_all(
     )
 
 
-def _build_cluster_line(one: ClusterState) -> ClusterLine:
-    cluster = one.cluster
+def _build_cluster_line(cluster_state: ClusterState) -> ClusterLine:
+    cluster = cluster_state.cluster
     return ClusterLine(
         cluster_id=cluster.id,
         project_id=cluster.project_id,
         name=cluster.name,
-        needs_nothing=needs_no_attention(one),
-        now=build_status_line(one),
+        needs_nothing=needs_no_attention(cluster_state),
+        now=build_status_line(cluster_state),
     )
 
 
@@ -166,7 +166,7 @@ async def _build_status(caller: Caller, state: ClusterState, *, of_task: bool) -
         task_id=None if task is None else task.id,
         ref=None if task is None else await get_task_ref(caller, task, cluster.name),
         summary=SummaryDocument.model_validate(summary),
-        facts=[FactDocument.model_validate(one) for one in all_facts],
-        nodes=[NodeLineDocument.model_validate(one) for one in nodes],
+        facts=[FactDocument.model_validate(fact) for fact in all_facts],
+        nodes=[NodeLineDocument.model_validate(node) for node in nodes],
         interrupted=state.is_interrupted,
     )

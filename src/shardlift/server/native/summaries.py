@@ -67,15 +67,15 @@ def attach_summary(response: Checked, summary: Summary) -> Checked:
 
 
 @contextmanager
-def summarize_refusal(found: ClusterCaller, request: UpgradeRequest | Move) -> Iterator[None]:
+def summarize_refusal(caller: ClusterCaller, request: UpgradeRequest | Move) -> Iterator[None]:
     """Replace the message of a RefusedError that has findings with the headline that a check would report."""
     try:
         yield
     except RefusedError as error:
         if error.findings:
-            cluster = found.cluster
+            cluster = caller.cluster
             if isinstance(request, UpgradeRequest):
-                target = found.service.backend.get_target_image(cluster, request.image)
+                target = caller.service.backend.get_target_image(cluster, request.image)
                 intent = check_summary.describe_upgrade_request(target, downtime=request.policy.downtime)
             else:
                 intent = check_summary.describe_move_request(cluster, request)

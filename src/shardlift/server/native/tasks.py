@@ -92,7 +92,7 @@ async def _fetch_cluster_document(service: Service, cluster: Cluster) -> Cluster
     if cluster.status is ClusterStatus.AVAILABLE and cluster.busy_with is None:
         # Start the read in the background, so that an unreachable cluster causes only one timeout. Busy clusters are
         # skipped, because a task may have stopped them on purpose.
-        await service.monitor.read(cluster, fresh_s=0, patience_s=0)
+        await service.monitor.read(cluster, fresh_s=0, timeout_s=0)
     document = ClusterDocument.from_cluster(cluster, await service.fetch_node_states(cluster, spares), spares)
     state = await state_loader.load_cluster_state(service, cluster)
     document.now, document.summary = build_status_line(state), await build_cluster_summary_document(service, state)

@@ -106,6 +106,6 @@ async def show_target_state(
     return TargetStateDocument.model_validate(await found.service.upgrades.read_state(found.cluster, to))
 
 
-def build_upgrade_request(found: ClusterCaller, body: UpgradeBody) -> UpgradeRequest:
-    canary = get_cluster_type(found.cluster.driver).canary
-    return apply_request_policy(found, body.build_request(found.cluster.id), body.policy, canary=canary)
+def build_upgrade_request(caller: ClusterCaller, body: UpgradeBody) -> UpgradeRequest:
+    canary = get_cluster_type(caller.cluster.driver).canary
+    return apply_request_policy(caller, body.build_request(caller.cluster.id), body.policy, canary=canary)

@@ -73,7 +73,7 @@ class Form:
 
     @property
     def windows(self) -> list[str]:
-        return [one.strip() for one in self["window"].split(";") if one.strip()]
+        return [window.strip() for window in self["window"].split(";") if window.strip()]
 
     @property
     def gates(self) -> dict[str, str]:

@@ -69,7 +69,7 @@ async def _reserve_page_slot(visit: VisitorDep) -> AsyncIterator[None]:
 
     All sessions of one key share a limit, and all guests of that key share another.
     """
-    with cast("ConcurrencyLimiter", visit.request.app.state.pages).reserve_slot(visit.person.rate_limit_key):
+    with cast("ConcurrencyLimiter", visit.request.app.state.pages).reserve_slot(visit.user.rate_limit_key):
         yield
 
 
@@ -82,35 +82,37 @@ async def serve_live_page(visit: Visitor, render: Render, events: str = "") -> R
     path = visit.request.scope["path"]
     query = f"?{visit.request.url.query}" if visit.request.url.query else ""
     address = f"{LIVE_PREFIX}{events or path.removeprefix(LIVE_PREFIX)}{query}"
-    key = f"{visit.person.project_id} {visit.person.level} {address}"
+    key = f"{visit.user.project_id} {visit.user.level} {address}"
     first = await renderings.get(key, render)
     if path.startswith(LIVE_PREFIX):
         return EventStream(renderings.stream_updates(key, first, render, visit.token))
     return (
-        RedirectResponse(first.shown.go, 303) if first.shown.go else render_full_page(visit, first.shown, live=address)
+        RedirectResponse(first.shown.redirect_url, 303)
+        if first.shown.redirect_url
+        else render_full_page(visit, first.shown, live=address)
     )
 
 
 @dataclass(frozen=True, slots=True)
 class RenderedPage:
-    """A page as rendered at time `begun_s`.
+    """A page as rendered at time `started_s`.
 
-    `events` caches the update event from each earlier rendering, keyed by that rendering's `begun_s`.
+    `events` caches the update event from each earlier rendering, keyed by that rendering's `started_s`.
     """
 
     shown: PageContent
-    begun_s: float
+    started_s: float
     events: dict[float, bytes] = field(default_factory=dict)
 
     def build_update_event(self, before: RenderedPage | None) -> bytes:
         """Return the event that updates a page from the rendering `before`, or replaces it fully if that is None."""
-        key = -1 if before is None else before.begun_s
+        key = -1 if before is None else before.started_s
         content = self.shown
         if before is not None and before.shown == content:
             return _HEARTBEAT
         if key not in self.events:
             lines = diff_lines([] if before is None else before.shown.main.split("\n"), content.main.split("\n"))
-            update = {"title": content.title, "icon": content.icon, "go": content.go, "lines": lines}
+            update = {"title": content.title, "icon": content.icon, "go": content.redirect_url, "lines": lines}
             data = json.dumps(update, separators=(",", ":"), ensure_ascii=False)
             self.events[key] = format_sse_event(event="news", data_str=data)
         return self.events[key]
@@ -148,7 +150,7 @@ class RenderCache:
         since_s = max(time.monotonic() - _CACHE_TTL_S, self.changed_s)
         async with self._locks.setdefault(key, asyncio.Lock()):
             cached = self._latest.get(key)
-            if cached is None or cached.begun_s < since_s:
+            if cached is None or cached.started_s < since_s:
                 start_s = time.monotonic()
                 self._latest.put(key, cached := RenderedPage(await render(), start_s))
             return cached
@@ -163,13 +165,13 @@ class RenderCache:
             with self._session_watcher.watch_session(token) as ended:
                 sent = first
                 yield first.build_update_event(None)
-                while sent.begun_s < first.begun_s + _STREAM_MAX_S:
+                while sent.started_s < first.started_s + _STREAM_MAX_S:
                     pending = channel.next
                     await asyncio.wait((pending, ended), return_when=asyncio.FIRST_COMPLETED)
                     if ended.done() or (latest := pending.result()) is None:
                         yield SIGNED_OUT_EVENT
                         return
-                    if latest.begun_s >= sent.begun_s:
+                    if latest.started_s >= sent.started_s:
                         yield latest.build_update_event(sent)
                         sent = latest
         finally:

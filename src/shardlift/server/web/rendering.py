@@ -46,13 +46,13 @@ _TABS = {
 class PageContent:
     """The rendered main content of a page.
 
-    `go` is a URL to redirect an open page to. `wall` hides the navigation bar and the footer.
+    `redirect_url` is a URL to redirect an open page to. `wall` hides the navigation bar and the footer.
     """
 
     title: str
     icon: SummaryState
     main: str
-    go: str = ""
+    redirect_url: str = ""
     wall: bool = False
 
 

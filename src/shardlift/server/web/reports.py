@@ -51,7 +51,7 @@ async def build_task_context(
             else ()
         )
     return {
-        "standing": state,
+        "cluster_state": state,
         "task": task,
         "may_act": may_act,
         "summary": await summaries.summarize_task_or_path(

@@ -54,13 +54,13 @@ class Visitor:
 
     request: Request
     service: Service
-    person: SessionUser
+    user: SessionUser
     csrf: str
     form: Mapping[str, str]
 
     def has_permission(self, right: Permission) -> bool:
         """Return whether the user has the permission, which determines the controls that a page shows."""
-        return self.person.level.has_permission(right)
+        return self.user.level.has_permission(right)
 
     @property
     def token(self) -> str:
@@ -79,18 +79,18 @@ class Visitor:
 
     async def load_cluster(self, ref: str) -> Cluster:
         """Load a cluster that is visible to the user. Raises NotFoundError."""
-        return await self.service.load_cluster(ref, self.person.project_id)
+        return await self.service.load_cluster(ref, self.user.project_id)
 
     async def load_project_names(self) -> Mapping[str, str]:
         """Return project names by ID, or an empty mapping unless the user can see several projects."""
-        names = {} if self.person.project_id else dict(await self.service.store.list_projects())
+        names = {} if self.user.project_id else dict(await self.service.store.list_projects())
         return names if len(names) > 1 else {}
 
     async def load_project_name(self, cluster: Cluster) -> str:
         return (await self.load_project_names()).get(cluster.project_id, "")
 
     async def load_task(self, task_id: str) -> Task:
-        return await self.service.load_task(task_id, self.person.project_id)
+        return await self.service.load_task(task_id, self.user.project_id)
 
 
 def get_cookie_name(request: Request) -> str:

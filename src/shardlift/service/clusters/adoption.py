@@ -108,20 +108,20 @@ class Adoption:
         validate_adopted_name(name)
         before = await self._find_adopted_cluster(project_id, name)
         if access.compose is None:
-            found = await self._discover_cluster(access)
+            discovered = await self._discover_cluster(access)
         else:
             from shardlift.service.clusters.compose_adoption import discover_compose_cluster  # noqa: PLC0415  (slow)
 
-            found = await discover_compose_cluster(access, self._settings)
-        members = found.members
-        urls = found.urls
-        known = replace(found.access, node_ids={member.name: member.id for member in members})
+            discovered = await discover_compose_cluster(access, self._settings)
+        members = discovered.members
+        urls = discovered.urls
+        known = replace(discovered.access, node_ids={member.name: member.id for member in members})
         other = None
         if before is not None and (evidence := self._describe_mismatch(before, known.cluster_uuid, urls)):
             if not replaces:
                 raise ClusterNameConflictError(name, await self.suggest_unused_name(project_id, name), evidence)
             other, before = before, None
-        attribute = detect_zone_attribute(found.settings, members, before.nodes if before else ())
+        attribute = detect_zone_attribute(discovered.settings, members, before.nodes if before else ())
         driver = select_driver(known)
         site = self._settings.site
         if get_cluster_type(driver).bound:  # Bound to this state directory, like a cluster created here.
@@ -142,13 +142,13 @@ class Adoption:
         else:
             await self._store.replace_cluster(cluster)
         missing = [node for node in before.nodes if node.name not in urls] if before else []
-        down = found.down_services or tuple(node.name for node in missing)
+        down = discovered.down_services or tuple(node.name for node in missing)
         addresses = [node.address for node in (*missing, *cluster.nodes)]
         return AdoptionResult(
             await self._store.load_cluster(cluster.id),
-            {node: NodeInstallation(kind, found.folders[node]) for node, kind in found.kinds.items()},
-            found.silent,
-            found.reached,
+            {node: NodeInstallation(kind, discovered.directories[node]) for node, kind in discovered.kinds.items()},
+            discovered.unreachable,
+            discovered.reached,
             down,
             build_access_diagnose_command(access, addresses) if down else None,
         )
@@ -175,19 +175,22 @@ class Adoption:
                 remedy="remove `http.enabled: false` from their settings, restart them, then try again",
             )
         urls = {member.name: f"{scheme}://{places[member.name][0]}" for member in members}
-        responding, given = await find_reachable_nodes(access, urls)
+        responding, reachable_via_access = await find_reachable_nodes(access, urls)
         direct = tuple(urls[name] for name in sorted(responding))
         access = replace(access, urls=(*direct, *(url for url in access.urls if url not in direct)))
         kinds = {member.name: member.installed_as for member in members}
         if access.ssh is not None:
             pids = {member.name: places[member.name][1] for member in members}
-            found = await self._find_engines(access.ssh, urls, pids)
-            kinds = {node: engine.kind for node, engine in found.items()}
-            access = replace(access, ssh=replace(access.ssh, units={node: one.unit for node, one in found.items()}))
-        directories = {name: place[2] for name, place in places.items()}
+            engines = await self._find_engines(access.ssh, urls, pids)
+            kinds = {node: engine.kind for node, engine in engines.items()}
+            access = replace(
+                access,
+                ssh=replace(access.ssh, units={node: installation.unit for node, installation in engines.items()}),
+            )
+        directories = {name: location[2] for name, location in places.items()}
         unreachable = tuple(name for name in sorted(urls) if name not in responding)
         return DiscoveredCluster(
-            access, members, settings, urls, directories, kinds, unreachable, len(responding | given)
+            access, members, settings, urls, directories, kinds, unreachable, len(responding | reachable_via_access)
         )
 
     @needs_permission(Permission.ADOPT)
@@ -197,12 +200,13 @@ class Adoption:
         A name that belongs to the cluster with `cluster_uuid` counts as unused.
         """
         _, known = await self._store.list_clusters(project_id)
-        by_name = {one.name: one for one in known}
+        by_name = {cluster.name: cluster for cluster in known}
         candidates = itertools.chain([name], (f"{name[:_NAME_PREFIX_MAX]}-{at}" for at in itertools.count(2)))
         return next(
-            one
-            for one in candidates
-            if one not in by_name or (cluster_uuid and cluster_uuid == self._find_cluster_uuid(by_name[one]))
+            candidate
+            for candidate in candidates
+            if candidate not in by_name
+            or (cluster_uuid and cluster_uuid == self._find_cluster_uuid(by_name[candidate]))
         )
 
     def _find_cluster_uuid(self, cluster: Cluster) -> str | None:
@@ -251,12 +255,12 @@ class Adoption:
                 members = await engine.fetch_nodes()
         except EngineError:  # The pre-upgrade check reports this error.
             return cluster
-        found = self._update_node_ids(self.apply_observed_versions(cluster, members), members)
-        if keep and found is not cluster:
+        updated = self._update_node_ids(self.apply_observed_versions(cluster, members), members)
+        if keep and updated is not cluster:
             _, newest = await self._store.list_tasks(cluster.id, limit=1)
             if not any(map(_is_retryable, newest)):  # A retry needs the nodes' previous versions.
-                await self._store.replace_cluster(found)
-        return found
+                await self._store.replace_cluster(updated)
+        return updated
 
     def _update_node_ids(self, cluster: Cluster, members: Sequence[ObservedNode]) -> Cluster:
         """Return the cluster with its current node IDs. A node gets a new ID when its data is wiped."""
@@ -338,27 +342,29 @@ class Adoption:
 
         If the master key is lost, return none instead of failing, so that new credentials can still be stored.
         """
-        taken = {node.address for node in cluster.nodes}
+        used_addresses = {node.address for node in cluster.nodes}
         try:
             hosts = decrypt_access(self._encryption, before).spare_hosts
         except ShardliftError:
             return {}
-        return {host: zone for host, zone in hosts.items() if host not in taken}
+        return {host: zone for host, zone in hosts.items() if host not in used_addresses}
 
     async def _retain_down_nodes(self, cluster: Cluster, access: Access, before: Cluster) -> tuple[Cluster, Access]:
         """Keep nodes that are down in the cluster record if a retry or rollback of an upgrade needs them."""
         present = {node.name for node in cluster.nodes}
-        taken = {(node.address, node.http_port) for node in cluster.nodes}
+        used_endpoints = {(node.address, node.http_port) for node in cluster.nodes}
         _, newest = await self._store.list_tasks(before.id, limit=1)
         planned = {node.name for task in newest if _is_retryable(task) for node in task.plan.nodes}
         if before.kept is not None:
             planned |= {*(await self._store.load_task(before.kept.task_id)).total}
         missing = [node for node in before.nodes if node.name in planned - present]
-        down = tuple(node for node in missing if (node.address, node.http_port) not in taken)
+        down = tuple(node for node in missing if (node.address, node.http_port) not in used_endpoints)
         if down and (login := access.ssh) is not None and before.access is not None:
             earlier = decrypt_access(self._encryption, before)
             if access.compose is not None and earlier.compose is not None:
-                services = {name: one for name, one in earlier.compose.nodes.items() if name in planned - present}
+                services = {
+                    name: service for name, service in earlier.compose.nodes.items() if name in planned - present
+                }
                 access = replace(
                     access,
                     urls=(*access.urls, *(node.url for node in down)),
@@ -408,12 +414,12 @@ class Adoption:
 
         hosts = HostAgents(login, self._settings)
         try:
-            found = await hosts.find_engines(
+            engines = await hosts.find_engines(
                 {name: (_parse_host_and_port(url)[0], pids[name]) for name, url in urls.items()}
             )
         finally:
             await hosts.close()
-        for name, engine in found.items():
+        for name, engine in engines.items():
             if engine.kind not in {"deb", "rpm", "archive"} or not engine.unit:
                 state = f"is installed as {engine.kind}" if engine.unit else "was not started by systemd"
                 raise UsageError(
@@ -423,7 +429,7 @@ class Adoption:
                     remedy="for a Compose service, use --compose DIRECTORY instead of the URL; otherwise omit "
                     f"{'--here' if login.machine else '--ssh'}, and upgrade it with --by-hand or --host-command",
                 )
-        return found
+        return engines
 
     async def _find_adopted_cluster(self, project_id: str, name: str) -> Cluster | None:
         try:

@@ -36,7 +36,9 @@ async def discover_compose_cluster(access: Access, settings: Settings) -> Discov
     try:
         project = await discover_project(connection.host, access.compose, build_access_diagnose_command(access))
         docker = Docker(connection.host, project, retry_s=0)
-        down = {one.service for one in await docker.list_services() if is_node_container(one)} - project.nodes.keys()
+        down = {
+            container.service for container in await docker.list_services() if is_node_container(container)
+        } - project.nodes.keys()
         selected = _select_services(access, project)
         try:
             urls = {
@@ -48,7 +50,7 @@ async def discover_compose_cluster(access: Access, settings: Settings) -> Discov
                 f"cannot connect to a node through `docker exec`: {error.strerror or 'timeout'}",
                 remedy="check that the image has bash, and that the node listens on loopback or its own host name",
             ) from None
-        access = replace(access, urls=tuple(urls[one] for one in selected), unverified=access.ca_pem is None)
+        access = replace(access, urls=tuple(urls[name] for name in selected), unverified=access.ca_pem is None)
         engine, _ = await connect_to_cluster(access, docker.connect)
         async with engine:
             access = replace(access, cluster_uuid=await engine.fetch_cluster_uuid())
@@ -60,17 +62,17 @@ async def discover_compose_cluster(access: Access, settings: Settings) -> Discov
         await connection.close()
     _require_nodes_in_project(members, services)
     # Do not name a node after its container ID, which changes when the container is recreated.
-    names = {one.id: services[one.name] if one.is_named_after_container else one.name for one in members}
-    nodes = {names[one.id]: project.nodes[services[one.name]] for one in members}
+    names = {member.id: services[member.name] if member.is_named_after_container else member.name for member in members}
+    nodes = {names[member.id]: project.nodes[services[member.name]] for member in members}
     node_urls = {name: urls[node.service] for name, node in nodes.items()}
     return DiscoveredCluster(
         replace(access, urls=tuple(node_urls.values()), compose=replace(project, nodes=nodes)),
-        tuple(replace(one, name=names[one.id]) for one in members),
+        tuple(replace(member, name=names[member.id]) for member in members),
         cluster_settings,
         node_urls,
-        {names[one.id]: places[one.name][2] for one in members},
+        {names[member.id]: places[member.name][2] for member in members},
         dict.fromkeys(nodes, "compose"),
-        silent=(),
+        unreachable=(),
         reached=len(nodes),
         down_services=tuple(sorted(down)),
     )

@@ -199,7 +199,8 @@ class ClusterLifecycle:
         if known.status is not ClusterStatus.CREATING:
             return None
         same = (
-            [(node.instance_type, node.zone) for node in known.nodes] == [one[1:] for one in _plan_nodes(request)]
+            [(node.instance_type, node.zone) for node in known.nodes]
+            == [planned[1:] for planned in _plan_nodes(request)]
             and (known.image_id, known.driver, known.strategy) == (image.id, request.driver, request.strategy)
             and request.heap_mib in {None, known.heap_mib}
         )

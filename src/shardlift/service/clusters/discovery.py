@@ -18,16 +18,16 @@ _HOST = re.compile(r"\w[\w.-]{0,254}|[\da-fA-F]{0,4}(:[\da-fA-F.]{0,15}){2,7}")
 class DiscoveredCluster:
     """The information collected about a cluster before it is adopted.
 
-    `urls`, `folders` and `kinds` are keyed by node name. For `silent` and `reached`, see `AdoptionResult`.
+    `urls`, `directories` and `kinds` are keyed by node name. For `unreachable` and `reached`, see `AdoptionResult`.
     """
 
     access: Access
     members: tuple[ObservedNode, ...]
     settings: ClusterSettings
     urls: Mapping[str, str]
-    folders: Mapping[str, Mapping[str, str]]
+    directories: Mapping[str, Mapping[str, str]]
     kinds: Mapping[str, str]
-    silent: tuple[str, ...]
+    unreachable: tuple[str, ...]
     reached: int
     down_services: tuple[str, ...] = ()
 

@@ -54,11 +54,14 @@ class SpareHosts:
                 value=zone,
                 remedy="choose a different name",
             )
-        found = await hosts.inspect_new_host(cluster.nodes[0], host)
-        taken = next((node for node in cluster.nodes if node.address in {host, found.address}), None)
-        if taken is not None:
+        new_host = await hosts.inspect_new_host(cluster.nodes[0], host)
+        occupant = next((node for node in cluster.nodes if node.address in {host, new_host.address}), None)
+        if occupant is not None:
             raise UsageError(
-                f"{host} is the host of {taken.name}", field="host", value=host, remedy="register a host without a node"
+                f"{host} is the host of {occupant.name}",
+                field="host",
+                value=host,
+                remedy="register a host without a node",
             )
         return await retry_on_late_renewal(lambda: self._update_hosts(cluster, lambda known: {**known, host: zone}))
 

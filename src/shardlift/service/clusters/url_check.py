@@ -71,7 +71,7 @@ class UrlCheckReport:
         """The `cluster adopt` option to suggest for these nodes: `compose`, `here` or None."""
         if self.seen.readiness is not None and self.seen.readiness.containers:
             return "compose"
-        return "here" if self.is_local and all(is_local_address(one.address) for one in self.cluster.nodes) else None
+        return "here" if self.is_local and all(is_local_address(node.address) for node in self.cluster.nodes) else None
 
 
 @needs_permission(Permission.CHECK_BY_URL)
@@ -115,7 +115,7 @@ def _resolve_upgrade(backend: ClusterBackend, name: str, seen: Observation, requ
     engine, latest = choose_next_release({(node.engine, node.version) for node in seen.nodes}, catalog)
 
     def find_image(ref: str) -> Image:
-        named = backend.catalogue.normalize_reference(ref, engine)
+        named = backend.catalog.normalize_reference(ref, engine)
         return resolve_release_reference(named, catalog) or backend.get_image(named)
 
     def get_image_id(node: ObservedNode) -> str:  # Nodes that already run the target need no upgrade.

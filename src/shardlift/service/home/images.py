@@ -61,13 +61,13 @@ class ImageFiles:
         def read() -> tuple[str, ...]:
             from shardlift.images.releases import fetch_published_releases, select_newer_releases  # noqa: PLC0415  (slow import)
 
-            found = []
+            references = []
             for engine in EngineKind:
                 known = [image.version for image in images if image.engine is engine]
-                found += [
+                references += [
                     f"{engine}:{release}" for release in select_newer_releases(fetch_published_releases(engine), known)
                 ]
-            return tuple(found)
+            return tuple(references)
 
         return await asyncio.to_thread(read)
 

@@ -229,7 +229,9 @@ def _parse_queries(request: CompareRequest) -> tuple[QueryFile, tuple[Omission, 
     file = QueryFile.from_text(request.queries or "", request.gaps)
     unread = (*request.skipped, *index_selection.group_omissions(file.skipped))
     if request.queries is not None and not file.queries:
-        lines = "".join(f"; line {format_names(one.names, one.count)}: {one.reason}" for one in unread)
+        lines = "".join(
+            f"; line {format_names(omission.names, omission.count)}: {omission.reason}" for omission in unread
+        )
         raise UsageError(
             f"the queries contain no search that Shardlift can read{lines}",
             field="queries",
@@ -239,8 +241,8 @@ def _parse_queries(request: CompareRequest) -> tuple[QueryFile, tuple[Omission, 
 
 
 def _resolve_node(cluster: Cluster, on: str) -> Node:
-    if found := next((node for node in cluster.nodes if on in {node.name, node.address, node.id}), None):
-        return found
+    if match := next((node for node in cluster.nodes if on in {node.name, node.address, node.id}), None):
+        return match
     names = [node.name for node in cluster.nodes]
     raise UsageError(
         f"no node of {cluster.name} has this name or address",
@@ -282,12 +284,24 @@ async def _require_readable_indices(
     Only the first index is tested for read access.
     """
     catalog = index_selection.IndexCatalog()
-    usable = [one.name for one in seen.indices if not index_selection.describe_index_exclusion(one, patterns)]
+    usable = [
+        candidate.name
+        for candidate in seen.indices
+        if not index_selection.describe_index_exclusion(candidate, patterns)
+    ]
     async for index in samples.iter_index_metadata(usable if patterns else ()):
         catalog.add(index)
-    for pattern in (one for one in patterns if not one.startswith("-") and not catalog.resolve_patterns([one])):
+    for pattern in (
+        candidate
+        for candidate in patterns
+        if not candidate.startswith("-") and not catalog.resolve_patterns([candidate])
+    ):
         reason = next(
-            (index_selection.describe_index_exclusion(one) for one in seen.indices if one.name == pattern),
+            (
+                index_selection.describe_index_exclusion(candidate)
+                for candidate in seen.indices
+                if candidate.name == pattern
+            ),
             "there is no such index",
         )
         remedy = (

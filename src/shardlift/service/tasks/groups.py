@@ -31,8 +31,8 @@ class GroupMemberCheck:
     @property
     def blocking(self) -> tuple[Finding, ...]:
         """The findings that block the upgrade, including those for a cluster that was unreachable."""
-        found = self.error.findings if isinstance(self.error, RefusedError) else ()
-        return found or tuple(one for hop in self.hops for one in hop.blocking)
+        findings = self.error.findings if isinstance(self.error, RefusedError) else ()
+        return findings or tuple(finding for hop in self.hops for finding in hop.blocking)
 
     @property
     def is_ready(self) -> bool:
@@ -58,11 +58,13 @@ class Groups:
     @needs_permission(Permission.SEE)
     async def list_members(self, group_id: str, project_id: str | None = None) -> tuple[GroupMember, ...]:
         """Return the group's clusters in upgrade order. Raises NotFoundError if it is unknown or in another project."""
-        jobs = [one for one in await self._jobs.list_for_group(group_id) if project_id in {None, one.project_id}]
+        jobs = [job for job in await self._jobs.list_for_group(group_id) if project_id in {None, job.project_id}]
         if not jobs:
             raise NotFoundError("group not found", remedy=advise("`shardlift route show CLUSTER --json` shows its ID"))
-        clusters = {one.id: one for one in (await self._store.list_clusters(jobs[0].project_id, 1, None))[1]}
-        return tuple(GroupMember(clusters[one.cluster_id], one.as_path()) for one in jobs if one.cluster_id in clusters)
+        clusters = {
+            cluster.id: cluster for cluster in (await self._store.list_clusters(jobs[0].project_id, 1, None))[1]
+        }
+        return tuple(GroupMember(clusters[job.cluster_id], job.as_path()) for job in jobs if job.cluster_id in clusters)
 
 
 def list_warnings(checks: Sequence[GroupMemberCheck]) -> tuple[Finding, ...]:
@@ -78,21 +80,25 @@ def list_warnings(checks: Sequence[GroupMemberCheck]) -> tuple[Finding, ...]:
 
 def make_group_error(blocked: Sequence[GroupMemberCheck], *, alone: bool) -> ShardliftError:
     """Build the error that explains why a group cannot start. Unless `alone`, messages include cluster names."""
-    for one in blocked:
-        if one.error is not None and not one.blocking:
+    for member in blocked:
+        if member.error is not None and not member.blocking:
             if not alone:
-                one.error.message = f"no upgrade was started, because of {one.cluster.name}: {one.error.message}"
-            return one.error
+                member.error.message = (
+                    f"no upgrade was started, because of {member.cluster.name}: {member.error.message}"
+                )
+            return member.error
     findings = tuple(
-        finding if alone else _add_cluster_name(one.cluster, finding) for one in blocked for finding in one.blocking
+        finding if alone else _add_cluster_name(check.cluster, finding)
+        for check in blocked
+        for finding in check.blocking
     )
-    names = ", ".join(one.cluster.name for one in blocked)
+    names = ", ".join(check.cluster.name for check in blocked)
     return RefusedError(
         f"cluster {names} cannot be upgraded now"
         if alone
         else f"no upgrade was started, because {names} cannot be upgraded now",
         findings,
-        remedy="; ".join(dict.fromkeys(one.remedy for one in findings)),
+        remedy="; ".join(dict.fromkeys(finding.remedy for finding in findings)),
     )
 
 

@@ -151,9 +151,9 @@ def _assign_spare_hosts(
     free = sorted(spare_hosts)
     hosts: dict[str, str] = {}
     for name, zone in to_zones.items():
-        host = next((one for one in free if spare_hosts[one] == zone), None)
+        host = next((candidate for candidate in free if spare_hosts[candidate] == zone), None)
         if host is None:
-            needed = sum(one == zone for one in to_zones.values())
+            needed = sum(target_zone == zone for target_zone in to_zones.values())
             available = [*spare_hosts.values()].count(zone)
             raise UsageError(
                 f"{pluralize(needed, 'node')} of {cluster.name} would move to {zone}, "

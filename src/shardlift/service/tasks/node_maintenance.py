@@ -43,7 +43,7 @@ class NodeMaintenance:
     _spare: SpareHosts
     _admission: Admission
 
-    async def start(self, cluster: Cluster, request: Move, patience: RequestDeadline | None) -> Task:
+    async def start(self, cluster: Cluster, request: Move, deadline: RequestDeadline | None) -> Task:
         set_audit_action(moves.ACTIONS[type(request)], project_id=cluster.project_id, cluster_id=cluster.id)
         cluster = await self._adoption.refresh_versions(cluster)
         if isinstance(request, MigrateRequest):
@@ -56,7 +56,7 @@ class NodeMaintenance:
         require_not_busy(cluster)  # Check before selecting the image, because a running task can change it.
         await self._validate_host_options(cluster, intent)
         task = await self._admission.admit_task(
-            cluster, self._get_current_image(cluster, intent), intent, patience=patience
+            cluster, self._get_current_image(cluster, intent), intent, deadline=deadline
         )
         set_audit_action(ACTION_BY_TASK_KIND[intent.kind], task_id=task.id)
         return task

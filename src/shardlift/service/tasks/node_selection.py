@@ -22,33 +22,33 @@ def resolve_node(cluster: Cluster, ref: str, field: str, error: type[ShardliftEr
 
     Raises UsageError if a position is ambiguous because another node's name contains that number.
     """
-    word = strip_input(ref)
-    if node := cluster.find_node(ref) or cluster.find_node(word):
+    name = strip_input(ref)
+    if node := cluster.find_node(ref) or cluster.find_node(name):
         return node
-    if node := next((one for one in cluster.nodes if one.id == normalize_keyword(word)), None):
+    if node := next((candidate for candidate in cluster.nodes if candidate.id == normalize_keyword(name)), None):
         return node
     names = [node.name for node in cluster.nodes]
     hint = ""
-    if re.fullmatch(r"[0-9]{1,6}", word):
-        numbered = _find_names_with_number(names, int(word))
-        if 1 <= int(word) <= len(names):
-            node = cluster.nodes[int(word) - 1]
+    if re.fullmatch(r"[0-9]{1,6}", name):
+        numbered = _find_names_with_number(names, int(name))
+        if 1 <= int(name) <= len(names):
+            node = cluster.nodes[int(name) - 1]
             if others := [name for name in numbered if name != node.name]:
                 raise UsageError(
-                    f"{word} could mean {node.name}, which is at that position, or {format_names(others)}",
+                    f"{name} could mean {node.name}, which is at that position, or {format_names(others)}",
                     field=field,
                     value=ref,
                     remedy="specify the node name",
                 )
             return node
         hint = f"did you mean {format_names(numbered)}? " if numbered else ""
-    elif hosted := [node.name for node in cluster.nodes if word in {node.address, f"{node.address}:{node.http_port}"}]:
+    elif hosted := [node.name for node in cluster.nodes if name in {node.address, f"{node.address}:{node.http_port}"}]:
         hint = f"did you mean {format_names(hosted)}? "
     raise error(
         f"cluster {cluster.name} has no node {ref!r}",
         field=field,
         value=ref,
-        remedy=f"{hint or format_name_suggestion(word, names)}its nodes are {format_names(names)}",
+        remedy=f"{hint or format_name_suggestion(name, names)}its nodes are {format_names(names)}",
     )
 
 
@@ -63,7 +63,7 @@ def select_nodes_by_name(cluster: Cluster, refs: Sequence[str], field: str) -> t
     if len(searched) > _SEARCHES_MAX:
         reason = f"specify at most {_SEARCHES_MAX} patterns and positions"
         raise UsageError(reason, field=field, value=len(searched), remedy="use node names instead")
-    found = []
+    selected = []
     lenient = not exact.keys().isdisjoint(refs)
     errors: list[UsageError] = []
     for ref in refs:
@@ -75,12 +75,12 @@ def select_nodes_by_name(cluster: Cluster, refs: Sequence[str], field: str) -> t
             else []
         )
         try:
-            found += matches or [exact.get(ref) or resolve_node(cluster, ref, field, UsageError)]
+            selected += matches or [exact.get(ref) or resolve_node(cluster, ref, field, UsageError)]
         except UsageError as error:
             if not lenient:
                 raise
             errors.append(error)
-    return found, errors
+    return selected, errors
 
 
 def select_nodes_by_zone(cluster: Cluster, zones: Sequence[str], field: str) -> tuple[list[Node], list[UsageError]]:
@@ -89,7 +89,7 @@ def select_nodes_by_zone(cluster: Cluster, zones: Sequence[str], field: str) -> 
     Raises the first error if no node matches.
     """
     known = sorted({node.zone for node in cluster.nodes} - {""})
-    found = [node for node in cluster.nodes if node.zone and node.zone in zones]
+    selected = [node for node in cluster.nodes if node.zone and node.zone in zones]
     errors = [
         UsageError(
             f"no node of cluster {cluster.name} is in zone {zone!r}",
@@ -101,9 +101,9 @@ def select_nodes_by_zone(cluster: Cluster, zones: Sequence[str], field: str) -> 
         )
         for zone in sorted({*zones} - {*known})[:_ERRORS_MAX]
     ]
-    if errors and not found:
+    if errors and not selected:
         raise errors[0]
-    return found, errors
+    return selected, errors
 
 
 def _find_names_with_number(names: Sequence[str], number: int) -> list[str]:

@@ -47,7 +47,7 @@ class IndexRebuilder:
         Raises the same errors as `find_old_indices`.
         """
         plan = await self._plan_rebuilds(cluster, image, system_indices=system_indices)
-        copied = [one.index for one in plan.rebuilds if one.new is not None and not one.in_place]
+        copied = [rebuild.index for rebuild in plan.rebuilds if rebuild.new is not None and not rebuild.in_place]
         return replace(plan, not_in_snapshot=await find_indices_without_backup(self._backend, cluster, copied))
 
     @needs_permission(Permission.REBUILD_INDICES)  # A rebuild deletes the old indices.
@@ -65,10 +65,10 @@ class IndexRebuilder:
             raise RefusedError(
                 f"cluster {cluster.name} has no index to rebuild for {image.reference}",
                 plan.findings,
-                remedy="; ".join(dict.fromkeys(one.remedy for one in plan.findings)) or "start the upgrade",
+                remedy="; ".join(dict.fromkeys(finding.remedy for finding in plan.findings)) or "start the upgrade",
             )
         for job in await self._jobs.list_active(JobKind.REINDEX, cluster.id):
-            if not {one.index for one in plan.rebuilds} <= {one.index for one in job.rebuilds}:
+            if not {rebuild.index for rebuild in plan.rebuilds} <= {rebuild.index for rebuild in job.rebuilds}:
                 raise make_job_conflict_error(JobKind.REINDEX, cluster.id, cluster.name)
             return convert_job_to_operation(job, cluster.name)
         return convert_job_to_operation(await self._add_job(cluster, image.id, plan.rebuilds), cluster.name)
@@ -91,13 +91,19 @@ class IndexRebuilder:
             plan = await find_old_indices(self._backend, cluster, image, system_indices=True)
         finally:
             await self._admission.clean_up_hosts(cluster)
-        names = {one.index for one in unfinished}
-        rebuilds = {one.index: one for one in (*unfinished, *plan.rebuilds) if one.in_place or one.index not in names}
-        plan = ReindexPlan(tuple(rebuilds.values()), tuple(one for one in plan.findings if one.subject not in names))
+        names = {rebuild.index for rebuild in unfinished}
+        rebuilds = {
+            rebuild.index: rebuild
+            for rebuild in (*unfinished, *plan.rebuilds)
+            if rebuild.in_place or rebuild.index not in names
+        }
+        plan = ReindexPlan(
+            tuple(rebuilds.values()), tuple(finding for finding in plan.findings if finding.subject not in names)
+        )
         for job in await self._jobs.list_active(JobKind.REINDEX, cluster.id) if unfinished else ():
             # An index that has become eligible since then must not prevent the interrupted job from resuming.
             obstacle = CopyObstacle("an earlier rebuild must finish first", f"job {job.id}", "try again afterwards")
-            others = sorted(rebuilds.keys() - {one.index for one in job.rebuilds})
+            others = sorted(rebuilds.keys() - {rebuild.index for rebuild in job.rebuilds})
             plan = exclude_rebuilds(plan, dict.fromkeys(others, obstacle))
         return plan
 
@@ -126,13 +132,13 @@ class IndexRebuilder:
         try:
             cluster = await self._store.load_cluster(cluster_id)
             async with self._backend.open_engine(cluster) as engine:
-                found = await _find_incomplete_rebuilds(engine)
+                incomplete = await _find_incomplete_rebuilds(engine)
             known = (
-                {one.index for job in await self._jobs.list_running(cluster_id) for one in job.rebuilds}
-                if found
+                {rebuild.index for job in await self._jobs.list_running(cluster_id) for rebuild in job.rebuilds}
+                if incomplete
                 else ()
             )
-            if unknown := tuple(one for one in found if one.index not in known):
+            if unknown := tuple(rebuild for rebuild in incomplete if rebuild.index not in known):
                 if await self._store.is_leased(cluster.id, self._clock.now()):
                     return False  # An older process is still working on it, or has just died.
                 await self._add_job(cluster, "", unknown)
@@ -149,9 +155,9 @@ class IndexRebuilder:
 
 async def _find_incomplete_rebuilds(engine: Engine) -> tuple[Rebuild, ...]:
     """Return the rebuilds whose new index exists but has not yet replaced the old one."""
-    found = []
+    rebuilds = []
     for new in await engine.indices.list_rebuilt_indices():
         old = str(get_rebuild_marker(new).get("rebuilds"))
         if await engine.indices.fetch_index(old) is not None:
-            found.append(Rebuild(old, new.name))
-    return tuple(found)
+            rebuilds.append(Rebuild(old, new.name))
+    return tuple(rebuilds)

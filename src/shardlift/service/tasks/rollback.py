@@ -77,7 +77,7 @@ class RollbackService:
         The caller must already have the operator's confirmation.
         """
         set_audit_action("rollback", project_id=task.project_id, cluster_id=task.cluster_id, task_id=task.id)
-        cluster, kept = await self._require_rollback_data(task)
+        cluster, rollback_data = await self._require_rollback_data(task)
         driver = require_capability(self._backend.get_cluster_driver(cluster), RollbackDriver, "roll back")
         deadline_s = self._clock.elapsed_s() + _CHECKS_TIMEOUT_S if rehearse else None
 
@@ -93,7 +93,7 @@ class RollbackService:
             if rehearse and driver.inspects:
                 rollback = await retry_on_late_renewal(start_under_lease)
             else:
-                rollback = await self._start_rollback(driver, cluster, kept, deadline_s)
+                rollback = await self._start_rollback(driver, cluster, rollback_data, deadline_s)
         set_audit_action("rollback", task_id=rollback.id)
         return await self._store.load_task(rollback.id)
 
@@ -131,38 +131,38 @@ class RollbackService:
         Raises RefusedError while it may be the only intact copy of the data.
         """
         set_audit_action("finalize", project_id=task.project_id, cluster_id=task.cluster_id, task_id=task.id)
-        cluster, kept = await self._require_rollback_data(task)
-        await self._authorize_finalize(cluster, kept)
+        cluster, rollback_data = await self._require_rollback_data(task)
+        await self._authorize_finalize(cluster, rollback_data)
         if problem := await self._find_finalize_blocker(cluster):
             raise RefusedError(
                 f"cluster {cluster.name} may still need its rollback data: {problem}",
                 remedy=advise(
                     "repair the cluster, then try again; or roll back to {} with `shardlift task rollback {}`; if a "
                     "host is permanently lost, see `shardlift docs recovery`",
-                    kept.release,
+                    rollback_data.release,
                     cluster.name,
                 ),
             )
 
         async def finalize_under_lease() -> tuple[str, ...]:
             async with self._held(cluster.id) as lease:
-                await self._authorize_finalize(cluster, kept)  # A rollback may have just released the lease.
+                await self._authorize_finalize(cluster, rollback_data)  # A rollback may have just released the lease.
                 journal = RecoveryJournal(self._store.database, lease)
                 await journal.release_rollback_data(idle=True)
                 return await delete_obsolete_rollback_data(journal, self._backend.get_cluster_driver(cluster), cluster)
 
-        left = await retry_on_late_renewal(finalize_under_lease)
+        leftovers = await retry_on_late_renewal(finalize_under_lease)
         jobs = JobStore(self._store.database)
         for path in await jobs.list_active(JobKind.UPGRADE, cluster.id):  # The next hop is waiting for this.
             await jobs.resume(path.id)
-        return FinalizeResult(kept, left)
+        return FinalizeResult(rollback_data, leftovers)
 
     async def _authorize_finalize(self, cluster: Cluster, kept: RollbackData) -> None:
         """Raise NotPermittedError if the caller would delete data that an administrator's rollback needs."""
         if has_permission(Permission.ROLL_BACK):
             return
         _, rollbacks = await self._store.list_tasks(cluster.id, TaskKind.ROLLING_BACK)
-        if any(one.plan.undoes == kept.task_id and not one.plan.automatic for one in rollbacks):
+        if any(rollback.plan.undoes == kept.task_id and not rollback.plan.automatic for rollback in rollbacks):
             require_permission(
                 Permission.ROLL_BACK, "finalize an upgrade after an administrator has started its rollback"
             )
@@ -180,7 +180,7 @@ class RollbackService:
             return "it is red"
         down = [node for node in cluster.nodes if node.name not in {member.name for member in members}]
         _, tasks = await self._store.list_tasks(cluster.id, limit=_RECENT_TASKS_MAX)
-        changes = (one for one in tasks if one.kind in IMAGE_CHANGING_KINDS and _has_started_installation(one))
+        changes = (task for task in tasks if task.kind in IMAGE_CHANGING_KINDS and _has_started_installation(task))
         if down and (last := next(changes, None)) and last.status is not TaskStatus.SUCCESS:
             return (
                 f"task {last.id} has not finished, "
@@ -193,9 +193,9 @@ class RollbackService:
         _, tasks = await self._store.list_tasks(cluster.id, limit=_RECENT_TASKS_MAX)
         if cluster.kept is None:
             raise _make_no_rollback_data_error(
-                cluster, next((one for one in tasks if one.kind in IMAGE_CHANGING_KINDS), None)
+                cluster, next((other for other in tasks if other.kind in IMAGE_CHANGING_KINDS), None)
             )
-        order = [one.id for one in tasks]
+        order = [other.id for other in tasks]
         if cluster.kept.task_id in order and task.id not in order[: order.index(cluster.kept.task_id) + 1]:
             raise RefusedError(
                 f"the rollback data of cluster {cluster.name} belongs to a later upgrade than task {task.id}",

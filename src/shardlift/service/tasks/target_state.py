@@ -93,7 +93,7 @@ class _TargetEvaluator:
         """
         if not self._is_target(job.images[-1]):
             return self._needed
-        hop = next((one for one in upgrades if one.task_id == job.task_id), None)
+        hop = next((task for task in upgrades if task.task_id == job.task_id), None)
         if hop is not None and _describe_early_end(hop):
             return replace(self._refuse_repeated_upgrade(hop), route_id=job.id)
         return replace(self._needed, state=TargetStatus.RUNNING, task_id=job.task_id, route_id=job.id)
@@ -121,7 +121,7 @@ class _TargetEvaluator:
         members: dict[str, ObservedNode] = {}
         try:
             async with self._backend.open_engine(cluster) as engine:
-                members = {one.name: one for one in await engine.fetch_nodes()}
+                members = {observed.name: observed for observed in await engine.fetch_nodes()}
         except EngineError as error:
             problem = f"the cluster is not responding: {error.message}"
         else:
@@ -149,7 +149,9 @@ class _TargetEvaluator:
         """
         cluster = self._needed.cluster
         target = self._needed.target
-        names = [one.name for one in members if (one.engine, one.version) != (target.engine, target.version)]
+        names = [
+            member.name for member in members if (member.engine, member.version) != (target.engine, target.version)
+        ]
         if not names:
             return ""
         return (
@@ -161,8 +163,8 @@ class _TargetEvaluator:
 
         Jobs are checked too, because an upgrade path can be aborted before its last hop has a task.
         """
-        upgrade = next((one for one in upgrades if self._is_target(one.image_id)), None)
-        job = next((one for one in jobs if self._is_target(one.images[-1])), None)
+        upgrade = next((task for task in upgrades if self._is_target(task.image_id)), None)
+        job = next((candidate for candidate in jobs if self._is_target(candidate.images[-1])), None)
         if job and len(job.task_ids) < len(job.images) and (upgrade is None or upgrade.created_at < job.created_at):
             return replace(
                 self._make_refused_state(self._describe_last_upgrade("was aborted"), self._suggest_new_upgrade()),

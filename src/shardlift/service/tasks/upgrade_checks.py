@@ -61,11 +61,11 @@ class UpgradeChecker:
             return await check_intent(admission.backend, admission.clock, cluster, image, intent)
 
     async def _add_snapshot_findings(self, upgrade: ResolvedUpgrade, check: CheckReport) -> CheckReport:
-        found = await self.find_snapshot_blockers(upgrade)
-        if not found:
+        findings = await self.find_snapshot_blockers(upgrade)
+        if not findings:
             return check
-        restart = check.with_downtime and _add_blocking_findings(check.with_downtime, found)
-        return replace(_add_blocking_findings(check, found), with_downtime=restart)
+        restart = check.with_downtime and _add_blocking_findings(check.with_downtime, findings)
+        return replace(_add_blocking_findings(check, findings), with_downtime=restart)
 
     async def find_snapshot_blockers(self, upgrade: ResolvedUpgrade) -> tuple[Finding, ...]:
         """Return the findings that would prevent the requested snapshot.

@@ -79,7 +79,7 @@ def _is_newer(image: Image, cluster: Cluster, images: Sequence[Image]) -> bool:
 
     The catalog lists newer images first. An image that is no longer listed counts as the oldest.
     """
-    order = [one.id for one in images]
+    order = [candidate.id for candidate in images]
     return cluster.image_id not in order or order.index(image.id) < order.index(cluster.image_id)
 
 

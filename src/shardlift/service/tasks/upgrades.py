@@ -155,12 +155,12 @@ class Upgrades:
         project_id: str | None = None,
         *,
         kind: UpgradeKind | None = None,
-        patience: RequestDeadline | None = None,
+        deadline: RequestDeadline | None = None,
     ) -> StartedUpgrade:
         """Check and start the upgrade of one cluster. Raises RefusedError, or BusyError if other work is running.
 
         An upgrade with a snapshot is queued as a group of one. Otherwise, this returns when all hosts are prepared or
-        when `patience` expires.
+        when `deadline` expires.
         """
         if kind is UpgradeKind.TASK:
             _require_single_task(request)
@@ -185,7 +185,7 @@ class Upgrades:
             upgrade.target if job is None else upgrade.hops[0],
             build_upgrade_intent(upgrade.cluster, request),
             keep=None if job is None else store_path,
-            patience=patience,
+            deadline=deadline,
             on_check=lambda check: checks.update({cluster.name: check}),
         )
         set_audit_action(_get_audit_action(kind), task_id=task.id)
@@ -241,12 +241,12 @@ class Upgrades:
             )
         await self._jobs.add(*jobs)
         if (act := get_audit_entry()) is not None:
-            for one in clusters[:-1]:  # The request's own audit record covers the last cluster.
-                await self._audit.record(replace(act, cluster_id=one.id), ACCEPTED)
+            for member in clusters[:-1]:  # The request's own audit record covers the last cluster.
+                await self._audit.record(replace(act, cluster_id=member.id), ACCEPTED)
         return group_id or jobs[0].id
 
     async def _load_group_clusters(self, requests: Sequence[UpgradeRequest]) -> list[Cluster]:
-        clusters = [await self._admission.store.load_cluster(one.cluster_id) for one in requests]
+        clusters = [await self._admission.store.load_cluster(request.cluster_id) for request in requests]
         validate_group(clusters)
         return clusters
 

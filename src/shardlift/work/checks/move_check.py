@@ -37,11 +37,11 @@ async def inspect_new_hosts(
             host, zone_attribute=detect_zone_attribute(observation.settings, observation.nodes, cluster.nodes)
         )
 
-    found = dict(zip(intent.hosts, await map_concurrently(intent.hosts, inspect_host), strict=True))
-    if errors := [one for one in found.values() if isinstance(one, DriverError)]:
+    results = dict(zip(intent.hosts, await map_concurrently(intent.hosts, inspect_host), strict=True))
+    if errors := [result for result in results.values() if isinstance(result, DriverError)]:
         remedies = dict.fromkeys(error.remedy for error in errors if error.remedy)
         raise type(errors[0])("; ".join(error.message for error in errors), remedy="; ".join(remedies) or None)
-    return {name: one for name, one in found.items() if isinstance(one, NewHost)}
+    return {name: result for name, result in results.items() if isinstance(result, NewHost)}
 
 
 async def preview_node_moves(hosts: Hosts, rule_input: RuleInput, intent: Intent, plan: Plan | None) -> MovePreview:

@@ -77,7 +77,7 @@ async def check_hops(
 def _check_later_hop(later: RuleInput, known: set[_FindingKey]) -> CheckReport:
     """Check a later hop of an upgrade path, omitting findings already reported for an earlier one."""
     plan, forecast, findings = plan_and_forecast(later)
-    new = tuple(one for one in findings if _make_key(one) not in known)
+    new = tuple(finding for finding in findings if _make_key(finding) not in known)
     return replace(CheckReport.from_findings(later, findings, plan, forecast), findings=new, snapshots=None)
 
 

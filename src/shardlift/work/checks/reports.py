@@ -38,7 +38,7 @@ class CheckReport:
     `rules_held`: the rules that applied and passed.
     `elected_master`: the elected master's node name.
     `downtime`: all nodes would stop at the same time.
-    `way_back`: the preferred recovery method for the upgrade.
+    `recovery_method`: the preferred recovery method for the upgrade.
     `with_downtime`: the same check as a full-cluster restart, if the cluster is too small for a rolling upgrade.
     """
 
@@ -54,7 +54,7 @@ class CheckReport:
     rules_held: tuple[str, ...] = ()
     elected_master: str | None = None
     downtime: bool = False
-    way_back: RecoveryMethod = RecoveryMethod.SNAPSHOT
+    recovery_method: RecoveryMethod = RecoveryMethod.SNAPSHOT
     with_downtime: CheckReport | None = None
 
     @classmethod
@@ -77,7 +77,7 @@ class CheckReport:
             rules_held=list_passed_rules(rule_input, findings),
             elected_master=observation.elected,
             downtime=rule_input.downtime,
-            way_back=choose_recovery_method(rule_input, findings, forecast),
+            recovery_method=choose_recovery_method(rule_input, findings, forecast),
         )
 
     def clear_findings_if_up_to_date(self) -> CheckReport:

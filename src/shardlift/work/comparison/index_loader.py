@@ -62,7 +62,7 @@ class IndexLoader:
         """Copy the selected indices into the sandbox, flush them to disk, and return those that were copied."""
         copied = []
         end_s = self.bench.clock.elapsed_s() + _TIME_BUDGET_S
-        described = {one.name: one async for one in self.samples.iter_index_metadata(choice.indices)}
+        described = {index.name: index async for index in self.samples.iter_index_metadata(choice.indices)}
         # Elasticsearch's built-in templates would reserve names such as `logs-*-*` for data streams.
         await self.bench.send_request("PUT", _PLAIN_INDICES, {"index_patterns": choice.indices, "priority": 2**31 - 2})
         for name in choice.indices:
@@ -89,20 +89,22 @@ class IndexLoader:
             else:
                 self.left_out[name] = f"the sandbox cannot search its copy: {describe_error_response(counted, {name})}"
         await self.bench.send_request("POST", "/_flush?expand_wildcards=all")
-        self._add_filter_notes([described[one.index] for one in copied if not one.snapshot])
+        self._add_filter_notes([described[index.index] for index in copied if not index.snapshot])
         return copied
 
     def _add_filter_notes(self, sampled: Sequence[IndexMetadata]) -> None:
         """Warn that samples may be incomplete: unlike snapshots, they are read through the account's filters."""
         known = self.filters.known
-        if filtered := [one.name for one in sampled if any(x.can_match((one.name, *one.aliases)) for x in known)]:
+        if filtered := [
+            index.name for index in sampled if any(x.can_match((index.name, *index.aliases)) for x in known)
+        ]:
             self.notes.append(
                 f"The samples of {format_names(filtered)} contain only the documents "
                 "and fields that the account can read, "
-                f"because it has {format_names([str(one) for one in known])}"
+                f"because it has {format_names([str(read_filter) for read_filter in known])}"
             )
         # The roles from `shardlift cluster role` have no filters, and cannot read role definitions.
-        if sampled and (roles := [one for one in self.filters.unreadable_roles if not one.startswith("shardlift")]):
+        if sampled and (roles := [role for role in self.filters.unreadable_roles if not role.startswith("shardlift")]):
             self.notes.append(
                 f"The samples may lack documents or fields, because Shardlift cannot check "
                 f"the roles {format_names(roles)} for filters"
@@ -141,11 +143,11 @@ class IndexLoader:
         The sandbox has no network, so only file system repositories work.
         """
         if repository not in self._registered:
-            found = self.repositories.get(repository, {})
+            definition = self.repositories.get(repository, {})
             address = f"/_snapshot/{quote(repository, safe='')}"
-            reason = f"its type is {found.get('type')}, and the sandbox has no network"
-            if found.get("type") == "fs":
-                body = {"type": "fs", "settings": {**found["settings"], "readonly": True}}
+            reason = f"its type is {definition.get('type')}, and the sandbox has no network"
+            if definition.get("type") == "fs":
+                body = {"type": "fs", "settings": {**definition["settings"], "readonly": True}}
                 reply = await self.bench.send_request("PUT", f"{address}?verify=false", body)
                 reason = "" if is_success(reply) else "its directory is not in path.repo on this host"
             self._registered[repository] = not reason

@@ -67,9 +67,9 @@ class SandboxObjects:
     ) -> list[Query]:
         """Return requests that exercise the stored objects. Both arguments are keyed by index name."""
         objects = self.objects
-        aliases = [one for one in self._aliases if format_alias_label(one) not in self.failed]
+        aliases = [alias for alias in self._aliases if format_alias_label(alias) not in self.failed]
         match_all: Body = {"query": {"match_all": {}}}
-        found = [
+        queries = [
             *(objects.build_script_query(key, fields) for key in self._list_created_objects(ObjectKind.STORED_SCRIPT)),
             *(
                 objects.build_search_pipeline_query(key, hits)
@@ -85,7 +85,7 @@ class SandboxObjects:
             ),
             *map(objects.build_template_query, self._list_created_objects(*TEMPLATES)),
         ]
-        return list(filter(None, found))
+        return list(filter(None, queries))
 
     def _build_creation_requests(self) -> dict[str, Request]:
         objects = self.objects
@@ -112,7 +112,9 @@ class SandboxObjects:
         label = self.objects.format_label(key)
         self.bench.set_progress("choosing input for the ingest pipelines")
         settings = ("index.default_pipeline", "index.final_pipeline")
-        users = [index for index in hits if any(objects.get_index_setting(index, one) == key[1] for one in settings)]
+        users = [
+            index for index in hits if any(objects.get_index_setting(index, setting) == key[1] for setting in settings)
+        ]
         definitions = map(objects.get_body, objects.resolve_dependencies([key]))
         documents = await asyncio.to_thread(pipelines.select_pipeline_input, definitions, hits, users)
         query = Query(Origin.MADE, (), {}, ("_ingest", "pipeline", key[1], "_simulate"), label=f"the {label}")

@@ -84,25 +84,25 @@ class QueryRunner:
         """Fetch random documents from the index, plus one for each kind of field that they lack."""
 
         async def fetch_hits(queries: Sequence[object], size: int) -> list[Any]:
-            bodies = ({"size": size, "query": one} for one in queries)
+            bodies = ({"size": size, "query": query} for query in queries)
             replies = await self.bench.send_all(
-                [Request("GET", build_index_path(index, "/_search"), one) for one in bodies]
+                [Request("GET", build_index_path(index, "/_search"), body) for body in bodies]
             )
             return [hit for reply in replies if is_success(reply) for hit in reply.body["hits"]["hits"]]
 
-        found: list[Any] = []
+        hits: list[Any] = []
         for size in _DOCUMENTS:  # a response with large documents is truncated
-            found = found or await fetch_hits(
+            hits = hits or await fetch_hits(
                 [{"function_score": {"random_score": {"seed": 1, "field": "_seq_no"}}}], size
             )
-        sources = [hit.get("_source", {}) for hit in found]
+        sources = [hit.get("_source", {}) for hit in hits]
         lacking = [
-            one
-            for one in select_representative_fields(list_leaf_fields(mappings), sources)
-            if not (one.nested or one.extract_values(sources))
+            leaf
+            for leaf in select_representative_fields(list_leaf_fields(mappings), sources)
+            if not (leaf.nested or leaf.extract_values(sources))
         ]
-        rare = [{"exists": {"field": one.path}} for one in lacking[:_RARE_FIELDS]]
-        return found + (await fetch_hits(rare, 1) if rare else [])
+        rare = [{"exists": {"field": leaf.path}} for leaf in lacking[:_RARE_FIELDS]]
+        return hits + (await fetch_hits(rare, 1) if rare else [])
 
     async def query_old_version(self, release: str) -> None:
         """Run the queries on the old version twice, to detect nondeterministic results."""
@@ -179,7 +179,7 @@ class QueryRunner:
             self.bench.set_progress(stage, done_queries=len(results), total_queries=len(queries))
             batch_size = _GENERATED_BATCH_SIZE if queries[len(results)].origin is Origin.MADE else _USER_BATCH_SIZE
             batch = queries[len(results) : len(results) + batch_size]
-            replies = await self.bench.send_batch([build_query_request(one, may_write=not old) for one in batch])
+            replies = await self.bench.send_batch([build_query_request(query, may_write=not old) for query in batch])
             results += await asyncio.to_thread(list, map(parse_query_result, batch, replies))
         return results
 

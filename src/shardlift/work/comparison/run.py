@@ -94,21 +94,23 @@ class ComparisonRun:
             )
         runner = await self._prepare_requests(catalog, copied, captured)
         await runner.query_old_version(format_release(order.source))
-        found = await self._test_new_version(runner, copied)
+        findings = await self._test_new_version(runner, copied)
         accounts = self._accounts
         await asyncio.to_thread(accounts.add_cases, runner.cases, runner.names)
-        accounts.count_not_compared(Source.FILE, sum(one.count for one in order.unread if one.reason not in HARMLESS))
+        accounts.count_not_compared(
+            Source.FILE, sum(omission.count for omission in order.unread if omission.reason not in HARMLESS)
+        )
         outcome = Outcome(
             tuple(copied),
             index_selection.group_omissions({**chosen.left_out, **loader.left_out}.items()),
             (*order.unread, *accounts.omitted_queries),
             dict(accounts.compared),
-            tuple(difference for difference, _ in found),
+            tuple(difference for difference, _ in findings),
             (*self._notes, *accounts.notes, *loader.notes),
             accounts.tallies,
             accounts.omitted_objects,
         )
-        return outcome, tuple(example for _, example in found)
+        return outcome, tuple(example for _, example in findings)
 
     async def _prepare_requests(
         self, catalog: index_selection.IndexCatalog, copied: Sequence[CopiedIndex], captured: Sequence[Query]
@@ -116,8 +118,8 @@ class ComparisonRun:
         """Collect the requests to compare, with the application's own first in case time runs out."""
         runner = QueryRunner(self.bench)
         objects = await self._read_objects(catalog)
-        for one in copied:
-            await runner.generate_queries(one.index)
+        for index in copied:
+            await runner.generate_queries(index.index)
         runner.names |= {name for bodies in objects.cluster.definitions.values() for name in bodies}
         runner.names |= catalog.names.keys()
         router = await asyncio.to_thread(QueryRouter, catalog, set(runner.hits), objects, self.bench.clock.now())
@@ -131,13 +133,13 @@ class ComparisonRun:
 
     async def _read_objects(self, catalog: index_selection.IndexCatalog) -> StoredObjects:
         try:
-            found = await self.engine.objects.read(self.target.engine)
+            stored = await self.engine.objects.read(self.target.engine)
         except EngineError as error:
             self._accounts.add_failed_objects({"all stored objects": f"could not read them: {error.message}"})
             return StoredObjects(ClusterObjects())
         unknown: set[str] = set()
-        for owner in found.aliases.keys() & catalog.names.keys():
-            for alias, definition in found.aliases[owner].items():
+        for owner in stored.aliases.keys() & catalog.names.keys():
+            for alias, definition in stored.aliases[owner].items():
                 catalog.names[alias] |= catalog.names[owner]  # the catalog lacks the aliases of data streams
                 unknown.update([alias] * (definition is None))
         if unknown:
@@ -149,21 +151,21 @@ class ComparisonRun:
                     self.target.engine,
                 )
             )
-        return StoredObjects(found)
+        return StoredObjects(stored)
 
     def _route_queries(
-        self, router: QueryRouter, catalogue: index_selection.IndexCatalog, caught: Sequence[Query]
+        self, router: QueryRouter, catalog: index_selection.IndexCatalog, caught: Sequence[Query]
     ) -> list[Query]:
         """Map the application's queries to the copied indices, and record those that cannot be compared.
 
         Captured searches of system indices, or of indices outside `--indices`, are ignored.
         """
-        selected = catalogue.resolve_patterns(self.order.patterns)
+        selected = catalog.resolve_patterns(self.order.patterns)
         routed = []
         for query in (*self.given, *caught):
-            if found := router.route_query(query):
-                routed.append(found)
-            elif query.source is Source.FILE or selected & catalogue.resolve_patterns(query.indices):
+            if routed_query := router.route_query(query):
+                routed.append(routed_query)
+            elif query.source is Source.FILE or selected & catalog.resolve_patterns(query.indices):
                 self._accounts.add_not_compared(query, _NO_INDEX)
         return routed
 
@@ -183,9 +185,9 @@ class ComparisonRun:
         )
         catalog = index_selection.IndexCatalog()
         usable = [
-            one.name
-            for one in observed.indices
-            if not index_selection.describe_index_exclusion(one, self.order.patterns)
+            entry.name
+            for entry in observed.indices
+            if not index_selection.describe_index_exclusion(entry, self.order.patterns)
         ]
         async for index in self.samples.iter_index_metadata(usable):
             catalog.add(index)
@@ -231,15 +233,15 @@ class ComparisonRun:
         while should_continue() and count < _CAPTURED_MAX:
             start_s = clock.elapsed_s()
             with suppress(EngineError):  # the next poll may succeed
-                for one in await self.samples.fetch_running_searches():
-                    similar = captured[compute_shape_key(one)]
+                for query in await self.samples.fetch_running_searches():
+                    similar = captured[compute_shape_key(query)]
                     if len(similar) < _PER_SHAPE_MAX:
-                        similar[json.dumps(one.body)] = one
+                        similar[json.dumps(query.body)] = query
             count = sum(map(len, captured.values()))
             if starting.done() and listen_s:
                 self.bench.set_progress("capturing the cluster's searches", done_queries=count)
             await clock.sleep(_POLL_S + _IDLE_FACTOR * (clock.elapsed_s() - start_s))
-        return [one for similar in captured.values() for one in similar.values()]
+        return [entry for similar in captured.values() for entry in similar.values()]
 
     async def _test_new_version(
         self, runner: QueryRunner, copied: Sequence[CopiedIndex]
@@ -250,17 +252,19 @@ class ComparisonRun:
             return [_add_plain_example(Difference(Change.START, title, "starts", cause, _REHEARSE))]
         self.bench.set_progress(f"{new} opens the indices")
         await self.bench.wait_for_indices()
-        counts = await self.bench.send_all([Request("GET", build_index_path(one.index, "/_count")) for one in copied])
+        counts = await self.bench.send_all(
+            [Request("GET", build_index_path(index.index, "/_count")) for index in copied]
+        )
         lost = [
             x.index
             for x, reply in zip(copied, counts, strict=True)
             if not is_success(reply) or _has_missing_shards(reply.body)
         ]
         await runner.query_new_version(new, lost)
-        observed = [(case.query, one) for case in runner.cases for one in case.seen]
-        found = await asyncio.to_thread(build_findings, observed, runner.names)
+        observed = [(case.query, observation) for case in runner.cases for observation in case.seen]
+        findings = await asyncio.to_thread(build_findings, observed, runner.names)
         if not lost:
-            return found
+            return findings
         remedy = f"Check whether the target lacks an analyzer, codec or plugin of these indices. {_REHEARSE}"
         reason = await self._explain_unopened_index(lost[0])
         closed = Difference(
@@ -271,7 +275,7 @@ class ComparisonRun:
             remedy,
             indices=(*lost,),
         )
-        return [_add_plain_example(closed), *found]
+        return [_add_plain_example(closed), *findings]
 
     async def _explain_unopened_index(self, index: str) -> str:
         """Return the engine's reason for not opening an index. It mentions only settings and files, not data."""

@@ -84,7 +84,7 @@ async def _run_comparison(ctx: JobContext, job: Job, client: SandboxClient) -> t
             raise
         except Exception as error:  # noqa: BLE001  (the message may contain data, so never log or store it)
             frames = traceback.extract_tb(error.__traceback__)[-3:]
-            places = ", ".join(f"{Path(one.filename).name}:{one.lineno}" for one in frames)
+            places = ", ".join(f"{Path(frame.filename).name}:{frame.lineno}" for frame in frames)
             raise ShardliftError(f"unexpected {type(error).__name__} at {places}", remedy="please report it") from None
 
 
@@ -106,14 +106,14 @@ async def _remove_sandbox(ctx: JobContext, job: Job) -> None:
     """Delete the sandbox, keeping the downloaded releases on the host if a task may need them."""
     _, newest = await ctx.admission.store.list_tasks(job.cluster_id, limit=1)
     try:
-        await _get_sandbox(ctx, job).remove(tidy=not any(task.can_continue for task in newest))
+        await _get_sandbox(ctx, job).remove(cleanup=not any(task.can_continue for task in newest))
     except (DriverError, NotFoundError) as error:
         _log.warning("the sandbox remains until its timeout", cluster=ctx.cluster.name, error=error.message)
 
 
 def _get_sandbox(ctx: JobContext, job: Job) -> Sandbox:
     assert job.comparison is not None, "each job of this kind has one"
-    node = next((one for one in ctx.cluster.nodes if one.name == job.comparison.node), None)
+    node = next((candidate for candidate in ctx.cluster.nodes if candidate.name == job.comparison.node), None)
     if node is None:
         raise NotFoundError(f"cluster {ctx.cluster.name} no longer has the node {job.comparison.node}")
     return ctx.admission.backend.get_cluster_driver(ctx.cluster).get_sandbox(node, key=job.id)

@@ -49,9 +49,9 @@ class SystemIndexChecker:
 
     async def exclude_unready(self, plan: ReindexPlan, bodies: Mapping[str, IndexBody]) -> ReindexPlan:
         """Return the plan with findings in place of the system indices that do not meet the requirements."""
-        findings = await self._check_indices([bodies[one.index] for one in plan.rebuilds if one.in_place])
-        refused = {one.subject for one in findings}
-        rebuilds = tuple(one for one in plan.rebuilds if one.index not in refused)
+        findings = await self._check_indices([bodies[rebuild.index] for rebuild in plan.rebuilds if rebuild.in_place])
+        refused = {finding.subject for finding in findings}
+        rebuilds = tuple(rebuild for rebuild in plan.rebuilds if rebuild.index not in refused)
         return replace(plan, rebuilds=rebuilds, findings=(*plan.findings, *findings))
 
     async def exclude_protected(self, plan: ReindexPlan) -> ReindexPlan:
@@ -62,7 +62,7 @@ class SystemIndexChecker:
             "the security plugin's settings list this index",
             "add --system-indices to rebuild it under its own name",
         )
-        copied = (one.index for one in plan.rebuilds if one.new)
+        copied = (rebuild.index for rebuild in plan.rebuilds if rebuild.new)
         protected = (name for name in copied if is_protected_index(name, self._settings.values()))
         return exclude_rebuilds(plan, dict.fromkeys(protected, obstacle))
 

@@ -157,8 +157,8 @@ class SystemIndexRebuilder:
 
     async def _find_index(self, name: str) -> IndexBody | None:
         """Return the index, or None if it is missing and not merely hidden by an unrecovered cluster state."""
-        if (found := await self._indices.fetch_index(name)) is not None:
-            return found
+        if (index := await self._indices.fetch_index(name)) is not None:
+            return index
         if not (await self._engine.fetch_health()).is_state_recovered:
             raise EngineError(NOT_RECOVERED, remedy=GATEWAY_REMEDY)
         return await self._indices.fetch_index(name)
@@ -256,8 +256,8 @@ class SystemIndexRebuilder:
     async def _find_index_named_like_alias(self, saved: SavedIndex) -> IndexBody | None:
         """Return an index that the engine has created automatically for a write to a missing alias."""
         for alias in saved.definition.aliases:
-            if (found := await self._find_index(alias)) is not None:
-                return found
+            if (index := await self._find_index(alias)) is not None:
+                return index
         return None
 
     async def _save_interim_index(self, saved: SavedIndex, index: IndexBody) -> SavedIndex:
@@ -267,7 +267,7 @@ class SystemIndexRebuilder:
             return saved
         _require_complete_source(index)
         documents = await self._documents.save(await self._fetch_blocked_index(index), saved)
-        saved = replace(saved, interim=(documents, *(one for one in saved.interim if one.uuid != index.uuid)))
+        saved = replace(saved, interim=(documents, *(entry for entry in saved.interim if entry.uuid != index.uuid)))
         await self._journal.save_state(saved)
         return saved
 
@@ -320,7 +320,7 @@ class SystemIndexRebuilder:
         await self._indices.count(new.name)  # refreshes the index
         _log_step(saved, RebuildStep.WRITTEN)
         if different := await self._documents.list_differences(new.name, saved.documents):
-            names = format_names([f"{one} ({rejected.get(one, 'missing or changed')})" for one in different])
+            names = format_names([f"{doc_id} ({rejected.get(doc_id, 'missing or changed')})" for doc_id in different])
             raise ShardliftError(
                 f"the new {new.name} lacks documents: {names}",
                 remedy="fix the cause, or replace the index with the one in its snapshot",

@@ -48,9 +48,9 @@ def dump_gates(body: GatesBody | None) -> dict[str, object]:
 
     An empty object removes all gates, whereas one that has options but no limits is an error.
     """
-    given = {} if body is None else body.model_dump(exclude_unset=True, exclude_none=True)
+    values = {} if body is None else body.model_dump(exclude_unset=True, exclude_none=True)
     # These limits are already parsed. Restore the percent sign, or 0.5% would be taken for a mistyped 50.
-    return {name: f"{limit}%" if name.endswith("_percent") else limit for name, limit in given.items()}
+    return {name: f"{limit}%" if name.endswith("_percent") else limit for name, limit in values.items()}
 
 
 class PolicyBody(RequestBody):

@@ -28,8 +28,8 @@ from shardlift.server.web.routes import (
 from shardlift.server.web.visitors import ForbiddenError
 
 ROUTERS = tuple(
-    one.router
-    for one in (
+    module.router
+    for module in (
         authentication,
         sharing,
         overview,

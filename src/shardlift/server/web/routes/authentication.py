@@ -79,8 +79,8 @@ def _get_csrf_cookie_name(request: Request) -> str:
 
 
 def _read_csrf_cookie(request: Request) -> str:
-    given = request.cookies.get(_get_csrf_cookie_name(request), "")
-    return given if re.fullmatch("[0-9a-f]{64}", given) else ""
+    token = request.cookies.get(_get_csrf_cookie_name(request), "")
+    return token if re.fullmatch("[0-9a-f]{64}", token) else ""
 
 
 @router.post("/sign-in")
@@ -106,14 +106,19 @@ async def sign_in(request: Request) -> Response:
         return _render_sign_in_page(request, next_url, problem, 401)
     set_access_level(get_access_level(key))
     key_name = next(
-        (one.name or one.project for one in await service.keys.list(key.project_id) if one.ak == key.ak), ""
+        (
+            candidate.name or candidate.project
+            for candidate in await service.keys.list(key.project_id)
+            if candidate.ak == key.ak
+        ),
+        "",
     )
     project_id = None if key.administrator else key.project_id
     user = SessionUser(
         format_user_name(key_name, key.ak), Role.from_level(get_access_level(key)), project_id, key.token_sha256, key.ak
     )
     current = await _find_current_visitor(request)
-    if current is not None and _needs_switch_confirmation(current.person, user):
+    if current is not None and _needs_switch_confirmation(current.user, user):
         return RedirectResponse(
             f"/enter/{await service.sessions.create_link(user)}?{urlencode({'next': next_url})}", 303
         )
@@ -145,12 +150,12 @@ async def enter(request: Request, link: str, next: str = "/") -> Response:  # no
     require_allowed_host(request)
     current = await _find_current_visitor(request)
     incoming = await get_app_service(request).sessions.find_link_user(link)
-    if current is not None and incoming is not None and _needs_switch_confirmation(current.person, incoming):
+    if current is not None and incoming is not None and _needs_switch_confirmation(current.user, incoming):
         change = f"/enter/{link}?{urlencode({'next': sanitize_redirect_path(next)})}"
         return render_full_page(
             current,
             render_content(
-                "stay.html", person=current.person, coming=incoming, stay=sanitize_redirect_path(next), change=change
+                "stay.html", person=current.user, coming=incoming, stay=sanitize_redirect_path(next), change=change
             ),
         )
     return await _sign_in_with_link(request, link, next)
@@ -165,7 +170,7 @@ async def change_person(visit: VisitorDep, link: str, next: str = "/") -> Respon
 async def _sign_in_with_link(request: Request, link: str, next_url: str) -> Response:
     response = RedirectResponse(sanitize_redirect_path(next_url), 303)
     session = await get_app_service(request).sessions.redeem_link(link)
-    set_session_cookie(request, response, session.token, lasts=session.lasts)
+    set_session_cookie(request, response, session.token, lasts=session.is_persistent)
     return response
 
 

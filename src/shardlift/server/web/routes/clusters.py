@@ -69,13 +69,15 @@ async def show_cluster(visit: VisitorDep, name: str) -> Response:
             links.append(Button(f"Open the {NOUNS[task.kind]}", f"/tasks/{task.id}", main=visit.can_run_tasks))
             summary, values["choices"] = replace(summary, actions=(), steps=(), log=(), commands=(), error=""), ()
         tasks = (await service.list_tasks(cluster.id, limit=_TASKS_SHOWN)).items
-        past = [(one, state_loader.find_target_image(service, cluster, one.image_id)) for one in tasks]
+        past = [
+            (past_task, state_loader.find_target_image(service, cluster, past_task.image_id)) for past_task in tasks
+        ]
         kind = get_cluster_type(cluster.driver)
         permissions = {
             "may_act": visit.can_run_tasks,
             "may_remove": visit.has_permission(get_removal_permission(cluster)),
             "is_owner": visit.has_permission(Permission.ADOPT),
-            "compares": visit.has_permission(Permission.COMPARE) and (kind.sited or kind.bound),
+            "compares": visit.has_permission(Permission.COMPARE) and (kind.is_site_bound or kind.bound),
         }
         rows = build_node_rows(state, survey, await state_loader.fetch_elected_master(service, state))
         created = kind.created
@@ -93,13 +95,15 @@ async def start_nodes(visit: VisitorDep, name: str, node: str = "") -> Response:
     """Start the given node, or all stopped nodes, and wait for them to join the cluster."""
     cluster = await visit.load_cluster(name)
     service = visit.service
-    names = [node] if node else [one.name for one in cluster.nodes]
+    names = [node] if node else [member.name for member in cluster.nodes]
     await service.repairs.start_nodes(cluster, names)
 
     async def wait_for_nodes(progress: Progress) -> None:
         progress.set_stage("Waiting for them to rejoin the cluster")
         for _ in range(int(_JOIN_TIMEOUT_S / _JOIN_POLL_S)):
-            if {*names} <= {one.name for one in (await service.monitor.read(cluster, fresh_s=_JOIN_POLL_S)).nodes}:
+            if {*names} <= {
+                member.name for member in (await service.monitor.read(cluster, fresh_s=_JOIN_POLL_S)).nodes
+            }:
                 return
             await service.clock.sleep(_JOIN_POLL_S)
         raise ShardliftError(
@@ -165,37 +169,37 @@ async def _render_snapshots(
     visit: Visitor, cluster: Cluster, form: Form, restore: Form | None = None, report: RestoreReport | None = None
 ) -> PageContent:
     async def fetch_snapshots(_last: object) -> tuple[tuple[Snapshot, ...], tuple[SnapshotRestoreState, ...], str]:
-        found: tuple[Snapshot, ...] = ()
+        snapshots: tuple[Snapshot, ...] = ()
         try:
-            found = await visit.service.snapshots.list(cluster)
-            return found, (await visit.service.restores.list_restores(cluster)).restores, ""
+            snapshots = await visit.service.snapshots.list(cluster)
+            return snapshots, (await visit.service.restores.list_restores(cluster)).restores, ""
         except ShardliftError as error:
-            return found, (), error.message
+            return snapshots, (), error.message
 
     key = "snapshots", cluster.id, visit.request.app.state.renderings.changed_s  # show new snapshots immediately
     result = await visit.service.monitor.fetch_cached(key, fetch_snapshots, FRESH_S)
-    found, restores, problem = result or ((), (), "Querying the cluster")
+    snapshots, restores, problem = result or ((), (), "Querying the cluster")
     others = (await visit.service.list_clusters(cluster.project_id)).items
-    finished = [one for one in restores if one.status is RestoreStatus.SUCCESS]
+    finished = [entry for entry in restores if entry.status is RestoreStatus.SUCCESS]
     return render_content(
         "snapshots.html",
         cluster=cluster,
-        snapshots=found,
+        snapshots=snapshots,
         problem=problem,
         form=form,
         now=visit.service.clock.now(),
         restore=restore or Form({}),
         notes=[*iter_restore_problems(asdict(report))] if report else (),
         commands=report.commands if report else (),
-        restorable=[(one.seen.name,) * 2 for one in found if one.seen.state in _RESTORABLE],
-        targets=[("", cluster.name), *((one.id, one.name) for one in others if one.id != cluster.id)],
+        restorable=[(snapshot.seen.name,) * 2 for snapshot in snapshots if snapshot.seen.state in _RESTORABLE],
+        targets=[("", cluster.name), *((other.id, other.name) for other in others if other.id != cluster.id)],
         restores=[
             (
-                summarize_restore(one.snapshot, cluster.name, one.indices),
-                format_names([index.index for index in one.indices]),
+                summarize_restore(entry.snapshot, cluster.name, entry.indices),
+                format_names([index.index for index in entry.indices]),
             )
-            for one in restores
-            if one not in finished[_RESTORES_SHOWN:]
+            for entry in restores
+            if entry not in finished[_RESTORES_SHOWN:]
         ],
     )
 

@@ -43,7 +43,7 @@ class GroupCheck:
 async def _load_selected_clusters(visit: Visitor) -> list[Cluster]:
     ids = {name.removeprefix(_SELECTED_PREFIX) for name in visit.form if name.startswith(_SELECTED_PREFIX)}
     clusters = [
-        cluster for cluster in (await visit.service.list_clusters(visit.person.project_id)).items if cluster.id in ids
+        cluster for cluster in (await visit.service.list_clusters(visit.user.project_id)).items if cluster.id in ids
     ]
     if not clusters:
         raise UsageError("no cluster is selected", remedy="select at least one")
@@ -73,7 +73,7 @@ async def check_group(visit: VisitorDep) -> Response:
     service = visit.service
     clusters = await _load_selected_clusters(visit)
     result = GroupCheck(service.backend.get_target_image(clusters[0], visit.form.get("image", "")))
-    requests = [parse_upgrade_form(service, one, build_upgrade_form(one, visit.form)) for one in clusters]
+    requests = [parse_upgrade_form(service, cluster, build_upgrade_form(cluster, visit.form)) for cluster in clusters]
 
     async def check_clusters(progress: Progress) -> None:
         result.clusters = await service.upgrades.check_group(
@@ -81,7 +81,7 @@ async def check_group(visit: VisitorDep) -> Response:
         )
 
     operation = service.operations.start("group.check", f"{len(clusters)} clusters", check_clusters)
-    job = WebJob("Checking these clusters", "/?group=version", lambda one: f"/groups/{one.id}", result=result)
+    job = WebJob("Checking these clusters", "/?group=version", lambda web_job: f"/groups/{web_job.id}", result=result)
     return await track_job(visit, operation, job)
 
 
@@ -94,17 +94,17 @@ def _get_check_result(visit: Visitor, operation_id: str) -> GroupCheck:
 
 def _render_check_page(visit: Visitor, operation_id: str, form: Form | None) -> HTMLResponse:
     result = _get_check_result(visit, operation_id)
-    ready = [one.cluster for one in result.clusters if one.is_ready]
-    defaults = {f"{_SELECTED_PREFIX}{one.id}": "yes" for one in ready}
-    defaults |= {f"{_POSITION_PREFIX}{one.id}": str(position) for position, one in enumerate(ready, 1)}
-    defaults |= {"canary": "yes"} if any(get_cluster_type(one.driver).canary for one in ready) else {}
+    ready = [member.cluster for member in result.clusters if member.is_ready]
+    defaults = {f"{_SELECTED_PREFIX}{cluster.id}": "yes" for cluster in ready}
+    defaults |= {f"{_POSITION_PREFIX}{cluster.id}": str(position) for position, cluster in enumerate(ready, 1)}
+    defaults |= {"canary": "yes"} if any(get_cluster_type(cluster.driver).canary for cluster in ready) else {}
     return (form or Form(defaults)).render_page(
         visit,
         "group.html",
         summary=group_summary.build_group_verdict(result.clusters),
         rows=[
-            (group_summary.describe_member_check(one), one.is_ready)
-            for one in sorted(result.clusters, key=lambda one: one.is_ready)
+            (group_summary.describe_member_check(member), member.is_ready)
+            for member in sorted(result.clusters, key=lambda member: member.is_ready)
         ],
         ready=len(ready),
         image=result.image,
@@ -115,7 +115,7 @@ def _render_check_page(visit: Visitor, operation_id: str, form: Form | None) -> 
 
 async def _has_started(visit: Visitor, group_id: str) -> bool:
     try:
-        return bool(await visit.service.groups.list_members(group_id, visit.person.project_id))
+        return bool(await visit.service.groups.list_members(group_id, visit.user.project_id))
     except NotFoundError:
         return False
 
@@ -124,7 +124,7 @@ async def _has_started(visit: Visitor, group_id: str) -> bool:
 @authorize_as(Permission.OPEN_PAGE)
 async def show_group(visit: VisitorDep, operation_id: str) -> Response:
     async def render() -> PageContent:
-        members = await visit.service.groups.list_members(operation_id, visit.person.project_id)
+        members = await visit.service.groups.list_members(operation_id, visit.user.project_id)
         summary, lines = await group_summary.summarize_group_progress(
             visit.service, members, may_act=visit.can_run_tasks
         )
@@ -145,11 +145,11 @@ async def begin_group(visit: VisitorDep, operation_id: str) -> Response:
         raise UsageError("this group has already started", remedy="go back and reload the page to see its progress")
     result = _get_check_result(visit, operation_id)
     form = Form(visit.form)
-    given = {**visit.form, "image": result.image.id, "chosen": "yes", "downtime": ""}
+    values = {**visit.form, "image": result.image.id, "chosen": "yes", "downtime": ""}
     try:
         requests = [
-            parse_upgrade_form(visit.service, one, build_upgrade_form(one, given))
-            for one in _sort_by_position(await _load_selected_clusters(visit), form)
+            parse_upgrade_form(visit.service, cluster, build_upgrade_form(cluster, values))
+            for cluster in _sort_by_position(await _load_selected_clusters(visit), form)
         ]
         await visit.service.upgrades.enqueue(requests, group_id=operation_id)
     except ShardliftError as error:

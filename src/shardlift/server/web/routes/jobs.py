@@ -46,7 +46,7 @@ class WebJob:
 
 async def track_job(visit: Visitor, operation: Operation, job: WebJob) -> Response:
     """Register a job and redirect to its progress page, or straight to its result if it succeeds quickly."""
-    _get_job_cache(visit).put(operation.id, replace(job, project_id=visit.person.project_id))
+    _get_job_cache(visit).put(operation.id, replace(job, project_id=visit.user.project_id))
     operation = await visit.service.operations.show_own_operation(operation.id, _INLINE_WAIT_S)
     return redirect_after_change(
         visit, job.then(operation) if operation.status is OperationStatus.SUCCESS else f"/jobs/{operation.id}"
@@ -77,7 +77,7 @@ async def start_task(visit: Visitor, cluster: Cluster, back: str, start: Callabl
 def get_web_job(visit: Visitor, operation_id: str) -> WebJob:
     """Return a job by operation ID. Raises NotFoundError if it is missing or not visible to the user."""
     job = _get_job_cache(visit).get(operation_id)
-    if job is None or visit.person.project_id not in {None, job.project_id}:
+    if job is None or visit.user.project_id not in {None, job.project_id}:
         raise NotFoundError(
             "this operation is no longer available on this server",
             remedy="check the cluster, and start again if necessary",
@@ -102,7 +102,11 @@ async def show_job(visit: VisitorDep, operation_id: str) -> Response:
         content = render_content(
             "job.html", job=job, operation=operation, findings=findings, activities=activities, now=service.clock.now()
         )
-        return replace(content, go=job.then(operation)) if operation.status is OperationStatus.SUCCESS else content
+        return (
+            replace(content, redirect_url=job.then(operation))
+            if operation.status is OperationStatus.SUCCESS
+            else content
+        )
 
     return await serve_live_page(visit, render)
 

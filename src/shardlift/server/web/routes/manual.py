@@ -34,7 +34,7 @@ _MARKDOWN = MarkdownIt("commonmark", {"html": False}).enable("table")
 @authorize_as(Permission.SEE)
 async def show_help(visit: VisitorDep) -> HTMLResponse:
     titles = {name: parse_headings(text)[0][2] for name, text in _read_pages().items() if "/" not in name}
-    return render_full_page(visit, render_content("help.html", pages=sorted(titles.items(), key=lambda one: one[1])))
+    return render_full_page(visit, render_content("help.html", pages=sorted(titles.items(), key=lambda item: item[1])))
 
 
 @router.get("/help/{name:path}")

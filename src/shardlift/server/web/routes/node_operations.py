@@ -90,7 +90,7 @@ async def _render_form(
     except ShardliftError as error:
         form.add_error(visit, error, *_FIELDS, **_FIELD_ALIASES)
     return render_content(
-        "node_work.html", **values, standing=state, kind=kind, form=form, planned=_serialize_choices(form),
+        "node_work.html", **values, cluster_state=state, kind=kind, form=form, planned=_serialize_choices(form),
         reboots=isinstance(hosts, MachineDriver) or not isinstance(hosts, Driver),
         has_hosts=not isinstance(hosts, Provisioner), project=await visit.load_project_name(cluster),
     )  # fmt: skip
@@ -137,9 +137,9 @@ async def begin_work(visit: VisitorDep, name: str, kind: NodeOperation) -> Respo
         authorize_request_values(visit.service.spare_hosts, cluster, request)  # the task may start after the response
         if form.values.get("planned") != _serialize_choices(form):
             raise UsageError("your choices no longer match the plan", remedy="review the new plan, then start")
-        back = f"/clusters/{cluster.id}/nodes/{kind}"
+        back_url = f"/clusters/{cluster.id}/nodes/{kind}"
         return await start_task(
-            visit, cluster, back, lambda: visit.service.start_move(request, visit.person.project_id)
+            visit, cluster, back_url, lambda: visit.service.start_move(request, visit.user.project_id)
         )
     except ShardliftError as error:
         form.add_error(visit, error, *_FIELDS, **_FIELD_ALIASES)

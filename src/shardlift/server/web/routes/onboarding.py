@@ -160,7 +160,7 @@ async def check_by_url(visit: VisitorDep) -> HTMLResponse:
             members = await engine.fetch_nodes()
             zone = detect_zone_attribute(await engine.fetch_settings(defaults=True), members)
             free = await service.adoption.suggest_unused_name(
-                visit.person.project_id, name, await engine.fetch_cluster_uuid()
+                visit.user.project_id, name, await engine.fetch_cluster_uuid()
             )
         cluster = build_observed_cluster(name, members, zone, service.clock.now(), lambda _: "")
         form.values = {**form.values, "name": form["name"] or free}
@@ -213,8 +213,8 @@ async def adopt(visit: VisitorDep) -> Response:
 
 async def _resolve_project_id(visit: Visitor) -> str:
     """Return the user's project, else the project of the cluster being re-added, else the default project."""
-    if visit.person.project_id:
-        return visit.person.project_id
+    if visit.user.project_id:
+        return visit.user.project_id
     project = visit.form.get("project")
     return await (visit.service.resolve_project_id(project) if project else resolve_default_project(visit.service))
 
@@ -225,9 +225,13 @@ async def begin_simulation(visit: VisitorDep) -> Response:
     """Create a simulated cluster and redirect to its upgrade plan."""
     service = visit.service
     project_id = await _resolve_project_id(visit)
-    taken = {one.name for one in (await service.list_clusters(project_id)).items}
-    name = next(one for at in itertools.count(1) if (one := f"trial-{at}".removesuffix("-1")) not in taken)
+    used_names = {cluster.name for cluster in (await service.list_clusters(project_id)).items}
+    name = next(
+        candidate for at in itertools.count(1) if (candidate := f"trial-{at}".removesuffix("-1")) not in used_names
+    )
     nodes = (NodeGroup(InstanceType.ESS, _TRIAL_NODES),)
     request = CreateClusterRequest(project_id, name, _TRIAL_IMAGE, nodes, ("a", "b", "c"), "sim", simulation=_TRIAL)
-    job = WebJob("Starting a simulated cluster", "/add", lambda one: f"/clusters/{one.cluster_id}/upgrade?canary=yes")
+    job = WebJob(
+        "Starting a simulated cluster", "/add", lambda operation: f"/clusters/{operation.cluster_id}/upgrade?canary=yes"
+    )
     return await track_job(visit, service.start_cluster_creation(request), job)

@@ -30,7 +30,7 @@ _LIST_PARAMS = ("search", "filter", "sort", "group", "page")
 async def show_overview(visit: VisitorDep) -> Response:
     if (
         visit.request.scope["path"] == "/"
-        and not (await visit.service.list_clusters(visit.person.project_id, limit=1)).total
+        and not (await visit.service.list_clusters(visit.user.project_id, limit=1)).total
     ):
         return render_add_page(visit)
     query = {name: value for name in _LIST_PARAMS if (value := visit.request.query_params.get(name, ""))}
@@ -40,7 +40,7 @@ async def show_overview(visit: VisitorDep) -> Response:
         return f"/?{urlencode(params)}".removesuffix("?")
 
     async def render() -> PageContent:
-        states = await state_loader.load_project_states(visit.service, visit.person.project_id)
+        states = await state_loader.load_project_states(visit.service, visit.user.project_id)
         projects = await visit.load_project_names()
         view = build_overview(states, query, may_act=visit.can_run_tasks, projects=projects)
         return render_content(
@@ -79,20 +79,20 @@ async def _render_wall(visit: Visitor, task: Task | None) -> PageContent:
     service = visit.service
     projects = await visit.load_project_names()
     view = build_overview(
-        await state_loader.load_project_states(service, visit.person.project_id), {"group": "none"}, may_act=False
+        await state_loader.load_project_states(service, visit.user.project_id), {"group": "none"}, may_act=False
     )
-    troubled = [row for row in view.rows if row.standing.state is SummaryState.TROUBLE]
+    troubled = [row for row in view.rows if row.cluster_state.state is SummaryState.TROUBLE]
     active = (row for row in troubled[:1] or view.rows if row.completed_count is not None)
-    task = task or next((row.standing.task for row in active if row.standing.phase is not Phase.WINDOW), None)
+    task = task or next((row.cluster_state.task for row in active if row.cluster_state.phase is not Phase.WINDOW), None)
     if task is None:
         now = service.clock.now()
-        return render_content("wall.html", view=view, filters=FILTERS, standing=None, now=now, projects=projects)
+        return render_content("wall.html", view=view, filters=FILTERS, cluster_state=None, now=now, projects=projects)
     state = await state_loader.load_cluster_state(service, await service.load_cluster(task.cluster_id), task)
     assert state.task is not None, "it has got one"
-    others = [row.standing.cluster.name for row in troubled if row.standing.cluster.id != task.cluster_id]
+    others = [row.cluster_state.cluster.name for row in troubled if row.cluster_state.cluster.id != task.cluster_id]
     summary = await summaries.summarize_task_or_path(service, state, may_act=False)
     return render_content(
-        "wall.html", standing=state, now=state.now, summary=summary,
+        "wall.html", cluster_state=state, now=state.now, summary=summary,
         users=describe_client_impact(state), picture=build_task_chart(state, state.task, squares=True), others=others,
         projects=projects,
     )  # fmt: skip

@@ -30,13 +30,13 @@ _START_MAX = 10**9
 async def show_activity(
     visit: VisitorDep, start: int = 1, cluster: str = "", who: str = "", refused: str = ""
 ) -> HTMLResponse:
-    service, project_id, start = visit.service, visit.person.project_id, min(max(start, 1), _START_MAX)
-    clusters = sorted((await service.list_clusters(project_id)).items, key=lambda one: one.name)
+    service, project_id, start = visit.service, visit.user.project_id, min(max(start, 1), _START_MAX)
+    clusters = sorted((await service.list_clusters(project_id)).items, key=lambda entry: entry.name)
     chosen = await visit.load_cluster(cluster) if cluster else None
     query = {"cluster": chosen.id if chosen else "", "who": to_printable(who), "refused": refused}
     only = AuditFilter((chosen.id, chosen.name) if chosen else (), query["who"], bool(refused))
     records = await service.audit.list(project_id, start=start, limit=_PAGE_SIZE, only=only)
-    keys = {one.ak: one.name or one.project for one in await service.keys.list(project_id)}
+    keys = {key.ak: key.name or key.project for key in await service.keys.list(project_id)}
 
     def build_link(**changed: object) -> str:
         return f"/activity?{urlencode({name: value for name, value in {**query, **changed}.items() if value})}"

@@ -57,15 +57,17 @@ async def finalize(visit: VisitorDep, task_id: str) -> Response:
     task = await visit.load_task(task_id)
     form = Form(visit.form)
     try:
-        left = (await visit.service.rollbacks.finalize(task)).left
+        leftovers = (await visit.service.rollbacks.finalize(task)).left
     except ShardliftError as error:
         form.add_error(visit, error)
         return await _render_confirmation(visit, task, "finalize", form)
-    if left:
+    if leftovers:
         cluster = await visit.service.load_cluster(task.cluster_id)
         return render_full_page(
             visit,
-            render_content("way_back.html", cluster=cluster, project=await visit.load_project_name(cluster), left=left),
+            render_content(
+                "rollback_data.html", cluster=cluster, project=await visit.load_project_name(cluster), left=leftovers
+            ),
         )
     return redirect_after_change(visit, f"/clusters/{task.cluster_id}")
 
@@ -76,7 +78,7 @@ async def _render_confirmation(visit: Visitor, task: Task, action: str, form: Fo
     cluster = await visit.service.load_cluster(task.cluster_id)
     return form.render_page(
         visit,
-        "way_back.html",
+        "rollback_data.html",
         cluster=cluster,
         project=await visit.load_project_name(cluster),
         left=(),

@@ -24,10 +24,10 @@ async def _render_share_page(
         "share.html",
         made=new_links,
         ended=ended,
-        links=await visit.service.sessions.list_shared_links(visit.person),
+        links=await visit.service.sessions.list_shared_links(visit.user),
         back=back,
         only_here=get_public_url(visit.request)[1],
-        person=visit.person,
+        person=visit.user,
         now=visit.service.clock.now(),
     )
     return render_full_page(visit, content)
@@ -48,7 +48,7 @@ async def share(visit: VisitorDep, next: str = "/") -> HTMLResponse:  # noqa: A0
     wall = f"{next_url}/wall" if next_url.startswith("/tasks/") else "/wall"
     new_links = []
     for path, is_wall in ((next_url, False), (wall, True)):
-        link = await visit.service.sessions.create_link(visit.person.guest, shared=True, wall=is_wall)
+        link = await visit.service.sessions.create_link(visit.user.guest, shared=True, wall=is_wall)
         new_links.append(f"{base}/enter/{link}?{urlencode({'next': path}, safe='/')}")
     return await _render_share_page(visit, next_url, new_links)
 
@@ -56,12 +56,12 @@ async def share(visit: VisitorDep, next: str = "/") -> HTMLResponse:  # noqa: A0
 @router.post("/share/end")
 @authorize_as(SessionService.revoke_shared_links)
 async def end_sharing(visit: VisitorDep) -> HTMLResponse:
-    await visit.service.sessions.revoke_shared_links(visit.person)
+    await visit.service.sessions.revoke_shared_links(visit.user)
     return await _render_share_page(visit, ended=True)
 
 
 @router.post("/share/{link_id}/end")
 @authorize_as(SessionService.revoke_shared_links)
 async def end_link(visit: VisitorDep, link_id: str) -> Response:
-    await visit.service.sessions.revoke_shared_links(visit.person, link_id)
+    await visit.service.sessions.revoke_shared_links(visit.user, link_id)
     return redirect_after_change(visit, "/share")

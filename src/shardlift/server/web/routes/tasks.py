@@ -51,7 +51,7 @@ async def build_card_context(service: Service, state: ClusterState) -> dict[str,
     """Build the status card's template context, apart from the summary: actions and upgrade path hops."""
     hops = state.path.hops if state.path is not None and len(state.path.hops) > 1 else ()
     return {
-        "standing": state,
+        "cluster_state": state,
         "choices": list_menu_actions(state),
         "terminal": format_cli_equivalent(state),
         "hops": [(hop, state_loader.find_target_image(service, state.cluster, hop.image_id)) for hop in hops],
@@ -83,7 +83,7 @@ async def show_task(visit: VisitorDep, task_id: str, fails: str = "") -> Respons
 
     async def render() -> PageContent:
         values = await _build_context(visit, task_id, may_act=visit.can_run_tasks)
-        state: ClusterState = values["standing"]
+        state: ClusterState = values["cluster_state"]
         links = await _build_follow_up_links(visit, state) if state.phase in {Phase.DONE, Phase.STOPPED} else []
         approval = await _build_approval_context(visit, state) if state.phase is Phase.APPROVAL else None
         pending = not state.is_idle and state.failure is None and fails not in state.finished_nodes
@@ -119,13 +119,19 @@ async def _build_follow_up_links(visit: Visitor, state: ClusterState) -> list[Bu
         before = {node.from_version for node in task.plan.nodes}
         others = (await visit.service.list_clusters(task.project_id)).items
         similar = [
-            one for one in others if one.engine is target.engine and str(one.version) in before - {str(target.version)}
+            peer
+            for peer in others
+            if peer.engine is target.engine and str(peer.version) in before - {str(target.version)}
         ]
-        idle = [one for one in similar if one.busy_with is None and one.id != task.cluster_id]
-        found = await state_loader.load_cluster_states(
-            visit.service, sorted(idle, key=lambda one: one.name)[:_NEXT_MAX]
+        idle = [peer for peer in similar if peer.busy_with is None and peer.id != task.cluster_id]
+        cluster_states = await state_loader.load_cluster_states(
+            visit.service, sorted(idle, key=lambda peer: peer.name)[:_NEXT_MAX]
         )
-        if healthy := [one.cluster for one in found if needs_no_attention(one) and one.phase is not Phase.STOPPED]:
+        if healthy := [
+            cluster_state.cluster
+            for cluster_state in cluster_states
+            if needs_no_attention(cluster_state) and cluster_state.phase is not Phase.STOPPED
+        ]:
             url = f"/clusters/{healthy[0].id}/upgrade?{urlencode({'image': target.reference})}"
             buttons.append(Button(f"Next: {healthy[0].name}", url, main=True))
     return buttons
@@ -137,14 +143,14 @@ async def _build_approval_context(visit: Visitor, state: ClusterState) -> dict[s
     cluster = state.cluster
     task = state.task
     assert task is not None, "it waits"
-    node = cluster.get_node(next(one.name for one in task.plan.nodes if one.canary))
+    node = cluster.get_node(next(node_plan.name for node_plan in task.plan.nodes if node_plan.canary))
     fetch = partial(compare_canary, service.backend, cluster, node.name)
-    found = await service.monitor.fetch_cached(("canary", task.id), fetch, FRESH_S)
-    log = found.logs.get(node.name, ()) if found is not None and visit.can_run_tasks else ()
+    comparison = await service.monitor.fetch_cached(("canary", task.id), fetch, FRESH_S)
+    log = comparison.logs.get(node.name, ()) if comparison is not None and visit.can_run_tasks else ()
     user_option = "" if get_cluster_type(cluster.driver).created else " --user NAME"
     return {
         "node": node,
-        "rows": list(compare_canary_metrics(state, node.name, found)),
+        "rows": list(compare_canary_metrics(state, node.name, comparison)),
         "log": select_log_excerpt(log),
         "search": command(f"curl{user_option} {{}}", f"{node.url}/_search?size=1"),
         "real": get_cluster_type(cluster.driver).real,
@@ -184,7 +190,7 @@ async def show_node(visit: VisitorDep, task_id: str, number: int) -> HTMLRespons
         visit,
         render_content(
             "node.html",
-            standing=state,
+            cluster_state=state,
             task=task,
             name=name,
             log=highlight_log_levels(log),
@@ -241,13 +247,13 @@ def _render_confirmation(visit: Visitor, state: ClusterState, task: Task, form: 
         sure="Yes, although this upgrade can never be undone",
     )
     values = {"choices": [choice], "terminal": format_cli_equivalent(state), "back": f"/tasks/{task.id}"}
-    return form.render_page(visit, "more.html", standing=state, **values)
+    return form.render_page(visit, "more.html", cluster_state=state, **values)
 
 
 def render_actions_page(visit: Visitor, state: ClusterState, form: Form, back: str, only: str = "") -> HTMLResponse:
-    offered = [one for one in list_menu_actions(state) if only in {"", one.key}]
+    offered = [action for action in list_menu_actions(state) if only in {"", action.key}]
     terminal = format_cli_equivalent(state, only)
-    return form.render_page(visit, "more.html", standing=state, choices=offered, terminal=terminal, back=back)
+    return form.render_page(visit, "more.html", cluster_state=state, choices=offered, terminal=terminal, back=back)
 
 
 @router.post("/tasks/{task_id}/do/{action}")
@@ -306,7 +312,9 @@ async def _make_stale_page_error(visit: Visitor, task_id: str) -> RefusedError |
     at = task.ended_at or now
     if task.aborting:
         records = await summaries.load_task_audit_records(visit.service, task)
-        by = next((one for one in reversed(records) if one.action in {"abort", "reject"} and one.accepted), None)
+        by = next(
+            (record for record in reversed(records) if record.action in {"abort", "reject"} and record.accepted), None
+        )
         message = (
             f"this {noun} was aborted by {by.who if by else 'someone'} {format_time_phrase(by.at if by else at, now)}"
         )
@@ -339,7 +347,7 @@ async def show_rules(visit: VisitorDep, task_id: str) -> HTMLResponse:
     values = {name: f"{limit:g}" for name, limit in limits.items()} | {
         "window": "; ".join(map(str, task.policy.windows))
     }
-    return Form(values).render_page(visit, "rules.html", standing=state, task=task, limits=LIMITS)
+    return Form(values).render_page(visit, "rules.html", cluster_state=state, task=task, limits=LIMITS)
 
 
 @router.post("/tasks/{task_id}/rules")
@@ -352,5 +360,5 @@ async def change_rules(visit: VisitorDep, task_id: str) -> Response:
         await visit.service.set_policy(task.id, PolicyChange(None, {**form.gates, **kept}, form.windows))
     except UsageError as error:
         form.add_error(visit, error, "window", *LIMITS)
-        return form.render_page(visit, "rules.html", standing=state, task=task, limits=LIMITS)
+        return form.render_page(visit, "rules.html", cluster_state=state, task=task, limits=LIMITS)
     return redirect_after_change(visit, f"/tasks/{task.id}")

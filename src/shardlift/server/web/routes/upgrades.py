@@ -97,7 +97,7 @@ async def _build_check_context(visit: Visitor, state: ClusterState, form: Form) 
     offered = state_loader.list_reachable_releases(service, cluster)
     unfinished = state.target if state.phase in {Phase.STOPPED, Phase.FAILED} else None
     default = (
-        unfinished if unfinished and unfinished.reference in {one.reference for one, _ in offered} else state.newer
+        unfinished if unfinished and unfinished.reference in {image.reference for image, _ in offered} else state.newer
     )
     form.values = {"image": (default or offered[0][0]).reference if offered else "", **form.values}
     hops: tuple[HopReport, ...] = ()
@@ -108,10 +108,12 @@ async def _build_check_context(visit: Visitor, state: ClusterState, form: Form) 
         except ShardliftError as error:
             form.add_error(visit, error, *FIELDS)
     strategies = {
-        one: labels for one, labels in STRATEGIES.items() if one is not Strategy.SURGE or isinstance(hosts, Provisioner)
+        strategy: labels
+        for strategy, labels in STRATEGIES.items()
+        if strategy is not Strategy.SURGE or isinstance(hosts, Provisioner)
     }
     values = {
-        "standing": state,
+        "cluster_state": state,
         "form": form,
         "releases": offered,
         "hops": hops,
@@ -127,9 +129,9 @@ async def _build_check_context(visit: Visitor, state: ClusterState, form: Form) 
         return values
     target = hops[-1].hop.image
     node_s = await estimate_node_duration_s(service.store, cluster)
-    if any(one.id == target.id for one, _ in offered):
+    if any(image.id == target.id for image, _ in offered):
         form.values = {**form.values, "image": target.reference}
-    findings = [one for hop in hops for one in hop.check.findings]
+    findings = [finding for hop in hops for finding in hop.check.findings]
     plan = hops[0].check.plan
     checks = [hop.check for hop in hops]
     return values | {
@@ -215,11 +217,11 @@ async def begin_upgrade(visit: VisitorDep, name: str) -> Response:
                 remedy="review the new plan, then start",
             )
         if request.snapshot:  # no host is prepared before the snapshot, so the response is quick
-            await service.upgrades.start(request, visit.person.project_id)
+            await service.upgrades.start(request, visit.user.project_id)
             return redirect_after_change(visit, f"/clusters/{cluster.id}")
 
         async def start() -> Task:
-            task = (await service.upgrades.start(request, visit.person.project_id)).task
+            task = (await service.upgrades.start(request, visit.user.project_id)).task
             assert task is not None, "only a group has none"
             return task
 

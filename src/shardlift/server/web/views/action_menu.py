@@ -63,20 +63,25 @@ def _iter_task_actions(state: ClusterState, task: Task) -> Iterator[MenuAction]:
     noun = NOUNS[task.kind]
     if state.phase is Phase.WINDOW:
         effect = f"The next node stops within a minute. This {noun}'s maintenance window is removed."
-        sure = "Yes, outside the maintenance window"
+        confirm_label = "Yes, outside the maintenance window"
         yield MenuAction(
             "remove_windows",
             "Start now, outside the maintenance window",
             effect,
             "Start now",
             f"{url}/do/remove_windows",
-            sure=sure,
+            sure=confirm_label,
         )
     if state.phase is Phase.LIMITS:
         effect = "The next node starts regardless of the load. All gates are removed."
-        sure = "Yes, even if users are affected"
+        confirm_label = "Yes, even if users are affected"
         yield MenuAction(
-            "remove_gates", "Continue despite the gates", effect, "Continue now", f"{url}/do/remove_gates", sure=sure
+            "remove_gates",
+            "Continue despite the gates",
+            effect,
+            "Continue now",
+            f"{url}/do/remove_gates",
+            sure=confirm_label,
         )
     hidden = state.phase in {Phase.WINDOW, Phase.LIMITS, Phase.QUEUE, Phase.UNREACHED} or state.problem is not None
     if hidden and task.status is TaskStatus.RUNNING and not task.paused:  # otherwise the main card has this button
@@ -114,7 +119,7 @@ def _describe_abort_effect(cluster_state: ClusterState, task: Task) -> str:
         stays = "A rollback remains possible." if cluster_state.cluster.kept is not None else ""
         return join_text(("The nodes stay as they are, and this task cannot be retried.", stays))
     done = len(cluster_state.finished_nodes)
-    away = [
+    expected_down = [
         name
         for name in task.current
         if name in cluster_state.expected_down_nodes and name not in cluster_state.finished_nodes
@@ -122,25 +127,29 @@ def _describe_abort_effect(cluster_state: ClusterState, task: Task) -> str:
     down = [
         name for name in task.current if name in cluster_state.down_nodes and name not in cluster_state.finished_nodes
     ]
-    first = text("Shardlift finishes {} first.", format_node_list(away)) if away and not task.policy.by_hand else ""
+    first = (
+        text("Shardlift finishes {} first.", format_node_list(expected_down))
+        if expected_down and not task.policy.by_hand
+        else ""
+    )
     stays = (
         text("{} stays down until it is repaired, and may be partially changed.", format_node_list(down))
         if down
         else ""
     )
-    done += len(away) if first else 0
+    done += len(expected_down) if first else 0
     if not done:
         rejecting = task.kind is TaskKind.REJECTING
-        kept = "The canary keeps its version, and starts receiving shards." if rejecting else "No nodes are changed."
-        return join_text((stays or kept, "Shardlift restores all settings."))
-    left = len(task.total) - done - len(down)
+        effect = "The canary keeps its version, and starts receiving shards." if rejecting else "No nodes are changed."
+        return join_text((stays or effect, "Shardlift restores all settings."))
+    remaining = len(task.total) - done - len(down)
     new = cluster_state.target.version if cluster_state.target else "the new version"
     state = (
         f"{format_count(done, 'node runs', 'nodes run')} {new}"
         if task.kind is TaskKind.UPGRADING
         else f"{format_count(done, 'node is', 'nodes are')} done"
     )
-    others = f", and {format_count(left, 'is unchanged', 'are unchanged')}" if left else ""
+    others = f", and {format_count(remaining, 'is unchanged', 'are unchanged')}" if remaining else ""
     return join_text((first, stays, f"Afterwards, {state}{others}."))
 
 

@@ -36,8 +36,8 @@ def format_audit_records(
     rows: Iterable[AuditRow], clusters: Sequence[Cluster], keys: Mapping[str, str]
 ) -> Iterator[ActivityLine]:
     """Yield a display line for each audit record. `keys` maps access key IDs to their names."""
-    by_id = {one.id: one for one in clusters}
-    by_name = {(one.project_id, one.name): one for one in clusters}
+    by_id = {entry.id: entry for entry in clusters}
+    by_name = {(entry.project_id, entry.name): entry for entry in clusters}
     for row in rows:  # a rejected request records the cluster as the client specified it
         cluster = by_id.get(row.cluster_id) or by_name.get((row.project_id, row.cluster_id))
         who = format_key_label(format_actor(row), keys)

@@ -52,7 +52,7 @@ class NodeRow:
 
 def build_node_rows(state: ClusterState, survey: ClusterDetails | None, elected: str | None = None) -> list[NodeRow]:
     """Return a table row for each node, listing nodes that are down first."""
-    members = {one.name: one for one in state.seen.nodes}
+    members = {observed.name: observed for observed in state.seen.nodes}
     rows = []
     unknown = state.seen.health is None and not state.is_in_downtime
     for node in state.cluster.nodes:
@@ -88,11 +88,11 @@ def compare_canary_metrics(
     state: ClusterState, canary: str, comparison: CanaryComparison | None
 ) -> Iterator[tuple[str, str, str, bool]]:
     """Yield (label, canary value, old nodes' values, needs attention) for each metric."""
-    new = next((one for one in state.seen.nodes if one.name == canary), None)
-    old = [one for one in state.seen.nodes if one.name != canary]
+    new = next((node for node in state.seen.nodes if node.name == canary), None)
+    old = [node for node in state.seen.nodes if node.name != canary]
     if comparison is not None and canary in comparison.search_ms:
         latency = comparison.search_ms[canary]
-        others = [one for name, one in comparison.search_ms.items() if name != canary and one]
+        others = [search_ms for name, search_ms in comparison.search_ms.items() if name != canary and search_ms]
         unusual = latency is None or latency > _SLOWDOWN_FACTOR * max(others, default=latency) + _SLOWDOWN_MARGIN_MS
         yield (
             "Test search latency",
@@ -104,21 +104,21 @@ def compare_canary_metrics(
         yield (
             "Rejected requests since startup",
             str(new.rejected_total),
-            _format_range([one.rejected_total for one in old]),
+            _format_range([node.rejected_total for node in old]),
             new.rejected_total > 0,
         )
     for name, pattern in _LEVELS.items() if comparison is not None and canary in comparison.logs else ():
         assert comparison is not None, "checked above"
         counts = {node: sum(bool(pattern.search(line)) for line in lines) for node, lines in comparison.logs.items()}
-        own = counts.pop(canary)
+        canary_count = counts.pop(canary)
         yield (
             f"{name} in its log",
-            str(own),
+            str(canary_count),
             _format_range(list(counts.values())),
-            own > (0 if name == "Errors" else max(counts.values(), default=0)),
+            canary_count > (0 if name == "Errors" else max(counts.values(), default=0)),
         )
     if new is not None and new.heap_used_percent is not None:
-        heaps = _format_range([one.heap_used_percent for one in old])
+        heaps = _format_range([node.heap_used_percent for node in old])
         yield (
             "Heap in use",
             as_quantity(f"{new.heap_used_percent}%"),
@@ -126,12 +126,12 @@ def compare_canary_metrics(
             new.heap_used_percent > _FULL_PERCENT,
         )
     if new is not None:
-        plugins = [len(one.plugins) for one in old]
+        plugins = [len(node.plugins) for node in old]
         yield "Plugins", str(len(new.plugins)), _format_range(plugins), len(new.plugins) < min(plugins, default=0)
 
 
 def _format_range(values: Sequence[int | None]) -> str:
-    known = [one for one in values if one is not None]
+    known = [value for value in values if value is not None]
     return "unknown" if not known else str(known[0]) if min(known) == max(known) else f"{min(known)} to {max(known)}"
 
 

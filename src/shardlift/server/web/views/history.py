@@ -70,7 +70,7 @@ def build_timeline(
                 message,
             )
         )
-    if not any(one.at == task.created_at for one in entries):
+    if not any(entry.at == task.created_at for entry in entries):
         entries.append(HistoryEntry(task.created_at, SummaryState.RUNNING, f"The {noun} started"))
     new = f"is running {state.target.version}" if state.target and task.kind in IMAGE_CHANGING_KINDS else "is done"
     for row in (row for row in task.steps if row.begin is not None):
@@ -82,16 +82,18 @@ def build_timeline(
             entries.append(
                 HistoryEntry(done_at, SummaryState.OK, text("{} {}, after {}", as_node_name(row.node), new, duration))
             )
-    for one in interruptions:
+    for interruption in interruptions:
         started = HistoryEntry(
-            one.begun_at or one.at, SummaryState.RUNNING, text("{} started", as_node_name(one.node or ""))
+            interruption.begun_at or interruption.at,
+            SummaryState.RUNNING,
+            text("{} started", as_node_name(interruption.node or "")),
         )
-        entries += [started] if one.begun_at and started not in entries else []
+        entries += [started] if interruption.begun_at and started not in entries else []
         entries.append(
             HistoryEntry(
-                one.at,
-                SummaryState.TROUBLE if one.kind == FAILURE else SummaryState.WAITING,
-                describe_interruption(one),
+                interruption.at,
+                SummaryState.TROUBLE if interruption.kind == FAILURE else SummaryState.WAITING,
+                describe_interruption(interruption),
             )
         )
     if task.ended_at is not None:
@@ -103,7 +105,7 @@ def build_timeline(
                 f"The {noun} {'finished' if succeeded else 'stopped'}",
             )
         )
-    return sorted(entries, key=lambda one: one.at, reverse=True)
+    return sorted(entries, key=lambda entry: entry.at, reverse=True)
 
 
 def describe_task_options(task: Task) -> Iterator[tuple[str, str]]:
@@ -151,13 +153,13 @@ def _describe_gates(policy: Policy) -> str:
 
 def describe_setting_changes(task: Task, changes: Sequence[tuple[SettingChange, bool]]) -> str:
     """Describe how many of the cluster settings that Shardlift changed have not been restored."""
-    left = sum(not restored and bool(change.key) for change, restored in changes)
-    if not left:
+    unrestored = sum(not restored and bool(change.key) for change, restored in changes)
+    if not unrestored:
         return "None" if task.status is TaskStatus.RUNNING else "All unchanged"
     return (
-        f"{left}, restored at the end"
+        f"{unrestored}, restored at the end"
         if task.status is TaskStatus.RUNNING
-        else f"{format_count(left, 'is', 'are')} not restored yet"
+        else f"{format_count(unrestored, 'is', 'are')} not restored yet"
     )
 
 

@@ -34,10 +34,10 @@ def _render_part(part: Part) -> str:
     match part:
         case NodeName(name):
             return Markup('<span class="nb">{}</span>').format(to_printable(name))
-        case Message(words):
-            return render_message_html(words)
-        case Quantity(words):
-            return Markup(re.sub(r"(\d) ", r"\1&nbsp;", str(escape(words))))
+        case Message(content):
+            return render_message_html(content)
+        case Quantity(content):
+            return Markup(re.sub(r"(\d) ", r"\1&nbsp;", str(escape(content))))
         case Time(at, form, utc):  # page.js converts it to the user's time zone
             return Markup('<time datetime="{0}" data-at="{0}" data-form="{1}">{2}</time>').format(
                 format_iso_seconds(at), form, utc

@@ -106,8 +106,8 @@ def build_task_chart(
     spans = [*((part.begin, part.end) for lane in lanes for part in lane.parts), *expected.values()]
     if not spans:
         return ProgressChart(lanes, None, (), zones, shades)
-    begin = min(one[0] for one in spans)
-    end = max(one[1] for one in spans)
+    begin = min(span[0] for span in spans)
+    end = max(span[1] for span in spans)
     is_running = task.status is TaskStatus.RUNNING and task.begun_at is not None
     work = [(part.begin, part.end) for lane in lanes for part in lane.parts if part.phase not in {"hold", "held"}]
     work += expected.values()
@@ -179,15 +179,18 @@ def _build_curves(state: ClusterState, task: Task, lanes: Sequence[Lane], axis: 
             "Nodes done", axis, [*done, (until, len(ends))], expected, now=str(len(ends)), note=f"of {len(lanes)}"
         )
     moved = count_bytes_moved(task)
-    left = count_bytes_remaining(task) if task.status is TaskStatus.RUNNING else 0
+    bytes_left = count_bytes_remaining(task) if task.status is TaskStatus.RUNNING else 0
     if (
         task.begun_at is not None
         and series.points
         and any(node.leaving and node.leaving.size_bytes for node in task.plan.nodes)
     ):
-        so_far = [(task.begun_at.timestamp(), 0), *((one.at.timestamp(), one.bytes_moved) for one in series.points)]
-        rest = [(until, moved), (last, moved + left)] if last is not None and left else []
-        note = text("{} in total", format_bytes(moved + left)) if left else ""
+        so_far = [
+            (task.begun_at.timestamp(), 0),
+            *((point.at.timestamp(), point.bytes_moved) for point in series.points),
+        ]
+        rest = [(until, moved), (last, moved + bytes_left)] if last is not None and bytes_left else []
+        note = text("{} in total", format_bytes(moved + bytes_left)) if bytes_left else ""
         yield build_cumulative_curve(
             "Data moved", axis, [*so_far, (until, moved)], rest, now=format_bytes(moved), note=note
         )
@@ -204,19 +207,19 @@ def _build_zone_grids(state: ClusterState, lanes: Sequence[Lane]) -> tuple[tuple
     unit_s = round_up(median_s) if median_s < _MINUTE_S else round_up(median_s / _MINUTE_S) * _MINUTE_S
     limits = (unit_s, 2 * unit_s, 3 * unit_s)
     zone_by_node: Mapping[str, str] = {node.name: node.zone for node in state.cluster.nodes}
-    found: dict[str, list[tuple[int, str, Lane]]] = {}
+    cells_by_zone: dict[str, list[tuple[int, str, Lane]]] = {}
     for number, lane in enumerate(lanes, 1):
         shade = (
             f"s{1 + sum(lane.active_duration_s > limit for limit in limits)}" if lane.state == "done" else lane.state
         )
-        found.setdefault(zone_by_node.get(lane.name, ""), []).append((number, shade, lane))
+        cells_by_zone.setdefault(zone_by_node.get(lane.name, ""), []).append((number, shade, lane))
     zones = tuple(
         Zone(
             name,
             f"{sum(lane.state == 'done' for _, _, lane in squares)} of {format_count(len(squares), 'node')} done",
             tuple(squares),
         )
-        for name, squares in found.items()
+        for name, squares in cells_by_zone.items()
     )
     return zones, (
         text("done in {}", format_timespan(limits[0])),
@@ -230,13 +233,13 @@ def extract_node_numbers(names: Iterable[str]) -> dict[str, str]:
     by_pattern: dict[str, dict[str, list[str]]] = {}
     for name in names:
         by_pattern.setdefault(_DIGITS.sub("0", name), {})[name] = _DIGITS.findall(name)
-    found = {}
+    numbers = {}
     for group in by_pattern.values():
         differ = [at for at, runs in enumerate(zip(*group.values(), strict=True)) if len(set(runs)) > 1]
         for name, runs in group.items():
             number = (runs[differ[-1]].lstrip("0") or "0") if differ else ""
-            found[name] = number if len(number) <= len(str(NUMBERS_MAX)) else ""
-    return found
+            numbers[name] = number if len(number) <= len(str(NUMBERS_MAX)) else ""
+    return numbers
 
 
 def get_step_state(row: StepRow) -> SummaryState:

@@ -35,10 +35,10 @@ _LINK_LABELS = {
 }
 _URGENCY = tuple(SummaryState)
 _SORT_KEYS: Mapping[str, Callable[[ClusterState], Any]] = {
-    "urgency": lambda one: one.urgency,
+    "urgency": lambda cluster_state: cluster_state.urgency,
     "name": lambda _one: 0,
-    "version": lambda one: (one.cluster.engine, one.cluster.version),
-    "nodes": lambda one: -len(one.cluster.nodes),
+    "version": lambda cluster_state: (cluster_state.cluster.engine, cluster_state.cluster.version),
+    "nodes": lambda cluster_state: -len(cluster_state.cluster.nodes),
 }
 
 
@@ -49,7 +49,7 @@ class ClusterRow:
     `strong` is the emphasized start of the status text `now`. `act` is the label of the link to the next step.
     """
 
-    standing: ClusterState
+    cluster_state: ClusterState
     url: str
     strong: str
     now: str
@@ -59,8 +59,8 @@ class ClusterRow:
     @property
     def completed_count(self) -> int | None:
         """The number of nodes that the current task has completed, or None if there is no task."""
-        is_active = self.standing.task is not None and self.url.startswith("/tasks/")
-        return len(self.standing.finished_nodes) if is_active else None
+        is_active = self.cluster_state.task is not None and self.url.startswith("/tasks/")
+        return len(self.cluster_state.finished_nodes) if is_active else None
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,20 +102,22 @@ def build_overview(
     `query` can contain `search`, `filter`, `sort`, `group` (`version` or `none`) and `page`. A search also matches the
     names in `projects`.
     """
-    states = Counter(one.state for one in cluster_states)
-    counts = {name: number for name, (_, _, shown) in FILTERS.items() if (number := sum(states[one] for one in shown))}
+    states = Counter(cluster_state.state for cluster_state in cluster_states)
+    counts = {
+        name: number for name, (_, _, shown) in FILTERS.items() if (number := sum(states[state] for state in shown))
+    }
     terms = query.get("search", "").lower().split()
     wanted = FILTERS.get(query.get("filter", ""))
     matches = [
-        one
-        for one in cluster_states
-        if all(word in _build_search_text(one.cluster, projects or {}) for word in terms)
-        and (wanted is None or one.state in wanted[2])
+        cluster_state
+        for cluster_state in cluster_states
+        if all(term in _build_search_text(cluster_state.cluster, projects or {}) for term in terms)
+        and (wanted is None or cluster_state.state in wanted[2])
     ]
     order = query["sort"] if query.get("sort") in _SORT_KEYS else "urgency"
-    matches.sort(key=lambda one: (_SORT_KEYS[order](one), one.cluster.name))
+    matches.sort(key=lambda cluster_state: (_SORT_KEYS[order](cluster_state), cluster_state.cluster.name))
     grouped = query.get("group", "version" if len(matches) > ROWS_MAX else "none") == "version"
-    ungrouped = [one for one in matches if not (grouped and needs_no_attention(one))]
+    ungrouped = [cluster_state for cluster_state in matches if not (grouped and needs_no_attention(cluster_state))]
     pages = max(math.ceil(len(ungrouped) / _PAGE_SIZE), 1)
     requested = query.get("page", "")
     page = min(max(int(requested[:9]) if requested.isdecimal() else 1, 1), pages)
@@ -125,9 +127,12 @@ def build_overview(
         total=len(cluster_states),
         counts=counts,
         rows=tuple(
-            build_cluster_row(one, may_act=may_act) for one in ungrouped[(page - 1) * _PAGE_SIZE : page * _PAGE_SIZE]
+            build_cluster_row(cluster_state, may_act=may_act)
+            for cluster_state in ungrouped[(page - 1) * _PAGE_SIZE : page * _PAGE_SIZE]
         ),
-        groups=_group_by_release([one for one in matches if grouped and needs_no_attention(one)]),
+        groups=_group_by_release(
+            [cluster_state for cluster_state in matches if grouped and needs_no_attention(cluster_state)]
+        ),
         page=page,
         pages=pages,
         order=order,
