@@ -75,6 +75,26 @@ def test_concurrent_callers_create_only_one_user(cluster_id: str, tmp_path: Path
     assert get_cluster_user(cluster_id).uid != 0
 
 
+def test_uid_taken_by_concurrent_useradd_is_replaced(accounts: SystemUsers, cluster_id: str, tmp_path: Path) -> None:
+    """The lock does not cover other state directories or package installations."""
+    other_id = str(uuid.uuid4())
+    other_name = make_account_name(other_id)
+    useradd = tmp_path / "useradd"
+    useradd.write_text(
+        f"""#!/bin/sh
+uid=$(echo "$@" | sed 's/.*--uid \\([0-9]*\\).*/\\1/')
+id {other_name} >/dev/null 2>&1 || /usr/sbin/useradd --system --uid "$uid" {other_name}
+exec /usr/sbin/useradd "$@"
+"""
+    )
+    useradd.chmod(0o755)
+    try:
+        user = SystemUsers("", tmp_path / "users.lock", programs=str(tmp_path)).ensure_cluster_user(cluster_id)
+        assert user.uid != get_cluster_user(other_id).uid
+    finally:
+        accounts.remove(other_id)
+
+
 def test_group_left_by_crash_is_reused(accounts: SystemUsers, cluster_id: str) -> None:
     subprocess.run(["groupadd", "--system", make_account_name(cluster_id)], check=True)
     assert accounts.ensure_cluster_user(cluster_id).name == make_account_name(cluster_id)

@@ -130,6 +130,7 @@ def _find_username(uid: int) -> str | None:
 
 
 _TIMEOUT_S = 60
+_USERADD_ATTEMPTS = 10
 _SEARCH_PATH = "/usr/sbin:/sbin:/usr/bin:/bin"  # a service or a cron job may have a shorter PATH
 _SYSTEM_IDS = range(999, 100, -1)  # the usual range of system users, in the order in which useradd takes them
 _ID_LENGTH = 13  # 48 random bits of the cluster ID; user names are limited to 32 characters
@@ -228,12 +229,20 @@ class SystemUsers:
         return create_file_lock(self._lock).acquire(timeout=_TIMEOUT_S)
 
     def _create_user(self, name: str, comment: str) -> str:
+        """Run useradd and return its error output.
+
+        Retries if the chosen UID was taken in the meantime: the lock does not cover other state directories.
+        """
         # After a crash there may be a group without its user.
         group = ("--gid", name) if _is_group(name) else ("--user-group",)
         home_options = ("--no-create-home", "--home-dir", "/nonexistent", "--shell", "/usr/sbin/nologin")
-        uid = _find_unused_uid()
-        number = () if uid is None else ("--uid", str(uid))
-        return self._run("useradd", "--system", *number, *group, *home_options, "--comment", comment, name)
+        for _ in range(_USERADD_ATTEMPTS):
+            uid = _find_unused_uid()
+            number = () if uid is None else ("--uid", str(uid))
+            output = self._run("useradd", "--system", *number, *group, *home_options, "--comment", comment, name)
+            if uid is None or _find_username(uid) in {name, None}:
+                break
+        return output
 
     def _run(self, program: str, *arguments: str) -> str:
         """Run a user management program, and return its error output or the reason that it could not run."""
