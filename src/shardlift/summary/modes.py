@@ -25,26 +25,26 @@ class RollingWording:
     is_node_by_node = True
 
     def __init__(self, cluster_state: ClusterState, task: Task) -> None:
-        self._standing = cluster_state
+        self._cluster_state = cluster_state
         self._task = task
         self._nodes = format_count(len(task.total), "node")
 
     @property
     def target(self) -> str:
-        target = self._standing.target
+        target = self._cluster_state.target
         return "the new version" if target is None else format_engine_version(target.engine, target.version)
 
     @property
     def title(self) -> str:
         noun = NOUNS[self._task.kind]
-        has_target = self._task.kind in IMAGE_CHANGING_KINDS and self._standing.target is not None
+        has_target = self._task.kind in IMAGE_CHANGING_KINDS and self._cluster_state.target is not None
         return f"{noun} to {self.target}" if has_target else f"{noun} of {self._nodes}"
 
     @property
     def activity(self) -> str:
         """A phrase for the current activity, such as "upgrading node 2 of 3"."""
         total = len(self._task.total)
-        return f"{_VERBS[self._task.kind][0]} node {min(len(self._standing.finished_nodes) + 1, total)} of {total}"
+        return f"{_VERBS[self._task.kind][0]} node {min(len(self._cluster_state.finished_nodes) + 1, total)} of {total}"
 
     @property
     def result(self) -> str:
@@ -81,7 +81,7 @@ class RollbackWording(FullRestartWording):
     @property
     def result_note(self) -> str:
         return (
-            explain_automatic_rollback(self._standing)
+            explain_automatic_rollback(self._cluster_state)
             if self._task.plan.automatic
             else "It has the data from before the upgrade."
         )

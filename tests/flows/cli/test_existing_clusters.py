@@ -76,7 +76,7 @@ Start = Callable[..., str]
 
 
 @pytest.fixture
-def authority(tmp_path: Path) -> CertificateAuthority:
+def ca(tmp_path: Path) -> CertificateAuthority:
     return CertificateAuthority(tmp_path)
 
 
@@ -103,17 +103,15 @@ def compute_fingerprint(file: Path) -> str:
     return hashlib.sha256(ssl.PEM_cert_to_DER_cert(file.read_text())).hexdigest()
 
 
-async def test_connect_with_ca_fingerprint_path_prefix_or_fallback_url(
-    authority: CertificateAuthority, start: Start
-) -> None:
+async def test_connect_with_ca_fingerprint_path_prefix_or_fallback_url(ca: CertificateAuthority, start: Start) -> None:
     right, wrong_name = (
-        start(authority.issue_certificate()),
-        start(authority.issue_certificate("other", address="127.0.0.9")),
+        start(ca.issue_certificate()),
+        start(ca.issue_certificate("other", address="127.0.0.9")),
     )
     plain = start()
     for access in (
-        Access((right,), ca_pem=authority.file.read_text()),
-        Access((wrong_name,), fingerprint=compute_fingerprint(authority.directory / "other.pem")),
+        Access((right,), ca_pem=ca.file.read_text()),
+        Access((wrong_name,), fingerprint=compute_fingerprint(ca.directory / "other.pem")),
         Access((wrong_name,), unverified=True),
         Access((f"{plain}/behind/a/proxy",)),
         Access(("http://127.0.0.1:1", plain)),
@@ -121,20 +119,20 @@ async def test_connect_with_ca_fingerprint_path_prefix_or_fallback_url(
         assert await fetch_cluster_name(access) == "books", access
 
 
-async def test_invalid_certificates_are_rejected(authority: CertificateAuthority, start: Start) -> None:
-    ca = authority.file.read_text()
-    old = authority.issue_certificate("old", until=NOW - timedelta(days=1))
+async def test_invalid_certificates_are_rejected(ca: CertificateAuthority, start: Start) -> None:
+    ca_pem = ca.file.read_text()
+    old = ca.issue_certificate("old", until=NOW - timedelta(days=1))
     for access, expected in (
-        (Access((start(authority.issue_certificate()),)), "an untrusted CA"),
+        (Access((start(ca.issue_certificate()),)), "an untrusted CA"),
         (
-            Access((start(authority.issue_certificate("other", address="127.0.0.9")),), ca_pem=ca),
+            Access((start(ca.issue_certificate("other", address="127.0.0.9")),), ca_pem=ca_pem),
             "is not valid for 127.0.0.1",
         ),
-        (Access((start(old),), ca_pem=ca), "has expired"),
-        (Access((start(authority.issue_certificate()),), fingerprint="ab" * 32), "no certificate of"),
-        (Access((start(authority.issue_certificate()),), ca_pem="hello"), "no usable certificate"),
+        (Access((start(old),), ca_pem=ca_pem), "has expired"),
+        (Access((start(ca.issue_certificate()),), fingerprint="ab" * 32), "no certificate of"),
+        (Access((start(ca.issue_certificate()),), ca_pem="hello"), "no usable certificate"),
         (
-            Access((start(authority.issue_certificate()),), ca_pem=ca, client_pem="hello"),
+            Access((start(ca.issue_certificate()),), ca_pem=ca_pem, client_pem="hello"),
             "client certificate cannot be used",
         ),
     ):
@@ -143,8 +141,8 @@ async def test_invalid_certificates_are_rejected(authority: CertificateAuthority
         assert expected in error.message
 
 
-async def test_url_without_cluster_gives_helpful_error(authority: CertificateAuthority, start: Start) -> None:
-    plain, secure = start(), start(authority.issue_certificate())
+async def test_url_without_cluster_gives_helpful_error(ca: CertificateAuthority, start: Start) -> None:
+    plain, secure = start(), start(ca.issue_certificate())
     for url, expected, advice in (
         (plain.replace("http", "https"), "does not support HTTPS", f"try {plain}"),
         (secure.replace("https", "http"), "closed the connection", f"specify {secure}"),

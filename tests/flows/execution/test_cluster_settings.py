@@ -11,14 +11,14 @@ VIRTUAL_TIME = True
 
 
 @pytest.mark.parametrize(
-    ("strategy", "at_once"), [(Strategy.IN_PLACE, "64"), (Strategy.SURGE, "64"), (Strategy.DRAIN, None)]
+    ("strategy", "concurrency"), [(Strategy.IN_PLACE, "64"), (Strategy.SURGE, "64"), (Strategy.DRAIN, None)]
 )
 async def test_recovery_concurrency_is_raised_except_for_drain_strategy(
-    lab: SimulationLab, strategy: Strategy, at_once: str | None
+    lab: SimulationLab, strategy: Strategy, concurrency: str | None
 ) -> None:
     task = await lab.submit_upgrade(strategy)
     await lab.crash_at_event("begun", task.total[0], 0)
-    assert lab.world.persistent.get(RECOVERIES) == at_once
+    assert lab.world.persistent.get(RECOVERIES) == concurrency
 
 
 async def test_recovery_concurrency_is_lower_if_node_may_have_lost_its_disk(lab: SimulationLab) -> None:

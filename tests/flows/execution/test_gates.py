@@ -108,9 +108,9 @@ async def test_breached_gate_fails_task_before_next_node(lab: SimulationLab, wor
     await lab.crash_at_event("begun", second, 1)
 
 
-@pytest.mark.parametrize("way", [BreachAction.PAUSE, BreachAction.WAIT])
-async def test_breached_gate_pauses_task_with_reason(lab: SimulationLab, way: BreachAction, wording) -> None:
-    task = await lab.submit_upgrade(Strategy.IN_PLACE, policy=make_gate_policy(CLOSED, way, wait_timeout_s=120))
+@pytest.mark.parametrize("action", [BreachAction.PAUSE, BreachAction.WAIT])
+async def test_breached_gate_pauses_task_with_reason(lab: SimulationLab, action: BreachAction, wording) -> None:
+    task = await lab.submit_upgrade(Strategy.IN_PLACE, policy=make_gate_policy(CLOSED, action, wait_timeout_s=120))
     first, second, _ = task.total
     before_s = lab.clock.elapsed_s()
     paused = await lab.run_tasks(start_writes_at_step(lab, first, 12))
@@ -120,7 +120,7 @@ async def test_breached_gate_pauses_task_with_reason(lab: SimulationLab, way: Br
     assert f"task resume {task.id}" in reason
     assert (paused.waits.kind, paused.waits.actions) == (WaitKind.PAUSE, (WaitAction.RESUME,))
     assert reason == wording
-    if way is BreachAction.WAIT:
+    if action is BreachAction.WAIT:
         assert lab.clock.elapsed_s() - before_s > 120
     changed = await lab.service.set_policy(task.id, NO_GATES)
     assert (changed.paused, changed.at_rest) == (True, True), "only a person ends a pause"

@@ -184,9 +184,9 @@ async def test_recovery_limit_is_not_raised_if_load_is_high_or_unknown(lab: Simu
     assert (seen, get_raised_limits(now)) == ([], {})
 
 
-@pytest.mark.parametrize(("load", "way"), [(3.0, ["83886080b", "None"]), (None, ["None"])])
+@pytest.mark.parametrize(("load", "action"), [(3.0, ["83886080b", "None"]), (None, ["None"])])
 async def test_recovery_limit_is_lowered_when_load_increases(
-    fast_home: Path, load: float | None, way: list[str]
+    fast_home: Path, load: float | None, action: list[str]
 ) -> None:
     async with open_large_lab(fast_home, copy_mib=8192) as lab:
         seen = record_limit_changes(lab)
@@ -195,7 +195,7 @@ async def test_recovery_limit_is_lowered_when_load_increases(
             await lab.clock.sleep(35)
             make_load_setter(lab, load)()
             await lab.clock.sleep(24)
-            assert seen == ["83886080b", "167772160b", *way]
+            assert seen == ["83886080b", "167772160b", *action]
             row = (await lab.reload_task(task)).get_node_steps(task.total[0])[0]
             assert row.status is StepStatus.RUNNING, "the evacuation still runs"
 

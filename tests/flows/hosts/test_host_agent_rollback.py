@@ -239,7 +239,7 @@ def test_cleanup_preserves_rollback_data(host: AgentShell) -> None:
 
 
 @pytest.mark.parametrize(
-    "harm",
+    "damage",
     [
         pytest.param("printf '#!/bin/sh\\nexit 1' >bin/ln; chmod +x bin/ln", id="no-hard-links"),
         pytest.param("mv one/nodes/0/indices elsewhere; ln -s $HOST/elsewhere one/nodes/0/indices", id="symlink"),
@@ -248,9 +248,9 @@ def test_cleanup_preserves_rollback_data(host: AgentShell) -> None:
         pytest.param("echo 'path.shared_data: /more' >>engine/config/elasticsearch.yml", id="shared-data"),
     ],
 )
-def test_check_detects_data_that_cannot_be_saved_for_rollback(host: AgentShell, harm: str, wording) -> None:
+def test_check_detects_data_that_cannot_be_saved_for_rollback(host: AgentShell, damage: str, wording) -> None:
     assert run_agent(host, "keepable") == ""
-    host.run(f"cd $HOST; {harm}")
+    host.run(f"cd $HOST; {damage}")
     before = read_node_files(host)
     refusal = run_agent(host, "keepable")
     assert refusal == wording

@@ -78,7 +78,7 @@ def assert_has_request_id(response: Response, **_: object) -> None:
 
 
 def make_sdk_client(server: RunningServer, kind: type = CssClient) -> Any:
-    credentials = BasicCredentials(server.mine.ak, server.mine.sk, server.mine.project_id)
+    credentials = BasicCredentials(server.credentials.ak, server.credentials.sk, server.credentials.project_id)
     handler = HttpHandler().add_response_handler(assert_has_request_id)
     return kind.new_builder().with_credentials(credentials).with_endpoint(server.url).with_http_handler(handler).build()
 
@@ -344,7 +344,7 @@ MIGRATE_BODY = {
 
 @pytest.fixture
 def terraform(server: RunningServer) -> TerraformClient:
-    return TerraformClient(server.url, server.mine)
+    return TerraformClient(server.url, server.credentials)
 
 
 def test_terraform_upgrades_and_changes_zones(server: RunningServer, terraform: TerraformClient) -> None:
@@ -398,7 +398,7 @@ def test_terraform_retries_aborts_replaces_and_restarts(server: RunningServer, t
     terraform.wait_until_idle(other)
     (task,) = server.list_tasks(other)
     assert (task.kind, task.status, task.total) == (TaskKind.REPLACING, TaskStatus.SUCCESS, (other.nodes[2].name,))
-    path = f"/v2.0/{server.mine.project_id}/clusters/{other.id}/restart"
+    path = f"/v2.0/{server.credentials.project_id}/clusters/{other.id}/restart"
     assert terraform.call("POST", path, {"type": "role", "value": "all"}).status_code == 200
     server.abort_and_wait(other)
     assert server.list_tasks(other)[0].kind is TaskKind.REBOOTING

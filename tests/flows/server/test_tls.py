@@ -21,7 +21,7 @@ from tests.support.fake_hosts.certificates import NOW, CertificateAuthority
 
 
 @pytest.fixture
-def authority(tmp_path: Path) -> CertificateAuthority:
+def ca(tmp_path: Path) -> CertificateAuthority:
     return CertificateAuthority(tmp_path)
 
 
@@ -34,12 +34,12 @@ def fetch_certificate_serial(context: ssl.SSLContext, url: str) -> int:
 
 
 def test_server_serves_tls_and_reloads_certificate_on_sighup(
-    fast_home: Path, authority: CertificateAuthority, monkeypatch: pytest.MonkeyPatch
+    fast_home: Path, ca: CertificateAuthority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    files = authority.issue_certificate()
+    files = ca.issue_certificate()
     monkeypatch.setenv("SHARDLIFT_TLS_CERT_FILE", str(files.cert))
     monkeypatch.setenv("SHARDLIFT_TLS_KEY_FILE", str(files.key))
-    context = create_client_tls_context(Settings(home=fast_home, tls_ca_file=str(authority.file)))
+    context = create_client_tls_context(Settings(home=fast_home, tls_ca_file=str(ca.file)))
     with run_server_process(fast_home) as (process, info):
         url = info["url"]
         assert url.startswith("https://127.0.0.1:")
@@ -63,7 +63,7 @@ def test_server_serves_tls_and_reloads_certificate_on_sighup(
             process.send_signal(signal.SIGHUP)
             return next(line for line in process.stderr if "certificate_" in line)  # type: ignore[union-attr]
 
-        authority.issue_certificate()
+        ca.issue_certificate()
         assert "certificate_renewed" in reload_certificate()
         renewed = fetch_certificate_serial(context, url)
         assert renewed != before
@@ -88,9 +88,9 @@ def test_server_serves_tls_and_reloads_certificate_on_sighup(
     ],
 )
 def test_server_does_not_start_with_invalid_tls_files(
-    fast_home: Path, authority: CertificateAuthority, how: str, field: str, wording
+    fast_home: Path, ca: CertificateAuthority, how: str, field: str, wording
 ) -> None:
-    files = authority.issue_certificate(password=b"secret" if how == "key encrypted" else b"")
+    files = ca.issue_certificate(password=b"secret" if how == "key encrypted" else b"")
     cert, key = str(files.cert), str(files.key)
     match how:
         case "no key given":
@@ -102,7 +102,7 @@ def test_server_does_not_start_with_invalid_tls_files(
         case "key missing":
             files.key.unlink()
         case "cert is a folder":
-            cert = str(authority.directory)
+            cert = str(ca.directory)
         case "cert is endless":
             cert = "/dev/zero"
         case "cert is none":
@@ -110,7 +110,7 @@ def test_server_does_not_start_with_invalid_tls_files(
         case "key is none":
             files.key.write_text("no key")
         case "key of another":
-            key = str(authority.issue_certificate("other").key)
+            key = str(ca.issue_certificate("other").key)
     with pytest.raises(UsageError) as error:
         serve.run(Settings(home=fast_home, port=0, tls_cert_file=cert, tls_key_file=key))
     problem, _, cause = error.value.message.partition(": ")  # the cause comes from the OS or a library
@@ -122,20 +122,20 @@ def test_server_does_not_start_with_invalid_tls_files(
     assert not (fast_home / "shardlift.db").exists(), "the error comes before anything else"
 
 
-def test_certificate_problems_produce_warnings(authority: CertificateAuthority, wording) -> None:
-    assert validate_tls_files(authority.issue_certificate(), "127.0.0.1", NOW) == ()
-    assert validate_tls_files(authority.issue_certificate(), "0.0.0.0", NOW) == ()
-    assert validate_tls_files(authority.issue_certificate(), "css.example.org", NOW) == ()
+def test_certificate_problems_produce_warnings(ca: CertificateAuthority, wording) -> None:
+    assert validate_tls_files(ca.issue_certificate(), "127.0.0.1", NOW) == ()
+    assert validate_tls_files(ca.issue_certificate(), "0.0.0.0", NOW) == ()
+    assert validate_tls_files(ca.issue_certificate(), "css.example.org", NOW) == ()
     for host in ("127.0.0.2", "example.com", "a.css.example.org"):
-        (warning,) = validate_tls_files(authority.issue_certificate(), host, NOW)
+        (warning,) = validate_tls_files(ca.issue_certificate(), host, NOW)
         assert host in warning
         assert warning == wording(name=host)
     for case, days in (("expired", -1), ("expiring", 5)):
-        (warning,) = validate_tls_files(authority.issue_certificate(until=NOW + timedelta(days=days)), "127.0.0.1", NOW)
+        (warning,) = validate_tls_files(ca.issue_certificate(until=NOW + timedelta(days=days)), "127.0.0.1", NOW)
         assert warning == wording(name=case)
-    (warning,) = validate_tls_files(authority.issue_certificate(), "127.0.0.1", NOW - timedelta(days=2))
+    (warning,) = validate_tls_files(ca.issue_certificate(), "127.0.0.1", NOW - timedelta(days=2))
     assert warning == wording(name="not-yet-valid")
-    files = authority.issue_certificate()
+    files = ca.issue_certificate()
     files.key.chmod(0o644)
     (warning,) = validate_tls_files(files, "127.0.0.1", NOW)
     assert warning == wording(name="readable-key")

@@ -58,7 +58,7 @@ class SimClusterFactory:
 
 
 @pytest.fixture(scope="module")
-def maker() -> Iterator[SimClusterFactory]:
+def factory() -> Iterator[SimClusterFactory]:
     with create_temp_state_dir() as state_dir, asyncio.Runner() as runner:
         given_settings = Settings(home=state_dir)
         opened = open_service(given_settings, backend=open_backend(given_settings, in_memory=True), alone=True)
@@ -75,19 +75,19 @@ def maker() -> Iterator[SimClusterFactory]:
 @example("opensearch:2.19.4", {InstanceType.ESS: 12}, 3)
 @example("elasticsearch:7.10.2", {InstanceType.CLIENT: 2, InstanceType.COLD: 3, InstanceType.MASTER: 7}, 3)
 def test_any_cluster_topology_turns_green_or_is_rejected(
-    maker: SimClusterFactory, image: str, roles: Counts, zones: int
+    factory: SimClusterFactory, image: str, roles: Counts, zones: int
 ) -> None:
     zone_names = tuple(f"zone-{number}" for number in range(1, zones + 1))
     may_be_master = InstanceType.ESS in roles or InstanceType.MASTER in roles
     holds_data = InstanceType.ESS in roles or InstanceType.COLD in roles
     if not (may_be_master and holds_data):
         with pytest.raises(UsageError) as error:
-            maker.create(image, roles, zone_names)
+            factory.create(image, roles, zone_names)
         assert error.value.field == "roles"
         assert error.value.remedy
         assert "\n" not in error.value.message
         return
-    cluster, observation = maker.create(image, roles, zone_names)
+    cluster, observation = factory.create(image, roles, zone_names)
     assert {member.name for member in observation.nodes} == {node.name for node in cluster.nodes}
     assert observation.health.status is Health.GREEN
     assert observation.elected is not None

@@ -112,7 +112,7 @@ class RunningServer:
     def __init__(
         self, service: Service, backend: _Backend, url: str, credentials: Credentials, other: Credentials
     ) -> None:
-        self.service, self._backend, self.url, self.mine, self.other = service, backend, url, credentials, other
+        self.service, self._backend, self.url, self.credentials, self.other = service, backend, url, credentials, other
         self._loop = asyncio.get_running_loop()
         self._names = (f"css-{number}" for number in itertools.count(1))
         self._addresses = (f"127.77.{number // 250}.{number % 250 + 1}" for number in itertools.count())
@@ -132,7 +132,7 @@ class RunningServer:
     ) -> Cluster:
         """Add a green cluster with two indices of 10 MiB. `settings` apply to the second index."""
         return self.run_coroutine(
-            self._add_cluster(name or next(self._names), nodes, zones, who or self.mine, settings or {})
+            self._add_cluster(name or next(self._names), nodes, zones, who or self.credentials, settings or {})
         )
 
     async def _add_cluster(
@@ -193,7 +193,7 @@ class RunningServer:
         self, method: str, path: str, *, body: bytes = b"", who: Credentials | None = None
     ) -> dict[str, str]:
         """Return the headers of a signed request to this server."""
-        who = who or self.mine
+        who = who or self.credentials
         return sign_request(method, self.url + path, ak=who.ak, sk=who.sk, now=SystemClock().now(), body=body)
 
 
@@ -217,7 +217,7 @@ def run_test_server() -> Iterator[RunningServer]:
             with _run_server_thread(state_dir) as server:
                 yield server
                 httpx.get(f"{server.url}/api/v1/keys", headers={"X-Auth-Token": "wrong"}, timeout=_TIMEOUT_S)
-                secrets = [secret for key in (server.mine, server.other) for secret in (key.sk, key.token)]
+                secrets = [secret for key in (server.credentials, server.other) for secret in (key.sk, key.token)]
             log = str(logged)
             assert "sign_in_refused" in log
             assert not [secret for secret in secrets if secret in log]
@@ -282,8 +282,8 @@ def connect_otc(server: RunningServer, token: str | None = None) -> Connection:
     """Return an OpenStack connection to the project `mine`. Uses a token because there is no identity service."""
     connection = Connection(
         auth_type="admin_token",
-        auth={"endpoint": server.url, "token": token or server.mine.token},
-        css_endpoint_override=f"{server.url}/v1.0/{server.mine.project_id}",
+        auth={"endpoint": server.url, "token": token or server.credentials.token},
+        css_endpoint_override=f"{server.url}/v1.0/{server.credentials.project_id}",
     )
     sdk.register_otc_extensions(connection)
     return connection

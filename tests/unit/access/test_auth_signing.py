@@ -142,11 +142,11 @@ def test_signed_header_must_appear_exactly_once(wording) -> None:
     assert str(raised.value) == wording
 
 
-@pytest.mark.parametrize("away", [timedelta(minutes=15), timedelta(minutes=-15)])
-def test_clock_skew_is_limited_to_15_minutes(away: timedelta, wording) -> None:
-    verify_request(make_signed_request(), now=NOW + away)
+@pytest.mark.parametrize("skew", [timedelta(minutes=15), timedelta(minutes=-15)])
+def test_clock_skew_is_limited_to_15_minutes(skew: timedelta, wording) -> None:
+    verify_request(make_signed_request(), now=NOW + skew)
     with pytest.raises(SignatureError) as raised:
-        verify_request(make_signed_request(), now=NOW + away * 1.01)
+        verify_request(make_signed_request(), now=NOW + skew * 1.01)
     assert str(raised.value) == wording
 
 

@@ -179,13 +179,15 @@ async def test_cross_site_sign_in_form_is_rejected(api: ApiClient, key: Credenti
     assert await browser.fetch_current_user() == f"mine (key {key.ak[:8]}), operator"
 
 
-@pytest.mark.parametrize("way", ["token", "link", "shared link"])
-async def test_replacing_another_users_session_requires_confirmation(api: ApiClient, key, way: str) -> None:
+@pytest.mark.parametrize("method", ["token", "link", "shared link"])
+async def test_replacing_another_users_session_requires_confirmation(api: ApiClient, key, method: str) -> None:
     owner_browser = await sign_in_as_owner(api)
-    if way == "token":
+    if method == "token":
         prompt = await owner_browser.post("/sign-in", data={"token": key.token}, follow_redirects=True)
     else:
-        prompt = await owner_browser.get(f"{await create_sign_in_link(api, key.token, shared=way != 'link')}?guest=yes")
+        prompt = await owner_browser.get(
+            f"{await create_sign_in_link(api, key.token, shared=method != 'link')}?guest=yes"
+        )
     assert await owner_browser.fetch_current_user() == "root, owner"
     (change,) = re.findall(r'action="(/enter/[^"]+)"', prompt.text)
     assert ((await owner_browser.post(change)).status_code, await owner_browser.fetch_current_user()) == (

@@ -170,9 +170,11 @@ async def test_liveness_check_depends_on_node_response(reply: FakeResponse, expe
         assert await engine.is_reachable("n1") is expected
 
 
-@pytest.mark.parametrize(("heard", "expected"), [({"nodes": {"id": {"version": "7.10.2"}}}, True), ({}, False)])
-async def test_node_without_address_is_checked_through_another_node(heard: dict[str, object], expected: bool) -> None:
-    node = FakeNode(respond_with(FakeResponse(200, heard)))
+@pytest.mark.parametrize(("response", "expected"), [({"nodes": {"id": {"version": "7.10.2"}}}, True), ({}, False)])
+async def test_node_without_address_is_checked_through_another_node(
+    response: dict[str, object], expected: bool
+) -> None:
+    node = FakeNode(respond_with(FakeResponse(200, response)))
     async with serve_nodes(node) as endpoints, RestEngine(Transport(endpoints, request_timeout_s=10)) as engine:
         assert await engine.is_reachable("lab-spare-master") is expected
     assert node.requests[-1].path == "/_nodes/lab-spare-master/none"
@@ -268,10 +270,10 @@ def test_privilege_name_with_brackets_is_parsed(reason: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("days", "ours", "says"), [(-1, True, "certificate has expired"), (9, False, "unable to get local issuer")]
+    ("days", "ours", "message"), [(-1, True, "certificate has expired"), (9, False, "unable to get local issuer")]
 )
 async def test_untrusted_certificate_error_includes_reason(
-    tmp_path: Path, days: int, ours: bool, says: str, wording
+    tmp_path: Path, days: int, ours: bool, message: str, wording
 ) -> None:
     ca = CertificateAuthority(tmp_path)
     ca.issue_certificate("node", until=NOW + timedelta(days=days))
@@ -283,7 +285,7 @@ async def test_untrusted_certificate_error_includes_reason(
             request_timeout_s=5,
             tls=make_client_ssl_context(ca.file) if ours else create_default_tls_context(),
         )
-        with pytest.raises(EngineError, match=rf"n1 .*\(.*{says}") as refused:
+        with pytest.raises(EngineError, match=rf"n1 .*\(.*{message}") as refused:
             await client.request(GET)
         await client.close()
     assert refused.value.remedy == wording
@@ -295,7 +297,7 @@ async def test_deeply_nested_json_is_rejected() -> None:
 
 
 @pytest.mark.parametrize(
-    ("given", "asked"),
+    ("given", "requested"),
     [
         ("http://[::1]:9201", "http://[::1]:9201"),
         ("http://[::1]", "http://[::1]:9200"),
@@ -303,9 +305,9 @@ async def test_deeply_nested_json_is_rejected() -> None:
         ("https://proxy/my search", "https://proxy/my%20search"),
     ],
 )
-def test_base_url_keeps_ipv6_brackets_and_path_and_adds_default_port(given: str, asked: str) -> None:
+def test_base_url_keeps_ipv6_brackets_and_path_and_adds_default_port(given: str, requested: str) -> None:
     """Test the URL helper directly, because not every machine can listen on these addresses and ports."""
-    assert transport._normalize_base_url(given) == asked
+    assert transport._normalize_base_url(given) == requested
 
 
 @pytest.mark.parametrize("first", [OK, RESET], ids=["response", "reset"])

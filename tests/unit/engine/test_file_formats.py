@@ -158,12 +158,12 @@ def test_quoted_password_triggers_warning(tmp_path: Path, capsys: pytest.Capture
 
 
 @pytest.fixture
-def authority(tmp_path: Path) -> CertificateAuthority:
+def ca(tmp_path: Path) -> CertificateAuthority:
     return CertificateAuthority(tmp_path)
 
 
-def test_ca_certificate_is_read_in_all_supported_formats(tmp_path: Path, authority: CertificateAuthority) -> None:
-    pem = authority.file.read_text()
+def test_ca_certificate_is_read_in_all_supported_formats(tmp_path: Path, ca: CertificateAuthority) -> None:
+    pem = ca.file.read_text()
     other = tmp_path / "other"
     other.mkdir()
     second = CertificateAuthority(other).file.read_text()
@@ -187,16 +187,16 @@ def test_ca_certificate_is_read_in_all_supported_formats(tmp_path: Path, authori
     assert len(context.get_ca_certs()) >= 2
 
 
-def test_large_ca_bundle_is_accepted(tmp_path: Path, authority: CertificateAuthority) -> None:
+def test_large_ca_bundle_is_accepted(tmp_path: Path, ca: CertificateAuthority) -> None:
     bundle = tmp_path / "bundle.crt"
-    bundle.write_text(authority.file.read_text() * 400)
+    bundle.write_text(ca.file.read_text() * 400)
     defaults = dict.fromkeys(("user", "password_file", "api_key_file", "token_file", "client_cert", "fingerprint"))
     sent = build_cluster_access("https://node:9200", ca=bundle, insecure=False, **defaults)  # type: ignore[arg-type]
     assert str(sent["ca_pem"]).count("BEGIN CERTIFICATE") == 400
 
 
-def test_unsupported_certificate_format_suggests_conversion_command(authority: CertificateAuthority, wording) -> None:
-    files = authority.issue_certificate()
+def test_unsupported_certificate_format_suggests_conversion_command(ca: CertificateAuthority, wording) -> None:
+    files = ca.issue_certificate()
     certificate = x509.load_pem_x509_certificate(files.cert.read_bytes())
     key = load_pem_private_key(files.key.read_bytes(), None)
     bag = pkcs12.serialize_key_and_certificates(b"x", key, certificate, None, NoEncryption())  # type: ignore[arg-type]
@@ -212,9 +212,9 @@ def test_unsupported_certificate_format_suggests_conversion_command(authority: C
     assert isinstance(create_tls_context(both), ssl.SSLContext)
 
 
-def test_server_accepts_concatenated_pem_files_from_windows(authority: CertificateAuthority) -> None:
-    files = authority.issue_certificate()
-    joined = files.cert.read_text().rstrip("\n") + authority.file.read_text()
+def test_server_accepts_concatenated_pem_files_from_windows(ca: CertificateAuthority) -> None:
+    files = ca.issue_certificate()
+    joined = files.cert.read_text().rstrip("\n") + ca.file.read_text()
     files.cert.write_text(joined.replace("\n", "\r\n"), "utf-8-sig")
     files.key.write_text(files.key.read_text(), "utf-16")
     assert validate_tls_files(files, "127.0.0.1", NOW) == ()

@@ -55,12 +55,12 @@ async def test_stop_is_sent_even_if_engine_already_exited(tmp_path: Path) -> Non
 
 
 @pytest.mark.parametrize(
-    ("found", "cause"),
+    ("reported", "cause"),
     [("java.lang.IllegalStateException: no heap", "no heap"), ("", ""), (DriverError("no journal"), "")],
     ids=["cause", "no-cause", "no-journal"],
 )
-async def test_unit_start_failure_includes_cause_from_log(tmp_path: Path, found, cause, wording) -> None:
-    _, nodes = make_remote_hosts(tmp_path, fetch_process=[STOPPED, STOPPED, FAILED], explain_exit=[found])
+async def test_unit_start_failure_includes_cause_from_log(tmp_path: Path, reported, cause, wording) -> None:
+    _, nodes = make_remote_hosts(tmp_path, fetch_process=[STOPPED, STOPPED, FAILED], explain_exit=[reported])
     with pytest.raises(DriverError) as raised:
         await nodes.start(NODE)
     assert raised.value.message == wording

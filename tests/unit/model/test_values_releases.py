@@ -51,15 +51,15 @@ def test_release_name_is_normalized_for_opensearch_cluster(typed: str, read: str
 
 
 @pytest.mark.parametrize(
-    ("typed", "found"),
+    ("typed", "expected"),
     [
         ("3.4", "opensearch:3.4.0"),
         ("Open Search 2.x", "opensearch:2.19.6"),
         ("elasticsearch=1:8.19.14-1", "elasticsearch:8.19.14"),
     ],
 )
-def test_catalog_infers_engine_from_unambiguous_version(tmp_path: Path, typed: str, found: str) -> None:
-    assert ImageCatalog(tmp_path).find(typed).reference == found
+def test_catalog_infers_engine_from_unambiguous_version(tmp_path: Path, typed: str, expected: str) -> None:
+    assert ImageCatalog(tmp_path).find(typed).reference == expected
 
 
 def test_latest_resolves_to_newest_release_of_engine(tmp_path: Path) -> None:

@@ -177,7 +177,7 @@ def test_only_restart_is_allowed_before_finalize(kind: TaskKind) -> None:
 
 
 @pytest.mark.parametrize(
-    "asked",
+    "rule_input",
     [
         make_full_restart_input(1, downtime=False),
         make_full_restart_input(2, downtime=False),
@@ -195,8 +195,8 @@ def test_only_restart_is_allowed_before_finalize(kind: TaskKind) -> None:
         ),
     ],
 )
-def test_small_cluster_is_rejected_with_single_downtime_hint(asked: RuleInput, wording) -> None:
-    plan, _, findings = plan_and_forecast(asked)
+def test_small_cluster_is_rejected_with_single_downtime_hint(rule_input: RuleInput, wording) -> None:
+    plan, _, findings = plan_and_forecast(rule_input)
     (offer,) = (finding for finding in findings if "--downtime" in finding.remedy)
     assert (plan, offer.severity) == (None, BLOCK)
     assert offer.remedy == wording

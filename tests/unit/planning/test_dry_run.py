@@ -89,19 +89,19 @@ def draw_cluster(draw: st.DrawFn) -> RuleInput:
 
 @settings(max_examples=100)
 @given(draw_cluster())
-def test_dry_run_makes_valid_moves_and_accounts_for_all_copies(asked: RuleInput):
-    plan = build_draft_plan(asked)
-    naive = MoveValidator(asked, plan)
-    result = simulate_plan(asked, plan, naive.record_move)
+def test_dry_run_makes_valid_moves_and_accounts_for_all_copies(rule_input: RuleInput):
+    plan = build_draft_plan(rule_input)
+    naive = MoveValidator(rule_input, plan)
+    result = simulate_plan(rule_input, plan, naive.record_move)
     assert not naive.violations
-    assert result == simulate_plan(asked, plan), "the same input gives the same forecast"
+    assert result == simulate_plan(rule_input, plan), "the same input gives the same forecast"
     assert sum(node.copies for node in result.nodes) == naive.moves
     first = result.nodes[0]
-    assert first.copies + first.kept + first.held + first.dropped == len(asked.seen.get_node_copies(first.name))
+    assert first.copies + first.kept + first.held + first.dropped == len(rule_input.seen.get_node_copies(first.name))
     if result.ends and not result.stuck and not any(node.dropped for node in result.nodes):
         assert not naive.ended, "a node was left with copies on it"
         assert result.waiting == 0
-    assert_stuck_copies_have_no_target(asked, replace(plan, batches=plan.batches[:1]))
+    assert_stuck_copies_have_no_target(rule_input, replace(plan, batches=plan.batches[:1]))
 
 
 def assert_stuck_copies_have_no_target(inputs: RuleInput, plan: Plan) -> None:

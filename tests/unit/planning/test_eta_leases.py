@@ -57,7 +57,7 @@ def make_retained_copies(behind: int, *, docs: int = 1_000_000) -> tuple[Retenti
 
 
 @pytest.mark.parametrize(
-    ("looks", "again"),
+    ("observations", "again"),
     [
         ([(0, make_retained_copies(900_000))], False),  # one sample is inconclusive
         (
@@ -78,6 +78,6 @@ def make_retained_copies(behind: int, *, docs: int = 1_000_000) -> tuple[Retenti
     ],
 )
 def test_recurring_lease_wait_is_predicted_from_write_rate(
-    looks: list[tuple[float, tuple[RetentionLease, ...]]], *, again: bool
+    observations: list[tuple[float, tuple[RetentionLease, ...]]], *, again: bool
 ) -> None:
-    assert needs_another_lease_wait(looks, 40 << 20) is again
+    assert needs_another_lease_wait(observations, 40 << 20) is again

@@ -68,13 +68,15 @@ async def test_rebalancing_wait_times_out() -> None:
 
 
 @pytest.mark.parametrize(
-    ("size_gib", "waited_s", "said"), [(40, 600, ""), (400, 0, "which will take about 2 h 50 min")]
+    ("size_gib", "waited_s", "expected"), [(40, 600, ""), (400, 0, "which will take about 2 h 50 min")]
 )
-async def test_wait_is_skipped_if_rebalancing_cannot_finish_in_time(size_gib: int, waited_s: float, said: str) -> None:
+async def test_wait_is_skipped_if_rebalancing_cannot_finish_in_time(
+    size_gib: int, waited_s: float, expected: str
+) -> None:
     clock = VirtualClock()
     engine, balancing = cast("Engine", RebalancingEngine(clock, 1000)), FinalBalancing(size_gib << 30, 1)
     notes = await restore_cluster_settings(
         cast("UndoLog", EmptyUndoLog()), engine, clock, timeout_s=600, balancing=balancing
     )
     assert clock.elapsed_s() == pytest.approx(waited_s)
-    assert "".join(notes).partition(", ")[2] == said
+    assert "".join(notes).partition(", ")[2] == expected

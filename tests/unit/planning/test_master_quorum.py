@@ -254,11 +254,11 @@ def can_become_master(node: ObservedNode) -> bool:
 
 
 @given(draw_cluster())
-def test_every_planned_batch_preserves_quorum(asked: RuleInput) -> None:
+def test_every_planned_batch_preserves_quorum(rule_input: RuleInput) -> None:
     """Count the votes naively, assuming the worst voting configuration that the engine could choose."""
-    batches = make_batches(asked)
-    votes = {node.name for node in asked.seen.nodes if "cluster_manager" in node.roles}
-    electable = {node.name for node in asked.seen.nodes if can_become_master(node)}
+    batches = make_batches(rule_input)
+    votes = {node.name for node in rule_input.seen.nodes if "cluster_manager" in node.roles}
+    electable = {node.name for node in rule_input.seen.nodes if can_become_master(node)}
     size = len(votes) if len(votes) % 2 else len(votes) - 1
     for batch in batches:
         stopping = {node.name for node in batch} & votes
@@ -266,35 +266,37 @@ def test_every_planned_batch_preserves_quorum(asked: RuleInput) -> None:
             continue
         assert 2 * (size - len(stopping)) > size, "in the worst case, each of them has a vote"
         assert len(electable - stopping) >= 3
-    if asked.seen.elected is not None:
-        assert batches[-1][-1].name == asked.seen.elected, "the mastership moves once"
+    if rule_input.seen.elected is not None:
+        assert batches[-1][-1].name == rule_input.seen.elected, "the mastership moves once"
     stopped = [node.name for batch in batches for node in batch]
-    assert sorted(stopped) == sorted(node.name for node in asked.cluster.nodes), "each node stops exactly once"
+    assert sorted(stopped) == sorted(node.name for node in rule_input.cluster.nodes), "each node stops exactly once"
 
 
 @given(draw_cluster(), st.data())
-def test_batch_never_stops_majority_of_voters(asked: RuleInput, data: st.DataObject) -> None:
+def test_batch_never_stops_majority_of_voters(rule_input: RuleInput, data: st.DataObject) -> None:
     """The quorum must hold for any voting configuration, even if other nodes are down."""
-    names = [node.name for node in asked.seen.nodes]
-    batch = data.draw(st.one_of(st.sampled_from(make_batches(asked)), st.lists(st.sampled_from(asked.cluster.nodes))))
-    node: Node = data.draw(st.sampled_from(batch or asked.cluster.nodes))
+    names = [node.name for node in rule_input.seen.nodes]
+    batch = data.draw(
+        st.one_of(st.sampled_from(make_batches(rule_input)), st.lists(st.sampled_from(rule_input.cluster.nodes)))
+    )
+    node: Node = data.draw(st.sampled_from(batch or rule_input.cluster.nodes))
     peers = frozenset(peer.name for peer in batch) - {node.name}
     down = data.draw(st.just(frozenset()) | st.frozensets(st.sampled_from(names), max_size=2)) - {node.name}
-    eligible = {member.name for member in asked.seen.nodes if member.is_master_eligible}
+    eligible = {member.name for member in rule_input.seen.nodes if member.is_master_eligible}
     voters = data.draw(st.frozensets(st.sampled_from(sorted(eligible) or names), min_size=1))
-    members = tuple(member for member in asked.seen.nodes if member.name not in down)
+    members = tuple(member for member in rule_input.seen.nodes if member.name not in down)
     voting = VotingConfig(frozenset(f"id-{name}" for name in voters), frozenset())
     findings = check_node(
         replace(
-            asked,
-            seen=replace(asked.seen, nodes=members, voting=voting),
+            rule_input,
+            seen=replace(rule_input.seen, nodes=members, voting=voting),
             node=node,
             batch_peers=peers,
             budget=len(peers) + 1,
         )
     )
     if {"master_quorum", "one_master_at_a_time"} & get_blocking_rules(findings) or not get_observed_node(
-        asked, node
+        rule_input, node
     ).is_master_eligible:
         return
     stopping = {node.name, *peers}

@@ -47,7 +47,7 @@ def test_restart_selects_nodes_by_name_id_position_or_pattern(
 
 
 @pytest.mark.parametrize(
-    ("names", "by", "typed", "says"),
+    ("names", "by", "typed", "message"),
     [
         (BOOKS, "node", "books-ess-esn-1", "did you mean books-ess-esn-1-1? its nodes are books-ess-esn-1-1, books"),
         (LOGS, "node", "es-1*,ES-2", "has no node 'ES-2'; did you mean es-2?"),
@@ -60,14 +60,14 @@ def test_restart_selects_nodes_by_name_id_position_or_pattern(
         (LOGS, "role", "ess-cold", "its nodes are of the types ess"),
     ],
 )
-def test_unknown_name_raises_error_with_suggestion(names: tuple[str, ...], by, typed: str, says: str) -> None:
+def test_unknown_name_raises_error_with_suggestion(names: tuple[str, ...], by, typed: str, message: str) -> None:
     with pytest.raises(UsageError) as refused:
         build_move_intent(make_cluster_with_nodes(names), RestartRequest("", by, typed), None)
-    assert says in f"{refused.value.message}; {refused.value.remedy}"
+    assert message in f"{refused.value.message}; {refused.value.remedy}"
 
 
 @pytest.mark.parametrize(
-    ("by", "typed", "says"),
+    ("by", "typed", "message"),
     [
         ("node", "es-1,ES-2", "has no node 'ES-2', so the restart skips it; did you mean es-2?"),
         ("node", "id-a,2", "2 could mean es-10, which is at that position, or es-2, so the restart skips it"),
@@ -76,10 +76,10 @@ def test_unknown_name_raises_error_with_suggestion(names: tuple[str, ...], by, t
     ],
     ids=lambda value: value[:12],
 )
-def test_unknown_names_in_list_are_skipped_with_warning(by, typed: str, says: str) -> None:
+def test_unknown_names_in_list_are_skipped_with_warning(by, typed: str, message: str) -> None:
     intent = build_move_intent(make_cluster_with_nodes(LOGS), RestartRequest("", by, typed), None)
     assert intent.chosen == {"es-1"}
-    assert says in f"{intent.skipped[0].reason}; {intent.skipped[0].remedy}"
+    assert message in f"{intent.skipped[0].reason}; {intent.skipped[0].remedy}"
 
 
 def test_replace_accepts_node_position_but_not_pattern() -> None:

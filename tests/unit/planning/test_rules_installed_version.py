@@ -46,7 +46,7 @@ def test_third_party_package_is_compared_by_engine_version(engine_version: str, 
 
 
 @pytest.mark.parametrize(
-    ("change", "way_back"),
+    ("change", "recovery"),
     [
         ({}, RecoveryMethod.REJECT),
         ({"offered": (str(NEW.version),)}, RecoveryMethod.NO_OLD_PACKAGE),
@@ -54,13 +54,13 @@ def test_third_party_package_is_compared_by_engine_version(engine_version: str, 
     ],
 )
 def test_rejection_is_offered_only_if_running_version_is_restorable(
-    change: dict[str, object], way_back: RecoveryMethod
+    change: dict[str, object], recovery: RecoveryMethod
 ) -> None:
     hosts = {name: replace(REPLACED, home=f"/opt/{name}", **change) for name in NAMES}  # type: ignore[arg-type]
     inputs = make_rule_input(hosts=hosts, canary=True)
     plan, forecast, findings = plan_and_forecast(inputs)
-    assert choose_recovery_method(inputs, findings, forecast) is way_back
-    assert plan.canary.lacks_old_version == (way_back is RecoveryMethod.NO_OLD_PACKAGE)
+    assert choose_recovery_method(inputs, findings, forecast) is recovery
+    assert plan.canary.lacks_old_version == (recovery is RecoveryMethod.NO_OLD_PACKAGE)
 
 
 def test_later_hop_assumes_version_installed_by_previous_hop() -> None:

@@ -23,12 +23,12 @@ from tests.support.planning.generated_inputs import (
 
 @settings(max_examples=60)
 @given(rule_inputs, st.permutations(CLUSTER.nodes))
-def test_rule_invariants_hold_for_any_cluster(asked: RuleInput, order: list) -> None:
+def test_rule_invariants_hold_for_any_cluster(rule_input: RuleInput, order: list) -> None:
     """Check all invariants in one test, because generating a cluster is slower than running the rules."""
-    assert_findings_are_complete(asked, order)
-    assert_last_copy_blocks_stop(asked)
-    assert_missing_data_blocks_plan(asked)
-    assert_unknown_disk_blocks_plan(asked)
+    assert_findings_are_complete(rule_input, order)
+    assert_last_copy_blocks_stop(rule_input)
+    assert_missing_data_blocks_plan(rule_input)
+    assert_unknown_disk_blocks_plan(rule_input)
 
 
 def assert_findings_are_complete(inputs: RuleInput, order: list) -> None:

@@ -359,15 +359,15 @@ def test_cluster_on_target_version_gets_no_upgrade_warnings(home: str) -> None:
     assert (count_findings(Version(3, 3, 2)), count_findings(NEW.version)) == (2, 0)
 
 
-@pytest.mark.parametrize(("name", "asks"), [("repository-s3", False), ("analysis-icu", True)])
-def test_plugin_bundled_with_elasticsearch_8_needs_no_package(name: str, asks: bool) -> None:
+@pytest.mark.parametrize(("name", "is_reported"), [("repository-s3", False), ("analysis-icu", True)])
+def test_plugin_bundled_with_elasticsearch_8_needs_no_package(name: str, is_reported: bool) -> None:
     installed = replace(HOST.installed, package="elasticsearch", version="7.17.29")
     host = replace(HOST, installed=installed, extra_plugins=(ObservedPlugin(name, "7.17.29"),), offered=("8.19.0",))
     image = replace(NEW, engine=EngineKind.ELASTICSEARCH, version=Version(8, 19, 0))
     nodes = tuple(make_observed_node(node_name, "7.17.29", engine=EngineKind.ELASTICSEARCH) for node_name in NAMES)
     findings = check_plan(make_rule_input(nodes=nodes, image=image, hosts={NAMES[0]: host}))
     blockers = [(finding.rule, finding.evidence) for finding in findings if finding.severity is Severity.BLOCK]
-    assert (("hosts_ready", f"{name} 7.17.29") in blockers) is asks
+    assert (("hosts_ready", f"{name} 7.17.29") in blockers) is is_reported
 
 
 def test_restart_skips_release_compatibility_rules() -> None:
@@ -403,11 +403,11 @@ def test_removed_cluster_setting_is_reported_before_upgrade(wording) -> None:
     assert finding.remedy == wording
 
 
-@pytest.mark.parametrize(("hours", "found"), [(-1, ["warn"]), (2, ["warn"]), (720, [])])
-def test_expiring_endpoint_certificate_warns(hours: int, found: list[str]) -> None:
+@pytest.mark.parametrize(("hours", "expected"), [(-1, ["warn"]), (2, ["warn"]), (720, [])])
+def test_expiring_endpoint_certificate_warns(hours: int, expected: list[str]) -> None:
     end = make_observation().at + timedelta(hours=hours)
     findings = check_plan(make_rule_input(readiness=Readiness(served={"https://a": end, "https://b": end})))
-    assert [str(finding.severity) for finding in findings] == found
+    assert [str(finding.severity) for finding in findings] == expected
     assert all("https://a" in finding.evidence and "https://b" in finding.evidence for finding in findings)
 
 

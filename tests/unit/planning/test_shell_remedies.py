@@ -26,7 +26,7 @@ from tests.support.remedies.remedy_parser import extract_shell_commands
 
 
 @pytest.fixture
-def folder(tmp_path: Path) -> Path:
+def directory(tmp_path: Path) -> Path:
     directory = tmp_path / "it's a $name"
     directory.mkdir()
     return directory
@@ -49,48 +49,50 @@ def run_shell_command(line: str, directory: Path, typed: str = "\n") -> str:
     return subprocess.run(["/bin/bash", "-ec", line], stdout=subprocess.PIPE, check=True, **options).stdout
 
 
-def test_remedy_converts_pkcs12_file_to_pem(folder: Path) -> None:
+def test_remedy_converts_pkcs12_file_to_pem(directory: Path) -> None:
     needs.openssl()
-    files, bundle = CertificateAuthority(folder).issue_certificate(), folder / "client.p12"
+    files, bundle = CertificateAuthority(directory).issue_certificate(), directory / "client.p12"
     certificate = x509.load_pem_x509_certificate(files.cert.read_bytes())
     key = load_pem_private_key(files.key.read_bytes(), None)
     bundle.write_bytes(pkcs12.serialize_key_and_certificates(b"x", key, certificate, None, NoEncryption()))
-    run_shell_command(capture_remedy_command(lambda: convert_to_pem(bundle.read_bytes(), str(bundle))), folder)
-    converted = folder / "client.p12.pem"
+    run_shell_command(capture_remedy_command(lambda: convert_to_pem(bundle.read_bytes(), str(bundle))), directory)
+    converted = directory / "client.p12.pem"
     assert x509.load_pem_x509_certificate(convert_to_pem(converted.read_bytes()).encode()) == certificate
     assert "PRIVATE KEY" in converted.read_text()
     assert not converted.stat().st_mode & 0o077
 
 
-def test_remedy_decrypts_private_key_for_server(folder: Path) -> None:
+def test_remedy_decrypts_private_key_for_server(directory: Path) -> None:
     needs.openssl()
-    files, now = CertificateAuthority(folder).issue_certificate(password=b"secret"), datetime.now(UTC)
-    run_shell_command(capture_remedy_command(lambda: validate_tls_files(files, "127.0.0.1", now)), folder, "secret\n")
-    assert validate_tls_files(TlsFiles(files.cert, folder / "plain.pem"), "127.0.0.1", now) == ()
+    files, now = CertificateAuthority(directory).issue_certificate(password=b"secret"), datetime.now(UTC)
+    run_shell_command(
+        capture_remedy_command(lambda: validate_tls_files(files, "127.0.0.1", now)), directory, "secret\n"
+    )
+    assert validate_tls_files(TlsFiles(files.cert, directory / "plain.pem"), "127.0.0.1", now) == ()
 
 
-def test_openssl_fingerprint_output_is_parsed(folder: Path) -> None:
+def test_openssl_fingerprint_output_is_parsed(directory: Path) -> None:
     needs.openssl()
-    file = CertificateAuthority(folder).issue_certificate().cert
+    file = CertificateAuthority(directory).issue_certificate().cert
     output = run_shell_command(
-        capture_remedy_command(lambda: parse_fingerprint("12:34")).replace("FILE", file.name), folder
+        capture_remedy_command(lambda: parse_fingerprint("12:34")).replace("FILE", file.name), directory
     )
     assert parse_fingerprint(output) == x509.load_pem_x509_certificate(file.read_bytes()).fingerprint(SHA256()).hex()
 
 
-def test_remedy_fixes_master_key_permissions(folder: Path) -> None:
-    key = folder / "master.key"
+def test_remedy_fixes_master_key_permissions(directory: Path) -> None:
+    key = directory / "master.key"
     original = Encryption(key).prepare()
     key.chmod(0o644)
-    run_shell_command(capture_remedy_command(Encryption(key).prepare), folder)
+    run_shell_command(capture_remedy_command(Encryption(key).prepare), directory)
     assert Encryption(key).prepare() == original
 
 
-def test_remedy_fixes_audit_directory_permissions(folder: Path) -> None:
-    folder.chmod(0o777)
-    run_shell_command(capture_remedy_command(lambda: _append_to_file(folder / "audit", b"first\n")), folder)
-    _append_to_file(folder / "audit", b"first\n")
-    assert (folder / "audit").read_bytes() == b"first\n"
+def test_remedy_fixes_audit_directory_permissions(directory: Path) -> None:
+    directory.chmod(0o777)
+    run_shell_command(capture_remedy_command(lambda: _append_to_file(directory / "audit", b"first\n")), directory)
+    _append_to_file(directory / "audit", b"first\n")
+    assert (directory / "audit").read_bytes() == b"first\n"
 
 
 @pytest.mark.parametrize("closed", ["", "java"], ids=["folder", "file"])

@@ -33,7 +33,7 @@ def get_shipped_image(reference: str) -> Image:
 
 
 @pytest.mark.parametrize(
-    ("start", "target", "via", "way"),
+    ("start", "target", "via", "expected"),
     [
         # A single hop to exactly the requested image, if the engine allows it.
         ("opensearch:2.19.4", "opensearch:3.4.0", [], ["opensearch:3.4.0"]),
@@ -63,11 +63,13 @@ def get_shipped_image(reference: str) -> Image:
         ("opensearch:2.19.4", "opensearch:2.19.4", [], ["opensearch:2.19.4"]),
     ],
 )
-def test_upgrade_paths_are_found_in_shipped_catalog(start: str, target: str, via: list[str], way: list[str]) -> None:
+def test_upgrade_paths_are_found_in_shipped_catalog(
+    start: str, target: str, via: list[str], expected: list[str]
+) -> None:
     path = find_upgrade_path(
         parse_release(start), get_shipped_image(target), SHIPPED, [get_shipped_image(reference) for reference in via]
     )
-    assert [image.reference for image in path] == way
+    assert [image.reference for image in path] == expected
 
 
 def test_path_prefers_image_with_highest_priority() -> None:

@@ -280,16 +280,18 @@ def test_unpolled_node_is_unavailable_from_shutdown_to_rejoin() -> None:
 
 
 @pytest.mark.parametrize(
-    ("aborting", "there", "said"),
+    ("aborting", "nodes_up", "expected"),
     [(False, 3, "no room"), (True, 3, None), (True, 2, NODES[2])],
     ids=["failed", "aborted", "node_missing"],
 )
-def test_failure_is_shown_until_abort_or_while_node_is_missing(aborting: bool, there: int, said: str, wording) -> None:
+def test_failure_is_shown_until_abort_or_while_node_is_missing(
+    aborting: bool, nodes_up: int, expected: str, wording
+) -> None:
     task = finish_task(make_task(CLUSTER, IMAGE), TaskStatus.FAILED, fail_message="no room", aborting=aborting)
-    shown = render_cluster_detail(CLUSTER, None, task, ClusterMembership(frozenset(NODES[:there])))
-    assert [node["status"] for node in shown["instances"]].count("200") == there
-    if said:
-        assert said in shown["failedReason"]["errorMsg"]
+    shown = render_cluster_detail(CLUSTER, None, task, ClusterMembership(frozenset(NODES[:nodes_up])))
+    assert [node["status"] for node in shown["instances"]].count("200") == nodes_up
+    if expected:
+        assert expected in shown["failedReason"]["errorMsg"]
         assert shown["failedReason"]["errorMsg"] == wording
     else:
         assert shown["failedReason"] is None

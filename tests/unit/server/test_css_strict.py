@@ -18,17 +18,17 @@ ONE_ZONE = replace(CLUSTER, nodes=tuple(replace(node, zone="a") for node in CLUS
 
 
 @pytest.mark.parametrize(
-    ("target", "inst_type", "said"),
+    ("target", "inst_type", "expected"),
     [
         ("a,b,c,d", "all", "at most 3 zones"),
         ("a,b,c", "ess", "inst_type all"),
         ("a,b", "all", "two data nodes in each"),
     ],
 )
-def test_multi_zone_change_enforces_css_restrictions(target: str, inst_type: str, said: str) -> None:
+def test_multi_zone_change_enforces_css_restrictions(target: str, inst_type: str, expected: str) -> None:
     request = MigrateRequest(ONE_ZONE.id, "a", "a,b,c", "all", "multi_az_change")
     strict.check_zones(ONE_ZONE, request)
-    with pytest.raises(ApiError, match=said):
+    with pytest.raises(ApiError, match=expected):
         strict.check_zones(ONE_ZONE, replace(request, target=target, inst_type=inst_type))
 
 

@@ -27,12 +27,12 @@ _MEASUREMENTS = [
 ]
 
 
-@pytest.mark.parametrize(("copies", "at_once", "real_s"), _MEASUREMENTS)
-async def test_simulated_recovery_time_matches_real_nodes(copies: int, at_once: int, real_s: float) -> None:
+@pytest.mark.parametrize(("copies", "concurrency", "real_s"), _MEASUREMENTS)
+async def test_simulated_recovery_time_matches_real_nodes(copies: int, concurrency: int, real_s: float) -> None:
     """Allow a 25% difference, which is about the variation between real runs."""
     indices = [IndexSpec(f"index-{at}", 3, 1, 100 * MIB) for at in range(round(copies / 2))]
     world = build_world(make_cluster("p", 3, ("zone-a",)), VirtualClock(), indices=indices)
-    world.put_cluster_setting("persistent", f"{_ALLOCATION}.node_concurrent_recoveries", str(at_once))
+    world.put_cluster_setting("persistent", f"{_ALLOCATION}.node_concurrent_recoveries", str(concurrency))
     node = next(iter(world.nodes.values()))
     world.put_cluster_setting("persistent", f"{_ALLOCATION}.enable", "primaries")
     world.stop(node)

@@ -73,7 +73,7 @@ class NodeAgent(ABC):
     Calls raise DriverError with a cause and remedy, or HostUnreachableError if the outcome is unknown.
     """
 
-    silent_s = 0.0
+    retry_timeout_s = 0.0
 
     def __init__(self, host: Host) -> None:
         self.host = host
@@ -82,7 +82,7 @@ class NodeAgent(ABC):
     def retrying_agent(self) -> Self:
         """A copy of this agent that retries calls for up to a minute while the host is unreachable."""
         other = copy.copy(self)
-        other.silent_s = _RETRY_TIMEOUT_S
+        other.retry_timeout_s = _RETRY_TIMEOUT_S
         return other
 
     async def fetch_process(self, unit: str) -> UnitProcess:
@@ -156,7 +156,7 @@ class NodeAgent(ABC):
                 try:
                     return await operation()
                 except HostUnreachableError:
-                    if stopwatch.elapsed_s() >= self.silent_s:
+                    if stopwatch.elapsed_s() >= self.retry_timeout_s:
                         raise
                 await asyncio.sleep(_RETRY_DELAY_S)
 

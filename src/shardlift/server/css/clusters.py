@@ -113,9 +113,9 @@ async def list_clusters(
 
 @router.get("/clusters/{cluster_id}", summary="ShowCluster: one cluster")
 @authorize_as(Permission.READ)
-async def show_cluster(found: CssCluster) -> ClusterDetail:
+async def show_cluster(caller: CssCluster) -> ClusterDetail:
     """Return a cluster with its nodes. It is idle when `actions` is empty and `actionProgress` is `{}`."""
-    return (await _fetch_cluster_details(found.service, (found.cluster,)))[0]
+    return (await _fetch_cluster_details(caller.service, (caller.cluster,)))[0]
 
 
 async def _fetch_cluster_details(service: Service, clusters: Sequence[Cluster]) -> list[ClusterDetail]:

@@ -42,16 +42,16 @@ _ERROR_BY_FIELD = {"inst_type": BAD_NODE_TYPE, "source_az": BAD_AZ, "target_az":
 @authorize_as(Service.start_move)
 async def update_az(
     http: Request,
-    found: CssCluster,
+    caller: CssCluster,
     inst_type: Annotated[str, Path(description="all, ess, ess-cold, ess-client or ess-master")],
 ) -> None:
     """Run all checks, then start a zone change. When the empty 200 response is sent, the task exists and is RUNNING."""
-    body = parse_css_body(schemas.AzMigrateBody, found.body)
+    body = parse_css_body(schemas.AzMigrateBody, caller.body)
     agency = resolve_agency(http, body.agency)
-    if inst_type in {*InstanceType} and all(node.instance_type != inst_type for node in found.cluster.nodes):
+    if inst_type in {*InstanceType} and all(node.instance_type != inst_type for node in caller.cluster.nodes):
         raise ApiError(UNSUPPORTED, f"It has no nodes of type {inst_type}.")
     request = MigrateRequest(
-        cluster_id=found.cluster.id,
+        cluster_id=caller.cluster.id,
         source=body.source_az,
         target=body.target_az,
         inst_type=inst_type,
@@ -60,10 +60,10 @@ async def update_az(
         backup_check=body.indices_backup_check,
     )
     if strict.is_strict(http):
-        strict.check_zones(found.cluster, request)
-    await found.service.agencies.authorize_task(found.project_id, agency, TaskKind.AZ_MIGRATION)
+        strict.check_zones(caller.cluster, request)
+    await caller.service.agencies.authorize_task(caller.project_id, agency, TaskKind.AZ_MIGRATION)
     try:
-        await found.service.start_move(request, found.project_id, deadline=create_request_deadline(http))
+        await caller.service.start_move(request, caller.project_id, deadline=create_request_deadline(http))
     except DriverError as error:
         raise ApiError(UNSUPPORTED, to_css_error(error).detail) from None
     except UsageError as error:
@@ -82,7 +82,7 @@ async def update_az(
 @authorize_as(Service.start_move)
 async def replace_node(
     http: Request,
-    found: CssCluster,
+    caller: CssCluster,
     instance_id: Annotated[str, Path(description="Node ID, as shown in the cluster details")],
     migrate_data: Annotated[
         Literal["true", "false"],
@@ -96,17 +96,17 @@ async def replace_node(
 
     The new node has the same ID, name and address. You can safely send this request twice.
     """
-    node = next((candidate for candidate in found.cluster.nodes if candidate.id == instance_id.lower()), None)
+    node = next((candidate for candidate in caller.cluster.nodes if candidate.id == instance_id.lower()), None)
     if node is None:
         raise ApiError(NO_NODE)
     if strict.is_strict(http):
-        strict.check_replacement(found.cluster, node)
-    await found.service.agencies.authorize_task(found.project_id, agency or "", TaskKind.REPLACING)
-    request = ReplaceRequest(found.cluster.id, node.id, migrate_data=migrate_data == "true", agency=agency or "")
+        strict.check_replacement(caller.cluster, node)
+    await caller.service.agencies.authorize_task(caller.project_id, agency or "", TaskKind.REPLACING)
+    request = ReplaceRequest(caller.cluster.id, node.id, migrate_data=migrate_data == "true", agency=agency or "")
     try:
-        await _start_task(http, found, request)
+        await _start_task(http, caller, request)
     except BusyError:
-        if not await _is_replacing_node(found, node.name):
+        if not await _is_replacing_node(caller, node.name):
             raise
 
 

@@ -194,29 +194,29 @@ class PolicyAnswer(CssDocument):
     openapi_extra=build_body_spec(CreateSnapshotBody),
 )
 @authorize_as(SnapshotService.create)
-async def create_snapshot(found: CssCluster) -> SnapshotAnswer:
+async def create_snapshot(caller: CssCluster) -> SnapshotAnswer:
     """Start a snapshot. It is still running when the response is sent. The snapshot list shows when it is COMPLETED."""
-    body = parse_css_body(CreateSnapshotBody, found.body)
+    body = parse_css_body(CreateSnapshotBody, caller.body)
     with _translate_errors():
-        snapshot = await found.service.snapshots.create(
-            found.cluster, body.name, description=body.description, indices=body.indices
+        snapshot = await caller.service.snapshots.create(
+            caller.cluster, body.name, description=body.description, indices=body.indices
         )
     return SnapshotAnswer(backup=CreatedSnapshot(id=snapshot.id, name=snapshot.seen.name))
 
 
 @router.get("/index_snapshots", summary="ListSnapshots: the cluster's snapshots")
 @authorize_as(Permission.READ)
-async def list_snapshots(found: CssCluster) -> SnapshotList:
+async def list_snapshots(caller: CssCluster) -> SnapshotList:
     """List all snapshots in the cluster's repository, newest first."""
     with _translate_errors():
-        snapshots = await found.service.snapshots.list(found.cluster)
+        snapshots = await caller.service.snapshots.list(caller.cluster)
     restored = {}
     with suppress(EngineError):  # the list is still useful without restore statuses
-        restores = (await found.service.restores.list_restores(found.cluster)).restores if snapshots else ()
+        restores = (await caller.service.restores.list_restores(caller.cluster)).restores if snapshots else ()
         restored = {restore.snapshot: _RESTORE_STATUS[restore.status] for restore in restores}
     return SnapshotList(
         backups=[
-            _build_snapshot_detail(found.cluster, snapshot, restored.get(snapshot.seen.name, ""))
+            _build_snapshot_detail(caller.cluster, snapshot, restored.get(snapshot.seen.name, ""))
             for snapshot in snapshots
         ]
     )
@@ -231,13 +231,13 @@ async def list_snapshots(found: CssCluster) -> SnapshotList:
 )
 @authorize_as(RestoreService.start_restore)
 async def restore_snapshot(
-    found: CssCluster, snapshot_id: Annotated[str, Path(description="Snapshot ID")], request: Request
+    caller: CssCluster, snapshot_id: Annotated[str, Path(description="Snapshot ID")], request: Request
 ) -> None:
     """Start restoring a snapshot.
 
     The restore is running when the response is sent. It also recreates missing templates, pipelines and aliases.
     """
-    body = parse_css_body(RestoreSnapshotBody, found.body)
+    body = parse_css_body(RestoreSnapshotBody, caller.body)
     if body.replace_exist_indices and not has_permission(Permission.OVERWRITE):
         raise ApiError(
             UNSUPPORTED, "Only an administrator key can replace indices. Rename the restored indices instead."
@@ -246,8 +246,8 @@ async def restore_snapshot(
     try:
         renaming = RenamePattern.from_java_regex(body.rename_pattern, body.rename_replacement)
         with _translate_errors():
-            started = await found.service.restores.start_restore(
-                found.cluster,
+            started = await caller.service.restores.start_restore(
+                caller.cluster,
                 snapshot_id,
                 into=body.target_cluster,
                 indices=body.indices,
@@ -267,20 +267,20 @@ async def restore_snapshot(
 
 @router.delete("/index_snapshot/{snapshot_id}", summary="DeleteSnapshot: deleting a snapshot", response_class=Response)
 @authorize_as(SnapshotService.delete)
-async def delete_snapshot(found: CssCluster, snapshot_id: Annotated[str, Path(description="Snapshot ID")]) -> None:
+async def delete_snapshot(caller: CssCluster, snapshot_id: Annotated[str, Path(description="Snapshot ID")]) -> None:
     """Delete a snapshot. A running snapshot is stopped first."""
     try:
         with _translate_errors():
-            await found.service.snapshots.delete(found.cluster, snapshot_id)
+            await caller.service.snapshots.delete(caller.cluster, snapshot_id)
     except NotFoundError:
         raise ApiError(NOT_FOUND) from None
 
 
 @router.get("/index_snapshot/policy", summary="ShowAutoCreatePolicy: the policy of automatic snapshots")
 @authorize_as(Permission.READ)
-async def show_auto_create_policy(found: CssCluster) -> PolicyAnswer:
+async def show_auto_create_policy(caller: CssCluster) -> PolicyAnswer:
     """Return the automatic snapshot policy and the snapshot settings."""
-    return PolicyAnswer.model_validate(found.cluster.snapshots)
+    return PolicyAnswer.model_validate(caller.cluster.snapshots)
 
 
 @router.post(
@@ -290,11 +290,11 @@ async def show_auto_create_policy(found: CssCluster) -> PolicyAnswer:
     openapi_extra=build_body_spec(PolicyBody),
 )
 @authorize_as(SnapshotService.configure)
-async def create_auto_create_policy(found: CssCluster) -> None:
+async def create_auto_create_policy(caller: CssCluster) -> None:
     """Set the automatic snapshot policy. Shardlift takes automatic snapshots while `shardlift serve` is running."""
-    body = parse_css_body(PolicyBody, found.body)
+    body = parse_css_body(PolicyBody, caller.body)
     await _configure_snapshots(
-        found, _apply_policy(found.cluster.snapshots, body), delete=not body.enable and body.delete_auto
+        caller, _apply_policy(caller.cluster.snapshots, body), delete=not body.enable and body.delete_auto
     )
 
 
@@ -305,11 +305,11 @@ async def create_auto_create_policy(found: CssCluster) -> None:
     openapi_extra=build_body_spec(SettingBody),
 )
 @authorize_as(SnapshotService.configure)
-async def update_snapshot_setting(found: CssCluster) -> None:
+async def update_snapshot_setting(caller: CssCluster) -> None:
     """Update the snapshot settings, and enable snapshots."""
-    body = parse_css_body(SettingBody, found.body)
+    body = parse_css_body(SettingBody, caller.body)
     settings = replace(
-        found.cluster.snapshots,
+        caller.cluster.snapshots,
         enabled=True,
         bucket=body.bucket,
         base_path=body.base_path,
@@ -318,7 +318,7 @@ async def update_snapshot_setting(found: CssCluster) -> None:
         max_restore_rate=body.max_restore_bytes_per_seconds,
     )
     settings = settings if body.enable is None else _apply_policy(settings, body)
-    await _configure_snapshots(found, settings, delete=body.enable is False and body.delete_auto)
+    await _configure_snapshots(caller, settings, delete=body.enable is False and body.delete_auto)
 
 
 @router.post(
@@ -327,28 +327,28 @@ async def update_snapshot_setting(found: CssCluster) -> None:
     response_class=Response,
 )
 @authorize_as(SnapshotService.configure)
-async def start_auto_setting(found: CssCluster) -> None:
+async def start_auto_setting(caller: CssCluster) -> None:
     """Enable snapshots. This is optional, because the first snapshot also enables them."""
-    await _configure_snapshots(found, replace(found.cluster.snapshots, enabled=True))
+    await _configure_snapshots(caller, replace(caller.cluster.snapshots, enabled=True))
 
 
 @router.delete("/index_snapshots", summary="StopSnapshot: turning the snapshot function off", response_class=Response)
 @authorize_as(SnapshotService.configure)
-async def stop_snapshot(found: CssCluster) -> None:
+async def stop_snapshot(caller: CssCluster) -> None:
     """Stop taking automatic snapshots. Existing snapshots are kept."""
-    await _configure_snapshots(found, replace(found.cluster.snapshots, enabled=False, automatic=False))
+    await _configure_snapshots(caller, replace(caller.cluster.snapshots, enabled=False, automatic=False))
 
 
 @router.get(
     "/vpcepservice/connections", summary="ShowVpcepConnection: always reports that the VPC endpoint service is disabled"
 )
 @authorize_as(Permission.READ)
-async def show_vpcep_connection(found: CssCluster) -> Response:
+async def show_vpcep_connection(caller: CssCluster) -> Response:
     """Return the error for a disabled VPC endpoint service.
 
     Terraform sends this request whenever it reads a cluster, and expects this error if there is no endpoint.
     """
-    del found
+    del caller
     raise ApiError(NO_VPC_ENDPOINT)
 
 

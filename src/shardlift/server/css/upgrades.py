@@ -84,7 +84,7 @@ async def upgrade_detail(
 @authorize_as(Permission.READ)
 async def list_images(
     request: Request,
-    found: CssCluster,
+    caller: CssCluster,
     upgrade_type: Annotated[str, Path(description="same, cross or cross-engine (also crossEngine)")],
     offset: Annotated[
         Annotated[int, Field(ge=0)], IntegerValidator, Query(description="0-based index of the first image")
@@ -98,8 +98,8 @@ async def list_images(
     if upgrade_type not in UPGRADE_TYPES:
         raise ApiError(BAD_PARAMETER, f"upgrade_type: must be one of {', '.join(UPGRADE_TYPES)}.")
     if upgrade_type == "same" and request.app.state.emulation is not None:
-        await request.app.state.emulation.ensure_patch_image(found.cluster)
-    images = await found.service.list_targets(found.cluster.id, UPGRADE_TYPES[upgrade_type], found.project_id)
+        await request.app.state.emulation.ensure_patch_image(caller.cluster)
+    images = await caller.service.list_targets(caller.cluster.id, UPGRADE_TYPES[upgrade_type], caller.project_id)
     listed = [ImageInfo.model_validate(image) for image in images[offset : offset + limit]]
     return ImageList(image_info_list=listed, total_size=len(images))
 
@@ -113,7 +113,7 @@ async def list_images(
 @authorize_as(Service.upgrade)
 async def upgrade_core(
     request: Request,
-    found: CssCluster,
+    caller: CssCluster,
     inst_type: Annotated[str, Path(description="`all`: an upgrade covers every node")],
 ) -> None:
     """Start an engine upgrade.
@@ -123,27 +123,27 @@ async def upgrade_core(
     """
     if inst_type != "all":
         raise ApiError(BAD_NODE_TYPE, "inst_type must be all: an upgrade covers every node.")
-    body = parse_css_body(schemas.UpgradeCoreBody, found.body)
+    body = parse_css_body(schemas.UpgradeCoreBody, caller.body)
     try:
-        image = found.service.backend.get_target_image(found.cluster, body.target_image_id)
+        image = caller.service.backend.get_target_image(caller.cluster, body.target_image_id)
     except NotFoundError as error:
         raise ApiError(BAD_PARAMETER, f"target_image_id: {error.message.rstrip('.')}.") from None
     agency = resolve_agency(request, body.agency)
-    await found.service.agencies.authorize_task(found.project_id, agency, TaskKind.UPGRADING)
+    await caller.service.agencies.authorize_task(caller.project_id, agency, TaskKind.UPGRADING)
     load_check = body.cluster_load_check
     if strict.is_strict(request):
-        strict.check_upgrade(found.cluster)
+        strict.check_upgrade(caller.cluster)
         load_check = load_check or "cluster_load_check" not in body.model_fields_set
     await _start_upgrade(
         request,
-        found,
+        caller,
         UpgradeRequest(
-            cluster_id=found.cluster.id,
+            cluster_id=caller.cluster.id,
             image=image.id,
             # CSS clients expect `drain`, unless the cluster has its own strategy.
-            strategy=Strategy.DRAIN if found.cluster.strategy is Strategy.AUTO else found.cluster.strategy,
+            strategy=Strategy.DRAIN if caller.cluster.strategy is Strategy.AUTO else caller.cluster.strategy,
             agency=agency,
-            upgrade_type=resolve_upgrade_type(request, UPGRADE_TYPES[body.upgrade_type], found.cluster, image),
+            upgrade_type=resolve_upgrade_type(request, UPGRADE_TYPES[body.upgrade_type], caller.cluster, image),
             backup_check=body.indices_backup_check,
             load_check=load_check,
         ),
@@ -160,7 +160,7 @@ async def upgrade_core(
 @authorize_as(Service.retry)
 async def retry_upgrade_task(
     request: Request,
-    found: CssCluster,
+    caller: CssCluster,
     action_id: Annotated[str, Path(description="Task ID, as shown in the upgrade details")],
     retry_mode: Annotated[
         Literal["abort", ""] | None, Query(description="abort: end the task instead; can also be sent in the body")
@@ -170,18 +170,18 @@ async def retry_upgrade_task(
 
     A retry continues at the first sub-step that has not succeeded. You can safely send this request twice.
     """
-    task = await _load_cluster_task(found, action_id)
-    aborts = "abort" in (retry_mode, parse_css_body(schemas.RetryBody, found.body, required=False).retry_mode)
+    task = await _load_cluster_task(caller, action_id)
+    aborts = "abort" in (retry_mode, parse_css_body(schemas.RetryBody, caller.body, required=False).retry_mode)
     if strict.is_strict(request):
         strict.check_retry(task)
         if aborts:
-            strict.check_abort(task, found.cluster, find_catalog_image(found.service, task.image_id))
+            strict.check_abort(task, caller.cluster, find_catalog_image(caller.service, task.image_id))
     try:
         if aborts:
-            await found.service.abort(task.id, found.project_id)
+            await caller.service.abort(task.id, caller.project_id)
         else:
-            await found.service.agencies.authorize_task(found.project_id, task.agency, task.kind)
-            await found.service.retry(task.id, found.project_id)
+            await caller.service.agencies.authorize_task(caller.project_id, task.agency, task.kind)
+            await caller.service.retry(task.id, caller.project_id)
     except RefusedError as error:
         raise ApiError(NOT_RETRYABLE, to_css_error(error).detail) from None
 

@@ -121,32 +121,32 @@ async def create_cluster(caller: CallerDep) -> OperationDocument:
 
 @router.delete("/{cluster}", summary="Deletes a cluster", status_code=202)
 @authorize_as(Service.start_cluster_deletion)
-async def delete_cluster(found: ClusterDep) -> OperationDocument:
+async def delete_cluster(caller: ClusterDep) -> OperationDocument:
     """Stop all of a cluster's nodes and delete their data. Only for administrators. Refused while a task is running."""
-    return OperationDocument.model_validate(await found.service.start_cluster_deletion(found.cluster))
+    return OperationDocument.model_validate(await caller.service.start_cluster_deletion(caller.cluster))
 
 
 @router.put("/{cluster}/hook", summary="Sets the traffic hook of a cluster", openapi_extra=build_body_spec(HookBody))
 @authorize_as(Service.set_hook)
-async def set_hook(found: ClusterDep) -> HookAnswer:
+async def set_hook(caller: ClusterDep) -> HookAnswer:
     """Set a cluster's traffic hook.
 
     Only for the owner of the state directory, because the server runs the hook's program or calls its URL.
     """
-    body = parse_native_body(HookBody, found.body)
+    body = parse_native_body(HookBody, caller.body)
     values = body.model_dump(exclude={"command"}) | {"headers": tuple(_parse_header(header) for header in body.headers)}
     hook = TrafficHook(argv=body.command, **values)
-    return HookAnswer.model_validate(await found.service.set_hook(found.cluster.id, hook))
+    return HookAnswer.model_validate(await caller.service.set_hook(caller.cluster.id, hook))
 
 
 @router.delete("/{cluster}/hook", summary="Removes the traffic hook of a cluster")
 @authorize_as(Service.set_hook)
-async def remove_hook(found: ClusterDep) -> HookAnswer:
+async def remove_hook(caller: ClusterDep) -> HookAnswer:
     """Remove a cluster's traffic hook.
 
     Only for the owner of the state directory. Nodes are no longer removed from the load balancer.
     """
-    return HookAnswer.model_validate(await found.service.set_hook(found.cluster.id, None))
+    return HookAnswer.model_validate(await caller.service.set_hook(caller.cluster.id, None))
 
 
 def _parse_header(text: str) -> tuple[str, str]:

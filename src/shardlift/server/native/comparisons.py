@@ -204,12 +204,12 @@ def _serialize_comparison(
     "", summary="Compares results with a new version", status_code=202, openapi_extra=build_body_spec(CompareBody)
 )
 @authorize_as(Comparisons.start)
-async def begin_comparison(found: ClusterDep) -> ComparisonDocument:
+async def begin_comparison(caller: ClusterDep) -> ComparisonDocument:
     """Start comparing query results between the current version and a new one.
 
     Only for the owner of the state directory. The cluster is only read. Follow or abort the comparison as an operation.
     """
-    body = parse_native_body(CompareBody, found.body)
+    body = parse_native_body(CompareBody, caller.body)
     request = CompareRequest(
         body.image,
         parse_comma_list(body.indices),
@@ -223,27 +223,27 @@ async def begin_comparison(found: ClusterDep) -> ComparisonDocument:
             Omission(str(omission.reason), omission.count, tuple(omission.names)) for omission in body.sampling.skipped
         ),
     )
-    return _serialize_comparison(found, await found.service.comparisons.start(found.cluster, request))
+    return _serialize_comparison(caller, await caller.service.comparisons.start(caller.cluster, request))
 
 
 @router.get("/{comparison}", summary="A comparison and its result")
 @authorize_as(Comparisons.find)
-async def show_comparison(found: ClusterDep, comparison: Ref, values: WithValues = False) -> ComparisonDocument:
+async def show_comparison(caller: ClusterDep, comparison: Ref, values: WithValues = False) -> ComparisonDocument:
     """Return a comparison and its result.
 
     Includes document and query values only if both this request and the one that started the comparison ask for them.
     """
-    return _serialize_comparison(found, *await _load_comparison(found, comparison, values=values))
+    return _serialize_comparison(caller, *await _load_comparison(caller, comparison, values=values))
 
 
 @router.get("/{comparison}/report", summary="The report for a comparison")
 @authorize_as(Comparisons.find)
-async def show_comparison_report(found: ClusterDep, comparison: Ref, values: WithValues = False) -> ComparisonReport:
+async def show_comparison_report(caller: ClusterDep, comparison: Ref, values: WithValues = False) -> ComparisonReport:
     """Return the HTML report for a comparison."""
     from shardlift.server.web.reports import render_comparison_report  # noqa: PLC0415 - slow to import, and rarely needed
 
     return ComparisonReport(
-        html=render_comparison_report(found.cluster, *await _load_comparison(found, comparison, values=values))
+        html=render_comparison_report(caller.cluster, *await _load_comparison(caller, comparison, values=values))
     )
 
 

@@ -134,9 +134,9 @@ async def diagnose_hosts(caller: CallerDep) -> DiagnosisDocument:
 
 @router.get("/clusters/{cluster}/diagnosis", summary="Diagnoses the nodes of an adopted cluster")
 @authorize_as(DiagnosisService.diagnose_cluster)
-async def diagnose_cluster(found: ClusterDep) -> DiagnosisDocument:
+async def diagnose_cluster(caller: ClusterDep) -> DiagnosisDocument:
     """Find out why nodes of an adopted cluster do not start.
 
     Only for the owner of the state directory. Changes nothing.
     """
-    return DiagnosisDocument.from_diagnosis(await found.service.diagnoses.diagnose_cluster(found.cluster))
+    return DiagnosisDocument.from_diagnosis(await caller.service.diagnoses.diagnose_cluster(caller.cluster))

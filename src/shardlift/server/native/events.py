@@ -158,7 +158,7 @@ async def _iter_task_events(caller: Caller, task: Task, seen: int) -> AsyncItera
 )
 @authorize_as(Permission.READ)
 async def cluster_events(
-    found: ClusterDep, last: Annotated[tuple[str, int], Depends(_parse_last_event_id)]
+    caller: ClusterDep, last: Annotated[tuple[str, int], Depends(_parse_last_event_id)]
 ) -> EventStream:
     """Stream a cluster's changes as server-sent events.
 
@@ -167,7 +167,7 @@ async def cluster_events(
     The stream starts with the latest task and continues with later ones. It closes after an hour: reconnect with
     `Last-Event-ID`.
     """
-    return EventStream(_encode_events(_iter_cluster_events(found, last)))
+    return EventStream(_encode_events(_iter_cluster_events(caller, last)))
 
 
 async def _iter_cluster_events(caller: ClusterCaller, last: tuple[str, int]) -> AsyncIterator[ServerSentEvent]:

@@ -255,20 +255,20 @@ async def adopt_cluster(caller: CallerDep) -> AdoptedAnswer:
 
 @router.get("/clusters/{cluster}/hosts", summary="Inspects the hosts of an adopted cluster")
 @authorize_as(Service.inspect_hosts)
-async def inspect_hosts(found: ClusterDep) -> dict[str, HostDocument]:
+async def inspect_hosts(caller: ClusterDep) -> dict[str, HostDocument]:
     """Report how the engine is installed on each host of an adopted cluster, keyed by node name.
 
     Only for the owner of the state directory. Changes nothing except refreshing the hosts' package indexes.
     """
-    reports = await found.service.inspect_hosts(found.cluster)
+    reports = await caller.service.inspect_hosts(caller.cluster)
     return {name: HostDocument.model_validate(report) for name, report in reports.items()}
 
 
 @router.get("/clusters/{cluster}/spare-hosts", summary="Hosts to which nodes of an adopted cluster may move")
 @authorize_as(Permission.READ)
-async def list_spare_hosts(found: ClusterDep) -> dict[str, str]:
+async def list_spare_hosts(caller: ClusterDep) -> dict[str, str]:
     """List a cluster's spare hosts and their zones."""
-    return dict(found.service.spare_hosts.get_host_zones(found.cluster))
+    return dict(caller.service.spare_hosts.get_host_zones(caller.cluster))
 
 
 @router.put(
@@ -277,31 +277,31 @@ async def list_spare_hosts(found: ClusterDep) -> dict[str, str]:
     openapi_extra=build_body_spec(SpareHostBody),
 )
 @authorize_as(SpareHosts.add)
-async def add_spare_host(found: ClusterDep, host: Host) -> dict[str, str]:
+async def add_spare_host(caller: ClusterDep, host: Host) -> dict[str, str]:
     """Register a spare host.
 
     Only for the owner of the state directory. Returns all of the cluster's spare hosts. Does not change the host.
     """
-    zone = parse_native_body(SpareHostBody, found.body).zone
-    return dict(await found.service.spare_hosts.add(found.cluster, host, zone))
+    zone = parse_native_body(SpareHostBody, caller.body).zone
+    return dict(await caller.service.spare_hosts.add(caller.cluster, host, zone))
 
 
 @router.delete("/clusters/{cluster}/spare-hosts/{host}", summary="Forgets a spare host")
 @authorize_as(SpareHosts.remove)
-async def remove_spare_host(found: ClusterDep, host: Host) -> dict[str, str]:
+async def remove_spare_host(caller: ClusterDep, host: Host) -> dict[str, str]:
     """Unregister a spare host. Only for the owner of the state directory. Returns the remaining spare hosts."""
-    return dict(await found.service.spare_hosts.remove(found.cluster, host))
+    return dict(await caller.service.spare_hosts.remove(caller.cluster, host))
 
 
 @router.delete("/adoptions/{cluster}", summary="Forgets an adopted cluster")
 @authorize_as(Service.forget)
 async def forget_cluster(
-    found: ClusterDep,
+    caller: ClusterDep,
     force: Annotated[bool, Query(description="Proceed even if settings have not been restored yet")] = False,
 ) -> ClusterDocument:
     """Remove an adopted cluster from Shardlift.
 
     Only for the owner of the state directory. The cluster keeps running. Refused while a task is running.
     """
-    await found.service.forget(found.cluster, force=force)
-    return ClusterDocument.from_cluster(found.cluster)
+    await caller.service.forget(caller.cluster, force=force)
+    return ClusterDocument.from_cluster(caller.cluster)

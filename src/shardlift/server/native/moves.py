@@ -81,52 +81,52 @@ class RestartBody(RequestBody):
 
 @router.post("/migrate", summary="Starts a zone change", status_code=202, openapi_extra=build_body_spec(MigrateBody))
 @authorize_as(Service.start_move)
-async def migrate(found: ClusterDep) -> TaskDocument:
+async def migrate(caller: ClusterDep) -> TaskDocument:
     """Start a zone change. Responds after all checks, with the RUNNING task."""
-    return await _start_task(found, _parse_migrate_request(found))
+    return await _start_task(caller, _parse_migrate_request(caller))
 
 
 @router.post(
     "/replace", summary="Starts the replacement of a node", status_code=202, openapi_extra=build_body_spec(ReplaceBody)
 )
 @authorize_as(Service.start_move)
-async def replace(found: ClusterDep) -> TaskDocument:
+async def replace(caller: ClusterDep) -> TaskDocument:
     """Start a node replacement. The new node has the same ID, name and address as the old one."""
-    return await _start_task(found, _parse_replace_request(found))
+    return await _start_task(caller, _parse_replace_request(caller))
 
 
 @router.post(
     "/restart", summary="Starts a rolling restart", status_code=202, openapi_extra=build_body_spec(RestartBody)
 )
 @authorize_as(Service.start_move)
-async def restart(found: ClusterDep) -> TaskDocument:
+async def restart(caller: ClusterDep) -> TaskDocument:
     """Start a rolling restart. Refused if a shard would lose its last started copy during the restart."""
-    return await _start_task(found, _parse_restart_request(found))
+    return await _start_task(caller, _parse_restart_request(caller))
 
 
 @router.post(
     "/migrate/checks", summary="All checks and the dry run of a zone change", openapi_extra=build_body_spec(MigrateBody)
 )
 @authorize_as(Service.check_move)
-async def check_migrate(found: ClusterDep) -> CheckAnswer:
+async def check_migrate(caller: ClusterDep) -> CheckAnswer:
     """Run all checks and a dry run for a zone change. Makes no changes."""
-    return await _run_checks(found, _parse_migrate_request(found))
+    return await _run_checks(caller, _parse_migrate_request(caller))
 
 
 @router.post(
     "/replace/checks", summary="All checks and the dry run of a replacement", openapi_extra=build_body_spec(ReplaceBody)
 )
 @authorize_as(Service.check_move)
-async def check_replace(found: ClusterDep) -> CheckAnswer:
+async def check_replace(caller: ClusterDep) -> CheckAnswer:
     """Run all checks and a dry run for a node replacement. Makes no changes."""
-    return await _run_checks(found, _parse_replace_request(found))
+    return await _run_checks(caller, _parse_replace_request(caller))
 
 
 @router.post("/restart/checks", summary="All checks of a restart", openapi_extra=build_body_spec(RestartBody))
 @authorize_as(Service.check_move)
-async def check_restart(found: ClusterDep) -> CheckAnswer:
+async def check_restart(caller: ClusterDep) -> CheckAnswer:
     """Run all checks for a rolling restart. Makes no changes."""
-    return await _run_checks(found, _parse_restart_request(found))
+    return await _run_checks(caller, _parse_restart_request(caller))
 
 
 def _parse_migrate_request(caller: ClusterCaller) -> MigrateRequest:

@@ -28,17 +28,17 @@ class ProposedPlanDocument(PlanDocument, UpgradeResponse):
 
 @router.post("/clusters/{cluster}/plan", summary="The plan of an upgrade", openapi_extra=build_body_spec(UpgradeBody))
 @authorize_as(Service.check)
-async def plan(found: CheckClusterDep) -> ProposedPlanDocument:
+async def plan(caller: CheckClusterDep) -> ProposedPlanDocument:
     """Return the plan for a proposed upgrade, without making changes.
 
     If a finding blocks, the request is refused with the findings. The `checks` endpoint shows more, and never refuses.
     """
-    body = parse_native_body(UpgradeBody, found.body)
-    report = await found.service.check(build_upgrade_request(found, body))
+    body = parse_native_body(UpgradeBody, caller.body)
+    report = await caller.service.check(build_upgrade_request(caller, body))
     if report.plan is None:
         remedy = "send the same body to `checks` to see the whole dry run"
         raise RefusedError(
-            f"cluster {found.cluster.name} cannot be upgraded to this image now", report.blocking, remedy=remedy
+            f"cluster {caller.cluster.name} cannot be upgraded to this image now", report.blocking, remedy=remedy
         )
     return body.add_ignored_fields(ProposedPlanDocument.model_validate(report.plan))
 

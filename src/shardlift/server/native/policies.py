@@ -10,10 +10,12 @@ from shardlift.server.auth.callers import ClusterCaller
 from shardlift.server.native.schemas.requests import PolicyBody
 from shardlift.service.permissions import authorize_request_values
 
-Asked = TypeVar("Asked", UpgradeRequest, MigrateRequest, ReplaceRequest, RestartRequest)
+RequestT = TypeVar("RequestT", UpgradeRequest, MigrateRequest, ReplaceRequest, RestartRequest)
 
 
-def apply_request_policy(caller: ClusterCaller, request: Asked, body: PolicyBody, *, canary: bool = False) -> Asked:
+def apply_request_policy(
+    caller: ClusterCaller, request: RequestT, body: PolicyBody, *, canary: bool = False
+) -> RequestT:
     """Return the request with the body's policy applied. `canary` is the default if the body omits it."""
     policy = replace(request.policy, by_hand=body.by_hand, host_command=body.host_command, downtime=body.downtime)
     # Authorize first, so that a 403 takes precedence over a 400 for an invalid gate or window.

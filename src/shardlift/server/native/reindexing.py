@@ -52,24 +52,24 @@ class ReindexPlanDocument(Document):
     "/checks", summary="Lists the indices that an image cannot open", openapi_extra=build_body_spec(ReindexBody)
 )
 @authorize_as(IndexRebuilder.start)
-async def check_reindex(found: ClusterDep) -> ReindexPlanDocument:
+async def check_reindex(caller: ClusterDep) -> ReindexPlanDocument:
     """List the indices that the target image cannot open. Only for administrators. Makes no changes."""
-    body = parse_native_body(ReindexBody, found.body)
-    image = found.service.backend.get_target_image(found.cluster, body.image)
+    body = parse_native_body(ReindexBody, caller.body)
+    image = caller.service.backend.get_target_image(caller.cluster, body.image)
     return ReindexPlanDocument.model_validate(
-        await found.service.rebuilder.plan(found.cluster, image, system_indices=body.system_indices)
+        await caller.service.rebuilder.plan(caller.cluster, image, system_indices=body.system_indices)
     )
 
 
 @router.post("", summary="Rebuilds these indices", status_code=202, openapi_extra=build_body_spec(ReindexBody))
 @authorize_as(IndexRebuilder.start)
-async def begin_reindex(found: ClusterDep) -> OperationDocument:
+async def begin_reindex(caller: ClusterDep) -> OperationDocument:
     """Start rebuilding the indices that the target image cannot open.
 
     Only for administrators. Deletes each old index once the new one is verified to be complete.
     """
-    body = parse_native_body(ReindexBody, found.body)
-    image = found.service.backend.get_target_image(found.cluster, body.image)
+    body = parse_native_body(ReindexBody, caller.body)
+    image = caller.service.backend.get_target_image(caller.cluster, body.image)
     return OperationDocument.model_validate(
-        await found.service.rebuilder.start(found.cluster, image, system_indices=body.system_indices)
+        await caller.service.rebuilder.start(caller.cluster, image, system_indices=body.system_indices)
     )

@@ -147,41 +147,41 @@ class RestorePage(Document):
 
 @router.get("/snapshots", summary="The cluster's snapshots")
 @authorize_as(Permission.READ)
-async def list_snapshots(found: ClusterDep) -> SnapshotPage:
+async def list_snapshots(caller: ClusterDep) -> SnapshotPage:
     """List all snapshots in Shardlift's repository, newest first."""
-    snapshots = await found.service.snapshots.list(found.cluster)
+    snapshots = await caller.service.snapshots.list(caller.cluster)
     return SnapshotPage(total=len(snapshots), snapshots=snapshots)
 
 
 @router.post("/snapshots", summary="Takes a snapshot", status_code=202, openapi_extra=build_body_spec(SnapshotBody))
 @authorize_as(SnapshotService.create)
-async def take_snapshot(found: ClusterDep) -> SnapshotDocument:
+async def take_snapshot(caller: ClusterDep) -> SnapshotDocument:
     """Start a snapshot. Responds while the snapshot is running; the snapshot list shows when it has finished."""
-    body = parse_native_body(SnapshotBody, found.body)
-    snapshot = await found.service.snapshots.create(
-        found.cluster, body.name, description=body.description, indices=body.indices
+    body = parse_native_body(SnapshotBody, caller.body)
+    snapshot = await caller.service.snapshots.create(
+        caller.cluster, body.name, description=body.description, indices=body.indices
     )
     return SnapshotDocument.model_validate(snapshot)
 
 
 @router.post("/repositories/rotate", summary="Rotates snapshot repositories after a rollback")
 @authorize_as(SnapshotService.rotate)
-async def rotate_repositories(found: ClusterDep) -> RotationPage:
+async def rotate_repositories(caller: ClusterDep) -> RotationPage:
     """Rotate the snapshot repositories after a rollback.
 
     Points each affected repository at an empty subdirectory. Deletes no snapshot.
     """
-    return RotationPage(rotated=await found.service.snapshots.rotate(found.cluster))
+    return RotationPage(rotated=await caller.service.snapshots.rotate(caller.cluster))
 
 
 @router.delete("/snapshots/{snapshot}", summary="Deletes a snapshot")
 @authorize_as(SnapshotService.delete)
 async def remove_snapshot(
-    found: ClusterDep, snapshot: Annotated[str, Path(description="ID of the snapshot, or its name")]
+    caller: ClusterDep, snapshot: Annotated[str, Path(description="ID of the snapshot, or its name")]
 ) -> SnapshotPage:
     """Delete a snapshot, stopping it if it is running, and return the remaining snapshots."""
-    await found.service.snapshots.delete(found.cluster, snapshot)
-    return await list_snapshots(found)
+    await caller.service.snapshots.delete(caller.cluster, snapshot)
+    return await list_snapshots(caller)
 
 
 @router.post(
@@ -192,26 +192,26 @@ async def remove_snapshot(
 )
 @authorize_as(RestoreService.start_restore)
 async def restore_snapshot(
-    found: ClusterDep, snapshot: Annotated[str, Path(description="ID of the snapshot, or its name")]
+    caller: ClusterDep, snapshot: Annotated[str, Path(description="ID of the snapshot, or its name")]
 ) -> BegunDocument:
     """Start restoring a snapshot.
 
     Recreates missing templates, pipelines, scripts, policies and aliases. Only administrators may replace anything.
     Responds while the engine copies the shards; the target cluster's restore list shows when it has finished.
     """
-    body = parse_native_body(RestoreBody, found.body)
+    body = parse_native_body(RestoreBody, caller.body)
     options = RestoreOptions(
         body.replace, body.global_state, tuple(parse_comma_list(body.feature_states)), body.confirm
     )
     renaming = parse_rename_template(body.rename)
-    started = await found.service.restores.start_restore(
-        found.cluster, snapshot, into=body.into, indices=body.indices, renaming=renaming, options=options
+    started = await caller.service.restores.start_restore(
+        caller.cluster, snapshot, into=body.into, indices=body.indices, renaming=renaming, options=options
     )
     return BegunDocument.model_validate(started)
 
 
 @router.get("/restores", summary="Status of the restores into the cluster")
 @authorize_as(RestoreService.list_restores)
-async def list_restores(found: ClusterDep) -> RestorePage:
+async def list_restores(caller: ClusterDep) -> RestorePage:
     """List the restores into a cluster as the engine currently reports them, regardless of who started them."""
-    return RestorePage.model_validate(await found.service.restores.list_restores(found.cluster))
+    return RestorePage.model_validate(await caller.service.restores.list_restores(caller.cluster))

@@ -125,10 +125,10 @@ def _build_cluster_line(cluster_state: ClusterState) -> ClusterLine:
 
 @router.get("/clusters/{cluster}/status", summary="Status of a cluster and its nodes")
 @authorize_as(Permission.READ)
-async def status_of_cluster(found: ClusterDep) -> Status:
+async def status_of_cluster(caller: ClusterDep) -> Status:
     """Return the status of a cluster and its nodes. Queries only the cluster, not its hosts."""
-    state = await state_loader.load_cluster_state(found.service, found.cluster, fresh_s=_MAX_AGE_S)
-    return await _build_status(found, state, of_task=False)
+    state = await state_loader.load_cluster_state(caller.service, caller.cluster, fresh_s=_MAX_AGE_S)
+    return await _build_status(caller, state, of_task=False)
 
 
 @router.get("/tasks/{task_id}/status", summary="Status of a task and its cluster's nodes")

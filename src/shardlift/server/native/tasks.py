@@ -72,15 +72,15 @@ async def list_clusters(
 @router.get("/clusters/{cluster}", summary="A cluster and the state of its nodes")
 @authorize_as(Permission.READ)
 async def show_cluster(
-    found: ClusterDep,
+    caller: ClusterDep,
     states: Annotated[bool, Query(description="Whether to query the nodes; false for a fast response")] = True,
     to: Annotated[
         ImageRef | None, Query(description="An image, to find out whether it requires an upgrade path")
     ] = None,
 ) -> ClusterDocument:
     """Return a cluster, with each node's process and reported version, and any spare nodes."""
-    service = found.service
-    cluster = found.cluster
+    service = caller.service
+    cluster = caller.cluster
     document = await _fetch_cluster_document(service, cluster) if states else ClusterDocument.from_cluster(cluster)
     if to is not None:  # without an upgrade path, the check of a single hop explains why
         document.hops_needed = len((await service.upgrades.resolve(UpgradeRequest(cluster.id, to))).hops) or 1
@@ -101,39 +101,39 @@ async def _fetch_cluster_document(service: Service, cluster: Cluster) -> Cluster
 
 @router.get("/clusters/{cluster}/activities", summary="Host activity for a pending request")
 @authorize_as(Permission.READ)
-async def list_activities(found: ClusterDep) -> ActivityList:
+async def list_activities(caller: ClusterDep) -> ActivityList:
     """List the activity on a cluster's hosts for a pending request.
 
     A check or an upgrade over SSH can take minutes. Only the server that handles it has this information.
     """
-    return ActivityList.model_validate({"activities": found.service.activities.list_for_cluster(found.cluster.id)})
+    return ActivityList.model_validate({"activities": caller.service.activities.list_for_cluster(caller.cluster.id)})
 
 
 @router.get("/clusters/{cluster}/targets", summary="Images that the cluster can be upgraded to")
 @authorize_as(Permission.READ)
 async def list_targets(
-    found: ClusterDep, upgrade_type: Annotated[UpgradeType, Query(description="Upgrade type")]
+    caller: ClusterDep, upgrade_type: Annotated[UpgradeType, Query(description="Upgrade type")]
 ) -> ImagePage:
     """List the images that the cluster can be upgraded to, most recommended first."""
-    images = await found.service.list_targets(found.cluster.id, UPGRADE_TYPES[upgrade_type], found.scope)
+    images = await caller.service.list_targets(caller.cluster.id, UPGRADE_TYPES[upgrade_type], caller.scope)
     return ImagePage(total=len(images), images=[ImageDocument.from_image(image) for image in images])
 
 
 @router.get("/clusters/{cluster}/tasks", summary="A cluster's tasks, newest first")
 @authorize_as(Permission.READ)
 async def list_tasks(
-    found: ClusterDep,
+    caller: ClusterDep,
     start: Start = 1,
     limit: Limit = 10,
     kind: Annotated[TaskKind | None, Query(description="Only tasks of this kind")] = None,
 ) -> TaskPage:
     """List a cluster's tasks, newest first, with all sub-steps of all nodes."""
-    page = await found.service.list_tasks(found.cluster.id, kind=kind, start=start, limit=limit)
-    paths = await found.service.upgrade_paths.list_for_cluster(found.cluster)
-    tasks = [ListedTask.from_task_and_paths(task, paths, found.clock.now()) for task in page.items]
+    page = await caller.service.list_tasks(caller.cluster.id, kind=kind, start=start, limit=limit)
+    paths = await caller.service.upgrade_paths.list_for_cluster(caller.cluster)
+    tasks = [ListedTask.from_task_and_paths(task, paths, caller.clock.now()) for task in page.items]
     for document in tasks:
         if document.status == TaskStatus.RUNNING and document.phase not in {Phase.APPROVAL, Phase.PAUSED}:
-            document.interrupted = not await found.service.attendance.has_runner(found.cluster)
+            document.interrupted = not await caller.service.attendance.has_runner(caller.cluster)
     return TaskPage(total=page.total, tasks=tasks)
 
 

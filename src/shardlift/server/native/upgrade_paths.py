@@ -35,18 +35,18 @@ class StartedPathDocument(UpgradePathDocument, StartResponse):
 @router.get("", summary="The cluster's upgrade path")
 @authorize_as(Permission.READ)
 async def show_route(
-    found: ClusterDep,
+    caller: ClusterDep,
     *,
     summary: Annotated[bool, Query(description="Whether to query the cluster, for `summary`")] = False,
 ) -> UpgradePathDocument:
     """Return the cluster's latest upgrade path, even if it has ended, or 404 if there is none."""
     document = await build_upgrade_path_document(
-        found.service, await found.service.upgrade_paths.load_latest(found.cluster)
+        caller.service, await caller.service.upgrade_paths.load_latest(caller.cluster)
     )
     if summary:
-        state = await state_loader.load_cluster_state(found.service, found.cluster)
+        state = await state_loader.load_cluster_state(caller.service, caller.cluster)
         document.summary, document.live = (
-            await build_cluster_summary_document(found.service, state),
+            await build_cluster_summary_document(caller.service, state),
             build_live_document(state),
         )
     return document
@@ -54,29 +54,29 @@ async def show_route(
 
 @router.post("/checks", summary="Finds and checks an upgrade path", openapi_extra=build_body_spec(UpgradePathBody))
 @authorize_as(Upgrades.check)
-async def check_route(found: CheckClusterDep) -> UpgradePathReportDocument:
+async def check_route(caller: CheckClusterDep) -> UpgradePathReportDocument:
     """Find and check an upgrade path. Makes no changes. Returns a single hop if that is enough."""
-    body = parse_native_body(UpgradePathBody, found.body)
-    report = await found.service.upgrades.check(build_upgrade_request(found, body), kind=UpgradeKind.PATH)
+    body = parse_native_body(UpgradePathBody, caller.body)
+    report = await caller.service.upgrades.check(build_upgrade_request(caller, body), kind=UpgradeKind.PATH)
     checks = [hop.check for hop in report.hops]
-    summary = await summaries.summarize_upgrade_check(found.service, found.cluster, checks, snapshot=body.snapshot)
+    summary = await summaries.summarize_upgrade_check(caller.service, caller.cluster, checks, snapshot=body.snapshot)
     return body.add_ignored_fields(attach_summary(UpgradePathReportDocument.model_validate(report), summary))
 
 
 @router.post("", summary="Starts an upgrade path", status_code=202, openapi_extra=build_body_spec(UpgradePathBody))
 @authorize_as(Upgrades.start)
-async def begin_route(found: ClusterDep) -> StartedPathDocument:
+async def begin_route(caller: ClusterDep) -> StartedPathDocument:
     """Start an upgrade path.
 
     Responds after all checks, while the task of the first hop is RUNNING. The other hops follow automatically.
 
     With `snapshot`, that task starts only after the snapshot has completed.
     """
-    service = found.service
-    body = parse_native_body(UpgradePathBody, found.body)
-    started = await service.upgrades.start(build_upgrade_request(found, body), kind=UpgradeKind.PATH)
+    service = caller.service
+    body = parse_native_body(UpgradePathBody, caller.body)
+    started = await service.upgrades.start(build_upgrade_request(caller, body), kind=UpgradeKind.PATH)
     document = await _build_document(
-        StartedPathDocument, service, await service.upgrade_paths.load_latest(found.cluster)
+        StartedPathDocument, service, await service.upgrade_paths.load_latest(caller.cluster)
     )
     document.snapshot_warnings = list_snapshot_warnings(started.checks, snapshot=body.snapshot)
     return body.add_ignored_fields(document)
@@ -84,16 +84,16 @@ async def begin_route(found: ClusterDep) -> StartedPathDocument:
 
 @router.post("/resume", summary="Tries the next hop now")
 @authorize_as(UpgradePaths.resume)
-async def resume_route(found: ClusterDep) -> UpgradePathDocument:
+async def resume_route(caller: ClusterDep) -> UpgradePathDocument:
     """Retry the next hop of a waiting upgrade path immediately. Otherwise Shardlift retries every 30 seconds."""
-    return await build_upgrade_path_document(found.service, await found.service.upgrade_paths.resume(found.cluster))
+    return await build_upgrade_path_document(caller.service, await caller.service.upgrade_paths.resume(caller.cluster))
 
 
 @router.post("/abort", summary="Aborts an upgrade path")
 @authorize_as(UpgradePaths.abort)
-async def abort_route(found: ClusterDep) -> UpgradePathDocument:
+async def abort_route(caller: ClusterDep) -> UpgradePathDocument:
     """Abort an upgrade path and its current task. No further hops are started."""
-    return await build_upgrade_path_document(found.service, await found.service.upgrade_paths.abort(found.cluster))
+    return await build_upgrade_path_document(caller.service, await caller.service.upgrade_paths.abort(caller.cluster))
 
 
 async def build_upgrade_path_document(service: Service, upgrade_path: UpgradePath) -> UpgradePathDocument:

@@ -55,41 +55,41 @@ class TargetStateDocument(Document):
 
 @router.post("/checks", summary="All checks and the dry run of an upgrade", openapi_extra=build_body_spec(CheckBody))
 @authorize_as(Service.check)
-async def check(found: CheckClusterDep) -> UpgradeCheckAnswer:
+async def check(caller: CheckClusterDep) -> UpgradeCheckAnswer:
     """Run all checks and a dry run for an upgrade.
 
     Makes no changes. If a finding blocks, `plan` is null; each finding includes its reason and remedy.
     """
-    service = found.service
-    body = parse_native_body(CheckBody, found.body)
-    report = await service.check(build_upgrade_request(found, body))
+    service = caller.service
+    body = parse_native_body(CheckBody, caller.body)
+    report = await service.check(build_upgrade_request(caller, body))
     named = bool(body.image)
     report = report if named else report.clear_findings_if_up_to_date()
     summary = await summaries.summarize_upgrade_check(
-        service, found.cluster, [report], snapshot=body.snapshot, named=named
+        service, caller.cluster, [report], snapshot=body.snapshot, named=named
     )
     return body.add_ignored_fields(attach_summary(UpgradeCheckAnswer.model_validate(report), summary))
 
 
 @router.post("/runbook", summary="An upgrade as commands for an operator", openapi_extra=build_body_spec(UpgradeBody))
 @authorize_as(Upgrades.build_runbook)
-async def write_runbook(found: ClusterDep) -> RunbookAnswer:
+async def write_runbook(caller: ClusterDep) -> RunbookAnswer:
     """Return a runbook with the requests and commands that an upgrade runs, in the same order. Makes no changes."""
-    body = parse_native_body(UpgradeBody, found.body)
-    actions = await found.service.upgrades.build_runbook(build_upgrade_request(found, body))
+    body = parse_native_body(UpgradeBody, caller.body)
+    actions = await caller.service.upgrades.build_runbook(build_upgrade_request(caller, body))
     return body.add_ignored_fields(RunbookAnswer(actions=[ActionDocument.model_validate(action) for action in actions]))
 
 
 @router.post("/upgrade", summary="Starts an upgrade", status_code=202, openapi_extra=build_body_spec(UpgradeBody))
 @authorize_as(Upgrades.start)
-async def upgrade(found: ClusterDep) -> StartedTaskDocument:
+async def upgrade(caller: ClusterDep) -> StartedTaskDocument:
     """Start an upgrade. Responds after all checks, with the RUNNING task."""
-    body = parse_native_body(UpgradeBody, found.body)
-    request = build_upgrade_request(found, body)
-    with summarize_refusal(found, request):
-        started = await found.service.upgrades.start(request, found.scope, kind=UpgradeKind.TASK)
+    body = parse_native_body(UpgradeBody, caller.body)
+    request = build_upgrade_request(caller, body)
+    with summarize_refusal(caller, request):
+        started = await caller.service.upgrades.start(request, caller.scope, kind=UpgradeKind.TASK)
     assert started.task is not None, "only a group has none"
-    document = StartedTaskDocument.from_task(started.task, found.clock.now())
+    document = StartedTaskDocument.from_task(started.task, caller.clock.now())
     document.snapshot_warnings = list_snapshot_warnings(started.checks, snapshot=body.snapshot)
     return body.add_ignored_fields(document)
 
@@ -97,13 +97,13 @@ async def upgrade(found: ClusterDep) -> StartedTaskDocument:
 @router.get("/upgrade", summary="Whether the upgrade to a target is needed")
 @authorize_as(Permission.READ)
 async def show_target_state(
-    found: ClusterDep, to: Annotated[ImageRef, Query(description="The target image")]
+    caller: ClusterDep, to: Annotated[ImageRef, Query(description="The target image")]
 ) -> TargetStateDocument:
     """Report whether a cluster still needs the upgrade to a target.
 
     Queries the nodes for their versions. `upgrade --if-needed` starts an upgrade only in the state `needed`.
     """
-    return TargetStateDocument.model_validate(await found.service.upgrades.read_state(found.cluster, to))
+    return TargetStateDocument.model_validate(await caller.service.upgrades.read_state(caller.cluster, to))
 
 
 def build_upgrade_request(caller: ClusterCaller, body: UpgradeBody) -> UpgradeRequest:
