@@ -1,7 +1,7 @@
-// Keeps a page current over one event stream. Without this script, the page is complete and reloads itself.
+// Updates the page live over one event stream. Without this script, the page is still complete and reloads itself.
 "use strict";
 
-const SILENT_MS = 15000; // then the page says that it may be old
+const SILENT_MS = 15000; // after this long without an event, the page warns that it may be stale
 const FORMS = {
   seconds: { hour: "2-digit", minute: "2-digit", second: "2-digit" },
   clock: { hour: "2-digit", minute: "2-digit" },
@@ -13,11 +13,11 @@ const live = document.body.dataset.live;
 const main = document.getElementById("main");
 const connection = document.getElementById("connection");
 let stream = null;
-let lines = []; // of the main part, as the server has sent it
+let lines = []; // the HTML lines of the main element, as sent by the server
 let heardAt = Date.now();
 let pause = 1000;
 
-// times
+// time display
 
 function localTimes(root) {
   for (const one of root.querySelectorAll("[data-at]")) {
@@ -35,9 +35,9 @@ function warnIfSilent() {
   connection.hidden = !stale;
 }
 
-// news
+// live updates
 
-// Make the old element like the fresh one. What a person has opened, typed, selected or scrolled stays.
+// Patch the old element to match the new one, preserving what the user has opened, typed, selected or scrolled.
 function adapt(old, fresh) {
   if (old.nodeType !== Node.ELEMENT_NODE) {
     if (old.data !== fresh.data) old.data = fresh.data;
@@ -62,7 +62,7 @@ function adaptChildren(old, fresh) {
       old.insertBefore(one, next);
       continue;
     }
-    while (next !== same) { // these may come later; to move `same` itself would take its focus
+    while (next !== same) { // the skipped nodes may match later; moving `same` itself would make it lose focus
       const skipped = next;
       next = next.nextSibling;
       if (skipped.getAttribute?.("id")) old.append(skipped);
@@ -101,7 +101,7 @@ function connect() {
   stream.addEventListener("beat", heard);
   stream.addEventListener("news", (event) => { show(JSON.parse(event.data)); heard(); });
   stream.addEventListener("signed-out", () => { disconnect(); setTimeout(() => location.reload(), 1000); });
-  stream.onerror = () => { // we connect again ourselves: browsers give up after some errors
+  stream.onerror = () => { // reconnect explicitly, because browsers stop retrying after some errors
     disconnect();
     setTimeout(connect, pause);
     pause = Math.min(pause * 2, 10000);
@@ -113,7 +113,7 @@ function disconnect() {
   stream = null;
 }
 
-// A hidden tab needs no news, and a browser has few connections.
+// A hidden tab needs no updates, and browsers limit the number of connections.
 document.addEventListener("visibilitychange", () => (document.hidden ? disconnect() : connect()));
 window.addEventListener("pagehide", disconnect);
 window.addEventListener("online", connect);
@@ -122,13 +122,13 @@ window.addEventListener("pageshow", () => {
   connect();
 });
 
-// what people do
+// user actions
 
 document.addEventListener("submit", (event) => {
   const token = event.target.elements.csrf;
   if (token) token.value = document.body.dataset.csrf;
   if (event.target.method !== "post") return;
-  if ("sent" in event.target.dataset) event.preventDefault(); // a check can take a minute, and one click is enough
+  if ("sent" in event.target.dataset) event.preventDefault(); // ignore repeated clicks: a check can take a minute
   event.target.dataset.sent = "";
   event.submitter?.setAttribute("data-sent", "");
 });
@@ -137,7 +137,7 @@ async function copy(button) {
   const source = button.dataset.copy ? document.getElementById(button.dataset.copy) : button.parentNode.querySelector("code");
   try {
     await navigator.clipboard.writeText(source.textContent);
-  } catch { // browsers have a clipboard only for HTTPS and for this machine
+  } catch { // the Clipboard API is available only over HTTPS and on localhost
     getSelection().selectAllChildren(source);
     document.execCommand("copy");
   }
@@ -161,7 +161,7 @@ document.addEventListener("keydown", (event) => {
   menu.querySelector("summary").focus();
 });
 
-document.addEventListener("change", async (event) => { // a chosen file goes into its text field
+document.addEventListener("change", async (event) => { // load the selected file into its text field
   const [file] = event.target.dataset.into ? event.target.files : [];
   if (!file) return;
   const bytes = new Uint8Array(await file.arrayBuffer());
