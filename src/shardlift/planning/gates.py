@@ -21,9 +21,9 @@ _NO_ACTIVITY = -1.0
 
 
 def check_gates(before: Observation, now: Observation, gates: Gates) -> tuple[Finding, ...]:
-    """Return a finding for each closed gate and node, in the order of `Gates.limits`.
+    """Return a finding for each gate that each node fails, in the order of `Gates.limits`.
 
-    Counters need both readings of a node. Heap and disk usage need only the current one.
+    Gates based on counters need the node in both observations. Heap and disk usage gates need only the current one.
     """
     return check_gate_limits(before.members, now.nodes, gates.limits)
 

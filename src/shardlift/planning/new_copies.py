@@ -14,9 +14,9 @@ _SETTLED = frozenset({CopyState.STARTED, CopyState.RELOCATING})
 
 
 def should_observe_again(seen: Observation) -> bool:
-    """Return whether any shard copies are starting.
+    """Return whether the cluster should be observed again because shard copies are starting.
 
-    Cluster health and the shard list come from separate requests, so they can disagree during that time.
+    Cluster health and the shard list come from separate requests, so they can disagree while copies start.
     """
     return bool(seen.health.initializing) or any(
         copy.state is CopyState.INITIALIZING or copy.unassigned_reason == _NEW
@@ -26,7 +26,11 @@ def should_observe_again(seen: Observation) -> bool:
 
 
 def exclude_new_indices(before: Observation, now: Observation) -> Observation:
-    """Remove from an observation the indices created since `before`, and recent ones that are still starting."""
+    """Return the observation `now` without its newly created indices.
+
+    An index is excluded if it is absent from the earlier observation, or if it is recent and its shards are still
+    starting.
+    """
     old = {index.name for index in before.indices} - _find_starting_indices(now)
     indices = tuple(index for index in now.indices if index.name in old)
     shards = tuple(copy for copy in now.shards if copy.index in old)

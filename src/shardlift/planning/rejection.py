@@ -37,7 +37,10 @@ FINISH_UPGRADE_REMEDY = "approve the canary and finish the upgrade, or restore a
 
 @dataclass(frozen=True, slots=True)
 class RejectionObstacle:
-    """A reason why the canary cannot be reverted now. `reason` is a clause that continues a sentence."""
+    """A condition that currently prevents reverting the canary.
+
+    `reason` is a sentence fragment, to be embedded in a longer message.
+    """
 
     reason: str
     remedy: str
@@ -72,7 +75,7 @@ def find_rejection_obstacle(
 def find_version_obstacle(
     others: Collection[ObservedNode], engine: EngineKind, version: Version, new_version: str
 ) -> RejectionObstacle | None:
-    """Return why the versions of the other nodes rule out reverting the canary to this release, or None."""
+    """Return a `RejectionObstacle` if other nodes are too new for the canary to revert to this release."""
     release = engine is EngineKind.OPENSEARCH, version
     if upgraded := [node.name for node in others if node.release > release and str(node.version) == new_version]:
         return RejectionObstacle(
@@ -143,7 +146,10 @@ def _find_closed_index_obstacle(cluster: Cluster, canary: str, seen: RejectionCo
 
 
 def is_bootstrap_impossible(seen: Observation, canary: str) -> bool:
-    """Return whether the running canary is known to be unable to form its own cluster with an empty data path."""
+    """Return whether it is certain that the canary cannot bootstrap a separate cluster.
+
+    This uses the running canary's roles and settings to predict a start with an empty data path.
+    """
     if (member := seen.find_node(canary)) is not None and not member.is_master_eligible:
         return True
     hosts = () if seen.readiness is None else seen.readiness.hosts

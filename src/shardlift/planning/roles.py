@@ -31,7 +31,10 @@ def is_data_node(node: Node, member: ObservedNode | None) -> bool:
 
 
 def get_tier_rank(node: Node, member: ObservedNode | None) -> int:
-    """Return the rank of the node's coldest tier: 0 frozen to 3 hot, 4 other data, 5 no data, 6 dedicated master."""
+    """Return the node's sort rank, based on its coldest data tier.
+
+    Tiers rank from 0 (frozen) to 3 (hot). Other data nodes rank 4, nodes without data 5, and dedicated masters 6.
+    """
     roles = get_node_roles(node, member)
     if node.instance_type is InstanceType.COLD:
         return TIERS.index("data_cold")

@@ -106,7 +106,7 @@ class Electorate:
     source: str
 
     def find_quorum_problem(self, stopping: Collection[str]) -> str | None:
-        """Return why no master could be elected if the given nodes stopped now, or None if one could."""
+        """Return the reason why stopping the given nodes now would prevent a master election, or None."""
         staying = len(self.voters.difference(stopping))
         if staying < self.needed:
             return f"{self.source}: {self.needed} votes are required, but only {staying} would remain"

@@ -1,4 +1,7 @@
-"""The entries that an engine owns in a data path. The host agent and the printed commands share this list."""
+"""The files and directories that an engine owns in a data path.
+
+Both the host agent and the commands printed for operators use this list.
+"""
 
 DATA_ENTRIES = ("nodes", "_state", "indices", "node.lock", "snapshot_cache", "shared_snapshot_cache")
 """The files and directories that belong to the engine in a data path.

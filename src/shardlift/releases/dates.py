@@ -34,7 +34,10 @@ def list_known_releases(engine: EngineKind) -> Collection[Version]:
 
 
 def _estimate_release_date(engine: EngineKind, version: Version, *, latest: bool) -> date | None:
-    """Return the release date, or for an unknown release its latest or earliest possible date."""
+    """Return the release date of a version, estimating it if the version is unknown.
+
+    The estimate is the latest possible date if `latest` is true, and the earliest possible date otherwise.
+    """
     days = _load_release_dates(engine)
     if version in days:
         return days[version]

@@ -17,8 +17,8 @@ _FILE = "default_java_options.toml"
 def infer_default_jvm_options(engine: EngineKind, version: Version, lines: Iterable[str]) -> frozenset[str]:
     """Infer the vendor's original lines for a `jvm.options` file that operators have edited.
 
-    The file may predate `version`, the current release, so the closest known default file is used. The result also
-    includes all other given lines that come from the vendor, including comments.
+    The file may be older than the current release (`version`), so the result is based on the most similar known default
+    file. Any other input line that is recognized as a vendor default or a vendor comment is also included.
     """
     older = [file for (kind, release), file in _load_default_files().items() if kind is engine and release <= version]
     known = frozenset[str]().union(*older)

@@ -21,7 +21,7 @@ class IncompatibleJvmOptions:
 
 
 def list_incompatible_jvm_options(engine: EngineKind, version: Version) -> tuple[IncompatibleJvmOptions, ...]:
-    """Return the kinds of old `jvm.options` files that prevent this release from starting."""
+    """Return the known problems in old `jvm.options` files that prevent this release from starting."""
     return tuple(option for option in _load_entries() if engine in option.refused and version >= option.refused[engine])
 
 

@@ -15,9 +15,10 @@ _POSITIVE_SIZE = re.compile(r"[0.]{0,9}[1-9]")
 
 
 def find_external_storage(settings: Mapping[str, str]) -> str | None:
-    """Return why a copy of the node's data paths would be incomplete, or None.
+    """Return the reason why a copy of the node's data paths would be incomplete, or None.
 
-    OpenSearch downloads segments and cluster state from a remote store, so a rollback would get the newer ones.
+    For example, an OpenSearch node with a remote store downloads segments and cluster state from it. After a rollback,
+    the node would download data that the newer version wrote.
     """
     if settings.get(_SHARED_DATA):
         return f"the node can store indices outside its data paths, because {_SHARED_DATA} is set"
@@ -28,10 +29,11 @@ def find_external_storage(settings: Mapping[str, str]) -> str | None:
 
 
 def limit_caches(settings: Mapping[str, str], roles: Iterable[str]) -> dict[str, str]:
-    """Return the settings that fit the searchable snapshot cache to a sandbox, which is not on the node's disk.
+    """Return setting overrides that shrink the searchable snapshot cache for a sandbox.
 
-    Elasticsearch allocates the whole cache at startup: by default, 90% of the disk of a dedicated frozen node.
-    OpenSearch only compares the size with that of the disk. `roles` are the node's effective ones.
+    The sandbox is not on the node's disk, so the original size may not fit. Elasticsearch allocates the whole cache at
+    startup, which by default takes 90% of the disk of a dedicated frozen node. OpenSearch only checks the cache size
+    against the disk size. `roles` are the node's effective roles.
     """
     if _SEARCH_CACHE in settings:
         return {_SEARCH_CACHE: "1gb"}

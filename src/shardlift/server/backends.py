@@ -55,7 +55,10 @@ class CompositeBackend(ClusterBackend):
         self._get_cluster_backend(cluster).on_step_event(cluster, what, node, order)
 
     def _get_cluster_backend(self, cluster: Cluster) -> ClusterBackend:
-        """Return the backend for a cluster. Raises DriverError if it is local to a different machine."""
+        """Return the backend for a cluster.
+
+        Raises DriverError for a local cluster whose nodes run on a different machine.
+        """
         if (
             cluster.site
             and get_cluster_type(cluster.driver).is_local

@@ -152,7 +152,10 @@ class HttpServer(uvicorn.Server):
 
 @dataclass(eq=False, slots=True)
 class _Connection:
-    """An accepted connection. `since_s` is when it started waiting for its client, if it is waiting."""
+    """An accepted client connection.
+
+    While the server is waiting for the client, `since_s` is the time at which the wait started.
+    """
 
     site: str
     client: socket.socket

@@ -158,7 +158,11 @@ def _remove_unused_responses(document: dict[str, Any]) -> None:
 
 
 def as_openapi_30(node: Any) -> Any:
-    """Convert an OpenAPI 3.1 schema to 3.0: `nullable`, a single `example`, `enum` for `const`, and bounds."""
+    """Convert an OpenAPI 3.1 schema to 3.0.
+
+    Null types become `nullable`, `examples` becomes a single `example`, `const` becomes `enum`, and exclusive bounds
+    use the boolean form.
+    """
     if isinstance(node, list):
         return [as_openapi_30(item) for item in node]
     if not isinstance(node, dict):

@@ -181,7 +181,10 @@ def _format_error(error: ShardliftError) -> str:
 
 
 def add_final_period(text: str) -> str:
-    """End the text with a period if needed. It is not capitalized, since it may start with a field name."""
+    """Append a period unless the text already ends a sentence.
+
+    The first letter is left unchanged, because the text may start with a field name.
+    """
     text = text.strip()
     return text if not text or text.endswith((".", "!", "?")) else text + "."
 

@@ -35,7 +35,7 @@ class LimitedHttpProtocol(HttpToolsProtocol):
             self.lost = None
 
     def is_waiting_for_client(self) -> bool:
-        """Return whether the connection is idle until the client sends or reads more data."""
+        """Return whether the server is waiting for the client to send or read more data."""
         cycle: RequestResponseCycle | None = self.cycle  # None until the first request, despite uvicorn's types
         if cycle is None or self.flow.write_paused or self.transport.is_closing():
             return True
@@ -83,9 +83,10 @@ class LimitedHttpProtocol(HttpToolsProtocol):
 
 
 def tune_garbage_collector() -> None:
-    """Exclude all existing objects from garbage collection, and collect less often. Call this after startup.
+    """Exclude all existing objects from garbage collection, and collect less often.
 
-    Requests produce little garbage, yet the default settings cost a tenth of a small request's time.
+    Call this after startup. Requests produce little garbage, but with the default settings, collection accounts for a
+    tenth of the time spent on a small request.
     """
     gc.collect()
     gc.freeze()

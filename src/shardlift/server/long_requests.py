@@ -20,7 +20,11 @@ class ConcurrencyLimiter:
     """A limit on the number of concurrent long-lived requests per project or user."""
 
     def __init__(self, most: int, what: str) -> None:
-        """Allow up to `most` requests each. `what` describes the requests in error messages."""
+        """Initialize the limiter.
+
+        `most` is the maximum number of concurrent requests per project or user. `what` describes the requests in error
+        messages.
+        """
         self._limit = most
         self._description = what
         self._open: Counter[str] = Counter()
@@ -47,9 +51,10 @@ def get_stream_limiter(request: Request) -> ConcurrencyLimiter:
 
 
 async def run_until_disconnect(request: Request, work: Awaitable[T], otherwise: T) -> T:
-    """Return the result of `work`, or `otherwise` as soon as the client disconnects.
+    """Await `work` and return its result, unless the client disconnects first.
 
-    The server does not cancel a request on disconnect, so it would otherwise hold its slot until its timeout.
+    On a disconnect, cancel the awaitable and return the fallback value `otherwise`. The server does not cancel
+    abandoned requests itself, so they would hold their request slots until they time out.
     """
 
     async def wait_for_disconnect() -> None:

@@ -147,7 +147,10 @@ def _build_rollback_data_metric(names: dict[str, tuple[str, str]], clusters: Ite
 def _build_held_settings_metric(
     names: dict[str, tuple[str, str]], tasks: dict[str, Task], held: Iterable[tuple[str, str, str]]
 ) -> Metric:
-    """Build the metric for changed cluster settings that no running task needs."""
+    """Build the metric for cluster settings that Shardlift has changed and not restored.
+
+    Settings that a running task still needs are excluded.
+    """
     family = _create_gauge(
         "shardlift_setting_held",
         "Cluster settings that Shardlift has changed and not restored, without a running task; always 1",

@@ -28,7 +28,7 @@ def is_uuid(text: str) -> bool:
 
 
 def is_valid_ref(text: str) -> bool:
-    """Return whether the text is a well-formed ID or name, and so worth a database lookup."""
+    """Return whether the text is a well-formed ID or name. Malformed values need no database lookup."""
     return _NAME.fullmatch(text) is not None
 
 

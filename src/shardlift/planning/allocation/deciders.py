@@ -55,9 +55,10 @@ def filter(_state: AllocationState, constraints: Constraints, place: AllocationN
 
 
 def data_tier(state: AllocationState, constraints: Constraints, place: AllocationNode) -> Objection:
-    """Require the index's Elasticsearch data tier: the first preferred tier that exists, or the required tiers.
+    """Reject a node outside the index's Elasticsearch data tier.
 
-    A node still counts for its tier while it is evacuated. The `data` role covers all tiers.
+    The node must be in the first preferred tier that exists in the cluster, or in the tiers that the index requires. A
+    tier still exists while its node is being evacuated. The `data` role covers all tiers.
     """
     for key, tiers in constraints.tiers:
         if key == "include._tier_preference":
@@ -179,8 +180,8 @@ def shards_limit(state: AllocationState, copy: AllocationCopy, place: Allocation
 def disk_threshold(_state: AllocationState, copy: AllocationCopy, place: AllocationNode) -> Objection:
     """Reject a node whose disk would exceed the low watermark after receiving the copy.
 
-    The engine is less strict: it checks the low watermark before adding the copy. But the node then accepts no more
-    copies.
+    This is stricter than the engine, which checks the low watermark before adding the copy. The engine can therefore
+    push a node over the watermark, after which the node accepts no more copies.
     """
     most = place.max_bytes
     if most is None or place.used_bytes + copy.size_bytes <= most:
@@ -199,14 +200,15 @@ CAPACITY_DECIDERS: tuple[Decider, ...] = (shards_limit, disk_threshold)
 
 
 def is_eligible_node(state: AllocationState, constraints: Constraints, node: AllocationNode) -> bool:
-    """Return whether roles, filters and tiers ever allow indices with these constraints on the node."""
+    """Return whether the node satisfies an index's role, filter and tier constraints."""
     return all(decide(state, constraints, node) is None for decide in NODE_DECIDERS)
 
 
 def select_deciders(state: AllocationState, index: AllocationIndex, *, located: bool) -> tuple[Decider, ...]:
-    """Return the deciders for a copy and a node that are relevant to this index, cheapest first.
+    """Return the deciders to run for each pair of a node and a copy of this index, cheapest first.
 
-    Set `located` if the caller has already checked awareness for the whole location.
+    Set `located` to omit the awareness decider if the caller has already checked the node's location (its awareness
+    attribute values).
     """
     bounded = any(node.max_bytes is not None for node in state.places.values())
     return (
@@ -219,7 +221,7 @@ def select_deciders(state: AllocationState, index: AllocationIndex, *, located: 
 
 
 def list_objections(state: AllocationState, copy: AllocationCopy, node: AllocationNode) -> tuple[Decision, ...]:
-    """Return all objections to moving the copy to that node."""
+    """Return a decision for each decider that rejects moving the shard copy to the node."""
     constraints = copy.group.index.constraints
     objections = [
         (decider.__name__, reason)

@@ -46,11 +46,13 @@ def simulate_evacuation(
     *,
     tiers: Sequence[Collection[AllocationNode]] = (),
 ) -> EvacuationResult:
-    """Move copies off a closed node: those selected by `leaves`, or all by default.
+    """Simulate moving shard copies off a node that is closed to allocation.
 
-    The most constrained copies move first, then the largest. If no node has room for a copy, one that just moved may be
-    sent to a third node instead. `tiers` lists groups of nodes to fill first, in order, each starting with its least
-    loaded node.
+    The most constrained copies move first, then the largest. If no node has room for a copy, a copy that has just moved
+    may be redirected to another node to make room.
+
+    `leaves`: a predicate that selects the copies to move. By default, all copies move.
+    `tiers`: groups of preferred target nodes, tried in order. Within a group, the least loaded node is tried first.
     """
     result = EvacuationResult()
     for copy in sorted(filter(leaves, node.copies), key=_get_move_priority):
@@ -78,7 +80,11 @@ def simulate_evacuation(
 def _find_preferred_node(
     tiers: Sequence[Collection[AllocationNode]], selector: NodeSelector, copy: AllocationCopy
 ) -> AllocationNode | None:
-    """Return the least loaded node of the first tier that accepts the copy, trying at most `_TIER_MAX` per tier."""
+    """Return a preferred node that accepts the shard copy, or None.
+
+    The node groups in `tiers` are searched in order. In each group, at most `_TIER_MAX` nodes are tried, starting with
+    the least loaded.
+    """
     newest = selector.get_max_version_rank(copy) if copy.group.index.segment else None
     for tier in tiers:
         for node in tier if len(tier) == 1 else nsmallest(_TIER_MAX, tier, key=_BY_LOAD):
@@ -158,9 +164,9 @@ def _drop_copy(state: AllocationState, copy: AllocationCopy) -> None:
 
 
 def simulate_node_stop(state: AllocationState, node: AllocationNode) -> tuple[int, int]:
-    """Stop the node, leaving its copies on disk.
+    """Simulate stopping the node, leaving its shard copies on disk.
 
-    Return their number, and how many are their shard's last started copy.
+    Return the number of copies on the node, and the number of those that are the last started copy of their shard.
     """
     node.open = node.present = False
     last_copies = 0

@@ -46,8 +46,8 @@ def detect_zone_attribute(
 ) -> str:
     """Return the name of the node attribute that holds the zone, such as `rack` or `aws_availability_zone`.
 
-    `known` contains the stored nodes. Operators refer to zones by value, so the attribute that matches the stored zones
-    wins, even if the settings have changed since. Otherwise the most likely attribute is used.
+    Operators refer to zones by value, so this prefers the attribute whose values match the zones of the stored nodes in
+    `known`, even if the cluster settings have changed since. If none matches, the most likely attribute is used.
     """
     zones = {node.name: node.zone for node in known if node.zone}
     stored = [(node.attributes, zones[node.name]) for node in members if node.name in zones]
@@ -59,7 +59,11 @@ def detect_zone_attribute(
 
 
 def _guess_zone_attribute(settings: ClusterSettings, members: Collection[ObservedNode]) -> str:
-    """Return an awareness attribute, preferably a forced one, or else the nodes' only custom attribute."""
+    """Guess the name of the node attribute that holds the zone.
+
+    Prefer an awareness attribute, especially one with forced values. If awareness is not configured and the nodes have
+    exactly one custom attribute, use that one.
+    """
     aware = parse_list_setting(settings.get_effective_value(AWARENESS_ATTRIBUTES))
     if aware and DEFAULT_ZONE_ATTRIBUTE not in aware:
         return next(

@@ -70,7 +70,10 @@ _Ranks = tuple[int, int]
 
 
 class _Candidates:
-    """All nodes, open or closed, that satisfy a set of index constraints, and their pools by version range."""
+    """The nodes that satisfy a set of index constraints, including nodes that are closed to allocation.
+
+    `pools` caches the node pools for each version range.
+    """
 
     __slots__ = ("members", "open", "pools")
 
@@ -94,7 +97,7 @@ class NodeSelector:
 
     @property
     def is_exhaustive(self) -> bool:
-        """Whether the search tried every node for every copy that cannot move."""
+        """Whether every node was tried before any shard copy was reported as unable to move."""
         return self._misses < _MISSES_MAX
 
     def select_node(self, copy: AllocationCopy) -> AllocationNode | None:
@@ -197,7 +200,10 @@ class NodeSelector:
         return None
 
     def _get_pools(self, copy: AllocationCopy, high: int) -> dict[_Location, _Pool]:
-        """Return the node pools by location, limited to versions that `node_version` allows, up to rank `high`."""
+        """Return the pools of candidate nodes for the shard copy, keyed by location.
+
+        A node is included only if the `node_version` decider allows it and its version rank is at most `high`.
+        """
         index = copy.group.index
         primary = copy.group.primary
         low = 0 if primary is None or primary.place is None else primary.place.rank
@@ -284,7 +290,7 @@ class NodeSelector:
         return True
 
     def count_open_nodes(self, constraints: Constraints) -> int:
-        """Return the number of open nodes that indices with these constraints may use."""
+        """Return the number of nodes that satisfy the index constraints and are open to allocation."""
         candidates = self._get_candidates(constraints)
         if candidates.open is None:
             candidates.open = sum(node.open for node in candidates.members)

@@ -97,10 +97,10 @@ def find_unassignable_copies(
 def _needs_simulation(
     bare: AllocationState, seen: Observation, rejoins: list[PlannedRejoin], deciders: Collection[str]
 ) -> bool:
-    """Return whether any copy might be rejected by its own node.
+    """Return whether any node might reject one of its current shard copies when it rejoins.
 
-    This quick check avoids the full simulation, which takes seconds on a large cluster. `bare` is the state without
-    copies.
+    This quick check avoids the full simulation, which takes seconds on a large cluster. `bare` is an allocation state
+    that contains no shard copies.
     """
     if (
         seen.health.relocating
@@ -187,9 +187,10 @@ class _RestartSimulation:
             _start_copy(state, copy, node)
 
     def _stop_node(self, node: AllocationNode) -> tuple[list[AllocationCopy], list[AllocationCopy]]:
-        """Unassign the node's copies, and return them as (last copies, replicas).
+        """Unassign the node's shard copies, and return them as `(last started copies, replicas)`.
 
-        A last copy is either relocated first or forced back onto the node.
+        The last started copy of a shard is returned separately, because it is either relocated before the node stops or
+        forced back onto the node afterward.
         """
         was_open, node.open = node.open, False
         last: list[AllocationCopy] = []
@@ -244,7 +245,11 @@ def _start_copy(state: AllocationState, copy: AllocationCopy, node: AllocationNo
 def _check_watermarks(
     state: AllocationState, copy: AllocationCopy, node: AllocationNode, used_bytes: int
 ) -> str | None:
-    """Check disk space as the engine does: the low watermark without the copy, and the high watermark with it."""
+    """Return the reason why the node lacks disk space for the shard copy, or None.
+
+    Like the engine, this compares the current usage with the low watermark, and the usage after adding the copy with
+    the high watermark.
+    """
     if node.max_bytes is None or node.total_bytes is None or copy.group.index.constraints.mounted:
         return None
     if used_bytes > node.max_bytes:

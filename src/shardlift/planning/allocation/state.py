@@ -134,7 +134,7 @@ class AllocationCopy:
 
     @property
     def is_last_copy(self) -> bool:
-        """Whether the shard would lose its last started copy if all closed nodes stopped."""
+        """Whether the shard would have no started copy if all nodes that are closed to allocation stopped."""
         started_on = (copy.place for copy in self.group.copies if copy.started and copy.place is not None)
         return is_last_copy_lost(started_on, _is_stopping)
 
@@ -422,7 +422,10 @@ def _get_largest_copy_sizes(shards: tuple[ShardCopy, ...]) -> dict[tuple[str, in
 
 
 def _place_copy(state: AllocationState, copy: AllocationCopy, seen: ShardCopy) -> None:
-    """Put the copy on its node. The observed disk usage includes it already, unless it is still relocating there."""
+    """Assign the shard copy to its observed node, or to its target node if it is relocating.
+
+    Only a relocating copy adds to the node's disk usage, because the observed usage already includes all other copies.
+    """
     node = state.places.get(seen.relocating_to or seen.node or "")
     if node is None:
         state.unplaced[copy] = None

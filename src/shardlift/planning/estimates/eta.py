@@ -1,20 +1,19 @@
-"""Estimation of a task's remaining time from its own progress so far.
+"""Estimation of a task's remaining time from its progress so far.
 
-Each of the 13 sub-steps has its own mean duration, over all nodes that have finished it.
+The estimate is built as follows:
 
-Evacuations use the transfer rate so far, with a fixed overhead in bytes per copy. The dry run provides the amount that
-later nodes move. If only the number of copies is known, copies per second are used instead.
+- Each of the 13 sub-steps is expected to take its mean duration on the nodes that have finished it.
+- Evacuation time is based on the transfer rate so far, with a fixed overhead in bytes per shard copy. The dry run
+  provides the amount of data on later nodes. If only the number of copies is known, the rate is in copies per second.
+- A spare node's boot time is counted once. At the end, the spare node is evacuated, or only stopped if another node
+  takes over its data directory.
+- The final rebalancing moves a few copies at a time, at the recovery rate limit from before the task. The task waits
+  for it up to the plan's timeout, or skips the wait if that timeout is far too short.
+- Waits for retention leases (sub-step 4) are counted separately, because later nodes wait only if the write rate stays
+  high.
+- Pauses, approvals and gates are unpredictable, so they are excluded. The wait for the maintenance window is included.
 
-A spare node boots once. At the end it is evacuated, or stopped if a node takes over its data directory.
-
-After the last node, the engine moves a few copies at a time, at the recovery limit from before the task. The task waits
-for that up to the plan's timeout, and not at all if the timeout is far too short.
-
-Waits for retention leases (sub-step 4) are counted separately. Later nodes wait only if the write rate stays high.
-
-Pauses, approvals and gates are unpredictable, so they are excluded. The wait for the maintenance window is included.
-
-A full-cluster restart has no earlier node to measure, so it uses the plan's estimate, starting at the first stop.
+A full-cluster restart has no earlier node to measure, so it uses the plan's estimate, counted from the first node stop.
 """
 
 from __future__ import annotations
@@ -87,7 +86,7 @@ class _DurationStats:
 
 @dataclass(frozen=True, slots=True)
 class _WorkItem:
-    """One piece of the remaining work."""
+    """A time estimate for one unfinished part of a task. `order` is its sub-step number."""
 
     order: int
     left_s: float
@@ -97,7 +96,7 @@ class _WorkItem:
 
 @dataclass(frozen=True, slots=True)
 class _RemainingWork:
-    """The totals of several work items, and the sub-step number of each."""
+    """The sum of several `_WorkItem` estimates. `orders` lists their sub-step numbers."""
 
     left_s: float
     variance: float
@@ -123,10 +122,10 @@ class _EvacuationPace:
 
 
 def compute_eta(task: Task, now: datetime) -> Eta | None:
-    """Return the task's ETA at `now`, or None until every remaining sub-step has been measured on some node.
+    """Estimate the task's remaining time as of `now`.
 
-    The ETA of an ended task is zero. Batches run sequentially. For work that a batch's nodes do in parallel, the
-    slowest node counts.
+    Return None until every remaining sub-step has been measured on at least one node. The ETA of an ended task is zero.
+    Batches run sequentially. Where the nodes of a batch work in parallel, the slowest node determines the duration.
     """
     if task.ended_at is not None:
         return Eta(0.0, 0.0, 0.0)
@@ -205,7 +204,10 @@ def _estimate_batches(
 
 
 def _make_cache_key(plan: NodePlan, rows: Sequence[StepRow]) -> object:
-    """Return a cache key with everything that `_estimate_step_work` reads, or None if work on the node has started."""
+    """Return the cache key for a node's time estimate, or None if its sub-steps have started.
+
+    The key must contain every value that `_estimate_step_work` reads.
+    """
     if any(map(_PROGRESS, rows)) or countOf(map(_STATUS, rows), StepStatus.WAITING) != _SUB_STEPS:
         return None
     return plan.should_create_spare, plan.takes_over, plan.empties_spare, plan.has_temporary_master, plan.leaving
@@ -231,7 +233,7 @@ def _estimate_batch(
 
 
 def _exclude_approval_wait(row: StepRow) -> StepRow:
-    """Return the row adjusted to exclude the time spent waiting for approval."""
+    """Return a sub-step's journal row, adjusted to exclude the time spent waiting for approval."""
     if row.order != _REJOIN:
         return row
     if row.waits is not None and row.waits.kind is WaitKind.APPROVAL:
@@ -294,7 +296,7 @@ def _add_copy_overhead(size_bytes: int, copies: object) -> int:
 
 
 def _estimate_remaining_work(order: int, row: StepRow, stats: _DurationStats | None, now: datetime) -> _WorkItem | None:
-    """Subtract the row's elapsed time from the expected duration. Return None if the duration is unknown."""
+    """Estimate a sub-step's remaining time, or return None if its expected duration is unknown."""
     if stats is None:
         return None
     spent_s = max((now - row.begin).total_seconds(), 0.0) if row.status is StepStatus.RUNNING and row.begin else 0.0
@@ -339,8 +341,8 @@ def _estimate_rebalancing_duration(task: Task, drain: _DurationStats, paces: _Ev
 def _measure_step_durations(task: Task) -> Mapping[int, _DurationStats]:
     """Return duration statistics by sub-step number.
 
-    Atypical rows are used only if there are no others: repeated attempts, a canary's rejoin, and a last sub-step that
-    evacuated a spare node. A row that may include the wait for a task retry is never used.
+    Atypical measurements are used only if a sub-step has no others. These are repeated attempts, a canary's rejoin, and
+    a last sub-step that evacuated a spare node. A measurement that may include the wait for a task retry is never used.
     """
     atypical = {(node.name, _REJOIN) for node in task.plan.nodes if node.canary}
     atypical |= {(node.name, _LAST) for node in task.plan.nodes if node.empties_spare}
@@ -389,7 +391,10 @@ def _list_finished_drains(task: Task) -> list[StepRow]:
 
 
 def _compute_seconds_per_unit(moved: Callable[[StepRow], int], drains: Iterable[StepRow]) -> float | None:
-    """Return the seconds per unit of `moved` over the finished evacuations, or None if nothing has moved."""
+    """Return the average evacuation time in seconds per byte or per shard copy.
+
+    The `moved` callback returns the amount that one finished evacuation moved. Return None if nothing has moved.
+    """
     amount = 0
     spent_s = 0.0
     for row in drains:

@@ -33,12 +33,12 @@ class _Transfer:
 
 
 def estimate_final_rebalancing(state: AllocationState, settings: ClusterSettings, *, aware: bool) -> FinalBalancing:
-    """Estimate what the engine moves once Shardlift has restored the cluster settings.
+    """Estimate the shard relocations that start once Shardlift has restored the cluster settings.
 
-    If the plan enables zone awareness (`aware`), copies that share a zone are separated first. The engine then balances
-    the number of copies, `cluster_concurrent_rebalance` at a time.
+    If the plan enables zone awareness (`aware`), the engine first separates copies of a shard that share a zone. It
+    then balances the number of copies per node, running up to `cluster_concurrent_rebalance` relocations at a time.
 
-    `state` is the state after the last node, and is modified in place. `settings` are the restored settings.
+    `state` is the allocation state after the last node, and is modified in place. `settings` are the restored settings.
     """
     if aware:
         state.attributes = (state.zone_attribute,)
@@ -58,7 +58,7 @@ def estimate_final_rebalancing(state: AllocationState, settings: ClusterSettings
 def should_wait_for_rebalancing(duration_s: float, limit_s: float) -> bool:
     """Return whether rebalancing can plausibly finish within the timeout.
 
-    If not, the task would wait and still end with shards relocating.
+    Otherwise waiting is pointless, because shards would still be relocating when the task ends.
     """
     return duration_s <= _ERROR_MAX * limit_s
 

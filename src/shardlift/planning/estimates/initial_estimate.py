@@ -18,7 +18,10 @@ def estimate_duration_range_s(batches: int, size_bytes: int, limit_bytes: int | 
 
 
 def measure_node_restart_s(earlier: Task) -> float | None:
-    """Return the median seconds from a node's stop until it caught up in an earlier task, excluding the canary."""
+    """Return the median node restart time of an earlier task, in seconds.
+
+    A restart lasts from the node's shutdown until it has rejoined and caught up. The canary is excluded.
+    """
     spans = [
         (rows[SubStep.NODE_SHUTDOWN].begin, rows[SubStep.CLUSTER_REJOIN].end)
         for node in earlier.plan.nodes

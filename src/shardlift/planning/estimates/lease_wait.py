@@ -36,7 +36,7 @@ def estimate_copy_bytes(copies: Iterable[RetentionLease]) -> int:
 
 
 def estimate_copy_cost_s(copies: Iterable[RetentionLease], bytes_per_s: float) -> float:
-    """Return the cost of copying these shards' files, expressed as seconds of waiting."""
+    """Return the cost of copying these shards' files, in seconds, for comparison with a lease wait."""
     return _COPY_COST_FACTOR * estimate_copy_bytes(copies) / bytes_per_s
 
 
@@ -51,7 +51,10 @@ def estimate_next_renewal_s(copy: RetentionLease) -> float:
 
 
 def choose_lease_wait_s(copies: Iterable[RetentionLease], bytes_per_s: float) -> float | None:
-    """Return the wait in seconds that saves the most time, or None if copying is always cheaper than waiting."""
+    """Return the optimal number of seconds to wait for retention leases to renew.
+
+    Return None if copying the shard files is cheaper than any wait.
+    """
     saved_s = 0.0
     best_gain_s = 0.0
     best_s = None
@@ -65,9 +68,10 @@ def choose_lease_wait_s(copies: Iterable[RetentionLease], bytes_per_s: float) ->
 
 
 def needs_another_lease_wait(samples: Sequence[tuple[float, Iterable[RetentionLease]]], bytes_per_s: float) -> bool:
-    """Return whether clients write enough in 30 s that the next node must also wait for a lease renewal.
+    """Return whether the next node will also have to wait for a retention lease renewal.
 
-    Each sample holds a time in seconds, on any clock, and the copies observed at that time.
+    This depends on how much clients write during one renewal interval (30 s). Each sample holds a timestamp in seconds,
+    from any clock, and the shard copies observed at that time.
     """
     watched_s = samples[-1][0] - samples[0][0]
     grown: Counter[tuple[str, int]] = Counter()

@@ -44,7 +44,10 @@ class LoadLevel(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class LoadAssessment:
-    """The load level of the busiest node. `reason` gives the node name and the metric, unless all nodes are calm."""
+    """The load level of the busiest node.
+
+    `reason` gives the node name and the metric. It is empty if the level is `CALM`.
+    """
 
     load: LoadLevel
     reason: str = ""
@@ -62,10 +65,10 @@ def compute_next_recovery_limit(base_bytes: int, current_bytes: int, load: LoadL
 
 
 def assess_load(before: tuple[ObservedNode, ...], now: tuple[ObservedNode, ...], gates: Gates) -> LoadAssessment:
-    """Classify the cluster load between two readings.
+    """Classify the cluster load from two readings of the node statistics.
 
-    `before` may be empty, but CALM requires both readings of every node. Latency is limited only by the task's gates,
-    because only the operator knows what counts as slow.
+    `before` may be empty, but the result is `CALM` only if every node appears in both readings. Latency thresholds come
+    only from the task's gates, because only the operator knows what latency is acceptable.
     """
     if not now:
         return LoadAssessment(LoadLevel.ALARM, "the node load is unknown")
@@ -108,7 +111,10 @@ def find_base_recovery_limit(
 
 
 def format_recovery_limit(size_bytes: int) -> str:
-    """Format a recovery limit in bytes. Operators do not use that unit, so Shardlift can recognize its own value."""
+    """Format a recovery rate limit with the unit `b` (bytes).
+
+    Operators do not use that unit, so it lets Shardlift distinguish its own setting from theirs.
+    """
     return f"{size_bytes}b"
 
 

@@ -9,7 +9,10 @@ from shardlift.model import StepRow, StepStatus, SubStep, Task
 
 
 def count_bytes_moved(task: Task) -> int:
-    """Return the bytes moved so far. The task's own counter is updated only periodically."""
+    """Return the number of bytes that the task has moved so far.
+
+    This also reads the progress of each evacuation, because `task.bytes_moved` is updated only periodically.
+    """
     return max(task.bytes_moved, sum(moved for _, moved, _ in iter_evacuation_progress(task)))
 
 

@@ -1,7 +1,8 @@
 """Checks that an account can copy an index completely, so that the original can be deleted safely.
 
-A copy reads through the account's security filters, and so does every search that could verify it. The evidence
-therefore comes from the account's roles and from shard statistics, which filters do not affect.
+The account's security filters can hide data from the copy operation. A search cannot detect the loss, because the same
+filters apply to it. These checks therefore use the account's roles and the shard statistics, which filters do not
+affect.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ class CopyObstacle:
 
 
 def find_filter_obstacle(index: IndexBody, filters: ReadFilters) -> CopyObstacle | None:
-    """Return an obstacle if a filter may apply to the index, or if the account's filters are unknown."""
+    """Return a `CopyObstacle` if the account's security filters may apply to the index or are unknown."""
     # A role can also reach a backing index through the aliases of its data stream, which the index does not list.
     names = (index.name, *index.aliases)
     applying = [
@@ -49,7 +50,7 @@ def find_filter_obstacle(index: IndexBody, filters: ReadFilters) -> CopyObstacle
 
 
 def find_visibility_obstacle(*, stored: int, visible: int, only_empty: bool) -> CopyObstacle | None:
-    """Return an obstacle if the account cannot read any document or any field.
+    """Return a `CopyObstacle` if all documents or all fields of an index are hidden from the account.
 
     `stored`: the document count in the shard statistics, including nested documents.
     `visible`: the document count that a search reports.

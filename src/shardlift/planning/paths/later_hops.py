@@ -13,9 +13,9 @@ from shardlift.planning.rules.rule_input import RuleInput
 def predict_rule_input(rule_input: RuleInput, planned: tuple[PlannedHop, ...], source: Image) -> RuleInput:
     """Return the rule input for the last hop in `planned`, as if all earlier hops were complete.
 
-    All nodes then run `source`, old indices are rebuilt, and the cluster settings that `source` removed are gone. A
-    full-cluster restart has also cleared the transient settings. Everything else is unchanged. The caller replaces the
-    image and the information about it.
+    In the result, all nodes run the `source` image, old indices have been rebuilt, and cluster settings that this image
+    no longer supports are gone. With a full-cluster restart, transient settings are also cleared. Everything else is
+    unchanged, so the caller must update the information about the target image.
     """
     return replace(
         rule_input,

@@ -61,7 +61,7 @@ def list_incompatible_indices(seen: Observation, image: Image) -> tuple[Observed
 
 
 def find_rebuild_problem(seen: Observation, image: Image) -> str | None:
-    """Return why rebuilding indices on the current version is impossible or would not help, or None if it helps."""
+    """Return the reason why rebuilding indices on the current version is impossible or useless, or None."""
     oldest = min(seen.nodes, key=lambda node: node.release)
     if oldest.engine is EngineKind.ELASTICSEARCH and oldest.version < _FIRST_WITHOUT_TYPES:
         return f"Shardlift can only rebuild indices on Elasticsearch 7.0 or later, not on {oldest.version}"
@@ -101,7 +101,7 @@ def plan_rebuilds(
 
 
 def exclude_rebuilds(plan: ReindexPlan, obstacles: Mapping[str, CopyObstacle]) -> ReindexPlan:
-    """Return the plan with a finding in place of each index that has an obstacle."""
+    """Return the plan without the indices in `obstacles`, adding a finding for each of them."""
     findings = (
         build_rebuild_finding(name, obstacle.reason, obstacle.evidence, obstacle.remedy)
         for name, obstacle in obstacles.items()
@@ -117,9 +117,10 @@ def list_not_in_snapshot(names: Iterable[str], seen: Observation) -> tuple[str, 
 
 
 def make_rebuilt_index_name(index: str, version: Version) -> str:
-    """Return the name of the replacement index. For an index that was rebuilt before, the old prefix is replaced.
+    """Return the name of the replacement index, which has the prefix `rebuilt-<major version>-`.
 
-    A prefix is used so that index templates for `logs-*` do not add their settings and mappings.
+    A prefix from an earlier rebuild is replaced. A suffix would still match index templates such as `logs-*`, which
+    would add their settings and mappings.
     """
     match = _REBUILT_NAME.fullmatch(index)
     dot, name = (match[1], match[2]) if match else ("." if index.startswith(".") else "", index.removeprefix("."))
@@ -132,7 +133,11 @@ def is_copied_on_rebuild(key: str) -> bool:
 
 
 def build_replacement_index(old: IndexBody, new: str) -> IndexBody:
-    """Build the definition of the replacement index. Aliases and `build_deferred_settings` are added after the copy."""
+    """Build the definition of the replacement index.
+
+    It omits the aliases and the settings from `build_deferred_settings`, which are added after the documents are
+    copied.
+    """
     settings = {
         key: value for key, value in old.settings.items() if is_copied_on_rebuild(key) and key not in _DEFERRED_SETTINGS
     }
@@ -159,8 +164,10 @@ def has_complete_source(index: IndexBody) -> bool:
 def get_rebuild_marker(new: IndexBody) -> Mapping[str, Any]:
     """Return the rebuild metadata that `build_replacement_index` stored in the index mapping.
 
-    It contains `rebuilds`, `uuid`, and whether the old index was already `blocked`. `unfiltered` is missing if an
-    earlier release started the copy without checking the account's filters.
+    `rebuilds`, `uuid`: the name and UUID of the old index.
+    `blocked`: whether the old index already had a write block.
+    `unfiltered`: absent if an earlier Shardlift release started the copy without checking the account's security
+    filters.
     """
     marker = new.mappings.get("_meta", {}).get("shardlift", {})
     return marker if isinstance(marker, Mapping) else {}
@@ -216,7 +223,10 @@ def compute_next_reindex_rate(rate: int, load: LoadLevel) -> int:
 
 
 def _can_receive_writes(body: IndexBody) -> bool:
-    """Return whether clients may write to the index. In a data stream or rollover series, they use the newest one."""
+    """Return whether clients may write to the index.
+
+    This is false for an index in a data stream or rollover series, where clients write only to the newest index.
+    """
     rolled_over = any(alias.get("is_write_index") is False for alias in body.aliases.values())
     return not (body.is_write_blocked or body.data_stream is not None or rolled_over or find_rollover_alias(body))
 

@@ -11,7 +11,10 @@ _PROTECTED_LISTS = ("system_indices.indices", "protected_indices.indices", "conf
 
 
 def find_default_init_evidence(settings: StartupSettings) -> str | None:
-    """Return why the node may load the users from its files if the security index is missing, or None if it cannot."""
+    """Return evidence that the node may initialize a missing security index with the users in its files.
+
+    Return None if the node's settings rule this out.
+    """
     # Match the last part of the name, which covers the `opendistro_security.` prefix and YAML anchors.
     for source, value in _iter_values(settings, DEFAULT_INIT.rpartition(".")[2]):
         if value != "false":

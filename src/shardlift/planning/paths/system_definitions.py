@@ -1,4 +1,4 @@
-"""The definition of a system index while it is refilled, and afterwards."""
+"""Index definitions and settings for use during and after the rebuild of a system index."""
 
 from __future__ import annotations
 
@@ -24,9 +24,10 @@ def build_guarded_index(old: IndexBody) -> IndexBody:
 
 
 def build_trial_index(old: IndexBody) -> IndexBody:
-    """Build an empty index that proves that the engine accepts the definition.
+    """Build the definition of an empty trial index, to test whether the engine accepts the real one.
 
-    Its name extends the old one, so that the same index templates apply. Its aliases only test the filters.
+    The trial name starts with the old index's name, so that the same index templates apply. The aliases are renamed,
+    and are included only to validate their filters.
     """
     name = f"{old.name}-shardlift-trial"
     aliases = {f"{name}-{number}": fields for number, fields in enumerate(old.aliases.values())}
@@ -40,7 +41,10 @@ def build_final_settings(saved: SavedIndex) -> dict[str, object]:
 
 
 def demote_write_aliases(index: IndexBody, refusal: str) -> IndexBody:
-    """Give up the write role of each alias that has another write index, according to the engine's refusal."""
+    """Return the index with `is_write_index` disabled on aliases that already have another write index.
+
+    `refusal` is the engine's error message, which identifies these aliases.
+    """
     conflicting = [name for name in index.aliases if f"alias [{name}] has more than one write index" in refusal]
     demoted = {name: {**index.aliases[name], "is_write_index": False} for name in conflicting}
     return replace(index, aliases={**index.aliases, **demoted})

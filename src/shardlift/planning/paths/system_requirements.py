@@ -37,11 +37,11 @@ _Unmet = Iterator[tuple[Requirement, CopyObstacle]]
 
 @dataclass(frozen=True, slots=True)
 class RebuildFacts:
-    """The input of the checks.
+    """The information needed to check whether a system index can be rebuilt.
 
-    `seen`: an observation with backups.
-    `unrestricted`: the client has the admin certificate, or the cluster has no security.
-    `settings`: by node name. Only the security index needs them.
+    `seen`: a cluster observation that includes backups.
+    `unrestricted`: whether the client has the admin certificate, or the cluster has no security.
+    `settings`: the startup settings by node name, which are needed only for the security index.
     """
 
     cluster: Cluster
@@ -51,7 +51,10 @@ class RebuildFacts:
 
 
 def is_security_index(index: IndexBody) -> bool:
-    """Return whether the index holds users and roles. `config_index_name` can change its name, but not its fields."""
+    """Return whether this is the security index, which holds users and roles.
+
+    The `config_index_name` setting can rename the index, so it is also recognized by its mapped fields.
+    """
     return index.name == SECURITY_INDEX or index.mappings.get("properties", {}).keys() >= _SECURITY_FIELDS
 
 

@@ -16,8 +16,8 @@ def find_upgrade_path(
 ) -> tuple[Image, ...]:
     """Return the image of each hop, ending with `target`, or an empty tuple if there is no upgrade path.
 
-    The shortest path wins. Ties go to the newest release after the first hop, then after the second. `via` lists images
-    that the path must include, in order.
+    The shortest path is chosen. Among paths of equal length, the one whose first hop reaches the newest release is
+    preferred, then likewise for the second hop. `via` lists images that the path must include, in order.
     """
     # If a release has several images, use the one with the highest priority.
     stops = {(image.engine, image.version): image for image in sorted(images, key=lambda image: image.priority)}
@@ -33,9 +33,10 @@ def find_upgrade_path(
 
 
 def choose_next_release(running: Collection[Release], images: Iterable[Image]) -> Release:
-    """Return the newest release of the same engine that a single upgrade can reach, or else the current release.
+    """Return the newest release of the same engine that a single upgrade can reach.
 
-    A cluster that runs two releases must finish that upgrade first.
+    Return the current release if there is no such upgrade. If the cluster runs two releases, return the newer one,
+    because the upgrade in progress must finish first.
     """
     newest = max(running, key=lambda release: (release[0] is EngineKind.OPENSEARCH, release[1]))
     if len(set(running)) > 1:

@@ -60,7 +60,7 @@ _FIRST_IN_ORDER = 8
 def find_upgrade_problem(
     engine: EngineKind, version: Version, to_engine: EngineKind, to_version: Version
 ) -> str | None:
-    """Return why a rolling upgrade between the two versions is not supported, or None if it is."""
+    """Return the reason why a rolling upgrade between the two versions is unsupported, or None."""
     if engine is to_engine and to_version < version:
         return f"{to_version} is older than {version}, and an older engine cannot read data written by a newer one"
     major = to_version.major
@@ -90,7 +90,7 @@ def find_breaking_changes_url(running: Iterable[tuple[EngineKind, Version]], ima
 def find_index_version_problem(
     engine: EngineKind, created_by: EngineKind, created_on: Version, to_version: Version
 ) -> str | None:
-    """Return why the target version cannot open an index created on the given version, or None if it can."""
+    """Return the reason why the target version cannot open an index from the given version, or None."""
     bounds = _OLDEST_INDEX.get((engine, to_version.major))
     if bounds is None:
         return f"Shardlift does not support {engine} {to_version.major}"
@@ -103,7 +103,7 @@ def find_index_version_problem(
 
 
 def find_index_incompatibility(image: Image, index: ObservedIndex) -> str | None:
-    """Return why the image cannot open the index, or None if it can."""
+    """Return the reason why the engine image cannot open the index, or None."""
     if index.created_by is None or index.created_on is None:
         return "the version that created it is unknown"
     if index.is_verified_read_only and can_open_read_only(image, index):

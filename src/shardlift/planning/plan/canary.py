@@ -1,7 +1,7 @@
-"""Handling of what an evacuation leaves on the canary: machine learning jobs and closed indices of old releases.
+"""Handling of machine learning jobs and old closed indices, which stay on an evacuated canary.
 
-An allocation exclusion does not apply to jobs. A job on the canary saves model snapshots with a minimum version, and
-older nodes may refuse to open the job after a rejection.
+Allocation exclusions do not apply to machine learning jobs. A job on the canary saves model snapshots that require a
+minimum engine version, so older nodes may refuse to open the job after the canary is rejected.
 """
 
 from __future__ import annotations

@@ -49,9 +49,10 @@ _FIRST_MOVES_MAX = 100
 
 
 def plan_and_forecast(rule_input: RuleInput) -> tuple[Plan | None, Forecast | None, tuple[Finding, ...]]:
-    """Return the plan, its dry run, and the findings of both. The plan is None if a finding blocks it.
+    """Return the plan, its dry run, and the findings of both.
 
-    The dry run is performed even then, so that one response lists all problems. It is None if there is nothing to do.
+    The plan is None if there is a blocking finding. The dry run is still performed in that case, so that one response
+    lists all problems. The dry run is None if there is nothing to do.
     """
     plan, dry_run, findings = _plan_and_simulate(rule_input)
     return plan, dry_run, add_full_restart_remedy(rule_input, findings)
@@ -97,10 +98,11 @@ def simulate_plan(rule_input: RuleInput, plan: Plan, on_move: Callable[[Move], N
 
 
 def _make_evacuation_filter(rule_input: RuleInput) -> Callable[[AllocationCopy], bool]:
-    """Return a predicate that selects the copies to move off a node that is only partly evacuated.
+    """Return a predicate that selects the shard copies to move off a partly evacuated node.
 
-    In a restart, only copies that are already unreplicated move. The model knows too little about a node under repair
-    to predict that all its replicas return, and that must not block a restart.
+    It selects the last started copy of each shard. A restart further limits this to shards that are already
+    unreplicated. The allocation model cannot predict that all replicas on a node under repair will return, and this
+    uncertainty must not block a restart.
     """
     if rule_input.kind is not TaskKind.REBOOTING:
         return lambda copy: copy.is_last_copy

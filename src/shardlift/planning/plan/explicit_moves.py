@@ -38,11 +38,14 @@ def plan_evacuation(
     first: Collection[str] = (),
     closed: Collection[str] = (),
 ) -> EvacuationPlan:
-    """Plan the moves that take the copies of the given shards off `source`.
+    """Plan the relocations that move copies of the given shards off the `source` node.
 
-    Targets are chosen from `first`, then from `preferred`, the upgraded nodes, so that nothing moves twice. Nodes in
-    `closed` receive nothing. Large copies move first, which minimizes the total time. With segment replication, the
-    primary moves after its replicas, because an older node may be unable to read a newer node's segments.
+    Large copies move first, which minimizes the total time. With segment replication, the primary moves after its
+    replicas, because an older node may be unable to read a newer node's segments.
+
+    `first`: the target nodes to try first.
+    `preferred`: the upgraded nodes, which are tried next so that no copy has to move twice.
+    `closed`: the nodes that must not receive copies.
     """
     release = rule_input.image.engine is EngineKind.OPENSEARCH, rule_input.image.version
     state = build_allocation_state(rule_input.seen, rule_input.cluster.nodes, release)

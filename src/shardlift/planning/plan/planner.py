@@ -39,7 +39,10 @@ def _mark_unrestorable(plan: Plan, findings: tuple[Finding, ...]) -> Plan:
 
 
 def build_draft_plan(rule_input: RuleInput) -> Plan:
-    """Build the plan without checking whether it is allowed, because the dry run needs a plan either way."""
+    """Build the plan without checking whether the rules allow it.
+
+    The dry run needs a plan even if the task is blocked.
+    """
     if rule_input.downtime:
         return plan_full_restart(rule_input)
     members = rule_input.seen.members

@@ -14,14 +14,15 @@ _MASTERS = frozenset({"master", "cluster_manager"})
 
 
 def assign_spare_nodes(plan: Plan, rule_input: RuleInput) -> Plan:
-    """Add a spare node to the plan for each sequence of evacuated nodes in one tier (and one zone, with awareness).
+    """Return the plan with a spare node assigned to each sequence of evacuated nodes.
 
-    The first node's copies move to the spare node, and the next node's copies move to the first, which is upgraded by
-    then. Nodes without data and nodes under repair have no spare node.
+    A sequence consists of consecutive nodes in the same tier, and in the same zone if awareness is enabled. The first
+    node's shard copies move to the spare node. The second node's copies move to the first node, which is upgraded by
+    then, and so on. Nodes without data and nodes under repair have no spare node.
 
     The last node of a sequence takes over the spare node's data directory, so no data moves. Both nodes are down at
-    that point, so each shard needs another copy and the spare node must not have a vote. Otherwise the copies are
-    relocated.
+    that point, so this requires that each shard has another copy and that the spare node is not master-eligible.
+    Otherwise the spare node's copies are relocated.
     """
     nodes = {node.name: node for node in rule_input.cluster.nodes}
     aware = bool(rule_input.seen.settings.get_effective_value(AWARENESS_ATTRIBUTES))
@@ -51,14 +52,17 @@ def needs_master_eligible_spare(rule_input: RuleInput) -> bool:
 
 
 def choose_spare_roles(first: Node, *, votes: bool) -> tuple[str, ...]:
-    """Return the roles for a spare node: those of `first`, without the master role unless `votes` is set."""
+    """Return the roles for a spare node, copied from the first node that it stands in for.
+
+    The master role is omitted unless `votes` is true.
+    """
     if votes:
         return first.roles
     return tuple(role for role in first.roles if role not in _MASTERS) or ("data", "ingest")
 
 
 def build_spare_nodes(plan: Plan, rule_input: RuleInput) -> tuple[Node, ...]:
-    """Return the spare nodes that take copies, for the dry run. They have no address yet."""
+    """Build the plan's spare data nodes for use in the dry run. They have no address yet."""
     nodes = {node.name: node for node in rule_input.cluster.nodes}
     spares: dict[str, Node] = {}
     for planned in plan.nodes:

@@ -1,4 +1,7 @@
-"""Planning of the temporary master, which joins first, votes while dedicated masters change zones, and leaves last."""
+"""Planning of the temporary master, an extra voting node used while dedicated masters change zones.
+
+It joins before the first master moves, and leaves after the last one has moved.
+"""
 
 from __future__ import annotations
 
@@ -13,11 +16,13 @@ _MASTERS = ("cluster_manager", "master")
 
 
 def add_temporary_master(plan: Plan, rule_input: RuleInput) -> Plan:
-    """Add a temporary master to the plan if masters change zones, and give each of those masters its own batch.
+    """Add a temporary master to the plan if any masters change zones.
 
-    While one of three masters is down, another failure would stop all writes. With a fourth, three can always vote. The
-    temporary master starts in the first master's new zone. The plan is unchanged if `find_temporary_master_problem`
-    reports a problem.
+    While one of three masters is down, another failure would stop all writes. A fourth master keeps three voters
+    available throughout. It starts in the new zone of the first master that moves, and each moving master gets its own
+    batch.
+
+    The plan is unchanged if `find_temporary_master_problem` reports a problem.
     """
     moved = find_relocating_masters(rule_input)
     order = [node.name for node in plan.nodes if node.name in moved]

@@ -38,13 +38,15 @@ def predict_electorate(rule_input: RuleInput) -> Electorate:
 
 
 def count_stoppable_masters(rule_input: RuleInput, masters: Collection[str]) -> int:
-    """Return how many of the given master-eligible nodes may stop together. The minimum is one, as in ECK.
+    """Return the number of master-eligible nodes that may stop together.
 
-    The voters are not known in advance, so the remaining nodes must form a majority even if every stopped node has a
-    vote. Three of them must be electable, so that one more can fail after the voting configuration shrinks. If it does
-    not shrink automatically, only one node may stop.
+    The result is at least one, as in Elastic Cloud on Kubernetes (ECK). These limits apply:
 
-    If the batch includes the elected master, all its nodes need a voting exclusion, and the engine limits their number.
+    - The remaining nodes must form a majority even if every stopped node has a vote, because the voters are not known
+      in advance.
+    - Three electable nodes must remain, so that one more can fail after the voting configuration shrinks.
+    - Only one node may stop if the voting configuration does not shrink automatically.
+    - The engine limits the number of voting exclusions. Every node in the elected master's batch needs one.
     """
     if has_legacy_discovery(rule_input.seen.nodes) or rule_input.seen.settings.get_effective_value(_SHRINK) == "false":
         return 1
@@ -72,10 +74,10 @@ def find_relocating_masters(rule_input: RuleInput) -> frozenset[str]:
 
 
 def find_temporary_master_problem(rule_input: RuleInput) -> str | None:
-    """Return why a temporary master cannot safely join, or None if it can.
+    """Return the reason why a temporary master cannot safely join, or None.
 
-    Elasticsearch 6 relies on `discovery.zen.minimum_master_nodes`, which must still be a majority with one more master.
-    Otherwise two halves of the cluster could each elect a master and accept writes.
+    Elasticsearch 6 relies on `discovery.zen.minimum_master_nodes`, which must still be a majority after a master is
+    added. Otherwise two halves of the cluster could each elect a master and accept writes.
     """
     if not has_legacy_discovery(rule_input.seen.nodes):
         return None

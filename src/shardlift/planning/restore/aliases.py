@@ -27,7 +27,11 @@ class AliasChange:
 def plan_aliases(
     restored: Collection[str], saved: ClusterObjects, target: ClusterObjects
 ) -> Iterator[AliasChange | MissingDependency]:
-    """Yield a change or an explanation for each saved alias that a restored index or data stream lacks."""
+    """Plan the addition of saved aliases that the restored indices and data streams lack.
+
+    Yield an `AliasChange` for each alias that can be added safely, and a `MissingDependency` with the reason for each
+    other alias.
+    """
     lacking: dict[str, dict[str, Body | None]] = {}
     for owner in restored:
         for alias, definition in saved.aliases.get(owner, {}).items():

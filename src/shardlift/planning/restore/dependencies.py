@@ -93,7 +93,7 @@ def build_creation_body(kind: ObjectKind, body: Body, *, typeless: bool) -> Body
 
 
 def list_streams_without_template(names: Iterable[str], saved: ClusterObjects, target: ClusterObjects) -> list[str]:
-    """Return the data streams among these names that cannot roll over, even with the saved templates."""
+    """Return the given data streams that cannot roll over because no current or saved template matches."""
     current = Templates(target)
     earlier = Templates(saved)
     streams = (name for name in names if name in target.data_streams)

@@ -18,9 +18,9 @@ def is_pattern_match(pattern: str, name: str) -> bool:
 
 
 class PatternIndex:
-    """A lookup table for the pattern groups that match a name.
+    """A lookup table that finds the groups of wildcard patterns that match a name.
 
-    Only patterns with a matching literal prefix are tried.
+    Patterns are keyed by the text before their first `*`, so a lookup tries only those whose prefix matches.
     """
 
     def __init__(self, groups: Iterable[Sequence[str]]) -> None:

@@ -149,7 +149,7 @@ def plan_restore(
 
 
 def describe_overwrite(plan: RestorePlan, cluster: str) -> str:
-    """Return what the restore replaces, for the operator who must confirm it."""
+    """Describe the data that the restore will overwrite, for the operator's confirmation."""
     parts = [
         f"the documents in {format_names([*map(quote_name, plan.replaced)])}" if plan.replaced else "",
         "the persistent cluster settings, templates, pipelines, stored scripts and ILM policies"
@@ -206,7 +206,10 @@ def _get_index_family(name: str) -> str:
 def _compute_new_names(
     names: Sequence[str], selection: RestoreSelection, renaming: RenamePattern, context: RestoreContext
 ) -> tuple[dict[str, str], dict[str, str]]:
-    """Return the new names of indices and of data streams. An existing stream gets only its backing indices."""
+    """Return two mappings from old to new names: one for indices and one for data streams.
+
+    When an existing data stream is overwritten, only its backing indices are included, not the stream itself.
+    """
     chosen = {name: renaming.apply(name) for name in names}
     _require_valid_names([new for old, new in chosen.items() if not old.startswith(".")])
     indices = {old: new for old, new in chosen.items() if old not in selection.streams}

@@ -16,7 +16,10 @@ _DAMAGED_REPOSITORY = "CorruptStateException"
 
 
 def is_shard_unreadable(reason: str) -> bool:
-    """Return whether a snapshot failed because of the shard. After any other failure, the shard may be intact."""
+    """Return whether a snapshot failure message shows that the shard itself is unreadable.
+
+    If the snapshot failed for any other reason, the shard may be intact.
+    """
     return _UNREADABLE_SHARD.search(reason) is not None and _DAMAGED_REPOSITORY not in reason
 
 

@@ -16,7 +16,11 @@ class Templates:
         self._legacy_patterns = PatternIndex(body["index_patterns"] for _, body in self._legacy)
 
     def find_for_index(self, index: str) -> list[tuple[ObjectKind, str]]:
-        """Return the winning composable template, or else all matching legacy templates, which are merged."""
+        """Return the templates that apply to an index with this name.
+
+        This is the best matching composable template, if there is one. Otherwise it is all matching legacy templates,
+        which the engine merges.
+        """
         if name := self._find_best_match(index)[0]:
             return [(ObjectKind.INDEX_TEMPLATE, name)]
         return [(ObjectKind.LEGACY_TEMPLATE, self._legacy[at][0]) for at in self._legacy_patterns.find(index)]

@@ -69,7 +69,7 @@ def find_dropped_settings(rule_input: RuleInput) -> dict[str, RemovedSetting]:
 
 
 def list_removable_settings(rule_input: RuleInput) -> tuple[str, ...]:
-    """Return the settings whose archived form an upgrade may remove."""
+    """Return the cluster settings that an upgrade is allowed to delete if the engine has archived them."""
     settings = rule_input.seen.settings
     current = {key for key in {*settings.persistent, *settings.transient} if not key.startswith(ARCHIVED)}
     return tuple(sorted(current | {key.removeprefix(ARCHIVED) for key in find_dropped_settings(rule_input)}))

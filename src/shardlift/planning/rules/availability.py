@@ -217,10 +217,10 @@ def master_quorum(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def _find_quorum_problem(rule_input: RuleInput, masters: frozenset[str]) -> str | None:
-    """Return why the remaining nodes could not elect a master, or None if they could.
+    """Return the reason why the remaining nodes could not elect a master, or None.
 
-    If `rule_input.node` is set, this checks its batch against the current state. Otherwise it checks the planned stops.
-    Repairing a missing node costs no vote, and a plan repairs such nodes first.
+    If `rule_input.node` is set, check that node's batch against the current cluster state. Otherwise, check all planned
+    stops. Repairing a missing node does not reduce the number of voters, and a plan repairs such nodes first.
     """
     seen = rule_input.seen
     if rule_input.is_repair:
@@ -292,10 +292,14 @@ def writes_go_on(rule_input: RuleInput) -> Iterator[Finding]:
 def report_last_started_copies(
     node: str, alone: list[str], indices: Iterable[ObservedIndex] = (), other: str = ""
 ) -> Finding:
-    """Build the `last_started_copy` finding for shards (`index[number]`) whose only started copy is on this node.
+    """Build the `last_started_copy` finding for shards whose only started copy is on this node.
 
-    `indices` are the indices known to exist. No request is suggested for one that already has replicas configured,
-    because it could only reduce their number. `other` is an alternative to append to the remedy.
+    The remedy includes a request that sets the replica count to one. It omits indices that already have replicas
+    configured, because the request could only lower their count.
+
+    `alone`: the shards, each formatted as `index[number]`.
+    `indices`: the indices known to exist.
+    `other`: an alternative to append to the remedy.
     """
     names = {shard.rpartition("[")[0] for shard in alone}
     bare = sorted(

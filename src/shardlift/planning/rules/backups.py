@@ -189,7 +189,10 @@ def _explain_missing_backups(seen: Observation, missing: list[str]) -> str:
 
 
 def _has_own_repository(rule_input: RuleInput) -> bool:
-    """Return whether Shardlift can take a snapshot itself. A cluster without an ID is not registered."""
+    """Return whether Shardlift can take a snapshot of the cluster itself.
+
+    This is never possible for an unregistered cluster, which has no ID.
+    """
     cluster = rule_input.cluster
     repository = _find_own_repository(rule_input)
     if not cluster.id or cluster.driver not in _ADOPTED_DRIVERS:

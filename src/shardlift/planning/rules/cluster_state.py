@@ -80,7 +80,10 @@ def cluster_healthy(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def _suggest_fewer_replicas(seen: Observation, name: str) -> str:
-    """Return a remedy clause that drops the index's unassigned replicas, unless that would delete other copies."""
+    """Return remedy text that suggests lowering the replica count to drop unassigned replicas.
+
+    Return an empty string if that would also delete other shard copies.
+    """
     index = next((candidate for candidate in seen.indices if candidate.name == name), None)
     groups = [copies for (owner, _), copies in seen.groups.items() if owner == name]
     placed = {sum(copy.node is not None and not copy.search_only for copy in copies) - 1 for copies in groups}

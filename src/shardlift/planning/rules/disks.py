@@ -239,7 +239,10 @@ def _is_above_watermark(node: ObservedNode, watermark: _Watermark, settings: Clu
 
 
 def _find_existing_problem(rule_input: RuleInput, node: ObservedNode, after: ClusterSettings) -> Finding | None:
-    """Return a warning if the disk prevents writes or new indices, both now and with the settings `after` the task."""
+    """Return a warning if the node's disk usage already prevents writes or index creation.
+
+    The problem must exist under both the current settings and those in effect after the task (`after`).
+    """
 
     def is_persistently_above(data_node: ObservedNode, watermark: _Watermark) -> bool:
         return _is_above_watermark(data_node, watermark, rule_input.seen.settings) and _is_above_watermark(

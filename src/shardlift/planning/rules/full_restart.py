@@ -162,7 +162,10 @@ def cluster_can_form(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def _drop_removed_settings(host: ObservedHost, rule_input: RuleInput) -> ObservedHost:
-    """Return the host without the settings that the target rejects, unless a rollback could bring them back."""
+    """Return the host report without the settings that the target version has removed.
+
+    If a rollback will be possible, return the report unchanged, because a rollback would bring those settings back.
+    """
     if rule_input.can_save_rollback_data:
         return host
     target = rule_input.image

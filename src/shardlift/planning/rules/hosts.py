@@ -291,7 +291,7 @@ def target_starts(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def _iter_rehearsal_results(rehearsal: Rehearsal, current: str) -> Iterator[tuple[str, str]]:
-    """Yield each rehearsal result as a key of `_REHEARSAL_FINDINGS` and its evidence."""
+    """Yield a `(key, evidence)` pair for each rehearsal result, with keys from `_REHEARSAL_FINDINGS`."""
     if rehearsal.starts is None:
         yield "unknown", rehearsal.cause
     elif not rehearsal.starts:

@@ -22,7 +22,10 @@ _TIER_NAMES = (*TIERS, "data", "without data", "dedicated masters")
 
 @dataclass(frozen=True, slots=True)
 class _Batch:
-    """Nodes that stop together. `down` lists the nodes that are down then, assuming earlier batches have rejoined."""
+    """A group of nodes that stop together.
+
+    `down` lists the nodes that are already down when the batch starts, assuming that earlier batches have rejoined.
+    """
 
     nodes: tuple[Node, ...]
     down: frozenset[str]

@@ -66,7 +66,10 @@ def copies_fit(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def list_overreplicated_indices(rule_input: RuleInput) -> list[ObservedIndex]:
-    """Return the indices with more copies than the remaining nodes can hold, which `copies_fit` blocks."""
+    """Return the indices with more shard copies than the other nodes can hold during an evacuation.
+
+    The `copies_fit` rule reports these indices as blocking.
+    """
     room = count_evacuation_targets(rule_input)
     if not rule_input.strategy.needs_evacuation or (
         rule_input.kind is not TaskKind.UPGRADING and room >= _COPIES_LEFT_MIN

@@ -88,7 +88,10 @@ def find_old_releases(rule_input: RuleInput) -> set[tuple[EngineKind, Version]]:
 
 
 def is_release_change(rule_input: RuleInput) -> bool:
-    """Return whether any node runs a release other than the target, so that warnings about the change apply."""
+    """Return whether any node runs a release other than the target.
+
+    Warnings about a version change apply only in that case.
+    """
     return bool(find_old_releases(rule_input))
 
 

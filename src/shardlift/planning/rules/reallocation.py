@@ -1,4 +1,4 @@
-"""The rule that shard copies can be allocated again after their node restarts, and its remedies."""
+"""The rule that checks whether shard copies can be reallocated after a node restart, and its remedies."""
 
 from __future__ import annotations
 

@@ -133,8 +133,8 @@ def check_plan(rule_input: RuleInput) -> tuple[Finding, ...]:
 def check_one_node_cluster(rule_input: RuleInput) -> tuple[Finding, ...]:
     """Check a rolling upgrade of a single-node cluster.
 
-    Report that it needs --downtime, and anything that would block that too. The availability rules are skipped, because
-    they would only repeat that there is one node.
+    The findings report that `--downtime` is required, along with any problems that would block a full-cluster restart.
+    The availability rules are skipped, because they would only repeat that there is one node.
     """
     rules = tuple(rule for rule in PLAN_RULES if RestartMode.ROLLING in rule.mode)
     with_downtime = replace(rule_input, downtime=True, strategy=Strategy.IN_PLACE, canary=False)

@@ -54,7 +54,10 @@ def no_removed_settings(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def _get_retained_settings(rule_input: RuleInput, index: ObservedIndex) -> Iterable[str]:
-    """Return the index settings that reach the target version. An index that is too old loses some in its rebuild."""
+    """Return the settings that the index will still have on the target version.
+
+    An index that is too old must be rebuilt first, which drops some of its settings.
+    """
     return (
         filter(is_copied_on_rebuild, index.settings)
         if find_index_incompatibility(rule_input.image, index)
@@ -67,7 +70,11 @@ def _list_keys_and_pairs(settings: Mapping[str, str]) -> list[str]:
 
 
 def _group_by_setting(objects: Iterable[tuple[str, Iterable[str]]]) -> dict[str, list[str]]:
-    """Map each setting to the objects that use it, because there are far fewer settings than indices."""
+    """Map each setting to the names of the objects that use it.
+
+    This lets callers check each setting once, which is faster because there are far fewer distinct settings than
+    indices.
+    """
     users: dict[str, list[str]] = {}
     for name, settings in objects:
         for key in settings:
@@ -172,7 +179,7 @@ def _check_index_settings(rule_input: RuleInput, indices: Mapping[str, list[str]
 def _check_node_settings(rule_input: RuleInput, ready: Readiness) -> Iterator[Finding]:
     """Yield findings about removed settings in the nodes' configuration files.
 
-    The settings that a node reports also include those that it added itself.
+    A node also reports settings that it added itself. These are skipped, because they are not in its files.
     """
     file = f"{rule_input.image.engine}.yml"
     translated = rule_input.can_translate_config

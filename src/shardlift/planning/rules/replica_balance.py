@@ -68,7 +68,10 @@ def check_replica_balance(seen: Observation, change: ForcedZones, final: Sequenc
 
 
 def _is_replica_count_allowed(index: ObservedIndex, zones: int) -> bool:
-    """Return whether the engine would create an index like this. `auto_expand_replicas` counts with its upper bound."""
+    """Return whether the engine would accept a new index with the same replica count as this one.
+
+    For an index with `auto_expand_replicas`, the upper bound is used as the replica count.
+    """
     most = (
         index.settings["index.auto_expand_replicas"].partition("-")[2]
         if index.has_auto_expand_replicas

@@ -82,7 +82,10 @@ def way_back_exists(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def find_storage_problems(seen: Observation) -> dict[str, str]:
-    """Return why a node's effective settings rule out rollback data, by node name, for any installation type."""
+    """Return the reasons why nodes cannot save rollback data, keyed by node name.
+
+    This checks only each node's effective settings, so it applies to every installation type.
+    """
     ready = seen.readiness or Readiness(unknown_settings=frozenset(seen.members))
     unknown = "GET _nodes/settings does not show the node's paths, so it may store data outside its data paths"
     problems = dict.fromkeys(sorted(ready.unknown_settings), unknown)

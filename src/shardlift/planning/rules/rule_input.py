@@ -116,14 +116,21 @@ class RuleInput(RuleOptions):
 
     @property
     def nodes_to_stop(self) -> tuple[Node, ...]:
-        """The nodes to stop: all in a full-cluster restart, otherwise `node` if set, or else all pending nodes."""
+        """The nodes that will be stopped.
+
+        A full-cluster restart stops all nodes. Otherwise this contains only `self.node` if that is set, or else all
+        pending nodes.
+        """
         if self.downtime:
             return self.cluster.nodes
         return self.pending_nodes if self.node is None else (self.node,)
 
     @property
     def pending_nodes(self) -> tuple[Node, ...]:
-        """The selected nodes, or else all nodes that do not run the image yet, regardless of `node`."""
+        """The nodes that the task has to process, even if `self.node` limits the check to one of them.
+
+        These are the explicitly selected nodes, or by default all nodes that do not run the target image yet.
+        """
         if self.chosen is not None:
             return tuple(node for node in self.cluster.nodes if node.name in self.chosen)
         return tuple(node for node in self.cluster.nodes if node.image_id != self.image.id)
@@ -145,7 +152,10 @@ class RuleInput(RuleOptions):
         return not keeps_disk and (self.strategy.needs_evacuation or self.unsaved)
 
     def suggest_strategy(self, other: Strategy) -> str:
-        """Return a remedy clause that suggests another strategy. Only an upgrade that has not started can switch."""
+        """Return remedy text that suggests another strategy, or an empty string.
+
+        The strategy can be changed only for an upgrade that has not started.
+        """
         chooses = self.kind is TaskKind.UPGRADING and self.node is None and other is not self.strategy
         return f", or use the {other} strategy" if chooses else ""
 
@@ -174,10 +184,10 @@ def get_spare_prefix(cluster: Cluster) -> str:
 def blocks(
     subject: str = "", *, reason: str, evidence: str, remedy: str, rule: str = "", tag: FindingTag | None = None
 ) -> Finding:
-    """Return a finding that blocks the plan or the node stop.
+    """Return a finding that blocks the plan or prevents a node from stopping.
 
-    `subject` is the affected node or index, and defaults to the cluster. Pass `rule` only outside a rule, because a
-    rule's findings get its ID automatically.
+    `subject` is the affected node or index, and defaults to the cluster. `rule` is the rule ID. Pass it only when
+    calling from outside a rule function, because it is otherwise filled in automatically.
     """
     return Finding(rule, Severity.BLOCK, subject, reason, evidence, remedy, tag)
 

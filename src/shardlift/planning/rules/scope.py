@@ -63,7 +63,7 @@ class Rule:
         return self.only_if is None or self.only_if(rule_input)
 
     def can_verify(self, rule_input: RuleInput) -> bool:
-        """Return whether the absence of findings means that the rule has passed."""
+        """Return whether the rule can be reported as passed if it yields no findings."""
         return self.is_applicable(rule_input) and (self.verified_if is None or self.verified_if(rule_input))
 
 
@@ -75,10 +75,11 @@ def rule(
     only_if: Condition | None = None,
     verified_if: Condition | None = None,
 ) -> Callable[[RuleFunction], Rule]:
-    """Declare a rule that runs at `stages`, for tasks that match `mode`, `kinds` and `only_if`.
+    """Return a decorator that turns a function into a `Rule`.
 
-    If `verified_if` is false, the rule still runs, but is not reported as passed. Use it for a rule that can be
-    disabled, or whose data can be missing.
+    The rule runs at the given stages, for tasks that match the `mode`, `kinds` and `only_if` filters. If the
+    `verified_if` predicate returns False, the rule still runs, but is not reported as passed. Use that for a rule that
+    can be disabled, or whose data can be missing.
     """
     return lambda check: Rule(check, stages, mode, kinds, only_if, verified_if)
 

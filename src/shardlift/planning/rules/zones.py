@@ -74,7 +74,7 @@ def should_enable_awareness(rule_input: RuleInput) -> bool:
 def find_zone_spread_problem(
     nodes: Iterable[ObservedNode], indices: Iterable[ObservedIndex], attribute: str
 ) -> str | None:
-    """Return why the engine cannot spread shard copies over the nodes' zones, or None if it can."""
+    """Return the reason why the engine cannot spread shard copies over the nodes' zones, or None."""
     data = [node for node in nodes if node.is_data_node]
     zones = Counter(node.attributes[attribute] for node in data if attribute in node.attributes)
     if len(zones) <= 1:
@@ -99,7 +99,7 @@ def _can_enable_awareness(rule_input: RuleInput) -> bool:
 
 
 def _find_awareness_problem(rule_input: RuleInput) -> str | None:
-    """Return why copies could not be spread over the zones after the nodes have moved, or None."""
+    """Return the reason why shard copies could not be spread over the nodes' new zones, or None."""
     attribute = rule_input.zone_attribute
     zones = rule_input.to_zones
     later = (

@@ -154,7 +154,10 @@ def _is_owner_token(request: Request, token: str) -> bool:
 
 
 async def _authenticate_owner(service: Service, request: Request) -> Caller:
-    """Return a caller for the owner of the state directory, audited by user name like a CLI command."""
+    """Return a `Caller` for the owner of the state directory.
+
+    The audit log records the request under the user's name, as it does for a CLI command.
+    """
     entry = get_audit_entry()
     if entry is not None:
         entry.door, entry.actor = "command", f"user:{request.headers.get(_USER_HEADER, '')[:_USER_MAX]}"

@@ -47,7 +47,10 @@ class TokenBuckets:
         self._levels: Cache[str, tuple[float, float]] = Cache(entries_max)
 
     def take_token(self, name: str) -> float:
-        """Take a token and return 0, or return the seconds until one is available. A rate of 0 means no limit."""
+        """Try to take a token from the named bucket.
+
+        Return 0 on success, or else the seconds until a token is available. A rate of 0 means no limit.
+        """
         if self._rate_per_s == 0:
             return 0
         now_s = self._elapsed_s()

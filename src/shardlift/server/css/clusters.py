@@ -33,7 +33,7 @@ _INSTANCE_CACHE_SIZE = 4096
 
 
 class Datastore(CssDocument):
-    """The engine of a cluster. During an upgrade, that of its oldest node."""
+    """The engine type and version of a cluster. During an upgrade, the oldest node version is reported."""
 
     type: str = Field(description="Engine: elasticsearch or opensearch")
     version: str = Field(description="Engine version", examples=["2.19.4"])
@@ -121,7 +121,8 @@ async def show_cluster(caller: CssCluster) -> ClusterDetail:
 async def _fetch_cluster_details(service: Service, clusters: Sequence[Cluster]) -> list[ClusterDetail]:
     """Return the CSS API documents for the given clusters.
 
-    Tasks are read after the clusters, so that a busy cluster always has a task.
+    Tasks are loaded after the clusters. In the opposite order, a cluster could appear busy with a task that was not
+    loaded.
     """
     newest = await service.store.load_latest_tasks([cluster.id for cluster in clusters], brief=True)
 
@@ -212,7 +213,11 @@ def _build_instance(node: Node, status: ClusterStatus, spec: str, size_bytes: in
 
 
 def _get_instance_status(cluster: Cluster, node: Node, task: Task | None, presence: ClusterMembership) -> ClusterStatus:
-    """Return a node's status. Without live data, it is unavailable from its shutdown until it rejoins."""
+    """Return a node's status.
+
+    If live membership data is missing, the node is reported as unavailable from its shutdown sub-step until it has
+    rejoined.
+    """
     if presence.up_nodes is not None:
         return ClusterStatus.AVAILABLE if node.name in presence.up_nodes else ClusterStatus.UNAVAILABLE
     if task is None or cluster.status is not ClusterStatus.AVAILABLE:

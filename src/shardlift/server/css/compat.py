@@ -30,7 +30,11 @@ def resolve_agency(request: Request, agency: str | None) -> str:
 
 
 def resolve_upgrade_type(request: Request, upgrade_type: str, cluster: Cluster, image: Image) -> str:
-    """Return the upgrade type, mapping the deprecated use of `same` within a major version to `cross`."""
+    """Return the effective upgrade type of a request.
+
+    Sending `same` for a `cross` upgrade within one major version is deprecated. Outside the emulator, it is treated as
+    `cross`.
+    """
     is_legacy = upgrade_type == "same" and cluster.version.major == image.version.major
     if request.app.state.emulation is not None or not is_legacy or get_upgrade_type(cluster, image) != "cross":
         return upgrade_type

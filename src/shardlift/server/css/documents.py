@@ -150,10 +150,10 @@ class UpgradeDetailInfo(CssDocument):
         return detail
 
     def _set_current_node(self, task: Task) -> None:
-        """Fill in the fields for the task's current node. A running task always has one, even while waiting.
+        """Fill in the fields for the task's current node.
 
-        Between two nodes, the previous node is reported: its last sub-step ends when "another node starts to be
-        replaced".
+        A running task always reports a current node, even while waiting. Between two nodes it reports the previous one,
+        because in CSS the last sub-step lasts until "another node starts to be replaced".
         """
         node = task.displayed_node
         current = task.current

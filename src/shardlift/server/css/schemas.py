@@ -21,7 +21,10 @@ Limit = Annotated[PageSize, IntegerValidator, Query(description="Items per page"
 
 
 class ErrorBody(BaseModel):
-    """An error from the CSS API. Different clients read different keys, so it has all four."""
+    """An error response from the CSS API.
+
+    The error is repeated under four keys, because different clients read different keys.
+    """
 
     error_code: str = Field(
         description="CSS.xxxx, or APIGW.0301 for an invalid signature or token", examples=["CSS.0001"]
@@ -99,7 +102,7 @@ class AzMigrateBody(BaseModel):
 
 
 class RestartBody(BaseModel):
-    """The nodes to restart. Without a body, all nodes."""
+    """The nodes to restart. If the request has no body, all nodes are restarted."""
 
     type: Literal["role", "node", "az"] = Field(default="role", description="The type of selector in `value`")
     value: str = Field(
@@ -111,7 +114,7 @@ class RestartBody(BaseModel):
 
 
 class RetryBody(BaseModel):
-    """The body that some clients send instead of the query parameter."""
+    """A retry request body, for clients that do not send `retry_mode` as a query parameter."""
 
     retry_mode: Literal["abort"] | None = Field(default=None, description="abort: end the task instead of retrying it")
 

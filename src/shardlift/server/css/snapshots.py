@@ -101,7 +101,10 @@ class SnapshotList(BaseModel):
 
 
 class RestoreSnapshotBody(BaseModel):
-    """What to restore, where, and under which names. Older clients use field names such as `targetCluster`."""
+    """A request to restore a snapshot, with the target cluster, the indices and their new names.
+
+    The camelCase field names that older clients use, such as `targetCluster`, are also accepted.
+    """
 
     target_cluster: str = Field(
         min_length=1,

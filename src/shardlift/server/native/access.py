@@ -67,7 +67,10 @@ async def resolve_caller_cluster(cluster: ClusterRef, caller: CallerDep) -> Clus
 
 
 async def resolve_cluster_for_check(cluster: ClusterRef, caller: CallerDep) -> ClusterCaller:
-    """Look up a cluster and authorize checking it, so that a 403 takes precedence over a 400 for the body."""
+    """Look up a cluster and verify that the caller is allowed to run checks on it.
+
+    This runs before the body is validated, so an unauthorized caller gets 403 rather than 400.
+    """
     cluster_caller = await resolve_caller_cluster(cluster, caller)
     authorize_check(caller.service.backend, cluster_caller.cluster)
     return cluster_caller

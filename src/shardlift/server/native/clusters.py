@@ -69,7 +69,10 @@ class CreateBody(RequestBody):
 
 
 class HookBody(RequestBody):
-    """How to remove a node from the load balancer before it stops. Each kind has its own fields."""
+    """A traffic hook, which removes a node from the load balancer before the node stops.
+
+    The fields that apply depend on `kind`.
+    """
 
     kind: HookKind = Field(description="Type of hook")
     command: tuple[str, ...] = Field(default=(), description="Program and arguments; {action} and {node} or {address}")
@@ -89,7 +92,7 @@ class HookBody(RequestBody):
 
 
 class HookAnswer(Document):
-    """The cluster's current hook."""
+    """The cluster's current traffic hook."""
 
     cluster_id: str = make_nested_field("cluster.id", "Cluster ID")
     name: str = make_nested_field("cluster.name", "Cluster name")

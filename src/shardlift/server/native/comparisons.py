@@ -35,7 +35,7 @@ WithValues = Annotated[
 
 
 class SkippedLines(BaseModel):
-    """Log lines that the client removed for the same reason."""
+    """A group of slow log lines that the client omitted from its sample, all for the same reason."""
 
     reason: Skip = Field(description="Why")
     count: PositiveInt = Field(description="Count")
@@ -43,7 +43,7 @@ class SkippedLines(BaseModel):
 
 
 class SamplingBody(BaseModel):
-    """What the client removed from a slow log."""
+    """A summary of the lines that the client omitted when it sampled a slow log."""
 
     gaps: list[tuple[PositiveInt, PositiveInt]] = Field(
         default=[], description="Pairs of a line in `queries` and the number of lines removed before it"
@@ -52,7 +52,7 @@ class SamplingBody(BaseModel):
 
 
 class CompareBody(RequestBody):
-    """What to compare."""
+    """A request to compare query results between the current version and a target version."""
 
     image: ImageRef = Field(description="The version to compare with")
     indices: list[Annotated[str, Field(max_length=255)]] = Field(
@@ -77,7 +77,7 @@ class CompareBody(RequestBody):
 
 
 class OmittedDocument(Document):
-    """Items that were skipped for the same reason."""
+    """A group of items that were left out of the comparison, all for the same reason."""
 
     reason: str = Field(description="Why")
     count: int = Field(description="Count")
@@ -93,7 +93,7 @@ class CopiedDocument(Document):
 
 
 class ExampleDocument(Document):
-    """One query and both responses, with values."""
+    """An example query and the responses of both versions, including query and document values."""
 
     request: str = Field(description="The request")
     old: str = Field(description="The differing part of the current version's response")
@@ -101,7 +101,7 @@ class ExampleDocument(Document):
 
 
 class DifferenceDocument(Document):
-    """All queries that differ for the same cause."""
+    """A group of queries whose results differ between the two versions for the same reason."""
 
     change: Change = Field(description="What differs")
     breaks: bool = Field(description="Whether something fails, or matches different documents")
@@ -122,7 +122,7 @@ class DifferenceDocument(Document):
 
 
 class TallyDocument(Document):
-    """Request counts."""
+    """The number of requests in a comparison, by outcome."""
 
     compared: int = Field(description="Ran on both versions")
     different: int = Field(description="Failed on the target, or returned different results")
@@ -132,7 +132,7 @@ class TallyDocument(Document):
 
 
 class ComparisonGate(Document):
-    """The result for the selected findings."""
+    """The pass or fail result of a comparison, based on the findings selected in `fail_on`."""
 
     fail_on: list[str] = Field(description="As in the request")
     passed: bool = Field(description="Determines the command's exit code")
@@ -140,7 +140,11 @@ class ComparisonGate(Document):
 
 
 class ComparisonDocument(Document):
-    """A comparison. The lists are empty until `status` is SUCCESS, which only means that it has a result."""
+    """A comparison of query results between two versions.
+
+    The lists are empty until `status` is SUCCESS. That status means that a result is available, not that the versions
+    behave identically.
+    """
 
     comparison_id: str = Field(description="ID of the comparison and its operation")
     cluster_id: str = Field(description="Cluster ID")

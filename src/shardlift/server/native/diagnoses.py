@@ -24,7 +24,7 @@ router = APIRouter(prefix="/api/v1", tags=["native"])
 
 
 class DiagnosisBody(RequestBody):
-    """Where the nodes are. Specify exactly one of `hosts`, `here` and `compose`."""
+    """The location of the nodes to diagnose. Specify exactly one of `hosts`, `here` and `compose`."""
 
     hosts: list[str] = Field(default=[], max_length=1000, description="Names or addresses, as used for SSH")
     here: bool = Field(default=False, description="The nodes run on the server's machine")
@@ -87,7 +87,7 @@ class NodeDiagnosisDocument(Document):
 
 
 class RecoveryStepDocument(Document):
-    """A step for the operator. Shardlift does not run it."""
+    """A recovery step for the operator to perform. Shardlift does not run it."""
 
     kind: StepKind = Field(description="Type of the step")
     host: str = Field(description="Where the commands run; empty for the server's machine")

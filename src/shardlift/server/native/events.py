@@ -118,10 +118,12 @@ async def task_events(
 ) -> EventStream:
     """Stream a task's changes as server-sent events.
 
-    Sends `step` for each changed sub-step, then `task` with the ID, and `end` once the task is no longer RUNNING.
+    Each update consists of a `step` event for each changed sub-step, followed by a `task` event that carries the event
+    ID. An `end` event follows once the task is no longer RUNNING. After 15 seconds without a change, the server sends a
+    comment line.
 
-    After 15 seconds without a change, the server sends a comment. A client that reconnects with `Last-Event-ID`
-    receives each sub-step that has changed since, once. After an hour, the stream closes without `end`.
+    After an hour, the stream closes without an `end` event. A client that reconnects with `Last-Event-ID` receives one
+    event for each sub-step that has changed in the meantime.
     """
     return EventStream(_encode_events(_iter_task_events(caller, task, seen)))
 

@@ -30,7 +30,7 @@ router = APIRouter(prefix="/api/v1", tags=["native"])
 
 
 class AccessBody(RequestBody):
-    """How to reach and authenticate to a cluster's REST API."""
+    """The connection settings and credentials for a cluster's REST API."""
 
     urls: Annotated[list[str], BeforeValidator(addresses.parse_cluster_urls)] = Field(
         min_length=1, max_length=100, description="URLs of nodes or a proxy; any of them may be used"
@@ -59,7 +59,7 @@ Host = Annotated[str, Path(description="Name or address, as used for SSH", max_l
 
 
 class ExistingBody(AccessBody, RuleOptionsBody):
-    """A check of an existing cluster. Nothing is stored."""
+    """A request to check an existing cluster without storing anything about it."""
 
     image: ImageRef = Field(default="", description="Target; by default, the latest version within one hop")
     strategy: Strategy = Field(default=Strategy.AUTO, description="Upgrade strategy")
@@ -124,7 +124,10 @@ class ExistingAnswer(CheckAnswer):
 
 
 class SshBody(RequestBody):
-    """How to log in on the cluster's hosts. Keys come from the SSH configuration of the server's user."""
+    """The SSH settings for the cluster's hosts.
+
+    SSH keys come from the configuration of the user who runs the Shardlift server.
+    """
 
     user: str | None = Field(
         default=None, min_length=1, max_length=64, description="SSH user; null for the one in the SSH configuration"
@@ -168,14 +171,14 @@ class AdoptBody(AccessBody):
 
 
 class PlaceDocument(Document):
-    """Where a node is installed."""
+    """The installation type and directories of a node."""
 
     installed_as: str = Field(description="deb, rpm, archive, docker and so on; empty if unknown")
     folders: dict[str, str] = Field(description="Its directories by name: home, data, logs")
 
 
 class AdoptedAnswer(Document):
-    """The adopted cluster, which was not changed."""
+    """The result of adopting a cluster. Adoption does not modify the cluster itself."""
 
     cluster: ClusterDocument = Field(description="The registered cluster")
     places: dict[str, PlaceDocument] = Field(description="Where each node is installed, by its name")

@@ -35,7 +35,7 @@ _CLUSTERS_MAX = 1000
 
 
 class GroupBody(UpgradePathBody):
-    """The same upgrade for several clusters of one project. `upgrade_type` has no effect."""
+    """A request to apply the same upgrade to several clusters of one project. `upgrade_type` is ignored."""
 
     clusters: list[Annotated[str, Field(min_length=1, max_length=128)]] = Field(
         min_length=1, max_length=_CLUSTERS_MAX, description="Names or IDs, in upgrade order"
@@ -71,7 +71,7 @@ class MemberDocument(_ClusterFields):
 
 
 class GroupDocument(BaseModel):
-    """A group that has started."""
+    """The status of an upgrade group and its clusters."""
 
     group_id: str = Field(description="ID of the group")
     status: str = Field(
@@ -82,7 +82,7 @@ class GroupDocument(BaseModel):
 
 
 class StartedGroupDocument(GroupDocument, StartResponse):
-    """A group that has just started."""
+    """A newly started upgrade group, with the warnings from its initial check."""
 
     findings: list[FindingDocument] = Field(description="The warnings of its initial check")
 

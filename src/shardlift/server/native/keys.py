@@ -28,7 +28,7 @@ Ak = Annotated[str, Path(description="The access key's ID")]
 
 
 class KeyBody(RequestBody):
-    """A new key of a project."""
+    """A request to create an access key for a project."""
 
     name: str = Field(default="", description="Purpose of the key; at most 64 printable characters")
     administrator: bool = Field(default=False, strict=True, description="Whether it is an administrator key")
@@ -36,7 +36,7 @@ class KeyBody(RequestBody):
 
 
 class RotateBody(RequestBody):
-    """A new secret and token for a key."""
+    """A request to generate a new secret and token for an access key."""
 
     overlap_s: int = Field(
         default=OVERLAP_DEFAULT_S,
@@ -89,7 +89,7 @@ class AgencyList(Document):
 
 
 class AuditDocument(Document):
-    """A requested change, or a failed sign-in."""
+    """An audit record of a requested change or a failed sign-in."""
 
     id: int = Field(description="Increasing record ID")
     at: datetime = Field(description="Time of the response, UTC")
@@ -111,7 +111,7 @@ class AuditDocument(Document):
 
 
 class VerifiedDocument(Document):
-    """Whether the audit records match their digests."""
+    """The result of verifying the audit records against their digests."""
 
     records: int = Field(description="Number of valid records, excluding those written without digests")
     newest_id: int | None = Field(description="The last valid record, or null")

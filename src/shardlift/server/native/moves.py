@@ -61,7 +61,7 @@ class ReplaceBody(RequestBody):
 
 
 class RestartBody(RequestBody):
-    """The nodes to restart; without a body, all of them."""
+    """The nodes to restart. If the request has no body, all nodes are restarted."""
 
     by: Annotated[Literal["role", "node", "az"], BeforeValidator(normalize_keyword)] = Field(
         default="role", description="The type of selector in `value`"

@@ -31,7 +31,8 @@ class ProposedPlanDocument(PlanDocument, UpgradeResponse):
 async def plan(caller: CheckClusterDep) -> ProposedPlanDocument:
     """Return the plan for a proposed upgrade, without making changes.
 
-    If a finding blocks, the request is refused with the findings. The `checks` endpoint shows more, and never refuses.
+    If any findings block the upgrade, the response is an error that lists them. The `checks` endpoint returns more
+    detail, and succeeds even if the upgrade is blocked.
     """
     body = parse_native_body(UpgradeBody, caller.body)
     report = await caller.service.check(build_upgrade_request(caller, body))

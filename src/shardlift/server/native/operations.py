@@ -23,7 +23,7 @@ def _serialize_error(error: ShardliftError | None) -> dict[str, object] | None:
 
 
 class OperationDocument(Document):
-    """Work that a request started. Poll it until `status` is not RUNNING."""
+    """A background operation started by a request. Poll it until `status` is no longer RUNNING."""
 
     operation_id: str = Field(validation_alias="id", description="Operation ID")
     action: str = Field(description="cluster.create, cluster.delete, cluster.reindex, cluster.compare or image.pull")
@@ -56,7 +56,8 @@ async def show_operation(
 ) -> OperationDocument:
     """Return a background operation, optionally waiting for it to end.
 
-    Only for administrators. Except for rebuilds and comparisons, only the server that runs it can show it.
+    Only for administrators. Index rebuilds and comparisons can be read from any server. Other operations are visible
+    only on the server that runs them.
     """
     operations = caller.service.operations
     operation = await operations.show(operation_id)

@@ -72,7 +72,11 @@ class RotatedDocument(BaseModel):
 async def build_credentials_response(
     request: Request, response: Response, caller: Caller, credentials: Credentials
 ) -> CredentialsDocument:
-    """Build an uncacheable response with new credentials, and update the local profile if they belong in it."""
+    """Build an uncacheable response with new credentials.
+
+    The local credentials profile is also updated if it uses the same access key. For the owner of the state directory,
+    a missing profile is created, unless the key is read-only.
+    """
     response.headers["Cache-Control"] = "no-store"
     with_url = replace(credentials, url=str(request.base_url).rstrip("/"))
     key = await caller.service.keys.find(credentials.ak)

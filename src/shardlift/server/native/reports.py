@@ -13,7 +13,7 @@ router = APIRouter(prefix="/api/v1", tags=["native"])
 
 
 class InterruptionDocument(Document):
-    """A failed attempt, or a wait between two nodes."""
+    """An interruption of a task: a failed attempt, or a wait before the next node."""
 
     kind: str = Field(description="failure, pause, window or gates")
     reason: str = Field(description="The cause of the failure, or what the task waited for")

@@ -36,7 +36,7 @@ class KeptAnswer(Document):
 
 
 class RollbackCheck(KeptAnswer):
-    """What a rollback would do."""
+    """A preview of a rollback, including the data that would be lost."""
 
     losses: list[Text] = Field(description="What it loses, in human-readable sentences")
 

@@ -34,7 +34,7 @@ class RunbookAnswer(UpgradeResponse):
 
 
 class BareFindingDocument(Document):
-    """The result of a rule. Its commands are in the list `commands` next to the findings."""
+    """A finding reported by a rule. Its commands are listed separately, in the parent's `commands` field."""
 
     rule: str = Field(description="Name of the rule, the same in logs, docs and overrides")
     severity: Literal["block", "warn"] = Field(description="block stops the operation; warn does not")
@@ -100,7 +100,7 @@ class InflowDocument(Document):
 
 
 class NodeForecastDocument(Document):
-    """What happens to the shard copies on one node of the plan."""
+    """The dry run's prediction for the shard copies on one node."""
 
     name: str = Field(description="Node name")
     batch: int = Field(description="Its batch number, starting at 1")
@@ -174,7 +174,10 @@ class FileChangeDocument(Document):
 
 
 class LastSnapshotsDocument(Document):
-    """What the cluster could be restored from when neither a rejection nor a rollback is possible."""
+    """A summary of the cluster's latest snapshots.
+
+    Restoring them is the recovery option when neither a canary rejection nor a rollback is possible.
+    """
 
     indices: int = Field(description="Number of indices in the cluster")
     missing: list[str] | None = Field(description="Indices without a complete snapshot; null if unknown")

@@ -14,7 +14,7 @@ from shardlift.server.native.schemas.summaries import NowDocument, SummaryDocume
 
 
 class NodeDocument(Document):
-    """A node, and its state if the call asks for it."""
+    """A cluster node, including its live state if requested."""
 
     id: str = Field(description="Node ID, which an upgrade preserves")
     name: str = Field(description="Node name, which an upgrade preserves")

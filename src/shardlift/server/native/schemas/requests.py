@@ -54,7 +54,7 @@ def dump_gates(body: GatesBody | None) -> dict[str, object]:
 
 
 class PolicyBody(RequestBody):
-    """How a task proceeds from node to node."""
+    """A task policy, with options such as the canary, gates and maintenance windows."""
 
     canary: LenientBool | None = Field(
         default=None,
@@ -81,7 +81,10 @@ class PolicyBody(RequestBody):
 
     @cached_property
     def limits(self) -> Policy:
-        """The parsed gates and windows. Parsing is slow, and a group uses them for each cluster. Raises UsageError."""
+        """The parsed gates and maintenance windows. Raises UsageError if they are invalid.
+
+        The result is cached, because parsing is slow and an upgrade group reads it once per cluster.
+        """
         return parse_policy(False, dump_gates(self.gates), self.windows)
 
 
@@ -98,7 +101,7 @@ class PolicyChangeBody(RequestBody):
 
 
 class UpgradeResponse(BaseModel):
-    """The part that all responses to an `UpgradeBody` share."""
+    """Base class for responses to an `UpgradeBody` request."""
 
     ignored_fields: list[str] = Field(
         default=[],
@@ -108,7 +111,7 @@ class UpgradeResponse(BaseModel):
 
 
 class StartResponse(UpgradeResponse):
-    """The part that all responses to the start of an upgrade share."""
+    """Base class for responses to requests that start an upgrade."""
 
     snapshot_warnings: list[str] = Field(
         default=[], description="A sentence for each cluster that has no snapshot to fall back on"
@@ -125,7 +128,7 @@ Via = Annotated[
 
 
 class RuleOptionsBody(BaseModel):
-    """The `RuleOptions`, which every check and every upgrade accepts."""
+    """The request fields for `RuleOptions`, shared by all check and upgrade requests."""
 
     backup_check: LenientBool = Field(
         default=False, description="Refuse unless every index is in a successful snapshot"
@@ -145,7 +148,11 @@ class RuleOptionsBody(BaseModel):
 
 
 class UpgradeBody(RuleOptionsBody):
-    """An upgrade, or its check. Unknown fields are ignored, except a misplaced or misspelled safeguard or target."""
+    """A request to start or check an upgrade.
+
+    Unknown fields are ignored. However, the request is rejected if one looks like a misplaced or misspelled safety
+    option or target version.
+    """
 
     model_config = ConfigDict(extra="allow")
 
@@ -181,7 +188,7 @@ class UpgradeBody(RuleOptionsBody):
 
 
 class UpgradePathBody(UpgradeBody):
-    """An upgrade of several hops. `upgrade_type` has no effect."""
+    """A request for a sequence of upgrades (an upgrade path). `upgrade_type` is ignored."""
 
     via: Via = []
     reindex: LenientBool = Field(
@@ -200,6 +207,6 @@ class UpgradePathBody(UpgradeBody):
 
 
 class CheckBody(UpgradeBody):
-    """The check of an upgrade. Unknown fields are handled as for an upgrade."""
+    """A request to check an upgrade. Unknown fields are handled as in a request to start one."""
 
     image: ImageRef = Field(default="", description="Target image; by default, the latest version within one hop")
