@@ -61,7 +61,10 @@ class ShardliftError(Exception):
         return out
 
     def _serialize_findings(self, findings: Sequence[Finding]) -> dict[str, object]:
-        """Serialize findings, with their commands in a separate list. See `list_findings` for the reason."""
+        """Serialize findings, with their commands in a separate list.
+
+        The commands are kept separate because released clients reject unknown fields in a finding. See `list_findings`.
+        """
         commands = dict.fromkeys(
             (*get_commands(self.remedy), *(line for finding in findings for line in finding.commands))
         )

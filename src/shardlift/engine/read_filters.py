@@ -1,7 +1,7 @@
-"""Detects document-level security, field-level security and field masking for the current account.
+"""Detection of document-level security, field-level security and field masking for the current account.
 
-Field filters and masking change no document count, so only the security API can reveal them. An unexpected response
-always means "unknown", never "unfiltered".
+Field filters and masking do not affect document counts, so they can only be detected through the security API. If that
+API returns an unexpected response, the filters are reported as unknown rather than absent.
 """
 
 from __future__ import annotations
@@ -64,14 +64,20 @@ async def detect_read_filters(transport: Transport) -> ReadFilters:
 
 
 async def is_unrestricted_client(transport: Transport) -> bool:
-    """Return whether an OpenSearch client has the admin certificate, or the cluster is known to have no security."""
+    """Return whether the client has unrestricted access to an OpenSearch cluster.
+
+    This is the case if the client uses the admin certificate, or if the cluster is known to run without security.
+    """
     if any(map(_OTHER_SECURITY_PLUGINS.match, parse_plugin_names(await transport.request(PLUGINS)))):
         return False
     return not await is_security_enabled(transport) or await _has_admin_certificate(transport, _OPENSEARCH_PREFIX)
 
 
 async def is_security_enabled(transport: Transport) -> bool:
-    """Return False only if OpenSearch's security plugin is known to be absent or disabled."""
+    """Return whether OpenSearch's security plugin is enabled.
+
+    The plugin is assumed to be enabled unless it is known to be absent or disabled.
+    """
     if "opensearch-security" not in parse_plugin_names(await transport.request(PLUGINS)):
         return False
     account = await transport.request(build_account_call(_OPENSEARCH_PREFIX))

@@ -1,7 +1,9 @@
-"""Collects the data needed only by the pre-upgrade check, with a few requests regardless of cluster size.
+"""Collection of the cluster data that only the pre-upgrade check needs.
 
-Elasticsearch has an API that checks readiness for the next major version. OpenSearch does not, so the rules check the
-raw data. A failed request leaves its part of the result unknown, because a read-only account lacks some privileges.
+This takes a few requests, regardless of the cluster size. Elasticsearch has an API that checks readiness for the next
+major version. OpenSearch does not, so Shardlift's rules evaluate the raw data instead.
+
+Some requests can fail because a read-only account lacks the privileges. Their data is then reported as unknown.
 """
 
 from __future__ import annotations
@@ -109,8 +111,9 @@ async def fetch_readiness(
 async def count_long_lived_searches(fetch: Requester, nodes: tuple[ObservedNode, ...], stats: Json) -> dict[str, int]:
     """Return the number of open scroll and point-in-time contexts, by node name.
 
-    Elasticsearch counts points in time only as part of all search contexts, most of which last milliseconds. The recent
-    node statistics in `stats` are therefore compared with a second sample.
+    Elasticsearch has no separate counter for point-in-time contexts, and its total includes ordinary searches that last
+    only milliseconds. To filter those out, the recent node statistics in `stats` are compared with a second sample, and
+    the lower count is used.
     """
     first = count_idle_search_contexts(stats)
     second = await fetch(STATS, count_idle_search_contexts) if first else {}
@@ -168,7 +171,10 @@ def has_nested_documents(stats: Json) -> bool:
 
 
 def _extract_vector_engine(template: Json) -> dict[str, str]:
-    """Return a template's vector engine as a pseudo-setting. A deprecated engine takes precedence."""
+    """Return the k-NN engine from a template's mappings, formatted like an index setting.
+
+    If the mappings use several k-NN engines, a deprecated one takes precedence.
+    """
     engines = {
         value for key, value in _flatten_settings(template.get("mappings", {})) if key.endswith(".method.engine")
     }
@@ -185,7 +191,10 @@ def _flatten_settings(settings: Json, prefix: str = "") -> Iterator[tuple[str, s
 
 
 def parse_deprecations(body: Json) -> tuple[Deprecation, ...]:
-    """Parse `_migration/deprecations`. Releases before 7.15 do not report what a rolling upgrade resolves."""
+    """Parse a `_migration/deprecations` response.
+
+    Releases before 7.15 do not report whether a deprecation can be resolved during a rolling upgrade.
+    """
     return tuple(
         _parse_deprecation(group, subject, entry)
         for group, section in body.items()
@@ -195,7 +204,10 @@ def parse_deprecations(body: Json) -> tuple[Deprecation, ...]:
 
 
 def parse_v6_deprecations(body: Json) -> tuple[Deprecation, ...]:
-    """Parse Elasticsearch 6 deprecations. Those about node settings can be resolved while the node is stopped."""
+    """Parse a deprecations response from Elasticsearch 6.
+
+    Deprecated node settings are marked as resolved by the upgrade, because they can be fixed while the node is stopped.
+    """
     return tuple(
         replace(deprecation, resolved_by_upgrade=deprecation.group == "node_settings")
         for deprecation in parse_deprecations(body)
@@ -245,7 +257,10 @@ def _parse_java_release(version: str | None) -> int | None:
 
 
 def parse_certificate_expiry(body: Json) -> dict[str, datetime]:
-    """Return the expiry dates of the node's own certificates, by file. Old CAs in a file are harmless and ignored."""
+    """Return the expiry dates of the node's own certificates, by file path.
+
+    Certificates without a private key are ignored, because an old CA certificate in the same file is harmless.
+    """
     return {entry["path"]: datetime.fromisoformat(entry["expiry"]) for entry in body if entry["has_private_key"]}
 
 

@@ -26,7 +26,11 @@ class RelayConnector(aiohttp.BaseConnector):
         self._tls = tls
 
     def close(self, *, abort_ssl: bool = True) -> Awaitable[None]:
-        """Close the connections without waiting for TLS shutdown, like `TCPConnector`. OpenSearch never confirms it."""
+        """Close the connections without waiting for the TLS shutdown.
+
+        This matches the behavior of `TCPConnector`. Waiting is pointless, because OpenSearch never acknowledges a TLS
+        shutdown.
+        """
         return super().close(abort_ssl=abort_ssl)
 
     async def _create_connection(

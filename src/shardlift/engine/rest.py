@@ -371,7 +371,10 @@ class RestEngine(RestSnapshots, Engine):
         return nodes, _parse_response(calls.MEMBERS, parsers.parse_elected_master, state)
 
     async def _identify_recreated_nodes(self, nodes: tuple[ObservedNode, ...]) -> bool:
-        """Recognize nodes with both a new container ID and a new node ID by their URL. Return whether there are any."""
+        """Update the stored node IDs of recreated containers, and return whether any were found.
+
+        A recreated node has both a new container ID and a new node ID, so it is identified by its URL.
+        """
         ids = self._transport.names.ids
         present = {node.name for node in nodes}
         unknown = {node.name: node.id for node in nodes if node.is_named_after_container and node.name not in ids}
@@ -462,9 +465,10 @@ async def _open_transport(access: Access, endpoints: Mapping[str, str], timeout_
 
 
 async def find_reachable_nodes(access: Access, urls: Mapping[str, str]) -> tuple[frozenset[str], frozenset[str]]:
-    """Return the nodes reachable at their own URL, and those reachable at one of the URLs in `access`.
+    """Find the nodes that this process can reach, using the credentials in `access`.
 
-    `urls` maps node names to their own URLs. All requests use the credentials in `access`.
+    `urls` maps each node name to the node's own URL. Returns two sets of names: the nodes that respond at their own
+    URL, and the nodes that respond at one of `access.urls`.
     """
     transport = await _open_transport(access, {url: url for url in access.urls} | dict(urls), _DIRECT_TIMEOUT_S)
     try:
@@ -478,7 +482,10 @@ async def find_reachable_nodes(access: Access, urls: Mapping[str, str]) -> tuple
 
 
 async def identify_nodes(access: Access, urls: Mapping[str, str], relay: Relay) -> dict[str, str]:
-    """Map the reported name of each cluster member to the key of the URL at which it responds."""
+    """Determine which cluster node responds at each URL.
+
+    Returns a dict that maps each reported node name to the corresponding key in `urls`.
+    """
     transport = await _open_transport(access, urls, _DIRECT_TIMEOUT_S, relay=relay, cluster_uuid=access.cluster_uuid)
     try:
         keys = [key for key in urls if not await transport.identity.is_in_other_cluster(key)]
@@ -536,14 +543,18 @@ def _parse_response(call: Call, read: Callable[[Any], T], body: Any) -> T:
 
 
 def _get_pausable_features(versions: Iterable[Version]) -> frozenset[str]:
-    """Return the features whose upgrade mode is supported by all nodes.
+    """Return the features that all nodes can pause through Elasticsearch's upgrade mode.
 
-    OpenSearch has no upgrade mode, and is excluded by its lower version numbers.
+    OpenSearch has no upgrade mode. It needs no special case here, because its version numbers are below the required
+    Elasticsearch versions.
     """
     oldest = min(versions, default=Version(0, 0, 0))
     return frozenset(feature for feature, first in _FIRST_UPGRADE_MODE.items() if oldest >= first)
 
 
 def _is_older_than(oldest: Version | None, first: Version) -> bool:
-    """Return whether the oldest version precedes `first`. `oldest` is None if no node runs Elasticsearch."""
+    """Return whether the cluster's oldest Elasticsearch version is older than the version `first`.
+
+    `oldest` is None if no node runs Elasticsearch, in which case the result is False.
+    """
     return oldest is not None and oldest < first

@@ -112,7 +112,11 @@ class RestRestores:
             raise EngineError(f"the engine did not confirm {call.method} {call.path}")
 
     async def fetch_progress(self) -> ObservedRestores:
-        """Return the restore progress. A primary that starts between the two requests still counts as pending."""
+        """Return the progress of snapshot restores.
+
+        The routing table and the shard recoveries are read in two requests. A primary shard that starts between them is
+        still reported as pending.
+        """
         routing = await self._fetch(WAITING, parse_pending_restores)
         started = await self._fetch(
             build_recoveries_call(_RECOVERY_FIELDS, hidden_and_closed=await self._supports_closed_indices()),
@@ -137,8 +141,9 @@ class RestRestores:
     async def find_missing_privileges(self, engine: EngineKind) -> tuple[str, ...]:
         """Return the restore and rollback privileges that the account lacks.
 
-        OpenSearch has no privilege check API, so this tries to unregister a repository that cannot exist. The restore
-        privilege cannot be probed this way, because the security plugin denies every restore of a missing snapshot.
+        OpenSearch has no API for checking privileges, so this tries to unregister a nonexistent repository and checks
+        whether the request is denied. The restore privilege cannot be tested this way, because the security plugin
+        always denies a request to restore a nonexistent snapshot.
         """
         if engine is EngineKind.ELASTICSEARCH:
             return await self._fetch(PRIVILEGES, parse_missing_privileges)
@@ -184,8 +189,8 @@ def build_restore_call(order: RestoreSpec) -> Call:
 def build_open_or_close_call(index: str, *, closed: bool, waits: bool) -> Call:
     """Build the request that opens or closes an index.
 
-    Set `waits` if the engine waits for active shards by default. The wait is then disabled, because a damaged index
-    never gets any.
+    Pass `waits=True` if the engine waits for active shards by default. The request then disables that wait, because the
+    shards of a damaged index never become active.
     """
     path = f"/{quote(index, safe='')}/{'_close' if closed else '_open'}"
     return Call(

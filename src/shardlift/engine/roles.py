@@ -97,7 +97,10 @@ _SAMPLES: Mapping[EngineKind, _Role] = {
 
 
 def get_comparison_role(engine: EngineKind) -> dict[str, object]:
-    """Return the role that a comparison needs in addition to the read-only role. It can read all documents."""
+    """Return the security role required for version comparisons.
+
+    It grants read access to all documents, and is needed in addition to the read-only role.
+    """
     return dict(_SAMPLES[engine])
 
 

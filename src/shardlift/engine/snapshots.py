@@ -83,7 +83,10 @@ MOUNTS = Call(
 
 @dataclass
 class _RepositoryListing:
-    """The snapshots read so far from one repository. `fresh` names those whose details were just fetched."""
+    """The snapshots read so far from one repository.
+
+    `fresh` contains the names of the snapshots whose details were just fetched, rather than loaded from the cache.
+    """
 
     name: str
     cluster_uuid: str | None
@@ -114,7 +117,8 @@ class _RepositoryListing:
     def get_usable_snapshots(self) -> list[ObservedSnapshot]:
         """Return the snapshots to evaluate as backups.
 
-        If the repository has a problem, snapshots known only from the cache may be gone, so their end time is cleared.
+        If there was a problem reading the repository, snapshots whose details came from the cache may no longer exist.
+        Those snapshots are returned without an end time.
         """
         return [
             replace(snapshot, ended_at=None) if self.problem and snapshot.name not in self.fresh else snapshot
@@ -168,10 +172,13 @@ class RestSnapshots(ABC):
         return await self._fetch(DEFINITIONS, parse_repository_definitions)
 
     async def reregister_repository(self, name: str, definition: Mapping[str, object]) -> None:
-        """Re-register a repository, after a probe confirms that it works without its hidden settings.
+        """Unregister a snapshot repository and register it again.
 
-        Any registration drops the hidden settings. The initial request without verification fails early if the account
-        can unregister the repository but not register it.
+        Registering drops the settings that the engine hides from its API, such as `secret_key`. A temporary probe
+        repository therefore confirms first that the definition works without them.
+
+        The repository is also registered once, without verification, before it is unregistered. This fails early if the
+        account is allowed to unregister repositories but not to register them.
         """
         if (probe := build_probe(definition)) is not None:
             await self._transport.request(
@@ -224,10 +231,10 @@ class RestSnapshots(ABC):
         return await self._fetch(MOUNTS, parse_mounted_indices)
 
     async def take_snapshot(self, repository: str, name: str, indices: str, *, partial: bool = False) -> None:
-        """Start a snapshot, treating the "already exists" response to a duplicate request as success.
+        """Start a snapshot.
 
-        The patterns are checked first, because the engine would report success for an empty snapshot if no index
-        matches.
+        An "already exists" response to a duplicate request is treated as success. The index patterns are checked first,
+        because if none matched, the engine would create an empty snapshot and report success.
         """
         closed = await self._supports_closed_indices()
         if (
@@ -512,7 +519,10 @@ def parse_repositories(body: Json) -> tuple[ObservedRepository, ...]:
 
 
 def parse_verification_failure(body: Json) -> str:
-    """Return why a verification failed. Recent Elasticsearch releases list each node's cause under `suppressed`."""
+    """Return the error message of a failed repository verification.
+
+    Recent Elasticsearch releases list the cause for each node in the `suppressed` field.
+    """
     error = body["error"]
     if nodes := set(_UNSHARED.findall(str(error))):
         return describe_unshared_storage(nodes)
@@ -521,7 +531,10 @@ def parse_verification_failure(body: Json) -> str:
 
 
 def parse_repository_definitions(body: Json) -> dict[str, dict[str, object]]:
-    """Return the registration body of each repository. OpenSearch expects encryption settings under another key."""
+    """Return the request body needed to register each repository, by name.
+
+    OpenSearch reports encryption settings as `crypto_metadata`, but expects them as `crypto_settings` in a request.
+    """
     keys = {"type": "type", "settings": "settings", "crypto_metadata": "crypto_settings"}
     return {
         name: {keys[key]: definition[key] for key in keys if key in definition}
@@ -579,9 +592,10 @@ def _parse_timestamp(millis: int | None) -> datetime | None:
 
 
 def parse_restores(body: Json) -> dict[str, Restore]:
-    """Return the restored indices in a recovery API response.
+    """Return the indices that a recovery API response shows as restored from a snapshot.
 
-    A shard copy loses its snapshot source when it relocates or its node restarts.
+    The result can be incomplete, because the API stops reporting the snapshot as a shard copy's source once the copy
+    relocates or its node restarts.
     """
     restores = {}
     for index, value in body.items():

@@ -19,9 +19,10 @@ GATEWAY_REMEDY = "start all nodes, or wait for gateway.recover_after_time to pas
 
 
 class RecoveryGuard:
-    """Mixin for an `Engine`. Raises EngineError instead of returning hidden state as empty.
+    """An `Engine` mixin that raises EngineError if the cluster state has not been recovered yet.
 
-    An empty result is read again after the health check, because the state may have recovered between the two requests.
+    Such a cluster returns empty results, so an empty result triggers a health check. If that check passes, the original
+    request is repeated, because the state may have been recovered in the meantime.
     """
 
     @property

@@ -110,7 +110,10 @@ def build_create_documents_call(index: str, documents: Sequence[IndexDocument]) 
 
 
 def build_create_with_aliases_call(index: IndexBody) -> Call:
-    """Build a create index request. A conflict between write aliases returns 500, and no retry would resolve it."""
+    """Build the request that creates an index with its aliases.
+
+    Status 500 is not retried, because the engine returns it for conflicting write aliases, which is a permanent error.
+    """
     body = {"settings": index.settings, "mappings": index.mappings, "aliases": index.aliases}
     path = f"/{quote(index.name, safe='')}"
     return Call(

@@ -51,7 +51,10 @@ _MASTER_SHARE = 0.8  # fraction of an attempt's timeout; the rest lets the engin
 
 
 class ResponseTooLargeError(aiohttp.ClientPayloadError):
-    """A response exceeded the size limit. A broken or malicious node could otherwise send an endless one."""
+    """Raised when a response exceeds the size limit.
+
+    The limit protects against a broken or malicious node that sends an endless response.
+    """
 
 
 class Transport:
@@ -234,9 +237,10 @@ class _FailoverRequest:
         return await self._transport.send(name, self._call, timeout_s=share_s, wait_s=wait_s)
 
     def _allocate_timeouts(self) -> Iterator[tuple[str, float]]:
-        """Yield each node with its timeout in seconds: half of the remaining time, or all of it for the last node.
+        """Yield the name of each node to try, with its timeout in seconds.
 
-        `wait_s` and `extra_timeout_s` are added on top, and the first node may use them in full.
+        Each node gets half of the remaining time, and the last node gets all of it. The call's `wait_s` and
+        `extra_timeout_s` are added without being halved, so the first node can use them in full.
         """
         order = self._transport.list_endpoints()
         for position, name in enumerate(order):

@@ -1,8 +1,10 @@
 """Removes the cluster settings that an upgrade has archived, and records their values.
 
-A new version renames each cluster setting that it does not know to `archived.NAME`. That happens when a node is elected
-with the state from its own disk, or with the first settings update that a new master accepts. From then on, the cluster
-rejects every settings update. Removing a setting before the upgrade is not enough: ISM writes its own again.
+A new engine version renames each unrecognized cluster setting to `archived.NAME`. This happens when a node is elected
+master with the cluster state from its own disk, or when a new master accepts its first settings update. From then on,
+the cluster rejects every settings update.
+
+Removing such settings before the upgrade is not enough, because Index State Management (ISM) recreates its settings.
 """
 
 from __future__ import annotations
@@ -23,11 +25,13 @@ _log = structlog.get_logger(__name__)
 async def remove_archived_settings(
     journal: Journal, engine: Engine, settings: ClusterSettings, *, task_id: str, expected: Collection[str]
 ) -> bool:
-    """Record and remove archived cluster settings. Returns whether any were removed.
+    """Record and remove archived cluster settings, and return whether any were removed.
 
-    Removes nothing unless all of them are known to be dropped, because the engine can only remove them all together.
+    The engine can only remove all archived settings at once. Nothing is removed unless the target version is known to
+    have dropped support for every one of them.
 
-    `expected`: the cluster's settings before the upgrade. If one is archived now, the target has dropped it.
+    `expected` lists the cluster's settings from before the upgrade. If one of these is now archived, the target version
+    has dropped it.
     """
     if not settings.archived_keys:
         return False

@@ -18,7 +18,10 @@ from shardlift.system.clock import Clock
 
 
 class ImageLookup(Protocol):
-    """An image catalog. Simulated nodes can run any image without its archive."""
+    """The interface of an image catalog.
+
+    Simulated nodes can run any image, even if its release archive is not available.
+    """
 
     def list_images(self) -> tuple[Image, ...]: ...
 
@@ -72,7 +75,10 @@ class ClusterBackend(ABC):
         return open_load_balancer(hook, settings)
 
     def replace_node_address(self, cluster: Cluster, name: str, address: str, host: NewHost | None) -> Cluster:
-        """Return a copy of the cluster with the node at its new address. `host` is its new host in the plan."""
+        """Return a copy of the cluster in which the named node has the given address.
+
+        `host` is the host that the plan moves the node to, if any.
+        """
         nodes = (replace(node, address=address) if node.name == name else node for node in cluster.nodes)
         return replace(cluster, nodes=tuple(nodes))
 

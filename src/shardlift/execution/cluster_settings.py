@@ -35,8 +35,9 @@ _BAD_REQUEST = 400
 async def apply_task_settings(undo_log: UndoLog, engine: Engine, plan: Plan) -> None:
     """Apply the task's temporary cluster settings, which include disabling shard rebalancing.
 
-    Otherwise the engine would fill the first upgraded node with primaries, and no node could take their replicas. It
-    would also move data that the next evacuation moves again. Evacuations ignore this setting (LocalShardsBalancer).
+    With rebalancing enabled, the engine would fill the first upgraded node with primaries, whose replicas no older node
+    could accept. It would also move data that the next evacuation would have to move again. Disabling rebalancing does
+    not affect evacuations (LocalShardsBalancer).
     """
     await undo_log.set_value(REBALANCE, "none")
     await narrow_forced_zones(undo_log, engine, plan.forced)
@@ -58,11 +59,13 @@ async def restore_cluster_settings(
     *,
     balancing: FinalBalancing | None = None,
 ) -> tuple[str, ...]:
-    """Restore all settings, then wait up to `timeout_s` for the cluster to stabilize.
+    """Restore all settings, then wait up to `timeout_s` seconds for the cluster to stabilize.
 
-    The wait is skipped if `balancing` would take far longer. `report` receives the reason for the wait. Returns notes
-    about settings that other clients changed. A cluster that is still unstable is not a failure: no data is missing,
-    and the engine continues to rebalance.
+    The wait is skipped if the rebalancing described by `balancing` would take far longer than the timeout. The `report`
+    callback receives the reason for the wait. Reaching the timeout is not an error, because no data is missing and the
+    engine continues to rebalance.
+
+    Returns notes about settings that other clients changed.
     """
     notes = await undo_log.revert_changes()
     if timeout_s and balancing is not None and balancing.size_bytes:
@@ -85,12 +88,13 @@ async def restore_cluster_settings(
 
 
 async def narrow_forced_zones(undo_log: UndoLog, engine: Engine, forced: ForcedZones | None) -> None:
-    """Remove the zones that will lose all their nodes from the forced zones, before the first node moves.
+    """Remove the zones that will lose all their nodes from the forced awareness setting.
 
-    With `awareness.balance`, the engine would then reject new indices that fit the full list. That setting is therefore
-    disabled first, and the undo log enables it again only after the list has its final value.
+    This runs before the first node moves. If `awareness.balance` is enabled, the shorter zone list would make the
+    engine reject new indices that are valid for the full list. That setting is therefore disabled first, and the undo
+    log enables it again only after the zone list has its final value.
 
-    May run twice: a list without these zones is unchanged. After a failure, Shardlift restores the full list.
+    May run twice: nothing changes if the zones were already removed. After a failure, Shardlift restores the full list.
     """
     if forced is None:
         return
@@ -113,7 +117,10 @@ async def apply_final_zone_settings(undo_log: UndoLog, engine: Engine, plan: Pla
 
 
 def describe_empty_forced_zones(plan: Plan, nodes: Iterable[Node], done: Collection[str]) -> tuple[str, ...]:
-    """Return a warning if an aborted task leaves forced zones empty. `done` lists the finished nodes."""
+    """Return a warning if an aborted task leaves a forced awareness zone without data nodes.
+
+    `done` contains the names of the nodes that the task has finished.
+    """
     moved = {node.name for node in plan.nodes if node.to_zone and node.name in done}
     remaining_zones = {node.zone for node in nodes if is_data_node(node, None) and node.name not in moved}
     if plan.forced is None or not (empty := [zone for zone in plan.forced.emptied if zone not in remaining_zones]):

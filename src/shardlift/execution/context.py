@@ -71,7 +71,7 @@ class RejectedError(ShardliftError):
 class SuspendedError(ShardliftError):
     """Raised to suspend the task at a point where no node is half-upgraded.
 
-    `pause`: the task's own policy pauses it until an operator resumes it.
+    If `pause` is true, the task's policy requires it to stay paused until an operator resumes it.
     """
 
     code = "suspended"
@@ -184,9 +184,10 @@ class StepContext:
 
     @property
     def inherited_progress(self) -> Mapping[str, object]:
-        """The progress carried over from an interrupted attempt.
+        """The progress data carried over from an interrupted attempt at this sub-step.
 
-        This includes an approval wait, so that the canary can be rejected at any time.
+        If the canary was waiting for approval, that status is preserved so that an operator can still reject it at any
+        time.
         """
         return self.other_program if self.approval_wait is None else self.approval_wait.as_progress()
 
@@ -194,7 +195,8 @@ class StepContext:
     def driver(self) -> Driver:
         """The driver for operations on the hosts.
 
-        Its capabilities were checked at admission, but the cluster may have been adopted again since then.
+        Its capabilities are checked on every access, because the cluster may have been adopted again since the task was
+        accepted.
         """
         return require_capability(self.hosts, Driver, "work")
 
@@ -227,10 +229,10 @@ class StepContext:
         return changed and not self.restarts
 
     def get_upgraded_nodes(self, observation: Observation) -> frozenset[str]:
-        """Return the nodes that this task or an earlier one has upgraded, which will not be evacuated again.
+        """Return the names of the nodes that this task or an earlier one has upgraded.
 
-        Regular nodes are identified by their image. Spare nodes are not in the cluster's node list, so they are
-        identified by their version.
+        These nodes will not be evacuated again. Regular nodes are recognized by their image. Spare nodes are not in the
+        stored node list, so they are recognized by their version.
         """
         images = {node.name: node.image_id for node in self.cluster.nodes}
         target = self.image.engine, self.image.version
@@ -261,10 +263,13 @@ class StepContext:
     async def poll_until_timeout(
         self, timeout_s: float | Deadline, *, pause_last_s: float = _MAX_POLL_INTERVAL_S
     ) -> AsyncIterator[float]:
-        """Drive a polling loop: yield the seconds remaining, with growing delays of up to `pause_last_s`.
+        """Yield the remaining seconds for each iteration of a polling loop.
 
-        Use this when there is no notification for the awaited event, and break out of the loop once it has happened.
-        The last iteration starts after the deadline and yields 0. It must make a new observation.
+        Use this to wait for an event that sends no notification, and break out of the loop once it has happened. The
+        delay between iterations grows up to `pause_last_s` seconds.
+
+        The last iteration starts after the deadline and yields 0. The caller must still check for the event in that
+        iteration.
         """
         deadline = timeout_s if isinstance(timeout_s, Deadline) else Deadline(timeout_s, self.clock.elapsed_s)
         pause_s = _MIN_POLL_INTERVAL_S

@@ -48,7 +48,7 @@ T = TypeVar("T")
 class DeferCallback(Protocol):
     """A callback that decides whether to retry later when the cluster or a host is unreachable.
 
-    `stopped`: the task has stopped an engine, and the host is not responding.
+    `stopped` is true if the task has stopped an engine and the host is not responding.
     """
 
     def __call__(self, *, stopped: bool) -> bool: ...
@@ -64,11 +64,15 @@ class StepEvent:
 
 
 class Executor:
-    """Runs one task to completion, unless it is canceled or loses its cluster lease or the database.
+    """Runs one task to completion.
 
-    `observer` receives every event. Tests crash the process there, and the simulator fails sub-steps by raising at
-    `begun`.
-    `try_later` decides whether to continue later, possibly in another process, if the cluster or a host is unreachable.
+    The run ends early if it is canceled, or if it loses the cluster lease or access to the database.
+
+    The `observer` callback receives every `StepEvent`. Tests use it to inject crashes, and the simulator fails a
+    sub-step by raising an error on its `begun` event.
+
+    The `try_later` callback is called if the cluster or a host is unreachable. It decides whether the task continues
+    later, possibly in another process.
     """
 
     def __init__(
@@ -114,17 +118,17 @@ class Executor:
             return await self._end.suspend(suspended)
 
     def _raise_if_rejected(self) -> None:
-        """Raise RejectedError if the canary was rejected, possibly while no process was running the task.
+        """Raise RejectedError if an operator has rejected the canary.
 
-        The canary does not need to be up to be rejected.
+        An operator can do so even while the canary is down, or while no process is running the task.
         """
         if self._task.rejected and not self._task.aborting:
             raise RejectedError("an operator rejected the canary")
 
     async def _run_deferred_preparation(self) -> None:
-        """Run the preparation that the request could not wait for.
+        """Prepare the hosts for a task whose client could not wait for the preparation.
 
-        This happens before gates and maintenance windows are checked, and changes no settings.
+        This runs before gates and maintenance windows are checked, and does not change any settings.
         """
         context = self._context
         first = self._task.total[0]
@@ -143,9 +147,10 @@ class Executor:
         await context.journal.mark_prepared(self._task.id)
 
     async def _activate_task(self) -> None:
-        """Mark the task as active and prepare it.
+        """Mark the task as active, and prepare the cluster and its hosts.
 
-        If it was waiting for an unreachable cluster or host, that wait reason stays until all of them respond.
+        If the task was waiting for an unreachable cluster or host, it keeps that wait status until the cluster and all
+        hosts respond.
         """
         journal = self._context.journal
         waits = self._task.between_nodes
@@ -305,9 +310,10 @@ class Executor:
         self._observer(StepEvent("journaled", plan.name, step))
 
     async def _should_retry_later(self, error: ShardliftError) -> bool:
-        """Return whether to retry later instead of failing, because the cluster or a host is unreachable.
+        """Return whether the task should be retried later instead of failing with this error.
 
-        The host may be rebooting, or only this process may be unable to reach it.
+        Only an unreachable cluster or host qualifies. The host may just be rebooting, or another Shardlift process may
+        be able to reach it.
         """
         if isinstance(error, StepFailedError) and not self._procedure.is_downtime_expected:  # it may have timed out
             try:

@@ -61,7 +61,10 @@ class LastStep:
         await self.report_wait(None)
 
     async def report_wait(self, waiting_for: str | None) -> None:
-        """Report what the task is waiting for before it ends. None means that the cluster has to stabilize."""
+        """Record the reason that the task has not ended yet.
+
+        If `waiting_for` is None, the task is reported as waiting for the cluster to stabilize.
+        """
         waiting_for = waiting_for or "the cluster to stabilize"
         if self.node is None or waiting_for == self.waiting_for:
             return
@@ -70,9 +73,9 @@ class LastStep:
         await self.journal.record_progress(self.task_id, self.node, SubStep.TASK_STATUS_UPDATE, progress)
 
     async def report_spare_node_wait(self, waiting_for: str | None) -> None:
-        """Report why a spare node has not been removed yet.
+        """Record the reason that a spare node has not been removed yet.
 
-        The reason is also recorded on the task, because the last sub-step may not be open.
+        The reason is stored on the task as well as on its last sub-step, because that sub-step may not be running.
         """
         await self.journal.record_wait(self.task_id, Wait(WaitKind.OTHER, waiting_for) if waiting_for else None)
         await self.report_wait(waiting_for)

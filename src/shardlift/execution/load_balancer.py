@@ -46,10 +46,10 @@ class ClusterLoadBalancer:
     _turn: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     async def remove_node(self, node: Node, *, downtime: bool = False) -> tuple[str, tuple[str, ...] | None]:
-        """Remove the node from the load balancer, and return the hook's response and the node's pools (empty if none).
+        """Remove the node from the load balancer.
 
-        May run twice. Nodes are removed one at a time, because the load balancer must keep some unless `downtime` is
-        set.
+        Returns the traffic hook's response and the pools that contained the node (empty if none did). Nodes are removed
+        one at a time, because some must remain in the load balancer unless `downtime` is true. May run twice.
         """
         client = self._require_client()
         async with self._turn:
@@ -77,10 +77,10 @@ class ClusterLoadBalancer:
         return response
 
     async def restore_all_nodes(self) -> tuple[str, ...]:
-        """Add back every removed node that is up, and return a note for each of the others.
+        """Add all removed nodes that are up back to the load balancer.
 
-        Those stay in the undo log for the next attempt. A rejected canary stays out. Raises EngineError if the cluster
-        does not report which nodes are up.
+        Returns a note for each node that could not be added. Such nodes stay in the undo log for the next attempt. A
+        rejected canary is not added back. Raises EngineError if the cluster does not report which nodes are up.
         """
         changes = await self.journal.omit_canary_exclusions(await self._load_open_changes())
         if not changes:

@@ -94,7 +94,10 @@ class TaskFinisher:
         return await self._record_final_status(TaskStatus.FAILED, message, *notes)
 
     async def abort(self, active_nodes: Sequence[str]) -> TaskStatus:
-        """Clean up and end an aborted task. `active_nodes` have started their sub-steps, but are still unchanged."""
+        """Clean up and end an aborted task.
+
+        `active_nodes` lists the nodes whose sub-steps have started, but which have not been modified yet.
+        """
         await self._procedure.abort()
         notes = *await self.remove_spare_nodes(), *await self._restore_cluster(timeout_s=0)
         for name in active_nodes:
@@ -130,7 +133,7 @@ class TaskFinisher:
         return status
 
     async def remove_spare_nodes(self) -> tuple[str, ...]:
-        """Evacuate and remove all spare nodes. Return a line for each that has to stay, with the reason."""
+        """Evacuate and remove all spare nodes, and return an explanation for each one that remains."""
         ctx = self._procedure.create_context(self._task.plan.nodes[0], SubStep.DATA_MIGRATION)
         if not await ctx.undo_log.list_spare_nodes():
             return ()

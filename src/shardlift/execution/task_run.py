@@ -30,7 +30,11 @@ T = TypeVar("T")
 
 
 class NewExecutorNeededError(Exception):
-    """The task must continue with a new executor: a node's address changed, or an abort preceded a rejection."""
+    """Raised when the task must continue with a new executor.
+
+    This happens when a node's address has changed, or when the task was aborted before its canary's rejection could
+    start.
+    """
 
 
 class StopRun(Exception):  # noqa: N818  (control flow, not a program error)

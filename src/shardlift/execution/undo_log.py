@@ -56,8 +56,8 @@ class UndoLog:
     async def reapply_settings(self) -> tuple[str, ...]:
         """Reapply any of this task's settings that another client has changed, and return a note for each.
 
-        The other client's value is restored when the task ends. A value that was never applied because of a crash gets
-        no note.
+        The other client's value is restored when the task ends. A setting that was logged but never applied because of
+        a crash is also applied, but without a note.
         """
         notes: list[str] = []
         changes = [candidate for candidate in await self._journal.list_unrestored_changes() if candidate.kind == VALUE]
@@ -91,7 +91,10 @@ class UndoLog:
         return frozenset(change.ours for change in changes if change.kind in {TOKEN, VOTING})
 
     async def set_value(self, key: str, value: str) -> None:
-        """Change a cluster setting in its effective layer (transient or persistent), unless it has that value."""
+        """Change a cluster setting, unless it already has the given value.
+
+        The value is written to the layer (transient or persistent) that is in effect for this setting.
+        """
         entry = await self._find_open_change(VALUE, key)
         settings = await self._engine.fetch_settings()
         layer = _get_effective_layer(settings, key) if entry is None else entry.layer
@@ -118,9 +121,10 @@ class UndoLog:
         return await self._find_open_change(VALUE, key)
 
     async def is_value_overridden(self, key: str) -> bool:
-        """Return whether another client has changed a setting that this task set. If so, their value is kept.
+        """Return whether another client has changed a setting that this task set.
 
-        Two open changes to one key mean the same: Shardlift crashed while recording the conflict.
+        If so, the other client's value is kept. Two unreverted log entries for the same key also indicate a conflict,
+        because they are left behind if Shardlift crashes while recording one.
         """
         entry = [
             change
@@ -162,14 +166,18 @@ class UndoLog:
     # Limits that other clients may change at any time. Their value always wins.
 
     async def is_limit_overridden(self, key: str) -> bool:
-        """Return whether another client changed the limit before a retry of this task. If so, their value is kept."""
+        """Return whether another client changed the limit setting before this task was retried.
+
+        If so, the other client's value is kept.
+        """
         return await self._journal.has_setting_conflict(self._task_id, key)
 
     async def set_limit(self, key: str, value: str | None, *, known: Collection[str | None] | None) -> bool:
-        """Set a limit, or restore its original value for None. Returns False if another client has changed it.
+        """Change a limit setting, or restore its original value if `value` is None.
 
-        `known`: the possible values if no other client changed it; None means those in the undo log. Another client's
-        value is kept and logged, so that this task does not touch the limit again.
+        `known` contains the values that the setting is expected to have, and defaults to those in the undo log if None.
+        Any other value means that another client has changed the setting. In that case, this method keeps that value,
+        logs it so that the task does not change the limit again, and returns False.
         """
         entry = await self._find_open_change(LIMIT, key)
         if entry is not None and not entry.ours:
@@ -199,7 +207,10 @@ class UndoLog:
     async def _record_limit(
         self, entry: SettingChange | None, layer: str, key: str, current: str | None, value: str | None
     ) -> None:
-        """Record the values that the limit could have if the process crashed during the next update."""
+        """Record the limit's current and next values in the undo log before an update.
+
+        If the process crashes during the update, the setting could have either value.
+        """
         if value is None:
             return
         if entry is None:
@@ -227,7 +238,10 @@ class UndoLog:
         return await self._engine.exclude_from_voting(node)
 
     async def pause_jobs(self, feature: str) -> str | None:
-        """Pause machine learning (`ml`) or transforms (`transform`). If the engine refuses that, return why."""
+        """Pause machine learning jobs (`ml`) or transforms (`transform`).
+
+        Returns None on success, or the error message if the engine refuses.
+        """
         if (entry := await self._find_open_change(JOBS, feature)) is None:
             await self._add_change(JOBS, "", feature, before=None, ours="")
             entry = await self._find_open_change(JOBS, feature)
@@ -281,9 +295,10 @@ class UndoLog:
     # Rollback
 
     async def reopen_changes(self, changes: Iterable[SettingChange]) -> None:
-        """Log earlier changes as open again, because a rollback restores a cluster state that contains them.
+        """Add earlier changes to the undo log again, so that they are reverted a second time.
 
-        `changes` must be ordered oldest first.
+        This is needed because a rollback restores a cluster state in which the changes are still in effect. `changes`
+        must be ordered oldest first.
         """
         for change in {
             (candidate.kind, candidate.key): candidate for candidate in changes if candidate.kind in {VALUE, JOBS}
@@ -292,7 +307,10 @@ class UndoLog:
                 await self._add_change(change.kind, change.layer, change.key, before=change.before, ours=change.ours)
 
     async def reregister_repositories(self, repositories: Mapping[str, Mapping[str, object]]) -> tuple[str, ...]:
-        """Delete and re-register the snapshot repositories, plus any that a crash left unregistered."""
+        """Unregister the given snapshot repositories and register them again.
+
+        Any repositories that an earlier crash left unregistered are also registered.
+        """
         for name, definition in repositories.items():
             if await self._find_open_change(REPOSITORY, name) is None:
                 await self._add_change(REPOSITORY, "", name, before=json.dumps(definition), ours="")
@@ -353,7 +371,10 @@ class UndoLog:
         return await self._journal.load_node_addresses() | spares
 
     async def _list_setting_changes(self) -> tuple[SettingChange, ...]:
-        """Return the open changes to settings. `ClusterLoadBalancer` has its own rows in the same log."""
+        """Return the setting changes that have not been reverted yet.
+
+        This omits the entries that `ClusterLoadBalancer` stores in the same log.
+        """
         return tuple(change for change in await self._journal.list_unrestored_changes() if change.kind in _KINDS)
 
     async def _undo_change(self, change: SettingChange) -> str:

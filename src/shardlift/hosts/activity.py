@@ -41,7 +41,10 @@ class Activities:
 
     @contextmanager
     def record(self, cluster_id: str) -> Iterator[None]:
-        """Collect the activities that the block reports with `track_activity`. They are discarded when it exits."""
+        """Collect the activities reported through `track_activity` inside the `with` block.
+
+        The activities are discarded when the block exits.
+        """
         activities: list[Activity] = []
         self._by_cluster.setdefault(cluster_id, activities)
         token = _recorded.set(activities)
@@ -55,9 +58,9 @@ class Activities:
 
 @contextmanager
 def track_activity(node: str, description: str) -> Iterator[Activity]:
-    """Report an activity on the node's host for the duration of the block.
+    """Report an activity on the node's host for the duration of the `with` block.
 
-    Has no effect unless the current request is recording activities.
+    This has no effect unless the current request is recording activities.
     """
     activity = Activity(node, description)
     if (recorded := _recorded.get()) is not None:

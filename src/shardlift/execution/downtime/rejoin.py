@@ -26,7 +26,8 @@ _GATEWAY_DELAY_S = 300.0  # the default of gateway.recover_after_time
 class ClusterRejoinSteps:
     """The node start and cluster rejoin sub-steps (10 and 11) of a full-cluster restart.
 
-    `repair` runs once the primaries have started, and returns the problems that remain.
+    The optional `repair` callback runs once the primary shards have started. It returns the problems that it could not
+    fix.
     """
 
     def __init__(

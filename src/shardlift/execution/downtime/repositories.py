@@ -23,7 +23,7 @@ _INSPECTION_TIMEOUT_S = 15.0
 async def record_exposed_repositories(ctx: StepContext, journal: RecoveryJournal, upgrade_id: str) -> None:
     """Record the snapshot repositories that the new version uses, if the cluster responds.
 
-    The rollback drops any that were registered since the upgrade.
+    This must happen before the rollback, which discards any repository registration made since the upgrade.
     """
     since = await journal.load_upgrade_time(upgrade_id)
     exposed: dict[str, list[str]] | None = None
@@ -42,7 +42,10 @@ async def record_exposed_repositories(ctx: StepContext, journal: RecoveryJournal
 
 
 async def repair_repositories(ctx: StepContext, journal: RecoveryJournal) -> tuple[str, ...]:
-    """Re-register the repositories that the new version changed. Return what the operator must still do."""
+    """Re-register the snapshot repositories that the new version changed.
+
+    Returns notes about the remaining steps for the operator.
+    """
     history = (await journal.load_abandoned_history())[-1]
     exposed = history.exposed or {}
     try:
@@ -69,7 +72,11 @@ async def repair_repositories(ctx: StepContext, journal: RecoveryJournal) -> tup
 
 
 async def verify_repositories(engine: Engine, journal: RecoveryJournal, only: str = "") -> dict[str, Sequence[str]]:
-    """Record which writable repositories are clean. Return the others, with the names of their unsafe snapshots."""
+    """Check the writable repositories for snapshots that a rollback has made unsafe.
+
+    Unaffected repositories are recorded in the journal. Returns the names of the unsafe snapshots in each affected
+    repository.
+    """
     affected: dict[str, Sequence[str]] = {}
     if not await journal.load_abandoned_history():
         return affected

@@ -145,7 +145,7 @@ class RollbackSteps:
     async def _require_no_writes(self, ctx: StepContext) -> None:
         """Fail an automatic rollback if the node may have accepted writes since Shardlift stopped it.
 
-        No operator has agreed to lose those writes.
+        A rollback would discard those writes, which requires an operator's consent.
         """
         ran = await ctx.hosts.find_process(ctx.node) is not None
         if ran or not await ctx.rollback_driver.is_data_untouched(ctx.node, key=self._key):
@@ -174,7 +174,7 @@ class RollbackSteps:
     async def _repair_repositories(self, ctx: StepContext) -> tuple[str, ...]:
         """Repair snapshot repositories after a rollback.
 
-        The engine disables any in which the new version took or deleted a snapshot.
+        The engine disables a repository after a rollback if the new version created or deleted a snapshot in it.
         """
         if self._downtime.task.plan.automatic:  # the new version never elected a master
             return ()

@@ -38,13 +38,16 @@ class FullRestartState:
 
     @property
     def has_changed_nodes(self) -> bool:
-        """Whether any node may already have a different release, in which case the task cannot simply start over."""
+        """Whether a different release may already be installed on any node.
+
+        If so, the task cannot be restarted from the beginning.
+        """
         # If the nodes were restarted unchanged, only the failed sub-step still has a start time.
         steps = SubStep.NODE_SHUTDOWN, SubStep.NODE_REPLACEMENT
         return self.task.kind is not TaskKind.REBOOTING and all(map(self.get_step_start_time, steps))
 
     def get_step_start_time(self, step: SubStep) -> datetime | None:
-        """Return when the first node started this sub-step, or None if none has."""
+        """Return the earliest start time of the sub-step on any node, or None if it has not started."""
         return min((at for name in self.task.total if (at := self.rows[name, step].begin)), default=None)
 
     def get_finished_nodes(self, step: SubStep) -> frozenset[str]:
@@ -54,7 +57,8 @@ class FullRestartState:
     async def fetch_running_nodes(self) -> frozenset[str]:
         """Return the names of the nodes whose engine is running.
 
-        If an operator or a host command manages the hosts, only the cluster can report this.
+        If an operator or a host command manages the hosts, Shardlift cannot inspect their processes and uses the
+        cluster's node list instead.
         """
         if self.task.policy.is_operator_managed:
             try:
@@ -71,9 +75,10 @@ class FullRestartState:
         return not self.has_changed_nodes and len(await self.fetch_running_nodes()) == len(self.task.total)
 
     async def reset_progress(self) -> None:
-        """Reset all sub-steps after a failed stop from which all nodes were restarted.
+        """Reset all sub-steps so that the task starts from the beginning.
 
-        Otherwise a node that has gone down since then would not be checked.
+        This is used when the shutdown failed and all nodes were started again. The checks must then be repeated,
+        because a node may have gone down since.
         """
         for name in self.task.total:
             await self.context.journal.record_node_revert(self.task.id, name)

@@ -59,9 +59,9 @@ class FullRestartSteps:
         }
 
     def _skip_when_cluster_down(self, step: SubStep, work: Step) -> Step:
-        """Wrap a sub-step that needs the whole cluster, so that it is skipped once the cluster is down.
+        """Wrap a sub-step that requires a running cluster, so that it is skipped if the cluster is down.
 
-        Such a sub-step is repeated if someone starts a node during the downtime.
+        The executor can reach such a sub-step again if someone starts a node during the downtime.
         """
 
         async def run_if_in_service(ctx: StepContext) -> StepResult:
@@ -134,9 +134,10 @@ class FullRestartSteps:
         )
 
     async def _record_rollback_data(self, ctx: StepContext) -> None:
-        """Record the time and size of the rollback data, once all nodes have saved theirs.
+        """Record the time and size of the rollback data, once every node has saved its data.
 
-        The data must be from one point in time. Raises StepFailedError if another node has opened its shards since.
+        The data of all nodes must be from the same point in time. Raises StepFailedError if another node has opened its
+        shards since its data was saved.
         """
         downtime = self._downtime
         stop = SubStep.NODE_SHUTDOWN
@@ -159,7 +160,11 @@ class FullRestartSteps:
         await downtime.journal.record_rollback_data(self._build_rollback_record(sum(sizes.values())))
 
     async def _check_before_first_stop(self, ctx: StepContext) -> None:
-        """Decide once for all nodes whether they can stop, because an earlier run's checks may be hours old."""
+        """Repeat the safety checks before the first node stops.
+
+        The results from an earlier run of the task may be hours old. The checks run only once, and their result applies
+        to all nodes.
+        """
         async with self._lock:
             if self._refusal is not None:
                 raise self._refusal
@@ -188,9 +193,9 @@ class FullRestartSteps:
         await wait_for_running_snapshots(ctx)
 
     async def _require_planned_versions(self, ctx: StepContext) -> None:
-        """Fail if a node has restarted with a different version since the check.
+        """Raise StepFailedError if a node has restarted with a different version since it was checked.
 
-        The release saved for a rollback could not open that node's data.
+        A rollback would be impossible, because the saved release could not open that node's data.
         """
         plan = self._downtime.task.plan
         if plan.keeps is None:

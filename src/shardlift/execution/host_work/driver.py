@@ -179,7 +179,10 @@ class DriverOperations:
 
 
 async def confirm_data_paths(ctx: StepContext) -> None:
-    """Raise DriverError if the plan empties the node on its host, and the host cannot do that safely."""
+    """Check that the node's data paths can be emptied safely, and raise DriverError if not.
+
+    This applies only if the plan gives the node empty data paths on its current host.
+    """
     if ctx.plan.fresh_data and ctx.plan.host is None:
         node_id = str(ctx.evidence_of(SubStep.SAFETY_CHECK).get("node_id", ""))
         await ctx.driver.confirm_data_paths(ctx.node, key=ctx.task_id, node_id=node_id)
@@ -187,7 +190,10 @@ async def confirm_data_paths(ctx: StepContext) -> None:
 
 
 async def _write_recovery_note(ctx: StepContext) -> None:
-    """Write instructions for an operator who finds the node stopped, on each host where it could start."""
+    """Write a recovery note to the node's current host and, if it is moving, to its new host.
+
+    The note contains instructions for an operator who finds the node stopped.
+    """
     lines = await build_recovery_note(ctx)
     for address in dict.fromkeys((ctx.node.address, (ctx.plan.host or ctx.node).address)):
         ctx.check_lease()

@@ -13,7 +13,11 @@ from shardlift.model import ObservedNode, SubStep
 
 
 class ExternalOperations:
-    """Base class that leaves backup, configuration and plugins to whoever replaces the engine."""
+    """Base class for host operations that an operator or a host command performs.
+
+    The backup, configuration and plugin sub-steps do nothing, because the operator or the host command is responsible
+    for them.
+    """
 
     async def backup(self, _ctx: StepContext) -> StepResult:
         return StepResult("Left to the operator or the host command.")
@@ -22,7 +26,10 @@ class ExternalOperations:
 
 
 async def fetch_members_by_name(ctx: StepContext) -> Mapping[str, ObservedNode] | None:
-    """Return the cluster's nodes by name, or None if it is unreachable, which does not mean that a node is down."""
+    """Return the cluster's nodes by name, or None if the cluster is unreachable.
+
+    Callers must not treat None as proof that a node is down.
+    """
     try:
         return {member.name: member for member in await ctx.engine.fetch_nodes()}
     except SameNameError:
@@ -39,7 +46,8 @@ def has_original_process_exited(ctx: StepContext, member: ObservedNode | None) -
 async def has_node_stopped(ctx: StepContext, members: Mapping[str, ObservedNode] | None) -> bool:
     """Return whether the node has stopped.
 
-    During a full-cluster restart, there is no cluster left to confirm this. The node's later rejoin proves it.
+    During a full-cluster restart, the cluster may be down and unable to confirm this. An unreachable node then counts
+    as stopped, which is verified later when it rejoins.
     """
     if members is not None:
         return has_original_process_exited(ctx, members.get(ctx.node.name))

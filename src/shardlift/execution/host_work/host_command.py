@@ -35,7 +35,10 @@ CANNOT_BOOTSTRAP = "cannot_bootstrap"
 
 
 def get_host_command_progress(progress: Mapping[str, object]) -> Mapping[str, object]:
-    """Extract the details of a possibly still running host command from an interrupted sub-step's progress."""
+    """Extract the host command's state directory and deadline from a sub-step's progress data.
+
+    These are needed after an interruption, because the command may still be running.
+    """
     return {key: progress[key] for key in (_STATE_DIR_KEY, _DEADLINE_KEY) if key in progress}
 
 
@@ -43,9 +46,10 @@ class HostCommandOperations(ExternalOperations):
     """Implements `HostOperations` by running the user's script."""
 
     async def backup(self, ctx: StepContext) -> StepResult:
-        """Run the script's `fetch` action for a rejection; otherwise do nothing.
+        """Run the script's `fetch` action if the task is a canary rejection.
 
-        Exit code 0 does not prove that the script supports rejections, because it may ignore unknown actions.
+        For other tasks, this does nothing. Exit code 0 does not prove that the script supports rejections, because a
+        script may ignore unknown actions.
         """
         if ctx.rejects is None:
             return await super().backup(ctx)
@@ -164,7 +168,11 @@ async def _run_host_command(ctx: StepContext, action: str) -> dict[str, object]:
 
 
 async def _wait_for_orphaned_command(ctx: StepContext) -> None:
-    """Wait out the deadline of a script started by a lost server, because two concurrent runs could break the host."""
+    """Wait until the deadline of an orphaned host command has passed.
+
+    The Shardlift server that started the command has stopped, but the command may still be running. Running it twice
+    concurrently could break the host.
+    """
     until = datetime.fromisoformat(str(ctx.other_program[_DEADLINE_KEY]))
     reason = f"your script, which was started by a server that has since stopped: it may run until {until:%H:%M:%S} UTC"
     await ctx.report({"waiting_for": reason, **ctx.other_program})

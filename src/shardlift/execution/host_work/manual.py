@@ -149,7 +149,10 @@ class _StopMonitor:
         return self._problem is None
 
     async def _find_stop_blocker(self) -> str | None:
-        """Return why the node cannot stop now, or None. Also starts relocating the last copies of new indices."""
+        """Return the reason that the node cannot be stopped now, or None if it can.
+
+        As a side effect, this starts relocating the unreplicated shards of new indices off the node.
+        """
         ctx = self._ctx
         if ctx.rejects is not None:  # someone may have removed it
             await ctx.undo_log.add_list_item(EXCLUDE_NAME, ctx.node.name)
@@ -178,9 +181,10 @@ class _StopMonitor:
         return self._no_return
 
     async def _set_allocation_hold(self, *, held: bool) -> None:
-        """Hold or release shard allocation.
+        """Disable replica allocation if `held` is true, and restore it otherwise.
 
-        It is held only while the node can stop. Otherwise missing replicas could not recover.
+        Allocation is disabled only while the node is safe to stop. At other times it must be enabled, so that missing
+        replicas can recover.
         """
         if held is self._held:
             return
@@ -248,7 +252,10 @@ async def _raise_if_aborted_or_paused(ctx: StepContext) -> None:
 
 
 async def _fail_if_aborted(ctx: StepContext) -> None:
-    """Fail the task if an abort was requested. The node is down, and it may be impossible to start it."""
+    """Raise StepFailedError if an abort was requested.
+
+    The task cannot end cleanly at this point, because the node is down and may be unable to start.
+    """
     if (await ctx.control()).aborting:
         raise StepFailedError(
             f"an operator aborted the task before {quote_name(ctx.node.name)} "

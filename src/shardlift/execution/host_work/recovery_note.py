@@ -40,8 +40,8 @@ async def build_recovery_note(ctx: StepContext) -> tuple[str, ...]:
 def _generate_revert_requests(changes: Iterable[SettingChange]) -> Iterator[str]:
     """Yield the REST requests that revert the given setting changes.
 
-    The changes come newest first, so the oldest value of a key wins. Voting exclusions are omitted, because none is
-    still in place when a node stops.
+    `changes` must be ordered newest first, so that each setting is restored to its oldest value. Voting exclusions are
+    omitted, because they are always removed before a node stops.
     """
     before: dict[tuple[str, str], str | None] = {}
     for change in changes:

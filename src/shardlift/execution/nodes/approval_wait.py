@@ -11,9 +11,10 @@ from shardlift.planning.rejection import find_version_obstacle
 
 
 def describe_approval_wait(ctx: StepContext, canary: ObservedNode, held: int | None = None, missing: str = "") -> Wait:
-    """Build the wait status of a canary that needs approval, without offering a rejection.
+    """Build the wait status for a canary that needs approval.
 
-    `held`: the number of shard copies on the canary, or None if unknown.
+    The status does not offer the option to reject the canary. `held` is the number of shard copies on the canary, or
+    None if unknown.
     """
     reason = f"approval; the canary is running {canary.engine} {canary.version}, and receives no "
     took = f"more shards until then; it received {held} when it was started after the task had failed"

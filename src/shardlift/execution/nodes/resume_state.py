@@ -1,11 +1,13 @@
-"""Inspection of half-upgraded nodes when a task resumes: which are running, which are down, and who started them.
+"""Inspection of half-upgraded nodes when a task resumes.
 
-An operator who finds a node down is likely to start it, even if the task had stopped it for a change. Shardlift must
-then stop it again with all safeguards, because it may hold shard copies, be the elected master, or have clients. The
-journal therefore reopens its sub-steps up to the shutdown, in one write. Later sub-steps keep their state.
+This module determines whether each node is running, and who started it. An operator who finds a node down is likely to
+start it, even if the task stopped it on purpose. Shardlift must then stop it again with all the usual safeguards,
+because the node may hold shard copies, be the elected master, or serve clients. Its sub-steps up to the shutdown are
+therefore reset in a single journal write. Later sub-steps keep their state.
 
-If the operator has completed the node, so that it is in the cluster and matches the plan, it stays up. A half-upgraded
-node that is down or outside the cluster needs no safeguards, and might not even be able to join.
+If the operator has finished the node's upgrade manually, so that it is in the cluster and matches the plan, it is left
+running. The safeguards are skipped for a half-upgraded node that is down or outside the cluster. Such a node does not
+need them, and may be unable to join.
 """
 
 from __future__ import annotations
@@ -30,15 +32,19 @@ _IDENTITY = ("ephemeral_id", "node_id", "version")
 
 
 def extract_node_identity(evidence: Mapping[str, object]) -> dict[str, object]:
-    """Return the evidence fields that identify the node's process, which a skipped sub-step must preserve."""
+    """Return the evidence fields that identify the node's process.
+
+    A sub-step that is skipped must copy these fields into its result.
+    """
     return {key: evidence[key] for key in _IDENTITY if key in evidence}
 
 
 @dataclass(frozen=True, slots=True)
 class ResumeState:
-    """Reconciles recorded sub-steps with the nodes' actual state, reopening them in memory and in the journal.
+    """Reconciles the recorded sub-steps with the actual state of the nodes.
 
-    `finished`: the nodes that an operator completed manually, as detected by `split_batch`.
+    Sub-steps that have to run again are reset both in memory and in the journal. `finished` contains the nodes that an
+    operator finished manually, as detected by `split_batch`.
     """
 
     task_id: str
@@ -73,7 +79,11 @@ class ResumeState:
         return all(member.ephemeral_id != known for member in await self.engine.fetch_nodes())
 
     async def split_batch(self, batch: tuple[NodePlan, ...]) -> tuple[tuple[NodePlan, ...], ...]:
-        """Split the batch so that down nodes are handled first, because a retry may come hours after the failure."""
+        """Split the batch into the nodes that are down and the nodes that are running, in that order.
+
+        Nodes that are down are handled first. A retry may come hours after the failure, so their state is checked
+        again.
+        """
         if self.is_batch_unstarted(batch):
             return (batch,)
         self.finished.update([plan.name for plan in batch if await self._is_completed_manually(plan)])
@@ -91,9 +101,11 @@ class ResumeState:
     async def find_skip_result(self, name: str, step: SubStep) -> StepResult | None:
         """Return the result to record if the sub-step can be skipped, or None if it has to run.
 
-        Safeguards are skipped for a half-upgraded node that is down or not in the cluster. A manually completed node
-        needs neither its shutdown nor its replacement. A hung node may be missing from the node list while its copies
-        still count. The shutdown itself always checks again. Raises EngineError.
+        The shutdown and the replacement are skipped for a node that an operator finished manually.
+
+        The sub-steps that make a stop safe are skipped for a half-upgraded node that is down or not in the cluster. A
+        hung node may be missing from the node list while the cluster still counts its shard copies. The shutdown
+        sub-step always repeats its own checks. Raises EngineError.
         """
         if name in self.finished and step in {SubStep.NODE_SHUTDOWN, SubStep.NODE_REPLACEMENT}:
             return StepResult(
@@ -109,7 +121,11 @@ class ResumeState:
         )
 
     def get_alternative_remedy(self, name: str, step: SubStep) -> str:
-        """Return extra advice if a manually started, half-upgraded node cannot stop again, else an empty string."""
+        """Return additional advice for a half-upgraded node that cannot be stopped again.
+
+        This applies to a node that someone started manually during its upgrade. In all other cases, the result is an
+        empty string.
+        """
         if step > SubStep.NODE_SHUTDOWN or not self.has_replacement_started(name):
             return ""
         return (
@@ -123,7 +139,11 @@ class ResumeState:
         return any(copy.node == name for copy in await self.engine.fetch_shards())
 
     async def _is_completed_manually(self, plan: NodePlan) -> bool:
-        """Return whether the node was started after its shutdown, with no remaining work that needs another stop."""
+        """Return whether an operator has finished the work on the node manually.
+
+        This is the case if the node was started after its shutdown, and none of the remaining sub-steps require it to
+        be stopped.
+        """
         name = plan.name
         hosts = self.hosts
         stopped = self.rows[name, SubStep.NODE_SHUTDOWN].status in {StepStatus.RUNNING, StepStatus.SUCCESS}

@@ -1,8 +1,8 @@
-"""Automatic revert of a node to its old version, if it fails after its engine was replaced.
+"""Automatic revert of a node that fails after its engine was replaced.
 
-An engine marks the data when it first opens it, and an older version then refuses to use it. The mark is not visible
-from outside, so Shardlift simply tries. If the old version refuses, the new one is reinstalled and the node needs
-manual repair.
+Once a newer engine has opened the node's data, older versions refuse to use it. Shardlift cannot tell whether that has
+happened, so it tries to start the old version. If that fails, the new version is reinstalled and the node needs manual
+repair.
 """
 
 from __future__ import annotations
@@ -89,7 +89,10 @@ async def _restart_node(ctx: StepContext) -> NodeRevertResult:
 
 
 async def _return_to_old_host(ctx: StepContext, host: NewHost) -> NodeRevertResult | None:
-    """Restart a node on its old host, which is still intact, unless it is already in the cluster."""
+    """Restart a node on its old host after a failed move.
+
+    The installation on the old host is still intact. Does nothing if the node is already in the cluster.
+    """
     # It may have joined from the new host under a different name, and received shard copies.
     address = f"[{host.address}]:" if ":" in host.address else f"{host.address}:"
     members = await ctx.engine.fetch_nodes()
@@ -115,7 +118,10 @@ async def _return_to_old_host(ctx: StepContext, host: NewHost) -> NodeRevertResu
 
 
 def _is_old_version_rejected(ctx: StepContext) -> bool:
-    """Return whether nodes of the new version refuse the old one. Most engines refuse only an older major."""
+    """Return whether upgraded nodes would refuse to let a node with the old version join.
+
+    Most engine releases refuse only nodes with an older major version.
+    """
     image = ctx.image
     strict = image.engine is EngineKind.ELASTICSEARCH and image.version.major >= _FIRST_STRICT_MAJOR
     return strict or image.engine is not ctx.cluster.engine or image.version.major > ctx.cluster.version.major
@@ -138,7 +144,11 @@ async def _start_old_version(ctx: StepContext) -> None:
 
 
 async def _reinstall_old_version(ctx: StepContext, driver: RevertDriver) -> NodeRevertResult:
-    """Reinstall the old version. If it does not start either, go back to the new one, which may just be slow."""
+    """Reinstall and start the old version.
+
+    If the old version also fails to start, the new version is installed again, because it may only have been slow to
+    start.
+    """
     name = ctx.node.name
     changed = True
     ctx.check_lease()

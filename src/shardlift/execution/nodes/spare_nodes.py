@@ -107,7 +107,10 @@ async def describe_remaining_spares(undo_log: UndoLog) -> tuple[str, ...]:
 
 
 async def decommission_all_spares(ctx: StepContext) -> tuple[str, ...]:
-    """Evacuate and remove all spare nodes, outside of any sub-step. Return a note for each that has to stay."""
+    """Evacuate and remove all spare nodes, and return a note for each one that cannot be removed.
+
+    This runs outside of any sub-step, so it does not report progress.
+    """
 
     async def ignore_progress(_progress: Mapping[str, object]) -> None:
         return None
@@ -218,7 +221,10 @@ async def _start_spare(ctx: StepContext, spare: Node) -> None:
 
 
 async def _wait_for_spare_to_leave(ctx: StepContext, spare: Node) -> None:
-    """Wait until the cluster notices that the node is gone. Until then its copies would count as started."""
+    """Wait until the cluster has noticed that the stopped spare node is gone.
+
+    Until then, the cluster still reports the node's shard copies as started.
+    """
     async for _ in ctx.poll_until_timeout(_LEAVE_TIMEOUT_S):
         member = spare.name in {member.name for member in await ctx.engine.fetch_nodes()}
         # One list may still include the dead node after the other has dropped it.
@@ -305,7 +311,10 @@ def create_spare_context(ctx: StepContext, spare: Node, *, also_down: frozenset[
 
 
 def _make_unabortable(ctx: StepContext) -> StepContext:
-    """Return a copy of the context that ignores abort requests. The abort takes effect after that work."""
+    """Return a copy of the context that ignores abort requests.
+
+    A pending abort takes effect after the operation that uses this copy has finished.
+    """
 
     async def load_control() -> TaskControlState:
         return replace(await ctx.control(), aborting=False)

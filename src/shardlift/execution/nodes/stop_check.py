@@ -86,7 +86,10 @@ def _make_down_nodes_error(ctx: StepContext, down: list[str], members: tuple[Obs
 
 
 async def _find_down_nodes(ctx: StepContext, members: tuple[ObservedNode, ...]) -> list[str]:
-    """Return the other nodes that are not in the cluster, or are master-eligible and do not respond."""
+    """Return the names of any other nodes that are down.
+
+    A node counts as down if it is not in the cluster, or if it is master-eligible and does not respond.
+    """
     others = [member for member in members if member.name not in ctx.down_nodes]
     wanted = {node.name for node in ctx.cluster.nodes}
     if ctx.plan.spare is not None and ctx.plan.has_temporary_master:
@@ -98,9 +101,10 @@ async def _find_down_nodes(ctx: StepContext, members: tuple[ObservedNode, ...]) 
 
 
 async def _find_quorum_problem(ctx: StepContext, members: tuple[ObservedNode, ...]) -> str:
-    """Return why the remaining nodes could not elect a master, or an empty string if they could.
+    """Check that the remaining nodes can elect a master after this node stops.
 
-    The voting configuration may have changed since the safety check, as nodes left and rejoined.
+    Returns a description of the problem, or an empty string. The voting configuration is read again, because nodes may
+    have left and rejoined since the safety check.
     """
     if not any(member.is_master_eligible and member.name in ctx.down_nodes for member in members):
         return ""

@@ -35,9 +35,10 @@ async def wait_for_quorum_without_spare(ctx: StepContext, name: str) -> None:
 
 
 async def _find_quorum_problem(ctx: StepContext, leaving: frozenset[str], required: str | None) -> str:
-    """Return why fewer than three nodes could vote once `leaving` are gone, or an empty string.
+    """Check that three nodes can still vote without the nodes in `leaving`.
 
-    `required`: a node that must be a master-eligible member of the cluster.
+    Returns a description of the problem, or an empty string. If `required` is given, that node must also be a
+    master-eligible member of the cluster.
     """
     members = await ctx.engine.fetch_nodes()
     voters = {member.name for member in members if member.is_master_eligible}

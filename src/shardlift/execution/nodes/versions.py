@@ -18,9 +18,11 @@ class WrongRollbackVersionError(DriverError):
 
 
 async def require_same_version(ctx: StepContext) -> None:
-    """Raise StepFailedError if the task installs nothing on the node, but its host has a different version.
+    """Raise StepFailedError if restarting the node would change its version unexpectedly.
 
-    Call this before the stop, even for a node that moves, because a failed move restarts it on its old host.
+    This happens if the task installs nothing on the node, but a different version is already installed on its host.
+    Call this before stopping the node, even if it is moving to another host, because a failed move restarts it on the
+    old host.
     """
     image = ctx.image
     host = ctx.plan.host
@@ -42,9 +44,10 @@ async def require_same_version(ctx: StepContext) -> None:
 
 
 async def start_planned_version(ctx: StepContext, node: Node, versions: Collection[Version] = ()) -> EngineProcess:
-    """Start the node unless it is running. Raises DriverError if its installed version is not in `versions`.
+    """Start the node unless it is already running.
 
-    The default is the task's version. A newer engine upgrades the data at its first start, which cannot be undone.
+    Raises DriverError if the installed version is not in `versions`, which defaults to the task's target version. This
+    check is needed because a newer engine irreversibly upgrades the node's data when it first starts.
     """
     versions = versions or (ctx.image.version,)
     installed = await ctx.driver.fetch_installed_version(node)
@@ -61,8 +64,8 @@ async def start_planned_version(ctx: StepContext, node: Node, versions: Collecti
 async def verify_rollback_data(driver: RollbackDriver, node: Node, key: str, expected: Version) -> bool:
     """Raise DriverError unless the rollback data is intact and has the expected version.
 
-    Earlier releases saved the installed version instead of the running one. Returns False if the host cannot determine
-    the version.
+    The version can differ because earlier Shardlift releases saved the installed engine version instead of the running
+    one. Returns False if the host cannot determine the saved version.
     """
     saved = await driver.verify_rollback_data(node, key=key)
     if saved is not None and saved != expected:

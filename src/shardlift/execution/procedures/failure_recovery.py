@@ -20,9 +20,9 @@ _RESTARTED = "all nodes are running again unchanged; a retry starts over"
 
 
 async def recover_cluster(downtime: FullRestartState, ctx: StepContext, *, were_running: bool) -> RecoveryResult:
-    """Bring the nodes back up after a failed full-cluster restart, if no write can be lost. Safe to repeat.
+    """Bring the nodes back up after a failed full-cluster restart, unless that could lose writes.
 
-    `were_running`: all nodes were running before the task.
+    `were_running` indicates whether all nodes were running before the task. This function is safe to repeat.
     """
     task = downtime.task
     if (
@@ -70,10 +70,13 @@ async def _decide_rollback(downtime: FullRestartState, ctx: StepContext) -> Reco
 
 
 async def _prepare_automatic_rollback(downtime: FullRestartState, ctx: StepContext, kept: RollbackData) -> str | None:
-    """Stop all nodes for an automatic rollback and return None, or return why a rollback could lose writes.
+    """Stop all nodes for an automatic rollback, unless the rollback could lose writes.
 
-    It is safe if no engine has opened a shard copy since the data was saved. Only the check after the stop is
-    conclusive. The earlier check avoids stopping a cluster that is serving clients.
+    Returns None on success, or the reason that a rollback is unsafe.
+
+    A rollback is safe if no engine has opened a shard copy since the data was saved. This is checked before the stop,
+    to avoid stopping a cluster that is serving clients, and again afterwards, because only then is the result
+    conclusive.
     """
     driver = ctx.rollback_driver
     key = ctx.task_id
@@ -123,7 +126,10 @@ async def _restart_unchanged_nodes(downtime: FullRestartState, ctx: StepContext)
 
 
 def _list_earlier_versions(downtime: FullRestartState, ctx: StepContext, plan: NodePlan) -> set[Version]:
-    """Return the versions that the node may have run before the task. An interrupted rollback can leave either."""
+    """Return the versions that the node may have run before the task.
+
+    After an interrupted rollback, the node can have either the old or the new version.
+    """
     before = parse_version(plan.from_version) or ctx.cluster.version
     return {before} if downtime.task.kind is TaskKind.UPGRADING else {before, ctx.image.version}
 

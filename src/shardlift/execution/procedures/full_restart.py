@@ -19,7 +19,10 @@ _PARALLEL = frozenset({SubStep.DATA_MIGRATION, *range(SubStep.CONFIGURATION_BACK
 
 
 class FullRestartProcedure(Procedure):
-    """Upgrades or restarts all nodes as one batch. Its sub-steps decide for themselves what to repeat or skip."""
+    """The procedure that upgrades or restarts all nodes as one batch.
+
+    When the task resumes, each sub-step determines which of its operations to repeat or skip.
+    """
 
     def __init__(self, run: TaskRun) -> None:
         super().__init__(run)
@@ -100,7 +103,10 @@ class FullRestartProcedure(Procedure):
 
 
 class RollbackProcedure(FullRestartProcedure):
-    """Restores the rollback data on all nodes. The new version may not be running, so nothing depends on it."""
+    """The procedure that restores the rollback data on all nodes.
+
+    It does not require a running cluster, because the new version may be down.
+    """
 
     waits_for_gates = False
     installs_image = False
@@ -109,9 +115,10 @@ class RollbackProcedure(FullRestartProcedure):
         return RollbackSteps(self._state).steps
 
     async def _reopen_stale_steps(self) -> None:
-        """Stop and restore all nodes again if the rollback was interrupted before all were restored.
+        """Stop and restore all nodes again if an interrupted rollback did not restore all of them.
 
-        Old and new nodes may have formed a cluster since. A node that was restored alone would lack their writes.
+        Nodes with the old and the new version may have formed a cluster and accepted writes in the meantime. Restoring
+        only the remaining nodes would leave them without writes that the other nodes have.
         """
         state = self._state
         names = self.run.task.total

@@ -54,7 +54,8 @@ class RecoveryResult:
 class Procedure(ABC):
     """Base class for the mode-specific behavior of one task run.
 
-    `installs_image`: the hosts need the task's image, unless it is a restart. Recoveries use the rollback data instead.
+    If `installs_image` is true, the hosts need the task's image unless the task is only a restart. It is false for
+    procedures that return to the old version, which use the rollback data instead.
     """
 
     waits_for_gates = True
@@ -84,15 +85,21 @@ class Procedure(ABC):
 
     @abstractmethod
     def should_defer_abort(self, node: str) -> bool:
-        """Return whether the node's sub-steps must ignore an abort, because it would leave the node stopped."""
+        """Return whether an abort must be deferred to avoid leaving the node stopped."""
 
     @abstractmethod
     async def run_step(self, ctx: StepContext, step: SubStep, *, resuming: bool) -> StepResult:
-        """Run one sub-step. `resuming`: it is the first one after a crash or a retry."""
+        """Run one sub-step.
+
+        `resuming` is true for the first sub-step after a crash or a retry.
+        """
 
     @abstractmethod
     async def recover(self, stop: StopRun) -> RecoveryResult:
-        """Bring nodes back after a failed sub-step, where that loses no data. Safe to repeat."""
+        """Bring nodes back up after a failed sub-step, if that is possible without data loss.
+
+        This method is safe to repeat.
+        """
 
     @property
     def is_downtime_expected(self) -> bool:
@@ -112,7 +119,7 @@ class Procedure(ABC):
         return ()
 
     async def finish(self) -> tuple[str, ...]:
-        """Clean up after the last sub-step. Return what the operator must still do."""
+        """Clean up after the last sub-step, and return notes about any remaining manual steps."""
         return ()
 
     async def abort(self) -> None:  # noqa: B027  (optional)

@@ -39,7 +39,8 @@ class RollingProcedure(Procedure):
     async def can_abort_before(self, plans: Sequence[NodePlan], step: SubStep) -> bool:
         """Return whether the task can be aborted before this sub-step.
 
-        An earlier run may have stopped a node and crashed before recording it. Such a node must be finished.
+        An earlier run may have stopped a node and crashed before recording the stop. In that case, the task must
+        complete the node's sub-steps before it can be aborted.
         """
         if step > SubStep.NODE_SHUTDOWN or any(self.should_defer_abort(plan.name) for plan in plans):
             return False
@@ -60,7 +61,10 @@ class RollingProcedure(Procedure):
         return await self.run.retry(lambda: self._steps[step](ctx))
 
     async def _repeat_checks(self, ctx: StepContext, step: SubStep) -> None:
-        """Before a running node stops, repeat the checks of an earlier run, which may be hours old."""
+        """Repeat the safety checks before a resumed task stops a running node.
+
+        The results from the earlier run may be hours old.
+        """
         if not SubStep.SAFETY_CHECK < step <= SubStep.NODE_SHUTDOWN:
             return
         if await self.run.retry(lambda: ctx.hosts.find_process(ctx.node)) is None:
@@ -110,7 +114,10 @@ class RollingProcedure(Procedure):
 
 
 class RejectionProcedure(RollingProcedure):
-    """Reverts the canary to its old version. If that fails, the canary restarts on the new one, still excluded."""
+    """The procedure that reverts the canary to its old version.
+
+    If the revert fails, the canary is restarted with the new version and stays excluded from shard allocation.
+    """
 
     installs_image = False
     _steps: ClassVar[Steps] = ChainMap(REJECTION_STEPS, STEPS)

@@ -11,7 +11,10 @@ from shardlift.planning.rejection import RejectionContext, RejectionObstacle, fi
 async def fetch_rejection_obstacle(
     engine: Engine, cluster: Cluster, canary: str, old: Image, new_version: str
 ) -> RejectionObstacle | None:
-    """Query the cluster and return what prevents the canary's rejection, if anything. Raises EngineError."""
+    """Return the obstacle that prevents rejecting the canary, or None if there is none.
+
+    Raises EngineError if the cluster cannot be queried.
+    """
     closed = [name for name, kind in (await engine.restores.list_names()).items() if kind is NameKind.CLOSED]
     state = RejectionContext(
         await engine.fetch_nodes(), await engine.fetch_shards(), (await engine.fetch_health()).status, closed

@@ -16,10 +16,10 @@ from shardlift.text.quoting import quote_name
 
 
 async def restart_canary(ctx: StepContext, failed: SubStep) -> NodeRevertResult | None:
-    """Restart the canary on the new version after a failed rejection. Returns None if there is nothing to do.
+    """Restart the canary with the new version after a failed rejection.
 
-    Safe to repeat: it never stops a cluster member. In the result, `returned` means that a retry must repeat the whole
-    rejection.
+    Returns None if there is nothing to do. If the result's `returned` flag is set, a retry must repeat the whole
+    rejection. This function is safe to repeat, because it never stops a node that is in the cluster.
     """
     if ctx.policy.by_hand or not SubStep.NODE_SHUTDOWN <= failed <= SubStep.NODE_START:
         return None
@@ -40,9 +40,10 @@ async def restart_canary(ctx: StepContext, failed: SubStep) -> NodeRevertResult 
 
 
 async def _restart_with_driver(ctx: StepContext) -> NodeRevertResult | None:
-    """Restart the canary through the driver, which refuses to start a half-restored node.
+    """Restart the canary through the driver.
 
-    A retry finds the running process and stops it again.
+    The driver refuses to start a node whose old version is only partially restored. If the rejection is retried later,
+    it detects the running canary and stops it again.
     """
     try:
         if await ctx.driver.fetch_image_id(ctx.node) != ctx.node.image_id:
@@ -62,7 +63,7 @@ async def _restart_with_driver(ctx: StepContext) -> NodeRevertResult | None:
 async def _restart_with_script(ctx: StepContext, failed: SubStep) -> NodeRevertResult:
     """Restart the canary with the host command's stop, install and start actions.
 
-    Every script implements these three, and any of them may select the version.
+    Every script implements these actions. All three are run, because a script may switch the version in any of them.
     """
     if failed is SubStep.NODE_REPLACEMENT and not ctx.evidence_of(SubStep.CONFIGURATION_BACKUP).get(CANNOT_BOOTSTRAP):
         cause = (

@@ -26,8 +26,8 @@ async def exclude_canary(ctx: StepContext) -> StepResult:
 async def check_rejection_safety(ctx: StepContext) -> StepResult:
     """Wait until the canary can be reverted, and record its identity (sub-step 1).
 
-    The usual rules are not used: they would require replicas that only the canary can hold, and that are waiting for
-    this very task. May run twice: it only waits.
+    The usual safety rules do not apply here. They would wait for replicas that only the canary can hold, and those
+    replicas cannot be assigned until the canary has been reverted. May run twice: it only waits.
     """
     notes = await ctx.undo_log.reapply_settings()
     member = await _wait_until_safe_to_stop(ctx)
@@ -55,7 +55,8 @@ async def prepare_old_release(ctx: StepContext) -> StepResult:
 async def stop_canary(ctx: StepContext) -> StepResult:
     """Stop the canary (sub-step 6).
 
-    Checks first: the same conditions as sub-step 1. May run twice, like any stop.
+    Checks first: whether the canary can be reverted, as in sub-step 1. May run twice: stopping a stopped node does
+    nothing.
     """
     if not ctx.policy.by_hand:  # a manual stop repeats the check itself until the operator acts
         await _wait_until_safe_to_stop(ctx)
@@ -86,7 +87,8 @@ async def revert_canary(ctx: StepContext) -> StepResult:
 async def report_restored_configuration(ctx: StepContext) -> StepResult:
     """Report the restored configuration (sub-step 8).
 
-    The files were already restored with the engine, because its package reads them.
+    The configuration files were already restored in sub-step 7, because the engine's package reads them during
+    installation.
     """
     if ctx.policy.is_operator_managed:
         return await get_host_operations(ctx.policy).restore(ctx)

@@ -116,10 +116,10 @@ async def _drain_node(ctx: StepContext) -> StepResult:
 
 
 async def _ensure_exclusion(ctx: StepContext, member: ObservedNode, progress: _Progress) -> None:
-    """Set the node's allocation exclusion, or set it again if another client has removed it.
+    """Exclude the node from shard allocation, restoring the exclusion if another client removed it.
 
-    A canary may rejoin with a different ID, so it is excluded by name, and by name only: Elasticsearch applies just the
-    most recently changed exclusion (Elasticsearch issue 55815).
+    A canary is excluded by name, because it may rejoin with a different node ID. It is not also excluded by ID, because
+    Elasticsearch applies only the most recently changed exclusion (Elasticsearch issue 55815).
     """
     key, token = (EXCLUDE_NAME, member.name) if ctx.plan.canary else (EXCLUDE_ID, member.id)
     excluded = (await ctx.engine.fetch_settings()).get_effective_value(key) or ""

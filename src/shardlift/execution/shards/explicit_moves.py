@@ -2,7 +2,8 @@
 
 By default, the engine sends copies to any node with a free slot, and most of them move again when that node is
 evacuated. Explicit moves send them to the most recently upgraded node, which is empty. Each copy then moves once,
-except that those of the first node move twice: D(1 + 1/N) bytes in total.
+except for the first node's copies, which move twice. For D bytes of data on N nodes, this transfers D(1 + 1/N) bytes in
+total.
 """
 
 from __future__ import annotations
@@ -183,9 +184,10 @@ def _find_movable_shards(shards: tuple[ShardCopy, ...], node: str) -> frozenset[
 
 
 def _find_last_copy_shards(shards: tuple[ShardCopy, ...], node: str, down: frozenset[str]) -> frozenset[Group]:
-    """Return the shards started on the node that would have no started copy if all nodes in `down` stopped.
+    """Return the node's shards that would become unavailable if all nodes in `down` stopped.
 
-    A recovering copy cannot move. If another node of the batch has the started copy, that node moves it.
+    Only shards with a started copy on this node are included, because a recovering copy cannot be relocated. If the
+    started copy is on another node of the batch, it is relocated when that node is evacuated.
     """
     return find_last_copies(shards, down) & {copy.group for copy in shards if copy.node == node and copy.is_serving}
 

@@ -13,11 +13,11 @@ Group = tuple[str, int]
 async def start_relocations(
     ctx: StepContext, planned: list[tuple[Move, int]], sizes_bytes: Mapping[Group, int], moving: Collection[Group]
 ) -> tuple[MoveVerdict, ...]:
-    """Start as many planned relocations as the limits allow, and return the engine's verdicts.
+    """Start as many planned relocations as the limits allow, and return the engine's decisions.
 
-    The limits are the `moves_max` and `moves_max_bytes` settings, because the engine's own do not apply to explicit
-    moves. Shards in `moving` count against them. A copy larger than the limit moves alone. Submitted moves are removed
-    from `planned`, even if they are refused.
+    The engine's own limits do not apply to explicit moves, so Shardlift enforces its `moves_max` and `moves_max_bytes`
+    settings. The shards in `moving` count toward both limits. A copy larger than the size limit can still move, but no
+    further move is started after it. Submitted moves are removed from `planned`, even if the engine refuses them.
     """
     room = ctx.settings.moves_max - len(moving)
     left_bytes = ctx.settings.moves_max_bytes - sum(sizes_bytes.get(group, 0) for group in moving)

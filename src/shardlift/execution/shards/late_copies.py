@@ -31,10 +31,13 @@ class LateCopies:
 
 
 async def relocate_new_shards(ctx: StepContext) -> LateCopies:
-    """Start relocating newly created, unreplicated shards off the node, if the plan moves last copies.
+    """Start relocating newly created, unreplicated shards off the node.
 
-    Does not wait, so call it again until none remain. A copy whose replica is recovering stays, because waiting is
-    cheaper. The caller must ensure that no snapshot is running, because an explicit move would break it.
+    Does nothing unless the plan has `moves_last_copies` set. This function does not wait, so call it repeatedly until
+    no such shards remain. A shard whose replica is already recovering is not moved, because waiting for the replica is
+    cheaper.
+
+    The caller must ensure that no snapshot is running, because an explicit move would break the snapshot.
     """
     if not ctx.plan.moves_last_copies:
         return LateCopies()
@@ -59,5 +62,9 @@ async def relocate_new_shards(ctx: StepContext) -> LateCopies:
 
 
 def _is_expected_to_start(copy: ShardCopy, down: frozenset[str]) -> bool:
-    """Return whether the shard copy is recovering on a node that stays up, or is waiting for its own node."""
+    """Return whether the shard copy is expected to start without intervention.
+
+    This is the case if it is recovering on a node that stays up, or is unassigned and waiting for the node that held
+    it.
+    """
     return copy.unassigned_reason != _NEW if copy.node is None else copy.node not in down

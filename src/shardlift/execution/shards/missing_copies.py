@@ -24,8 +24,8 @@ _TRANSIENT_DECISIONS = frozenset({"yes", "throttled", "awaiting_info"})
 class UnassignedShardExplainer:
     """Retries the allocation of unassigned shard copies and explains why it fails.
 
-    The engine gives up on a copy after five failed attempts, until a retry is requested. `remedy` belongs to the latest
-    explanation.
+    After five failed attempts, the engine stops allocating a copy until a retry is requested. The `remedy` attribute
+    holds the suggested fix for the most recently explained failure.
     """
 
     def __init__(self, ctx: StepContext) -> None:
@@ -87,9 +87,10 @@ def _find_blocking_decision(explanation: Explanation, node: str) -> Decision | N
 
 
 async def fetch_canary_shard_status(ctx: StepContext) -> tuple[int, str]:
-    """Return the canary's shard copy count and a description of any missing replicas. Raises EngineError.
+    """Return the number of shard copies on the canary, and a description of any missing replicas.
 
-    A canary that was started manually after its task had failed may have received shards.
+    A canary normally has no shards, but it may have received some if it was started manually after its task failed.
+    Raises EngineError.
     """
     shards = await ctx.engine.fetch_shards()
     shard_count = sum(copy.node == ctx.node.name for copy in shards)

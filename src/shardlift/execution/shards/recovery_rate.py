@@ -36,9 +36,10 @@ _CHANGED_EXTERNALLY = "another client has changed it"
 async def run_with_raised_recovery_limit(
     ctx: StepContext, work: Callable[[StepContext], Awaitable[StepResult]]
 ) -> StepResult:
-    """Run `work` with a raised shard recovery limit, and restore the old limit afterwards.
+    """Call `work` with a raised shard recovery rate limit, and restore the old limit afterwards.
 
-    After an error, the raised limit remains: the executor either restores all settings or restarts the work.
+    If `work` raises an error, the limit is not restored here, because the executor then either restores all settings or
+    retries the sub-step.
     """
     if ctx.settings.recovery_raise_max == 1:
         # An earlier process with a different configuration may have raised the limit.
@@ -52,13 +53,14 @@ async def run_with_raised_recovery_limit(
 
 @dataclass(slots=True)
 class _RecoveryRateController:
-    """Adjusts the shard recovery limit, in bytes per second, to the load on the nodes.
+    """Adjusts the shard recovery rate limit, in bytes per second, to the load on the nodes.
 
-    After a crash, it starts again from the original limit.
+    After a crash, the adjustment starts again from the original limit.
 
-    `known`: the expected value if no other client changed it; None means the value in the undo log.
-    `unchanged_reason`: why Shardlift leaves the limit unchanged.
-    `held_back`: why the limit is not higher.
+    `known`: the expected value of the setting, used to detect changes by other clients. If None, the value in the undo
+    log is expected.
+    `unchanged_reason`: the reason that Shardlift leaves the limit unchanged.
+    `held_back`: the reason that the limit is not raised further.
     """
 
     ctx: StepContext

@@ -20,10 +20,11 @@ _POLL_S, _FAST_POLL_S = 2.0, 0.4  # poll intervals: normal, and shortly before a
 async def wait_for_retention_leases(ctx: StepContext) -> tuple[tuple[RetentionLease, ...], dict[str, object]]:
     """Wait until the node's shard copies qualify for operation-based recovery.
 
-    The engines renew retention leases every 30 s. If the node stops before a renewal under heavy writes, its copies
-    lose their leases and the engine resends all their files. For small copies, that is faster than waiting.
+    The engines renew retention leases every 30 seconds. If the node stops before a renewal under a heavy write load,
+    its copies lose their leases and the engine has to resend all their files. The wait is skipped for small copies, for
+    which resending the files is faster.
 
-    Returns the copies that still do not qualify, and evidence for the ETA.
+    Returns the copies that still do not qualify, and evidence for estimating the task's duration.
     """
     start_s = ctx.clock.elapsed_s()
     rate = 0.0

@@ -15,8 +15,10 @@ _MAX_LISTED = 10
 async def hold_shard_allocation(ctx: StepContext) -> StepResult:
     """Pause machine learning jobs and transforms, and disable replica allocation while the node is down.
 
-    Without the pause, the jobs of each stopped node would restart on another one. It lasts until the task ends, or
-    waits for an approval, a maintenance window or `shardlift task resume`. May run twice: paused jobs are not listed.
+    Without the pause, the jobs of each stopped node would restart on another node. The jobs are resumed when the task
+    ends, or when it starts waiting for an approval, a maintenance window or `shardlift task resume`.
+
+    May run twice: jobs that are already paused are not listed as active.
     """
     notes = ""
     for feature in sorted(await ctx.engine.fetch_active_features()):

@@ -85,9 +85,10 @@ async def wait_for_cluster_rejoin(ctx: StepContext) -> StepResult:
 
 
 async def _find_waiting_canary(ctx: StepContext) -> ObservedNode | None:
-    """Return the canary if it was waiting for approval under an earlier process, and is still in the cluster.
+    """Return the canary if an earlier run left it waiting for approval and it is still in the cluster.
 
-    This reports no progress, which would replace the recorded wait. Raises StepFailedError.
+    This function must not report progress, because that would overwrite the recorded wait status. Raises
+    StepFailedError if the canary does not match the plan.
     """
     if ctx.approval_wait is None:
         return None
@@ -102,10 +103,11 @@ async def _find_waiting_canary(ctx: StepContext) -> ObservedNode | None:
 
 
 async def _wait_for_approval(ctx: StepContext, member: ObservedNode, progress: Mapping[str, object]) -> None:
-    """Wait until an operator approves the canary or aborts the task. Raises RejectedError if it is rejected.
+    """Wait until an operator approves the canary or aborts the task.
 
-    There is no timeout. The cluster only lacks replicas that no other node accepts, and the wait status lists them. If
-    the node's exclusion is removed in the meantime, Shardlift restores it.
+    Raises RejectedError if the operator rejects the canary. There is no timeout. During the wait, the only missing
+    replicas are those that no other node can accept, and the wait status lists them. If someone removes the canary's
+    allocation exclusion, Shardlift restores it.
     """
     wait = describe_approval_wait(ctx, member)
     reported = None
@@ -262,7 +264,11 @@ async def _wait_until_stable(ctx: StepContext, progress: Mapping[str, object]) -
 
 
 class _RecoveryProgress:
-    """Tracks whether shard recovery is still making progress, because terabytes of data can take hours."""
+    """Tracks whether shard recovery is still making progress.
+
+    Recovering terabytes of data can take hours, so the timeout applies to the time without progress rather than to the
+    total duration.
+    """
 
     def __init__(self, ctx: StepContext) -> None:
         self._ctx = ctx

@@ -8,17 +8,17 @@ from shardlift.execution.undo_log import VOTING
 
 
 async def hand_over_master(ctx: StepContext) -> StepResult:
-    """Have the cluster elect a different master before this one stops, so that writes do not stall.
+    """Have the cluster elect a different master before the current one stops.
 
-    Otherwise they would wait for an election timeout. A voting exclusion makes the elected master step down, and is
-    removed right after the election. While it is in effect, only one of three masters votes, and losing that one would
-    halt the cluster.
+    Otherwise, writes would stall until an election timeout expires. A voting exclusion makes the elected master step
+    down. It is removed right after the election, because it leaves only one of three masters voting, and losing that
+    master would halt the cluster.
 
     Masters that stop together with the node must not be elected, so they are excluded first. The elected master then
     steps down only once, in favor of a master that stays up.
 
-    Checks first: whether the node is the elected master. May run twice: if a different master is elected, it only
-    removes our exclusions.
+    Checks first: whether the node is the elected master. May run twice: if a different master is already elected, it
+    only removes Shardlift's voting exclusions.
     """
     elected = await ctx.engine.fetch_elected_master()
     if elected != ctx.node.name:

@@ -45,7 +45,10 @@ async def check_stop_prerequisites(ctx: StepContext) -> None:
 
 
 async def _check_other_hosts(ctx: StepContext) -> None:
-    """Check the other hosts before the first stop, so that none halts the upgrade later with mixed versions."""
+    """Check that the other hosts can install the target version, before the first node stops.
+
+    A problem that was found later would halt the upgrade while the cluster runs mixed versions.
+    """
     installs = ctx.needs_replacement and ctx.node.image_id != ctx.image.id and not ctx.policy.is_operator_managed
     if installs and ctx.hosts.inspects and not ctx.upgraded_batches:
         others = [node for node in ctx.cluster.nodes if node.name not in ctx.down_nodes]
@@ -55,7 +58,7 @@ async def _check_other_hosts(ctx: StepContext) -> None:
 async def _run_stop_checks(ctx: StepContext) -> StepContext:
     """Check that the node can stop, and return a context that repeats the check if the stop is delayed.
 
-    A suspension of this process is one cause of such a delay.
+    The stop can be delayed if, for example, the Shardlift process is suspended.
     """
     checked_s = await _require_safe_to_stop(ctx)
 
@@ -72,10 +75,12 @@ async def _run_stop_checks(ctx: StepContext) -> StepContext:
 
 
 async def _require_safe_to_stop(ctx: StepContext) -> float:
-    """Raise StepFailedError unless the node can be stopped safely now. Returns the start time of that check.
+    """Raise StepFailedError unless the node can be stopped safely now.
 
-    A hung master-eligible node stays in the cluster for half a minute, but its vote is already missing. Unreplicated
-    shards of new indices are relocated first, if the plan moves such copies.
+    Cluster membership alone is not enough: a hung master-eligible node cannot vote, but remains in the node list for
+    half a minute. Unreplicated shards of new indices are relocated first, if the plan moves such shards.
+
+    Returns the time at which the successful check started.
     """
     problem = None
     moved_s = None

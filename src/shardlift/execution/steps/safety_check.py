@@ -78,9 +78,9 @@ async def _wait_for_rules(ctx: StepContext) -> tuple[Observation, tuple[Finding,
 
 
 async def _find_wait_reason(ctx: StepContext, blocking: tuple[Finding, ...]) -> str | None:
-    """Return what to wait for, or None if waiting cannot clear the blocking findings.
+    """Return the reason to keep waiting, or None if waiting cannot resolve the blocking findings.
 
-    Starts relocating the last copies of new indices once nothing else blocks.
+    If unreplicated shards of new indices are the only remaining obstacle, this also starts relocating them.
     """
     rules = {finding.rule for finding in blocking}
     if rules == {_LAST_COPY} and ctx.plan.moves_last_copies:

@@ -9,7 +9,9 @@ from shardlift.model import Health, SubStep
 
 
 async def finish_node(ctx: StepContext) -> StepResult:
-    """Delete what was kept only for a revert: the node's old data, and its spare node if no other node needs it.
+    """Delete the node's old data, and remove its spare node if no other node needs it.
+
+    Both were kept only in case the node had to be reverted.
 
     Checks first: whether the cluster is red, because the old data may then be the only copy. May run twice: deletion is
     idempotent.

@@ -113,7 +113,10 @@ class _InFlightCounts:
 
 
 async def _count_sessions(ctx: StepContext) -> int | None:
-    """Return the node's open load balancer sessions, or 1 if the query fails, so that it is not treated as idle."""
+    """Return the number of open load balancer sessions on the node.
+
+    Returns 1 if the query fails, so that the node is not mistaken for idle.
+    """
     try:
         return await ctx.load_balancer.count_sessions(ctx.node)
     except HookError:

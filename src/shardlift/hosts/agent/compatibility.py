@@ -58,7 +58,10 @@ def read_protocol(version: AgentResponse) -> int:
 
 
 def build_install_command(source: str, name: str, mode: int, path: str, host: str = "HOST") -> str:
-    """Return a command that installs the output of `source` on a host, even if sudo prompts for a password."""
+    """Build a shell command that installs the output of the `source` command as a file on a host.
+
+    The command allocates a terminal, so it works even if sudo prompts for a password.
+    """
     copy = command("sudo install -o root -g root -m {} {} {} && rm {}", mode, name, path, name)
     target = f"[{host}]:" if ":" in host else f"{host}:"
     return source + command(" >{} && scp {} {} && ssh -t {} {}", name, name, target, host, copy)

@@ -50,7 +50,8 @@ class AgentDriver(Driver):
     async def stop(self, node: Node, *, timeout_s: float) -> StopResult:
         """Stop the engine, and keep it stopped until `start` is called.
 
-        The agent is called even if the engine has exited, because a unit without a process may be about to start one.
+        The stop request is sent to the host agent even if the engine has already exited, because its unit may be about
+        to start a new process.
         """
         with limit_pause(STOP_CHECK_VALID_S):
             agent = self.get_agent(node)
@@ -88,7 +89,10 @@ class AgentDriver(Driver):
         return await self.get_agent(node).back_up_config(key, self.get_unit(node))
 
     async def find_replaced_version(self, node: Node) -> str:  # noqa: ARG002
-        """Return the version that the node ran before the task if a different one is installed, otherwise ""."""
+        """Return the version that the node ran before the task, if a different version is now installed.
+
+        Otherwise, return an empty string.
+        """
         return ""
 
     async def remove_bootstrap_setting(self, node: Node, image: Image, *, key: str) -> list[ConfigChange]:

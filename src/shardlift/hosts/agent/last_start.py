@@ -52,7 +52,10 @@ class JournalEntry:
 
 
 def explain_unit_failure(response: AgentResponse) -> str:
-    """Return why a systemd unit failed to start, given the agent's "last-start" response. Empty if unknown."""
+    """Return the cause of a systemd unit's failed start, or an empty string if it is unknown.
+
+    `response` is the output of the host agent's `last-start` subcommand.
+    """
     journal = _select_last_start(_parse_journal(response), restarted=response.get_value("restarts") not in {"", "0"})
     started_s = journal[0].time_s if journal else parse_decimal(response.get_value("started_at_s")) or 0
     # The journal comes first, because after an automatic restart the unit's properties describe the next attempt.
@@ -80,7 +83,7 @@ def explain_unit_failure(response: AgentResponse) -> str:
 
 
 def explain_local_failure(response: AgentResponse) -> str:
-    """Return why a local node's engine exited, or an empty string if unknown."""
+    """Return the cause of a local node's engine exit, or an empty string if it is unknown."""
     status = response.get_value("status")
     exit_info = ProcessExit(int(status) if status.isdecimal() else None)
     oom_killed = exit_info.signal_name == "SIGKILL" and bool(response.get_value("kernel"))
@@ -88,9 +91,9 @@ def explain_local_failure(response: AgentResponse) -> str:
 
 
 def explain_sandbox_failure(response: AgentResponse) -> str:
-    """Return why a sandboxed copy of a node failed.
+    """Return the cause of the failure of a sandboxed copy of a node.
 
-    The agent sends the console output unless it has determined the cause itself.
+    The host agent either reports the cause directly, or sends the console output from which it is derived.
     """
     status = response.get_value("status")
     console = _read_lines(response, "console")
@@ -155,7 +158,10 @@ def _find_field(journal: Sequence[JournalEntry], name: str) -> str:
 
 
 def _format_systemd_error(messages: Sequence[str]) -> str:
-    """Join systemd's first message, which contains the cause, with the one that reports the exit status."""
+    """Combine systemd's journal messages into one error message.
+
+    The result contains the first message, which states the cause, and the message that reports the exit status.
+    """
     chosen = dict.fromkeys((messages[0], *filter(_JOURNAL_EXIT.search, messages)))
     bare = (_UNIT_PREFIX.sub("", message).rstrip(".") for message in chosen)
     return sanitize_log_text(f"systemd: {'; '.join(bare)}")

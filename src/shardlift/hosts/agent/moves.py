@@ -104,7 +104,10 @@ class NodeArchive:
 
 class MoveAgent(NodeAgent):
     async def fetch_footprint(self, unit: str, queries: Iterable[Row]) -> Footprint:
-        """Return the node's host requirements. Queries: `certificate FILE ADDRESS:PORT` and `mentions ADDRESS`."""
+        """Return the resources that the node requires on a host.
+
+        Each row in `queries` has the form `certificate FILE ADDRESS:PORT` or `mentions ADDRESS`.
+        """
         response = AgentResponse(await self._call("footprint", unit, stdin=_encode_rows(queries), timeout_s=300))
         members = (("group", name) for name in response.get_values("member"))
         return Footprint(
@@ -122,9 +125,10 @@ class MoveAgent(NodeAgent):
         )
 
     async def inspect_spare_host(self, peer: str, data_dir: str, queries: Iterable[Row] = ()) -> SpareHostReport:
-        """Inspect a spare host, given the node's future data directory.
+        """Inspect a spare host before a node moves to it.
 
-        Queries: first "account", as in `Footprint`, then "path", "certificate", "user", "group" and "name".
+        `data_dir` is the data directory that the node will use. `queries` starts with an "account" row (see
+        `Footprint`), followed by "path", "certificate", "user", "group" and "name" rows.
         """
         response = AgentResponse(await self._call("survey", peer, data_dir, stdin=_encode_rows(queries), timeout_s=120))
         return SpareHostReport(
@@ -145,7 +149,7 @@ class MoveAgent(NodeAgent):
     async def pack_node_files(self, key: str, unit: str) -> tuple[tuple[Row, ...], tuple[NodeArchive, ...]]:
         """Archive the node's files, except for the engine and its data.
 
-        Return the rows for `install_node` and the archives.
+        Returns a tuple of the agent's output rows, which are passed to `install_node`, and the created archives.
         """
         output = await self._call("pack", key, unit, timeout_s=1800)
         rows = (line.split("\t") for line in output.decode(errors="replace").split("\n") if line)
@@ -177,11 +181,14 @@ class MoveAgent(NodeAgent):
         await self._call("data-paths", key, unit, stdin=node_id.encode(), timeout_s=300)
 
     async def move_data_aside(self, key: str, unit: str) -> None:
-        """Move the stopped node's data aside, at most once per key."""
+        """Move the stopped node's data aside.
+
+        Repeated calls with the same `key` have no effect.
+        """
         await self._call("empty", key, unit, timeout_s=300)
 
     async def discard_old_data(self, key: str, unit: str) -> None:
-        """Delete the old data that was moved aside for this key."""
+        """Delete the old data that `move_data_aside` saved under the same `key`."""
         await self._call("discard", key, unit, timeout_s=1800)
 
 

@@ -89,9 +89,10 @@ class NodeAgent(ABC):
         return AgentResponse(await self._call("process", unit)).parse_process()
 
     async def back_up_config(self, key: str, unit: str, running: str = "") -> Backup:
-        """Back up the configuration directory. The backup is frozen by the first installation or write with this key.
+        """Back up the configuration directory.
 
-        `running`: the node's running version, if it is no longer the installed one.
+        The backup is no longer updated once a package has been installed or a file has been written with the same
+        `key`. Pass the node's running version as `running` if it differs from the installed version.
         """
         response = AgentResponse(
             await self._call(*make_running_version_args(running), "backup", key, unit, timeout_s=300)

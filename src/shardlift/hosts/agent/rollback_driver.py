@@ -45,7 +45,10 @@ class AgentRollbackDriver(AgentDriver, RollbackDriver):
         }
 
     def _require_package(self, response: AgentResponse) -> None:
-        """Raise DriverError if the host lacks its current package and Shardlift cannot upload it."""
+        """Check that the package of the node's current version is available.
+
+        Raises DriverError if the package is not on the host and Shardlift cannot upload it.
+        """
 
     async def save_rollback_release(self, node: Node, *, key: str) -> None:
         await self._run_rollback_verb("keep", key, node, "release")

@@ -55,7 +55,10 @@ _SECONDS_PER_UNIT = {"us": 1e-6, "ms": 1e-3, "s": 1, "min": 60, "h": 3600, "d": 
 
 
 class JobState(StrEnum):
-    """The state of a package installation. One that was interrupted by a reboot or a kill must be restarted."""
+    """The state of a package installation.
+
+    An installation is interrupted if the host reboots or its process is killed. It must then be started again.
+    """
 
     NONE = "none"
     RUNNING = "running"
@@ -146,7 +149,10 @@ class HostAgent(MoveAgent):
         return self._add_agent_limitations(replace(report, missing_programs=missing))
 
     async def require_programs(self, purposes: Purpose, kind: str = "") -> None:
-        """Raise MissingProgramsError unless the host has the programs for these purposes and installation type."""
+        """Raise MissingProgramsError if the host lacks any required program.
+
+        The required programs depend on the planned operations (`purposes`) and the installation type (`kind`).
+        """
         missing = await find_missing_programs(self, kind)
         if missing.select(purposes):
             raise MissingProgramsError(self.host.name, missing, purposes)
@@ -171,7 +177,10 @@ class HostAgent(MoveAgent):
         return _parse_installed_package(AgentResponse(await self._call("installed", unit)))
 
     async def require_restorable(self, unit: str, running: str) -> None:
-        """Raise DriverError if the programs or plugins of a running but uninstalled version cannot be restored."""
+        """Raise DriverError if the programs or plugins of the running version cannot be restored.
+
+        This applies to a node that is still running a version that is no longer installed.
+        """
         await self._call(*make_running_version_args(running), "restorable", unit)
 
     async def list_data_dirs(self, unit: str) -> tuple[str, ...]:
@@ -211,9 +220,10 @@ class HostAgent(MoveAgent):
     ) -> Rehearsal:
         """Test-start a copy of the node with the staged or installed version, then stop it.
 
-        `files`: replacements for the node's own files.
-        `metadata`: whether to give it a fresh copy of the node's metadata instead of empty data directories.
-        `overrides`: settings for the copy only. If None, or if the agent is older, the agent limits the caches itself.
+        `files`: the files to use in place of the node's own.
+        `metadata`: whether to start with a fresh copy of the node's metadata instead of empty data directories.
+        `overrides`: settings that apply only to the test node. If this is None, or the host agent is too old to support
+        it, the agent applies its own cache size limits.
         """
         args = ("rehearse", unit, package, version, "yes" if metadata else "no")
         return await self._run_rehearsal(args, files, overrides)
@@ -253,7 +263,10 @@ class HostAgent(MoveAgent):
         await self._call("start", unit)
 
     async def explain_exit(self, unit: str) -> str:
-        """Return why the last start failed, or an empty string. Falls back to the log tail with an older agent."""
+        """Return the cause of the last failed start, or an empty string if it is unknown.
+
+        If the host agent is too old to support `last-start`, the cause is derived from the end of the log.
+        """
         if records := await self._call("last-start", unit):
             return explain_unit_failure(AgentResponse(records))
         return explain_log_tail(
@@ -261,7 +274,10 @@ class HostAgent(MoveAgent):
         )
 
     async def write_note(self, key: str, unit: str, lines: Sequence[str]) -> None:
-        """Add comment lines to the systemd drop-in that keeps the engine stopped, now or when the engine is stopped."""
+        """Add comment lines to the systemd drop-in file that keeps the engine stopped.
+
+        If the engine has not been stopped yet, the lines are added when it is stopped.
+        """
         text = "".join(f"{_sanitize_note_line(line)}\n" for line in lines).encode()
         await self._call("note", key, unit, hashlib.sha256(text).hexdigest(), stdin=text)
 
@@ -270,11 +286,15 @@ class HostAgent(MoveAgent):
         return tuple(row[-1] for row in AgentResponse(await self._call("neighbours", unit)).get_rows("neighbour"))
 
     async def reboot(self, key: str, unit: str) -> bool:
-        """Reboot the host once per key, and return whether it has rebooted. The engine stays down until `start`."""
+        """Request a reboot of the host, and return whether the reboot has happened.
+
+        Repeated calls with the same `key` do not reboot the host again. The engine stays stopped until `start` is
+        called.
+        """
         return AgentResponse(await self._call("reboot", key, unit)).get_value("rebooted") == "yes"
 
     async def has_rebooted(self, key: str, unit: str) -> bool:
-        """Return whether the host has rebooted for this key, without triggering a reboot."""
+        """Return whether the reboot requested with this `key` has happened, without triggering one."""
         return AgentResponse(await self._call("rebooted", key, unit)).get_value("rebooted") == "yes"
 
     async def run_preflight_check(self, key: str, unit: str, package: str, version: str) -> None:
@@ -307,7 +327,8 @@ class HostAgent(MoveAgent):
     async def finish_configuration(self, key: str, unit: str) -> tuple[str, ...]:
         """Mark the configuration as complete, which allows the engine to be started again.
 
-        Return the files that the package placed next to those that operators have edited.
+        If operators have edited a configuration file, the package places its own version next to it. Returns those new
+        files.
         """
         return AgentResponse(await self._call("finish", key, unit)).get_values("proposed")
 
@@ -323,7 +344,10 @@ class HostAgent(MoveAgent):
         await self._call("revertible", key, unit)
 
     async def clean_up(self, key: str) -> None:
-        """Remove the files created on the host for this key, and the staged packages if no other task uses them."""
+        """Remove the files that were created on the host under the given `key`.
+
+        Staged packages are also removed, unless another task uses them.
+        """
         await self._call("tidy", key)
         self._selected.command = ()  # the last task on a host removes the agent that we uploaded
 
@@ -343,7 +367,11 @@ class HostAgent(MoveAgent):
         return result
 
     async def _run_selected(self, args: Sequence[str], stdin: bytes, timeout_s: float) -> CompletedCommand:
-        """Run a subcommand with the selected agent, adapting, skipping or rejecting it if the agent is too old."""
+        """Run a subcommand with the selected host agent.
+
+        If the agent is too old, the arguments are adapted where possible. Otherwise, an optional subcommand is skipped,
+        and a required one raises OutdatedAgentError.
+        """
         selected = self._selected
         command = self._selected.command
         verb = args[0]
@@ -402,9 +430,9 @@ def _is_agent_error(result: CompletedCommand) -> bool:
 
 
 def _sanitize_note_line(line: str) -> str:
-    """Convert a line to the form that the agent accepts in a note.
+    """Sanitize a line of a recovery note so that the host agent accepts it.
 
-    Truncation is marked, because the line may contain a request for the operator to copy.
+    An overlong line is truncated and marked as such, so that an operator does not copy an incomplete request from it.
     """
     text = to_printable(line).encode("ascii", "backslashreplace").decode()
     if len(text) > _NOTE_LINE_MAX:
@@ -413,7 +441,10 @@ def _sanitize_note_line(line: str) -> str:
 
 
 def pack_rehearsal_files(files: Mapping[str, bytes], overrides: Mapping[str, str] | None) -> bytes:
-    """Build the input archive for a rehearsal. An older agent treats the overrides as an unused file."""
+    """Build the tar archive of input files for a rehearsal.
+
+    The setting overrides are stored as an extra file, which older host agents ignore.
+    """
     if overrides is None:
         return build_tar_archive(files)
     lines = "".join(f"{name}={value}\n" for name, value in overrides.items())
