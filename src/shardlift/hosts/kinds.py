@@ -11,13 +11,14 @@ from shardlift.model.cluster import COMPOSE, COMPOSE_SSH, HERE
 class ClusterType:
     """The static properties of a cluster type.
 
-    `created`: Shardlift creates and deletes these clusters, with up to `nodes_max` nodes. All others are adopted.
-    `real`: they have real engines and data.
-    `canary`: by default, the first node waits for approval.
-    `is_site_bound`: only servers in the same network can reach the hosts.
-    `by_hand`: only an operator can work on the hosts.
-    `bound`: adopted on this machine, so no other machine may operate on it.
-    `compose`: the nodes are Docker Compose services.
+    `created`: whether Shardlift creates and deletes the cluster instead of adopting it.
+    `nodes_max`: the maximum number of nodes in a cluster that Shardlift creates.
+    `real`: whether the cluster has real engines and data.
+    `canary`: whether the first upgraded node waits for approval by default.
+    `is_site_bound`: whether only Shardlift servers in the same network can reach the hosts.
+    `by_hand`: whether only an operator can make changes on the hosts.
+    `bound`: whether the cluster was adopted on this machine and may not be managed from any other.
+    `compose`: whether the nodes are Docker Compose services.
     """
 
     created: bool = False

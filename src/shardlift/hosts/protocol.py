@@ -78,7 +78,11 @@ class EngineProcess:
 
 @dataclass(frozen=True, slots=True)
 class StopResult:
-    """The result of stopping a process. `already_done`: it was not running. `killed`: it timed out after SIGTERM."""
+    """The result of stopping a process.
+
+    `already_done` is true if the process was not running. `killed` is true if it did not exit in time after SIGTERM and
+    had to be killed.
+    """
 
     already_done: bool
     killed: bool
@@ -99,9 +103,9 @@ class Backup:
 class ConfigRestoreResult:
     """The result of restoring a node's configuration.
 
-    `already_done`: an earlier call had already done the work.
-    `translated`: one line per setting that was renamed or removed for the target.
-    `kept`: files that the operator had modified, which were kept instead of the image's defaults.
+    `already_done`: whether an earlier call had already restored the configuration.
+    `translated`: one message for each setting that was renamed or removed for the target release.
+    `kept`: the operator-modified files that were not replaced with the image's defaults.
     `diffs`: the changes to the operator's files, with passwords masked.
     """
 
@@ -115,7 +119,8 @@ class ConfigRestoreResult:
 class MovePreview:
     """The findings and file changes that a set of node moves would produce.
 
-    Diffs are keyed by node, with passwords masked. `staying`: on its current host. `arriving`: on its new host.
+    `staying` contains the diffs for files on each node's current host, and `arriving` contains those for its new host.
+    Both are keyed by node, with passwords masked.
     """
 
     findings: tuple[Finding, ...] = ()
@@ -150,9 +155,10 @@ class Sandbox(ABC):
 
     @abstractmethod
     async def send_requests(self, requests: Sequence[Request], *, each_s: int) -> list[Reply]:
-        """Send requests sequentially. An empty list only renews the idle deadline.
+        """Send the requests one at a time and return their responses in order.
 
-        Returns as many leading responses as fit in 4 MiB, and at least one. The next request may also have been sent.
+        The result is cut off at 4 MiB, but always includes the first response. If it is cut off, the first request
+        without a response may already have been sent. An empty request list only resets the sandbox's idle timeout.
         """
 
     @abstractmethod
@@ -161,12 +167,14 @@ class Sandbox(ABC):
 
 
 class Hosts(ABC):
-    """The host queries available for every cluster. Methods raise DriverError with a cause and remedy.
+    """The interface for querying a cluster's hosts, which every cluster type supports.
 
-    `inspects`: the hosts can be inspected. This leaves files on them until `Hosts.clean_up`, so concurrent requests
-    would interfere.
-    `by_hand`: an operator may do the host work instead of Shardlift.
-    `prepares_at_once`: image preparation completes immediately.
+    Methods raise DriverError with a cause and remedy. Class attributes describe the implementation:
+
+    `inspects`: whether the hosts can be inspected. An inspection leaves files on them until `Hosts.clean_up` is called,
+    so concurrent requests would interfere with each other.
+    `by_hand`: whether an operator may make the changes on the hosts instead of Shardlift.
+    `prepares_at_once`: whether `prepare_image` completes immediately.
     """
 
     inspects = False
@@ -188,7 +196,10 @@ class Hosts(ABC):
         """Return the last lines that the engine has logged or printed, oldest first. May be empty."""
 
     async def explain_exit(self, node: Node) -> str:
-        """Return why the engine's last start failed, as one line without passwords. Empty if nothing records it."""
+        """Return the cause of the engine's last startup failure, or an empty string if it is unknown.
+
+        The result is a single line that contains no passwords.
+        """
         return find_cause(await self.read_log_tail(node))
 
     @abstractmethod
@@ -200,7 +211,7 @@ class Hosts(ABC):
         """Return whether the image has been prepared on the node's host, or on all hosts if no node is given."""
 
     async def find_java_problem(self, image: Image) -> str | None:
-        """Return why no JVM on the host can run the image, or None if one can."""
+        """Return an error message if no JVM on the host can run the image, otherwise None."""
         return None
 
     async def list_image_plugins(self, image: Image) -> tuple[ObservedPlugin, ...] | None:
@@ -208,10 +219,10 @@ class Hosts(ABC):
         return None
 
     async def inspect_hosts(self, nodes: Collection[Node], rehearse: Image | None = None) -> Mapping[str, HostReport]:
-        """Inspect each node's host for an upgrade. Return reports by node name, or nothing without host access.
+        """Inspect each node's host for an upgrade, and return the reports by node name.
 
-        The only side effect is a package index refresh. If an image is given, also test-start a copy of each node with
-        it. The image must already be prepared.
+        The result is empty if Shardlift has no access to the hosts. The only side effect is a package index refresh. If
+        an image is given, a copy of each node is also test-started with it. That image must already be prepared.
         """
         return {}
 
@@ -220,10 +231,10 @@ class Hosts(ABC):
         return await self.inspect_hosts(nodes)
 
     async def inspect_startup(self, nodes: Collection[Node]) -> Mapping[str, HostReport]:
-        """Check only whether each node can restart. Return reports by node name, or nothing without host access.
+        """Check whether each node can restart, and return the reports by node name.
 
-        Read-only, and queries no package repository. If a host cannot be queried, its report contains the reason and no
-        error is raised.
+        This changes nothing and queries no package repository. The result is empty if Shardlift has no access to the
+        hosts. If a host cannot be queried, its report contains the reason and no error is raised.
         """
         return {}
 
@@ -236,7 +247,10 @@ class Hosts(ABC):
         return
 
     async def restart_suspended_dashboards(self) -> None:
-        """Start what `suspend_dashboards` has stopped, even if another process called it."""
+        """Restart the Dashboards services that `suspend_dashboards` stopped.
+
+        This also works if a different Shardlift process suspended them.
+        """
         return
 
     @abstractmethod
@@ -270,7 +284,7 @@ class Driver(Hosts):
         """
 
     async def leave_note(self, node: Node, lines: Sequence[str], *, key: str) -> None:
-        """Leave a note on the host for an operator who investigates why the stopped node does not start."""
+        """Write a note on the host that tells operators why the stopped node does not start."""
 
     async def check_installation(self, node: Node, image: Image, *, key: str) -> None:
         """Raise DriverError if a package lock or a full disk would block the installation.
@@ -283,14 +297,17 @@ class Driver(Hosts):
         return await self.fetch_image_id(node) == node.image_id
 
     async def confirm_data_paths(self, node: Node, *, key: str, node_id: str) -> None:
-        """Raise DriverError unless the node's data paths are verified and can be emptied. Call before stopping the
-        node.
+        """Raise DriverError unless the node's data paths are verified and can be emptied.
 
-        `node_id`: the engine's node ID, or empty if unknown. It is used for verification if the node is already down.
+        Call this before stopping the node. If the node is already down, the paths are verified against `node_id`, which
+        is the engine's node ID or an empty string if that is unknown.
         """
 
     async def stop_dashboards(self) -> None:
-        """Stop Kibana or Dashboards, if the driver manages them. Call it before they become incompatible."""
+        """Stop Kibana or Dashboards, if the driver manages them.
+
+        Call this before the nodes change to a version that Kibana or Dashboards is incompatible with.
+        """
 
     async def finish_installation(self, *, key: str, timeout_s: float) -> None:
         """Update shared files and Kibana or Dashboards after all nodes run the same version."""
@@ -301,9 +318,10 @@ class Driver(Hosts):
 
     @abstractmethod
     async def back_up_config(self, node: Node, *, key: str) -> Backup:
-        """Back up the node's configuration and its list of plugins, once per key. Later calls return the same backup.
+        """Back up the node's configuration and its list of plugins.
 
-        If someone changes the configuration before `restore_config` has rebuilt it, a later call updates the backup.
+        Repeated calls with the same key return the existing backup. The backup is updated only if someone has changed
+        the configuration and `restore_config` has not rebuilt it yet.
         """
 
     @abstractmethod
@@ -345,9 +363,10 @@ class Driver(Hosts):
         """
 
     async def is_host_maintenance_done(self, node: Node, *, key: str, script: bool, reboot: bool) -> bool:
-        """Return whether the task's script is known to have succeeded and the host to have rebooted. Read-only.
+        """Return whether the task's maintenance on the node's host is known to be complete. Read-only.
 
-        `script`, `reboot`: which of the two the task requires.
+        If `script` is true, the operator's script must have succeeded. If `reboot` is true, the host must have
+        rebooted.
         """
         return False
 
@@ -356,20 +375,21 @@ class Driver(Hosts):
         """Delete the old data and the script stored for this key, after work on the node has finished."""
 
     async def prepare_rejection(self, node: Node, image: Image, *, upgrade: str) -> None:
-        """Stage the node's previous image on its host, and require the backup made by the `upgrade` task.
+        """Stage the node's previous image on its host, and verify that its pre-upgrade backup exists.
 
-        The node may be running.
+        `upgrade` is the ID of the task that made the backup. The node may be running.
         """
         await self.prepare_image(image)
 
     async def revert_canary(self, node: Node, image: Image, *, key: str, upgrade: str) -> ConfigRestoreResult:
         """Revert a stopped node to its pre-upgrade image, with an empty data directory.
 
-        Plugins, settings, JVM options and the keystore are restored from the backup for `upgrade`, without the initial
-        master nodes setting. A backup for `key` is also required. The newer data stays on the host until
-        `discard_old_data`.
+        Plugins, settings, JVM options and the keystore are restored from the backup of the task with the ID `upgrade`.
+        The initial master nodes setting is removed. A backup for `key` must also exist. The new version's data stays on
+        the host until `discard_old_data` is called.
 
-        Empty the data directory last: after a failure, the new version may be started again and must not find it empty.
+        Implementations must empty the data directory last. If an earlier step fails, the new version may be started
+        again and must still have its data.
         """
         changed = await self.switch_image(node, image, key=key, fresh_data=False)
         changed |= await self.switch_image(node, image, key=key, fresh_data=True)
@@ -389,9 +409,9 @@ class MachineDriver(Driver):
     async def prepare_new_host(self, node: Node, host: NewHost, *, key: str, zone: str | None) -> None:
         """Install the node's release, plugins, configuration, keystore and certificates on the new host.
 
-        The node does not move yet. A copy of it is test-started there in a sandbox without a network, unless one has
-        already started with the same files. Raises DriverError if it fails to start, or if Shardlift or the other nodes
-        would reject its certificates.
+        The node does not move yet. A copy of it is test-started on the new host in a sandbox without a network. This
+        test is skipped if it has already passed with the same files. Raises DriverError if the copy fails to start, or
+        if Shardlift or the other nodes would reject its certificates.
         """
 
     @abstractmethod
@@ -416,7 +436,7 @@ class MachineDriver(Driver):
 
     @abstractmethod
     async def find_reboot_problem(self, nodes: Collection[Node]) -> str | None:
-        """Return why these nodes' hosts cannot be rebooted one at a time, or None if they can."""
+        """Return an error message if the nodes' hosts cannot be rebooted one at a time, otherwise None."""
 
     @abstractmethod
     async def reboot(self, node: Node, *, key: str, timeout_s: float) -> None:
@@ -468,18 +488,19 @@ class RevertDriver(Driver):
 
 
 class RollbackDriver(Driver):
-    """A driver that can save rollback data, so that all nodes can be rolled back to the old version together.
+    """A driver that can save rollback data, so that all nodes can return to the old version together.
 
-    `key` is the upgrade's ID. Rollback data survives `discard_old_data` and `Hosts.clean_up`; only
-    `delete_rollback_data` deletes it. Once the release is saved, no method relies on `Node.image_id`, because the
-    database may have either the old or the new one.
+    In all methods, `key` is the ID of the upgrade task. Only `delete_rollback_data` deletes rollback data;
+    `discard_old_data` and `Hosts.clean_up` leave it in place. After the release has been saved, methods must not rely
+    on `Node.image_id`, because the database may contain either the old or the new image ID.
     """
 
     @abstractmethod
     async def check_rollback_support(self, nodes: Collection[Node]) -> Mapping[str, str]:
-        """Return why hosts cannot store rollback data, by node name: no hard links, or no source for the old package.
+        """Check that each host can store rollback data, and return error messages by node name.
 
-        Each message includes the cause and the remedy. Leaves no files behind.
+        A host fails the check if it does not support hard links or the old package is unavailable. Each message
+        includes the cause and the remedy. The check leaves no files behind.
         """
 
     @abstractmethod
@@ -522,11 +543,12 @@ class RollbackDriver(Driver):
 
     @abstractmethod
     async def restore_rollback_data(self, node: Node, *, key: str, attempt: str) -> None:
-        """Restore a stopped node's saved release and a copy of its saved data. The rollback data stays unchanged.
+        """Restore a stopped node's saved release and a copy of its saved data.
 
-        Also works on a partially upgraded node. Repeating a completed `attempt` does nothing. After the first change,
-        only `start` can start the engine, even after a reboot. The newer data stays on the host until
-        `delete_rollback_data`.
+        This also works on a partially upgraded node, and does not modify the rollback data. A call does nothing if one
+        with the same `attempt` has already completed. Once the restore has changed anything, the engine stays down
+        until `start` is called, even after a reboot. The new version's data stays on the host until
+        `delete_rollback_data` is called.
         """
 
     @abstractmethod

@@ -22,9 +22,10 @@ class RestOnlyHosts(Hosts):
         self._open_engine = open_engine
 
     async def find_process(self, node: Node) -> EngineProcess | None:
-        """Return a process if the node is a cluster member or responds.
+        """Infer the node's process from the REST API, or return None if the node is down.
 
-        Raises EngineError if the cluster is unreachable.
+        A node is considered running if it is a cluster member or responds to a request. Raises EngineError if the
+        cluster is unreachable.
         """
         async with self._open_engine() as engine:
             return await _infer_process(engine, node, {member.name: member for member in await engine.fetch_nodes()})
@@ -32,7 +33,10 @@ class RestOnlyHosts(Hosts):
     async def find_processes(
         self, nodes: Sequence[Node], members: Mapping[str, ObservedNode]
     ) -> Sequence[EngineProcess | None]:
-        """Return each node's process, querying only non-members. Raises EngineError if the cluster is unreachable."""
+        """Infer each node's process from the REST API.
+
+        Only nodes that are not cluster members are queried. Raises EngineError if the cluster is unreachable.
+        """
         async with self._open_engine() as engine:
             members = members or {member.name: member for member in await engine.fetch_nodes()}
             return await map_concurrently(nodes, lambda node: _infer_process(engine, node, members))

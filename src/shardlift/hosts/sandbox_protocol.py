@@ -50,7 +50,10 @@ def select_query_settings(own: bytes, name: str) -> bytes:
 
 
 def _serialize_request(request: Request) -> bytes:
-    """Serialize an HTTP request with a unique X-Opaque-Id, because the engine repeats a warning only for a new ID."""
+    """Serialize an HTTP request for the sandbox.
+
+    Each request gets a unique X-Opaque-Id header, because the engine suppresses repeated warnings for the same ID.
+    """
     body = (request.body if isinstance(request.body, str) else json.dumps(request.body)) if request.body else ""
     content = body.encode()
     head = (

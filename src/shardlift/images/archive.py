@@ -164,7 +164,10 @@ def _open_archive(path: Path) -> Iterator[_ArchiveReader]:
 
 
 def read_release(path: Path) -> tuple[EngineKind, Version]:
-    """Return engine and version, from the name of the archive's core jar. Raises UsageError if it has no such jar."""
+    """Return the archive's engine and version, parsed from the file name of its core JAR.
+
+    Raises UsageError if the archive has no core JAR.
+    """
     with _open_archive(path) as archive:
         for entry in archive.iter_entries():
             match = _CORE_JAR.search(entry.name)

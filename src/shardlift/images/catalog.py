@@ -87,7 +87,10 @@ class ImageCatalog:
         return self._known[1:]
 
     def _read_file_stamp(self) -> _Stamp:
-        """Return the file's inode, mtime and size. The result changes with every write, which replaces the file."""
+        """Return the inode, mtime and size of the file that lists user-added images, or None if it is missing.
+
+        The result is used to detect changes. Every write replaces the file and therefore produces a different result.
+        """
         try:
             seen = os.stat(self._added_file)  # noqa: PTH116  (called at each poll; a Path is slower)
         except FileNotFoundError:
@@ -181,7 +184,7 @@ class ImageCatalog:
     def _merge_with_builtin(self, image: Image) -> Image:
         """Return the built-in image with the same digest, or `image` if there is none.
 
-        The built-in image takes over the source of `image`, so that it can be pulled offline.
+        The result keeps the path, URL or Maven coordinates of `image`, so that it can be pulled offline.
         """
         twin = next((shipped for shipped in self._shipped if shipped.sha256 == image.sha256), None)
         if twin is None:
@@ -243,7 +246,10 @@ def _parse_tables(content: bytes) -> list[dict[str, object]]:
 
 
 def _convert_escape(match: re.Match[str]) -> str:
-    """Return a JSON escape as a TOML escape. Earlier releases wrote surrogates, which TOML forbids."""
+    """Convert a JSON Unicode escape sequence to a valid TOML one.
+
+    Earlier Shardlift versions wrote escapes for UTF-16 surrogates, which TOML forbids.
+    """
     character = "\N{REPLACEMENT CHARACTER}" if match["lone"] else json.loads(f'"{match[0]}"')
     return match[0] if character == "\\" else f"\\U{ord(character):08x}"
 

@@ -54,7 +54,10 @@ def iter_maven_urls(path: str) -> Iterator[str]:
 
 
 def create_http_client() -> httpx.Client:
-    """Create an HTTP client that uses the system trust store, like all other connections, instead of bundled CAs."""
+    """Create an HTTP client for downloads.
+
+    Like Shardlift's other connections, it uses the system trust store instead of the CA bundle of httpx.
+    """
     return httpx.Client(
         follow_redirects=True, timeout=_READ_TIMEOUT_S, verify=create_client_tls_context(load_settings())
     )
@@ -105,7 +108,10 @@ def _download(image: Image, url: str, target: Path, progress: Progress | None) -
 
 
 def describe_download_error(error: BaseException) -> str:
-    """Describe why a download failed, with specific advice for an untrusted CA, as is common with corporate proxies."""
+    """Return the error message for a failed download.
+
+    An untrusted CA gets specific advice, because that failure is common behind corporate proxies.
+    """
     if isinstance(error, httpx.HTTPStatusError):
         return f"{error.request.url} returned {error.response.status_code} {error.response.reason_phrase}"
     cause: BaseException | None = error

@@ -22,7 +22,11 @@ _PLUGIN_NAME = re.compile(r"[A-Za-z0-9][\w-]{0,63}", re.ASCII)
 
 @dataclass(frozen=True, slots=True)
 class Extra:
-    """A package or plugin for one release, such as `opensearch:3.4.0`. `name`: deb, rpm or the plugin's directory."""
+    """A package or plugin for one release.
+
+    `reference` is the release, such as `opensearch:3.4.0`. `name` is "deb" or "rpm" for a package, and the directory
+    name for a plugin.
+    """
 
     reference: str
     name: str

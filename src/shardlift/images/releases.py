@@ -1,4 +1,7 @@
-"""Discovery of releases that the catalog lacks, from the Maven repository's possibly incomplete list."""
+"""Discovery of engine releases that are missing from the catalog.
+
+The releases are read from the Maven repository, whose list may be incomplete.
+"""
 
 from __future__ import annotations
 

@@ -110,9 +110,9 @@ class ImageStore:
         return target
 
     def pull_tar_archive(self, image: Image) -> Path:
-        """Pull the verified archive for remote hosts.
+        """Pull and verify the image's archive for use on remote hosts.
 
-        Raises DriverError for a zip, because they can unpack only tar.
+        Raises DriverError if it is a zip file, because remote hosts can unpack only tar archives.
         """
         archive = self.pull(image)
         if zipfile.is_zipfile(archive):
@@ -204,7 +204,10 @@ class ImageStore:
 
     @contextmanager
     def _create_temp_dir(self, image: Image) -> Iterator[Path]:
-        """Yield a temporary directory. The caller holds the image lock, so older ones are stale and are removed."""
+        """Yield a temporary directory for the image, after deleting any stale ones.
+
+        The caller must hold the image's lock, which guarantees that no other process is using those directories.
+        """
         cache_dir = self._root / "cache"
         for stale in cache_dir.glob(f"{image.id}.*.tmp"):
             if "." not in stale.name[len(image.id) + 1 : -len(".tmp")]:  # else it belongs to an image with a longer id

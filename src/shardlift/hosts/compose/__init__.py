@@ -1,1 +1,4 @@
-"""Docker Compose as an installation type. docs/dev/decisions/compose.md explains the design."""
+"""Support for clusters that run in Docker Compose.
+
+See docs/dev/decisions/compose.md for the design.
+"""

@@ -89,7 +89,7 @@ async def check_dashboards(
 ) -> AsyncIterator[Finding]:
     """Yield findings that make it unsafe to recreate a Kibana or Dashboards container.
 
-    `target`: the target version, or None if it has already been checked.
+    `target` is the version to upgrade to. Pass None to skip the version-specific check if it has already run.
     """
     if (container := await services.find_container(service)) is None:
         return
@@ -106,20 +106,26 @@ async def check_dashboards(
 
 
 def _defer_remedy(drift: Finding) -> Finding:
-    """Prefix the remedy with advice to save files first, because applying an edit recreates the container."""
+    """Return the drift finding with a remedy that tells the user to save the container's files first.
+
+    Fixing the drift recreates the container, which deletes any files that exist only inside it.
+    """
     return replace(drift, remedy="first save the files that exist only in the container. After that: " + drift.remedy)
 
 
 def _copy_with_root_group(node: ComposeNode) -> ComposeNode:
-    """Return the node with primary group 0, as it runs after an upgrade to Elasticsearch 7.10 or later."""
+    """Return a copy of the node whose user has primary group 0.
+
+    The engine runs with this group after an upgrade to Elasticsearch 7.10 or later.
+    """
     return replace(node, user=f"{node.user.partition(':')[0]}:0")
 
 
 def _check_mounts(node: ComposeNode, container: Container, lost: Finding | None) -> Iterator[Finding]:
     """Yield findings for unmounted data paths and for mounts that contain the old version's programs.
 
-    `lost`: the finding for other files that exist only in the container. A single remedy must copy everything, because
-    its last step recreates the container.
+    `lost` is the finding for other files that exist only in the container. The remedy for an unmounted data path also
+    saves those files, because its last step recreates the container and would delete them.
     """
     paths = [path for path in node.data_paths if container.find_mount(path) is None]
     if paths:
@@ -153,9 +159,10 @@ def _check_mounts(node: ComposeNode, container: Container, lost: Finding | None)
 async def check_node_drift(
     services: Services, sources: Sources, node: ComposeNode, container: Container, version: str
 ) -> Finding | None:
-    """Check a node for configuration drift, including an image tag that has moved.
+    """Check whether a node's container differs from its definition in the Compose files.
 
-    A moved tag needs a different remedy, because `up -d` would upgrade the node.
+    An image tag that now refers to a different image gets its own remedy, because the usual one, `docker compose up
+    -d`, would upgrade the node.
     """
     docker = services.docker
     service = container.service

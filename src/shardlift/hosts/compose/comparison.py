@@ -1,4 +1,7 @@
-"""The comparison sandbox for Compose: a new single node with security disabled, created from a service's images."""
+"""The sandbox that runs query comparisons for a Compose project.
+
+The sandbox is a new single-node cluster with security disabled, created from a service's images.
+"""
 
 from __future__ import annotations
 
@@ -30,9 +33,9 @@ _SWITCHES = {
 
 
 class ComposeSandbox(Sandbox):
-    """A comparison sandbox in a container.
+    """A comparison sandbox that runs in a container.
 
-    The staging callback makes a release's image available and returns the node's plan for it.
+    The `stage` callback pulls or builds the Docker image for a release and returns the node's upgrade plan.
     """
 
     def __init__(

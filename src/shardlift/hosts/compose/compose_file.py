@@ -41,7 +41,10 @@ class ComposeFile:
         self._root, self._aliases = parse_nodes(name, text)
 
     def find(self, *path: str) -> Node | None:
-        """Return the YAML node at a path, following aliases and merge keys. For `NAME=value`, return the whole item."""
+        """Return the YAML node at a path, following aliases and merge keys.
+
+        A list item of the form `NAME=value` is looked up by its name and returned whole.
+        """
         node = self._root
         for key in path:
             node = next((value for name, _, value in list_entries(node) if name == key), None)
@@ -82,7 +85,11 @@ class ComposeFile:
         return self.replace_source(value_node, _format_replacement(self.get_source(value_node), value))
 
     def remove(self, path: Path) -> str:
-        """Remove a variable. If it is inherited, shared or the only entry in its block, unset it instead."""
+        """Remove an environment variable and return the new text.
+
+        The variable is unset instead of removed if it is inherited, is the target of a YAML alias, or is the only entry
+        in its section.
+        """
         parent = self._require_own_block(path[:-1])
         key, value_node = self._find_own_entry(parent, path[-1])
         if key is None or value_node is None or len(parent.value) == 1 or value_node in self._aliases.values():
@@ -97,7 +104,11 @@ class ComposeFile:
         return None if key is None else self.replace_source(key, self.get_source(key).replace(path[-1], name, 1))
 
     def ensure_own_block(self, service: str, name: str) -> str:
-        """Give the service its own editable block if possible, with a merge key for the mapping that it shared."""
+        """Give the service its own `name` section, if possible, and return the new text.
+
+        A mapping that is shared through a YAML anchor is merged into the new section with `<<`, so the section can be
+        edited without affecting other services.
+        """
         parent = self._require_own_block(("services", service))
         shared = self.find("services", service, name)
         key, value_node = self._find_own_entry(parent, name)
@@ -144,7 +155,11 @@ class ComposeFile:
         return {name for name in {*before, *after} if before.get(name) != after.get(name)}
 
     def _require_own_block(self, path: Path) -> MappingNode | SequenceNode:
-        """Return the block at a path. Raises DriverError unless it is defined in place, with one entry per line."""
+        """Return the YAML mapping or sequence at a path, for editing.
+
+        Raises DriverError if it is missing, comes from an alias or merge key, or is not written with one entry per
+        line.
+        """
         node = self.find(*path[:1])
         for name in path[1:]:
             key, node = self._find_own_entry(node, name)

@@ -29,7 +29,10 @@ class ComposeConnection:
         self._log.close()
 
     def _log_command(self, host: str, argv: tuple[str, ...], code: int | None, took_s: float, _output: str) -> None:
-        """Log a command without script bodies or output, because Compose can print the user's passwords."""
+        """Log a command, omitting script bodies and the command's output.
+
+        Compose's output can contain the user's passwords.
+        """
         self._log(
             host, tuple("(script)" if len(arg) > _MAX_LOGGED_ARG_LENGTH else arg for arg in argv), code, took_s, ""
         )

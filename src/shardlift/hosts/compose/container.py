@@ -28,8 +28,9 @@ class ContainerMount:
 class Container:
     """A container as reported by `docker inspect`.
 
-    `status` is Docker's state, such as "running" or "restarting". `command` includes the entrypoint. `namespaces_from`,
-    `volumes_from`: the IDs or names of the containers whose network, processes, IPC or volumes it shares.
+    `status` is Docker's state, such as "running" or "restarting". `command` includes the entrypoint. `namespaces_from`
+    lists the containers whose network, PID or IPC namespace this one shares, and `volumes_from` lists those whose
+    volumes it mounts. Both contain container IDs or names.
     """
 
     id: str
@@ -118,7 +119,11 @@ class Container:
         return reference in {self.id, self.id[:12], self.name}
 
     def is_attached_to(self, parent: Container) -> bool:
-        """Return whether this container is attached to `parent`, and not to an earlier container with the same name."""
+        """Return whether this container shares a namespace or volumes with `parent`.
+
+        A reference by name is ignored if `parent` is newer than this container, because it then refers to an earlier
+        container with the same name.
+        """
         references = (*self.namespaces_from, *self.volumes_from)
         return parent.id in references or (
             any(map(parent.has_name, references)) and self.created_at_s >= parent.created_at_s
@@ -141,7 +146,10 @@ class Container:
 
 
 def list_sidecars(containers: Sequence[Container], service: str) -> list[Container]:
-    """Return the active containers attached to the service, directly or indirectly, in dependency order."""
+    """Return the active containers that share the service's namespaces or volumes.
+
+    Containers that are attached indirectly, through another sidecar, are included. The result is in dependency order.
+    """
     parents = [container for container in containers if container.service == service]
     sidecars = list[Container]()
     while parents:

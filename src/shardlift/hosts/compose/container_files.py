@@ -54,9 +54,10 @@ async def list_changed_files(services: Services, sources: Sources, container: Co
 def report_lost_files(
     container: Container, lost: Collection[str], plugins: str, directories: Mapping[str, str], user: str
 ) -> Finding | None:
-    """Build the finding for files that would be lost with the container, or return None if there are none.
+    """Return a finding for the files that recreating the container would delete, or None.
 
-    Each path must be under `plugins` or one of `directories`, which maps a directory to the name suffix for its copy.
+    Each path in `lost` must be inside the `plugins` directory or a key of `directories`. The values of `directories`
+    are suffixes: the remedy suggests copying each directory to `./<service>-<suffix>`.
     """
     if not lost:
         return None

@@ -42,7 +42,10 @@ _POLL_S = 1.0
 
 
 def list_dashboards(sources: Sources, engine: EngineKind) -> list[str]:
-    """Return the services that run Kibana or Dashboards, by the name of their image, build context or service."""
+    """Return the services that run Kibana or Dashboards.
+
+    A service is recognized by its own name, or by the name of its image or build context.
+    """
     dashboards = []
     for service, resolved in sources.services.items():
         image = split_image(resolved.get("image", ""))[0]
@@ -53,7 +56,10 @@ def list_dashboards(sources: Sources, engine: EngineKind) -> list[str]:
 
 
 def is_known_dashboards(service: str, definition: Mapping[str, Any]) -> bool:
-    """Return whether the service is clearly Kibana or Dashboards. The name "dashboards" alone could be Grafana."""
+    """Return whether the service can be positively identified as Kibana or OpenSearch Dashboards.
+
+    The name "dashboards" is not sufficient, because such a service could run another product, such as Grafana.
+    """
     names = f"{service} {definition.get('image')} {posixpath.basename(definition.get('build', {}).get('context', ''))}"
     return "kibana" in names or "opensearch" in names or "OPENSEARCH_HOSTS" in definition.get("environment", {})
 
@@ -87,7 +93,10 @@ async def suspend_dashboards(services: Services) -> None:
 
 
 async def restart_suspended_dashboards(services: Services) -> None:
-    """Start the same containers again, so that no pending edit of the Compose files is applied."""
+    """Start the Dashboards services that were suspended for an index rebuild.
+
+    The existing containers are reused, because recreating them would apply any pending edits in the Compose files.
+    """
     suspended = (await services.state.read()).suspended
     if not suspended:
         return
@@ -172,8 +181,9 @@ async def _is_ready(services: Services, container: Container) -> bool:
 def is_ready_response(status: int, body: bytes) -> bool:
     """Return whether an `/api/status` response shows that the server is ready.
 
-    The server responds with 503 to everything until its migration has finished. After that, Dashboards responds with
-    200 in any state, or with 401 if it requires credentials. A base path in its own settings file causes a 404.
+    The server responds with 503 to every request until its migration has finished. A 401 (credentials are required) or
+    a 404 (its settings file sets a base path) therefore means that it is ready. For a 200, the body is checked, because
+    Dashboards returns that code regardless of its health.
     """
     if status != HTTPStatus.OK:
         return status in {HTTPStatus.UNAUTHORIZED, HTTPStatus.NOT_FOUND}

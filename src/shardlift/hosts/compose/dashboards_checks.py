@@ -25,9 +25,10 @@ _VARIABLE = re.compile(r"\$\{(\w{1,100})(?::(\w{1,100}))?\}")
 
 
 async def check_dashboards_files(services: Services, sources: Sources, container: Container) -> Finding | None:
-    """Return a finding for settings, keystores, certificates and plugins that exist only in the container.
+    """Return a finding for Kibana or Dashboards files that exist only in the container.
 
-    The settings can include an enrollment or encryption keys.
+    This covers settings, keystores, certificates and plugins. The settings file can contain encryption keys or the
+    configuration that enrollment generated.
     """
     changed = await list_changed_files(services, sources, container)
     for home in (_KIBANA, _DASHBOARDS):

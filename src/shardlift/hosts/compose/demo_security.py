@@ -1,6 +1,7 @@
-"""Checks for OpenSearch's demo security configuration, which the entrypoint installs in each new container.
+"""Checks for OpenSearch's demo security configuration.
 
-The installer's output depends on the release and the settings file, so it is run in a temporary container.
+The image's entrypoint runs the demo installer in each new container. The generated files depend on the release and the
+settings file, so the checks run the installer in a temporary container to obtain them.
 """
 
 from __future__ import annotations
@@ -96,7 +97,10 @@ def has_different_public_key(first: bytes, second: bytes) -> bool:
 async def _run_installer(
     services: Services, node: ComposeNode, container: Container, image_id: str
 ) -> dict[str, bytes]:
-    """Return the settings file and the certificates that a new container would have. A missing file is empty."""
+    """Run the demo installer and return the resulting settings file and certificates, by file name.
+
+    These are the files that a new container would have. A missing file is returned as empty bytes.
+    """
     if container.environment.get("DISABLE_INSTALL_DEMO_CONFIG") == "true":
         return {}
     settings = f"{node.config}/{_SETTINGS}"

@@ -48,7 +48,8 @@ done"""
 async def discover_project(host: SshHost, requested: ComposeProject, diagnose: str) -> ComposeProject:
     """Return the project in the requested directory, with its nodes keyed by service.
 
-    Raises UsageError or DriverError. `diagnose` is the command that their remedy suggests if a node is down.
+    Raises UsageError or DriverError on failure. If a node is down, the error advises the user to run the command given
+    in `diagnose`.
     """
     docker, containers = await list_project_containers(host, requested)
     if not containers:
@@ -102,7 +103,10 @@ def list_label_files(container: Container) -> tuple[tuple[str, ...], tuple[str, 
 
 
 async def probe_node(docker: Docker, container: Container) -> ComposeNode | None:
-    """Return the node running in a container, or None. A setup service can use the same image without running one."""
+    """Return the node that runs in a container, or None if it has no engine process.
+
+    The image alone does not identify a node, because a setup service can use the same image.
+    """
     paths = dict(_PATH_OPTION.findall(await _list_processes(docker, container)))
     if "home" not in paths:
         return None
@@ -125,8 +129,10 @@ async def probe_node(docker: Docker, container: Container) -> ComposeNode | None
 async def _list_processes(docker: Docker, container: Container) -> str:
     """Return the command lines of a container's processes.
 
-    The result is empty if the container has stopped, or has no shell and therefore no supported node. `docker top` is
-    tried first because it starts nothing in the container, but it fails on rootless Docker without a delegated cgroup.
+    `docker top` is tried first because it starts no process in the container. It fails on rootless Docker without a
+    delegated cgroup, so the fallback is a shell script.
+
+    The result is empty if the container has stopped or has no shell. Every supported node has a shell.
     """
     result = await docker.run_unchecked(("docker", "top", container.id, "-o", "pid,args", "ww"))
     if result.code:

@@ -140,7 +140,10 @@ class Docker:
                 raise build_command_error(f"{self.host.name}: cannot pull {image}", result, remedy)
 
     async def connect(self, service: str, port: int) -> socket.socket:
-        """Open a TCP connection inside a service's container. Implements `Relay`, and so raises OSError."""
+        """Open a TCP connection to a port inside a service's container.
+
+        Raises OSError instead of DriverError, as the `Relay` interface requires.
+        """
         service = next(
             (node.service for node in self.project.nodes.values() if node.service.lower() == service), service
         )

@@ -58,7 +58,10 @@ def _has_changed(resolved: str | None, actual: str | None) -> bool:
 async def _list_used_variables(
     services: Services, sources: Sources, service: str, differing: Collection[str]
 ) -> set[str]:
-    """Return the variables that could explain the drift. Only the `differing` environment entries are considered."""
+    """Return the variables that the service's definition refers to and that could explain its drift.
+
+    Entries in the service's environment are searched only if their names are in `differing`.
+    """
     environment = sources.services[service].get("environment", {})
     used = {name for name in differing if environment[name] is None}  # these are passed through from the shell
     for file in sources.files:
@@ -71,9 +74,9 @@ async def _list_used_variables(
 
 
 async def _check_injected_files(services: Services, sources: Sources, container: Container) -> Finding | None:
-    """Check configs and secrets without a source file for drift.
+    """Check for drift in configs and secrets that are defined inline or by an environment variable.
 
-    Compose copies them into each new container, but its dry run ignores them.
+    They need a separate check because Compose copies them into each new container but ignores them in a dry run.
     """
     service = container.service
     project = services.docker.project

@@ -52,7 +52,8 @@ class ComposeDriver(ComposeInspection, RevertDriver):
     async def find_process(self, node: Node) -> EngineProcess | None:
         """Return the node's running process, or None.
 
-        A container that has restarted counts as exited, because Docker reports it as running between crashes.
+        Also returns None if the container has restarted since this driver started it. Docker reports a container in a
+        crash loop as running between crashes.
         """
         container = await self._services.find_container(self._get_compose_node(node).service)
         if container is None or not container.is_active or not container.pid:
@@ -82,7 +83,10 @@ class ComposeDriver(ComposeInspection, RevertDriver):
         return ComposeSandbox(self._services, spec, str(self._get_release(node).engine), stage_image)
 
     async def check_installation(self, node: Node, image: Image, *, key: str) -> None:
-        """Record the plan, stage its images, and repeat the checks: the files may have changed since the request."""
+        """Record the upgrade plan, stage its images, and repeat the pre-upgrade checks.
+
+        The checks run again because the Compose files may have changed since the upgrade was requested.
+        """
         services = self._services
         spec = self._get_compose_node(node)
         async with services.planning:
@@ -150,7 +154,8 @@ class ComposeDriver(ComposeInspection, RevertDriver):
     async def back_up_config(self, node: Node, *, key: str) -> Backup:
         """Back up the configuration directory if it is mounted.
 
-        Plugins that the target image lacks are omitted, because the check has already reported them.
+        The backup's plugin list omits plugins that the target image lacks, because the pre-upgrade check has already
+        warned about them.
         """
         services = self._services
         spec = self._get_compose_node(node)
@@ -210,7 +215,10 @@ class ComposeDriver(ComposeInspection, RevertDriver):
     async def restore_config(
         self, node: Node, image: Image, *, key: str, zone: str | None = None
     ) -> ConfigRestoreResult:
-        """Report the configuration changes. They were already applied together with the new image."""
+        """Return a summary of the node's configuration changes, without modifying any file.
+
+        The changes were already applied when the service was switched to the new image.
+        """
         del zone
         upgrade = (await self._services.state.read()).upgrade
         if upgrade is None or upgrade.key != key or self._has_release(node, image):
@@ -322,7 +330,10 @@ class ComposeDriver(ComposeInspection, RevertDriver):
         )
 
     async def clean_up(self, *, key: str, hosts: Collection[str] = ()) -> None:
-        """Clean up after a task. Pulled images are kept, like those that the user pulls."""
+        """Remove the sandbox, temporary files and state that a task left behind.
+
+        Pulled images are not deleted; they are treated as if the user had pulled them.
+        """
         del hosts
         services = self._services
         await NodeCopy(services, self._get_compose_node(self._nodes[0])).remove()
@@ -346,7 +357,10 @@ class ComposeDriver(ComposeInspection, RevertDriver):
             await services.images.remove_staging_tags()
 
     async def _resume_other_services(self, stopped: Collection[str]) -> None:
-        """Restart the dashboards and sidecars that an aborted task left behind, except those with pending edits."""
+        """Restart the Kibana, Dashboards and sidecar services that an aborted task did not bring back up.
+
+        A service is not restarted if the user has edited its definition and not applied the edit.
+        """
         for service in sorted(stopped):
             with suppress(PendingEditError):
                 await dashboards.resume_dashboards(self._services, service)

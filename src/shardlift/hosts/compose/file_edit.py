@@ -19,7 +19,8 @@ class EditConflictError(DriverError):
 class File:
     """A file on the Docker host.
 
-    If `volume` is set, `path` is relative to that volume or bind mount, and empty for the mount itself.
+    If `volume` is set, `path` is relative to that volume or bind mount. An empty `path` means that the file itself is
+    mounted.
     """
 
     path: str
@@ -39,7 +40,11 @@ class FileEdit:
 
     @property
     def diff(self) -> str:
-        """A unified diff without context lines, which could contain a password under any name."""
+        """A unified diff of the edit, with passwords masked.
+
+        Context lines are omitted because they could contain a password under a name that the masking does not
+        recognize.
+        """
         before = redact_config(self.before).splitlines()
         after = redact_config(self.after).splitlines()
         return "\n".join(unified_diff(before, after, str(self.file), f"{self.file} (new)", n=0, lineterm=""))
@@ -122,7 +127,7 @@ def _find_matching_blocks(first: Sequence[str], second: Sequence[str]) -> Sequen
 
 
 def _find_hunks(before: list[str], after: list[str]) -> Iterator[tuple[int, int, list[str]]]:
-    """Yield the range of each change in `before`, and its new lines."""
+    """Yield `(start, end, new_lines)` for each range of lines in `before` that differs in `after`."""
     old_end = new_end = 0
     for old, new, size in _find_matching_blocks(before, after):
         if (old, new) != (old_end, new_end):

@@ -24,7 +24,10 @@ _MANIFEST = TypeAdapter(list[_ManifestEntry])
 
 
 def find_archive_defect(listing: AgentResponse) -> str:
-    """Describe what an image archive is missing, given its "list-image" output. Empty if it is complete."""
+    """Describe the defect in an image archive, or return an empty string if the archive is complete.
+
+    `listing` is the output of the agent's "list-image" subcommand.
+    """
     try:
         entries = _MANIFEST.validate_json(listing.get_value("manifest"))
     except ValidationError:

@@ -41,7 +41,10 @@ class VersionedValue:
         return ".".join(self.path)
 
     def substitute(self, source: str) -> str | None:
-        """Replace the old value in `source`, or else just the old image tag. Return None if neither occurs."""
+        """Return `source` with the old value replaced by the new one, or None if there is no match.
+
+        If the value is an image name that does not appear in full, only its tag is replaced.
+        """
         tags = (split_image(self.old)[1], split_image(self.new)[1]) if self.path == ("image",) else ("", "")
         for old, new in ((self.old, self.new), tags):
             matches = list(re.finditer(rf"(?<![\w./]){re.escape(old)}(?![\w.:/@-])", source)) if old else []
@@ -54,8 +57,8 @@ class VersionedValue:
 class ImageChange:
     """The changes that switch one service to a new image.
 
-    `values`: the image, build arguments and other occurrences of the version. `pins`: the edits that set them for this
-    service only.
+    `values` lists the settings that contain the version, such as the image and build arguments. `pins` lists the file
+    edits that set the new values for this service only.
     """
 
     values: tuple[VersionedValue, ...]
@@ -82,7 +85,8 @@ class ImageChange:
 class FinalEdits:
     """The edits that replace the per-service image pins at the end of an upgrade.
 
-    `obstacle`: why the pins must stay instead, if they do. `affected`: other services that the edits change.
+    If the pins cannot be replaced, `obstacle` contains the reason. `affected` lists the other services that the edits
+    change.
     """
 
     edits: tuple[FileEdit, ...] = ()
@@ -92,7 +96,7 @@ class FinalEdits:
 
 
 def split_image(image: str) -> tuple[str, str]:
-    """Return the repository, and the tag with its digest."""
+    """Split an image reference into `(repository, tag)`. The tag includes the digest, if any."""
     path, slash, name = image.partition("@")[0].rpartition("/")
     repository = path + slash + name.partition(":")[0]
     return repository, image.removeprefix(repository).removeprefix(":")

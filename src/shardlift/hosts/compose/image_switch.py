@@ -1,4 +1,7 @@
-"""Applying and undoing the recorded edits of an upgrade. Each function records its intent first and is idempotent."""
+"""Idempotent functions that apply and undo the planned Compose file edits of an upgrade.
+
+Before edits are applied, the intent to apply them is recorded in the project state.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +39,10 @@ async def switch_to_new_image(services: Services, service: str) -> None:
 
 
 async def finalize_files(services: Services) -> None:
-    """Replace the per-service image pins with the final edits. Keep the pins if that has any unplanned effect."""
+    """Replace the per-service image pins with the upgrade's final edits.
+
+    The pins are restored if the edits conflict with the files or change a service unexpectedly.
+    """
     async with services.editing:
         async with services.state.update() as state:
             upgrade = _get_upgrade(state)

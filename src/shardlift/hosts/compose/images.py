@@ -38,7 +38,10 @@ class DockerImages:
         self._outputs: dict[tuple[object, ...], bytes] = {}
 
     def get_staging_name(self, service: str, version: str) -> str:
-        """Return the temporary name of a newly built image. Under its usual name, `up -d` would start it too early."""
+        """Return the temporary name for a newly built image.
+
+        If the image had its final name, `docker compose up -d` would start the new version before the node's upgrade.
+        """
         name = re.sub(r"[^a-z0-9]+", "-", f"{self._docker.project.name}-{service}".lower()).strip("-")
         return f"shardlift-staged/{name}:{version}"
 
@@ -97,7 +100,10 @@ class DockerImages:
         return self._outputs[key]
 
     async def require_old_image(self, name: str, image_id: str) -> None:
-        """Raise DriverError unless exactly this image is present, or can be pulled again."""
+        """Ensure that the image with this ID is present, pulling `name` if necessary.
+
+        Raises DriverError if the image is still missing after the pull.
+        """
         if await self._docker.find_image(image_id) is None:
             await self._docker.run_unchecked(("docker", "pull", "--quiet", name), timeout_s=LONG_TIMEOUT_S)
         if await self._docker.find_image(image_id) is None:

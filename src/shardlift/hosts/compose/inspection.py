@@ -45,7 +45,10 @@ class ComposeInspection(Hosts):
         )
 
     async def prepare_image(self, image: Image) -> None:
-        """Pull or build all images. If the upgrade cannot be planned, the inspection reports why."""
+        """Pull or build all Docker images that the upgrade needs.
+
+        Planning errors are ignored here, because the host inspection reports them.
+        """
         upgrade = (await self._services.state.read()).upgrade
         try:
             if upgrade is None or upgrade.release != image.id or not upgrade.switched:
@@ -78,9 +81,10 @@ class ComposeInspection(Hosts):
         return (await self._inspect_project(nodes, image))[0]
 
     async def inspect_startup(self, nodes: Collection[Node]) -> Mapping[str, HostReport]:
-        """Inspect the nodes for a restart.
+        """Inspect the nodes before a restart.
 
-        A restart keeps the container, so findings that prevent recreating it only prevent emptying the node.
+        A restart reuses the container, so it is not blocked by problems that make recreating the container unsafe. Such
+        problems are reported in `cannot_empty`, which only blocks emptying the node's data directory.
         """
         reports = {}
         for node in nodes:
@@ -174,9 +178,10 @@ class ComposeInspection(Hosts):
         )
 
     async def _check_images(self, upgrade: Upgrade, target: Image) -> list[Finding]:
-        """Check the release and plugins in the new images that are present.
+        """Check that the new images contain the target release and the nodes' plugins.
 
-        Tags and build arguments are not trusted.
+        The image contents are inspected, because tags and build arguments can be wrong. Images that have not been
+        pulled or built yet are skipped.
         """
         findings = []
         images = self._services.images

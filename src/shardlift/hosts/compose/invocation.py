@@ -1,7 +1,8 @@
 """Construction of the commands that run Compose with a project's own files and variables. Performs no I/O.
 
-Compose never inherits Shardlift's environment variables, because a server or a later rollback would not have the same
-ones. Stored variables and file contents can be secret, so they are passed as shell commands on standard input.
+Compose never inherits Shardlift's environment variables, because a Shardlift server or a later rollback would run in a
+different environment. Stored variables and file contents can be secret, so they are passed in a shell script on
+standard input instead of on the command line.
 """
 
 from __future__ import annotations
@@ -52,7 +53,10 @@ def build_invocation(project: ComposeProject, arguments: Sequence[str], *, detac
 def build_model_invocation(
     project: ComposeProject, name: str, model: Mapping[str, Any], arguments: Sequence[str]
 ) -> Invocation:
-    """Build a Compose command that runs a resolved model as project `name`. Secrets can still refer to variables."""
+    """Build a Compose command that runs a resolved model under the project name `name`.
+
+    The project's variables are passed too, because secrets refer to variables even in a resolved model.
+    """
     model_project = ComposeProject(project.directory, name=name, files=("-",), env_files=project.env_files)
     script = (
         *_generate_setup_commands(project, project.directory),
@@ -109,6 +113,9 @@ def _list_options(project: ComposeProject, root: str = "") -> Iterator[str]:
 
 
 def _wrap_script(script: Sequence[str], arguments: Sequence[str]) -> Invocation:
-    """Build an invocation with the script in braces, so that a truncated script fails without running at all."""
+    """Build an invocation that runs a shell script from standard input.
+
+    The script is wrapped in braces, so that truncated input causes a syntax error instead of running part of it.
+    """
     text = "\n".join(("{", *script, "}"))
     return Invocation(("sh", "-c", _RUN_INPUT, "compose", "docker", "compose", *arguments), text.encode())

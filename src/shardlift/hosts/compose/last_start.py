@@ -1,4 +1,4 @@
-"""Diagnosis of a container's exit from Docker's state and the output of that run."""
+"""Diagnosis of why a container exited, based on its Docker state and its log."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Recognition of a node's container from its definition, for when it has no process to inspect."""
+"""Identification of node containers by their configuration.
+
+This is needed for containers that have no running engine process to inspect.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,10 @@ def find_container_engine(container: Container) -> EngineKind | None:
 
 
 def is_node_container(container: Container) -> bool:
-    """Return whether the container runs the engine. A setup service can have the same image, and even its volumes."""
+    """Return whether the container is configured to run an Elasticsearch or OpenSearch node.
+
+    The image and volumes alone are not conclusive, because a setup service can use the same ones as a node.
+    """
     if (engine := find_container_engine(container)) is None:
         return False
     if _STARTS_ENGINE.search(container.command) or container.is_placeholder:

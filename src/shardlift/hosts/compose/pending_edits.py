@@ -21,7 +21,7 @@ from shardlift.text.remedy import advise
 
 
 class PendingEditError(DriverError):
-    """A new container would have a change that the user has not applied."""
+    """Raised if recreating a container would apply a pending edit that the user made to its service."""
 
 
 class PendingEdits:
@@ -33,14 +33,18 @@ class PendingEdits:
         self._state = state
 
     async def record(self, model: Model, services: Iterable[str]) -> None:
-        """Record the definitions of services whose containers match the model."""
+        """Record the services' current definitions, so that later edits can be detected.
+
+        The services' containers must match `model`.
+        """
         async with self._state.update() as state:
             state.definitions |= {service: Definition(hash_definition(model, service)) for service in services}
 
     async def record_placeholder(self, service: str, container_id: str) -> None:
         """Record the ID of a service's placeholder container.
 
-        The placeholder can pick up a last-minute edit, which must not count as applied by the user.
+        If the user edits the service just before the placeholder is created, the container matches the edited files.
+        The ID shows that Shardlift created this container, so the edit is still treated as pending.
         """
         async with self._state.update() as state:
             if service in state.definitions:

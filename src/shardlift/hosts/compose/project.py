@@ -1,4 +1,7 @@
-"""Reading, writing and applying a project's files. They are always resolved by Compose itself, as for the user."""
+"""Reading, writing and applying a project's Compose files.
+
+Shardlift always runs Compose to resolve the files, so it gets the same result as the user.
+"""
 
 from __future__ import annotations
 
@@ -73,7 +76,10 @@ class Sources:
 
 
 def find_defining_file(files: Sequence[ComposeFile], service: str, *path: str) -> ComposeFile:
-    """Return the last file that defines a service's setting, falling back to its parent block, then the service."""
+    """Return the last Compose file that defines a service's setting.
+
+    If no file does, return the last one that defines the enclosing section or, failing that, the service.
+    """
     for wanted in (path, path[:-1], ()):
         for file in reversed(files):
             if file.find("services", service, *wanted) is not None:
@@ -138,7 +144,10 @@ class ProjectFiles:
         return await self._run_with_profiles(run)
 
     async def _run_with_profiles(self, run: Callable[[Sequence[str]], Awaitable[T]]) -> T:
-        """Call `run` with the options that enable all profiles or, if Compose rejects that, the profiles in use."""
+        """Call `run` with the Compose options that enable all profiles.
+
+        If Compose rejects that combination, retry with only the profiles that are in use.
+        """
         try:
             return await run([ALL_PROFILES])
         except DriverError as error:
@@ -195,7 +204,10 @@ class ProjectFiles:
         return texts
 
     async def locate_env_file_variables(self, sources: Sources, service: str) -> dict[str, str]:
-        """Return the last `env_file` that sets each variable, even if the service overrides the value."""
+        """Map each variable in the service's `env_file` files to the path of the last file that sets it.
+
+        Variables that the service's `environment` overrides are included.
+        """
         env_files = await self.read_env_files(sources, service)
         return {name: path for path, text in env_files.items() for name in parse_env_file(text)}
 

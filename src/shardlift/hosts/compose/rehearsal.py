@@ -58,7 +58,10 @@ class ComposeRehearsal:
     async def rehearse_start(
         self, unit: str, package: str, version: str, files: Mapping[str, bytes], *, metadata: bool = True
     ) -> Rehearsal:
-        """Test-start a copy of the node. Implements `Rehearser`, with the current version passed as the unit."""
+        """Test-start a copy of the node with the given version.
+
+        This implements `Rehearser`. A Compose node has no systemd unit, so `unit` carries its current version instead.
+        """
         del package
         if version == unit:
             return await self._start_current_version(metadata=metadata)
@@ -66,7 +69,10 @@ class ComposeRehearsal:
         return await self._start_copy(self.plan.staged, model, files, metadata=metadata)
 
     async def rehearse_rollback(self, key: str) -> Rehearsal:
-        """Test-start the old version. A failure counts only if the current version starts in the same sandbox."""
+        """Test-start a copy of the node with the old version.
+
+        If the current version does not start in the sandbox either, a failure is reported as inconclusive.
+        """
         settings = self.plan.settings
         files = {}
         for name, edit in settings.files.items():

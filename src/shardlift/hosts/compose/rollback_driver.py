@@ -20,7 +20,10 @@ from shardlift.model import Node, Rehearsal, Version
 
 
 class ComposeRollbackDriver(ComposeDriver, RollbackDriver):
-    """The Compose driver with rollback support. As for other installation types, `shell/kept.sh` handles the data."""
+    """The Compose driver with rollback support.
+
+    The rollback data is managed by `shell/kept.sh`, the same script that the other installation types use.
+    """
 
     async def check_rollback_support(self, nodes: Collection[Node]) -> Mapping[str, str]:
         services = self._services

@@ -1,7 +1,8 @@
-"""A copy of a node in a container without a network, for rehearsals and comparisons.
+"""A sandbox that runs a copy of a node without network access, for rehearsals and comparisons.
 
-A supervisor container owns the network and process namespaces. If Shardlift stops calling it, it kills the copy and
-deletes its data. The copy gets new volumes for data and configuration, and all other mounts read-only.
+A supervisor container owns the network and PID namespaces. If the supervisor stops receiving calls from Shardlift, it
+kills the node copy and deletes its data. The copy gets new volumes for data and configuration; all other mounts are
+read-only.
 """
 
 from __future__ import annotations
@@ -37,8 +38,8 @@ _OUT_OF_MEMORY = re.compile(r"java\.lang\.OutOfMemoryError")
 class LaunchSpec:
     """The parameters for starting a sandboxed copy of a node.
 
-    `model`: the project as resolved from the edited files. `environment`: sandbox-specific variables and settings,
-    where None unsets one. `files`: replacement configuration files.
+    `model` is the Compose project as resolved from the edited files. `environment` contains sandbox-specific variables
+    and settings; a value of None unsets the variable. `files` contains replacement configuration files.
     """
 
     model: Model = field(repr=False)

@@ -11,9 +11,10 @@ from shardlift.hosts.compose.project import Sources, find_defining_file
 
 
 class ServiceEditor:
-    """A builder for a sequence of edits to one service, applied on top of the `earlier` edits.
+    """A builder for a sequence of file edits to one service.
 
-    Change each entry only once, or the edits cannot be applied a second time. Methods raise DriverError on failure.
+    The new edits build on the ones passed in `earlier`. Callers must change each entry at most once, so that the
+    sequence can be reapplied. Methods raise DriverError on failure.
     """
 
     def __init__(self, sources: Sources, service: str, earlier: Sequence[FileEdit] = ()) -> None:
@@ -25,7 +26,10 @@ class ServiceEditor:
         self.edits: list[FileEdit] = []
 
     def set_entry(self, block: str, name: str, value: str | None) -> None:
-        """Set an entry in a block. None unsets a variable, even one from an anchor, an `env_file` or another file."""
+        """Set an entry in a section of the service, such as `environment` or `labels`.
+
+        A value of None unsets a variable, even if it is inherited from a YAML anchor, an `env_file` or another file.
+        """
         file = self._ensure_own_block(block, name)
         self._record_edit(file, file.set_value(("services", self._service, block, name), value))
 
@@ -34,9 +38,10 @@ class ServiceEditor:
         self._record_edit(file, file.remove(("services", self._service, "environment", name)))
 
     def rename_variable(self, name: str, new_name: str, value: str) -> None:
-        """Rename a variable, keeping its value as written because it may refer to other variables.
+        """Rename an environment variable.
 
-        `value`: the resolved value, used as a fallback.
+        The value is copied without interpolation, because it may refer to other variables. `value` is the resolved
+        value, which is used only if the Compose file does not contain one.
         """
         file = self._ensure_own_block("environment", name)
         path = ("services", self._service, "environment", name)

@@ -1,7 +1,7 @@
 """Lifecycle operations for node containers: stop, hold and start.
 
-Docker cannot keep a container stopped: a reboot or the user's `up -d` would start it. A hold therefore replaces the
-service's entrypoint with a placeholder in the user's own file.
+A stopped container can be started again by a reboot or by the user's `docker compose up -d`. To keep the engine down,
+Shardlift puts the service on hold: it replaces the entrypoint with a placeholder in the user's Compose file.
 """
 
 from __future__ import annotations
@@ -33,8 +33,8 @@ _START_ACTIONS = frozenset({"configs", "secrets", "pre_start", "post_start"})
 class Services:
     """The services of one Compose project, shared for the lifetime of a process.
 
-    The `editing` lock serializes file changes, `planning` the work that all nodes share, and `attaching` the work on
-    sidecars.
+    Three locks serialize concurrent operations: `editing` for file changes, `planning` for the steps that are common to
+    all nodes, and `attaching` for changes to sidecars.
     """
 
     def __init__(self, docker: Docker, state_directory: str, helper_image: str) -> None:
@@ -65,9 +65,9 @@ class Services:
         await self.docker.pull(self.helper_image, PULL_REMEDY)
 
     async def open_helper(self, node: ComposeNode) -> HelperContainer:
-        """Return a helper with the node's mounts.
+        """Return a helper container that has the node's mounts.
 
-        After `docker compose down`, first create a stopped container for them.
+        If the node has no container, for example after `docker compose down`, a stopped one is created to provide them.
         """
         if (container := await self.find_container(node.service)) is None:
             await self.project.recreate(node.service, start=False)
@@ -82,9 +82,10 @@ class Services:
         return await stop_service(self.docker, service, timeout_s)
 
     async def _record_sidecars(self, service: str) -> None:
-        """Record the service's running sidecars before it stops.
+        """Record the service's running sidecars, so that they can be reattached later.
 
-        Afterward, a sidecar that exited with its parent would look like one that the user stopped.
+        Call this before stopping the service. A sidecar can exit along with the service, and is then indistinguishable
+        from one that the user stopped.
         """
         containers = await self.docker.list_services()
         nodes = {node.service for node in self.docker.project.nodes.values()}
@@ -164,7 +165,11 @@ class Services:
         return container
 
     async def _start_container(self, container: Container) -> None:
-        """Start a container. Use Compose for a new one with hooks, configs or secrets, which `docker start` ignores."""
+        """Start an existing container.
+
+        If it has never run and has hooks, configs or secrets, it is started through Compose, because `docker start`
+        ignores those.
+        """
         service = container.service
         if container.status == "created":
             definition = (await self.project.resolve())["services"][service]

@@ -30,8 +30,8 @@ Variables = Mapping[str, str | None]
 class SettingsChange:
     """The planned changes to a node's settings.
 
-    `environment`: the changed variables, with None for an unset one. `files`: the edits of mounted files, by their name
-    in the configuration directory.
+    `environment` maps each changed variable to its new value, or to None if it is unset. `files` contains the edits to
+    mounted files, keyed by file name relative to the configuration directory.
     """
 
     environment_edits: tuple[FileEdit, ...] = ()
@@ -107,7 +107,10 @@ async def translate_node_settings(
 async def remove_bootstrap_variables(
     project: ProjectFiles, sources: Sources, service: str, release: EngineRelease
 ) -> SettingsChange:
-    """Plan the removal of the variables with which a node without data could bootstrap a new cluster."""
+    """Plan the removal of the cluster bootstrap settings from a service's environment.
+
+    With these settings, a node that starts without data could form a new cluster.
+    """
     settings = list_settings(get_environment(sources.model, service))
     after = {key: value for key, value in settings.items() if key not in BOOTSTRAP}
     return await plan_environment(project, sources, service, after, release)
@@ -116,11 +119,16 @@ async def remove_bootstrap_variables(
 async def plan_environment(
     project: ProjectFiles, sources: Sources, service: str, after: Mapping[str, str], release: EngineRelease
 ) -> SettingsChange:
-    """Plan the edits that give the service exactly the settings in `after`. Raises DriverError if that is impossible.
+    """Plan the environment edits that give the service exactly the settings in `after`.
 
-    Deleting a line can reveal an inherited value, which is then unset. Compose fills an unset variable from `.env`, and
-    Compose 2.26 also from an `env_file`, so the last resort is an empty value. The entrypoints ignore empty values, but
-    Elasticsearch 8 and later refuse to start with one.
+    An unwanted variable is removed by the first of these methods that works:
+
+    - Delete its line. This fails if the service also inherits a value.
+    - Unset it. This fails if Compose fills in a value from `.env` or, in Compose 2.26, from an `env_file`.
+    - Set it to an empty string, which the entrypoints ignore. This is skipped for Elasticsearch 8 and later, which
+      refuse to start with an empty value.
+
+    Raises DriverError if no edit gives the required result.
     """
     accepts_empty = release.is_opensearch or release.version.major < 8  # noqa: PLR2004
     environment = get_environment(sources.model, service)
@@ -158,9 +166,9 @@ def _describe_locations(variables: Collection[str], locations: Mapping[str, str]
 def change_environment(
     sources: Sources, service: str, after: Mapping[str, str], overrides: Variables | None = None
 ) -> SettingsChange:
-    """Return the edits that add, rename and remove settings to match `after`.
+    """Return the edits that add, rename and remove environment settings to match `after`.
 
-    `overrides`: the variables that get this value instead of being removed.
+    A variable in `overrides` is set to the value given there instead of being removed.
     """
     environment = get_environment(sources.model, service)
     editor = ServiceEditor(sources, service)

@@ -70,7 +70,10 @@ async def _find_wrapped_engines(docker: Docker, container: str) -> list[str]:
 
 
 def select_wrapped_engines(listing: str) -> list[str]:
-    """Return the PIDs of engine processes started by a shell, except servers that Elasticsearch's launcher stops."""
+    """Return the PIDs of the engine processes that were started by a shell.
+
+    A server process that runs under Elasticsearch's launcher is excluded, because the launcher stops it.
+    """
     processes = {pid: (parent, kind) for pid, parent, kind in re.findall(r"(?m)^(\d+) (\d+) (\w+)$", listing)}
 
     def list_ancestor_kinds(pid: str) -> set[str]:

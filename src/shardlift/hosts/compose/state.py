@@ -1,7 +1,7 @@
-"""The upgrade state stored on the Docker host, from which any process can continue or undo an upgrade.
+"""The upgrade state on the Docker host, which lets any Shardlift process continue or undo an upgrade.
 
-It is stored outside the data volumes, because the engine's user could otherwise forge lines that are written to the
-Compose file.
+The state includes text that Shardlift writes to the Compose files. It is therefore stored outside the data volumes, so
+that the engine's user cannot tamper with it.
 """
 
 from __future__ import annotations
@@ -31,7 +31,8 @@ _DELETE = 'rm -f "$1" && { rmdir "${1%/*}" 2>/dev/null || :; }'
 class ServicePlan:
     """The upgrade plan for one service.
 
-    `staged`: the new image's name before the switch. `old_release` is an ID as in `Node.image_id`.
+    `staged` is the name that the new image has until the service is switched to it. `old_release` identifies the
+    pre-upgrade release in the same format as `Node.image_id`.
     """
 
     old_image: str
@@ -60,10 +61,10 @@ class ServicePlan:
 class Upgrade:
     """The plan and progress of a project's upgrade.
 
-    `switched`: the services whose files refer to the new image.
-    `is_final`: the pins are being replaced, or have been.
-    `skipped`: why a Kibana or Dashboards service is not upgraded.
-    `fingerprints`: a fingerprint of each node's metadata before its switch.
+    `switched`: the services whose Compose files refer to the new image.
+    `is_final`: whether Shardlift has started to replace the per-service image pins with the final edits.
+    `skipped`: the Kibana or Dashboards services that are not upgraded, each with the reason.
+    `fingerprints`: a fingerprint of each node's metadata, taken before it was switched to the new image.
     """
 
     key: str
@@ -83,9 +84,9 @@ class Upgrade:
 
 @dataclass(slots=True)
 class Definition:
-    """A service's definition when it last matched its container.
+    """A snapshot of a service's definition, taken when its container last matched the Compose files.
 
-    `placeholder`: the ID of the placeholder container that the task created.
+    `placeholder` is the ID of the placeholder container that the task created, if any.
     """
 
     digests: dict[str, str]
@@ -148,7 +149,10 @@ class StateFile:
 
     @asynccontextmanager
     async def update(self) -> AsyncIterator[ProjectState]:
-        """Yield the state, and store it if the block has changed it and raised no error."""
+        """Yield the project state for modification, and save any changes on exit.
+
+        Nothing is saved if the body of the `with` statement raises an exception.
+        """
         async with self._lock:
             state = await self.read()
             before = _ADAPTER.dump_json(state)

@@ -100,7 +100,7 @@ async def _plan_settings(
 def _require_separate_builds(plans: Mapping[str, ServicePlan]) -> None:
     """Raise DriverError if several nodes share a built image whose name does not change.
 
-    The switch moves that name to the new image, which would affect all of them.
+    Upgrading one node assigns that name to the new image, so the nodes could not be upgraded one at a time.
     """
     names = [plan.old_image for plan in plans.values() if plan.image.new_image is None]
     for name in names:

@@ -31,7 +31,10 @@ def list_references(definition: object) -> set[str]:
 
 
 def list_missing_variables(names: Iterable[str], env_files: Iterable[str], project: ComposeProject) -> list[str]:
-    """Return the undefined variables among `names` and the variables that their values refer to."""
+    """Return the variables in `names` that are not defined.
+
+    If a variable's value refers to other variables, those are checked recursively.
+    """
     defined = {name: value for text in env_files for name, value in parse_env_file(text).items()}
     seen = {*project.variables, *INHERITED_VARIABLES}
     pending = set(names)

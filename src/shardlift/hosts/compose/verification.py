@@ -29,7 +29,8 @@ async def verify_node(services: Services, node: ComposeNode, version: str) -> No
 async def verify_node_recovery(services: Services, service: str) -> None:
     """Verify a node and its sidecars before a rollback or a rejection.
 
-    Files in the node's container do not count, because the node gets the configuration that it had before the upgrade.
+    Files that exist only in the node's container are not checked, because the node returns to its pre-upgrade
+    configuration.
     """
     container = await services.find_container(service)
     if container is None or not container.is_active:

@@ -37,7 +37,10 @@ class _PinsRequiredError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class _VersionSource:
-    """The edits that update the version where it is defined, and the new values of the variables that they change."""
+    """A planned change to the place where the user defines the version, such as `.env`.
+
+    `variables` maps each variable that the edits change to its new value.
+    """
 
     edits: tuple[FileEdit, ...]
     variables: Mapping[str, str]
@@ -48,7 +51,10 @@ class _VersionSource:
 
 
 async def plan_final_edits(services: Services, sources: Sources, plans: Plans) -> tuple[FinalEdits, Plans]:
-    """Return the final edits, and the plans with the additional pins that those require."""
+    """Plan the edits that replace the per-service image pins at the end of the upgrade.
+
+    Returns these edits and the service plans, extended with any additional pins that the edits require.
+    """
     try:
         source = _find_version_source(sources, {service: plan.image for service, plan in plans.items()})
         after = await services.project.preview(apply=source.edits)
@@ -74,7 +80,10 @@ async def plan_final_edits(services: Services, sources: Sources, plans: Plans) -
 
 
 def plan_version_source_edits(sources: Sources, changes: Mapping[str, ImageChange]) -> tuple[FileEdit, ...]:
-    """Return the edits that change the version where it is defined, or none if that is outside the project."""
+    """Return the edits that update the version where the user defines it.
+
+    The result is empty if the version is defined outside the project's files.
+    """
     try:
         return _find_version_source(sources, changes).edits
     except _PinsRequiredError:
@@ -115,7 +124,10 @@ def _edit_variables(sources: Sources, source: str, value: VersionedValue) -> Ite
 def _pin_version_references(
     sources: Sources, after: Model, service: str, plan: ServicePlan, source: _VersionSource
 ) -> ServicePlan:
-    """Pin the labels and variables that repeat the version, so that the final edits do not change the container."""
+    """Extend a service's plan to also pin the labels and variables that contain the version.
+
+    They then change together with the image, so the container still matches its definition after the final edits.
+    """
     before = flatten_definition(sources.model, service)
     final = flatten_definition(after, service)
     pinned = {value.key: value.new for value in plan.image.values}
@@ -159,9 +171,10 @@ def _is_one_shot(sources: Sources, service: str, containers: Collection[Containe
 
 
 def _is_version_independent(sources: Sources, after: Model, service: str, source: _VersionSource) -> bool:
-    """Return whether the service gets the version only in labels or through `env_file: .env`.
+    """Return whether the version change leaves the service's software unaffected.
 
-    Any other use could select the software that it runs.
+    This is the case if the version appears only in labels, or in variables passed through by `env_file: .env`. Any
+    other use of the version could determine which software the service runs.
     """
     passed_on = {f"environment.{name}" for name in source.variables}
     keys = list_changed_keys(flatten_definition(sources.model, service), flatten_definition(after, service))

@@ -35,7 +35,10 @@ class _AliasComposer(Composer):
 
 
 def parse_nodes(name: str, text: str) -> tuple[Node | None, dict[Node, Node]]:
-    """Parse YAML and return the root node and a map from aliases to their targets. Raises DriverError."""
+    """Parse YAML and return the root node and a map from aliases to their targets.
+
+    Raises DriverError if the text is invalid or contains more than one document.
+    """
     reader = YAML(typ="safe", pure=True)
     reader.Composer = _AliasComposer
     try:
@@ -63,7 +66,10 @@ def _replace_tabs(line: str) -> str:
 
 
 def list_entries(node: Node | None, *, merged: bool = True) -> Iterator[tuple[str, Node, Node]]:
-    """Yield the name, key and value of each entry, in order of precedence. A list item is both key and value."""
+    """Yield `(name, key_node, value_node)` for each entry of a mapping or list, in order of precedence.
+
+    For a list item such as `NAME=value`, the item itself is yielded as both the key node and the value node.
+    """
     if isinstance(node, SequenceNode):
         items = (item for item in reversed(node.value) if isinstance(item, ScalarNode))
         yield from ((item.value.partition("=")[0], item, item) for item in items)

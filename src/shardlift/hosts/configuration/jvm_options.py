@@ -97,7 +97,11 @@ def merge_lines(own: bytes, old: bytes, new: bytes) -> bytes:
 def _interleave_lines(
     current_lines: list[str], new_lines: list[str], kept: Collection[str], wanted: Callable[[str], bool]
 ) -> str:
-    """Combine the wanted lines of the new file with the kept lines, each placed after its current predecessor."""
+    """Merge the lines to keep from the current file into the new file, and return the text.
+
+    A line that the new file adds is included only if the `wanted` predicate accepts it. Each line in `kept` is placed
+    after the line that precedes it in the current file.
+    """
     merged: list[str] = []
     matcher = SequenceMatcher(
         None, [line.strip() for line in current_lines], [line.strip() for line in new_lines], autojunk=False

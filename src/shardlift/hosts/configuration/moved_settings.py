@@ -25,8 +25,8 @@ _HOST = re.compile(r"[A-Za-z][A-Za-z0-9.-]*")
 class NodeDestination:
     """A node's addresses and zone on its new host.
 
-    `listens` maps the address and host names in the file to the new ones. `zone`: empty to keep the configured zone.
-    `attribute`: the node attribute that contains the zone.
+    `listens` maps the address and host names in the settings file to the new ones. `attribute` is the name of the node
+    attribute that contains the zone. If `zone` is empty, the configured zone is kept.
     """
 
     name: str
@@ -63,7 +63,10 @@ def rewrite_for_move(
 
 
 def update_forced_zones(content: bytes, file: str, forced: ForcedZones, zones: Collection[str]) -> bytes:
-    """Update the forced awareness zones, if the file sets them, for data nodes in `zones`."""
+    """Return the file's content with an updated list of forced awareness zones.
+
+    `zones` lists the zones that have data nodes after the last move. A file without the setting is returned unchanged.
+    """
     settings = SettingsFile(content, file)
     setting = settings.settings.get(forced.setting)
     if setting is None or "${" in setting.value:

@@ -33,6 +33,10 @@ def parse_file_settings(content: bytes, environment: Mapping[str, str]) -> dict[
 
 
 def _resolve_variable(value: str, environment: Mapping[str, str]) -> str:
-    """Replace a value that consists of a known variable. A default is ignored, because a script may set the name."""
+    """Resolve a value of the form `${NAME}` or `${NAME:default}` from the environment.
+
+    If the variable is not in `environment`, the value is returned unchanged. The default is not used, because a script
+    may set the variable.
+    """
     match = _VARIABLE.fullmatch(value)
     return environment.get(match[1], value) if match else value

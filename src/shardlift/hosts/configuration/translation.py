@@ -42,7 +42,10 @@ _SECURITY = "xpack.security.enabled"
 
 @dataclass(frozen=True, slots=True)
 class EngineRelease:
-    """The engine and version that a configuration is for. `secured`: its archive contains X-Pack's security."""
+    """The engine and version that a configuration is written for.
+
+    `secured` is true if the release's archive includes X-Pack security.
+    """
 
     engine: EngineKind
     version: Version
@@ -104,9 +107,10 @@ def translate_local_settings(
     fixed: Mapping[str, object],
     defaults: Mapping[str, object],
 ) -> ConfigChange:
-    """Translate the settings of a node that Shardlift created. The node may change engines or start without data.
+    """Translate the settings of a node that Shardlift created.
 
-    `fixed`: settings to overwrite. `defaults`: settings to add if they are missing.
+    The result is also valid if the node switches to a different engine or starts without data. Settings in `fixed`
+    overwrite existing values, and settings in `defaults` are added only if they are missing.
     """
     file = SettingsFile(content, f"{source}.yml")
     edits = Edits()

@@ -58,9 +58,11 @@ class Setting:
 
 @dataclass(frozen=True, slots=True)
 class Edits:
-    """Changes to a settings file: renames (None removes a setting), new values and additions. Values are YAML text.
+    """A set of changes to a settings file.
 
-    Additions are inserted at the first renamed or removed setting, or else at the end.
+    `names` maps settings to their new names, or to None to remove them. `values` contains new values for existing
+    settings, and `added` contains new settings; all values are YAML text. New settings are inserted at the first
+    renamed or removed setting, or at the end of the file if there is none.
     """
 
     names: dict[str, str | None] = field(default_factory=dict)
@@ -241,9 +243,9 @@ def _find_content_end(node: Node, text: str) -> int:
 
 
 def _generate_replacements(text: str, entry: Setting, edits: Edits, top: tuple[int, str]) -> Iterator[_Edit]:
-    """Yield the text replacements for an entry.
+    """Yield the text replacements that apply `edits` to one setting or section.
 
-    `top`: the offset and indentation at which to insert a setting that moves out of its section.
+    A renamed setting may no longer belong in its section. It is then inserted at the offset and indentation in `top`.
     """
     settings = list(entry.iter_settings())
     names = [(setting.prefix, edits.names.get(setting.name, setting.name)) for setting in settings]

@@ -68,7 +68,10 @@ def _can_bind(address: str) -> bool | None:
 
 
 def _allocate_localhost_ports(count: int, taken: frozenset[str]) -> tuple[Endpoint, ...]:
-    """Allocate free ports on 127.0.0.1. All sockets stay open until the end, so that no port is returned twice."""
+    """Allocate free ports on 127.0.0.1.
+
+    Each probe socket stays open until all ports are chosen, so that the kernel cannot assign a port twice.
+    """
     ports: list[int] = []
     with ExitStack() as stack:
         for _ in range(_TRIES_MAX):

@@ -1,4 +1,7 @@
-"""Package-manager-style updates of the default configuration on nodes that Shardlift created."""
+"""Updates of the default configuration files on nodes that Shardlift created.
+
+Like a package manager, this module replaces unmodified files and preserves the operator's changes.
+"""
 
 from __future__ import annotations
 
@@ -32,9 +35,13 @@ async def plan_default_updates(
     new: Mapping[str, bytes],
     java: int,
 ) -> tuple[dict[str, bytes | None], list[str], set[str]]:
-    """Return the changed files (None means delete), notes for the operator, and the names of the operator's files.
+    """Plan the update of a node's configuration files from the old defaults to the new ones.
 
-    A symlink, such as one to /etc/ssl, counts as the operator's. Neither it nor anything under it is changed.
+    Returns the new content of each changed file (None to delete it), notes for the operator, and the names of the files
+    that the operator added or modified.
+
+    Symlinks, such as one to /etc/ssl, are assumed to belong to the operator. They and any files under them are never
+    changed.
     """
     files: dict[str, bytes | None] = {}
     notes = list[str]()

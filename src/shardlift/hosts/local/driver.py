@@ -38,7 +38,11 @@ _CHANGE_TIMEOUT_S = 1800
 
 
 class LocalDriver(AgentRollbackDriver, Provisioner):
-    """A driver that sets up each node's directory, engine link and data. The host agent does the rest."""
+    """The driver for nodes on this machine.
+
+    It sets up each node's directory, engine symlink and data directory, and delegates other operations to the host
+    agent.
+    """
 
     by_hand = False
 
@@ -303,7 +307,7 @@ class LocalDriver(AgentRollbackDriver, Provisioner):
     async def revert_canary(self, node: Node, image: Image, *, key: str, upgrade: str) -> ConfigRestoreResult:
         """Restore the old image and configuration, then empty the data directory.
 
-        The order matters: the new version must never start with the empty directory.
+        The directory is emptied last, so that the new version cannot start without data if an earlier step fails.
         """
         await self.switch_image(node, image, key=key, fresh_data=False)
         await self._apply_change("restore", upgrade, node)
@@ -354,7 +358,11 @@ class LocalDriver(AgentRollbackDriver, Provisioner):
 
 
 def _prepare_restore(paths: NodePaths, key: str) -> None:
-    """Require a backup, and complete any configuration directory swap that an earlier release left unfinished."""
+    """Prepare to restore a node's configuration. Raises DriverError if there is no backup for `key`.
+
+    If an earlier Shardlift version was interrupted while replacing the configuration directory, the replacement is
+    completed.
+    """
     if not (paths.backups / key).is_dir():
         raise DriverError(
             f"{paths.root.name} has no configuration backup {key}", remedy="abort the task and start a new upgrade"
@@ -366,9 +374,10 @@ def _prepare_restore(paths: NodePaths, key: str) -> None:
 
 
 def _transfer_old_data(paths: NodePaths) -> None:
-    """Make the node's current user the owner of its old data directories, so it can move non-engine files back.
+    """Make the node's current user the owner of its old data directories.
 
-    The user changes when a node created by an earlier release restarts.
+    The user needs access to move files that do not belong to the engine back to the data directory. The owners can
+    differ because a node that an earlier Shardlift version created gets a new user when it restarts.
     """
     if os.geteuid() == 0 and (user := find_directory_owner(paths.data)) is not None:
         user.take_ownership(*paths.root.glob("data.*"))

@@ -104,7 +104,10 @@ def _build_role_settings(roles: tuple[str, ...], release: EngineRelease) -> dict
 
 
 def build_bootstrap_args(engine: EngineKind, version: Version, masters: tuple[str, ...]) -> tuple[str, ...]:
-    """Return the command-line arguments that set the initial master nodes. 6.8 uses a quorum setting instead."""
+    """Return the command-line arguments that set the initial master nodes.
+
+    The result is empty for Elasticsearch 6.8, which uses a quorum setting instead.
+    """
     release = EngineRelease(engine, version)
     if not masters or not release.is_at_least("7.0.0", "1.0.0"):
         return ()

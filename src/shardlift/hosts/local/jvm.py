@@ -137,9 +137,9 @@ def require_jvm(image: NeedsJava, settings: Settings) -> None:
 
 
 def explain_missing_jvm(image: NeedsJava, jvms: Sequence[Jvm]) -> str | None:
-    """Return why none of these JVMs can run the image, or None if one can.
+    """Return an error message if none of these JVMs can run the image, otherwise None.
 
-    Performs no I/O. The `java_available` rule reports the result.
+    Performs no I/O. The `java_available` rule reports the message.
     """
     try:
         select_jvm(image, jvms)

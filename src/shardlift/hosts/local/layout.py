@@ -14,7 +14,8 @@ from shardlift.model import Node
 class NodePaths:
     """The paths in a node's directory.
 
-    Only Shardlift's user can write to them, except for `engine_owned`, which are handled through the host agent.
+    The directories in `engine_owned` belong to the engine's user, and Shardlift accesses them through the host agent.
+    All other paths are writable only by Shardlift's user.
     """
 
     def __init__(self, root: Path) -> None:

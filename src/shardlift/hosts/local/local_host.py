@@ -22,8 +22,8 @@ PARTS = ("files", "data_entries", "restore_configuration", "kept", "folder")
 async def run_in_thread(work: Callable[[], T], subject: str = "this machine") -> T:
     """Run a function in a thread, converting OSError to DriverError.
 
-    A thread cannot be interrupted, so a canceled call waits for it to finish before the caller releases the cluster
-    lease.
+    A thread cannot be interrupted, so a canceled call waits for the thread to finish. Otherwise, the caller could
+    release the cluster lease while the function is still running.
     """
     task = asyncio.create_task(asyncio.to_thread(work))
     try:

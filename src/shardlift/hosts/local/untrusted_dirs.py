@@ -90,7 +90,10 @@ def remove_tree(path: Path, *, ignore_errors: bool = False) -> None:
 
 
 def _find_mount(path: Path) -> str | None:
-    """Return a mount point at or below the path. Only Linux lists them."""
+    """Return a mount point at or below the path, or None.
+
+    This reads /proc/self/mountinfo, so it always returns None on systems other than Linux.
+    """
     table = Path("/proc/self/mountinfo")
     top = path.parent.resolve() / path.name
     for line in table.read_bytes().splitlines() if table.exists() else ():
@@ -101,10 +104,13 @@ def _find_mount(path: Path) -> str | None:
 
 
 def chown_tree(path: Path, uid: int, gid: int) -> None:
-    """Change the owner of a directory tree. The top directory changes last, so an interrupted call can be repeated.
+    """Recursively change the owner and group of a directory.
 
-    Only files with the directory's former owner or group are changed. A file with a hard link outside the tree keeps
-    its owner, because other users may need it there. If it belonged to the former owner, the new user gets a copy.
+    Only entries that have the directory's former owner or group are changed. The directory itself is changed last, so
+    an interrupted call can be repeated.
+
+    A file that also has a hard link outside the tree keeps its owner, because other users may need it there. If such a
+    file belongs to the former owner, its link inside the tree is replaced with a copy that the new user owns.
     """
     with _open_descriptor(path, os.O_DIRECTORY) as top:
         former = os.fstat(top)

@@ -30,8 +30,8 @@ from shardlift.text.remedy import advise
 class NodeUser:
     """The user that engine processes run as.
 
-    `drops_privileges`: Shardlift runs as root, and the agent drops privileges to this user. Otherwise it is Shardlift's
-    own user.
+    If `drops_privileges` is true, Shardlift runs as root and the host agent switches to this user. Otherwise, this is
+    the user that Shardlift itself runs as.
     """
 
     name: str
@@ -137,10 +137,11 @@ _ID_LENGTH = 13  # 48 random bits of the cluster ID; user names are limited to 3
 
 
 class SystemUsers:
-    """Manages the engine users of one state directory.
+    """A manager for the system users that run the engines of one state directory.
 
-    `setting`: SHARDLIFT_NODE_USER, a single user that replaces the per-cluster users. `lock`: the file to lock while
-    creating or deleting users, because concurrent useradd calls can give one name two UIDs.
+    `setting` is the value of SHARDLIFT_NODE_USER. If it is set, all clusters use that user instead of one user each.
+    `lock` is the file to lock while creating or deleting users, because concurrent useradd calls can assign two UIDs to
+    the same name.
     """
 
     def __init__(self, setting: str, lock: Path, *, programs: str = _SEARCH_PATH) -> None:
@@ -231,7 +232,8 @@ class SystemUsers:
     def _create_user(self, name: str, comment: str) -> str:
         """Run useradd and return its error output.
 
-        Retries if the chosen UID was taken in the meantime: the lock does not cover other state directories.
+        The call is retried if another process takes the chosen UID first. This can happen because each state directory
+        has its own lock file.
         """
         # After a crash there may be a group without its user.
         group = ("--gid", name) if _is_group(name) else ("--user-group",)
@@ -263,8 +265,8 @@ def make_account_name(cluster_id: str) -> str:
 def _find_unused_uid() -> int | None:
     """Return a system UID that no user, group or process has, or None.
 
-    Container images use this range too (postgres and redis run as 999), and a process with the same UID could read the
-    cluster's data.
+    Processes are checked because containers also use UIDs in this range (postgres and redis run as 999). A process with
+    the same UID as the engine could read the cluster's data.
     """
     used_ids = {entry.pw_uid for entry in pwd.getpwall()} | {entry.gr_gid for entry in grp.getgrall()}
     for process in psutil.process_iter():
@@ -274,7 +276,10 @@ def _find_unused_uid() -> int | None:
 
 
 def _is_in_same_namespace(process: psutil.Process) -> bool:
-    """Return whether the process is in our PID namespace, as all engines are and containers are not."""
+    """Return whether the process is in Shardlift's PID namespace.
+
+    This distinguishes engine processes from container processes that happen to have the same UID.
+    """
     try:
         return Path(f"/proc/{process.pid}/ns/pid").readlink() == Path("/proc/self/ns/pid").readlink()
     except OSError:

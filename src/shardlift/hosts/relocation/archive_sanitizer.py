@@ -1,6 +1,7 @@
 """Sanitization of the tar archives that carry a node's files to another host.
 
-The engine's user creates some of them, and root extracts them with ownership preserved, so Shardlift rewrites each one.
+Root extracts these archives with ownership preserved, but some are created by the engine's user and cannot be trusted.
+Shardlift therefore rewrites every archive before it is extracted.
 """
 
 from __future__ import annotations

@@ -31,7 +31,10 @@ _NODE_OID = "1.2.3.4.5.5"  # OpenSearch treats a certificate with this OID in it
 
 @dataclass(frozen=True, slots=True)
 class LayerCertificate:
-    """A node's HTTP or transport certificate: its file, and its content on the old and new host (None if unknown)."""
+    """A node's HTTP or transport certificate before and after a move.
+
+    `old` and `new` are the certificates at `path` on the old and the new host. Each is None if it is unknown.
+    """
 
     layer: str
     path: str
@@ -140,7 +143,8 @@ def _check_host_names(
 ) -> Iterator[Finding]:
     """Yield a finding if the certificate is not valid for the new host's names.
 
-    The name that Shardlift verifies is known. Other nodes could verify any of the names in the old certificate.
+    An HTTP certificate blocks the move if it lacks a name that Shardlift verifies. A transport certificate blocks it
+    only if it lacks all the new names, because other nodes could be using any name in the old certificate.
     """
     assert served.new is not None, "an unknown certificate has its own finding"
     names = peers.names

@@ -72,8 +72,9 @@ async def map_host_names(
 ) -> dict[str, str]:
     """Map the old host's address and names to those of the new host.
 
-    Each name maps to a name of the same form (short or qualified) that the host of `witness` can resolve, or else to
-    the address. The old host can be down, unless `witness` runs on it.
+    `witness` is a node whose host is used to test name resolution. Each old name maps to a new name that resolves
+    there, preferably of the same form (short or fully qualified). If none resolves, it maps to the new address. The old
+    host may be down, unless the witness node runs on it.
     """
     used = {
         name
@@ -101,8 +102,8 @@ async def map_host_names(
 class NodeMove:
     """The move of one node to a new host.
 
-    `model`: the node whose files are copied, which is the moving node itself unless its host is down. `files`: that
-    node's current files. `names`: maps the old host's address and names to the new ones.
+    `model` is the node whose files are copied, and `files` contains those files. It is the moving node itself, unless
+    that node's host is down. `names` maps the old host's address and names to the new ones.
     """
 
     hosts: SystemdDriver
@@ -158,10 +159,10 @@ class NodeMove:
     async def check_new_host(
         self, old: Footprint, nodes: Mapping[str, SettingsFile], served: Mapping[int, str] | None = None
     ) -> tuple[Finding, ...]:
-        """Return findings about the node's new host.
+        """Check the node's new host and return the findings.
 
-        `nodes`: the settings of all nodes, by name. `served`: the certificates that a copy of the node served there, by
-        port; available once the host has the node's files.
+        `nodes` maps the name of every node to its settings. `served` maps ports to the certificates that a test copy of
+        the node presented on the new host. It is available only after the node's files have been copied there.
         """
         name = self.node.name
         host = self.host.name
@@ -186,7 +187,7 @@ class NodeMove:
         return TlsPeers(self.arrival.listens, list_url_hosts(access) if checks else (), pinned, self.settings, nodes)
 
     def _check_stale_references(self, old: Footprint) -> list[Finding]:
-        """Return findings for the old zone or address in places that Shardlift does not rewrite."""
+        """Return findings for references to the old zone or address that Shardlift cannot update."""
         findings = []
         name = quote_name(self.model.name)
         host = self.host.name

@@ -46,7 +46,7 @@ make_warning = partial(_build_finding, Severity.WARN)
 
 
 def build_spare_host_queries(old: Footprint) -> Iterator[Row]:
-    """Yield the spare host queries whose results `check_spare_host` and the certificate checks need."""
+    """Yield the queries to run on a spare host for `check_spare_host` and the certificate checks."""
     yield ("account", *old.account)
     yield from (
         ("path", path)
@@ -136,5 +136,8 @@ def _check_directory(
 
 
 def _is_readonly(directory: NodeDirectory, status: PathStatus) -> bool:
-    """Return whether the directory will remain read-only. Shardlift never changes a snapshot directory's owner."""
+    """Return whether the node would be unable to write to the directory on the new host.
+
+    This includes a snapshot directory that would need a new owner, because Shardlift never changes its ownership.
+    """
     return status.state == "readonly" or (status.state == "adoptable" and directory.kind == "repo")

@@ -15,7 +15,11 @@ _X_PACK = "xpack.security.transport.ssl."
 
 
 def list_transport_certificates(content: bytes, directory: str) -> tuple[str, ...]:
-    """Return the PEM files that other nodes are certain to verify, given a settings file and its directory."""
+    """Return the paths of the PEM transport certificates that a settings file configures.
+
+    A certificate is included only if the settings guarantee that other nodes verify it. Relative paths are resolved
+    against `directory`.
+    """
     try:
         settings = {
             name: setting.value.strip("\"'") for name, setting in SettingsFile(content, "settings").settings.items()

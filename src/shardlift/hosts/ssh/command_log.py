@@ -14,7 +14,10 @@ _POLLING_VERBS = frozenset({"version", "process", "installing", "staged", "ask"}
 
 
 class CommandLog:
-    """The writer for `host-commands/ssh.log`. Commands include their task ID; the audit log shows who started it."""
+    """The writer for `host-commands/ssh.log`.
+
+    To find out who caused a command, look up the task ID from its arguments in the audit log.
+    """
 
     def __init__(self, home: Path) -> None:
         file = home / "host-commands" / "ssh.log"

@@ -79,9 +79,9 @@ class SshHosts:
 
 
 class _SudoPassword:
-    """A sudo password that is never sent to any host again after one rejection.
+    """A sudo password that is not used again after any host has rejected it.
 
-    Otherwise, an incorrect password could lock an account that all hosts share.
+    Trying an incorrect password on every host could lock an account that the hosts share.
     """
 
     def __init__(self, password: str | None) -> None:
@@ -135,7 +135,7 @@ class SshHost:
     async def open_stream(self, argv: Sequence[str], *, root: bool) -> socket.socket:
         """Start the command, and return a non-blocking socket for its input and output.
 
-        With `root`, an earlier `run_as_root` must have shown whether sudo prompts for a password.
+        If `root` is true, `run_as_root` must have been called first, because it detects whether sudo needs a password.
         """
         first = b""
         if root and await self._connections.fetch_username(self.name) != "root":

@@ -38,8 +38,8 @@ _NON_DATA_TYPES = (InstanceType.MASTER, InstanceType.CLIENT)
 class RemoteHosts(SystemdDriver, MachineDriver):
     """The driver for the hosts of one adopted cluster.
 
-    When a node moves, its old host keeps all of its files, so the move can be reverted. `access`: how Shardlift
-    connects to the cluster, which determines its requirements for node certificates.
+    When a node moves, its files stay on the old host, so the move can be reverted. `access` contains Shardlift's
+    connection settings for the cluster. They determine which node certificates Shardlift accepts.
     """
 
     access: Access | None = None
@@ -85,7 +85,10 @@ class RemoteHosts(SystemdDriver, MachineDriver):
         return NewHost(host, node.address, report.address, report.free_bytes, source_name, names=tuple(names.items()))
 
     async def _select_source_node(self, node: Node) -> Node:
-        """Return the node to copy files from: the node itself, or a similar one if its host or installation is lost."""
+        """Return the node whose files are copied to the new host.
+
+        This is the moving node itself. If its host or installation is lost, a similar node is used instead.
+        """
         problem: DriverError | None = None
         for candidate in (node, *sorted(self._list_other_nodes(node), key=lambda other: other.roles != node.roles)):
             try:
@@ -199,7 +202,7 @@ class RemoteHosts(SystemdDriver, MachineDriver):
     async def _rewrite_files(
         self, nodes: Sequence[Node], key: str, change: Callable[[Files], Files]
     ) -> tuple[str, ...]:
-        """Change the files of these nodes, and return the diffs."""
+        """Apply the `change` function to each node's configuration files, and return the diffs."""
 
         async def rewrite_node_files(node: Node) -> tuple[str, ...]:
             before = await read_host_config_files(self, node)

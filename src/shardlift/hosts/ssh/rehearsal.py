@@ -1,6 +1,7 @@
-"""The test starts of a rehearsal.
+"""Rehearsals, which test-start a copy of a node in a sandbox.
 
-If the first start fails, up to two more determine whether the target version, the metadata or the host is the cause.
+If the copy fails to start, up to two more attempts determine whether the cause is the target version, the node's
+metadata or the host.
 """
 
 from __future__ import annotations
@@ -39,9 +40,9 @@ class UnitRehearser:
         return await self.agent.rehearse_start(unit, package, version, files, metadata=metadata, overrides=overrides)
 
     async def find_overrides(self, unit: str, files: Mapping[str, bytes]) -> dict[str, str] | None:
-        """Return the settings to override in the sandbox.
+        """Return the settings to override in the sandbox, or None if the settings file is unreadable.
 
-        Returns None instead of failing if the settings file is unreadable, because a rollback can repair it.
+        An unreadable file is not an error here, because it must not block a rollback that could repair it.
         """
         try:
             content = files.get(self.settings_file) or await self.agent.read_config_file(unit, self.settings_file)
@@ -62,11 +63,11 @@ async def run_upgrade_rehearsal(
 ) -> Rehearsal:
     """Test-start a copy of the node with the target image, the given files and the node's metadata.
 
-    Each start gets a fresh copy of the metadata. A failure without metadata is blocking, regardless of the result with
-    it.
+    If the copy does not start, it is tried again without metadata. A failure of that attempt blocks the upgrade,
+    regardless of the first result. Attempts that use metadata each get a fresh copy of it.
 
-    `present`: the node's current version, or None if that is no longer installed. In that case, no control start is
-    possible, so a failure always counts.
+    `present` is the node's current version, which is started for comparison after a failure. It is None if that version
+    is no longer installed, in which case any failure is attributed to the target version.
     """
     package = str(image.engine)
     target = str(image.version)
@@ -92,7 +93,11 @@ async def run_upgrade_rehearsal(
 
 
 async def rehearse_saved_release(rehearser: UnitRehearser, unit: str, key: str) -> Rehearsal:
-    """Start a copy of the node from its rollback data. A failure counts only if the sandbox cannot be its cause."""
+    """Test-start a copy of the node from its rollback data.
+
+    A failure is reported as inconclusive if the sandbox itself could be the cause. To find out, the installed version
+    is started in the sandbox too.
+    """
     result = await rehearser.agent.rehearse_rollback(key, unit, await rehearser.find_overrides(unit, {}))
     if result.starts is not False or result.tls_failed:
         return result

@@ -59,7 +59,8 @@ def load_script(file: str) -> bytes:
 def _normalize_newlines(text: str) -> str:
     """Convert line endings to LF.
 
-    A lone CR counts as a line ending only if the first line ends with one. Otherwise the script may intend to print it.
+    A CR without an LF is converted only if the first line ends with one. In any other script it is kept, because it may
+    be a literal character that the script prints.
     """
     first = text.partition("\n")[0].rstrip("\r")
     *lines, last = text.split("\n")

@@ -26,10 +26,11 @@ _DEPTH_MAX = 16  # as in OpenSSH
 
 
 def convert_for_asyncssh(file: str, temp_dir: Path, depth: int = 0) -> str:
-    """Return the path of the SSH configuration file, or of an equivalent copy that asyncssh accepts.
+    """Return the path of an SSH configuration file that asyncssh accepts.
 
-    The copy has the file's full path under the given directory, so removing that prefix from an error message yields
-    the original path. Raises OSError or ValueError if OpenSSH could not read the file either.
+    If `file` needs conversion, an equivalent copy is written to `<temp_dir>/<absolute path of file>`. Removing
+    `temp_dir` from an error message therefore gives the original path. Raises OSError or ValueError for a file that
+    OpenSSH could not read either.
     """
     content = Path(file).expanduser().read_bytes()
     lines = decode_text(content, "#").splitlines()

@@ -51,10 +51,10 @@ _KEY_TYPES = (
 
 @dataclass(frozen=True, slots=True)
 class Destination:
-    """The target of an SSH connection. If the user or port is None, the SSH configuration provides it.
+    """The target of an SSH connection.
 
-    `jump`: the jump host to connect through. `lane`: distinguishes multiple connections to one host. Commands use lane
-    0, and streams use the others.
+    If `user` or `port` is None, the SSH configuration provides it. `jump` is the jump host to connect through. `lane`
+    numbers the connections to the same host: commands use connection 0, and streams use the others.
     """
 
     host: str
@@ -81,7 +81,7 @@ class Connections:
         self._copying: set[asyncio.Task[None]] = set()
 
     async def fetch_username(self, host: str) -> str:
-        """Return the user that we log in as."""
+        """Return the name of the SSH login user on the host."""
         return str((await self._ensure_connection(Destination(host, self._user))).get_extra_info("username"))
 
     async def execute(
@@ -204,7 +204,10 @@ class Connections:
 async def _copy_streams(
     connection: asyncssh.SSHClientConnection, command: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
 ) -> None:
-    """Run a command with its input and output connected to these streams. On failure, the output simply ends."""
+    """Run a command with its input and output connected to these streams.
+
+    SSH and I/O errors are suppressed, so the consumer sees only the end of the output.
+    """
     with suppress(asyncssh.Error, OSError):
         async with connection.create_process(
             command, stdin=reader, stdout=writer, stderr=asyncssh.DEVNULL, encoding=None, request_pty=False, env=None,
@@ -216,9 +219,11 @@ async def _copy_streams(
 class _Client(asyncssh.SSHClient):
     """An SSH client that records an untrusted host key and offers the SSH agent's keys last.
 
-    asyncssh offers them first by default, and servers disconnect after six rejected keys. `agent`: the agent's socket.
-    `named`: the configured public keys, which are offered before the agent's others. With `only`, no others are
-    offered.
+    By default, asyncssh offers the agent's keys first. Servers disconnect after six rejected keys, so the configured
+    key might never be tried.
+
+    `agent` is the path of the agent's socket. `named` contains the configured public keys; matching agent keys are
+    offered before the others. If `only` is true, the others are not offered at all.
     """
 
     refused: asyncssh.SSHKey | None = None
@@ -317,7 +322,8 @@ class _CommandSession(asyncssh.SSHClientSession[bytes]):
 class _ConnectionConfig:
     """The SSH configuration and known hosts for one destination.
 
-    `options` are passed to `asyncssh.connect`. `config`: the file that an operator would pass to `ssh -F`, or empty.
+    `options` are passed to `asyncssh.connect`. `config` is the path of a custom configuration file, as for `ssh -F`, or
+    empty if the default files are used.
     """
 
     to: Destination
@@ -441,7 +447,10 @@ class _ConnectionConfig:
 
 
 def _load_public_keys(files: Iterable[str]) -> frozenset[bytes]:
-    """Load the `.pub` file next to each private key. Unlike the key itself, it never needs a passphrase."""
+    """Load the public key from the `.pub` file next to each private key.
+
+    The private key files are not read, because they may need a passphrase.
+    """
     keys = set()
     for file in _filter_existing_files([f"{file}.pub" for file in files]):
         with suppress(OSError, asyncssh.KeyImportError):
@@ -493,7 +502,8 @@ def _has_passphrase(key: str) -> bool:
 def _describe_os_error(error: OSError) -> str:
     """Return the operating system's message for an error.
 
-    asyncio substitutes its own text, and resolver errors have their own negative codes.
+    The message is looked up by errno, because asyncio replaces `strerror` with its own text. Name resolution errors
+    keep their text, because their negative codes are not errno values.
     """
     return os.strerror(error.errno) if error.errno and error.errno > 0 else error.strerror or str(error)
 

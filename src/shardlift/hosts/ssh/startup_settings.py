@@ -1,7 +1,7 @@
-"""Reads the startup settings of an OpenSearch node that systemd runs.
+"""Reading of the startup settings of an OpenSearch node that runs under systemd.
 
-The running process has the same settings as the next start only if no file has changed in between. Variables stay
-unresolved, because the service manager's environment can change without a trace.
+The settings on disk apply to the next start. They match the running process only if no file has changed since it
+started. Variables are not resolved, because changes to systemd's environment cannot be detected.
 """
 
 from __future__ import annotations

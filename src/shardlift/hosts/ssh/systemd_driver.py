@@ -111,9 +111,10 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
     async def _find_restore_problem(
         self, node: Node, installed: InstalledPackage, *, rehearse: bool
     ) -> tuple[str, str] | None:
-        """Return the cause and remedy if the running version, which is no longer installed, could not be restored.
+        """Check that the running version can be restored after its package has been replaced on the host.
 
-        The other package's scripts may have converted the keystore or edited settings, which only a test start reveals.
+        Returns the cause and remedy of a problem, or None. The replacement package's install scripts may have converted
+        the keystore or edited settings. Detecting that takes a test start, which runs only if `rehearse` is true.
         """
         agent = self.get_agent(node)
         unit = self.get_unit(node)
@@ -207,8 +208,8 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
     async def _plan_config_changes(self, node: Node, image: Image, keeps: Collection[str]) -> dict[str, ConfigChange]:
         """Return the configuration changes that the node needs for the image, by file name.
 
-        Used by both the rehearsal and the upgrade. Files that are already up to date are omitted. `keeps`: the default
-        files that no package manager replaces.
+        Both the rehearsal and the upgrade use this result. Files that are already up to date are omitted. `keeps` lists
+        the default configuration files that no package manager replaces, so the new defaults are merged into them here.
         """
         source = self.get_release(node)
         settings = f"{image.engine}.yml"
@@ -306,7 +307,7 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
     async def upload_file(self, node: Node, file: tuple[str, str, str], path: Path) -> None:
         """Upload a file in parts. After a lost connection, the current part is sent again.
 
-        `file`: the package, version and name that identify it to the host agent.
+        `file` is the `(package, version, name)` tuple by which the host agent identifies the upload.
         """
         part = 0
         with path.open("rb") as source:
@@ -429,9 +430,10 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
     async def restore_config(
         self, node: Node, image: Image, *, key: str, zone: str | None = None
     ) -> ConfigRestoreResult:
-        """Update operator-edited files for the target release. The package has already replaced all others.
+        """Update the operator-edited configuration files for the target release.
 
-        The engine cannot be started until this finishes.
+        Installing the package has already replaced the unmodified files. The engine cannot be started until this method
+        finishes.
         """
         try:
             changes = await self._write_config_changes(node, image, key)
@@ -506,7 +508,7 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
     async def revert_canary(self, node: Node, image: Image, *, key: str, upgrade: str) -> ConfigRestoreResult:
         """Restore the pre-upgrade backup, then empty the data directories.
 
-        If the restore cannot start, nothing changes.
+        If an error occurs before the restore begins, the node is left unchanged.
         """
         agent = self.get_agent(node)
         unit = self.get_unit(node)
@@ -562,7 +564,10 @@ class SystemdDriver(AgentRollbackDriver, RevertDriver):
         return self.get_release(node) == _to_release(image)
 
     def get_release(self, node: Node) -> EngineRelease:
-        """Return the release that the node ran before the task. An ID not in the catalog is `engine:version`."""
+        """Return the release that the node ran before the task.
+
+        If the node's image ID is not in the catalog, it is parsed as `engine:version`.
+        """
         try:
             return _to_release(self._catalog.find(node.image_id))
         except NotFoundError:
@@ -606,9 +611,10 @@ def _to_release(image: Image) -> EngineRelease:
 
 
 def _predict_java_version(report: HostReport, image: Image) -> int:
-    """Return the Java feature release that will run the node: the host's own, or the newest that the image supports.
+    """Predict the Java feature release, such as 17, that will run the node after the upgrade.
 
-    With a bundled JDK, the result is the same before and after the installation.
+    A node that uses the host's JVM keeps that version. For a bundled JDK, the newest version that the image supports is
+    assumed, so that the result is the same before and after the installation.
     """
     if report.java.startswith(f"{report.home}/jdk/"):
         return image.java_max
