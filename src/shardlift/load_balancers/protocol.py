@@ -15,9 +15,10 @@ class LoadBalancer(Protocol):
         """Return the pools that currently route traffic to the node, or None if this is not supported."""
 
     async def remove_node(self, node: Node, pools: tuple[str, ...] | None, *, downtime: bool = False) -> str:
-        """Remove the node from these pools (None for all), and wait until it gets no new requests.
+        """Remove the node from the given pools, and wait until it receives no new requests.
 
-        Returns a description of the action. `downtime`: allow removing the last node of a pool.
+        If `pools` is None, the node is removed from all pools. If `downtime` is true, even the last node of a pool may
+        be removed. Returns a description of the action.
         """
 
     async def restore_node(self, node: Node, pools: tuple[str, ...] | None) -> str:

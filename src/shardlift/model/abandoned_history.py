@@ -1,9 +1,12 @@
-"""Decides which snapshots may contain files from the history that a rollback abandoned.
+"""Detection of snapshots that may contain files from an upgrade that was rolled back.
 
 The engines reuse a shard's files from an earlier snapshot in the same repository if the history UUID, force-merge UUID
-and maximum sequence number match (`SnapshotShardsService.getShardStateId`). A rollback rewinds the sequence numbers and
-keeps the UUIDs. A later snapshot can therefore succeed with the files of the new version, and pass them on to further
-snapshots after the original is deleted. Repositories are identified by location, because their names can change.
+and maximum sequence number match (`SnapshotShardsService.getShardStateId`). A rollback rewinds the sequence numbers but
+keeps the UUIDs, so all three can match although the data differs. A snapshot taken after the rollback can therefore
+succeed while reusing files that the new version wrote. Further snapshots can inherit those files, even after the
+original snapshot is deleted.
+
+Repositories are identified by location, because their names can change.
 """
 
 from __future__ import annotations
@@ -25,10 +28,12 @@ _LOCATION_KEYS = ("uri", "bucket", "container", "location", "path", "base_path")
 
 @dataclass(frozen=True, slots=True)
 class AbandonedHistory:
-    """The period from `since` to `until` in which the new version may have run, before the rollback `task_id`.
+    """The period in which the new version may have run before an upgrade was rolled back.
 
+    `task_id`: the ID of the rollback task.
+    `since`, `until`: the start and end of the period.
     `exposed`: the repository locations that the new version could write to, each with the snapshots known to be from
-    that period. None means unknown, so every location is exposed.
+    that period. If it is None, the locations are unknown and all are treated as exposed.
     `clean`: the locations that had no snapshot newer than `since` when checked after the rollback.
     """
 
@@ -40,7 +45,10 @@ class AbandonedHistory:
 
     @property
     def directory(self) -> str:
-        """A directory name that cannot have existed before this rollback."""
+        """The name of the repository subdirectory for snapshots taken after this rollback.
+
+        The name is derived from the rollback's task ID, so the directory cannot have existed before the rollback.
+        """
         return f"{DIRECTORY_PREFIX}{self.task_id[:8]}"
 
     def has_affected_location(self, location: str, snapshots: Collection[ObservedSnapshot]) -> bool:
@@ -50,7 +58,7 @@ class AbandonedHistory:
 
 
 def get_repository_location(definition: Definition) -> str:
-    """Return where a repository stores its files."""
+    """Return the storage location of a snapshot repository as a normalized path."""
     settings = definition.get("settings", {})
     return posixpath.normpath("/".join(str(settings[key]) for key in _LOCATION_KEYS if settings.get(key)))
 
@@ -81,9 +89,9 @@ def list_snapshots_since(since: datetime, snapshots: Collection[ObservedSnapshot
 def mark_unsafe_snapshots(
     histories: Sequence[AbandonedHistory], location: str, snapshots: Collection[ObservedSnapshot]
 ) -> list[ObservedSnapshot]:
-    """Return a repository's snapshots with `unsafe` set where it applies.
+    """Return a repository's snapshots, flagging those that may contain rolled-back files as `unsafe`.
 
-    Snapshots without details are left unchanged, because they never count as backups.
+    Snapshots whose details were not fetched are left unchanged, because they never count as backups.
     """
     since = find_unsafe_period_start(histories, location, snapshots)
     return [

@@ -9,8 +9,9 @@ from dataclasses import dataclass
 class AuthenticationMethod:
     """An OpenSearch authentication or authorization domain, or an Elasticsearch realm.
 
-    `type`: such as `saml` or `ldap roles`. `internal`: it uses the engine's own user database. `traits`: the
-    conditions that `releases/known_faults.toml` can require in its `authentication` field.
+    `type`: the kind of method, such as `saml` or `ldap roles`.
+    `internal`: whether the method uses the engine's own user database.
+    `traits`: the method's properties, which the `authentication` field in `releases/known_faults.toml` can match.
     """
 
     name: str

@@ -1,6 +1,6 @@
-"""Determines which snapshot backs up each index, and which one each searchable snapshot is mounted from.
+"""Matching of indices to snapshots, for both real and simulated clusters.
 
-Used by both real and simulated clusters.
+This module finds the snapshot that backs up each index, and the source of each searchable snapshot index.
 """
 
 from __future__ import annotations
@@ -64,7 +64,8 @@ def find_mounted_indices(settings: Mapping[str, Mapping[str, str]]) -> tuple[Mou
 def choose_default_repository(repositories: Sequence[ObservedRepository], bucket: str) -> ObservedRepository | None:
     """Return the repository to use on an adopted cluster, or None if the choice is ambiguous.
 
-    In order of preference: the one named after the bucket, `shardlift`, the only writable one, or the only one.
+    A repository with the same name as the bucket is preferred, followed by one named `shardlift`. Otherwise, a
+    repository is chosen if it is the cluster's only writable repository or its only repository.
     """
     by_name = {repo.name: repo for repo in repositories}
     candidates = [repo for repo in repositories if not repo.read_only] or repositories
@@ -111,12 +112,15 @@ def add_backups(
 
 
 def _get_sort_key(snapshot: ObservedSnapshot) -> tuple[datetime, datetime]:
-    """Return a key that sorts snapshots by start time, which determines the documents that they contain."""
+    """Return a key that sorts snapshots by start time.
+
+    The start time, rather than the end time, determines which documents a snapshot contains.
+    """
     return snapshot.started_at or _NEVER, snapshot.ended_at or _NEVER
 
 
 def _find_exclusion_reason(snapshot: ObservedSnapshot) -> str | None:
-    """Return why the snapshot cannot count as a backup of any index, or None."""
+    """Return the reason that disqualifies the entire snapshot as a backup, or None if there is none."""
     if snapshot.foreign:
         return "belongs to a different cluster"
     if snapshot.unsafe:
@@ -129,9 +133,10 @@ def _find_exclusion_reason(snapshot: ObservedSnapshot) -> str | None:
 def _find_index_mismatch(
     repository: str, snapshot: ObservedSnapshot, index: ObservedIndex, restore: Restore | None
 ) -> str | None:
-    """Return why the snapshot may contain a different index of the same name, or None if it contains this one.
+    """Check that the snapshot contains this index, rather than another index with the same name.
 
-    No engine reports the index IDs in a snapshot, so timestamps are compared instead.
+    Returns a description of the possible mismatch, or None if the index matches. No engine reports the index IDs in a
+    snapshot, so timestamps are compared instead.
     """
     if snapshot.state is SnapshotState.RUNNING:
         return "is still running"

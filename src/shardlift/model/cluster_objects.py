@@ -47,9 +47,12 @@ def format_object_kind(kind: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class IndexLinks:
-    """The flat index settings that refer to objects and files, and the dates from which lifecycle policies count.
+    """An index's references to cluster objects and files, and its lifecycle dates.
 
-    `rolled_over_ms`: None if the index has not rolled over, and always on Elasticsearch 6.8.
+    `settings`: the flat index settings that hold the references, and the dates from which lifecycle policies measure
+    the index's age.
+    `rolled_over_ms`: the rollover time, or None if the index has not rolled over. It is always None on Elasticsearch
+    6.8.
     """
 
     settings: Mapping[str, str] = field(default_factory=dict)
@@ -58,13 +61,16 @@ class IndexLinks:
 
 @dataclass(frozen=True, slots=True)
 class ClusterObjects:
-    """A cluster's objects at a point in time. They are saved with snapshots, so new fields need defaults.
+    """A cluster's objects at a point in time.
+
+    Instances are saved with snapshots. Any new field needs a default, so that older saved instances can still be
+    loaded.
 
     `definitions`: the request body that creates each object.
     `aliases`: alias definitions by index or data stream. A definition is None if only the name is readable.
     `data_streams`: the backing indices of each data stream, with the write index last.
-    `ism_policies`: the policy of each index managed by ISM.
-    `unreadable`: what could not be read, usually because of a missing permission.
+    `ism_policies`: the policy of each index managed by Index State Management (ISM).
+    `unreadable`: the items that could not be read, usually because of a missing permission.
     """
 
     definitions: Mapping[ObjectKind, Mapping[str, Body]] = field(default_factory=dict)
@@ -78,7 +84,7 @@ class ClusterObjects:
         return self.definitions.get(kind, {})
 
     def group_by_alias(self) -> dict[str, dict[str, Body | None]]:
-        """Return the indices or data streams of each alias, each with its definition."""
+        """Return the alias definitions, keyed by alias name and then by index or data stream."""
         members: dict[str, dict[str, Body | None]] = {}
         for owner, aliases in self.aliases.items():
             for alias, definition in aliases.items():

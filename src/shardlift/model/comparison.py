@@ -80,15 +80,15 @@ class Change(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Query:
-    """A query that is sent to both versions.
+    """A query that is sent to both engine versions.
 
-    `indices`: names or patterns, or empty for all.
-    `endpoint`: the rest of the request path.
-    `label`, `field`: what a generated query tests.
-    `line`: its line number in the operator's file.
-    `volatile`: its hits vary regardless of the version.
-    `logged`: it comes from a slow log.
-    `objects`: the labels of the stored objects that it uses.
+    `indices`: index names or patterns, or empty for all indices.
+    `endpoint`: the segments of the request path that follow the indices.
+    `label`, `field`: the feature and the field that a generated query tests.
+    `line`: the line number in the operator's query file.
+    `volatile`: whether the hits can vary even on the same version.
+    `logged`: whether the query comes from a slow log.
+    `objects`: the labels of the stored objects that the query uses.
     `scripts`: the script source of those objects.
     """
 
@@ -124,7 +124,7 @@ class Query:
 
     @property
     def is_write(self) -> bool:
-        """Whether the query indexes a stored document again."""
+        """Whether this is a generated write request that reindexes an existing document."""
         return self.origin is Origin.MADE and self.endpoint[0] == "_doc"
 
 
@@ -202,10 +202,10 @@ class Difference:
     """A group of queries whose results differ for the same reason.
 
     `queries`: the number of queries, by origin.
-    `lines`: their line numbers in the operator's file.
+    `lines`: their line numbers in the operator's query file.
     `shape`, `old`, `new`: an example query and its two responses, with values removed.
-    `scoring`: the difference concerns scores and the resulting order.
-    `sources`: empty in records written by 1f3a1b29.
+    `scoring`: whether the difference concerns scores and the resulting order.
+    `sources`: the number of queries, by source. It is empty in records written by Shardlift at commit 1f3a1b29.
     """
 
     change: Change
@@ -238,7 +238,11 @@ class Difference:
 
 @dataclass(frozen=True, slots=True)
 class Tally:
-    """Request counts for a comparison. `different`, `rescored` and `warned` are part of `compared`, and may overlap."""
+    """Request counts for a comparison.
+
+    The `compared` count includes the `different`, `rescored` and `warned` requests. A request can be in more than one
+    of these three categories.
+    """
 
     compared: int = 0
     different: int = 0
@@ -274,7 +278,10 @@ class Outcome:
 
     @property
     def ok(self) -> bool:
-        """Whether queries were compared and no breaking change was found. This ignores any configured gate."""
+        """Whether at least one query was compared and no breaking change was found.
+
+        The failure conditions in `Comparison.fail_on` do not affect this value.
+        """
         return bool(self.compared) and not any(difference.change.breaks for difference in self.differences)
 
     @property
@@ -288,14 +295,15 @@ class Outcome:
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
-    """A requested comparison of two releases, such as `opensearch:2.19.4`, with its outcome once available.
+    """A requested comparison of two releases, with its outcome once available.
 
+    `source`, `target`: the releases, such as `opensearch:2.19.4`.
     `node`: the node whose host runs the sandbox.
-    `patterns`: index patterns, or empty to select one index of each structure.
+    `patterns`: index patterns. If empty, one index is selected from each group of indices with the same structure.
     `listen_s`: how long to capture queries, or None to capture while the sandbox starts.
     `file_digest`: the digest of the operator's queries, or empty if there are none.
     `unread`: the lines that could not be parsed as queries.
-    `fail_on`: the gate's selectors, if any.
+    `fail_on`: the finding types that make the comparison's gate fail, if any.
     """
 
     source: str

@@ -12,10 +12,11 @@ from shardlift.text.remedy import advise
 def advise_mount(
     container: str, path: str, copy: str, user: str = "1000:1000", *, also: Sequence[tuple[str, str]] = ()
 ) -> str:
-    """Return instructions for moving a directory out of a container into the new host directory `copy`.
+    """Return instructions for moving a directory out of a container and mounting it as a volume.
 
-    `also` lists more (path, copy) pairs. `docker cp` does not preserve ownership, even with `-a`. The default `user`
-    matches the vendors' images.
+    `path` is the directory in the container, and `copy` is the new directory on the host. `also` lists additional
+    (path, copy) pairs. The instructions change the owner to `user`, because `docker cp` does not preserve ownership,
+    even with `-a`. The default is the user of the vendors' images.
     """
     steps = command(
         "mkdir {} && docker stop -t 120 {} && docker cp {} {} && sudo chown -R {} {}",
@@ -27,7 +28,10 @@ def advise_mount(
 
 
 def advise_adoption(cluster: Cluster) -> str:
-    """Return the command that adopts the cluster again. A Compose project has no URL."""
+    """Return the CLI command that adopts the cluster again.
+
+    For a Compose project, the command takes the project directory instead of a URL.
+    """
     if cluster.driver == COMPOSE:
         return command("shardlift cluster adopt {} --compose DIRECTORY", cluster.name)
     if cluster.driver == COMPOSE_SSH:

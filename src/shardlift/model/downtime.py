@@ -1,4 +1,4 @@
-"""Derives the downtime of a full-cluster restart from the task's journal."""
+"""Calculation of a full-cluster restart's downtime from the task's journal."""
 
 from __future__ import annotations
 
@@ -9,7 +9,10 @@ from shardlift.model.task import StepRow, StepStatus, Task, TaskStatus
 
 
 def find_downtime_start(task: Task) -> datetime | None:
-    """Return when a full-cluster restart began stopping nodes. Return None before that, and for other tasks."""
+    """Return the time at which a full-cluster restart began stopping nodes.
+
+    Returns None if it has not begun to stop them, or if the task is not a full-cluster restart.
+    """
     rows = task.steps if task.plan.downtime else ()
     return min(
         (_get_shutdown_start(task, row, row.begin) for row in rows if row.begin and _has_started_shutdown(task, row)),
@@ -18,7 +21,7 @@ def find_downtime_start(task: Task) -> datetime | None:
 
 
 def find_downtime_end(task: Task) -> datetime | None:
-    """Return when the cluster became available again after the downtime, or None if it has not yet."""
+    """Return the time at which the cluster became available again, or None if the downtime has not ended."""
     rows = (row for row in task.steps if row.order == SubStep.CLUSTER_REJOIN) if task.plan.downtime else ()
     return min((row.end for row in rows if row.status is StepStatus.SUCCESS and row.end is not None), default=None)
 
@@ -26,7 +29,7 @@ def find_downtime_end(task: Task) -> datetime | None:
 def measure_downtime_s(task: Task, undone: Task | None = None) -> float | None:
     """Return the duration of the downtime in seconds, or None if it has not ended.
 
-    For an automatic rollback, this includes the downtime of the failed upgrade `undone`.
+    If the task is an automatic rollback, `undone` is the failed upgrade, and its downtime is included.
     """
     start = find_downtime_start(task)
     end = find_downtime_end(task)
@@ -36,9 +39,10 @@ def measure_downtime_s(task: Task, undone: Task | None = None) -> float | None:
 
 
 def is_in_downtime(task: Task | None) -> bool:
-    """Return whether a running task has intentionally stopped the cluster, so that querying it would waste time.
+    """Return whether a running task has intentionally stopped the cluster.
 
-    An automatic rollback counts from its start, because the failed upgrade has already stopped all nodes.
+    Callers use this to avoid wasting time on requests to a stopped cluster. During an automatic rollback, the cluster
+    is considered stopped from the beginning, because the failed upgrade has already stopped all nodes.
     """
     if task is None or task.status is not TaskStatus.RUNNING or not task.plan.downtime:
         return False
@@ -53,10 +57,10 @@ def has_left_cluster_down(task: Task) -> bool:
 
 
 def _get_shutdown_start(task: Task, stop: StepRow, begin: datetime) -> datetime:
-    """Return when the latest attempt to shut down a node started.
+    """Return the start time of the latest attempt to shut down a node.
 
-    A sub-step keeps the start time of its first attempt. A retry also repeats the preceding sub-step, so that one's end
-    time is used if it is later.
+    The journal keeps only the start time of a sub-step's first attempt. However, a retry also repeats the configuration
+    backup that precedes the shutdown, so the end time of that backup is used if it is later.
     """
     return max(begin, task.get_node_steps(stop.node)[SubStep.CONFIGURATION_BACKUP].end or begin)
 

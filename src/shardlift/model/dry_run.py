@@ -24,13 +24,14 @@ class NodeForecast:
     """The predicted shard movements for one node of a plan.
 
     `batch`: the node's batch number, starting at 1.
-    `copies`, `size_bytes`: what moves off the node before it stops.
+    `copies`, `size_bytes`: the number and size of the shard copies that move off the node before it stops.
     `targets`: the nodes that receive most of these copies. `other_targets` counts the remaining nodes.
-    `kept`: copies that cannot move, but are also started on another node.
-    `held`: copies that cannot move, and are started nowhere else.
-    `dropped`: copies that the engine removes while the node is excluded (`auto_expand_replicas`).
+    `kept`: copies that cannot move, but whose shard has a started copy on another node.
+    `held`: copies that cannot move, and are the only started copy of their shard.
+    `dropped`: copies that the engine removes while the node is excluded from allocation (`auto_expand_replicas`).
     `rebuilt`, `rebuilt_bytes`: copies that the engine creates after the node rejoins.
-    `waiting`: copies that stay on the node's disk with `in_place`. `alone` counts those started nowhere else.
+    `waiting`: copies that stay on the node's disk with the `in_place` strategy.
+    `alone`: waiting copies that are the only started copy of their shard.
     """
 
     name: str
@@ -82,12 +83,13 @@ class DiskPeak:
 class Forecast:
     """The result of a plan's dry run.
 
-    `stuck`: up to 100 entries that block an evacuation, then up to 100 others.
-    `unlisted_held`, `unlisted_kept`: the number of copies beyond these limits.
+    `stuck`: groups of shard copies that cannot move. Up to 100 groups that block an evacuation come first, followed by
+    up to 100 that do not.
+    `unlisted_held`, `unlisted_kept`: the number of blocking and non-blocking copies omitted because of these limits.
     `first_moves`: the moves off the first evacuated node, which the engine can validate.
     `waiting`: the number of copies that remain unassigned at the end.
-    `exhaustive`: False if not every node was tried for every copy, so a stuck copy may still be movable.
-    `leaving`: what moves off each node before it stops, by node name.
+    `exhaustive`: whether every node was tried as a target for every copy. If not, a stuck copy may still be movable.
+    `leaving`: the copies that move off each node before it stops, by node name.
     `balancing`: the final rebalancing after the last node, or None if none is needed.
     """
 

@@ -32,9 +32,11 @@ class FindingTag(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """A result that a rule reports about a node, index or cluster (`subject`), with a reason, evidence and remedy.
+    """A result that a rule reports, with a reason, evidence and a remedy.
 
-    `tag` is never stored or serialized. `commands` lists the remedy's commands, taken from it if it is a `Remedy`.
+    `subject`: the node, index or cluster that the finding is about.
+    `tag`: an internal classification that is never stored or serialized.
+    `commands`: the commands in the remedy. They are filled in automatically if `remedy` is a `Remedy` instance.
     """
 
     rule: str

@@ -31,7 +31,7 @@ class TrafficAction(StrEnum):
 
 
 class Leftovers(Choice):
-    """What a task does if requests are still in flight after the timeout."""
+    """The action that a task takes if a node still has in-flight requests after the timeout."""
 
     FAIL = "fail"
     GO_ON = "go-on"

@@ -11,7 +11,10 @@ from shardlift.text.remedy import advise
 
 
 class Purpose(Flag):
-    """A kind of host operation. Every task includes BASIC. MOVE_OUT and MOVE_IN apply to the two hosts of a move."""
+    """A kind of host operation that requires certain programs.
+
+    BASIC applies to every task. When a node moves, MOVE_OUT applies to its old host and MOVE_IN to its new host.
+    """
 
     BASIC = auto()
     BACKUP = auto()
@@ -84,7 +87,10 @@ class MissingPrograms:
 
     @classmethod
     def from_absent(cls, absent: Collection[str], kind: str) -> MissingPrograms:
-        """Create an instance from the absent programs that are relevant to the installation type."""
+        """Create an instance from the names of the programs that a host lacks.
+
+        Programs that the installation type (`kind`) does not need are ignored.
+        """
         names = tuple(name for name, program in PROGRAMS.items() if name in absent and program.kind in {"", kind})
         return cls(names, next((name for name in PACKAGE_MANAGERS if name not in absent), ""))
 

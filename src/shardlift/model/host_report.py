@@ -27,7 +27,11 @@ class InstalledPackage:
     engine_version: str = ""
 
     def find_next_version(self, engine: EngineKind) -> Version | None:
-        """Return the version that the next start would run. Other vendors' packages have their own version numbers."""
+        """Return the engine version that the node would run at its next start, or None if it is unknown.
+
+        The package version is used as a fallback only for the engine's official packages, because third-party packages
+        have their own version numbers.
+        """
         is_vendors = self.package in {engine, f"{engine}-oss"}
         return parse_version(self.engine_version or (self.version if is_vendors else ""))
 
@@ -42,21 +46,23 @@ def parse_version(text: str) -> Version | None:
 
 @dataclass(frozen=True, slots=True)
 class Rehearsal:
-    """The result of test-starting a copy of a running node on the target version, in a sandbox without network.
+    """The result of a test start of the target version, using a copy of a running node.
+
+    The copy runs in a sandbox without network access.
 
     `starts`: whether the copy started, or None if unknown.
-    `cause`: the engine's error message, or why the result is unknown.
+    `cause`: the engine's error message, or the reason that the result is unknown.
     `restarts`: whether the copy starts on the current version, or None if unknown or not tested.
-    `changes`: the configuration file changes that Shardlift makes for the target.
+    `changes`: the configuration file changes that Shardlift makes for the target version.
     `diffs`: the same changes as unified diffs, without passwords.
-    `earlier`: a successful start from the past day was reused, because nothing has changed since.
+    `earlier`: whether a successful result from the past day was reused, because nothing has changed since.
     `served`: each address where the copy served TLS, with its certificate as base64-encoded DER.
-    `metadata`: the copy included the node's metadata.
-    `unchecked`: why it is unknown whether the target accepts the metadata.
-    `refuses_metadata`: the target starts only without the metadata.
+    `metadata`: whether the copy included the node's metadata.
+    `unchecked`: the reason that the metadata could not be checked against the target version.
+    `refuses_metadata`: whether the target version starts only without the metadata.
     `start_s`: the startup time, or None if the copy did not start.
-    `start_limit_s`: the start timeout of the target's unit, or None if unlimited.
-    `tls_failed`: the start counts as failed because of a certificate.
+    `start_limit_s`: the start timeout of the target version's systemd unit, or None if unlimited.
+    `tls_failed`: whether the start counts as failed because of a certificate.
     """
 
     starts: bool | None
@@ -78,11 +84,13 @@ class Rehearsal:
 class PasswordSource:
     """The source of a systemd unit's keystore password.
 
-    `named_by`: unit, manager (only `systemctl set-environment`), or empty if it is not configured.
-    `file`: the password file, or empty if a variable holds the password itself.
-    `missing`: the engine's user cannot read the file.
-    `volatile`: the file is on tmpfs.
-    `certain`: the unit starts like the vendor's, so no custom command can supply the password.
+    `named_by`: `unit` if the unit configures the source, `manager` if only `systemctl set-environment` does, or empty
+    if no source is configured.
+    `file`: the password file, or empty if an environment variable holds the password itself.
+    `missing`: whether the engine's user is unable to read the file.
+    `volatile`: whether the file is on tmpfs.
+    `certain`: whether the unit starts the engine in the same way as the vendor's unit. If so, there is no custom
+    command that could supply the password.
     """
 
     named_by: str = ""
@@ -96,32 +104,32 @@ class PasswordSource:
 class HostReport:
     """The host conditions that affect a node's upgrade. Sizes are in bytes, and times are Unix timestamps.
 
-    `start_timeout_s`: None if unlimited.
-    `certificates`: each file with its expiry time, or with None if it is unreadable.
-    `free`: free space by mount point.
-    `interferes`: units and cron files that could modify the host during the upgrade.
-    `keystore`: none, plain, password or unknown.
+    A report for a restart includes only the conditions that affect startup.
+
+    `start_timeout_s`: the start timeout, or None if unlimited.
+    `certificates`: each certificate file with its expiry time, or with None if it is unreadable.
+    `free`: the free space, by mount point.
+    `interferes`: systemd units and cron files that could modify the host during the upgrade.
+    `keystore`: `none`, `plain`, `password` or `unknown`.
     `pinned`: the apt pin.
-    `source_problem`: empty if all package sources are reachable.
+    `source_problem`: the problem with the package sources, or empty if all are reachable.
     `offered`: the versions available from reachable sources, oldest first.
     `ahead_s`: how far the host's clock is ahead of Shardlift's.
-    `sendable`: versions, each with a file that Shardlift can upload: deb, rpm, tar or a plugin name.
-    `rehearsal`: None if none was requested.
+    `sendable`: the files that Shardlift can upload, as (version, kind) pairs. A kind is deb, rpm, tar or a plugin name.
+    `rehearsal`: the result of the rehearsal, or None if none was requested.
     `untried`: files modified since the engine last started.
     `linked`: settings files that are symbolic links.
     `package_lock`: the process that holds the package database lock.
-    `cannot_empty`: the cause and remedy if the agent would refuse to empty the node.
+    `cannot_empty`: the cause and remedy if the host agent would refuse to clear the node's data.
     `cannot_restore`: the cause and remedy if the running version is no longer installed, and a revert, rejection or
     rollback could not restore it.
+    `transport_certificates`: the files that authenticate the node to other nodes.
+    `scripted`: whether an operator's script runs before startup. Such a script may fix any reported problem.
+    `unreachable_reason`: the reason that the host did not respond. If set, all other fields are empty.
 
     Only a Compose service has `findings`, `diffs` (the file changes of an upgrade), `publishes_port` and
     `setting_files` (the project file that sets each setting through a variable). Its `rolling_findings` do not apply to
     a full-cluster restart.
-
-    A report for a restart includes only what affects startup.
-    `transport_certificates`: the files that authenticate the node to other nodes.
-    `scripted`: an operator's script runs before startup, and may fix any problem.
-    `unreachable_reason`: why the host did not respond. If set, all other fields are empty.
     """
 
     installed: InstalledPackage = InstalledPackage("", "", "", "")

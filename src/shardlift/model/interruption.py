@@ -14,10 +14,13 @@ RECORDED_WAITS = frozenset({WaitKind.PAUSE, WaitKind.WINDOW, WaitKind.GATES})
 
 @dataclass(frozen=True, slots=True)
 class Interruption:
-    """A failed attempt (kind FAILURE) or a wait between nodes (one of `RECORDED_WAITS`).
+    """A failed attempt or a wait between nodes that delayed a task.
 
-    `until` is when work resumed, or None if it has not yet. For a failure, `reason` is the cause, `order` is the
-    sub-step, and `begun_at` is when work on the node started. For a wait, `reason` completes "Waiting for ...".
+    `kind`: FAILURE, or one of `RECORDED_WAITS`.
+    `reason`: the cause of a failure. For a wait, it is the text that follows "Waiting for" in messages.
+    `until`: the time at which the task resumed, or None if it has not yet.
+    `order`: for a failure, the number of the failed sub-step.
+    `begun_at`: for a failure, the time at which work on the node started.
     """
 
     kind: str

@@ -30,7 +30,10 @@ class JobKind(StrEnum):
 
 
 class JobStatus(StrEnum):
-    """The status of a job. RUNNING includes waiting, and an UPGRADE job waits for an operator instead of failing."""
+    """The status of a job.
+
+    A job stays RUNNING while it is waiting. An UPGRADE job never fails, but waits for an operator instead.
+    """
 
     RUNNING = "RUNNING"
     SUCCESS = "SUCCESS"
@@ -49,21 +52,21 @@ class LastHop:
 
 @dataclass(frozen=True, slots=True)
 class Job:
-    """A background operation that the runner resumes after a crash.
+    """A background operation that the job runner resumes after a crash.
 
-    No position is stored, because each stage detects whether it is already complete.
+    A job needs no checkpoint to resume from, because each stage detects whether it is already complete.
 
-    `request`: the full request. Each hop uses it with the corresponding entry of `images`.
+    `request`: the full upgrade request. Each hop uses it with the corresponding entry of `images`.
     `task_ids`: the tasks of the hops that have started.
-    `rebuilds`: the index rebuilds that have started or are about to.
+    `rebuilds`: the index rebuilds that have started or are about to start.
     `after`: the job in the same group that must succeed first.
-    `group_id`: shared by jobs that were stored together. None for a job created with its first task.
-    `aborting`: the job was aborted or has an `error`, and runs only until all indices accept writes again or its
-    sandbox is removed.
-    `waits.until`: when the runner retries.
-    `progress`: the `stage`, and the counters of an `Operation`.
-    `act`: the requester, for the audit record of a failure.
-    `worker`: the process that does not have to wait for `waits.until`.
+    `group_id`: an ID shared by jobs that were stored together, or None for a job created with its first task.
+    `aborting`: whether the job is cleaning up after an abort or an `error`. It then runs only until all indices accept
+    writes again or its sandbox is removed.
+    `waits.until`: the time of the runner's next attempt.
+    `progress`: the current `stage`, and the counters of an `Operation`.
+    `act`: the requester, who is named in the audit record if the job fails.
+    `worker`: the process that may run the job immediately. Other processes must wait until `waits.until`.
     """
 
     id: str

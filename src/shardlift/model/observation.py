@@ -64,7 +64,10 @@ class ObservedHealth:
 
     @property
     def is_state_recovered(self) -> bool:
-        """Whether the cluster state is recovered. Only an unrecovered cluster is red without having any shards."""
+        """Whether the engine has recovered the cluster state.
+
+        A red status with no shards at all occurs only before that recovery, so it identifies an unrecovered cluster.
+        """
         return self.status is not Health.RED or bool(self.active_shards or self.initializing or self.unassigned)
 
 
@@ -131,7 +134,7 @@ class ObservedNode:
     def is_possibly_containerized(self) -> bool:
         """Whether the node might run in a container.
 
-        OpenSearch images look like an archive in /usr/share/opensearch.
+        A node in an OpenSearch container is indistinguishable from an archive installation in /usr/share/opensearch.
         """
         return self.is_named_after_container or (
             not self.is_package_install and self.home == f"/usr/share/{self.engine}"
@@ -153,9 +156,9 @@ class ObservedNode:
 
     @property
     def is_dedicated_frozen_node(self) -> bool:
-        """Whether the node stores only a snapshot cache.
+        """Whether the node belongs only to the frozen tier, and so stores only a snapshot cache.
 
-        The cache fills the disk, and the engine ignores that usage.
+        High disk usage is normal on such a node. The cache fills the disk, and the engine ignores that usage.
         """
         return {role for role in self.roles if role == "data" or role.startswith("data_")} == {"data_frozen"}
 
@@ -203,7 +206,7 @@ class ShardCopy:
     def is_serving(self) -> bool:
         """Whether this copy could serve the shard on its own.
 
-        A relocation source serves until its target takes over.
+        A relocating copy counts, because it keeps serving requests until the relocation is complete.
         """
         return self.state in _SERVING and not self.search_only
 
@@ -238,7 +241,10 @@ class ObservedIndex:
 
     @property
     def is_auto_expanded_to_all(self) -> bool:
-        """Whether replicas auto-expand to every data node. Such copies exist elsewhere and do not need to move."""
+        """Whether the index's replicas auto-expand to every data node.
+
+        Its shard copies do not need to move off a node, because the other data nodes already have their own.
+        """
         return self.settings.get("index.auto_expand_replicas", "false").endswith("-all")
 
     @property
@@ -261,7 +267,10 @@ class ObservedIndex:
 
     @property
     def is_verified_read_only(self) -> bool:
-        """Whether Elasticsearch has verified that the index is read-only. A 7.x write block is not sufficient."""
+        """Whether Elasticsearch has verified that the index is read-only.
+
+        A write block that was set on Elasticsearch 7.x does not count as verification.
+        """
         if self.closed and self._is_setting_enabled("index.verified_before_close"):
             return True
         blocked = self._is_setting_enabled("index.blocks.write") or self._is_setting_enabled("index.blocks.read_only")
@@ -434,9 +443,11 @@ class MoveVerdict:
 
 @dataclass(frozen=True, slots=True)
 class RetentionLease:
-    """A shard copy's peer recovery retention lease, which determines whether recovery uses operations or files.
+    """The peer recovery retention lease of a shard copy.
 
-    `behind`: the operations that the lease still retains although the copy already has them.
+    The lease determines whether the copy can recover by replaying operations, or must copy files.
+
+    `behind`: the number of operations that the lease still retains although the copy already has them.
     `age_s`: the time since the last renewal. Leases are renewed every 30 s.
     `docs`: the shard's document count.
     """

@@ -42,10 +42,10 @@ class OutgoingCopies:
 
 @dataclass(frozen=True, slots=True)
 class FinalBalancing:
-    """An estimate of the engine's automatic rebalancing after the last node.
+    """An estimate of the engine's automatic shard rebalancing after a task has finished its last node.
 
-    `size_bytes`: the amount that the busiest node sends or receives.
-    `rounds`: the number of consecutive rounds of relocations, because only a few copies relocate at a time.
+    `size_bytes`: the amount of data that the busiest node sends or receives.
+    `rounds`: the number of consecutive rounds of relocations. The engine relocates only a few copies in each round.
     """
 
     size_bytes: int
@@ -84,7 +84,8 @@ class NewHost:
     def reverse_name_map(self) -> dict[str, str]:
         """A mapping from the new host's names to the old ones, for reverting a move.
 
-        If several old names map to the same new name, the old address takes precedence, followed by the last name.
+        If several old names share one new name, it maps back to the old address if that is one of them. Otherwise, it
+        maps back to the one that is listed last.
         """
         return {new: old for old, new in self.name_map.items()}
 
@@ -93,24 +94,26 @@ class NewHost:
 class NodePlan:
     """The plan for one node. `node_id` and `name` do not change during the task.
 
-    `drained`: all shard copies are evacuated before the node stops.
-    `moves_last_copies`: only shards without another started copy are evacuated.
-    `fresh_data`: the node rejoins with an empty data directory.
-    `repair`: the node was already out of the cluster at planning time.
-    `canary`: the node receives no shard copies until an operator approves it.
-    `from_version`: empty if unknown.
+    `drained`: whether all shard copies are evacuated before the node stops.
+    `moves_last_copies`: whether only shards without another started copy are evacuated.
+    `fresh_data`: whether the node rejoins with an empty data directory.
+    `repair`: whether the node was already out of the cluster at planning time.
+    `canary`: whether the node needs an operator's approval before it receives shard copies.
+    `from_version`: the node's version before the task, or empty if unknown.
     `to_zone`: the new zone, or None if unchanged.
-    `host`: set if the node moves to another host.
-    `leaving`: what the dry run expects to move off the node, or None without a dry run. Used only for the ETA.
-    `lacks_old_version`: the check found that the host could not restore the running version.
+    `host`: the new host, if the node moves.
+    `leaving`: the copies that the dry run expects to move off the node, or None without a dry run. Used only for the
+    ETA.
+    `lacks_old_version`: whether the check found that the host could not restore the running version.
 
-    With the `surge` strategy, several nodes share the spare node named `spare`. `fills` is the node that receives this
-    node's copies: first the spare node, and then the previously upgraded node, which is empty. The last of these nodes
-    removes the spare node in one of two ways. With `takes_over`, it gets the data directory of the stopped spare node.
-    With `empties_spare`, the copies relocate from the spare node back to it.
+    With the `surge` strategy, a group of nodes shares one spare node, whose name is in `spare`. `fills` names the node
+    that receives this node's copies. The group's first node sends its copies to the spare node, and each later node
+    sends them to the previously upgraded node, which is empty. The spare node is removed with the group's last node, in
+    one of two ways. If `takes_over` is set, the spare node stops and the last node gets its data directory. If
+    `empties_spare` is set, the spare node's copies relocate to the last node.
 
-    `spare_zone` is set if the spare node is a temporary master, and is the zone where it votes while dedicated masters
-    change zones. It joins before the first of them stops, and leaves after the last one rejoins.
+    If `spare_zone` is set, the spare node is a temporary master that votes in that zone while dedicated masters change
+    zones. It joins before the first dedicated master stops, and leaves after the last one rejoins.
     """
 
     node_id: str
@@ -138,12 +141,15 @@ class NodePlan:
 
     @property
     def should_create_spare(self) -> bool:
-        """Whether this is the first node to use its spare node, which must therefore be created and started."""
+        """Whether the spare node must be created and started, because this node is the first to use it."""
         return self.spare is not None and self.fills == self.spare
 
     @property
     def stopped_spares(self) -> frozenset[str]:
-        """The spare node's name, if it stops together with this node to hand over its data directory."""
+        """The names of the spare nodes that stop together with this node.
+
+        The set contains the spare node if this node takes over its data directory, and is otherwise empty.
+        """
         return frozenset({self.spare}) if self.takes_over and self.spare else frozenset()
 
 
@@ -189,10 +195,10 @@ class ForcedZones:
         return get_forced_awareness_key(self.attribute)
 
     def get_interim_zones(self, forced: Iterable[str]) -> tuple[str, ...]:
-        """Return the forced zones while nodes move: `forced` without the zones that lose their data nodes.
+        """Return the forced awareness zones to use while nodes are moving.
 
-        The result may be empty, which forces nothing. If the only zone stayed in the list, the engine would still
-        reserve copies for it after its last node has left.
+        Zones that lose their data nodes are removed from `forced`, even if this empties the list and so disables forced
+        awareness. Otherwise, the engine would still reserve shard copies for a zone after its last node has left.
         """
         return tuple(zone for zone in forced if zone not in self.emptied)
 
@@ -212,19 +218,20 @@ class Plan:
 
     `image_id`: the target image for all nodes.
     `zones`: the requested zone change, if any.
-    `forced`: None if forced awareness does not change.
-    `aware`: zone awareness is enabled after the last node.
+    `forced`: the changes to the forced awareness zones, or None if there are none.
+    `aware`: whether zone awareness is enabled after the last node is done.
     `zone_attribute`: the node attribute that contains the zone.
     `balancing`, `balancing_max_s`: the estimated final rebalancing, and its timeout as configured at task creation.
     Both are used only for the ETA, and are None in plans stored by older releases.
-    `downtime`: a full-cluster restart, with all nodes in a single batch.
+    `downtime`: whether this is a full-cluster restart, with all nodes in a single batch.
     `downtime_s`: how long the cluster is expected to be unavailable.
-    `keeps`: the image that all nodes run before such an upgrade, if their hosts save rollback data.
+    `keeps`: the image that all nodes ran before the upgrade. It is set only for a full-cluster restart in which the
+    hosts save rollback data.
     `undoes`: the ID of the upgrade that a rollback or rejection undoes.
-    `automatic`: no operator confirmed this rollback, so it must not lose any writes.
-    `warnings`: risks to show to the operator, as sentences.
+    `automatic`: whether this is a rollback that no operator confirmed. Such a rollback must not lose any writes.
+    `warnings`: sentences that describe risks to the operator.
     `findings`: the warnings from the admission check.
-    `removable_settings`: the cluster settings that an upgrade removes if the target archives them.
+    `removable_settings`: the cluster settings that an upgrade removes if the target version archives them.
     """
 
     cluster_id: str
@@ -256,8 +263,9 @@ class Plan:
 
     @property
     def needs_final_rebalancing(self) -> bool:
-        """Whether the engine has shard copies to rebalance after the last node.
+        """Whether the engine has shard copies to rebalance after the last node is done.
 
-        With spare nodes it has none, because the last node ends up with the copies of the first one.
+        Evacuations that use a spare node need no rebalancing. They leave no node empty, because the last node receives
+        the copies that the first node moved to the spare node.
         """
         return self.aware or any(node.drained and node.spare is None for node in self.nodes)

@@ -13,7 +13,10 @@ from shardlift.model.values.zones import parse_time_zone
 
 
 class BreachAction(Choice):
-    """The action to take when a gate's limit is exceeded. `wait` pauses the task if the wait times out."""
+    """The action to take when a gate's limit is exceeded.
+
+    With WAIT, the task waits until the limit is met again, and pauses if that wait times out.
+    """
 
     WAIT = "wait"
     PAUSE = "pause"
@@ -45,10 +48,11 @@ class Gates:
 
 @dataclass(frozen=True, slots=True)
 class Window:
-    """A maintenance window in which work on a node may start, on `days` (0 is Monday).
+    """A weekly maintenance window during which work on a node may start.
 
-    `begin_min` and `end_min` are minutes since midnight. The time zone is `UTC`, an offset such as `+02:00`, or an IANA
-    name. If the end is not after the start, the window ends on the next day.
+    `days` contains weekday numbers, where 0 is Monday. `begin_min` and `end_min` are minutes since midnight. If the end
+    is not after the start, the window ends on the next day. The time zone is `UTC`, an offset such as `+02:00`, or an
+    IANA name.
     """
 
     days: frozenset[int]
@@ -78,9 +82,10 @@ class Window:
         return str(WeeklyHours(self.days, self.begin_min, self.end_min, self.zone))
 
     def list_occurrences(self, now: datetime) -> list[tuple[datetime, datetime]]:
-        """Return the UTC start and end of each occurrence, from the day before `now` until two weeks after it.
+        """Return the UTC start and end times of the window's occurrences around `now`.
 
-        One week is not enough, because daylight saving time can skip a one-hour window.
+        The list covers the previous day and the next two weeks. A daylight saving time change can skip a one-hour
+        window entirely, so a single week might contain no usable occurrence.
         """
         tz = parse_time_zone(self.zone)
         today = now.astimezone(tz).date()
@@ -98,15 +103,15 @@ class Window:
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """Options that control how a task proceeds between nodes, and who performs the work on the hosts.
+    """Options that control how a task proceeds between nodes, and who performs the host operations.
 
-    `canary`: the first node rejoins without shards and waits for approval.
+    `canary`: whether the first node rejoins without shards and waits for approval.
     `windows`: the maintenance windows. If empty, work on a node can start at any time.
-    `by_hand`: an operator performs the host work, and Shardlift does the rest.
-    `host_command`: this command performs the host work instead.
-    `script`: a file on the server that each host runs while its node is down for a restart.
-    `reboot`: the host then reboots.
-    `downtime`: all nodes stop together, and there is no canary.
+    `by_hand`: whether an operator performs the host operations, while Shardlift performs all other steps.
+    `host_command`: a command that performs the host operations in place of the operator.
+    `script`: a file on the Shardlift server that each host runs while its node is down for a restart.
+    `reboot`: whether each host reboots while its node is down, after running any script.
+    `downtime`: whether all nodes stop together. Such a task has no canary.
     """
 
     canary: bool = False
@@ -120,7 +125,10 @@ class Policy:
 
     @property
     def is_operator_managed(self) -> bool:
-        """Whether an operator or a host command performs the host work. In that case, nodes always keep their disks."""
+        """Whether an operator or a host command, rather than Shardlift, performs the host operations.
+
+        In that case, nodes always keep their disks.
+        """
         return self.by_hand or bool(self.host_command)
 
 
@@ -131,7 +139,10 @@ def is_window_open(windows: Iterable[Window], now: datetime) -> bool:
 
 
 def get_next_window_start(windows: Iterable[Window], now: datetime) -> datetime:
-    """Return when the next maintenance window opens, in UTC, or `now` if one is open or none is configured."""
+    """Return the UTC start time of the next maintenance window.
+
+    Returns `now` if a window is already open or no windows are configured.
+    """
     windows = tuple(windows)
     if is_window_open(windows, now):
         return now
@@ -139,9 +150,10 @@ def get_next_window_start(windows: Iterable[Window], now: datetime) -> datetime:
 
 
 def describe_window_in_local_time(text: str, now: datetime, here: tzinfo | None = None) -> str | None:
-    """Describe a window without a time zone in the zone `here`, which defaults to this machine's.
+    """Describe a maintenance window in local time, if its time zone defaulted to UTC.
 
-    Return None if the window specifies a time zone, or if local time equals UTC.
+    `here` is the local time zone, and defaults to that of this machine. Returns None if the window specifies a time
+    zone, or if local time equals UTC.
     """
     window = Window.parse_all(text)[0]
     if parse_weekly_hours(text)[0].zone:

@@ -26,7 +26,10 @@ class ReadFilter:
     role: str = ""
 
     def can_match(self, names: tuple[str, ...]) -> bool:
-        """Return False only if the filter certainly applies to none of these index and alias names."""
+        """Return whether the filter might apply to any of the given index or alias names.
+
+        Patterns that Shardlift cannot evaluate are assumed to match, so a result of False is certain.
+        """
         return any(
             not _WILDCARD_PATTERN.fullmatch(pattern) or any(fnmatchcase(name, pattern) for name in names)
             for pattern in self.patterns

@@ -75,12 +75,12 @@ class Readiness:
     `expiry`: the expiry date of each certificate on the responding node, by path.
     `old_security`: whether the security plugin's documents have the legacy format that OpenSearch 3 cannot read.
     `agents`: the user agents seen by the responding node, such as `Filebeat/7.17.0`.
-    `served`: the expiry date of the certificate at each URL, which may belong to a proxy.
-    `open_searches`: the scroll and point-in-time contexts (one per shard) on each node that has any.
-    `date_formats`: the date formats in each template, only on Elasticsearch 6.
-    `nested_documents`: only known before OpenSearch 2.12.
+    `served`: the expiry date of the certificate at each URL. The certificate may belong to a proxy.
+    `open_searches`: the number of scroll and point-in-time contexts (one per shard) on each node that has any.
+    `date_formats`: the date formats in each template. They are collected only on Elasticsearch 6.
+    `nested_documents`: whether the cluster has nested documents. This is checked only before OpenSearch 2.12.
     `containers`: the nodes that run in a container.
-    `data_mounts`: by node name, and only fetched if there are containers.
+    `data_mounts`: the mounts of the data paths, by node name. They are fetched only if there are containers.
     `endpoints`: the number of URLs that Shardlift uses to reach the cluster.
     `authentication`: the enabled authentication methods.
     `unknown_settings`: the nodes that did not report their settings, or that hide their paths.

@@ -1,7 +1,8 @@
-"""Builds a temporary repository that tests whether a definition works without the settings that the engine hides.
+"""A temporary snapshot repository that tests whether a repository depends on hidden settings.
 
-No response shows `access_key` and `secret_key` in the settings of an S3 repository. Registering the visible definition
-again would delete them from the cluster state.
+The engine omits an S3 repository's `access_key` and `secret_key` settings from all responses. Registering the
+repository again with only its visible settings would delete those credentials from the cluster state. The probe tests
+whether the visible settings work on their own.
 """
 
 from __future__ import annotations
@@ -16,10 +17,12 @@ _WITHOUT_INLINE_SECRETS = frozenset({"fs", "url", "hdfs", "gcs", "azure"})
 
 
 def build_probe(definition: Definition) -> Definition | None:
-    """Return the definition for an empty subdirectory, or None if this type of repository has no hidden settings.
+    """Return the definition of a probe repository in an empty subdirectory of the given repository.
 
-    At the same location, the probe would get the repository's UUID. Elasticsearch would then refuse to unregister it
-    while searchable snapshots are mounted.
+    Returns None if this type of repository has no hidden settings.
+
+    The subdirectory is needed because a probe at the same location would get the original repository's UUID.
+    Elasticsearch would then refuse to unregister the probe while searchable snapshots are mounted.
     """
     settings = definition.get("settings", {})
     if settings.get("delegate_type", definition["type"]) in _WITHOUT_INLINE_SECRETS:

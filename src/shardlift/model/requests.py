@@ -68,9 +68,12 @@ class CreateClusterRequest:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RuleOptions:
-    """The options of a request that rules read. Each field reaches `RuleInput` under the same name.
+    """The request options that affect the rules.
 
-    `backup_check`: every index must be in a successful snapshot. `load_check`: refuse while the nodes are under load.
+    Each field is passed to `RuleInput` under the same name.
+
+    `backup_check`: whether every index must be in a successful snapshot.
+    `load_check`: whether to reject the request while the nodes are under load.
     `batch_size`: the maximum number of nodes that stop together.
     """
 
@@ -85,12 +88,13 @@ RULE_FLAGS = tuple(option.name for option in fields(RuleOptions) if option.defau
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskOptions(RuleOptions):
-    """The request options that apply to each resulting task.
+    """The request options that apply to each task created for the request.
 
     `policy`: how the task proceeds from node to node.
-    `rehearse`: with host access, first test-start a copy of each node on the target image. None means yes for a task
-    and no for a check.
-    `needs_batches`: reject the request if nodes can only stop one at a time, for clients that do not preview the plan.
+    `rehearse`: whether to first test-start a copy of each node on the target image, which requires host access. If
+    None, a task rehearses and a check does not.
+    `needs_batches`: whether to reject the request if nodes can only stop one at a time. This is for clients that do not
+    preview the plan.
     """
 
     agency: str = ""
@@ -100,7 +104,7 @@ class TaskOptions(RuleOptions):
 
 
 def extract_options(source: RuleOptions, kind: type[RuleOptions]) -> dict[str, Any]:
-    """Return the values of the options that `kind` declares, as keyword arguments."""
+    """Return the fields of `source` that the options class `kind` defines, as keyword arguments."""
     return {option.name: getattr(source, option.name) for option in fields(kind)}
 
 
@@ -129,10 +133,12 @@ class UpgradeRequest(TaskOptions):
 
 
 class UpgradeKind(StrEnum):
-    """How an upgrade is stored.
+    """The form in which an upgrade request is stored.
 
-    TASK: a single task. PATH: a job that starts together with the task of its first hop. GROUP: one job for each
-    cluster, whose first task starts later, after the snapshot or after the previous cluster.
+    TASK: a single task.
+    PATH: a job that starts together with the task of its first hop.
+    GROUP: one job for each cluster. A job starts its first task later, once the snapshot is taken or the previous
+    cluster is upgraded.
     """
 
     TASK = auto()
@@ -141,7 +147,10 @@ class UpgradeKind(StrEnum):
 
 
 def choose_upgrade_kind(*, clusters: int, hops: int, via: Sequence[str], snapshot: bool) -> UpgradeKind:
-    """Return the simplest upgrade kind that fits the request. `hops` is the maximum over all clusters."""
+    """Return the simplest upgrade kind that fits the request.
+
+    `hops` is the length of the longest upgrade path among the requested clusters.
+    """
     if clusters > 1 or snapshot:
         return UpgradeKind.GROUP
     return UpgradeKind.PATH if hops > 1 or via else UpgradeKind.TASK

@@ -101,9 +101,10 @@ class Suspension:
 
 @dataclass(frozen=True, slots=True)
 class RestoreReport:
-    """The results of a restore other than its indices.
+    """A report on the cluster objects, dependencies and warnings of a snapshot restore.
 
-    `not_needed` lists the saved objects that a partial restore skipped.
+    It does not cover the restored indices themselves. `not_needed` lists the saved objects that a partial restore
+    skipped.
     """
 
     created: tuple[ObjectName, ...] = ()

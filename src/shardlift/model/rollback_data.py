@@ -10,12 +10,16 @@ from shardlift.model.image import Version
 
 @dataclass(frozen=True, slots=True)
 class RollbackData:
-    """The rollback data saved on each host by the upgrade `task_id`, until `task finalize` or a rollback frees it.
+    """The rollback data that an upgrade saved on each host.
 
-    `image_id`, `release`: the previous image, the latter as `engine:version`.
-    `since`: when the first node stopped. A rollback loses all later writes.
-    `size_bytes`: the total for all nodes. The data uses no extra space at first, and grows to at most this size as the
-    engine merges segments.
+    The data is kept until `task finalize` or a rollback frees it.
+
+    `task_id`: the ID of the upgrade task.
+    `image_id`: the ID of the previous image.
+    `release`: the previous release, as `engine:version`.
+    `since`: the time at which the first node stopped. A rollback loses all later writes.
+    `size_bytes`: the total size for all nodes. The data uses no extra space at first, and grows to at most this size as
+    the engine merges segments.
     """
 
     task_id: str

@@ -27,7 +27,7 @@ class Simulation:
 
 
 class FaultKind(Choice):
-    """The faults that a test can inject. docs/emulator.md has a line for each."""
+    """The kinds of faults that a test can inject. See docs/emulator.md for their descriptions."""
 
     STEP = "step"
     CALL = "call"

@@ -31,9 +31,10 @@ class VerificationStatus(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class VerificationResult:
-    """One attempt to verify a repository. It passed if both reasons are empty.
+    """The result of one attempt to verify a repository.
 
-    `failure`: why the engine rejected the repository. `skipped`: why the verification could not run.
+    `failure` is the reason that the engine rejected the repository, and `skipped` is the reason that the verification
+    could not run. The verification passed if both are empty.
     """
 
     location: str

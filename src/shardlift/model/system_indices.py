@@ -25,7 +25,10 @@ class IndexDocument:
 
 @dataclass(frozen=True, slots=True)
 class DocumentSet:
-    """The saved documents of the index with this `uuid`. `pages` lists their page numbers in the store."""
+    """A reference to the saved documents of one index.
+
+    `uuid` identifies the index. The documents are stored in numbered pages, which `pages` lists.
+    """
 
     uuid: str
     pages: tuple[int, ...]
@@ -36,12 +39,13 @@ class DocumentSet:
 class SavedIndex:
     """The state of an unfinished system index rebuild. It is stored before the index is changed.
 
-    `blocked`: an operator had blocked writes.
-    `documents`: None until all are saved and verified. Once this is set, the index may have been deleted.
-    `interim`: the documents of indices that a plugin created while this one was missing, newest first.
-    `replicated`: every shard had a started replica.
-    `verified`: the new index was found complete.
-    `conflicts`: the IDs of interim documents that the new index did not take.
+    `blocked`: whether an operator had blocked writes to the index before the rebuild.
+    `documents`: the saved documents, or None until all are saved and verified. Once this is set, the original index may
+    have been deleted.
+    `interim`: the documents of indices that a plugin created while the original was missing, newest first.
+    `replicated`: whether every shard had a started replica.
+    `verified`: whether the new index has been verified to be complete.
+    `conflicts`: the IDs of interim documents that are missing or different in the new index.
     """
 
     definition: IndexBody
@@ -65,10 +69,11 @@ class SavedIndex:
 class StartupSettings:
     """The settings that a node is running with or would start with, including those that the REST API hides.
 
-    `options`: the values of `-E` options, which take precedence over the files.
-    `files`: the settings in each version of the settings file, by a description of that version.
-    `edited`: why the running process may have read a different settings file, or empty.
-    `unknown`: why any setting may have a different value, or empty.
+    `options`: the values of `-E` command-line options, which take precedence over the files.
+    `files`: the settings in each variant of the settings file, such as the current file and the container image's
+    default. Each key describes the variant.
+    `edited`: a message if the settings file may have changed since the process read it, or else empty.
+    `unknown`: the reason that the settings could not be determined reliably, or empty if they could.
     """
 
     options: Mapping[str, str] = field(default_factory=dict, repr=False)

@@ -78,7 +78,10 @@ class StepStatus(StrEnum):
 
 
 class Preparation(StrEnum):
-    """The pending host preparation of a task. Both include the download; only REHEARSE starts a copy of each node."""
+    """The kind of host preparation that a task has yet to perform.
+
+    Both kinds download the target version. REHEARSE also test-starts a copy of each node.
+    """
 
     INSPECT = "inspect"
     REHEARSE = "rehearse"
@@ -106,8 +109,9 @@ class StepRow:
 
     `evidence`: JSON-serializable observations, findings and the tail of the engine log.
     `revision`: the task revision at which the row last changed.
-    `progress`: while RUNNING, `waiting_for`, `shards_left`, `bytes_left`, `recovery_limit_bytes_per_s` and
-    `lease_wait_s` (about how long sub-step 4 waits for the engine, counted from `begin`).
+    `progress`: details of a RUNNING sub-step. Its keys include `waiting_for`, `shards_left`, `bytes_left`,
+    `recovery_limit_bytes_per_s` and `lease_wait_s`. The last is the approximate time that sub-step 4 waits for the
+    engine, measured from `begin`.
     """
 
     task_id: str
@@ -125,17 +129,20 @@ class StepRow:
 
     @property
     def is_work_done(self) -> bool:
-        """Whether the sub-step is RUNNING only because the task has not ended yet."""
+        """Whether the sub-step has completed its actions, but stays RUNNING until the task ends."""
         return self.status is StepStatus.RUNNING and WORK_DONE_AT in self.progress
 
     @property
     def waits(self) -> Wait | None:
-        """What the sub-step is waiting for, or None if it is not waiting."""
+        """The condition that the sub-step is waiting for, or None if it is not waiting."""
         return Wait.from_progress(self.progress) if self.status is StepStatus.RUNNING else None
 
     @property
     def done_at(self) -> datetime | None:
-        """The time when the work finished, or None. The last sub-step ends later than this, together with the task."""
+        """The time at which the sub-step completed its actions, or None if it has not.
+
+        For a task's last sub-step, this is earlier than `end`, because that sub-step stays RUNNING until the task ends.
+        """
         done_at = self.progress.get(WORK_DONE_AT) or self.evidence.get(WORK_DONE_AT)
         return datetime.fromisoformat(str(done_at)) if done_at else self.end
 
@@ -150,19 +157,21 @@ class StepRow:
 class Task:
     """An accepted request to operate on a cluster, with its plan and progress.
 
-    `steps`: sorted in plan order, then sub-step order.
+    `steps`: the journal rows, sorted in plan order and then in sub-step order.
     `current`: the nodes being worked on.
     `completed`: the nodes whose 13 sub-steps all succeeded.
-    `execute_times`: 1 plus the number of retries.
-    `revision`: increases with every journal write, so that readers can wait for the next change.
-    `paused`: set on a RUNNING task by an operator or the policy. The task finishes its current node, and is then
-    `at_rest` for as long as necessary.
+    `execute_times`: the number of attempts, which is 1 plus the number of retries.
+    `revision`: a counter that increases with every journal write, so that readers can wait for the next change.
+    `at_rest`: whether the task is idle, rather than working on a node.
+    `paused`: whether an operator or the policy has paused the RUNNING task. The task finishes its current node, and
+    then stays idle without a timeout.
     `hold_until`: the start of the maintenance window that the task is waiting for.
-    `between_nodes`: why the next node has not started, or that the cluster is unreachable.
-    `approved`: the canary may receive shards.
-    `rejected`: an operator has requested that the canary be reverted to its old version.
-    `to_prepare`: None once the hosts are prepared. Until then, the task is `at_rest`.
-    `queue_position`: computed on read, where 1 is next. None if the task is not queued.
+    `between_nodes`: the condition that delays the next node. It is also set while the cluster is unreachable.
+    `approved`: whether the canary may receive shards.
+    `rejected`: whether an operator has requested that the canary be reverted to its old version.
+    `to_prepare`: the pending host preparation, or None once the hosts are prepared. Until then, `at_rest` is true.
+    `queue_position`: the position in the queue, where 1 is next, or None if the task is not queued. It is computed when
+    the task is read.
     """
 
     id: str
@@ -232,7 +241,7 @@ class Task:
 
     @cached_property
     def waits(self) -> Wait | None:
-        """What the task is waiting for, either in its running sub-step or between nodes."""
+        """The condition that the task is waiting for, either in its running sub-step or between nodes."""
         if self.status is not TaskStatus.RUNNING:
             return None
         if self.at_rest and self.paused:
@@ -244,7 +253,7 @@ class Task:
 
     @property
     def warnings(self) -> tuple[str, ...]:
-        """Warnings about nodes that rejoined without their data, and about risks to recovery."""
+        """Warnings about nodes that rejoined without their data, and about risks in returning to the old version."""
         rejoins = (row for row in self.steps if row.order == SubStep.CLUSTER_REJOIN)
         emptied = (
             f"{row.node} rejoined without its data: its node ID has changed. Check path.data and its volume."
@@ -255,7 +264,11 @@ class Task:
 
     @property
     def _recovery_risks(self) -> tuple[str, ...]:
-        """The risks of this full-cluster restart or rejection, or of rejecting this upgrade's canary."""
+        """Warnings about the risks in returning to the old version.
+
+        They apply to a full-cluster restart, to a canary rejection, and to an upgrade whose canary can still be
+        rejected.
+        """
         running = self.status is TaskStatus.RUNNING
         undecided = running and self.kind is TaskKind.UPGRADING and self.policy.canary and not self.approved
         if self.policy.host_command and (undecided or (running and self.kind is TaskKind.REJECTING)):
@@ -313,7 +326,7 @@ class Task:
 
     @cached_property
     def _node_states(self) -> Mapping[str, tuple[bool, bool]]:
-        """For each node, whether all sub-steps have succeeded and whether any has started."""
+        """A mapping from each node name to the pair (all sub-steps succeeded, any sub-step started)."""
         return {
             node: (countOf(map(_STATUS, rows), _SUCCESS) == len(rows), any(map(_BEGIN, rows)))
             for node, rows in self._steps_by_node.items()
@@ -321,7 +334,7 @@ class Task:
 
 
 def get_failure_cause(desc: str, evidence: Mapping[str, object]) -> str:
-    """Return why a sub-step failed, preferring the cause from the engine log over Shardlift's error."""
+    """Return the cause of a sub-step's failure, preferring the engine log over Shardlift's error message."""
     return str(evidence.get("cause") or evidence.get("error") or desc)
 
 
@@ -338,11 +351,18 @@ def describe_partial_progress(task: Task, done: Sequence[str], image: Image | No
 
 
 def _format_target_name(plan: Plan, image: Image) -> str:
-    """Return the target's `engine:version`, or its display name if a node already runs the same version."""
+    """Return the name of the target image for use in messages.
+
+    This is normally `engine:version`. If a node already runs the same version, the image's display name is used
+    instead.
+    """
     same = str(image.version) in {node.from_version for node in plan.nodes}
     return image.display_name if same else image.reference
 
 
 def describe_failure(node: str, order: int, step_name: str, error: object) -> str:
-    """Return the start of `fail_message`. Stored tasks have this format, and views omit it to show only the notes."""
+    """Format the description of a failed sub-step that begins a task's `fail_message`.
+
+    The format must match that of stored tasks, because views strip this prefix to show only the notes that follow it.
+    """
     return f"{node}, sub-step {order} ({step_name}): {error}"

@@ -46,8 +46,9 @@ class LoadCounters:
     ) -> LoadCounters:
         """Compute the load between two samples of node statistics.
 
-        `since` is the time of the earlier sample. Without one, the load is counted from node startup. Counters reset
-        when a node restarts. A process that started before `since` but is missing from the earlier sample is ignored.
+        `since` is the time of the earlier sample. Counters reset when a node restarts, so samples are matched by engine
+        process. If a process is missing from the earlier sample, its load is counted from its startup. However, it is
+        ignored if `since` is given and the process started before that time.
         """
         processes = {node.ephemeral_id: _get_counters(node) for node in earlier if node.search_total is not None}
         total = cls()
@@ -82,10 +83,11 @@ class Point:
 
 @dataclass(frozen=True, slots=True)
 class TimeSeries:
-    """A task's load measurements, with at most one point per `step_s`. The step grows as the task runs longer.
+    """The load measurements of a task over time.
 
-    `before` is the load before the first node started. `slowest` is the point with the highest search latency, and is
-    never downsampled.
+    `step_s`: the length of a time bucket, which holds at most one point. It grows as the task runs longer.
+    `before`: the baseline load before work on the first node started.
+    `slowest`: the point with the highest search latency. It is never downsampled.
     """
 
     before: LoadCounters | None = None
@@ -105,7 +107,10 @@ class TimeSeries:
 
     @property
     def is_complete(self) -> bool:
-        """Whether the load was measured without gaps. A long step may hide a short gap."""
+        """Whether the load was measured without gaps.
+
+        A gap that is short relative to the bucket length (`step_s`) may go undetected.
+        """
         steps = (later.at - earlier.at for earlier, later in pairwise(self.points))
         seen = all(point.load is not None for point in self.points)
         return seen and all(step.total_seconds() <= GAP_STEPS * self.step_s for step in steps)

@@ -1,11 +1,12 @@
 """Recorded results of repository verifications, and the snapshots that they disqualify as backups.
 
 The engines report `SUCCESS` for a snapshot even if each node wrote its shards to a separate, unshared directory.
-Verification detects that, but it writes test files, so a check can only use the recorded result.
+Repository verification detects this problem. A read-only check cannot run the verification, which writes test files, so
+it uses the recorded result instead.
 
-A repair does not fix the snapshots taken while the repository was broken, and it is unknown when it broke. Every
-snapshot since the last successful verification therefore stays suspect. Snapshots are identified by UUID, because
-Shardlift's clock and the cluster's clock can differ.
+Repairing a repository does not fix the snapshots taken while it was broken, and the time at which it broke is unknown.
+Every snapshot since the last successful verification therefore stays suspect. These snapshots are tracked by UUID
+rather than by timestamp, because Shardlift's clock and the cluster's clock can differ.
 """
 
 from __future__ import annotations
@@ -34,7 +35,8 @@ class Verifications:
     def find_result(self, repository: str, location: str) -> VerificationResult | None:
         """Return a repository's latest verification result, or None if there is none for its current location.
 
-        A repository rotated to a subdirectory keeps its result, because it uses the same storage.
+        The result stays valid if Shardlift has switched the repository to a subdirectory after a rollback, because the
+        underlying storage is the same.
         """
         result = self.results.get(repository)
         if result and (location == result.location or location.startswith(f"{result.location}/{DIRECTORY_PREFIX}")):
@@ -44,7 +46,10 @@ class Verifications:
     def add_result(
         self, repository: str, result: VerificationResult, snapshots: Iterable[ObservedSnapshot]
     ) -> Verifications:
-        """Return a copy with a new verification result. `snapshots` are those that existed when it started."""
+        """Return a copy of these records with a new verification result added.
+
+        `snapshots` lists the snapshots that existed when the verification started.
+        """
         previous = self.find_result(repository, result.location)
         failed_before = previous.failure if previous else ""
         if result.skipped:  # only a successful verification clears a failure
@@ -59,7 +64,10 @@ class Verifications:
         )
 
     def add_snapshot(self, repository: str, snapshot: ObservedSnapshot) -> Verifications:
-        """Return a copy that records a snapshot started immediately after the repository's latest verification."""
+        """Return a copy of these records in which the latest verification result also covers a new snapshot.
+
+        The snapshot must have started immediately after that verification of the repository.
+        """
         result = self.results[repository]
         new = frozenset({_get_snapshot_key(snapshot)})
         if result.failure:
@@ -100,5 +108,8 @@ def describe_unshared_storage(nodes: Iterable[str]) -> str:
 
 
 def _get_snapshot_key(snapshot: ObservedSnapshot) -> str:
-    """Return a snapshot's UUID, or its name for simulated snapshots from earlier releases, which have none."""
+    """Return the key that identifies a snapshot, which is normally its UUID.
+
+    Simulated snapshots from earlier Shardlift releases have no UUID, so their name is used instead.
+    """
     return snapshot.uuid or snapshot.name

@@ -1,1 +1,1 @@
-"""Cluster readings and task change notifications, shared between all clients."""
+"""Cluster monitoring data and task change notifications, shared between all clients."""

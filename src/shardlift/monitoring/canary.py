@@ -58,7 +58,7 @@ async def compare_canary(
 
 
 def select_logs_since_start(log: Sequence[str]) -> tuple[str, ...]:
-    """Return the log entries of the current engine process, without earlier runs and journal output."""
+    """Return the log entries written since the engine last started, omitting other journal output."""
     entries = [line for line in log if _ENTRY.match(line)]
     start = max((at for at, line in enumerate(entries) if _START.search(line)), default=0)
     return tuple(dict.fromkeys(entries[start:]))

@@ -62,9 +62,10 @@ class DatabaseWatcher:
         self._seen = Revisions()
 
     async def wait_until(self, predicate: Callable[[Revisions], bool], wanted: Subscription, timeout_s: float) -> None:
-        """Wait until a predicate holds for the database's revisions, or until `timeout_s` has passed.
+        """Wait until `predicate` returns true for the database's revisions, or until the timeout expires.
 
-        Returns immediately if it already holds. Raises SignedOutError as soon as the token in `wanted` becomes invalid.
+        Returns immediately if the predicate is already true. Raises SignedOutError as soon as the subscription's token
+        becomes invalid.
         """
         client = _Waiter(wanted, predicate)
         self._clients.add(client)
@@ -98,9 +99,10 @@ class DatabaseWatcher:
                 client.fail(error)
 
     async def _load_revisions(self, wanted: Subscription | None = None) -> Revisions:
-        """Return the current revisions for all waiting clients, including `wanted`.
+        """Return the current revisions for the subscriptions of all waiting clients.
 
-        The database is queried only after a change or for a new subscription, so concurrent clients share one query.
+        The database is queried only if it has changed, or if the cached result does not cover the `wanted`
+        subscription. Concurrent clients therefore share one query.
         """
         async with self._read_lock:
             mark = self._database.get_change_counter()  # taken before the query, so that a later change is not missed

@@ -44,7 +44,10 @@ class ClusterMembership:
 
 @dataclass(slots=True)
 class _CacheEntry:
-    """A cluster's cached membership. It is valid until `until_s`, as long as its task is at the same `stage`."""
+    """The cached membership of one cluster.
+
+    The entry expires at the time `until_s`, or earlier if the cluster's task moves on from the recorded `stage`.
+    """
 
     presence: ClusterMembership = field(default_factory=ClusterMembership)
     stage: object = None
@@ -62,7 +65,11 @@ class MembershipCache:
         self._cache: Cache[str, _CacheEntry] = Cache(_MAX_CACHED_CLUSTERS)
 
     async def fetch_membership(self, cluster: Cluster, task: Task | None) -> ClusterMembership:
-        """Return a cluster's recent membership, never older than the last node stop or rejoin in its latest `task`."""
+        """Return the cluster's membership, using a recent cached result if possible.
+
+        `task` is the cluster's latest task. The cached result is refreshed if a node has since stopped or rejoined in
+        that task.
+        """
         if cluster.status is not ClusterStatus.AVAILABLE or is_in_downtime(task):
             return ClusterMembership()
         entry = self._cache.get(cluster.id)

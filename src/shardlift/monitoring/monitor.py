@@ -1,4 +1,7 @@
-"""Cached readings of cluster health, nodes and latency, so that more viewers add no load on a cluster."""
+"""Monitoring of cluster health, nodes and latency.
+
+Results are cached, so that the load on a cluster does not grow with the number of clients that watch it.
+"""
 
 from __future__ import annotations
 
@@ -42,10 +45,10 @@ _log = structlog.get_logger(__name__)
 class ClusterReading:
     """The health, nodes and load of a cluster at one point in time.
 
-    If `health` is None, the cluster has been unreachable from the time `since`, and `problem` gives the reason. If
-    those are unset too, the query is still pending.
+    If the cluster is unreachable, `health` is None, `since` is the time at which it became unreachable, and `problem`
+    gives the reason. If all three fields are unset, the query is still pending.
 
-    `load`: covers at least the last 15 seconds.
+    `load`: the load over at least the last 15 seconds.
     `lost`: the number of shards without an active copy, by index. Only set for a red cluster.
     `earlier`: the nodes in the last response, if the cluster is unreachable.
     `flooded`: the data nodes above the flood-stage watermark.
@@ -73,7 +76,7 @@ class _CacheEntry:
 
 
 class Monitor:
-    """Reads clusters on behalf of all viewers and the time series recorder."""
+    """A cache of cluster monitoring data, shared by all clients and the time series recorder."""
 
     def __init__(self, backend: ClusterBackend, clock: Clock) -> None:
         self._backend = backend
@@ -88,7 +91,11 @@ class Monitor:
     async def read(
         self, cluster: Cluster, *, fresh_s: float = FRESH_S, timeout_s: float = READ_WAIT_S
     ) -> ClusterReading:
-        """Return a cluster reading, refreshed if older than `fresh_s`. Readings older than a minute are discarded."""
+        """Return the cluster's health, nodes and load.
+
+        The cached reading is refreshed if it is older than `fresh_s` seconds, and discarded if it is older than a
+        minute.
+        """
         reading = await self.fetch_cached(
             cluster.id, lambda last: self._read_cluster(cluster, last), fresh_s, timeout_s
         )
@@ -185,7 +192,11 @@ class Monitor:
     async def _fetch_flood_stage_nodes(
         self, cluster: Cluster, engine: Engine, nodes: Sequence[ObservedNode]
     ) -> tuple[str, ...]:
-        """Return the nodes above the flood-stage watermark, refreshing the watermarks before reporting any."""
+        """Return the nodes whose disk usage is above the flood-stage watermark.
+
+        The watermark settings are cached. If any node exceeds the cached value, they are fetched again to confirm the
+        result.
+        """
         read_s, known = self._watermarks.get(cluster.id, (-math.inf, ClusterSettings()))
         if self._clock.elapsed_s() - read_s > _WATERMARKS_TTL_S or _list_nodes_above_flood_stage(nodes, known):
             with suppress(EngineError):  # the cluster has just responded, so do not report it as unreachable

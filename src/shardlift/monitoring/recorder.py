@@ -28,7 +28,7 @@ _log = structlog.get_logger(__name__)
 
 
 class TimeSeriesRecorder:
-    """Records the time series of one site's tasks. Runs in only one process at a time."""
+    """A recorder for the time series of all tasks at one site. Only one process runs it at a time."""
 
     def __init__(self, store: Store, monitor: Monitor, clock: Clock, site: str | None = None) -> None:
         self._store = store
@@ -106,7 +106,11 @@ class TimeSeriesRecorder:
         return series.add_point(Point(min(now, task.ended_at or now), load, count_bytes_moved(task))), seen
 
     def _get_baseline_load(self, task: Task, first: ClusterReading | None) -> LoadCounters | None:
-        """Return the load before the task, falling back to the averages since node startup from the `first` reading."""
+        """Return the cluster's load before the task started.
+
+        If the monitor did not observe that period, the averages since node startup are used instead. They come from the
+        task's first cluster reading, passed as `first`.
+        """
         baseline = self._monitor.get_baseline_load(task.cluster_id, task.begun_at or task.created_at)
         return (
             LoadCounters.from_samples((), first.nodes)

@@ -1,4 +1,7 @@
-"""Detection of whether any process is running a cluster's tasks, which stay RUNNING after their process exits."""
+"""Detection of whether any process is executing a cluster's tasks.
+
+The task status does not show this, because a task stays RUNNING after its process exits.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +9,10 @@ from shardlift.model import Cluster
 
 
 class RunnerDetector:
-    """The default detector for servers and workers, which always reports a runner because they run all tasks."""
+    """The default detector, which always reports that a process is executing the cluster's tasks.
+
+    Servers and workers use it, because they execute all tasks themselves.
+    """
 
     async def has_runner(self, cluster: Cluster) -> bool:
         del cluster

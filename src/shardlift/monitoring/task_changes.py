@@ -25,9 +25,10 @@ _MAX_CACHED_CLUSTERS = 100
 
 
 class TaskChangeFeed:
-    """Waits for task changes and loads the changed records. `with_turns` adds a task's queue position.
+    """A feed that waits for task changes and loads the changed records.
 
-    Every wait raises SignedOutError as soon as its `token` becomes invalid.
+    `with_turns` is a callback that adds the queue position to a task. The waiting methods raise SignedOutError as soon
+    as the client's `token` becomes invalid.
     """
 
     def __init__(
@@ -61,9 +62,10 @@ class TaskChangeFeed:
     async def wait_for_cluster_tasks(
         self, cluster_id: str, seen: TaskRevisions | None, timeout_s: float, token: str = ""
     ) -> TaskRevisions:
-        """Return the revisions of a cluster's latest tasks once they differ from `seen`, or after `timeout_s`.
+        """Wait for a cluster's latest tasks to change, and return their revisions.
 
-        Returns immediately if `seen` is None. Raises NotFoundError if the cluster was deleted.
+        `seen` holds the revisions that the caller already knows. If it is None, the method returns immediately. After
+        `timeout_s` seconds, the unchanged revisions are returned. Raises NotFoundError if the cluster was deleted.
         """
         revisions: TaskRevisions | None = None
 
@@ -88,7 +90,10 @@ class TaskChangeFeed:
             return task
 
     async def load_cluster(self, cluster_id: str, tasks: TaskRevisions) -> Cluster:
-        """Return the cluster as of the given task revisions or later. Raises NotFoundError if it was deleted."""
+        """Return a cluster record that is at least as recent as the given task revisions.
+
+        Raises NotFoundError if the cluster was deleted.
+        """
         async with self._read_lock:
             cached = self._clusters.get(cluster_id)
             if cached is None or cached[0] != tasks:

@@ -36,9 +36,10 @@ def strip_input(value: object) -> str:
 
 
 def require_short_input(value: object) -> str:
-    """Strip a short value, such as a number or a window, like `strip_input`.
+    """Strip surrounding whitespace and quotes from a value, and enforce a length limit.
 
-    Raises InvalidValueError if it is too long.
+    Use this for short values, such as a number or a maintenance window. Raises InvalidValueError if the value is too
+    long.
     """
     text = strip_input(value)
     if len(text) > _SHORT_MAX:

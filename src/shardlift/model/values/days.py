@@ -42,7 +42,10 @@ def parse_days(text: str) -> frozenset[int]:
 
 
 def is_day_token(word: str) -> bool:
-    """Return whether a word is part of a list of days, rather than of the time zone that follows it."""
+    """Return whether a word belongs to a list of weekdays.
+
+    This distinguishes the days from a time zone name that follows them.
+    """
     first = next(filter(None, _FILLER.split(normalize_ranges(word).lower())), "").partition("-")[0]
     return first in {"", "except", *_ANY, *_GROUPS} or _parse_day(first) is not None
 

@@ -1,6 +1,7 @@
 """Matching of user-defined names of clusters, nodes, zones, indices and snapshots.
 
-Names must match exactly. A similar name is only suggested in the error, because it may be a different cluster or node.
+Names must match exactly. A similar name is suggested in the error message but never used automatically, because it may
+belong to a different cluster or node.
 """
 
 from __future__ import annotations

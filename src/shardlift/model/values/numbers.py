@@ -133,7 +133,11 @@ def parse_duration(value: object, unit: str = "s") -> float:
 
 
 def parse_retention_period(value: object, unit: str = "s") -> float:
-    """Parse a retention period like `parse_duration`, but reject `6M`, because systemd reads it as months."""
+    """Parse a retention period and convert it to `unit`.
+
+    This works like `parse_duration`, but rejects a value such as `6M` as ambiguous. The user may mean minutes, whereas
+    systemd uses `M` for months.
+    """
     if match := re.fullmatch(r"([\d.,]+) ?M", require_short_input(value)):
         raise _make_ambiguity_error(value, f"{match[1]}min", f"{match[1]}months")
     return parse_duration(value, unit)

@@ -1,4 +1,7 @@
-"""Expansion of paths in environment variables. A shell expands `~`, but settings files and containers do not."""
+"""Expansion of `~` in paths from environment variables.
+
+A shell normally expands `~`, but the value stays unexpanded if a settings file or a container sets the variable.
+"""
 
 from __future__ import annotations
 

@@ -33,8 +33,9 @@ _RELEASE = re.compile(
 def normalize_release(text: str, engine: str = "") -> str:
     """Normalize a release to `engine:version`. Other text, such as an image ID, is returned unchanged.
 
-    The version may be partial or `latest`. An engine name alone is not a release, because it may result from an empty
-    script variable. A bare version is prefixed with `engine`, the cluster's engine, if that is given.
+    The version may be partial or `latest`. If the text contains only a version, it is prefixed with the cluster's
+    engine, provided that `engine` is given. An engine name without a version is not treated as a release, because a
+    script may have supplied an empty version variable by mistake.
     """
     plain = strip_input(text)
     match = _RELEASE.fullmatch(" ".join(plain.split())) if len(plain) <= _LENGTH_MAX else None

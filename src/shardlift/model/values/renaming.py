@@ -18,9 +18,11 @@ _GROUPS = ("(.+)", "(.*)")
 
 @dataclass(frozen=True, slots=True)
 class RenamePattern:
-    """A rule that replaces `before` + `group` + `after` with `replacement`, where `$1` is the group's match.
+    """A search-and-replace rule for renaming restored indices.
 
-    `at_start` and `at_end` anchor the match. An empty replacement leaves all names unchanged.
+    The pattern consists of a literal prefix (`before`), a wildcard group (`group`) and a literal suffix (`after`).
+    `at_start` and `at_end` anchor it to the start and end of the name. In `replacement`, `$1` stands for the text that
+    the group matched. An empty replacement leaves all names unchanged.
     """
 
     before: str = ""

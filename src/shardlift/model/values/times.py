@@ -60,8 +60,8 @@ class WeeklyHours:
 class _TimeOfDay:
     """A parsed time of day.
 
-    `is_unambiguous`: it is unambiguously AM or PM.
-    `is_24_hour`: it uses the 24-hour clock, which also disambiguates the other end of the range.
+    `is_unambiguous`: whether the input makes clear if the time is AM or PM.
+    `is_24_hour`: whether the input uses the 24-hour clock. If so, the other end of the time range is read the same way.
     """
 
     minute: int

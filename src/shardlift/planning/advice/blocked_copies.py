@@ -77,7 +77,10 @@ class BlockedCopies:
             entry.shards.append(copy.group.shard)
 
     def _collect_objections(self, copy: AllocationCopy) -> list[tuple[Decision, ...]]:
-        """Return the deciders' objections to the copy, for each node that accepts shards."""
+        """Return the allocation decisions that reject the shard copy, grouped by candidate node.
+
+        Only nodes that accept shards are candidates.
+        """
         places = [node for node in self._state.places.values() if node.open and node.holds_data]
         return [objections for node in places if (objections := list_objections(self._state, copy, node))]
 
@@ -91,7 +94,11 @@ class BlockedCopies:
 
 
 def _choose_main_decider(by_node: list[tuple[Decision, ...]]) -> str:
-    """Choose the decider to report: the one that is the sole objector on most nodes, or else objects on most nodes."""
+    """Choose the allocation decider to report as the main reason that a shard copy cannot move.
+
+    Deciders are ranked by the number of nodes that they alone reject, and then by the total number of nodes that they
+    reject.
+    """
     sole_deciders = Counter(decisions[0].decider for decisions in by_node if len(decisions) == 1)
     overall = Counter(decision.decider for decisions in by_node for decision in decisions)
 
@@ -103,7 +110,7 @@ def _choose_main_decider(by_node: list[tuple[Decision, ...]]) -> str:
 
 
 def _summarize_objections(by_node: list[tuple[Decision, ...]]) -> tuple[Decision, ...]:
-    """Return one example objection per decider, with the number of nodes that it applies to."""
+    """Return one example NO decision per allocation decider, with the number of nodes that it rejects."""
     by_decider: dict[str, list[Decision]] = defaultdict(list)
     for decisions in by_node:
         for decision in decisions:
@@ -132,10 +139,12 @@ def report_blocked_copies(
 def report_stuck_copies(
     rule_input: RuleInput, forecast: Forecast, refused: Collection[str] = (), canary: str | None = None
 ) -> tuple[Finding, ...]:
-    """Return a finding per index, node and decider for copies that cannot move. Those after the first 20 are
-    summarized.
+    """Return findings for shard copies that cannot move, one per index, node and allocation decider.
 
-    `refused`: indices that a rule already blocks, so that no warning describes their copies as harmless.
+    Findings beyond the first 20 are combined into a summary.
+
+    `refused`: the indices that a rule already blocks. They get no warning, which would describe their copies as
+    harmless.
     `canary`: the node that receives no copies until an operator approves it.
     """
     stuck = [group for group in forecast.stuck if group.held or group.index not in refused]
@@ -197,9 +206,10 @@ def _build_finding(rule_input: RuleInput, stuck: StuckCopies, *, of_canary: bool
 
 
 def report_rejected_moves(rule_input: RuleInput, verdicts: Iterable[MoveVerdict]) -> tuple[Finding, ...]:
-    """Return findings for planned moves off the first node that the engine rejects, one per index and decider.
+    """Return findings for the planned shard moves that the engine rejects, one per index and decider.
 
-    The engine checks only the planned target of each move, but it has more information than the allocation model.
+    Only moves off the first node are checked. The engine considers only the planned target of each move, but it has
+    more information than Shardlift's allocation model.
     """
     refused: dict[tuple[str, str, bool], list[MoveVerdict]] = defaultdict(list)
     for verdict in verdicts:

@@ -14,16 +14,20 @@ _EACH_ENTRY = f"for name in {' '.join(DATA_ENTRIES)}; do"
 
 
 def parse_safe_data_paths(reported: str) -> tuple[str, ...]:
-    """Split the `path.data` value that a node reports. Return no paths unless all are safe inside double quotes.
+    """Split a node's `path.data` value into paths that are safe to use in a shell command.
 
-    Consecutive spaces are unsafe too, because a terminal or browser may collapse them.
+    Returns an empty tuple if any path is unsafe inside double quotes. Consecutive spaces also count as unsafe, because
+    a terminal or browser may collapse them when it displays the command.
     """
     paths = tuple(reported.split(","))
     return paths if all(map(_PATH.fullmatch, paths)) and "  " not in reported else ()
 
 
 def describe_data_move(reported: str) -> str:
-    """Return the instructions for checking mounts and moving the node's data aside, as the rest of a sentence."""
+    """Return the instructions for checking mounts and moving the node's data aside.
+
+    The text is meant to continue a sentence that the caller begins.
+    """
     where = " and ".join(f'"{path}"' for path in parse_safe_data_paths(reported))
     where = where or "each data path of the node (GET _nodes/stats/fs lists them while it is running)"
     return (
@@ -46,7 +50,8 @@ def build_mount_check(user: str, paths: Sequence[str]) -> str:
 def build_data_move_commands(user: str, paths: Sequence[str]) -> str:
     """Build commands that move the engine's files into a subdirectory of each data path.
 
-    They run as the engine's user, because that user could plant symlinks there.
+    To prevent symlink attacks, the commands run as the engine's user instead of root. That user can create symbolic
+    links in the data paths.
     """
     as_user = f"runuser -u {user} --"
     return (

@@ -14,7 +14,11 @@ _HOSTS_MAX = 5
 
 
 def build_diagnose_command(cluster: Cluster, down: Collection[str] = ()) -> str:
-    """Return the command, or an empty string for a cluster that Shardlift created. `down` names the missing nodes."""
+    """Return the `shardlift diagnose` command for a cluster.
+
+    `down` contains the names of the nodes that are missing from the cluster. Returns an empty string for a cluster that
+    Shardlift created.
+    """
     if cluster.driver in {SSH, HERE, COMPOSE, COMPOSE_SSH}:
         return command("shardlift diagnose {}", cluster.name)
     if cluster.driver != ADOPTED:
@@ -24,7 +28,10 @@ def build_diagnose_command(cluster: Cluster, down: Collection[str] = ()) -> str:
 
 
 def build_access_diagnose_command(access: Access, addresses: Sequence[str] = ()) -> str:
-    """Return the command with the host access options of an adoption. Only the first addresses are included."""
+    """Return a `shardlift diagnose` command with the host access options used to adopt the cluster.
+
+    The command includes at most the first `_HOSTS_MAX` addresses.
+    """
     login = access.ssh or SshAccess()
     if (project := access.compose) is not None:
         options = list_compose_options(project.directory, project.host, login.user, project.variables)
@@ -34,6 +41,9 @@ def build_access_diagnose_command(access: Access, addresses: Sequence[str] = ())
 
 
 def advise_diagnosis(cluster: Cluster, remedy: str, down: Collection[str] = ()) -> str:
-    """Put the diagnosis before a remedy, because starting a node blindly can upgrade its data."""
+    """Prefix a remedy with the advice to run `shardlift diagnose` first.
+
+    The operator should examine a node before starting it, because the start can upgrade its data to a newer version.
+    """
     line = build_diagnose_command(cluster, down)
     return advise("first run `{}`; {}", line, remedy) if line else remedy

@@ -43,9 +43,10 @@ def describe_manual_rejection(node: ObservedNode | None, old: Image, data: str) 
 
 
 def _build_revert_command(node: ObservedNode, old: Image, paths: tuple[str, ...]) -> str:
-    """Build the shell command that reverts the node.
+    """Build the shell command that reverts the node to its old version.
 
-    The command exits before stopping the node if the node could bootstrap a new cluster, or if a mount is in the way.
+    The command exits without stopping the node if the node could bootstrap a new cluster, or if anything is mounted on
+    or inside the engine's data files.
     """
     engine, (saved, files) = old.engine, get_canary_backup_files(old.engine, node.version)
     checks = (

@@ -32,8 +32,9 @@ _VERSIONED_JVM_OPTIONS = (
 def build_upgrade_command(node: ObservedNode | None, image: Image, *, canary: bool = False) -> str | None:
     """Build a shell command that upgrades the node, or return None if its installation is not supported.
 
-    Steps that can fail run before the node stops. After a failure no further step runs, and systemd is free to start
-    the engine again. With `canary`, the command first saves the files that a rejection needs.
+    Steps that can fail run before the node stops. The command exits at the first failure and leaves the unit unmasked,
+    so that systemd can start the engine again. If `canary` is true, the command first backs up the files that are
+    needed to reject the canary.
     """
     if node is None or not can_upgrade_by_command(node, image):
         return None
@@ -53,7 +54,10 @@ def build_download_and_stop_commands(node: ObservedNode, image: Image) -> tuple[
 
 
 def describe_full_restart_upgrade(node: ObservedNode | None, image: Image) -> str:
-    """Return the manual upgrade instructions for a full-cluster restart, like `describe_manual_upgrade`."""
+    """Return the instructions for upgrading a node manually during a full-cluster restart.
+
+    As with `describe_manual_upgrade`, the text continues a sentence that the caller begins.
+    """
     if node is None or (commands := build_upgrade_command(node, image)) is None:
         return advise("{}. {}", describe_manual_upgrade(node, image), _STOP_ALL_FIRST)
     download, stop = build_download_and_stop_commands(node, image)
@@ -83,16 +87,20 @@ def can_upgrade_by_command(node: ObservedNode, image: Image) -> bool:
 
 
 def get_canary_backup_files(engine: EngineKind, new: Version) -> tuple[str, tuple[str, ...]]:
-    """Return the backup directory on a canary's host, and the names of the files that the new version changes."""
+    """Return the backup directory on a canary's host, and the names of the files to back up.
+
+    These are the configuration files that the new version changes.
+    """
     return f"/var/cache/{engine}-before-{new}", ("jvm.options", "log4j2.properties", f"{engine}.keystore")
 
 
 def describe_manual_upgrade(
     node: ObservedNode | None, image: Image, *, canary: bool = False, stopped: bool = False
 ) -> str:
-    """Return the manual upgrade instructions, as the rest of a sentence such as `on data-3, ...`.
+    """Return the instructions for upgrading a node manually.
 
-    Set `stopped` if the node is already stopped.
+    The text continues a sentence that the caller begins, such as `on data-3, ...`. Set `stopped` if the node is already
+    stopped.
     """
     if canary and (node is None or not can_upgrade_by_command(node, image)):
         return advise(
@@ -158,7 +166,10 @@ def _describe_nonstandard_upgrade(node: ObservedNode, image: Image) -> str:
 
 
 def describe_manual_restart(node: ObservedNode | None, policy: Policy) -> str:
-    """Return the instructions for restarting the node manually, like `describe_manual_upgrade`."""
+    """Return the instructions for restarting a node manually.
+
+    As with `describe_manual_upgrade`, the text continues a sentence that the caller begins.
+    """
     unit = None if node is None else find_systemd_unit(node)
 
     def describe_service_action(verb: str) -> str:
@@ -185,9 +196,10 @@ def describe_manual_restart(node: ObservedNode | None, policy: Policy) -> str:
 
 
 def describe_manual_replacement(node: ObservedNode | None, image: Image, plan: NodePlan, data: str) -> str:
-    """Return the instructions for replacing a node manually, like `describe_manual_upgrade`.
+    """Return the instructions for replacing a node manually.
 
-    `data` contains the data paths that the node reported.
+    As with `describe_manual_upgrade`, the text continues a sentence that the caller begins. `data` contains the data
+    paths that the node reported.
     """
     if plan.host is None:
         return f"{describe_data_move(data)}. Remove {BOOTSTRAP} from its settings, and start it"
@@ -251,10 +263,10 @@ def build_plugin_download(name: str, image: Image) -> str:
 
 
 def iter_install_commands(node: ObservedNode, image: Image, stopped: Iterable[str] = ()) -> Iterator[str]:
-    """Yield the shell commands that install the image, which may be older than the node's version.
+    """Yield the shell commands that upgrade or downgrade the node to the given image.
 
-    Only names of a known form may appear in them, because the caller quotes the whole line. `stopped` contains extra
-    commands to run right before the installation.
+    The caller joins the commands and quotes them as a single shell argument, so any name in them must have a known,
+    safe format. `stopped` contains extra commands to run after the node stops, right before the installation.
     """
     is_downgrade = image.version < node.version
     engine = str(image.engine)
@@ -285,7 +297,10 @@ def iter_install_commands(node: ObservedNode, image: Image, stopped: Iterable[st
 
 
 def build_package_commands(kind: str, name: str, version: str, *, back: bool) -> tuple[tuple[str, ...], str]:
-    """Return the commands that download a deb or rpm package, and the one that installs it. `back` downgrades."""
+    """Return the download commands and the install command for a deb or rpm package.
+
+    If `back` is true, the commands downgrade the package.
+    """
     return (_build_apt_commands if kind == "deb" else _build_dnf_commands)(name, version, back=back)
 
 
@@ -305,7 +320,10 @@ def _build_apt_commands(name: str, version: str, *, back: bool) -> tuple[tuple[s
 
 
 def _build_dnf_commands(name: str, version: str, *, back: bool) -> tuple[tuple[str, ...], str]:
-    """Return the dnf commands that download and install the package. dnf prompts before it trusts a new key."""
+    """Return the dnf commands that download and install the package.
+
+    During the download, dnf prompts the operator before it trusts a new signing key.
+    """
     # Elastic's installation guide leaves the repository disabled.
     source = '--setopt="*elastic*.enabled=1" ' if name.startswith(EngineKind.ELASTICSEARCH) else ""
     package = f"{name}-{version}"

@@ -1,6 +1,7 @@
-"""The REST requests that remedies suggest. Each can be sent as is, and a destructive one states what it deletes.
+"""Formatting of the REST requests that remedies suggest.
 
-In a remedy, "or" separates the alternatives, and a destructive alternative comes last.
+Each request can be sent without editing, and a destructive request comes with a warning about what it deletes. If a
+remedy offers alternatives, they are separated by "or", and a destructive one comes last.
 """
 
 from __future__ import annotations
@@ -21,7 +22,8 @@ _PATH_MAX = 2000  # the engines limit the request line to 4 kB
 def format_settings_update(settings: ClusterSettings, values: Mapping[str, str | int]) -> str:
     """Format a request that applies the given cluster settings.
 
-    A setting that has a transient value is updated there, because that value overrides a persistent one.
+    Settings are written as persistent unless they already have a transient value. In that case the transient value is
+    updated, because it would override a persistent one.
     """
     layers: dict[str, dict[str, str | int]] = {}
     for key, value in values.items():
@@ -30,10 +32,11 @@ def format_settings_update(settings: ClusterSettings, values: Mapping[str, str |
 
 
 def format_settings_reset(settings: ClusterSettings, neutral: Mapping[str, str | int]) -> str:
-    """Format a request that lifts the restrictions of the given cluster settings.
+    """Format a request that resets the given cluster settings, so that they impose no restrictions.
 
-    Each setting is removed from both layers, because a transient value may hide a persistent one. A value from a
-    configuration file cannot be removed, so it is overridden with its `neutral` value.
+    Both the transient and the persistent value are removed, because a transient value may hide a persistent one. A
+    value from a configuration file cannot be removed, so it is overridden with the unrestricted value given in
+    `neutral`.
     """
     return request("PUT _cluster/settings", body=build_settings_reset_body(settings, neutral))
 

@@ -49,11 +49,13 @@ class RunbookAction:
 
 
 def choose_recovery_concurrency(plan: Plan) -> int | None:
-    """Return the number of concurrent shard recoveries per node, or None for the engine's default of two.
+    """Return the limit on concurrent shard recoveries per node, or None for the engine's default of two.
 
-    A copy that rejoins with its node only replays a few operations. With two at a time, the next node would wait for
-    many rounds, each needing two cluster state updates. A node that was down at planning time may have lost its disk.
-    Full copies then share the network, so the limit is lower.
+    The limit is raised if nodes rejoin with their data, because each shard copy then only replays a few operations.
+    With the default, the next node would wait for many rounds of recoveries, each needing two cluster state updates.
+
+    The increase is smaller if a node was down at planning time. That node may have lost its disk, so its shards may
+    have to be copied in full and compete for network bandwidth.
     """
     if not plan.strategy.should_keep_data and not any(node.takes_over for node in plan.nodes):
         return None
@@ -67,9 +69,10 @@ def build_runbook(rule_input: RuleInput, plan: Plan) -> tuple[RunbookAction, ...
 
 
 def _insert_archived_settings_cleanup(actions: Iterable[RunbookAction]) -> Iterator[RunbookAction]:
-    """Insert a request that removes archived settings before each settings update, and at the end.
+    """Yield the actions, adding requests that remove archived cluster settings.
 
-    Any update can archive the settings that the target version has removed, which would make the next update fail.
+    A request is added before each settings update and at the end. Any update can archive the settings that the target
+    version has removed, and archived settings would make the next update fail.
     """
     remove = format_archived_settings_removal()
     for action in actions:
@@ -223,7 +226,10 @@ def _iter_last_copy_actions(rule_input: RuleInput, name: str, node_id: str) -> I
 
 
 def _group_unreplicated_indices(rule_input: RuleInput) -> dict[str | None, list[str]]:
-    """Return the indices that have a shard with only one started copy, grouped by the node IDs they already exclude."""
+    """Return the indices that have a shard with only one started copy.
+
+    They are grouped by the current value of their allocation filter that excludes node IDs.
+    """
     groups = rule_input.seen.groups
     names = {index for (index, _), copies in groups.items() if sum(copy.is_serving for copy in copies) == 1}
     by_value: dict[str | None, list[str]] = {}

@@ -1,4 +1,7 @@
-"""System indices, where the engine or a plugin stores data such as users and keys. No remedy simply deletes one."""
+"""Remedies for system indices, in which the engine or a plugin stores data such as users and keys.
+
+A remedy never suggests simply deleting a system index.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,11 @@ def is_system_index(index: ObservedIndex) -> bool:
 
 
 def is_plugin_index(index: ObservedIndex) -> bool:
-    """Return whether a plugin may depend on the index's name. Many plugins do not register their system indices."""
+    """Return whether the index may belong to a plugin that depends on its name.
+
+    Many plugins do not register their indices as system indices, so a name that starts with a dot also counts, unless
+    it starts with `.rebuilt-`.
+    """
     return is_system_index(index) or (index.name.startswith(".") and not index.name.startswith(".rebuilt-"))
 
 
