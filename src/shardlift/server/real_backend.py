@@ -48,7 +48,10 @@ class RealBackend(ClusterBackend):
         return open_adopted_engine(cluster.nodes, access, relay)
 
     def get_cluster_driver(self, cluster: Cluster) -> Hosts:
-        """Return the driver for a cluster's hosts. Raises DriverError if this server is not in their network."""
+        """Return the driver for a cluster's hosts.
+
+        Raises DriverError if the hosts are in a different network than this server, according to `SHARDLIFT_SITE`.
+        """
         if get_cluster_type(cluster.driver).created:
             return self.local
         if (
@@ -77,7 +80,8 @@ class RealBackend(ClusterBackend):
     def _decrypt_access(self, cluster: Cluster) -> Access:
         """Decrypt a cluster's connection settings.
 
-        Raises DriverError if it was adopted locally on a different machine, as in a copied state directory.
+        Raises DriverError if the cluster was adopted locally on a different machine. This can happen when a state
+        directory is copied between machines.
         """
         access = decrypt_access(self._encryption, cluster)
         if access.ssh is not None and access.ssh.machine not in {"", self._machine}:
@@ -134,9 +138,9 @@ class RealBackend(ClusterBackend):
 
 
 def _replace_hostname(url: str, names: Mapping[str, str]) -> str:
-    """Return the URL with its host renamed according to `names`.
+    """Return the URL with its host name replaced according to the `names` mapping.
 
-    If the certificates cover only host names, this is the only URL that works.
+    A moved node needs a URL with its new host name if the TLS certificates do not cover IP addresses.
     """
     parts = urlsplit(url)
     new = names.get(parts.hostname or "", "")

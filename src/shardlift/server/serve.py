@@ -71,9 +71,10 @@ def run(
 
 
 class _Server(connections.HttpServer):
-    """A server that shuts down on a signal.
+    """An HTTP server that shuts down on SIGINT or SIGTERM.
 
-    Unlike uvicorn, it does not re-raise the signal, because the runner still has to stop.
+    Unlike uvicorn's default server, it does not re-raise the signal afterwards. That would end the process before the
+    task runner has stopped.
     """
 
     def __init__(self, app: FastAPI, listener: socket.socket, settings: Settings, files: tls.TlsFiles | None) -> None:

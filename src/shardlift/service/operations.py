@@ -1,7 +1,8 @@
 """Background operations that outlive their request: cluster creation, cluster deletion and downloads.
 
-Operations exist only in the memory of their process. When it exits, they either undo their work or leave it for a
-repeated request to resume. Reindex and comparison jobs are also presented to clients as operations.
+Operations exist only in the memory of their process. When the process exits, a running operation either undoes its
+changes, or leaves them so that repeating the request resumes it. Reindex and comparison jobs are also presented to
+clients as operations.
 """
 
 from __future__ import annotations
@@ -140,10 +141,10 @@ Work = Callable[[Progress], Awaitable[None]]
 
 @deny_by_default
 class Operations:
-    """The running and most recently finished operations of this process.
+    """A registry of this process's running and recently finished operations.
 
-    `show_own_operation` and `abort_own_operation` are for the web UI, which tracks the operations that each caller may
-    see.
+    `show_own_operation` and `abort_own_operation` do not check who started an operation. They are meant for the web UI,
+    which itself tracks the operations that each user may see.
     """
 
     def __init__(self, audit: AuditLog, clock: Clock, store: Store) -> None:
@@ -233,7 +234,7 @@ class Operations:
     async def _run(self, progress: Progress, work: Work, act: AuditEntry | None) -> None:
         """Run an operation and record its result.
 
-        The request is already audited, so only a failure is added to the log.
+        The request that started the operation already has an audit record, so another is added only on failure.
         """
         error: ShardliftError | None = ShardliftError(
             "the server stopped before the operation finished", remedy="repeat the request"

@@ -30,7 +30,8 @@ def authorize_policy(policy: Policy) -> None:
 def authorize_request_values(spare_hosts: SpareHosts, cluster: Cluster, request: UpgradeRequest | Move) -> None:
     """Raise NotPermittedError if the request contains values that only the owner may specify.
 
-    In addition to `authorize_policy`, this covers unregistered hosts, because Shardlift would log in to them.
+    These are the values that `authorize_policy` checks, and any host that is not a registered spare host. Hosts are
+    restricted because Shardlift would log in to them.
     """
     authorize_policy(request.policy)
     if isinstance(request, ReplaceRequest) and request.host and request.host not in spare_hosts.get_host_zones(cluster):

@@ -98,7 +98,8 @@ _WAIT_MAX_S = 60.0
 class Service:
     """The entry point for all requests.
 
-    It creates and deletes clusters itself, and leaves tasks and jobs to the runner.
+    The service creates and deletes clusters directly. Tasks and jobs are only stored here, and the runner executes
+    them.
     """
 
     def __init__(

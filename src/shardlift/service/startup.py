@@ -26,10 +26,11 @@ async def open_service(
 ) -> AsyncIterator[Service]:
     """Open the service on the configured state directory, creating the directory if necessary.
 
-    Raises UsageError if the directory is unusable or has lost its database.
+    Raises UsageError if the directory is unusable or its database has gone missing.
 
-    `role`: the prefix of the lease owner's name. The state directory's single server uses `serve`.
-    `alone`: the state directory is in memory, and no other process uses it.
+    `role`: the prefix of the name under which this process holds leases. The server, of which each state directory has
+    only one, uses `serve`.
+    `alone`: True if the state directory is in memory and no other process uses it.
     """
     state_dir = settings.home
     await asyncio.to_thread(prepare_state_dir, state_dir)

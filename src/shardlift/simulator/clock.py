@@ -12,10 +12,12 @@ from datetime import UTC, datetime
 
 
 class ClusterClock:
-    """The simulated time of one cluster, starting at 0. `now` returns the real wall-clock time.
+    """A clock that tracks the simulated time of one cluster.
 
-    While the cluster is idle, its time runs `speed` times as fast as real time, even if no process is running. Between
-    `start_work` and `finish_work`, it advances only when a sleep finishes, to that sleep's deadline.
+    `elapsed_s` returns the simulated time, which starts at 0. `now` returns the real wall-clock time.
+
+    While the cluster is idle, simulated time runs `speed` times as fast as real time, even if no process is running.
+    Between `start_work` and `finish_work`, it stands still, and jumps to a sleep's deadline when that sleep finishes.
     """
 
     def __init__(self, speed: float) -> None:
@@ -44,7 +46,10 @@ class ClusterClock:
         self._active_workers += 1
 
     def finish_work(self) -> None:
-        """Undo one call of `start_work`. After the last one, the clock runs freely again."""
+        """End a period that `start_work` began.
+
+        When all such periods have ended, simulated time advances continuously again.
+        """
         if self._active_workers == 1:
             self.advance_to(0)
         self._active_workers -= 1
@@ -66,6 +71,9 @@ class ClusterClock:
             self._wake_times_s.remove(end_s)
 
     def _compute_real_delay_s(self, seconds: float) -> float:
-        """Return the real duration of a sleep, minus the time worked since the last one, to maintain `speed`."""
+        """Convert the duration of a simulated sleep to real seconds.
+
+        The real time spent computing since the last sleep is subtracted, so that the clock keeps its configured speed.
+        """
         worked_s = time.time() - self._since_s if self._active_workers else 0
         return min(max(seconds / self.speed - worked_s, 0), seconds / self.speed)

@@ -1,4 +1,7 @@
-"""Storage of simulated clusters by ID, either in memory or in one file each that processes share."""
+"""Storage of simulated clusters by ID.
+
+Each cluster is kept either in memory or in its own file, which several processes can share.
+"""
 
 from __future__ import annotations
 
@@ -116,7 +119,10 @@ class SimulatedClusters:
                 file.unlink(missing_ok=True)
 
     def allocate_addresses(self, count: int, used: frozenset[str]) -> tuple[str, ...]:
-        """Return unused addresses from 198.18.0.0/15, which RFC 2544 reserves for testing, so no real host responds."""
+        """Return unused IP addresses for simulated nodes.
+
+        They come from 198.18.0.0/15, which RFC 2544 reserves for testing, so they do not belong to real hosts.
+        """
         chosen: list[str] = []
         for _ in range(_ADDRESSES):
             if len(chosen) == count:

@@ -50,9 +50,10 @@ class ClustersBackend(ClusterBackend):
 
 
 class _Client(SimEngine):
-    """An engine client that keeps the cluster's clock from running freely while it is open.
+    """An engine client for one of several simulated clusters.
 
-    The cluster can read the snapshot repositories of all clusters in its project.
+    While the client is open, the cluster's simulated time advances only during sleeps. The cluster can read the
+    snapshot repositories of all clusters in its project.
     """
 
     def __init__(self, cluster: SimulatedCluster, clusters: SimulatedClusters) -> None:
@@ -105,7 +106,10 @@ class ClustersDriver(SimDriver):
 
     @staticmethod
     def _start_all_nodes(world: SimWorld) -> None:
-        """Start all nodes of a new cluster in a single change, because each change rewrites the cluster's file."""
+        """Start all nodes of a new cluster.
+
+        They are started in a single update, because every update rewrites the cluster's file.
+        """
         world.advance()
         waiting = [other for other in world.nodes.values() if other.pid is None and not other.extra]
         with world.lock_for_update():
@@ -114,7 +118,10 @@ class ClustersDriver(SimDriver):
                 world.start(sim_node)
 
     async def discard_old_data(self, node: Node, *, key: str) -> None:
-        """Discard the node's old data and its records of the task, because this is the task's last call for it."""
+        """Discard the node's old data, and the simulator's bookkeeping for this task and node.
+
+        The bookkeeping is no longer needed, because this is the last driver call that a task makes for a node.
+        """
         await super().discard_old_data(node, key=key)
         world = self._get_world(node)
         with world.lock_for_update():

@@ -24,7 +24,10 @@ Objection = tuple[str, str, str]
 
 
 def find_allocation_blockers(cluster: SimClusterState, copy: SimShardCopy, node: SimNode) -> list[Decision]:
-    """Return the NO and THROTTLE decisions for allocating or moving a shard copy to a node. Empty means allowed."""
+    """Return the NO and THROTTLE decisions for allocating or moving a shard copy to a node.
+
+    An empty list means that the allocation is allowed.
+    """
     index = cluster.indices[copy.index]
     return [
         Decision(decider, verdict, explanation, node.name)

@@ -1,4 +1,7 @@
-"""The driver for simulated hosts. `SimWorld.effects` records each change, but not repeated calls with no effect."""
+"""The driver for simulated hosts.
+
+Each change to a host is recorded in `SimWorld.effects`. A repeated call that changes nothing is not recorded.
+"""
 
 # ruff: noqa: ARG002  # the protocol names the arguments
 
@@ -256,7 +259,10 @@ class SimDriver(MachineDriver, Provisioner, RollbackDriver):
         await self._record_action_once(f"{action} {key}", node, action)
 
     async def _record_action_once(self, name: str, node: Node, action: str) -> None:
-        """Record a host action that has no other effect on the simulation, unless it is already recorded."""
+        """Record a host action unless it is already recorded.
+
+        This is for actions that have no other effect on the simulation.
+        """
         simulated = self._get_sim_node(node)
         if name not in simulated.errands:
             async with self._change_host(action, node):

@@ -18,9 +18,11 @@ LOAD_1M = 0.1
 
 @dataclass(slots=True)
 class ShardData:
-    """A shard's data on disk: the operations up to `documents`, under the allocation ID `aid`.
+    """A shard's data on a node's disk.
 
-    `leased`: retention leases cover the missing operations, so a recovery does not have to copy files.
+    `aid`: the allocation ID.
+    `documents`: the number of operations that the data contains.
+    `leased`: whether retention leases cover the missing operations, so that a recovery does not have to copy files.
     """
 
     aid: int
@@ -159,7 +161,10 @@ class SimNode:
 
 
 def make_handover_key(key: str) -> str:
-    """Return the key under which `transfer_data` saves data that is newer than the data saved by `switch_image`."""
+    """Return the key under which `transfer_data` sets aside a node's existing data.
+
+    A separate key avoids overwriting the older data that `switch_image` has set aside.
+    """
     return f"{key}.again"
 
 
@@ -228,10 +233,11 @@ class IndexSpec:
 
 @dataclass(slots=True, eq=False)
 class SimIndex:
-    """A simulated index. `settings` uses flat `index.*` keys.
+    """A simulated index.
 
-    `leases_renewed_s`: the time until which its retention leases do not cover the newest documents.
-    `used`: whether clients write to it. They do not write to an index that was just created.
+    `settings`: the index settings, with flat `index.*` keys.
+    `leases_renewed_s`: when its retention leases are renewed. Until then, they do not cover the newest documents.
+    `used`: whether clients write to it. This is False for an index that was just created.
     """
 
     name: str
@@ -305,8 +311,9 @@ class SimIndexRestore:
 class SimReindexTask:
     """A simulated `_reindex` task, which is lost if its node leaves the cluster.
 
-    `copied`: the number of documents in the new index at `since_s`.
-    `number`: identifies the current completion event, because rethrottling schedules a new one.
+    `copied`: the number of documents in the new index at time `since_s`.
+    `number`: the ID of the scheduled event that completes the task. Rethrottling schedules a new event, which
+    supersedes the old one.
     """
 
     old: str
@@ -342,9 +349,10 @@ class SimRecovery:
 
 @dataclass(slots=True, eq=False)
 class TransferRates:
-    """The rate of each recovery in bytes per second, since a recovery last started or finished.
+    """The current transfer rate of each shard recovery, in bytes per second.
 
-    The key is the recovery object itself, because the `id` of a canceled one can be reused.
+    The rates apply from `since_s`, when a recovery last started or finished. They are keyed by the recovery object
+    instead of its `id()`, because Python can reuse the `id()` of a canceled recovery.
     """
 
     since_s: float

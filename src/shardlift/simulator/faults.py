@@ -81,7 +81,10 @@ def trigger_step_fault(cluster: SimulatedCluster, node: str, order: int) -> None
 
 
 def consume_call_fault(cluster: SimulatedCluster, call: str) -> Fault | None:
-    """Return the fault injected into a CSS API call and count it as triggered, or return None if there is none."""
+    """Return the fault injected into a CSS API call, or None if there is none.
+
+    A returned fault is counted as having been triggered once.
+    """
     cluster.world.advance()
     fault = next(
         (

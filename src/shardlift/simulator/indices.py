@@ -21,9 +21,10 @@ CallWrapper = Callable[..., AbstractAsyncContextManager[SimWorld]]
 
 
 class SimIndices:
-    """The index API of a simulated cluster. `call` wraps each request, as in `SimEngine`.
+    """The index API of a simulated cluster.
 
-    Reindexing requires the source and target to have the same number of shards.
+    As in `SimEngine`, each request runs inside the context manager that `call` returns. Reindexing requires the source
+    and target to have the same number of shards.
     """
 
     def __init__(self, call: CallWrapper) -> None:
@@ -72,7 +73,7 @@ class SimIndices:
         return False
 
     async def fetch_read_filters(self) -> ReadFilters:
-        """Return no filters, because simulated clusters have no security."""
+        """Return no filters, because the engines' security features are not simulated."""
         return ReadFilters()
 
     async def start_reindex(self, old: str, new: str, per_second: int) -> str:
@@ -160,7 +161,11 @@ def _create_index(world: SimWorld, body: IndexBody) -> None:
 
 
 def _get_write_index(world: SimWorld, data_stream: str) -> SimIndex:
-    """Return the write index of a data stream. Indices added to it later lack the `.ds-` prefix and are ignored."""
+    """Return the write index of a data stream.
+
+    Only backing indices with the `.ds-` prefix are considered. Indices that were added to the stream later do not have
+    this prefix.
+    """
     backing_indices = [
         index for index in world.indices.values() if index.data_stream == data_stream and index.name.startswith(".ds-")
     ]

@@ -190,10 +190,10 @@ def _handle_node_boot(cluster: SimClusterState, name: str, pid: int) -> str:
 
 
 def _join_cluster(cluster: SimClusterState, name: str, pid: int) -> str:
-    """Add a booted node to the cluster. The node keeps waiting until there is a master with a majority.
+    """Add a booted node to the cluster, or leave it waiting if there is no master with a majority.
 
-    If all other nodes are newer, they reject it only if they have a majority without it. Otherwise they could never
-    have removed it from the cluster state, so it is still a member.
+    The node is rejected if all other nodes run a newer major version and have a majority without it. If they lack that
+    majority, they cannot have removed the node from the cluster state, so it is still a member and can rejoin.
     """
     node = cluster.nodes[name]
     if node.pid != pid or node.up or node.hung or node.stray:

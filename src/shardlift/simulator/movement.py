@@ -110,9 +110,10 @@ def _get_allocation_delay_s(cluster: SimClusterState, copy: SimShardCopy) -> flo
 
 
 def _promote_replica(cluster: SimClusterState, lost: SimShardCopy) -> None:
-    """Make a started replica the primary. The lost copy becomes an unassigned replica.
+    """Promote a started replica to primary. The lost primary becomes an unassigned replica.
 
-    The engines choose the replica on the newest node. With segment replication, they choose the oldest (RoutingNodes).
+    Like the engines (RoutingNodes), this chooses the replica on the node with the newest version, or with the oldest
+    version if the index uses segment replication.
     """
     eligible = [copy for copy in cluster.get_shard_copies(lost.group) if copy.is_active and not copy.primary]
     if not eligible:
@@ -154,7 +155,7 @@ def _assign_primary(cluster: SimClusterState, copy: SimShardCopy) -> None:
 
 
 def _find_nodes_with_data(cluster: SimClusterState) -> dict[ShardId, list[SimNode]]:
-    """Return, by shard, the nodes that have its data on disk but do not serve it."""
+    """Map each shard to the nodes that have its data on disk but are not serving it."""
     nodes_by_shard: dict[ShardId, list[SimNode]] = {}
     for node in cluster.nodes.values():
         for group in node.disk if node.up else ():
@@ -321,7 +322,10 @@ def _cancel_recovery(cluster: SimClusterState, move: SimRecovery) -> None:
 
 
 def _auto_expand_replicas(cluster: SimClusterState) -> None:
-    """Apply `auto_expand_replicas` 0-all: one copy for each data node that the filters allow."""
+    """Adjust the replica count of indices that use `auto_expand_replicas`.
+
+    The setting is treated as `0-all`: each data node that the allocation filters allow gets one copy of each shard.
+    """
     for index in cluster.indices.values():
         if not index.has_auto_expand_replicas:
             continue
@@ -336,7 +340,11 @@ def _auto_expand_replicas(cluster: SimClusterState) -> None:
 def set_replicas(
     cluster: SimClusterState, index: SimIndex, replicas: int, eligible: frozenset[str] = frozenset()
 ) -> None:
-    """Set an index's replica count. New replicas start unassigned; those on ineligible nodes are removed first."""
+    """Set an index's replica count.
+
+    New replicas start unassigned. When the count is reduced, replicas on nodes that are not in `eligible` are removed
+    first.
+    """
     for shard in range(index.primaries):
         _resize_shard_group(cluster, index.name, shard, replicas + 1, eligible)
     index.replicas = replicas

@@ -14,7 +14,10 @@ _REFUSED = 400
 
 
 class SimObjects:
-    """The alias API of a simulated cluster. `call` wraps each request."""
+    """The alias API of a simulated cluster.
+
+    Each request runs inside the context manager that `call` returns.
+    """
 
     def __init__(self, call: CallWrapper) -> None:
         self._call = call

@@ -17,9 +17,10 @@ _REFUSED = 400
 
 
 class SimRestores:
-    """The snapshot restore API of a simulated cluster. `call` wraps each request.
+    """The snapshot restore API of a simulated cluster.
 
-    `others` returns the clusters whose repositories this one can read, by repository name.
+    Each request runs inside the context manager that `call` returns. `others` is a function that returns the clusters
+    whose repositories this cluster can read, keyed by repository name.
     """
 
     def __init__(self, call: CallWrapper, others: Callable[[], Mapping[str, SimWorld]] = dict) -> None:
@@ -58,7 +59,7 @@ class SimRestores:
             return restores.observe_restores(world)
 
     async def find_missing_privileges(self, engine: EngineKind) -> tuple[str, ...]:
-        """Return no missing privileges, because simulated clusters have no authentication."""
+        """Report that no privileges are missing, because simulated clusters have no authentication."""
         del engine
         return ()
 

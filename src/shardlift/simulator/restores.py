@@ -40,7 +40,11 @@ def list_used_names(cluster: SimClusterState) -> dict[str, NameKind]:
 def start_restore(
     cluster: SimClusterState, order: RestoreSpec, saved: Mapping[str, SavedIndex], delete: Callable[[str], None]
 ) -> None:
-    """Create all requested indices, or none of them. They are restored sequentially and replace closed indices."""
+    """Start restoring the requested indices from a snapshot.
+
+    Either all indices are created or none are. Their data is copied one index at a time. A restored index replaces a
+    closed index of the same name.
+    """
     renaming = RenamePattern.from_java_regex(order.pattern, order.replacement)
     used_names = list_used_names(cluster)
     new = {renaming.apply(name): deepcopy(saved[name]) for name in order.names}

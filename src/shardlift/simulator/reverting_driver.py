@@ -16,7 +16,10 @@ _STOP_TIMEOUT_S = 10.0
 
 
 class RevertingDriver(SimDriver, RevertDriver):
-    """A simulated driver that can revert a node to its old version, if that is among `images`."""
+    """A simulated driver that can revert a node to its old version.
+
+    The node's old image must be included in `images`.
+    """
 
     def __init__(self, world: SimWorld, images: tuple[Image, ...], interceptor: Interceptor | None = None) -> None:
         super().__init__(world, interceptor)

@@ -65,7 +65,7 @@ class RoutingTable:
         self._add_to_indexes(copy)
 
     def promote(self, chosen: SimShardCopy, lost: SimShardCopy) -> None:
-        """Make `chosen` the primary of the shard, and `lost` a replica."""
+        """Promote the chosen replica to primary, and demote the lost primary to a replica."""
         chosen.primary = True
         lost.primary = False
         self._invalidate_cache(chosen)
@@ -102,7 +102,10 @@ class RoutingTable:
     def observe_copies(
         self, copies: Sequence[SimShardCopy], indices: Mapping[str, SimIndex], *, sizes: bool
     ) -> tuple[ShardCopy, ...]:
-        """Return the routing table as the engine's API reports it. `copies` must be the list that was last indexed."""
+        """Return the routing table as the engine's API reports it.
+
+        `copies` must be the list from which the table was last rebuilt.
+        """
         observed = self._observed.get(sizes)
         if observed is None:
             show = _observe_with_size if sizes else _observe_without_size

@@ -41,7 +41,10 @@ Document = dict[str, Any]
 
 @dataclass(slots=True)
 class _Host:
-    """Node fields that are stored separately, because earlier releases reject nodes with unknown fields."""
+    """Node fields that are serialized separately from the rest of the node.
+
+    This keeps the data readable by earlier Shardlift releases, which reject nodes with unknown fields.
+    """
 
     folder: SimDataDirectory = field(default_factory=SimDataDirectory)
     kept: dict[str, SimRollbackData] = field(default_factory=dict)
@@ -265,5 +268,8 @@ def _deserialize_recovery(document: Document, copy: SimShardCopy) -> SimRecovery
 
 
 def _make_placeholder_copy(index: str, shard: int) -> SimShardCopy:
-    """Return a placeholder shard copy for a finished recovery, of which only the index and shard are stored."""
+    """Return a placeholder shard copy for deserializing a finished recovery.
+
+    Only the index name and shard number of the original copy are stored.
+    """
     return SimShardCopy(index, shard, primary=False, state=CopyState.STARTED, node=None)

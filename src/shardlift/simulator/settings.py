@@ -51,7 +51,10 @@ class EffectiveSettings:
 
     @cached_property
     def copy_count_multiple(self) -> int:
-        """The number that a new index's copy count must be a multiple of (OpenSearch's AwarenessReplicaBalance)."""
+        """The required divisor of the number of copies per shard in a new index.
+
+        This models OpenSearch's AwarenessReplicaBalance.
+        """
         return max([1, *map(len, self.awareness.values())]) if self.get(BALANCE) == "true" else 1
 
     @cached_property

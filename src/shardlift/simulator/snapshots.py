@@ -61,7 +61,10 @@ def start_snapshot(cluster: SimClusterState, name: str, indices: str, *, may_be_
 
 
 def delete_snapshot(cluster: SimClusterState, name: str) -> None:
-    """Delete a snapshot, even if it is running or, as in Elasticsearch, an index is mounted from it."""
+    """Delete a snapshot, even if it is still running.
+
+    As in Elasticsearch, an index that is mounted from the snapshot does not prevent the deletion.
+    """
     deleted = cluster.snapshots.pop(name, None)
     cluster.saved_indices.pop(name, None)
     if deleted is not None and deleted.state is SnapshotState.RUNNING:
@@ -70,7 +73,10 @@ def delete_snapshot(cluster: SimClusterState, name: str) -> None:
 
 
 def register_repository(cluster: SimClusterState, name: str, definition: Definition) -> None:
-    """Register a read-only repository, or the only writable one. Snapshots stay at the location they were taken in."""
+    """Register a read-only snapshot repository, or replace the cluster's single writable repository.
+
+    If the location changes, existing snapshots stay at the old location.
+    """
     location = get_repository_location(definition)
     if definition["settings"].get("readonly"):
         cluster.archives[name] = location
@@ -115,7 +121,10 @@ def add_backup_status(
 
 
 def verify_repository(cluster: SimClusterState) -> str:
-    """Return why repository verification fails, or an empty string. A single node needs no shared storage."""
+    """Verify the snapshot repository, and return an error message or an empty string on success.
+
+    The repository must be on shared storage, unless the cluster has only one node.
+    """
     if not cluster.may_verify:
         raise EngineError("the account lacks the privilege cluster:admin/repository/verify", status=_FORBIDDEN)
     others = [node.name for node in cluster.nodes.values() if node.up and node.name != cluster.elected]
@@ -146,7 +155,10 @@ def _get_snapshotted_indices(cluster: SimClusterState) -> set[str]:
 
 
 def _resolve_indices(cluster: SimClusterState, indices: str) -> list[SimIndex]:
-    """Return the indices that match comma-separated names and patterns. As in the engines, an unknown name fails."""
+    """Return the indices that match comma-separated names and patterns.
+
+    As in the real engines, an unknown index name is an error (EngineError with status 404).
+    """
     patterns = indices.split(",")
     for pattern in patterns:
         if "*" not in pattern and pattern not in cluster.indices:

@@ -95,7 +95,10 @@ class SimClusterState:
     # Time and events
 
     def schedule_callback(self, seconds: float, event: Event) -> None:
-        """Schedule a callback, which cannot be serialized. It must return a log message or an empty string."""
+        """Schedule a callback to run after a delay in seconds.
+
+        The callback must return a log message or an empty string. Unlike a named event, it cannot be serialized.
+        """
         heapq.heappush(self.due, (self.now_s + seconds, self.allocate_number(), event))
 
     def schedule_event(self, seconds: float, name: str, *arguments: str | int) -> None:
@@ -167,7 +170,8 @@ class SimClusterState:
     def count_lost_writes(self, *, without: str | None = None) -> dict[ShardId, int]:
         """Return the number of acknowledged operations that no longer exist on any disk, by shard.
 
-        Data that was set aside counts as existing, except on the node `without`.
+        Old data that a node has set aside still counts. `without` is the name of a node whose set-aside data is
+        ignored.
         """
         best: dict[ShardId, int] = {}
         for copy in self.copies:

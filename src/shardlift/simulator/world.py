@@ -32,7 +32,7 @@ _EVENTS: dict[str, Callable[..., str]] = {
 
 
 class Storage:
-    """The storage of a simulation between calls. This base class persists nothing."""
+    """The base class for persisting a simulation's state between calls. By default, nothing is saved."""
 
     def refresh(self) -> None:
         """Load any changes that other processes have saved."""
@@ -67,9 +67,10 @@ class SimWorld(SimClusterState):
         self.now_s = max(self.now_s, until_s)
 
     def lock_for_update(self) -> AbstractContextManager[None]:
-        """Return a context manager for an external change, which locks the simulation and saves it on exit.
+        """Return a context manager that locks the simulation and saves it on exit.
 
-        The body must not await. Scheduled events need no lock, because each process replays them after loading.
+        Use it for changes made from outside the simulation, and do not await inside the `with` block. Scheduled events
+        need no lock, because each process replays them after loading the state.
         """
         return self.storage.lock_for_update()
 
@@ -106,7 +107,10 @@ class SimWorld(SimClusterState):
             shard.in_sync = {copy.aid for copy in holders}
 
     def _has_lost_quorum(self) -> bool:
-        """Return whether there is no master and none can be elected. During an election, requests only wait."""
+        """Return whether there is no master and none can be elected.
+
+        An election in progress does not count, because requests wait for it to finish instead of failing.
+        """
         return self.elected is None and not self.has_quorum_without(())
 
     def _run_due_writes(self, until_s: float) -> None:

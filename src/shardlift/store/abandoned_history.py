@@ -1,6 +1,7 @@
-"""Reconstruction of `AbandonedHistory` from rollback tasks, including those of earlier releases.
+"""Reconstruction of `AbandonedHistory` records from rollback tasks.
 
-Repository findings are stored in the evidence of a rollback's first sub-step. They are discarded if it runs again.
+Rollback tasks written by earlier Shardlift releases are supported too. The results of inspecting the snapshot
+repositories are stored in the evidence of a rollback's first sub-step, and are discarded if that sub-step runs again.
 """
 
 from __future__ import annotations
@@ -21,9 +22,9 @@ _CLEAN = "clean_repositories"
 
 
 async def read_histories(connection: AsyncConnection, cluster_id: str) -> tuple[AbandonedHistory, ...]:
-    """Return one history for each upgrade that an operator rolled back, oldest first.
+    """Return an `AbandonedHistory` for each upgrade that an operator rolled back, oldest first.
 
-    Automatic rollbacks abandon nothing, because the new version never opened a shard.
+    Automatic rollbacks are skipped. In those, the new version never opened a shard, so no writes were discarded.
     """
     rollbacks = select(task.c.id, task.c.plan).where(task.c.cluster_id == cluster_id, IS_ROLLBACK)
     histories = {}
@@ -38,7 +39,10 @@ async def read_histories(connection: AsyncConnection, cluster_id: str) -> tuple[
 
 
 async def load_upgrade_time(connection: AsyncConnection, upgrade_id: str) -> datetime:
-    """Return a lower bound for when the new version first started, even if an earlier release pruned the task."""
+    """Return the earliest time at which an upgrade could have started the new engine version.
+
+    Returns `datetime.min` if the upgrade task is missing, because an earlier Shardlift release may have pruned it.
+    """
     changed = await _find_first_change_time(connection, upgrade_id)
     created = changed or await connection.scalar(select(task.c.created_at).where(task.c.id == upgrade_id))
     return created or datetime.min.replace(tzinfo=UTC)

@@ -77,7 +77,11 @@ _CHAIN_HEADS = (
 
 @dataclass(frozen=True, slots=True)
 class AuditFilter:
-    """A filter for audit records. `cluster` holds both the ID and the name, because refused requests store the name."""
+    """A filter for audit records.
+
+    `cluster` holds both the cluster's ID and its name, because records of refused requests identify the cluster by
+    name.
+    """
 
     cluster: tuple[str, ...] = ()
     actor: str = ""
@@ -91,7 +95,11 @@ class AuditStore:
         self._database = database
 
     async def add(self, row: AuditRow, *, records_max: int, before: datetime) -> None:
-        """Append a record with a new ID. Periodically delete records older than `before` or beyond `records_max`."""
+        """Append a record to the audit log under a new ID.
+
+        Periodically, this also prunes the log. `before` is the cutoff time for old records, and `records_max` limits
+        the number of records.
+        """
         values = {}
         for name in ("actor", "address", "action", "cluster_id", "task_id", "subject", "code", "request_id"):
             # No database accepts lone surrogates, and PostgreSQL accepts no NUL.

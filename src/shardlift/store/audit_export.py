@@ -19,7 +19,10 @@ _CLAIM_DURATION = timedelta(minutes=1)
 
 @dataclass(frozen=True, slots=True)
 class AuditExportBatch:
-    """A batch of audit records after `after_id`, claimed by this process. The claim expires at `until`."""
+    """A batch of audit records that this process has claimed for export.
+
+    `after_id` is the ID of the last record before the batch. `until` is the time at which the claim expires.
+    """
 
     channel: str
     after_id: int
@@ -54,6 +57,9 @@ class AuditExportStore:
         return AuditExportBatch(channel, cursor.record_id, until, tuple(from_row(AuditRow, row) for row in rows))
 
     async def finish(self, batch: AuditExportBatch, record_id: int, next_at: datetime) -> None:
-        """Advance the channel to `record_id` and set its next run, unless another process has taken over the batch."""
+        """Record that the channel has exported all records up to `record_id`, and schedule its next export.
+
+        Does nothing if another process has claimed the batch in the meantime.
+        """
         same = (audit_export.c.channel == batch.channel, audit_export.c.next_at == batch.until)
         await write_rows(self._database, update(audit_export).where(*same).values(record_id=record_id, next_at=next_at))

@@ -68,13 +68,19 @@ def to_json(value: object) -> str:
 
 
 def select_with_raw_json(column: Column[Any]) -> Select[Any]:
-    """Select all columns, but return this JSON column as text, so that readers with a cached value skip parsing."""
+    """Build a query for all columns of a table, with the given JSON column cast to text.
+
+    This lets callers skip parsing the JSON if they have already cached the parsed value.
+    """
     return select(*(cast(col, Text).label(col.name) if col is column else col for col in column.table.columns))
 
 
 @lru_cache(maxsize=_NODE_CACHE_SIZE)
 def decode_node(row: Row[Any]) -> Node:
-    """Build a node from a row whose roles are JSON text. Cached, because these rows are polled but rarely change."""
+    """Build a node from a database row in which the roles are JSON text.
+
+    The result is cached, because node rows are polled but rarely change.
+    """
     return from_row(Node, row, roles=json.loads(row.roles))
 
 
@@ -88,7 +94,10 @@ def decode_cluster(row: Row[Any], nodes: Iterable[Node], busy_with: str | None) 
 
 @lru_cache(maxsize=_CLUSTER_CACHE_SIZE)
 def decode_verifications(text: str | None) -> Verifications:
-    """Parse a cluster's repository verifications. Cached: they can list thousands of snapshots and rarely change."""
+    """Parse a cluster's stored repository verification results.
+
+    The parsed value is cached, because the results can list thousands of snapshots and rarely change.
+    """
     return from_json(Verifications, text) if text else NO_VERIFICATIONS
 
 
@@ -113,7 +122,10 @@ def decode_wait(text: str | None, until: datetime | None) -> Wait | None:
 
 
 def _parse_legacy_wait(text: str) -> Wait | None:
-    """Parse a plain-text wait reason from an earlier release. An idle task can keep one for days."""
+    """Parse a plain-text wait reason written by an earlier Shardlift release.
+
+    Such a value can remain in the database for days if its task is idle.
+    """
     match = re.search(r"`shardlift task (?:policy|resume) ([\w-]{1,64})", text)
     if match and text.startswith("its maintenance window"):
         return Wait(WaitKind.WINDOW, text.partition("; to go on")[0], {"task_id": match[1]})
@@ -134,8 +146,8 @@ def decode_spare_node(text: str) -> Node:
 def encode_plan(plan: Plan) -> dict[str, object]:
     """Convert a plan to JSON-serializable data.
 
-    A full-cluster restart plan is deliberately unreadable for workers of earlier releases, which would run it as a
-    rolling upgrade.
+    For a full-cluster restart, the `batches` key is renamed so that workers of earlier Shardlift releases fail to parse
+    the plan. Otherwise, they would run it as a rolling upgrade.
     """
     document: dict[str, object] = _get_adapter(Plan).dump_python(plan, mode="json")
     if plan.downtime:
@@ -154,10 +166,10 @@ def _rename_legacy_fields(data: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def encode_rebuild(rebuild: Rebuild) -> dict[str, object]:
-    """Convert a rebuild to JSON-serializable data.
+    """Convert an index rebuild to JSON-serializable data.
 
-    A system index is deliberately unreadable for workers of earlier releases. They would take a missing index for a
-    finished one.
+    For a system index, the `index` key is omitted so that workers of earlier Shardlift releases fail to parse the
+    rebuild. Otherwise, they would assume that the rebuild has finished if the index is missing from the cluster.
     """
     document = asdict(rebuild)
     if rebuild.in_place:

@@ -45,7 +45,10 @@ def copy_rows(source: Connection, target: Connection) -> int:
 
 
 async def dump_rows(database: Database, *, audit: bool = False) -> Rows:
-    """Return all rows except the audit log or, with `audit`, only the audit log. `restore_rows` restores them."""
+    """Return the database's rows by table, for use with `restore_rows`.
+
+    If `audit` is true, only the audit log tables are included. Otherwise, all other tables are included.
+    """
     tables = [table for table in metadata.sorted_tables if table.name.startswith("audit") == audit]
     async with database.read() as connection:
         return {table: [row._asdict() for row in await connection.execute(select(table))] for table in tables}

@@ -32,10 +32,10 @@ STALL_TIMEOUT_S = 30.0
 
 
 class Database(ABC):
-    """The base class for databases. `read` and `write` each run one transaction.
+    """The base class for database backends.
 
-    An `urgent` transaction does not wait for other work to release its connections. `shared` is True if processes on
-    several machines can use the database.
+    `read` and `write` each run one transaction. With `urgent=True`, the transaction does not have to wait for regular
+    transactions to release a connection. `shared` is True if processes on several machines can use the database.
     """
 
     shared = False
@@ -54,8 +54,8 @@ class Database(ABC):
     def write(self, *, alone: bool = True, urgent: bool = False) -> AbstractAsyncContextManager[AsyncConnection]:
         """Open a write transaction.
 
-        With `alone`, no other `alone` transaction runs concurrently, so the data it reads cannot change before it
-        commits. Otherwise, the caller must lock the rows that it relies on (`with_for_update`).
+        Transactions with `alone=True` run one at a time, so the data that they read cannot change before they commit.
+        With `alone=False`, the caller must use `with_for_update` to lock the rows that it relies on.
         """
 
     async def wait_for_change(self, seen: int | None, timeout_s: float) -> int:
@@ -81,7 +81,10 @@ class Database(ABC):
 
     @abstractmethod
     def get_change_counter(self) -> int:
-        """Return a number that changes with every commit by any process, including this one. Takes microseconds."""
+        """Return a number that changes whenever this or any other process commits.
+
+        The call takes only microseconds.
+        """
 
     @abstractmethod
     async def lookup(self, statement: str, values: Mapping[str, Any]) -> list[Any]:

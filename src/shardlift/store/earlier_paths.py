@@ -1,7 +1,8 @@
-"""Conversion of legacy upgrade paths (the `route` and `route_hop` tables, up to schema 0018) to jobs.
+"""Conversion of legacy upgrade paths to jobs.
 
-Migration 0019 converts them, but an older server on the same PostgreSQL database can add more afterwards. That server
-starts no further hops of a converted path, because its row is gone.
+Up to schema 0018, upgrade paths were stored in the `route` and `route_hop` tables. Migration 0019 converts them, but an
+older server on the same PostgreSQL database can add more afterwards. Converting a path deletes its `route` row, so the
+older server starts no further hops for it.
 """
 
 from __future__ import annotations

@@ -121,10 +121,10 @@ class Encryption:
             ) from None
 
     def begin_rotation(self) -> tuple[str, str]:
-        """Add a new active master key, and return the old and new key IDs. Hold `lock` until `end_rotation`.
+        """Add a new active master key, and return the old and new key IDs.
 
-        Re-encrypt all secrets before calling `end_rotation`. After a crash in between, all secrets can still be
-        decrypted, and a later rotation finishes the work.
+        The caller must re-encrypt all secrets and then call `end_rotation`, holding `lock` throughout. If the process
+        crashes in between, all secrets can still be decrypted, and the next rotation re-encrypts them.
         """
         before = self._read_keys()
         new = AESGCM.generate_key(bit_length=_KEY_BYTES * 8)

@@ -17,9 +17,11 @@ _BATCH_SIZE = 20  # Tasks per transaction. Each has up to 13,000 sub-steps, and 
 async def prune_history(database: Database, before: datetime) -> int:
     """Delete tasks and jobs that ended before the given time, and return the number of deleted tasks.
 
-    A cluster retains its latest task, tasks with unrestored changes, and tasks created since a retained job. All tasks
-    after a retained one are kept too, because they determine whether it can be retried. Manual rollbacks and their
-    upgrades are retained, because they determine which snapshots count as backups.
+    The following tasks of each cluster are kept regardless of their age:
+
+    - The latest task, tasks with unrestored changes, and tasks created since a job that is kept.
+    - All tasks that follow one of those, because later tasks determine whether a task can be retried.
+    - Manual rollbacks and their upgrades, because they determine which snapshots count as backups.
     """
     other = task.alias()
     newest = select(func.max(task.c.sequence)).group_by(task.c.cluster_id)

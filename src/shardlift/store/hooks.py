@@ -42,9 +42,10 @@ class HookStore:
         )
 
     async def write(self, cluster_id: str, hook: TrafficHook | None) -> tuple[str, ...]:
-        """Store a hook, or remove it if None. Return the nodes that are still removed from the old load balancer.
+        """Store a cluster's traffic hook, or remove it if `hook` is None.
 
-        Raises BusyError while a task is running on the cluster, because the same hook must add its nodes back.
+        Returns the nodes that a previous hook removed from the load balancer and did not add back. Raises BusyError
+        while a task is running, because the task must add nodes back with the same hook that removed them.
         """
         async with self._database.write() as connection:
             name = await connection.scalar(select(cluster.c.name).where(cluster.c.id == cluster_id))

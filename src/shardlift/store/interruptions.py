@@ -33,7 +33,10 @@ async def add_failure(
 
 
 async def set_wait(connection: AsyncConnection, task_id: str, waits: Wait | None, at: datetime) -> None:
-    """Close the task's open interruptions and record the new wait. A wait of the same kind simply continues."""
+    """Mark the task's ongoing interruptions as ended, and record its new wait.
+
+    If a wait of the same kind is already ongoing, its record stays open and no new one is added.
+    """
     kind = str(waits.kind) if waits is not None and waits.kind in RECORDED_WAITS else ""
     is_open: tuple[ColumnElement[bool], ...] = (interruption.c.task_id == task_id, interruption.c.until.is_(None))
     await connection.execute(update(interruption).where(*is_open, interruption.c.kind != kind).values(until=at))
@@ -43,6 +46,10 @@ async def set_wait(connection: AsyncConnection, task_id: str, waits: Wait | None
 
 
 async def load_interruptions(database: Database, task_id: str) -> tuple[Interruption, ...]:
-    """Return a task's interruptions, oldest first. Processes of earlier releases do not record or close them."""
+    """Return a task's failures and waits, oldest first.
+
+    The history can be incomplete, because processes of earlier Shardlift releases neither record interruptions nor mark
+    them as ended.
+    """
     query = select(interruption).where(interruption.c.task_id == task_id).order_by(interruption.c.id)
     return tuple(from_row(Interruption, row) for row in await fetch_rows(database, query))

@@ -96,7 +96,10 @@ class JobStore:
         return tuple(map(_decode_job, await fetch_rows(self._database, query)))
 
     async def resume(self, job_id: str, *, reindex: bool = False) -> None:
-        """Make a waiting job retry immediately. With `reindex`, also allow it to rebuild indices."""
+        """Make a waiting job retry immediately.
+
+        If `reindex` is true, also allow the job to rebuild indices.
+        """
         values = {"look_at": None} | ({"reindex": True} if reindex else {})
         await write_rows(self._database, update(job).where(job.c.id == job_id).values(values))
 
@@ -116,14 +119,20 @@ class JobJournal(Journal):
     """The runner's job updates. Like task updates, they require the cluster lease."""
 
     async def record_job_wait(self, job_id: str, waits: Wait | None) -> None:
-        """Record why a job is waiting. It is due again at `waits.until`, or immediately if that is not set."""
+        """Record the reason that a job is waiting.
+
+        The job can run again at `waits.until`, or immediately if no time is set.
+        """
         await self._update_active_job(job_id, waiting_for=encode_wait(waits), look_at=waits.until if waits else None)
 
     async def record_job_progress(self, job_id: str, progress: Mapping[str, object]) -> None:
         await self._update_active_job(job_id, progress=dict(progress))
 
     async def set_job_predecessor(self, job_id: str, after: str | None) -> None:
-        """Set the job that this one is queued behind, or None if it can start."""
+        """Queue a job behind another job.
+
+        `after` is the ID of the job to wait for, or None to let the job start.
+        """
         await self._update_active_job(job_id, after=after, **_NO_WAIT)
 
     async def record_job_rebuilds(self, job_id: str, rebuilds: Sequence[Rebuild]) -> bool:
@@ -152,7 +161,10 @@ class JobJournal(Journal):
             raise make_task_conflict_error(new.cluster_id) from None
 
     async def record_job_failure(self, job_id: str, error: Mapping[str, object]) -> None:
-        """Record a job's failure. Like an aborted job, it keeps running only until its cleanup is done."""
+        """Record a job's failure.
+
+        As with an abort, the job remains RUNNING until its cleanup has finished.
+        """
         await self._update_active_job(job_id, aborting=True, error=dict(error), ended_at=self.lease.clock.now())
 
     async def end_job(self, job_id: str, status: JobStatus) -> None:

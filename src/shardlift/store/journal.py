@@ -148,14 +148,18 @@ class Journal:
         )
 
     async def reopen_steps(self, task_id: str, names: Sequence[str], *, last: int) -> None:
-        """Reset the nodes' sub-steps up to `last`, and any running ones, to WAITING.
+        """Reset sub-steps of the given nodes to WAITING.
 
-        As with a retry, start times, attempt counts and evidence are preserved.
+        This affects all sub-steps up to number `last`, and any that are running. As with a retry, their start times,
+        attempt counts and evidence are preserved.
         """
         await self._update_steps(_REOPEN_STEPS, task_id, of_nodes=list(names), last=last)
 
     async def record_node_revert(self, task_id: str, name: str) -> None:
-        """Record that a node was reverted, and reset its sub-steps. The failed one stays FAILED until a retry."""
+        """Record that a node was reverted, and reset its sub-steps.
+
+        The sub-step that failed stays FAILED until the task is retried.
+        """
         await self._update_steps(_RESET_NODE_STEPS, task_id, of_node=name)
 
     async def record_progress(self, task_id: str, name: str, order: int, progress: Mapping[str, object]) -> None:
@@ -182,7 +186,7 @@ class Journal:
                 await add_failure(connection, task_id, name, order, cause=get_failure_cause(desc, evidence), at=at)
 
     async def record_node_image(self, node_id: str, image_id: str, zone: str | None) -> None:
-        """Record the node's new image, and its new zone unless that is None."""
+        """Record the node's new image and, if given, its new zone."""
         values = {"image_id": image_id} | ({} if zone is None else {"zone": zone})
         await self._write_rows(update(node).where(node.c.id == node_id).values(values))
 
@@ -241,7 +245,10 @@ class Journal:
         await self._update_wait_state(task_id, waits)
 
     async def mark_idle(self, task_id: str, waits: Wait, *, pause: bool) -> None:
-        """Record that the task is idle between two nodes. With `pause`, it waits until an operator resumes it."""
+        """Record that the task is idle before starting on its next node.
+
+        If `pause` is true, the task is also paused until an operator resumes it.
+        """
         paused = {"paused": True} if pause else {}
         await self._update_wait_state(task_id, waits, at_rest=True, hold_until=waits.until, **paused)
 
@@ -252,9 +259,10 @@ class Journal:
             await set_wait(connection, task_id, waits, self.lease.clock.now())
 
     async def list_restored_settings(self, task_id: str) -> tuple[str, ...]:
-        """Return the settings that the task had changed and Shardlift has reverted, sorted.
+        """Return the sorted names of the settings that the task changed and Shardlift has since reverted.
 
-        A setting whose row has a note was changed or removed by someone else, so Shardlift did not revert it.
+        Cluster settings with a note in their undo log entry are omitted. The note means that another client changed or
+        removed the setting, so Shardlift did not revert it.
         """
         query = select(setting_change.c.key).where(
             setting_change.c.layer.not_in(("persistent", "transient")) | (setting_change.c.note == ""),

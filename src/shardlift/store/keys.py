@@ -62,9 +62,10 @@ class KeyRow:
 
 @dataclass(frozen=True, slots=True)
 class Key:
-    """An access key with its secrets. After a rotation, `previous_sk` is valid until `previous_until`.
+    """An access key with its secrets.
 
-    Each secret has a token, whose digest identifies which of the two secrets a client used.
+    After a rotation, the old secret key (`previous_sk`) remains valid until `previous_until`. The old and new secret
+    keys each have their own token, so the token's digest identifies which of them a client used.
     """
 
     ak: str
@@ -202,7 +203,11 @@ class KeyStore:
         return tuple(from_row(KeyRow, row) for row in await fetch_rows(self.database, query))
 
     async def rotate(self, new: NewSecrets, until: datetime, at: datetime, project_id: str | None) -> KeyRow:
-        """Replace the secrets of the key `new.ak`. The previous ones expire at `until`, and older ones immediately."""
+        """Replace the secrets of the access key identified by `new.ak`.
+
+        `until` is the time at which the replaced secrets expire. Secrets left from an earlier rotation expire
+        immediately.
+        """
         async with self.database.write() as connection:
             self.encryption.prepare(await connection.run_sync(load_used_key_ids))
             row = await _load_key_row(connection, new.ak, project_id)
@@ -263,7 +268,10 @@ class KeyStore:
         return (key, row.previous_until) if at < row.previous_until else None
 
     async def record_use(self, ak: str, at: datetime, every: timedelta) -> None:
-        """Update the key's last-used time, at most once per `every`."""
+        """Update the key's last-used time.
+
+        `every` is the minimum interval between updates.
+        """
         stale = or_(access_key.c.last_used_at.is_(None), access_key.c.last_used_at <= at - every)
         await write_rows(self.database, update(access_key).where(access_key.c.ak == ak, stale).values(last_used_at=at))
 

@@ -73,7 +73,11 @@ class PendingWork:
 
 @dataclass(frozen=True, slots=True)
 class _LeaseObservation:
-    """A lease's (owner, epoch, expiry), observed unchanged since `since_s` on the local monotonic clock."""
+    """The last observed state of a lease.
+
+    `mark` is the lease's (owner, epoch, expiry) tuple. `since_s` is the local monotonic time at which this process
+    first saw that value.
+    """
 
     mark: tuple[str | None, int, float]
     since_s: float
@@ -87,13 +91,13 @@ class LateRenewalError(FencedError):
 class Lease:
     """The lease on one cluster.
 
-    `trusted_until_s`: the local deadline, in the clock's `elapsed_s`. Each renewal extends it.
-    `wait_s`: how long the previous owner may still be acting.
-    `is_still_held`: checks ownership in the database without blocking.
-    `lost`: no further side effects are allowed.
-    `taken`: the database has shown that this process no longer owns it.
-    `over`: the owner has finished, so a failed renewal cancels nothing.
-    `gate`: pauses the work, or None if it cannot be paused.
+    `trusted_until_s`: the `clock.elapsed_s()` value up to which this process trusts the lease. Each renewal extends it.
+    `wait_s`: the seconds to wait before using the lease, because the previous owner may still be active.
+    `is_still_held`: a function that checks ownership in the database without blocking.
+    `lost`: True once no further side effects are allowed.
+    `taken`: True once the database has shown that this process no longer owns the lease.
+    `over`: True once the owner has finished with the lease, so that a failed renewal no longer cancels it.
+    `gate`: the `PauseGate` that pauses the code running under the lease, or None if that code cannot be paused.
     """
 
     cluster_id: str
@@ -109,7 +113,10 @@ class Lease:
     gate: PauseGate | None = None
 
     def can_stay_paused(self) -> bool:
-        """Return whether the work could still continue if the database confirmed the lease now."""
+        """Return whether the lease holder can stay paused while it waits for a late renewal.
+
+        If so, it can still resume when the database confirms the lease.
+        """
         late_s = self.clock.elapsed_s() - self.trusted_until_s
         return self.gate is not None and not self.lost and late_s < self.gate.pause_limit_s
 
@@ -204,9 +211,10 @@ class Leases:
         return (*work.interrupted, *work.others)
 
     async def find_work(self, kinds: Collection[str] | None = None) -> PendingWork:
-        """Find clusters with a runnable task (`TASK_QUEUE`), a change to revert, or a due job of the given kinds.
+        """Find the clusters that have pending work.
 
-        The changes of a paused or waiting task are not reverted.
+        Pending work is a runnable task (`TASK_QUEUE`), an undo log entry to revert, or a due job of one of the given
+        kinds. Undo log entries of paused or waiting tasks do not count.
         """
         now = self._clock.now()
         values = {
@@ -269,9 +277,11 @@ class Leases:
     def _is_claimable(self, row: Any) -> bool:
         """Return whether the lease was released, or has not been renewed for its full duration.
 
-        This uses local elapsed time instead of the wall-clock time in the row, because clocks differ between machines
-        and can be adjusted. The exception is a lease seen for the first time in a database that is not shared: it
-        expires by the wall clock, after twice its duration.
+        Expiry is measured in local elapsed time. The row's wall-clock time is unreliable, because clocks differ between
+        machines and can be adjusted.
+
+        The wall clock is used only when this process first sees a lease in a database that is not shared. That lease
+        can be claimed if twice its duration has passed since its last renewal.
         """
         if row.lease_until == 0:
             return True
@@ -310,9 +320,10 @@ class Leases:
                 lease.gate.wake_waiters()
 
     async def acquire(self, cluster_id: str) -> Lease | None:
-        """Acquire a lease, waiting long enough for a dead owner's lease to expire. Return None if the owner is alive.
+        """Acquire a cluster's lease, or return None if a live process keeps holding it.
 
-        A comparison that holds the lease is preempted.
+        This waits long enough for the lease of a dead process to expire. A comparison job that holds the lease is
+        preempted.
         """
         end_s = self._clock.elapsed_s() + self._lease_s + _EXPIRY_MARGIN_S
         mark: int | None = None
@@ -347,8 +358,9 @@ class Leases:
     async def keep_alive(self, lease: Lease, renew_s: float, *, pause_max_s: float = math.inf) -> AsyncIterator[Lease]:
         """Renew a lease every `renew_s` seconds during the `with` block, and release it on exit.
 
-        If the lease is lost, the block is canceled and FencedError is raised. A block that deletes the cluster must set
-        `over` first. `pause_max_s` limits how long a paused block waits for the database.
+        If the lease is lost, the calling asyncio task is canceled and FencedError is raised. A caller that deletes the
+        cluster must set `lease.over` first, so that the failed renewal does not cancel it. `pause_max_s` limits how
+        long the caller stays paused while waiting for the database.
         """
         body = asyncio.current_task()
         assert body is not None, "a coroutine runs in a task"
@@ -391,7 +403,11 @@ class Leases:
         return bool(self._database.peek(_OWNERSHIP_QUERY, values))
 
     async def _monitor_lease(self, lease: Lease, body: asyncio.Task[Any], pause_max_s: float) -> None:
-        """Cancel the work as soon as its lease is uncertain, even during a hung renewal, unless it can stay paused."""
+        """Cancel the asyncio task that uses a lease as soon as ownership of the lease is uncertain.
+
+        This runs separately from the renewal loop, so it works even if a renewal hangs. The task is not canceled as
+        long as it can stay paused.
+        """
         paused_s = 0.0  # Counted in polls, to exclude time during which the process was suspended.
         while lease.is_held() or (lease.can_stay_paused() and paused_s < pause_max_s):
             left_s = lease.trusted_until_s - self._clock.elapsed_s()
@@ -410,7 +426,7 @@ class Leases:
             await self.release(lease)
 
     async def _run_renewal_loop(self, renew_s: float) -> None:
-        """Periodically renew all held leases, and cancel the work of those that are lost."""
+        """Periodically renew all held leases, and cancel the asyncio tasks whose leases were lost."""
         started_s = self._clock.elapsed_s()
         while True:
             # After a slow renewal, the next one is due immediately.
@@ -426,7 +442,7 @@ class Leases:
                     self._cancel_work(lease, body)
 
     def _cancel_work(self, lease: Lease, body: asyncio.Task[Any]) -> None:
-        """Mark a lease as lost and cancel its work. Repeated calls have no effect."""
+        """Mark a lease as lost and cancel the asyncio task that uses it. Repeated calls have no effect."""
         if not lease.over:
             lease.lost = lease.over = True
             self._untrack_lease(lease)
@@ -450,7 +466,10 @@ class Leases:
         lease.taken = not released.rowcount
 
     async def find_owner(self, cluster_id: str) -> str | None:
-        """Return who holds the lease, or None if it has expired by the wall clock. Only for display."""
+        """Return the lease's owner, or None if the lease has expired.
+
+        Expiry is judged by the wall clock, so use the result only for display.
+        """
         is_valid = cluster.c.lease_until > self._clock.now().timestamp()
         owner: str | None = await fetch_value(
             self._database, select(cluster.c.lease_owner).where(cluster.c.id == cluster_id, is_valid)

@@ -100,7 +100,10 @@ def build_conninfo(url: str) -> str:
 
 
 def _build_session_setup(lock_timeout_s: float) -> str:
-    """Return the SQL that configures a session. Poolers reject these settings as connection parameters."""
+    """Return the SQL that configures a database session.
+
+    The settings are applied with SQL, because connection poolers reject them as connection parameters.
+    """
     settings = _SESSION | {"lock_timeout": f"{lock_timeout_s:.0f}s"}
     return "SELECT " + ", ".join(f"set_config('{name}', '{value}', false)" for name, value in settings.items())
 
@@ -151,7 +154,8 @@ class _Cursor(psycopg.AsyncCursor[Any]):
 class PostgresqlDatabase(Database):
     """A PostgreSQL database shared between processes, which notify each other of commits with LISTEN/NOTIFY.
 
-    A transaction is never paused (`defer_pause`), because its locks and its connection could block the lease renewal.
+    Transactions run under `defer_pause`, so that a late lease renewal never pauses them. A paused transaction would
+    keep its locks and its connection, which could block that renewal.
     """
 
     shared = True
@@ -201,7 +205,10 @@ class PostgresqlDatabase(Database):
             return await super().wait_for_change(seen, timeout_s)
 
     def get_change_counter(self) -> int:
-        """Return the number of known changes. While notifications are unavailable, every call counts as a change."""
+        """Return the number of database changes that this process has detected.
+
+        While commit notifications are unavailable, changes could go unnoticed, so every call increments the counter.
+        """
         if not self._sees_all_changes:
             self._change_counter += 1
         return self._change_counter
@@ -272,7 +279,10 @@ async def _try_advisory_lock(connection: psycopg.AsyncConnection[Any], name: str
 
 @asynccontextmanager
 async def _cancel_on_disconnect(connection: psycopg.AsyncConnection[Any]) -> AsyncIterator[None]:
-    """Cancel the `with` block and raise StoreError if the connection, and therefore its lock, is lost."""
+    """Cancel the `with` block and raise StoreError if the connection is lost.
+
+    Losing the connection also releases the advisory lock that it holds.
+    """
     body = asyncio.current_task()
     assert body is not None, "a coroutine runs in a task"
 
@@ -331,9 +341,10 @@ def _summarize_error(error: Exception) -> str:
 
 @contextmanager
 def open_transaction(url: str, *, alone: bool = False) -> Iterator[Connection]:
-    """Open a long transaction with a consistent view of the data, for `store.copying`.
+    """Open a long transaction with a consistent view of the data, for use by `store.copying`.
 
-    With `alone`, it can write and locks out other Shardlift processes. Raises BusyError if any are connected.
+    If `alone` is true, the transaction can write, and other Shardlift processes are locked out. In that case, BusyError
+    is raised if another Shardlift process is already connected.
     """
     migrate(url)
     engine = create_engine("postgresql+psycopg://", creator=lambda: _connect_sync(url), poolclass=NullPool)
@@ -370,7 +381,10 @@ def populate_database(url: str) -> Iterator[Connection]:
 
 @contextmanager
 def export_and_retire(url: str, state_dir: Path) -> Iterator[Connection]:
-    """Open a transaction for the copy to SQLite, then mark the database so that `migrate` refuses it."""
+    """Open a transaction for copying the database to SQLite, and retire the database afterwards.
+
+    When the `with` block succeeds, a marker table is added so that `migrate` refuses to use this database.
+    """
     with open_transaction(url, alone=True) as connection:
         yield connection
         connection.exec_driver_sql("CREATE TABLE copied_to_sqlite (home text)")
@@ -407,9 +421,10 @@ def _require_not_retired(connection: psycopg.Connection[Any]) -> None:
 
 
 def migrate(url: str) -> None:
-    """Create or migrate the schema. A newer schema is left as is: each release supports the next release's schema.
+    """Create or migrate the schema.
 
-    Raises BusyError if another process is migrating, and StoreError if the database does not respond.
+    A newer schema is left unchanged, because each Shardlift release can run on the next release's schema. Raises
+    BusyError if another process is migrating, and StoreError if the database does not respond.
     """
     with _StoreErrors(), _connect_sync(url, lock_timeout_s=_MIGRATION_TIMEOUT_S, autocommit=True) as lock:
         with _connect_sync(url, autocommit=True) as other:

@@ -17,7 +17,7 @@ router = APIRouter(prefix="/api/v1/page-links", tags=["native"])
 
 
 class PageLinkBody(RequestBody):
-    """A new link."""
+    """A request to create a sign-in link for the web UI."""
 
     person: str = Field(default="", max_length=64, description="Name of the user; the audit log adds the key")
     shared: bool = Field(default=False, description="Whether it is a read-only link that many users can use for a week")

@@ -23,7 +23,7 @@ router = APIRouter(prefix="/api/v1/clusters/{cluster}", tags=["native"])
 
 
 class SnapshotBody(CreateSnapshotBody):
-    """A new snapshot."""
+    """A request to create a snapshot."""
 
     model_config = ConfigDict(extra="forbid")
 
@@ -36,7 +36,7 @@ class SnapshotPage(BaseModel):
 
 
 class RotationDocument(Document):
-    """A repository with a new location."""
+    """A snapshot repository that was rotated to a new storage location."""
 
     repository: str = Field(description="Repository name, which is unchanged")
     location: str = Field(description="Where new snapshots are stored")
@@ -44,13 +44,13 @@ class RotationDocument(Document):
 
 
 class RotationPage(BaseModel):
-    """The result of a rotation."""
+    """The result of rotating a cluster's snapshot repositories."""
 
     rotated: list[RotationDocument] = Field(description="Empty if no repository needed rotation")
 
 
 class RestoreBody(RequestBody):
-    """What to restore, where, and under which names."""
+    """A request to restore a snapshot, specifying the indices, the target cluster and any new names."""
 
     into: str = Field(default="", description="Name or ID of another cluster of the project that has the repository")
     indices: str = Field(default="", description="Names and patterns, separated by commas, such as `*,-logs-*`")
@@ -71,14 +71,14 @@ class ObjectDocument(Document):
 
 
 class MissingDocument(ObjectDocument):
-    """Something that the application may need, and that the restore could not provide."""
+    """A dependency that the restore could not provide, but that your application may need."""
 
     reason: str = Field(description="Why it is missing")
     remedy: str = Field(description="What to do, with the request or command")
 
 
 class SuspensionDocument(Document):
-    """A lifecycle policy that would have deleted a restored index."""
+    """A lifecycle policy that was suspended for a restored index to keep it from deleting that index."""
 
     index: str = Field(description="The restored index")
     policy: str = Field(description="The ILM or ISM policy")
@@ -113,7 +113,7 @@ class BegunDocument(Document):
 
 
 class RestoredIndex(Document):
-    """An index that comes from a snapshot."""
+    """The restore progress of one index."""
 
     index: str = Field(description="Its name in this cluster")
     shards: int = Field(description="Number of primaries")
@@ -124,7 +124,7 @@ class RestoredIndex(Document):
 
 
 class RestoreDocument(Document):
-    """The indices that come from one snapshot."""
+    """The status of a snapshot restore, with the progress of each index."""
 
     snapshot: str = Field(description="Name of the snapshot")
     status: Literal["RUNNING", "SUCCESS", "FAILED"] = Field(description="FAILED: only failed shards are left")
@@ -137,7 +137,7 @@ class RestoreDocument(Document):
 
 
 class RestorePage(Document):
-    """The restores into a cluster."""
+    """The running and finished snapshot restores of a cluster."""
 
     restores: list[RestoreDocument] = Field(description="Unfinished restores first, then newest first")
     indices: list[str] = Field(
@@ -156,7 +156,10 @@ async def list_snapshots(caller: ClusterDep) -> SnapshotPage:
 @router.post("/snapshots", summary="Takes a snapshot", status_code=202, openapi_extra=build_body_spec(SnapshotBody))
 @authorize_as(SnapshotService.create)
 async def take_snapshot(caller: ClusterDep) -> SnapshotDocument:
-    """Start a snapshot. Responds while the snapshot is running; the snapshot list shows when it has finished."""
+    """Start a snapshot.
+
+    The request does not wait for the snapshot to finish. List the cluster's snapshots to check its status.
+    """
     body = parse_native_body(SnapshotBody, caller.body)
     snapshot = await caller.service.snapshots.create(
         caller.cluster, body.name, description=body.description, indices=body.indices
@@ -169,7 +172,7 @@ async def take_snapshot(caller: ClusterDep) -> SnapshotDocument:
 async def rotate_repositories(caller: ClusterDep) -> RotationPage:
     """Rotate the snapshot repositories after a rollback.
 
-    Points each affected repository at an empty subdirectory. Deletes no snapshot.
+    Each affected repository is reconfigured to store new snapshots in an empty subdirectory. No snapshots are deleted.
     """
     return RotationPage(rotated=await caller.service.snapshots.rotate(caller.cluster))
 
@@ -196,8 +199,10 @@ async def restore_snapshot(
 ) -> BegunDocument:
     """Start restoring a snapshot.
 
-    Recreates missing templates, pipelines, scripts, policies and aliases. Only administrators may replace anything.
-    Responds while the engine copies the shards; the target cluster's restore list shows when it has finished.
+    Missing templates, pipelines, scripts, policies and aliases are recreated. Only administrators may overwrite
+    anything that already exists.
+
+    The request does not wait for the engine to copy the shards. List the target cluster's restores to check the status.
     """
     body = parse_native_body(RestoreBody, caller.body)
     options = RestoreOptions(

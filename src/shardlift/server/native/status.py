@@ -36,7 +36,7 @@ _MAX_AGE_S = 1.0
 
 
 class ClusterLine(Document):
-    """A cluster in the list."""
+    """One cluster's entry in the status list."""
 
     cluster_id: str = Field(description="Cluster ID")
     project_id: str = Field(description="Project that it belongs to")
@@ -71,7 +71,7 @@ class NodeLineDocument(Document):
 
 
 class Status(Document):
-    """The status of a cluster or a task, with the supporting facts."""
+    """The detailed status of a cluster or a task, including cluster health and node states."""
 
     cluster_id: str = Field(description="Cluster ID")
     name: str = Field(description="Cluster name")
@@ -94,7 +94,8 @@ async def status_of_all(
 ) -> AllStatus:
     """Return the status of all clusters.
 
-    Readings are cached for up to 0.3 seconds times the number of clusters, and never for more than a minute.
+    The status may come from a cache. Its maximum age is 0.3 seconds multiplied by the number of clusters, capped at one
+    minute.
     """
     clusters = (await caller.service.list_clusters(caller.scope)).items
     states = await state_loader.load_cluster_states(

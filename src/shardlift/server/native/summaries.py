@@ -68,7 +68,10 @@ def attach_summary(response: Checked, summary: Summary) -> Checked:
 
 @contextmanager
 def summarize_refusal(caller: ClusterCaller, request: UpgradeRequest | Move) -> Iterator[None]:
-    """Replace the message of a RefusedError that has findings with the headline that a check would report."""
+    """Give a refused request the same headline that a check of the request would report.
+
+    If the `with` block raises a RefusedError that has findings, its message is replaced and it is re-raised.
+    """
     try:
         yield
     except RefusedError as error:

@@ -54,10 +54,10 @@ async def list_clusters(
 ) -> ClusterPage:
     """List the project's clusters.
 
-    Does not include node states; see `GET /api/v1/clusters/{cluster}`.
+    The response does not include node states. For those, use `GET /api/v1/clusters/{cluster}`.
 
-    With `states`, the server queries all clusters in parallel. A cluster that takes more than two seconds has an
-    unknown state.
+    If `states` is true, the server queries all clusters in parallel. The state of a cluster that does not respond
+    within two seconds is reported as unknown.
     """
     page = await caller.service.list_clusters(caller.scope, start=start, limit=limit)
     documents = [ClusterDocument.from_cluster(cluster) for cluster in page.items]
@@ -102,9 +102,10 @@ async def _fetch_cluster_document(service: Service, cluster: Cluster) -> Cluster
 @router.get("/clusters/{cluster}/activities", summary="Host activity for a pending request")
 @authorize_as(Permission.READ)
 async def list_activities(caller: ClusterDep) -> ActivityList:
-    """List the activity on a cluster's hosts for a pending request.
+    """List the activities on a cluster's hosts while a request is in progress.
 
-    A check or an upgrade over SSH can take minutes. Only the server that handles it has this information.
+    A check or upgrade request that uses SSH can take minutes. Its activities are available only from the server that is
+    handling the request.
     """
     return ActivityList.model_validate({"activities": caller.service.activities.list_for_cluster(caller.cluster.id)})
 
@@ -153,9 +154,10 @@ async def show_task(
     ] = False,
     summary: Annotated[bool, Query(description="Whether to query the cluster, for `summary`")] = False,
 ) -> TaskDocument:
-    """Return a task immediately, or at its next change if `after_revision` is given.
+    """Return a task, optionally waiting for it to change.
 
-    Each project has a combined limit for event streams and waiting requests; further requests get a 429.
+    If `after_revision` is given, the request waits for a newer revision of the task. Waiting requests and event streams
+    count toward the same per-project limit. Requests over that limit receive HTTP 429.
     """
     if after_revision is not None and task.revision <= after_revision and wait_s > 0:
         with get_stream_limiter(request).reserve_slot(caller.project_id):
@@ -209,7 +211,8 @@ async def resume(caller: CallerDep, task: TaskDep) -> TaskDocument:
 async def approve(caller: CallerDep, task: TaskDep) -> TaskDocument:
     """Approve a task's canary.
 
-    The canary starts receiving shards, and the other nodes follow. You can approve it in advance.
+    The canary starts receiving shards, and the task continues with the other nodes. You can approve the canary before
+    the task starts waiting for approval.
     """
     return _serialize_task(caller, await caller.service.approve(task.id, caller.scope))
 
@@ -219,9 +222,8 @@ async def approve(caller: CallerDep, task: TaskDep) -> TaskDocument:
 async def reject(caller: CallerDep, task: TaskDep) -> TaskDocument:
     """Reject a task's canary, and revert it to the old version.
 
-    Responds when the old version is available on the canary's host.
-
-    The upgrade then ends as FAILED, and a task of the kind REJECTING starts: see `undone_by`.
+    The response is sent once the old version is available on the canary's host. The upgrade task then ends as FAILED,
+    and a REJECTING task starts. The upgrade task's `undone_by` field contains the ID of the new task.
     """
     return _serialize_task(caller, await caller.service.reject(task.id, caller.scope))
 
@@ -233,7 +235,8 @@ async def reject(caller: CallerDep, task: TaskDep) -> TaskDocument:
 async def change_policy(caller: CallerDep, task: UnfinishedTaskDep) -> TaskDocument:
     """Change a task's policy.
 
-    A RUNNING task applies it starting with the next node, and a FAILED task after its retry.
+    A RUNNING task applies the new policy starting with the next node. A FAILED task applies it when the task is
+    retried.
     """
     body = parse_native_body(PolicyChangeBody, caller.body)
     gates = None if body.gates is None else dump_gates(body.gates)

@@ -63,9 +63,10 @@ _FIELD_PATHS = {
 
 
 def reject_misplaced_fields(unknown: Mapping[str, Any], known: Mapping[str, Any]) -> None:
-    """Raise UsageError if an unknown field looks like a safeguard or target field that is not set.
+    """Raise UsageError if a safeguard or the target version appears to be misspelled or misplaced.
 
-    `known` contains the valid fields that the request has set.
+    `known` contains the valid fields that the request has set. An unknown field is tolerated if the field that it
+    resembles is among them.
     """
     for number, (name, value) in enumerate(unknown.items()):
         path = _find_field_path(name, misspelled=number < _COMPARED_MAX)

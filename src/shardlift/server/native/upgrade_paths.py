@@ -55,7 +55,10 @@ async def show_route(
 @router.post("/checks", summary="Finds and checks an upgrade path", openapi_extra=build_body_spec(UpgradePathBody))
 @authorize_as(Upgrades.check)
 async def check_route(caller: CheckClusterDep) -> UpgradePathReportDocument:
-    """Find and check an upgrade path. Makes no changes. Returns a single hop if that is enough."""
+    """Find and check an upgrade path without making any changes.
+
+    If the cluster can be upgraded directly to the target, the path has a single hop.
+    """
     body = parse_native_body(UpgradePathBody, caller.body)
     report = await caller.service.upgrades.check(build_upgrade_request(caller, body), kind=UpgradeKind.PATH)
     checks = [hop.check for hop in report.hops]
@@ -68,9 +71,8 @@ async def check_route(caller: CheckClusterDep) -> UpgradePathReportDocument:
 async def begin_route(caller: ClusterDep) -> StartedPathDocument:
     """Start an upgrade path.
 
-    Responds after all checks, while the task of the first hop is RUNNING. The other hops follow automatically.
-
-    With `snapshot`, that task starts only after the snapshot has completed.
+    The response is sent after all checks, while the task of the first hop is RUNNING. The remaining hops start
+    automatically. If `snapshot` is true, the first task starts only after the snapshot has completed.
     """
     service = caller.service
     body = parse_native_body(UpgradePathBody, caller.body)

@@ -37,7 +37,7 @@ class StartedTaskDocument(TaskDocument, StartResponse):
 
 
 class TargetStateDocument(Document):
-    """Whether a cluster still needs the upgrade to a target."""
+    """The result of checking whether a cluster needs an upgrade to a target version."""
 
     cluster_id: str = make_nested_field("cluster.id", "Cluster ID")
     name: str = make_nested_field("cluster.name", "Cluster name")
@@ -56,9 +56,9 @@ class TargetStateDocument(Document):
 @router.post("/checks", summary="All checks and the dry run of an upgrade", openapi_extra=build_body_spec(CheckBody))
 @authorize_as(Service.check)
 async def check(caller: CheckClusterDep) -> UpgradeCheckAnswer:
-    """Run all checks and a dry run for an upgrade.
+    """Run all checks and a dry run for an upgrade, without making any changes.
 
-    Makes no changes. If a finding blocks, `plan` is null; each finding includes its reason and remedy.
+    If any finding blocks the upgrade, `plan` is null. Each finding includes its reason and remedy.
     """
     service = caller.service
     body = parse_native_body(CheckBody, caller.body)
@@ -83,7 +83,10 @@ async def write_runbook(caller: ClusterDep) -> RunbookAnswer:
 @router.post("/upgrade", summary="Starts an upgrade", status_code=202, openapi_extra=build_body_spec(UpgradeBody))
 @authorize_as(Upgrades.start)
 async def upgrade(caller: ClusterDep) -> StartedTaskDocument:
-    """Start an upgrade. Responds after all checks, with the RUNNING task."""
+    """Start an upgrade.
+
+    The response is sent after all checks have run, and contains the RUNNING task.
+    """
     body = parse_native_body(UpgradeBody, caller.body)
     request = build_upgrade_request(caller, body)
     with summarize_refusal(caller, request):
@@ -99,9 +102,10 @@ async def upgrade(caller: ClusterDep) -> StartedTaskDocument:
 async def show_target_state(
     caller: ClusterDep, to: Annotated[ImageRef, Query(description="The target image")]
 ) -> TargetStateDocument:
-    """Report whether a cluster still needs the upgrade to a target.
+    """Report whether a cluster needs an upgrade to the target version.
 
-    Queries the nodes for their versions. `upgrade --if-needed` starts an upgrade only in the state `needed`.
+    The server queries the nodes for their versions. `shardlift upgrade --if-needed` starts an upgrade only if the
+    reported state is `needed`.
     """
     return TargetStateDocument.model_validate(await caller.service.upgrades.read_state(caller.cluster, to))
 

@@ -37,9 +37,10 @@ class Form:
         return self.values.get(name, "").strip()
 
     def add_error(self, visit: Visitor, error: ShardliftError, *names: str, **other: str) -> None:
-        """Attach an error to its field if that field is in `names`, or else to the form as a whole.
+        """Add an error to the form.
 
-        Keyword arguments map the service's field names to the form's.
+        If the error refers to a field listed in `names`, it is attached to that field. Otherwise, it applies to the
+        whole form. Keyword arguments map field names in service errors to form field names.
         """
         api_error = to_native_error(error)
         field_name = (error.field or "").lstrip("-").replace("-", "_").lower()

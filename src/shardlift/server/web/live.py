@@ -65,9 +65,9 @@ def register_live_route(router: APIRouter, path: str, events: str = "") -> Calla
 
 
 async def _reserve_page_slot(visit: VisitorDep) -> AsyncIterator[None]:
-    """Count an open page against the user's limit.
+    """Count an open page against the user's limit on concurrently open pages.
 
-    All sessions of one key share a limit, and all guests of that key share another.
+    All sessions of an access key share one limit. Guests who use that key's shared links share a separate limit.
     """
     with cast("ConcurrencyLimiter", visit.request.app.state.pages).reserve_slot(visit.user.rate_limit_key):
         yield
@@ -95,9 +95,10 @@ async def serve_live_page(visit: Visitor, render: Render, events: str = "") -> R
 
 @dataclass(frozen=True, slots=True)
 class RenderedPage:
-    """A page as rendered at time `started_s`.
+    """A rendering of a page that started at time `started_s`.
 
-    `events` caches the update event from each earlier rendering, keyed by that rendering's `started_s`.
+    `events` caches the events that update earlier renderings to this one. It is keyed by the `started_s` of the earlier
+    rendering.
     """
 
     shown: PageContent
@@ -105,7 +106,10 @@ class RenderedPage:
     events: dict[float, bytes] = field(default_factory=dict)
 
     def build_update_event(self, before: RenderedPage | None) -> bytes:
-        """Return the event that updates a page from the rendering `before`, or replaces it fully if that is None."""
+        """Return the server-sent event that updates a page to this rendering.
+
+        `before` is the rendering that the browser currently shows. If it is None, the event contains the whole page.
+        """
         key = -1 if before is None else before.started_s
         content = self.shown
         if before is not None and before.shown == content:
@@ -119,7 +123,10 @@ class RenderedPage:
 
 
 def diff_lines(old: Sequence[str], new: Sequence[str]) -> list[str | list[int]]:
-    """Return the new lines, with each run of reused old lines replaced by its start index and length."""
+    """Encode the new lines as a compact diff against the old lines.
+
+    Each item in the result is either a literal line or a `[start, length]` range of lines to copy from `old`.
+    """
     positions = {line: index for index, line in reversed(list(enumerate(old)))}
     result: list[str | list[int]] = []
     for line in new:
@@ -142,7 +149,7 @@ class RenderCache:
         self.changed_s = 0.0
 
     def invalidate(self) -> None:
-        """Invalidate all cached renderings, so that a user's next page reflects their change."""
+        """Invalidate all cached renderings, so that a user who has just made a change sees it immediately."""
         self.changed_s = time.monotonic()
 
     async def get(self, key: str, render: Render) -> RenderedPage:
@@ -184,7 +191,7 @@ class RenderCache:
 class _SessionWatcher:
     """A background poller that detects when the sessions of open pages end.
 
-    It checks all sessions in one query, independently of how slowly their pages render.
+    It checks all sessions in one query. It runs separately from page rendering, so a slow page does not delay it.
     """
 
     def __init__(self, sessions: SessionService) -> None:

@@ -47,7 +47,9 @@ async def start_sign_in(request: Request) -> Response:
 def _select_scopes(settings: Settings, metadata: Mapping[str, Any]) -> str:
     """Return the OAuth scopes to request.
 
-    Some providers include groups only with the `groups` scope, while others reject scopes that the client lacks.
+    Some providers report a user's groups only if the `groups` scope is requested, so the defaults include it if it is
+    supported. Other providers reject scopes that are not assigned to the client, so the `oidc_scopes` setting can
+    override the defaults.
     """
     defaults = [*_SCOPES.split(), *(["groups"] if "groups" in (metadata.get("scopes_supported") or ()) else [])]
     return " ".join(dict.fromkeys(["openid", *(settings.oidc_scopes.replace(",", " ").split() or defaults)]))

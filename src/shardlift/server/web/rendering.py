@@ -46,7 +46,8 @@ _TABS = {
 class PageContent:
     """The rendered main content of a page.
 
-    `redirect_url` is a URL to redirect an open page to. `wall` hides the navigation bar and the footer.
+    If `redirect_url` is set, browsers that have the page open navigate to that URL. If `wall` is true, the page is a
+    wall display, which has no navigation bar or footer.
     """
 
     title: str

@@ -59,7 +59,10 @@ class Visitor:
     form: Mapping[str, str]
 
     def has_permission(self, right: Permission) -> bool:
-        """Return whether the user has the permission, which determines the controls that a page shows."""
+        """Return whether the user has the given permission.
+
+        Pages use this to decide which controls to show.
+        """
         return self.user.level.has_permission(right)
 
     @property
@@ -82,7 +85,10 @@ class Visitor:
         return await self.service.load_cluster(ref, self.user.project_id)
 
     async def load_project_names(self) -> Mapping[str, str]:
-        """Return project names by ID, or an empty mapping unless the user can see several projects."""
+        """Return the project names by ID.
+
+        The mapping is empty if the user can see only one project.
+        """
         names = {} if self.user.project_id else dict(await self.service.store.list_projects())
         return names if len(names) > 1 else {}
 
@@ -94,22 +100,28 @@ class Visitor:
 
 
 def get_cookie_name(request: Request) -> str:
-    """Return the name of the session cookie.
+    """Return the name of the session cookie, which includes the server's port.
 
-    It includes the port, because browsers send cookies to all ports of a host, and each may run its own Shardlift.
+    Browsers send a cookie to all ports of a host, so Shardlift servers on the same host need different cookie names.
     """
     return f"shardlift-{request.url.port or request.url.scheme}"
 
 
 def set_session_cookie(request: Request, response: Response, token: str, *, lasts: bool = False) -> None:
-    """Set the session cookie, which expires when the browser closes unless `lasts` is set."""
+    """Set the session cookie.
+
+    If `lasts` is true, the cookie is kept for a year. Otherwise, it expires when the browser closes.
+    """
     secure = request.url.scheme == "https"
     age_s = _YEAR_S if lasts else None
     response.set_cookie(get_cookie_name(request), token, age_s, httponly=True, samesite="lax", secure=secure, path="/")
 
 
 def sanitize_redirect_path(path: str) -> str:
-    """Return the path if it is local to this server, or else `/`, to prevent redirects to look-alike sites."""
+    """Return the path if it is local to this server, or `/` otherwise.
+
+    This prevents open redirects, which could send the user to a look-alike site.
+    """
     usable = path.startswith("/") and not path.startswith(("//", "/\\")) and path.isprintable()  # browsers strip tabs
     return path if usable else "/"
 

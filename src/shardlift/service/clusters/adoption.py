@@ -53,9 +53,9 @@ class AdoptionResult:
 
     `places`: the installation details, by node name.
     `silent`: the nodes that are unreachable at their own URL.
-    `reached`: the number of nodes that respond at their own URL or at one from the request.
-    `down`: the nodes that are not in the cluster, but were adopted before or have a container in the project.
-    `diagnose_command`: the command that examines them.
+    `reached`: the number of nodes that respond at their own URL or at a URL from the request.
+    `down`: the nodes that are missing from the cluster, but were adopted before or have a Compose container.
+    `diagnose_command`: the command that diagnoses the missing nodes.
     """
 
     cluster: Cluster
@@ -67,7 +67,10 @@ class AdoptionResult:
 
 
 class ClusterNameConflictError(UsageError):
-    """Raised when a different cluster is already registered under the name. `free` is an unused name."""
+    """Raised when a different cluster is already registered under the requested name.
+
+    The `free` attribute holds an unused name to suggest instead.
+    """
 
     def __init__(self, name: str, free: str, evidence: str) -> None:
         super().__init__(
@@ -82,7 +85,10 @@ class ClusterNameConflictError(UsageError):
 
 @deny_by_default
 class Adoption:
-    """The service that adopts and unregisters clusters. `held` acquires a cluster's lease."""
+    """The service that adopts and unregisters clusters.
+
+    `held` is a function that acquires a cluster's lease.
+    """
 
     def __init__(
         self, store: Store, backend: ClusterBackend, encryption: Encryption, clock: Clock, settings: Settings, *,
@@ -210,7 +216,10 @@ class Adoption:
         )
 
     def _find_cluster_uuid(self, cluster: Cluster) -> str | None:
-        """Return the stored cluster UUID, or None if an early release did not store it or the master key is lost."""
+        """Return the stored cluster UUID, or None if it is unavailable.
+
+        Early Shardlift releases did not store the UUID, and it cannot be decrypted if the master key is lost.
+        """
         try:
             return decrypt_access(self._encryption, cluster).cluster_uuid
         except ShardliftError:
@@ -340,7 +349,8 @@ class Adoption:
     def _get_unused_spare_hosts(self, before: Cluster, cluster: Cluster) -> Mapping[str, str]:
         """Return the spare hosts that do not run a node.
 
-        If the master key is lost, return none instead of failing, so that new credentials can still be stored.
+        If the master key is lost, the stored hosts cannot be decrypted. In that case, return an empty mapping instead
+        of failing, so that new credentials can still be stored.
         """
         used_addresses = {node.address for node in cluster.nodes}
         try:
@@ -350,7 +360,10 @@ class Adoption:
         return {host: zone for host, zone in hosts.items() if host not in used_addresses}
 
     async def _retain_down_nodes(self, cluster: Cluster, access: Access, before: Cluster) -> tuple[Cluster, Access]:
-        """Keep nodes that are down in the cluster record if a retry or rollback of an upgrade needs them."""
+        """Carry over nodes that are down from the previous cluster record to the new one.
+
+        Only nodes that are needed to retry or roll back an upgrade are kept.
+        """
         present = {node.name for node in cluster.nodes}
         used_endpoints = {(node.address, node.http_port) for node in cluster.nodes}
         _, newest = await self._store.list_tasks(before.id, limit=1)
@@ -455,7 +468,10 @@ class Adoption:
 
 
 def _assign_ids(cluster: Cluster, urls: Mapping[str, str], before: Cluster | None) -> Cluster:
-    """Return the cluster with IDs and node URLs filled in, reusing the IDs from `before` where possible."""
+    """Return the cluster with its IDs and node URLs filled in.
+
+    `before` is the cluster's previous record, if any. Its cluster and node IDs are reused where possible.
+    """
     known = before or replace(cluster, id=str(uuid.uuid4()), nodes=())
     ids = {node.name: node.id for node in known.nodes}
     nodes = []

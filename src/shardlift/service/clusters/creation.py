@@ -52,7 +52,10 @@ def validate_cluster_name(name: str) -> None:
 
 
 def validate_adopted_name(name: str) -> None:
-    """Raise UsageError if the name is not valid for an adopted cluster. `dev` and `search.prod` are both valid."""
+    """Raise UsageError if the name is not valid for an adopted cluster.
+
+    Short names such as `dev` and dotted names such as `search.prod` are allowed.
+    """
     if not _ADOPTED_NAME.fullmatch(name):
         raise _make_name_error(name, "use 1 to 32 letters, digits, - . or _, starting with a letter")
 
@@ -174,7 +177,11 @@ class ClusterLifecycle:
             await self._store.remove_cluster(cluster.id)
 
     async def _undo_creation(self, cluster: Cluster, driver: Provisioner, lease: Lease) -> None:
-        """Remove a partly created cluster. On failure, keep its row so that `cluster delete` can finish the cleanup."""
+        """Remove a partly created cluster.
+
+        If a node cannot be removed, the cluster stays in the database, so that `shardlift cluster delete` can finish
+        the cleanup.
+        """
         has_leftovers = False
         for node in cluster.nodes:
             try:

@@ -1,4 +1,7 @@
-"""Requests to diagnose nodes that do not start. They store nothing, and change nothing on the hosts."""
+"""Diagnosis of nodes that fail to start.
+
+A diagnosis is not stored, and makes no changes on the hosts.
+"""
 
 from __future__ import annotations
 

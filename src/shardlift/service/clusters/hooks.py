@@ -1,4 +1,7 @@
-"""Validation and storage of traffic hooks. A hook is also tested if that has no side effects."""
+"""Validation and storage of traffic hooks.
+
+Hooks that can be tested without side effects are tested before they are stored.
+"""
 
 from __future__ import annotations
 
@@ -50,7 +53,10 @@ class HookService:
         self._settings = settings
 
     async def set(self, cluster: Cluster, hook: TrafficHook | None) -> HookUpdate:
-        """Validate and store the hook. Raises UsageError if it is invalid, and HookError if HAProxy lacks a node."""
+        """Validate and store a cluster's traffic hook.
+
+        Raises UsageError if the hook is invalid, and HookError if HAProxy does not recognize one of the nodes.
+        """
         tried = False
         if hook is not None:
             hook = validate_hook(hook)

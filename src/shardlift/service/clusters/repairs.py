@@ -26,7 +26,10 @@ def get_interrupted_nodes(task: Task | None) -> tuple[str, ...]:
 
 @deny_by_default
 class Repairs:
-    """The service that repairs idle clusters. `held` acquires the cluster lease to exclude concurrent changes."""
+    """The service that repairs idle clusters.
+
+    `held` is a function that acquires the cluster lease, which prevents concurrent changes during a repair.
+    """
 
     def __init__(self, store: Store, backend: ClusterBackend, held: LeaseAcquirer) -> None:
         self._store = store

@@ -23,7 +23,10 @@ from shardlift.text.formatting import format_names
 @deny_by_default
 @dataclass(frozen=True)
 class SpareHosts:
-    """The registry of spare hosts. `_held` acquires the cluster lease, because node moves modify the same data."""
+    """The registry of spare hosts.
+
+    Changes are made under the cluster lease, because tasks that move nodes also update the list of spare hosts.
+    """
 
     _store: Store
     _backend: ClusterBackend

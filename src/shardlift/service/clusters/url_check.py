@@ -197,7 +197,10 @@ def get_instance_type(seen: ObservedNode) -> InstanceType:
 
 
 def _estimate_duration_s(seen: Observation, forecast: Forecast) -> tuple[float, float]:
-    """Return low and high estimates of the upgrade duration: node restarts plus copying at the recovery rate limit."""
+    """Return low and high estimates of the upgrade duration, in seconds.
+
+    The estimates cover restarting the nodes and copying shard data at the cluster's recovery rate limit.
+    """
     limit = parse_size_setting(seen.settings.get_effective_value(RECOVERY_LIMIT) or "")
     return estimate_duration_range_s(
         max((node.batch for node in forecast.nodes), default=0), forecast.size_bytes, limit

@@ -79,10 +79,12 @@ def copy_to_sqlite(settings: Settings) -> int:
 
 
 def create_backup(settings: Settings) -> tuple[IO[bytes], int]:
-    """Create a backup and return it as an open temporary file, with its row count. A server can be running.
+    """Create a backup, and return it as an open temporary file along with its row count.
 
-    A database from an older version keeps its schema, in the backup too, so that both versions can restore it. Raises
-    EncryptionError if the master key does not match the database.
+    This is safe while a server is running. A database from an older Shardlift version is backed up without migrating
+    its schema, so that both the older and the current version can restore the backup.
+
+    Raises EncryptionError if the master key does not match the database.
     """
     if not settings.database_url:
         _require_database(settings.database_path)

@@ -82,7 +82,10 @@ def _install_staged_profile(staged: Path, path: Path, projects: set[str]) -> Non
 
 
 async def save_profile_secrets(service: Service, credentials: Credentials, *, first: bool) -> None:
-    """Update the profile if the new secrets belong to its access key. With `first`, create a missing profile."""
+    """Save new secrets to the profile if they belong to the profile's access key.
+
+    If `first` is true and no profile exists, create one.
+    """
     path = service.settings.credentials_path
     known = _try_load_profile(path)
     if first and not path.exists():

@@ -48,8 +48,8 @@ class CompareRequest:
 
     `on`: the name or address of the node whose host runs the sandbox.
     `queries`: the contents of the operator's query file.
-    `values`: whether to keep examples that contain values.
-    `gaps`, `skipped`: the log lines that the client removed from the file, as reported by `LogSampler`.
+    `values`: whether to keep examples that contain actual values from queries and responses.
+    `gaps`, `skipped`: the log lines that the client removed from the query file, as reported by `LogSampler`.
     """
 
     image: str
@@ -116,10 +116,10 @@ class Comparisons:
         return job
 
     async def _find_identical_job(self, cluster: Cluster, comparison: Comparison, on: str) -> Job | None:
-        """Return the running comparison job if it matches the request.
+        """Return the running comparison job that matches the request, or None.
 
-        A different comparison is aborted if its reservation has expired and no process holds the cluster lease. Any
-        other active job raises BusyError.
+        A different comparison is aborted if it is older than `_RESERVATION_S` and no process holds the cluster lease.
+        Raises BusyError if any other job is active.
         """
         jobs = JobStore(self._store.database)
         now = self._clock.now()

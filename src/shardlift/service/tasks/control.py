@@ -25,9 +25,10 @@ _NO_RETRY_REMEDIES = {TaskStatus.RUNNING: "wait for it to finish", TaskStatus.SU
 
 
 class TaskControl:
-    """A controller that writes requests to a task's row, where the process running the task picks them up.
+    """A controller for operator requests on a task, such as pause and abort.
 
-    `image` looks up an image by ID.
+    Each request is written to the task's database row, which the process running the task reads. `image` is a function
+    that looks up an image by ID.
     """
 
     def __init__(self, store: Store, clock: Clock, project_max: int, image: Callable[[str], Image]) -> None:
@@ -65,9 +66,9 @@ class TaskControl:
             _require_not_rejected(await self._store.load_task(task.id), "approved")  # The first decision wins.
 
     async def set_policy(self, task: Task, change: PolicyChange) -> None:
-        """Change a task's policy, effective from the next node or, for a FAILED task, from its retry.
+        """Change a task's policy.
 
-        A paused task stays paused.
+        The change takes effect with the next node, or when a FAILED task is retried. A paused task stays paused.
         """
         policy = apply_policy_change(task.policy, change)
         if task.status is not TaskStatus.FAILED or task.aborting:

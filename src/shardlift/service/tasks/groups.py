@@ -79,7 +79,10 @@ def list_warnings(checks: Sequence[GroupMemberCheck]) -> tuple[Finding, ...]:
 
 
 def make_group_error(blocked: Sequence[GroupMemberCheck], *, alone: bool) -> ShardliftError:
-    """Build the error that explains why a group cannot start. Unless `alone`, messages include cluster names."""
+    """Build the error that explains why an upgrade group cannot start.
+
+    `alone` is true if the group has only one cluster. Otherwise, each message includes its cluster's name.
+    """
     for member in blocked:
         if member.error is not None and not member.blocking:
             if not alone:

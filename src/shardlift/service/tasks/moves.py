@@ -1,6 +1,6 @@
-"""Translation of zone migration, replacement and restart requests into the nodes that they affect.
+"""Selection of the nodes that a zone migration, node replacement or restart affects.
 
-Only stored cluster data is used here. The rules examine the live cluster afterwards.
+This module uses only stored cluster data. The admission checks examine the live cluster afterwards.
 """
 
 from __future__ import annotations
@@ -63,9 +63,11 @@ def check_migration(
 ) -> tuple[Finding, ...]:
     """Validate the parts of a migration request that do not depend on current node placement.
 
-    This works even while a task is moving nodes. Returns a warning for each target zone that is not in `known_zones`.
-    Such a zone raises NotFoundError instead if `closed` is set, or if it differs from a known zone only in case. Raises
-    UsageError for an invalid `inst_type`, `source_az` or `target_az`.
+    This can be called even while a task is moving nodes. Returns a warning for each target zone that is not in
+    `known_zones`.
+
+    If `closed` is true, an unknown zone raises NotFoundError instead. A zone that differs from a known zone only in
+    letter case always raises NotFoundError. Raises UsageError for an invalid `inst_type`, `source_az` or `target_az`.
     """
     select_nodes_by_type(cluster, request.inst_type, "inst_type")
     source = _parse_zones(request.source, "source_az")
@@ -168,7 +170,10 @@ def _assign_spare_hosts(
 
 
 def _build_replacement_intent(cluster: Cluster, request: ReplaceRequest, spare_hosts: Mapping[str, str]) -> Intent:
-    """Build the intent to replace one node, keeping its ID, name and zone. Raises NotFoundError for an unknown node."""
+    """Build the `Intent` for a node replacement.
+
+    The node keeps its ID, name and zone. Raises NotFoundError for an unknown node.
+    """
     node = resolve_node(cluster, request.node, "node")
     if node.zone and (zone := spare_hosts.get(request.host, node.zone)) != node.zone:
         reason = f"{request.host} is in zone {zone}, but {node.name} is in {node.zone}"  # The engine cannot tell.
@@ -185,7 +190,10 @@ def _build_replacement_intent(cluster: Cluster, request: ReplaceRequest, spare_h
 
 
 def _build_restart_intent(cluster: Cluster, request: RestartRequest) -> Intent:
-    """Build the intent to restart nodes in place. Only unreplicated shards are moved off them. Raises UsageError."""
+    """Build the `Intent` for an in-place restart.
+
+    Only shards without replicas are moved off the nodes. Raises UsageError if the request is invalid.
+    """
     validate_full_restart_options(request.policy)
     names, errors = _select_node_names(cluster, request.by, request.value)
     if not names:

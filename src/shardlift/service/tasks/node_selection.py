@@ -53,10 +53,11 @@ def resolve_node(cluster: Cluster, ref: str, field: str, error: type[ShardliftEr
 
 
 def select_nodes_by_name(cluster: Cluster, refs: Sequence[str], field: str) -> tuple[list[Node], list[UsageError]]:
-    """Return the nodes that match references or patterns such as `data-*`, and the first few errors.
+    """Return the nodes that match `refs`, and errors for the first few entries that do not match.
 
-    References are resolved by `resolve_node`. The first error is raised unless the list contains an exact node name or
-    ID; such lists are accepted for backward compatibility.
+    Each entry is a wildcard pattern such as `data-*`, or a reference that `resolve_node` accepts. For backward
+    compatibility, unmatched entries are tolerated if at least one entry is an exact node name or ID. Otherwise, the
+    first one raises UsageError.
     """
     exact = {key: node for node in cluster.nodes for key in (node.id, node.name)}
     searched = {ref for ref in refs if ref not in exact and ("*" in ref or ref.isdecimal())}
@@ -84,9 +85,9 @@ def select_nodes_by_name(cluster: Cluster, refs: Sequence[str], field: str) -> t
 
 
 def select_nodes_by_zone(cluster: Cluster, zones: Sequence[str], field: str) -> tuple[list[Node], list[UsageError]]:
-    """Return the nodes in the given zones, and errors for the first few empty zones.
+    """Return the nodes in the given zones, and errors for the first few zones that have no nodes.
 
-    Raises the first error if no node matches.
+    If none of the zones has any nodes, the first UsageError is raised instead.
     """
     known = sorted({node.zone for node in cluster.nodes} - {""})
     selected = [node for node in cluster.nodes if node.zone and node.zone in zones]

@@ -74,7 +74,10 @@ class IndexRebuilder:
         return convert_job_to_operation(await self._add_job(cluster, image.id, plan.rebuilds), cluster.name)
 
     async def _plan_rebuilds(self, cluster: Cluster, image: Image, *, system_indices: bool) -> ReindexPlan:
-        """Plan the rebuilds, starting with unfinished system indices, which no requirement may hold back."""
+        """Plan the index rebuilds.
+
+        Unfinished rebuilds of system indices come first, and are included even if a finding would otherwise block them.
+        """
         async with self._backend.open_engine(cluster) as engine:
             unfinished = await find_unfinished_rebuilds(self._store.database, cluster, engine)
         if not system_indices:
@@ -128,7 +131,10 @@ class IndexRebuilder:
             pause_s = min(2 * pause_s, _RETRY_MAX_S)
 
     async def _scan_cluster(self, cluster_id: str) -> bool:
-        """Create a job for the cluster's orphaned rebuilds, if any. Return False if the scan must be repeated."""
+        """Create a job to finish any partly rebuilt indices that no job tracks.
+
+        Returns False if the cluster must be scanned again later.
+        """
         try:
             cluster = await self._store.load_cluster(cluster_id)
             async with self._backend.open_engine(cluster) as engine:

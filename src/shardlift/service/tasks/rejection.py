@@ -53,7 +53,10 @@ class RejectionService:
                 )
 
     def _get_previous_image(self, cluster: Cluster, task: Task, canary: NodePlan) -> Image:
-        """Return the canary's previous image, which stays in the database until the task has finished the node."""
+        """Return the image that the canary ran before the upgrade.
+
+        The node's database record still refers to that image until the task has finished upgrading the node.
+        """
         if done := [node.name for node in cluster.nodes if node.image_id == task.image_id]:
             raise _make_rejection_error(
                 canary,
@@ -79,9 +82,10 @@ class RejectionService:
 
 
 def _is_rejected(task: Task) -> bool:
-    """Return whether a rejection has already been accepted.
+    """Return whether a request to reject the canary has already been accepted.
 
-    After that, the cluster name resolves to the rejection task instead of the upgrade, so `task` can be either.
+    `task` can be the upgrade task or the rejection task. After a rejection, looking up a task by cluster name finds the
+    rejection task.
     """
     if task.kind is TaskKind.REJECTING:
         if task.status is not TaskStatus.SUCCESS:

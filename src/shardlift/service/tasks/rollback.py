@@ -53,7 +53,8 @@ class FinalizeResult:
 class RollbackService:
     """The service that rolls back and finalizes upgrades.
 
-    Each method accepts the upgrade task or any later task of the cluster. `_held` acquires a cluster's lease.
+    The `task` argument of each method can be the upgrade task or any later task of the same cluster. `_held` is a
+    function that acquires a cluster's lease.
     """
 
     _store: Store
@@ -100,7 +101,10 @@ class RollbackService:
     async def _start_rollback(
         self, driver: RollbackDriver, cluster: Cluster, kept: RollbackData, deadline_s: float | None
     ) -> Task:
-        """Check and store the rollback task. `deadline_s` is the rehearsal's deadline, or None to skip it."""
+        """Check that the cluster can be rolled back, and store the rollback task.
+
+        `deadline_s` is the deadline for the rehearsal. If it is None, the rehearsal is skipped.
+        """
         upgrade = await self._store.load_task(kept.task_id)
         async with self._backend.open_engine(cluster) as engine:
             await require_same_nodes(cluster, engine, upgrade.total)
@@ -158,7 +162,11 @@ class RollbackService:
         return FinalizeResult(rollback_data, leftovers)
 
     async def _authorize_finalize(self, cluster: Cluster, kept: RollbackData) -> None:
-        """Raise NotPermittedError if the caller would delete data that an administrator's rollback needs."""
+        """Raise NotPermittedError if the caller may not finalize the upgrade.
+
+        Finalizing deletes the rollback data. Once an administrator has started a rollback that needs this data,
+        finalizing requires the rollback permission.
+        """
         if has_permission(Permission.ROLL_BACK):
             return
         _, rollbacks = await self._store.list_tasks(cluster.id, TaskKind.ROLLING_BACK)

@@ -63,14 +63,20 @@ async def read_target_state(store: Store, backend: ClusterBackend, cluster: Clus
 
 
 def _is_unfinished(job: Job) -> bool:
-    """Return whether an upgrade path has work left. A job stays RUNNING after its last task until a runner ends it."""
+    """Return whether an upgrade path still has hops to complete.
+
+    The job's status alone is not enough: after the last task succeeds, it stays RUNNING until a runner updates it.
+    """
     hop = job.last_hop
     has_arrived = len(job.task_ids) == len(job.images) and hop is not None and hop.status is TaskStatus.SUCCESS
     return job.status is JobStatus.RUNNING and not job.aborting and not has_arrived
 
 
 def _describe_early_end(upgrade: UpgradeRecord) -> str:
-    """Return a phrase such as "was aborted", or an empty string if the upgrade is running normally or succeeded."""
+    """Describe how an upgrade ended early, with a phrase such as "was aborted".
+
+    Returns an empty string if the upgrade succeeded or is running normally.
+    """
     if upgrade.rejected:
         return "was rejected"
     if upgrade.recovery is TaskKind.ROLLING_BACK:
@@ -143,9 +149,10 @@ class _TargetEvaluator:
         return self._make_refused_state(reason, advise("run `shardlift status {}`, and fix the problem", cluster.name))
 
     def _describe_skipped_nodes(self, members: Iterable[ObservedNode]) -> str:
-        """Describe the unmanaged nodes that do not run the target, given that all managed nodes do.
+        """Return a warning about unmanaged nodes that do not run the target version, if there are any.
 
-        Upgrades skip unmanaged nodes, with a warning from the `members_known` rule.
+        This assumes that all managed nodes already run the target version. Upgrades skip unmanaged nodes, with a
+        warning from the `members_known` rule.
         """
         cluster = self._needed.cluster
         target = self._needed.target
@@ -161,7 +168,8 @@ class _TargetEvaluator:
     def evaluate_history(self, jobs: Sequence[Job], upgrades: Sequence[UpgradeRecord]) -> TargetState:
         """Return REFUSED if the last upgrade to this target ended early, and NEEDED otherwise.
 
-        Jobs are checked too, because an upgrade path can be aborted before its last hop has a task.
+        Jobs are checked as well as tasks. If an upgrade path is aborted before its last hop starts, no task has this
+        target, so only the job records the attempt.
         """
         upgrade = next((task for task in upgrades if self._is_target(task.image_id)), None)
         job = next((candidate for candidate in jobs if self._is_target(candidate.images[-1])), None)

@@ -30,9 +30,10 @@ class UpgradeChecker:
     _snapshots: SnapshotService
 
     async def check(self, upgrade: ResolvedUpgrade, *, as_path: bool) -> tuple[HopReport, ...]:
-        """Return a report for each hop. Without `as_path`, a single hop leads straight to the target.
+        """Check the upgrade and return a report for each hop.
 
-        Raises BusyError during a task, and RefusedError if there is no upgrade path or the cluster is unreachable.
+        If `as_path` is false, the upgrade is checked as a single hop to the target. Raises BusyError while a task is
+        running, and RefusedError if there is no upgrade path or the cluster is unreachable.
         """
         cluster = upgrade.cluster
         request = upgrade.request

@@ -19,7 +19,7 @@ from shardlift.text.remedy import advise
 @deny_by_default
 @dataclass(frozen=True)
 class UpgradePaths:
-    """The upgrade paths of all clusters."""
+    """The service that lists and controls started upgrade paths."""
 
     _store: Store
     _jobs: JobStore

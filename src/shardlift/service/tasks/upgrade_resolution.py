@@ -15,7 +15,10 @@ from shardlift.work.checks.path_check import find_hops, make_no_path_error
 
 @dataclass(frozen=True, slots=True)
 class ResolvedUpgrade:
-    """A request with its cluster and its images. `hops` is empty if no upgrade path leads to the target."""
+    """An upgrade request whose cluster, target image and hops have been resolved.
+
+    `hops` is empty if no upgrade path leads to the target.
+    """
 
     request: UpgradeRequest
     cluster: Cluster
@@ -24,16 +27,20 @@ class ResolvedUpgrade:
 
     @property
     def kind(self) -> UpgradeKind:
-        """The upgrade kind for this cluster on its own.
+        """The `UpgradeKind` to use if this is the only cluster being upgraded.
 
-        If no path exists, it is TASK, so that the rules explain why.
+        If no upgrade path exists, the kind defaults to TASK, so that the checks for a single task report why the target
+        cannot be reached.
         """
         request = self.request
         return choose_upgrade_kind(clusters=1, hops=len(self.hops), via=request.via, snapshot=request.snapshot)
 
     @property
     def needs_path(self) -> bool:
-        """Whether the check must cover an upgrade path, regardless of any requested snapshot."""
+        """Whether the upgrade must be checked as an upgrade path instead of a single task.
+
+        Unlike `kind`, this does not depend on whether a snapshot was requested.
+        """
         kind = choose_upgrade_kind(clusters=1, hops=len(self.hops), via=self.request.via, snapshot=False)
         return kind is UpgradeKind.PATH
 
@@ -60,7 +67,8 @@ def resolve_images(backend: ClusterBackend, cluster: Cluster, request: UpgradeRe
 def validate_group(clusters: Sequence[Cluster]) -> None:
     """Raise UsageError unless the clusters are distinct and belong to the same project.
 
-    A group cannot span projects, because each cluster's status shows the name of the preceding cluster.
+    Each cluster's status shows the name of the preceding cluster in the group. A group that spanned projects would
+    therefore reveal cluster names to another project.
     """
     seen: set[str] = set()
     for cluster in clusters:

@@ -1,7 +1,7 @@
 """The upgrade pipeline: resolve a request, check it, and start it as a task, an upgrade path or a group.
 
-The CLI, both APIs and the web UI only translate requests and results. A route whose response has the shape of one
-`UpgradeKind` passes that kind. Otherwise the service chooses.
+The CLI, both APIs and the web UI only translate requests and results. An API endpoint whose response can represent only
+one `UpgradeKind` requests that kind explicitly. Otherwise, the service chooses the kind.
 """
 
 from __future__ import annotations
@@ -68,7 +68,8 @@ class Upgrades:
     async def _resolve(self, cluster: Cluster, request: UpgradeRequest, *, store: bool = False) -> ResolvedUpgrade:
         """Authorize, validate and resolve an upgrade request.
 
-        With `store`, also record the current versions, because operators can upgrade nodes without Shardlift.
+        The node versions are refreshed, because operators can upgrade nodes without Shardlift. If `store` is true, the
+        refreshed versions are also saved.
         """
         authorize_policy(request.policy)
         validate_full_restart_options(request.policy, request.strategy, request.batch_size)
@@ -135,7 +136,11 @@ class Upgrades:
         return tuple(await asyncio.gather(*map(check_member, clusters, requests)))
 
     async def _prepare_start_check(self, upgrade: ResolvedUpgrade) -> ResolvedUpgrade:
-        """Verify the snapshot repositories that the upgrade needs, and defer the rehearsal to the start of each hop."""
+        """Prepare an upgrade for the checks that run before it starts.
+
+        This verifies the snapshot repositories that the upgrade needs. It also disables the rehearsal for these checks,
+        because each hop runs its own when it starts.
+        """
         intent = build_upgrade_intent(upgrade.cluster, upgrade.request, snapshot_first=upgrade.request.snapshot)
         cluster = await self._admission.verify_backups(upgrade.cluster, intent)
         return replace(upgrade, cluster=cluster, request=replace(upgrade.request, rehearse=False))
@@ -279,7 +284,10 @@ def _audit_start(cluster: Cluster, kind: UpgradeKind) -> None:
 
 
 def _authorize_job(request: UpgradeRequest) -> None:
-    """Raise NotPermittedError unless the caller may perform every action of the job. The runner does not recheck."""
+    """Raise NotPermittedError unless the caller may perform every action of the job.
+
+    The runner does not check permissions again when it runs the job.
+    """
     authorize_policy(request.policy)
     if request.reindex:
         require_permission(Permission.REBUILD_INDICES)

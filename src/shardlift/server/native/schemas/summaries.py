@@ -22,7 +22,7 @@ INTERRUPTED_DESCRIPTION = (
 
 
 class OfferDocument(Document):
-    """Something that an operator can request from Shardlift."""
+    """An action that an operator can request, with its label and CLI command."""
 
     kind: Text = Field(description=f"One of {', '.join(ActionKind)}")
     label: Text = Field(description="Human-readable label")
@@ -47,7 +47,10 @@ class FactDocument(Document):
 
 
 class SummaryDocument(Document):
-    """The status of a cluster, a task or a check. Its texts are plain, human-readable, and may change."""
+    """The status of a cluster, a task or a check.
+
+    The text fields contain human-readable plain text, and their wording may change.
+    """
 
     state: StateName
     sentence: Text = Field(description="The result in one sentence, without the final period")
@@ -63,7 +66,10 @@ class SummaryDocument(Document):
 
 
 class LiveDocument(Document):
-    """What `--watch` shows in addition to a summary. Its texts are human-readable, may change, and may be empty."""
+    """The additional task details that the `--watch` option displays with a summary.
+
+    The fields contain human-readable text. Any field can be empty, and the wording may change.
+    """
 
     title: Text = Field(description="What the task does", examples=["upgrade to OpenSearch 3.8.0"])
     version: Text = Field(description="The target version of an upgrade")
@@ -75,7 +81,7 @@ class LiveDocument(Document):
 
 
 class NowDocument(Document):
-    """A cluster in one line of a list."""
+    """The one-line status of a cluster, as shown in cluster lists."""
 
     state: StateName
     urgency: int = Field(description="Sort key; lower values come first")

@@ -55,7 +55,7 @@ def _get_node_status(rows: Sequence[StepRow]) -> StepStatus:
 
 
 class ActivityDocument(Document):
-    """One activity on a node's host."""
+    """An activity on a node's host, such as a download."""
 
     node: str = Field(description="Node name")
     what: str = Field(description="What the host is doing", examples=["downloading opensearch:3.4.0"])
@@ -68,7 +68,7 @@ class ActivityList(Document):
 
 
 class PolicyDocument(Document):
-    """How a task proceeds from node to node."""
+    """A task's policy, including its canary, gates and maintenance windows."""
 
     canary: bool = Field(description="Whether its first node waits for approval")
     gates: Annotated[dict[str, int | float | str] | None, BeforeValidator(_serialize_gates)] = Field(
@@ -102,7 +102,7 @@ class StepDocument(Document):
 
 
 class WaitDocument(Document):
-    """Why a task or an upgrade path is waiting, and what an operator can do about it."""
+    """The reason that a task or an upgrade path is waiting, and the actions that can end the wait."""
 
     kind: str = Field(description=f"One of {', '.join(WaitKind)}")
     reason: str = Field(description='What it is waiting for; continues the sentence "Waiting for ..."')
@@ -220,7 +220,7 @@ class HopPlace(BaseModel):
 
 
 class ListedTask(TaskDocument):
-    """A task in the list of its cluster."""
+    """An entry in a cluster's task list."""
 
     route: HopPlace | None = Field(default=None, description="Its place on an upgrade path; null for none")
 
@@ -235,7 +235,7 @@ class ListedTask(TaskDocument):
 
 
 class TaskNodeDocument(Document):
-    """One node of a task."""
+    """The progress of one node in a task."""
 
     name: str = Field(description="Node name")
     batch: int = Field(description="Its batch number, starting at 1")
@@ -304,7 +304,10 @@ class UpgradePathDocument(Document):
 
     @classmethod
     def from_upgrade_path(cls, upgrade_path: UpgradePath, images: Mapping[str, Image], task: Task | None) -> Self:
-        """Build the document for an upgrade path. `images` is keyed by ID, and `task` belongs to the latest hop."""
+        """Build the document for an upgrade path.
+
+        `images` maps image IDs to images. `task` is the task of the most recently started hop.
+        """
         document = cls.model_validate(upgrade_path)
         for number, hop in enumerate(document.hops, 1):
             image = images.get(hop.image_id) or parse_release_reference(hop.image_id)

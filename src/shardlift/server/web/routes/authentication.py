@@ -146,7 +146,10 @@ def _needs_switch_confirmation(current: SessionUser, incoming: SessionUser) -> b
 @router.get("/enter/{link}")
 @authorize_as(SessionService.redeem_link)
 async def enter(request: Request, link: str, next: str = "/") -> Response:  # noqa: A002
-    """Sign in with a shared link or one from `shardlift open`, prompting before switching users."""
+    """Sign in with a shared link or a link created by `shardlift open`.
+
+    If this would switch the browser to a different user, prompt for confirmation first.
+    """
     require_allowed_host(request)
     current = await _find_current_visitor(request)
     incoming = await get_app_service(request).sessions.find_link_user(link)

@@ -1,4 +1,7 @@
-"""Web UI routes for starting and viewing comparisons. No page shows document or query values."""
+"""Web UI routes for starting and viewing comparisons.
+
+These pages never display the values contained in the cluster's documents or queries.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Web UI routes for checking several clusters together, upgrading them in sequence, and tracking progress.
+"""Web UI routes for checking a group of clusters, upgrading them in sequence, and tracking progress.
 
-A group reuses the ID of its check, so one URL shows both.
+An upgrade group has the same ID as the check that preceded it, so the same URL shows the check and then the upgrade.
 """
 
 from __future__ import annotations

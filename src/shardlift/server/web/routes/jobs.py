@@ -1,6 +1,7 @@
-"""Progress pages for work that takes too long for a single page load. They redirect on success.
+"""Progress pages for background operations that take too long for a single page load.
 
-Like an operation, a job exists only in the server process that started it.
+A progress page redirects to the result when its operation succeeds. The operation and its `WebJob` exist only in the
+server process that started them.
 """
 
 from __future__ import annotations
@@ -56,7 +57,8 @@ async def track_job(visit: Visitor, operation: Operation, job: WebJob) -> Respon
 async def start_task(visit: Visitor, cluster: Cluster, back: str, start: Callable[[], Awaitable[Task]]) -> Response:
     """Start a task and redirect to its page.
 
-    Over SSH, this runs as a job, because the hosts first download the release and run the rehearsal.
+    Hosts that are managed over SSH must first download the release and run the rehearsal. In that case, the task is
+    started in the background and the user sees a progress page.
     """
     service = visit.service
     started = list[Task]()

@@ -1,4 +1,7 @@
-"""Web UI routes for restarts, node replacements and zone changes. Each has a form, a check and a start."""
+"""Web UI routes for restarts, node replacements and zone changes.
+
+For each operation, the user fills in a form, runs a check, and then starts the task.
+"""
 
 from __future__ import annotations
 
@@ -60,9 +63,9 @@ def _serialize_choices(form: Form) -> str:
 
 
 def _sign_choices(visit: Visitor, form: Form) -> str:
-    """Return an HMAC that proves this session submitted the form's values.
+    """Return an HMAC that proves that this session submitted the form's values.
 
-    It prevents a link on another site from making the server contact a host.
+    This prevents cross-site request forgery: otherwise, a link on another site could make the server contact a host.
     """
     return hmac.digest(visit.csrf.encode(), _serialize_choices(form).encode(), "sha256")[:16].hex()
 
@@ -99,7 +102,10 @@ async def _render_form(
 @router.get("/clusters/{name}/nodes/{kind}")
 @authorize_as(Permission.OPEN_PAGE)
 async def ask_for_work(visit: VisitorDep, name: str, kind: NodeOperation, seal: str = "") -> Response:
-    """Show the form, and the plan once it has been checked. Using GET lets the back button return to the plan."""
+    """Show the form for a node operation, along with the plan if the user has requested a check.
+
+    This route uses GET so that the browser's back button can return to the plan.
+    """
     cluster = await visit.load_cluster(name)
     form = Form(visit.request.query_params)
     check = hmac.compare_digest(seal.encode(), _sign_choices(visit, form).encode())

@@ -69,7 +69,8 @@ def render_add_page(visit: Visitor, form: Form | None = None, **more: Any) -> HT
 async def ask_for_cluster(visit: VisitorDep, cluster: str = "") -> HTMLResponse:
     """Show the form for adding a cluster.
 
-    With `cluster`, everything but the secrets is prefilled, so that the user can enter new credentials.
+    If `cluster` is given, the form is prefilled with that cluster's settings, except for its secrets. This lets the
+    user enter new credentials for an existing cluster.
     """
     if not cluster or not visit.has_permission(Permission.ADOPT):
         return render_add_page(visit)
@@ -86,9 +87,10 @@ async def ask_for_cluster(visit: VisitorDep, cluster: str = "") -> HTMLResponse:
 
 
 def _merge_form_with_draft(visit: Visitor) -> Form:
-    """Return the submitted form, with secrets restored from the session's draft.
+    """Return the submitted form, with secrets restored from the session's previous submission.
 
-    Secrets are never sent back to the browser, so the server keeps them between the check and the adoption.
+    The user submits the form to check the cluster, and again to adopt it. Secrets are never sent back to the browser,
+    so the server keeps them in between.
     """
     drafts = cast("Cache[str, dict[str, str]]", visit.request.app.state.drafts)
     previous = drafts.get(visit.csrf) or {}
@@ -212,7 +214,11 @@ async def adopt(visit: VisitorDep) -> Response:
 
 
 async def _resolve_project_id(visit: Visitor) -> str:
-    """Return the user's project, else the project of the cluster being re-added, else the default project."""
+    """Return the ID of the project to add the cluster to.
+
+    The user's own project takes precedence. If the user has none, a re-added cluster keeps its project, and a new
+    cluster goes into the default project.
+    """
     if visit.user.project_id:
         return visit.user.project_id
     project = visit.form.get("project")

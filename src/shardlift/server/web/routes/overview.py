@@ -74,7 +74,8 @@ async def show_wall_of_task(visit: VisitorDep, task_id: str) -> Response:
 async def _render_wall(visit: Visitor, task: Task | None) -> PageContent:
     """Render the wall display for a task.
 
-    By default, show the most urgent task, or the overview if a cluster without a task has a more urgent problem.
+    If `task` is None, the most urgent task is shown. The cluster overview is shown instead if the most urgent problem
+    is on a cluster that has no task.
     """
     service = visit.service
     projects = await visit.load_project_names()

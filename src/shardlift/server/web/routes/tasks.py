@@ -48,7 +48,10 @@ _POLICY_CHANGES = {"remove_gates": PolicyChange(gates={}), "remove_windows": Pol
 
 
 async def build_card_context(service: Service, state: ClusterState) -> dict[str, Any]:
-    """Build the status card's template context, apart from the summary: actions and upgrade path hops."""
+    """Build the template context for the status card's actions and upgrade path hops.
+
+    The context does not include the card's summary.
+    """
     hops = state.path.hops if state.path is not None and len(state.path.hops) > 1 else ()
     return {
         "cluster_state": state,
@@ -204,7 +207,8 @@ async def show_node(visit: VisitorDep, task_id: str, number: int) -> HTMLRespons
 async def show_choices(visit: VisitorDep, task_id: str) -> HTMLResponse:
     """Show the action menu as a separate page.
 
-    Without JavaScript, the task page would reload while the user is typing.
+    In browsers without JavaScript, the task page reloads periodically, which would interrupt a user who is typing in
+    the menu.
     """
     return render_actions_page(visit, (await _load_task_state(visit, task_id))[0], Form({}), f"/tasks/{task_id}")
 
@@ -212,7 +216,7 @@ async def show_choices(visit: VisitorDep, task_id: str) -> HTMLResponse:
 @router.get("/tasks/{task_id}/approve")
 @authorize_as(Service.approve)
 async def confirm_approval(visit: VisitorDep, task_id: str) -> Response:
-    """Prompt for confirmation before an approval that cannot be undone from a snapshot."""
+    """Prompt the user to confirm a canary approval if the cluster could not be restored from snapshots."""
     state, task = await _load_task_state(visit, task_id)
     if not _needs_confirmation(state):
         return RedirectResponse(f"/tasks/{task.id}", 303)
@@ -222,7 +226,10 @@ async def confirm_approval(visit: VisitorDep, task_id: str) -> Response:
 @router.post("/tasks/{task_id}/do/approve")
 @authorize_as(Service.approve)
 async def approve(visit: VisitorDep, task_id: str) -> Response:
-    """Approve the canary, enforcing the confirmation even if a stale page did not prompt for it."""
+    """Approve the canary, or show the confirmation page if a required confirmation is missing.
+
+    The requirement is checked here too, because the request may come from a stale page that did not prompt for it.
+    """
     (state, task), form = await _load_task_state(visit, task_id), Form(visit.form)
     if form["sure"] == "yes" or not _needs_confirmation(state):
         return await act(visit, task_id, "approve")
@@ -294,7 +301,10 @@ async def act(visit: VisitorDep, task_id: str, action: str) -> Response:
 
 
 async def _wait_for_rejection_task(service: Service, task_id: str) -> str:
-    """Return the ID of the task that reverts the canary, or the upgrade's ID if it does not start in time."""
+    """Wait for the task that reverts the canary to start, and return its ID.
+
+    If the wait times out, return the ID of the upgrade task instead.
+    """
     task = await service.load_task(task_id)
     deadline_s = service.clock.elapsed_s() + _REJECTION_WAIT_S
     while (
@@ -305,7 +315,10 @@ async def _wait_for_rejection_task(service: Service, task_id: str) -> str:
 
 
 async def _make_stale_page_error(visit: Visitor, task_id: str) -> RefusedError | None:
-    """Return an error explaining how the task ended since the page was loaded, or None if it is still running."""
+    """Build the error for an action on a task that ended after the user loaded the page.
+
+    The message explains how the task ended. Returns None if the task is still running.
+    """
     task = await visit.load_task(task_id)
     now = visit.service.clock.now()
     noun = NOUNS[task.kind]

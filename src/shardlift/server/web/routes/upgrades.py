@@ -51,9 +51,10 @@ _BATCH_MAX = 1000
 
 
 def build_upgrade_form(cluster: Cluster, given: Mapping[str, str]) -> Form:
-    """Build the upgrade form from the user's input. As in the API, adopted clusters default to a canary.
+    """Build the upgrade form from the user's input.
 
-    A full-cluster restart clears the canary checkbox, because the default cannot be told from the user's choice.
+    As in the API, the canary is enabled by default for adopted clusters. Choosing a full-cluster restart clears the
+    canary checkbox, because there is no way to tell whether the user selected it or just left the default.
     """
     values = {name: given[name] for name in FIELDS if given.get(name)}
     defaults = {"canary": "yes"} if get_cluster_type(cluster.driver).canary and "chosen" not in values else {}
@@ -199,7 +200,10 @@ async def show_commands(visit: VisitorDep, name: str) -> HTMLResponse:
 @router.post("/clusters/{name}/upgrade")
 @authorize_as(Upgrades.start)
 async def begin_upgrade(visit: VisitorDep, name: str) -> Response:
-    """Start the upgrade in the form. If its release differs from the displayed plan, show the new plan first."""
+    """Start the upgrade specified in the form.
+
+    If the selected release is not the one in the plan that the user saw, show the new plan instead.
+    """
     service = visit.service
     cluster = await visit.load_cluster(name)
     form = build_upgrade_form(cluster, visit.form)

@@ -18,9 +18,11 @@ _VERBS = {Phase.APPROVAL: "approve", Phase.PAUSED: "resume", Phase.PAUSES: "resu
 
 @dataclass(frozen=True, slots=True)
 class MenuAction:
-    """A menu entry, rendered as a form, or as a link if `post` is false.
+    """An entry in the action menu.
 
-    `sure` is the label of a required confirmation checkbox. `name` is a name that the user must type to confirm.
+    `post`: True to render the entry as a form, or False to render it as a link.
+    `sure`: the label of a checkbox that the user must select to confirm, if any.
+    `name`: the name that the user must type to confirm, if any.
     """
 
     key: str
@@ -154,7 +156,10 @@ def _describe_abort_effect(cluster_state: ClusterState, task: Task) -> str:
 
 
 def format_cli_equivalent(state: ClusterState, choice: str = "") -> str:
-    """Return the CLI command for the given menu action, or for the next step by default."""
+    """Return the CLI command that is equivalent to a menu action.
+
+    If `choice` is empty, return the command for the operator's next step.
+    """
     if state.task is None or state.phase in {Phase.PATH_WAITS, Phase.PATH_BLOCKED}:
         return command("shardlift route {} {}", "abort" if choice == "abort" else "show", state.cluster.name)
     if choice == "remove_windows":

@@ -33,7 +33,8 @@ _ACTION_URLS: Mapping[ActionKind, tuple[str, bool]] = {
 class Button:
     """A button or link on a status card.
 
-    `post` is set if it changes something. `main` marks the primary action, of which a card has at most one.
+    `post` is true if the action changes state and is sent as a POST request. `main` is true for the primary action. A
+    card has at most one primary action.
     """
 
     label: str

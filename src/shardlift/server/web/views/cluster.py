@@ -142,7 +142,10 @@ def highlight_log_levels(lines: Sequence[str]) -> tuple[tuple[str, str], ...]:
 
 
 def select_log_excerpt(lines: Sequence[str]) -> tuple[tuple[str, str], ...]:
-    """Select the last lines of a log, plus its latest errors and then warnings, in their original order."""
+    """Select the most relevant lines of a log, keeping their original order.
+
+    The final lines have the highest priority, followed by the latest errors and then the latest warnings.
+    """
     rows = highlight_log_levels(lines)
     rank = sorted(range(len(rows)), key=lambda at: (at >= len(rows) - 2, rows[at][1] == "hit", bool(rows[at][1]), at))
     return tuple(rows[at] for at in sorted(rank[-_LINES_SHOWN:]))

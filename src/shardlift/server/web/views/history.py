@@ -117,7 +117,10 @@ def describe_task_options(task: Task) -> Iterator[tuple[str, str]]:
 
 
 def describe_planned_options(plan: Plan | None, policy: Policy) -> Iterator[tuple[str, str]]:
-    """Yield (label, value) pairs for a proposed plan and policy. `plan` is None if a finding blocks."""
+    """Yield (label, value) pairs for a proposed plan and policy.
+
+    `plan` is None if a blocking finding prevented planning.
+    """
     if plan is not None:
         yield from _describe_plan(plan)
     first = next((node.name for node in plan.nodes if node.canary), "") if plan else ""

@@ -23,7 +23,7 @@ _LINK = re.compile(
 def sanitize_template_value(value: object) -> object:
     """Make a possibly untrusted value safe to display in a template.
 
-    Otherwise, a control character in a name could reverse the direction of the text after it.
+    For example, a Unicode bidirectional control character in a name must not reverse the text that follows it.
     """
     if isinstance(value, StructuredText):
         return Markup().join(map(_render_part, value.parts))

@@ -36,9 +36,11 @@ Span = tuple[float, float]
 
 @dataclass(frozen=True, slots=True)
 class Lane:
-    """One node's row in the chart.
+    """One node's row in the progress chart.
 
-    `state` is done, now, bad or later, and `word` is its display label. `plan` is the node's estimated time span.
+    `state`: one of "done", "now", "bad" or "later".
+    `word`: the display label for the state.
+    `plan`: the node's estimated start and end time.
     """
 
     name: str
@@ -55,7 +57,10 @@ class Lane:
 
 @dataclass(frozen=True, slots=True)
 class Zone:
-    """One zone of the node grid. `squares` holds each node's position in the plan, HTML class and lane."""
+    """One zone of the node grid.
+
+    `squares` has one tuple per node: (position in the plan, HTML class, `Lane`).
+    """
 
     name: str
     words: str
@@ -66,7 +71,8 @@ class Zone:
 class ProgressChart:
     """The data for a task's progress chart.
 
-    `axis` is None until some node has a time. `zones` is set only for the grid view, and `shades` is its color legend.
+    `axis` is None until at least one node has a recorded or estimated time span. `zones` is set only for the grid view,
+    and `shades` is the grid's color legend.
     """
 
     lanes: tuple[Lane, ...]
@@ -91,8 +97,8 @@ def build_task_chart(
 ) -> ProgressChart:
     """Build the progress chart for a task.
 
-    `estimates_s` has the estimated seconds for each batch, used until the task has its own measurements. `over` has
-    each node's failed attempts and waits, which are drawn on top.
+    `estimates_s`: the estimated seconds for each batch, used until the task has its own measurements.
+    `over`: each node's failed attempts and waits, which are drawn over its timeline bar.
     """
     now = state.now.timestamp()
     expected = _estimate_node_spans(state, task, estimates_s)
@@ -133,7 +139,10 @@ def _describe_data_movement(node: NodePlan) -> str:
 
 
 def _estimate_node_spans(state: ClusterState, task: Task, estimates_s: Sequence[float]) -> dict[str, Span]:
-    """Estimate each node's start and end time. Empty while that depends on an operator or on cluster load."""
+    """Estimate each node's start and end time.
+
+    Returns an empty dict while the task's progress depends on an operator or on the cluster's load.
+    """
     if state.phase not in {Phase.RUNS, Phase.WINDOW} or state.problem is not None:
         return {}
     begin = max(state.now, task.hold_until or state.now).timestamp()

@@ -46,7 +46,9 @@ _SORT_KEYS: Mapping[str, Callable[[ClusterState], Any]] = {
 class ClusterRow:
     """A row in the cluster list.
 
-    `strong` is the emphasized start of the status text `now`. `act` is the label of the link to the next step.
+    `now`: the status text.
+    `strong`: the emphasized words at the start of the status.
+    `act`: the label of the link to the operator's next step.
     """
 
     cluster_state: ClusterState
@@ -65,7 +67,10 @@ class ClusterRow:
 
 @dataclass(frozen=True, slots=True)
 class ReleaseGroup:
-    """Healthy, idle clusters with the same project and release. `newer` is their upgrade target."""
+    """A group of healthy, idle clusters that are in the same project and run the same release.
+
+    `newer` is the image that they can be upgraded to, if any.
+    """
 
     release: str
     newer: Image | None
@@ -153,7 +158,7 @@ def _group_by_release(cluster_states: Sequence[ClusterState]) -> tuple[ReleaseGr
 
 
 def get_active_task(state: ClusterState) -> Task | None:
-    """Return the task whose page shows the cluster's current work, if there is one."""
+    """Return the cluster's active task, or None if there is none."""
     return (
         None if state.is_idle or state.phase in {Phase.PATH_WAITS, Phase.PATH_BLOCKED, Phase.INCOMPLETE} else state.task
     )

@@ -37,7 +37,11 @@ def round_up(value: float) -> float:
 
 
 def _find_gaps(begin: float, end: float, work: Points) -> tuple[Points, float]:
-    """Return the waits that exceed the total working time, and the shortened length at which to draw them."""
+    """Find the long waits that should be compressed on the time axis.
+
+    A wait is long if it lasts longer than all periods of activity combined. Returns those waits, and the length in
+    seconds at which each is drawn.
+    """
     waits = []
     at = begin
     for first, last in (*sorted(work), (end, end)):
@@ -51,9 +55,10 @@ def _find_gaps(begin: float, end: float, work: Points) -> tuple[Points, float]:
 
 @dataclass(frozen=True, slots=True)
 class Tick:
-    """An axis tick.
+    """A tick mark on the time axis.
 
-    page.js uses `at` and `form` to display it in the user's time zone. `minor` ticks are hidden on phones.
+    page.js uses the timestamp (`at`) and format (`form`) to show the label in the user's time zone. Minor ticks are
+    hidden on phones.
     """
 
     x: str
@@ -84,7 +89,7 @@ class Axis:
     ) -> Axis:
         """Create an axis with rounded limits, so that it stays stable while a task progresses.
 
-        `work` lists the time spans in which some node was not waiting.
+        `work` lists the time spans in which the task was active on at least one node. All other time counts as waiting.
         """
         gaps, gap_s = _find_gaps(begin, end, work)
         length_s = end - begin - sum(last - first - gap_s for first, last in gaps)
@@ -139,7 +144,10 @@ class Axis:
         return Tick(self.format_x(at), label, format_iso_seconds(moment), form, minor or distance < _NEAR_ON_PHONES)
 
     def build_svg_path(self, pieces: Iterable[Points], top: float) -> Markup:
-        """Build an SVG path in a 1000 by 100 box whose upper edge is the value `top`, with gaps between pieces."""
+        """Build an SVG path with a separate line for each list of points in `pieces`.
+
+        The path is scaled to a box of 1000 by 100 units. `top` is the data value at the upper edge of the box.
+        """
         commands = [
             f"{'L' if number else 'M'}{round(1000 * self.to_fraction(at))} {round(100 - 100 * value / top, 1):g}"
             for points in pieces
@@ -180,7 +188,8 @@ def build_latency_curve(
 ) -> Curve | None:
     """Build the curve of search or write latency, or return None if there were no such requests.
 
-    The current load, `now`, is newer than the stored series. The curve ends with it, so that it matches the label.
+    `now` is the current load, which is newer than the stored series. It is added as the last point, so that the end of
+    the curve matches the current value in the label.
     """
     samples = [(point.at.timestamp(), point.load) for point in series.points]
     if samples:
