@@ -66,7 +66,10 @@ async def _kill_host(stage: FaultTarget, fault: ScenarioFault) -> None:
 
 
 async def _start_nodes_manually(stage: FaultTarget, fault: ScenarioFault) -> None:
-    """Simulate an operator who starts one or all stopped nodes. If the value is `briefly`, stop them again."""
+    """Simulate an operator who starts one or all stopped nodes.
+
+    If `fault.value` is `briefly`, the operator stops them again when the fault ends.
+    """
     world = stage.world
     world.advance()
     nodes = [
@@ -102,7 +105,10 @@ async def _restart_node_standalone(stage: FaultTarget, fault: ScenarioFault) -> 
 
 
 def _restart_if_running(trial: FaultTarget, name: str) -> None:
-    """Restart the node if it is running. A stopped node is being worked on, and Shardlift will start it."""
+    """Restart the node if it is running.
+
+    A stopped node is left alone, because Shardlift is working on it and will start it.
+    """
     node = trial.world.nodes[name]
     if node.pid is not None:
         trial.world.kill_node(name)
@@ -176,7 +182,10 @@ async def _create_index(stage: FaultTarget, fault: ScenarioFault) -> None:
 
 
 async def _create_indices(stage: FaultTarget, fault: ScenarioFault, *, replicas: int, every_s: float) -> None:
-    """Create indices at regular intervals like a lifecycle policy, so that some appear while a sub-step waits."""
+    """Create indices at regular intervals, as a lifecycle policy does.
+
+    The repetition makes some of them appear while Shardlift is waiting in a sub-step.
+    """
     for number in range(int(fault.for_s / every_s)):
         name = f"{fault.where}-{number}"
         stage.invariants.created[name] = stage.clock.elapsed_s()

@@ -1,4 +1,7 @@
-"""An interceptor that fails calls to the simulated cluster, and kills the calling process before or after them."""
+"""An interceptor that injects faults into calls to the simulated cluster.
+
+It can make a call fail, or kill the calling process before or after the call.
+"""
 
 from __future__ import annotations
 
@@ -27,9 +30,10 @@ class TrialInterceptor:
         self._response_lost = False
 
     async def before_call(self, call: str, where: str, *, effect: bool) -> None:
-        """Inject failures before a call, and check the invariants if it has a side effect.
+        """Inject failures before a call, and check the invariants if the call has a side effect.
 
-        Never sleep before a side effect: no time may pass between the lease check and the effect.
+        This method must not sleep before a side effect, because no time may pass between the caller's lease check and
+        the side effect.
         """
         self._require_alive()
         if effect:

@@ -33,10 +33,11 @@ _LINES_MAX = 20_000
 class Invariants:
     """The invariant checker and transcript of a trial.
 
-    `violations`: the trial ends at the first one.
-    `faulted`: nodes that a fault has stopped.
+    `violations`: the invariant violations found so far. The first one ends the trial.
+    `faulted`: the nodes that a fault has stopped.
     `created`: the creation time of each new index.
-    `replaced_masters`: masters that a temporary master stands in for. Each may stop only while three others can vote.
+    `replaced_masters`: the master nodes that a temporary master substitutes for. Each may be stopped only while three
+    other nodes can vote.
     """
 
     world: SimWorld
@@ -61,7 +62,10 @@ class Invariants:
             self.lines.append(f"{self.clock.elapsed_s():9.2f} {line}")
 
     def log_fault(self, line: str) -> None:
-        """Log a fault, and tolerate unsafe actions for a few seconds, because Shardlift cannot detect it yet."""
+        """Log an injected fault and start a grace period of a few seconds.
+
+        Unsafe actions are tolerated during that period, because Shardlift needs time to detect the fault.
+        """
         self.fault_at_s = self.clock.elapsed_s()
         self.log_event(f"FAULT {line}")
 
@@ -132,9 +136,9 @@ class Invariants:
         self._check_quorum(name, together)
 
     def _check_quorum(self, name: str, together: frozenset[str]) -> None:
-        """Check that a quorum remains without the whole batch, whose nodes stop at the same time.
+        """Check that the cluster keeps a quorum when all nodes in the batch stop together.
 
-        If several master-eligible nodes stop together, three others must remain.
+        If the batch contains several master-eligible nodes, three other master-eligible nodes must remain.
         """
         world = self.world
         if not world.has_quorum_without(together):

@@ -68,8 +68,8 @@ class SimulatedProcess:
     def start(self, *, reap: str | None = None, loops: Loops = Loops.RUNNER, **options: Any) -> asyncio.Task[None]:
         """Start the given background loops.
 
-        `reap`: the name prefix of dead lease owners.
-        `options`: arguments for the runner.
+        `reap`: the name prefix of the dead processes whose leases this process takes over.
+        `options`: keyword arguments for the runner.
         """
         return self.create_task(lambda service: self._run_loops(service, service.create_runner(**options), reap, loops))
 
@@ -86,7 +86,10 @@ class SimulatedProcess:
             _current.reset(before)
 
     async def _run_loops(self, service: Service, runner: Runner, reap: str | None, loops: Loops) -> None:
-        """Run the background loops. Unlike in a server, a failed loop is not restarted, so that the trial fails."""
+        """Run the background loops.
+
+        A real server restarts a loop that fails. Here the error propagates instead, so that it fails the trial.
+        """
         if reap is not None:
             await service.leases.release_stale_leases(reap)
         self.is_listening = True

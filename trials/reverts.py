@@ -19,9 +19,10 @@ FIRST_REVERT_SEED = 3_000_000
 class RevertTrial(Trial):
     """A trial in which the target version fails to start on one node.
 
-    It uses the seed's standard scenario without spare nodes and zone changes, which SSH upgrades lack. In one trial out
-    of four, the target opens the node's data before it fails, so the old version refuses to start. Odd seeds have no
-    faults except Shardlift's own crashes, so the result of the revert is predictable.
+    It uses the seed's standard scenario, but removes spare nodes and zone changes, because upgrades over SSH have
+    neither. In one trial out of four, the target version opens the node's data before it fails, so the old version
+    refuses to start. For odd seeds, the only faults are crashes of Shardlift, so the result of the revert is
+    predictable.
     """
 
     def __init__(self, seed: int, home: Path, template: Path) -> None:
@@ -40,9 +41,10 @@ class RevertTrial(Trial):
         self.invariants.log_event(f"the target fails on {self._broken.name} {when} it opens the data")
 
     def _handle_event(self, line: str) -> None:
-        """Handle a simulator event, and mark the node's data as unopened if the target fails early.
+        """Handle a simulator event.
 
-        The simulator's `fails_with` always marks the data as opened.
+        The simulator's `fails_with` always marks a node's data as opened by the failing version. This method clears
+        that mark in trials where the target version should fail before it opens the data.
         """
         if self._fails_early and self._broken.fails_with:
             self._broken.folder.opened_by = None
@@ -62,7 +64,11 @@ class RevertTrial(Trial):
         await super()._repair_cluster(service)
 
     def _check_revert(self) -> None:
-        """Check that the node was reverted if the old version can start and join, and has the target otherwise."""
+        """Check the version of the node on which the target version failed.
+
+        If the old version can still start and join the cluster, the node must have been reverted. Otherwise, it must
+        still have the target version.
+        """
         node = self._broken
         self._reverted = node.up and node.image_id == OLD.id
         if not self._predictable or self._reverted:

@@ -107,7 +107,11 @@ class ScenarioMove:
 
 @dataclass(frozen=True, slots=True)
 class ScenarioFault:
-    """A fault that starts `at_s` after the request and lasts `for_s`. `where` names a node, setting or index."""
+    """A fault in a scenario.
+
+    It starts `at_s` seconds after the request and lasts `for_s` seconds. `where` names the affected node, setting or
+    index.
+    """
 
     at_s: float
     kind: str
@@ -118,10 +122,11 @@ class ScenarioFault:
 
 @dataclass(frozen=True, slots=True)
 class TriggeredFault:
-    """A fault or operator request that is triggered a given number of commits and side effects after an event.
+    """A fault or operator request that is triggered by an event instead of at a fixed time.
 
-    The trigger is the first event named `after` once `hops` hops have started, followed by `points` crash points. This
-    makes the timing independent of how long the preceding work takes. The fault's `at_s` is an additional delay.
+    Once `hops` hops have started, the trial waits for the first event whose name matches `after`. It then counts
+    `points` crash points (commits and side effects), waits another `fault.at_s` seconds, and injects the fault. This
+    makes the timing independent of how long the earlier steps take.
     """
 
     after: str
@@ -266,7 +271,10 @@ def _add_index_fault(seed: int, names: tuple[str, ...], faults: tuple[ScenarioFa
 
 
 def _add_dedicated_masters(nodes: tuple[ScenarioNode, ...]) -> tuple[ScenarioNode, ...]:
-    """Return up to four of the data nodes without the master role, plus three dedicated masters in one zone."""
+    """Return a node layout that has three dedicated masters in one zone.
+
+    Up to four of the given data nodes are kept, with their master role removed.
+    """
     plain = [node for node in nodes if "data" in node.roles][:_SMALL]
     boot_s = nodes[0].boot_s
     data = [ScenarioNode(("data", "ingest"), node.zone, boot_s) for node in plain]
@@ -294,7 +302,10 @@ def _generate_load_changes(seed: int, names: tuple[str, ...]) -> tuple[tuple[flo
 
 
 def _choose_crash_point(rng: random.Random) -> int:
-    """Choose a random crash point, favoring early ones because a long-running process repeats the same steps."""
+    """Choose a random crash point.
+
+    Early points are more likely, because later ones mostly repeat steps that the process has already run.
+    """
     return int(rng.triangular(1, 350, 20))
 
 

@@ -169,7 +169,11 @@ class Trial:
         return str(task.status)
 
     def _run_in_background(self, *coroutines: Coroutine[Any, Any, None]) -> None:
-        """Run coroutines until the trial ends, outside any simulated process, even if one triggered them."""
+        """Run coroutines in the background until the trial ends.
+
+        They do not belong to any simulated process, so killing or freezing the process that triggered them does not
+        affect them.
+        """
         self._background += [asyncio.create_task(coro, context=Context()) for coro in coroutines]
 
     async def _submit_task(self, service: Service) -> Task | None:

@@ -1,6 +1,6 @@
 """Trials in which faults are triggered by events.
 
-The simulated operator sends each request to a process, so faults affect requests too.
+The simulated operator's requests run inside the simulated Shardlift processes, so faults can also affect a request.
 """
 
 from __future__ import annotations
@@ -56,7 +56,10 @@ class TriggeredFaultTrial(Trial, ABC):
 
     @abstractmethod
     def _handle_commit(self) -> str:
-        """Check what a process has committed, and return the event's name, or an empty string if it has none."""
+        """Check the database after a commit, and return the name of the event that the commit represents.
+
+        Returns an empty string if the commit is not a named event.
+        """
 
     @abstractmethod
     async def _apply_fault(self, fault: ScenarioFault) -> None:

@@ -19,11 +19,10 @@ REHEARSE = "host.rehearse"
 class HostStagingState:
     """The download and rehearsal state of the hosts, shared by all processes.
 
-    Every key is an image ID or ends with one.
-
-    `arrives_s`: when a host's download finishes. A download continues after its caller has died.
-    `broken`: the step that fails.
-    `rehearsed`: the images whose rehearsal has succeeded for all nodes.
+    `arrives_s`: the time at which each download finishes, keyed by (node name, image ID). A download continues even if
+    the process that started it dies.
+    `broken`: the preparation step that fails, keyed by image ID.
+    `rehearsed`: the IDs of the images whose rehearsal has succeeded for all nodes.
     """
 
     def __init__(self, world: SimWorld, preparations: Mapping[str, Preparation]) -> None:

@@ -92,7 +92,10 @@ class PathScenario(TrialScenario):
 
     @property
     def has_only_database_outages(self) -> bool:
-        """Whether database outages are the only faults, in which case only a broken host may cause a failure."""
+        """Whether database outages are the scenario's only faults.
+
+        In such a scenario, any failure that a broken host did not cause is an invariant violation.
+        """
         others = any(triggered_fault.fault.kind != OUTAGE for triggered_fault in self.mishaps)
         return not others and self.rest == Rest() and self.snapshot_due_s is None
 
@@ -155,9 +158,10 @@ def _build_nodes(*, batches: bool) -> tuple[ScenarioNode, ...]:
 
 
 def _generate_preparations(rng: random.Random, hops: int) -> tuple[Preparation, ...]:
-    """Generate the host preparation for each hop: one takes minutes, and in some trials one fails.
+    """Generate the download and rehearsal durations for each hop.
 
-    The others are fast, to keep the trial short.
+    One hop takes minutes to prepare, and the others are fast to keep the trial short. In some trials, the preparation
+    of one hop fails.
     """
     slow = rng.randrange(hops)
     failing = rng.randrange(hops)
@@ -173,7 +177,10 @@ def _generate_preparations(rng: random.Random, hops: int) -> tuple[Preparation, 
 
 
 def _generate_triggered_fault(rng: random.Random, kind: str, hops: int, mode: PathRequestMode) -> TriggeredFault:
-    """Generate a fault, favoring the periods between tasks, because the other trials cover the tasks themselves."""
+    """Generate a fault and the event that triggers it.
+
+    Most triggers fall between tasks, because other trials already cover faults during a task.
+    """
     before = rng.randrange(hops)
     during = rng.randint(1, hops)
     events = [

@@ -81,7 +81,10 @@ class PathTrial(TriggeredFaultTrial):
         await (self._send_control_request(fault.kind) if is_request else inject_fault(self, fault))
 
     def _handle_failure(self, what: str, reason: str) -> None:
-        """Repair the hosts if they caused the failure. A database outage alone must never cause a failure."""
+        """Repair the hosts if they caused the failure.
+
+        Otherwise, report a violation if database outages are the only faults, because those must never cause a failure.
+        """
         super()._handle_failure(what, reason)
         if not self.staging.repair_host(reason) and self.scenario.has_only_database_outages:
             self.invariants.report_violation(f"{what} has failed, but the work was only delayed: {reason}")

@@ -97,9 +97,9 @@ class RecoveryInvariants(Invariants):
             self._empty_canary = self.world.nodes[self.plan.nodes[0].name]
 
     def _check_rollback_availability(self) -> None:
-        """Check that rollback stays available once a node has changed (invariant 3).
+        """Check that a rollback remains possible once a node has the new version (invariant 3).
 
-        Only `finalize` or a completed rollback may end it.
+        Only `finalize` or a completed rollback may discard the rollback data.
         """
         (text,) = self.query_first_row("SELECT kept FROM cluster")
         rollback_data = None if text is None else from_json(RollbackData, text)
@@ -193,7 +193,10 @@ class RecoveryInvariants(Invariants):
         self._saved_at_same_stop = not any(map(self._has_writes_since_save, others))
 
     def _check_rollback_data_complete(self, name: str) -> None:
-        """Check that all hosts have saved the old release and data from the same shutdown before any node changes."""
+        """Check that all hosts have rollback data before a node receives the new version.
+
+        Each host must have saved the old release and its data, and all data must be from the same cluster shutdown.
+        """
         self.changed = True
         if not self._saved_at_same_stop:
             self.report_violation(f"{name} gets the new version, but the kept data of the nodes is of different stops")
@@ -212,8 +215,8 @@ class RecoveryInvariants(Invariants):
     def _check_all_nodes_rolled_back(self, name: str) -> None:
         """Check that a rollback starts no node until all nodes have the old release again.
 
-        The exception: before any node is rolled back, Shardlift may restart a cluster whose nodes it has all stopped
-        itself.
+        As an exception, Shardlift may restart the cluster if it stopped all nodes itself and has not rolled back any of
+        them yet.
         """
         nodes = self.world.nodes.values()
         if not self._returned and len(self._pids) == len(nodes):

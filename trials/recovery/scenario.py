@@ -144,9 +144,10 @@ def is_recovery_seed(seed: int) -> bool:
 
 
 def generate_recovery_scenario(seed: int) -> RecoveryScenario:
-    """Generate the scenario for a seed. A fifth of the seeds reject a canary, and a tenth only restart.
+    """Generate the recovery scenario for a seed.
 
-    A tenth have no random faults. Of those, the odd seeds instead crash after each sub-step of one task.
+    About 20% of scenarios reject a canary, and 10% only restart the cluster. Independently, 10% have no random faults.
+    If such a scenario has an odd seed, the process instead crashes after each sub-step of one task.
     """
     rng = random.Random(seed)  # noqa: S311  (seeded for reproducibility)
     first = rng.choices((RequestedAction.UPGRADE, RequestedAction.REJECTION, RequestedAction.RESTART), (7, 2, 1))[0]
@@ -219,9 +220,10 @@ def _generate_lifecycle_fault(seed: int, tasks: list[RequestedAction], names: li
 def _generate_triggered_faults(
     rng: random.Random, kind: str, tasks: list[RequestedAction], names: list[str]
 ) -> tuple[TriggeredFault, ...]:
-    """Generate a fault of the given kind, possibly with an accompanying crash or freeze.
+    """Generate a fault of the given kind and its trigger.
 
-    The latter accompanies manual node starts, because operators often start nodes when Shardlift has died.
+    A manual node start may be paired with a crash or freeze of Shardlift, because operators often start nodes by hand
+    when Shardlift has died.
     """
     task = rng.choice(tasks)
     step = rng.choice(_STEPS)

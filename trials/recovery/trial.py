@@ -122,7 +122,7 @@ class RecoveryTrial(TriggeredFaultTrial):
     async def _request_until_accepted(self, action: RequestedAction) -> None:
         """Repeat a request until it is accepted.
 
-        A request that needs rollback data is sent only once if there is none, and must be refused.
+        If there is no rollback data, a rollback or finalize request is sent only once, and Shardlift must refuse it.
         """
         invariants = self.invariants
         before = self.invariants.task_id
@@ -160,7 +160,10 @@ class RecoveryTrial(TriggeredFaultTrial):
         return await self._send_request(str(requested), request) is not None
 
     async def _drive_to_completion(self, service: Service) -> None:
-        """Act as the operator until the latest task succeeds, or is aborted and leaves a working cluster."""
+        """Simulate the operator until the latest task succeeds.
+
+        This also returns if the task was aborted and has left the cluster in working order.
+        """
         invariants = self.invariants
         failures = 0
         used = self.invariants.status is not TaskStatus.RUNNING

@@ -19,7 +19,7 @@ def make_preemption_error() -> BusyError:
 async def preempt_comparison(database: Database, cluster_id: str, at: datetime) -> bool:
     """Abort the cluster's running comparison, and return whether there was one.
 
-    If so, its runner still has to remove the sandbox.
+    This only marks the job as aborted. The runner still has to remove the comparison's sandbox.
     """
     conditions = (job.c.cluster_id == cluster_id, job.c.kind == JobKind.COMPARE, job.c.status == JobStatus.RUNNING)
     if await fetch_value(database, select(job.c.id).where(*conditions).limit(1)) is None:

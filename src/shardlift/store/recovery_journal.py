@@ -24,16 +24,17 @@ from shardlift.store.tables import cluster, job, setting_change, task
 
 
 class RecoveryJournal(Journal):
-    """A journal with the executor's writes for rollbacks and rejections. They require the cluster lease."""
+    """A journal that also records rollbacks and rejections. Every write requires the cluster lease."""
 
     @classmethod
     def from_journal(cls, journal: Journal) -> Self:
         return cls(journal._database, journal.lease)  # noqa: SLF001  (attribute of the base class)
 
     async def record_rollback_data(self, kept: RollbackData) -> None:
-        """Record that the hosts have rollback data. Call this before saving any.
+        """Record that the hosts have rollback data. Call this before the first host saves its data.
 
-        The undo log entry outlives `Cluster.kept`, until every host has deleted its data.
+        This sets `Cluster.kept` and adds an undo log entry. After `Cluster.kept` is cleared, the entry stays open until
+        every host has deleted its data.
         """
         conditions = (
             setting_change.c.task_id == kept.task_id,
@@ -75,7 +76,10 @@ class RecoveryJournal(Journal):
     async def record_repositories(
         self, rollback_id: str, exposed: Mapping[str, Sequence[str]] | None, clean: frozenset[str]
     ) -> None:
-        """Store the exposed and clean snapshot repositories in the rollback's `AbandonedHistory`."""
+        """Record which snapshot repository locations a rolled-back upgrade may have affected.
+
+        See `AbandonedHistory` for the meaning of `exposed` and `clean`.
+        """
         async with self._open_fenced_transaction() as connection:
             await record_repositories(connection, rollback_id, exposed, clean)
 

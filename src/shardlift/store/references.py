@@ -24,11 +24,15 @@ _RECENT_TASKS_MAX = 100
 
 
 async def resolve_task_id(database: Database, ref: str, project_id: str | None, *, unfinished: bool = False) -> str:
-    """Resolve a reference to a task ID. Raises NotFoundError, or UsageError if it is ambiguous.
+    """Resolve a task ID, an ID prefix, or a cluster name or ID to a task ID.
 
-    A cluster refers to its running task, or else to its latest one. Set `unfinished` to retry, abort or modify a task:
-    a failed task then takes precedence over later ones that have ended without superseding it. Clusters and tasks of
-    other projects are ignored.
+    A cluster resolves to its running task, or to its latest task if none is running. Clusters and tasks of other
+    projects are ignored.
+
+    Callers that retry, abort or modify a task should set `unfinished`. A failed task is then preferred to later tasks
+    that have ended, unless one of them supersedes it.
+
+    Raises NotFoundError if nothing matches, and UsageError if the reference is ambiguous.
     """
     prefix = ref.lower().replace("_", "-")
     async with database.read() as connection:
@@ -88,7 +92,7 @@ async def _find_cluster_task(connection: AsyncConnection, cluster_id: str, *, un
 def _find_unfinished_task(rows: Sequence[Row[Any, Any, Any, Any]]) -> str | None:
     """Return the ID of the latest unfinished task that no later task supersedes, or None.
 
-    An aborted task also ends the search, so that a repeated abort cannot affect the task before it.
+    The search stops at an aborted task. Otherwise, running the abort command twice could also abort an older task.
     """
     later: set[str] = set()
     for row in rows:

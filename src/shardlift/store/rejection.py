@@ -31,10 +31,12 @@ class RejectionJournal(RecoveryJournal):
     """A journal with the additional writes needed to reject a canary."""
 
     async def reject(self, rejection: Task, message: str) -> bool:
-        """Mark the upgrade as permanently FAILED and store the rejection task. Return False if it was aborted first.
+        """Mark the upgrade as permanently FAILED and store the rejection task.
 
-        The rejection task inherits the open undo log entries: the canary's exclusion and the backup on its host. Until
-        it succeeds, the canary is recorded as running the new image.
+        Returns False if the upgrade has already been aborted.
+
+        The rejection task inherits the upgrade's open undo log entries, which cover the canary's allocation exclusion
+        and the backup on its host. The canary is recorded as running the new image until the rejection succeeds.
         """
         upgrade, at, (canary,) = rejection.plan.undoes, rejection.created_at, rejection.plan.nodes
         assert upgrade is not None, "a rejection undoes an upgrade"

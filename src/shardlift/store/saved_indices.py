@@ -1,7 +1,9 @@
-"""Encrypted storage of system indices during their rebuild. Page 0 holds the state, and the others hold documents.
+"""Encrypted storage for the contents of system indices while they are rebuilt.
 
-These rows can be the only current copy of an index. They are therefore keyed by the engine's cluster UUID, and survive
-the end of their job and the removal of the cluster.
+Each index is stored in numbered rows, called pages. Page 0 holds the rebuild state, and the other pages hold documents.
+
+These rows can be the only current copy of an index. They are therefore keyed by the engine's cluster UUID, and are kept
+even if their job ends or the cluster is removed from Shardlift.
 """
 
 from __future__ import annotations

@@ -44,10 +44,11 @@ def build_queue_params(now: datetime) -> dict[str, object]:
 
 
 def _build_task_queue() -> Subquery[Any]:
-    """Build the subquery that ranks runnable tasks: (task ID, cluster ID, project ID, `started`, `place`).
+    """Build the subquery that ranks runnable tasks.
 
-    `place` starts at 1 for each project and site. Tasks in progress come first, so that no node is left half upgraded,
-    followed by the oldest tasks. Tasks that are paused or waiting for a maintenance window are excluded.
+    Its columns are `task_id`, `cluster_id`, `project_id`, `begun` and `place`. `place` is the queue position, which
+    starts at 1 for each project and site. Tasks in progress come first, so that no node is left half upgraded, followed
+    by the oldest tasks. Tasks that are paused or waiting for a maintenance window are excluded.
     """
     started = or_(task.c.aborting, task.c.at_rest.is_(False), cluster.c.lease_until >= _NOW_S)
     order = (case((started, 0), else_=1), task.c.sequence)
@@ -86,9 +87,10 @@ def build_due_job_params(now: datetime, kinds: Collection[str] | None, worker: s
 def _select_due_jobs() -> Select[Any]:
     """Build the query for the cluster ID of each job that can make progress now.
 
-    Index rebuilds and their cleanup run before a task that has not started. An upgrade path waits for any running task,
-    for the retry of its own failed task, for the preceding job, and for its `look_at` time. A comparison's `worker` has
-    priority, because it holds the queries.
+    - Index rebuilds and their cleanup take priority over a task that has not started.
+    - An upgrade path is not due while a task is running, while its own failed task awaits a retry, while the preceding
+      job is running, or before its `look_at` time.
+    - A comparison is offered first to the process named in `worker`, because that process has the queries in memory.
     """
     other = task.alias()
     hop = task.alias()

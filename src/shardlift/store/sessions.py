@@ -17,14 +17,14 @@ from shardlift.store.tables import access_key, session
 class SessionRow:
     """A web UI session, or a link that creates one.
 
-    Depending on `kind`, a single-use link creates a regular session, a share link creates guest sessions, and a wall
-    link creates display sessions.
+    There are three kinds of link. A single-use link creates a regular session, a share link creates guest sessions, and
+    a wall link creates sessions for wall displays.
 
-    `link_sha256`: the share or wall link that created the session.
-    `project_id`: None for all projects.
+    `link_sha256`: the digest of the share or wall link that created the session.
+    `project_id`: the project that the session can access, or None for all projects.
     `key_sha256`: the digest of the access key's token. The session expires with that token.
-    `ak`: that access key, filled in by the store.
-    `account`: the owner, if there is no key.
+    `ak`: the ID of that access key, filled in by the store.
+    `account`: the account that owns the session, if no access key does.
     """
 
     token_sha256: str
@@ -41,9 +41,10 @@ class SessionRow:
 
 @dataclass(frozen=True, slots=True)
 class SessionOwner:
-    """The owner of sessions: an access key, identified by either of its token digests, or else an account.
+    """The access key or account that owns a set of sessions.
 
-    Earlier releases do not store an account, so their rows are matched by `person`.
+    An access key is identified by the digest of its current or previous token. Rows written by earlier releases have no
+    account, so they are matched by `person`.
     """
 
     key_sha256: str
@@ -69,10 +70,13 @@ class SessionStore:
         self._database = database
 
     async def add(self, row: SessionRow, now: datetime, *, most_of_one: int, most_of_link: int) -> None:
-        """Store a session and delete expired ones. If a limit is exceeded, evict the sessions that expire first.
+        """Store a session and delete the expired ones.
 
-        `most_of_one` limits the rows of one kind per key or account, and `most_of_link` the sessions per shared link.
-        There is no global limit, because one user could use it to sign out the others.
+        `most_of_one` is the maximum number of rows of one kind per key or account. `most_of_link` is the maximum number
+        of sessions per shared link. If a limit is exceeded, the sessions that expire first are evicted.
+
+        There is no global limit, because one user could then evict everyone else's sessions by creating many of their
+        own.
         """
         limits = [(most_of_link, session.c.link_sha256 == row.link_sha256)] if row.link_sha256 else []
         limits.append(
@@ -100,7 +104,10 @@ class SessionStore:
         return await self._select_valid_sessions(session.c.token_sha256.in_(digests), now)
 
     async def list_by_kind(self, kinds: Collection[str], owner: SessionOwner | None, now: datetime) -> list[SessionRow]:
-        """Return the unexpired sessions and links of the given kinds, for one owner or, with None, for all."""
+        """Return an owner's unexpired sessions and links of the given kinds.
+
+        If `owner` is None, all owners are included.
+        """
         return await self._select_valid_sessions(_filter_by_kind(kinds, owner), now)
 
     async def _select_valid_sessions(self, condition: ColumnElement[bool], now: datetime) -> list[SessionRow]:
@@ -122,9 +129,10 @@ class SessionStore:
     async def remove_all(
         self, kinds: Collection[str], owner: SessionOwner | None, link_sha256: str | None = None
     ) -> None:
-        """Delete the sessions and links of the given kinds, for one owner or, with None, for all.
+        """Delete an owner's sessions and links of the given kinds.
 
-        With `link_sha256`, delete only that link and its sessions.
+        If `owner` is None, all owners are included. If `link_sha256` is given, only that link and its sessions are
+        deleted.
         """
         of_link = or_(session.c.token_sha256 == link_sha256, session.c.link_sha256 == link_sha256)
         statement = delete(session).where(_filter_by_kind(kinds, owner), true() if link_sha256 is None else of_link)

@@ -1,7 +1,8 @@
-"""Storage of the cluster objects saved with each snapshot. They are encrypted, as pipelines can contain secrets.
+"""Storage of the cluster objects, such as templates and pipelines, that are saved with each snapshot.
 
-They outlive their cluster, because a restore needs them most when the cluster is lost. If the master key is lost, they
-become unreadable, but unlike other secrets they do not prevent Shardlift from starting.
+The objects are encrypted, because pipelines can contain secrets. They are kept after their cluster is removed, so that
+they are available to restore a lost cluster. If the master key is lost, they become unreadable. Unlike other unreadable
+secrets, they do not prevent Shardlift from starting.
 """
 
 from __future__ import annotations
@@ -39,7 +40,8 @@ class SnapshotObjectStore:
     ) -> None:
         """Store the cluster objects for a snapshot, and prune old entries.
 
-        `listed` holds the UUIDs of the cluster's other snapshots. Of the entries not in it, only the newest are kept.
+        `listed` holds the UUIDs of the cluster's other snapshots, whose entries are always kept. The remaining entries
+        are pruned to the newest `_UNLISTED_MAX`.
         """
         packed = base64.b64encode(zlib.compress(to_json(replace(objects, indices={})).encode())).decode()
         query = select(table.c.snapshot_uuid).where(table.c.cluster_id == cluster.id).order_by(table.c.saved_at.desc())

@@ -78,7 +78,10 @@ class SnapshotStore:
         }
 
     async def write_note(self, cluster_id: str, name: str, note: SnapshotNote, others: Collection[str]) -> None:
-        """Store a snapshot's metadata, and delete that of snapshots not in `others`, which no longer exist."""
+        """Store a snapshot's metadata, and prune the metadata of deleted snapshots.
+
+        `others` holds the names of the cluster's other snapshots that still exist.
+        """
         match = snapshot_note.c.cluster_id == cluster_id
         async with self._database.write() as connection:
             await connection.execute(delete(snapshot_note).where(match, snapshot_note.c.name.not_in([*others])))

@@ -80,7 +80,10 @@ class SqliteDatabase(Database):
         await self._notify_waiters()
 
     def get_change_counter(self) -> int:
-        """Return SQLite's `data_version`, a counter in shared memory. SQLite has no change notifications."""
+        """Return SQLite's `data_version`, a shared-memory counter that changes with each commit.
+
+        Callers poll this counter, because SQLite has no change notifications.
+        """
         with _StoreErrors():
             # The counter ignores this connection's own commits, but it never writes.
             return int(self._sync_reader.execute("PRAGMA data_version").fetchone()[0])
@@ -97,7 +100,10 @@ class SqliteDatabase(Database):
         return None
 
     async def purge(self) -> None:
-        """Rewrite the database and its WAL, and delete pre-migration backups. Raises StoreError if it is in use."""
+        """Vacuum the database and its WAL, and delete the pre-migration backups.
+
+        Raises StoreError if the database is in use.
+        """
         with _StoreErrors():
             await asyncio.to_thread(_vacuum_database, self._path)
         await asyncio.to_thread(delete_migration_backups, self._path)
@@ -116,7 +122,10 @@ class SqliteDatabase(Database):
 
 @asynccontextmanager
 async def _begin_with_retry(connection: AsyncConnection, until_s: float) -> AsyncIterator[None]:
-    """Open a transaction, retrying while the database is locked, until `until_s` on the event loop's clock."""
+    """Open a transaction, retrying while the database is locked.
+
+    `until_s` is the deadline for the retries, on the event loop's clock.
+    """
     async with AsyncExitStack() as stack:
         while True:  # The first attempt that starts after `until_s` is the last.
             is_last = asyncio.get_running_loop().time() >= until_s
@@ -214,7 +223,10 @@ def _vacuum_database(path: Path) -> None:
 
 
 def copy_if_outdated(path: Path, to: Path) -> bool:
-    """Copy the database without migrating it if its schema is outdated. Return whether it was copied."""
+    """Copy the database if its schema is outdated, and return whether it was copied.
+
+    Neither the original nor the copy is migrated.
+    """
     with _StoreErrors():
         if not has_outdated_schema(path):
             return False
@@ -224,9 +236,10 @@ def copy_if_outdated(path: Path, to: Path) -> bool:
 
 @contextmanager
 def open_transaction(path: Path, *, alone: bool = False) -> Iterator[Connection]:
-    """Open a long transaction with a consistent view of the data, for `store.copying`.
+    """Open a long transaction that gives `store.copying` a consistent view of the data.
 
-    With `alone`, it can write and locks out other processes. Raises StoreError if one has the database open.
+    If `alone` is set, the transaction is writable and locks the database exclusively. In that case, StoreError is
+    raised if another process has the database open.
     """
     engine = create_engine(URL.create("sqlite", database=str(path)), poolclass=NullPool)
     if alone:
@@ -261,7 +274,10 @@ def populate_database(path: Path) -> Iterator[Connection]:
 
 @contextmanager
 def export_and_retire(path: Path) -> Iterator[Connection]:
-    """Open a transaction for the copy to PostgreSQL, then rename the file so that it is no longer used."""
+    """Yield a connection for exporting the database to PostgreSQL in one transaction.
+
+    After a successful export, the SQLite file is renamed so that it is no longer used.
+    """
     with _StoreErrors():
         migrate_with_backup(path)
     with open_transaction(path, alone=True) as connection:

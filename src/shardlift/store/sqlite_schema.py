@@ -1,8 +1,9 @@
 """Creation and migration of the SQLite schema, with a backup for downgrades.
 
-Older versions cannot use a migrated database, so it is first copied to a file in the same directory. While another
-process is using the database, only the server may migrate it, because that process runs an older version and does not
-expect the change.
+Older versions cannot use a migrated database, so it is first copied to a file in the same directory.
+
+Any other process that has an outdated database open runs an older version and does not expect the schema to change.
+Only the server is allowed to migrate the database in that situation.
 """
 
 from __future__ import annotations
@@ -56,10 +57,10 @@ def migrate(path: Path) -> None:
 
 
 def migrate_with_backup(path: Path, *, served: bool = False) -> None:
-    """Create the database, or back it up and migrate its schema. Raises the same errors as `migrate`.
+    """Create the database, or back it up and migrate its schema.
 
-    `served` means that this process is the state directory's server. Otherwise, raises BusyError if another process is
-    using the database.
+    Set `served` if this process is the state directory's server. If it is not set and another process is using the
+    database, BusyError is raised. The errors of `migrate` also apply.
     """
     _migrate_under_lock(path, keep=True, alone=not served)
 
@@ -189,7 +190,10 @@ def delete_migration_backups(path: Path) -> None:
 
 
 def _format_restore_command(path: Path, backup: Path) -> str:
-    """Return the shell command that restores a backup. It deletes the newer WAL, which SQLite would replay."""
+    """Return the shell command that restores a backup.
+
+    The command deletes the current WAL first, because SQLite would otherwise replay it onto the restored database.
+    """
     return command("rm -f {} {} && mv {} {}", f"{path}-wal", f"{path}-shm", backup, path)
 
 

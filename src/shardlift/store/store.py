@@ -110,9 +110,10 @@ class Store:
     # Clusters
 
     async def add_cluster(self, new: Cluster, instead_of: Cluster | None = None) -> None:
-        """Store a cluster and its nodes. Raises UsageError if the name is already used in the project.
+        """Store a cluster and its nodes.
 
-        `instead_of` is deleted with all its data in the same transaction. Raises BusyError if that cluster is not idle.
+        If `instead_of` is given, that cluster and all its data are deleted in the same transaction. Raises BusyError if
+        that cluster is not idle, and UsageError if the new name is already used in the project.
         """
         try:
             async with self.database.write() as connection:
@@ -150,7 +151,10 @@ class Store:
             await connection.execute(insert(node), rows)
 
     async def is_leased(self, cluster_id: str, now: datetime) -> bool:
-        """Return whether the cluster lease appears to be held, by the wall clock. Only a claim is authoritative."""
+        """Return whether the cluster lease appears to be held.
+
+        The result is only a hint, based on the wall clock. The only reliable test is to try to acquire the lease.
+        """
         query = select(cluster.c.lease_until).where(cluster.c.id == cluster_id)
         return (await fetch_value(self.database, query) or 0) > now.timestamp()
 
@@ -191,7 +195,11 @@ class Store:
         return frozenset(await fetch_column(self.database, query))
 
     async def list_spare_nodes(self, cluster_id: str) -> tuple[Node, ...]:
-        """Return the spare nodes that may exist. Each is recorded before its creation and until after its deletion."""
+        """Return the cluster's spare nodes according to the undo log.
+
+        A listed node does not necessarily exist. Its entry is written before the node is created, and is closed only
+        after the node has been deleted.
+        """
         open_rows = (setting_change.c.cluster_id == cluster_id, setting_change.c.restored.is_(False))
         query = select(setting_change.c.ours).where(*open_rows, setting_change.c.kind == SPARE)
         return tuple(map(decode_spare_node, await fetch_column(self.database, query.order_by(setting_change.c.id))))
@@ -222,9 +230,10 @@ class Store:
     async def load_task_revisions(
         self, project_id: str, cluster_id: str, kind: TaskKind, start: int, limit: int
     ) -> tuple[int, dict[str, int]] | None:
-        """Return the cluster's task count, and the revisions of one page of tasks by ID, newest first.
+        """Return the cluster's task count and a mapping of task ID to revision for one page of tasks.
 
-        Returns None if the project has no such cluster. An unchanged revision means that the task is unchanged.
+        The newest task comes first. A task has not changed as long as its revision stays the same. Returns None if the
+        project has no such cluster.
         """
         values = {"project": project_id, "cluster": cluster_id, "kind": str(kind), "start": start, "limit": limit}
         tasks = await self.database.lookup(_PAGE, values)
@@ -238,7 +247,8 @@ class Store:
     async def load_latest_tasks(self, cluster_ids: Sequence[str], *, brief: bool = False) -> dict[str, Task]:
         """Load each cluster's latest task in one transaction, keyed by cluster ID.
 
-        With `brief`, omit the sub-steps of successful tasks, which are too numerous with thousands of clusters.
+        If `brief` is set, the sub-steps of successful tasks are omitted, because there would be too many to load for
+        thousands of clusters.
         """
         if not cluster_ids:
             return {}
@@ -251,7 +261,10 @@ class Store:
         return await self._select_tasks((task.c.status == str(TaskStatus.RUNNING)) | (task.c.ended_at >= since))
 
     async def list_running_tasks(self, cluster_id: str) -> tuple[Task, ...]:
-        """Return the cluster's running tasks (at most one). Bypasses the cache, because an executor acts on them."""
+        """Return the cluster's running tasks, of which there is at most one.
+
+        The tasks are read from the database instead of the cache, because an executor acts on the result.
+        """
         query = _TASKS.where(task.c.cluster_id == cluster_id, task.c.status == str(TaskStatus.RUNNING))
         async with self.database.read() as connection:
             return await load_tasks_uncached(connection, (await connection.execute(query)).all())
@@ -327,7 +340,10 @@ class Store:
             raise make_task_conflict_error((await self.load_task(task_id)).cluster_id) from None
 
     async def set_task_flags(self, task_id: str, *, paused: bool | None = None, approved: bool | None = None) -> None:
-        """Pause or resume a RUNNING task, or approve its canary unless it was rejected. Ended tasks are ignored."""
+        """Pause or resume a RUNNING task, or approve its canary.
+
+        This does nothing if the task has ended. A rejected canary cannot be approved.
+        """
         values: dict[str, object] = {} if approved is None else {"approved": approved}
         if paused is not None:
             # Clear the stale wait reason. The executor checks the policy again when the task continues.
@@ -540,9 +556,10 @@ def _build_status_update(cluster_id: str, status: ClusterStatus, reason: str | N
 
 
 async def set_policy(database: Database, task_id: str, change: Callable[[Policy], Policy], *, approved: bool) -> bool:
-    """Apply `change` to a task's policy atomically. With `approved`, also approve its canary.
+    """Apply `change` to a task's policy atomically.
 
-    Returns False if the task has ended (other than as FAILED), was aborted, or had its canary rejected.
+    If `approved` is set, the task's canary is also approved. Returns False if the task is neither RUNNING nor FAILED,
+    if it was aborted, or if its canary was rejected.
     """
     unfinished = (
         task.c.id == task_id,

@@ -97,4 +97,4 @@ class _Cursor(sqlite3.Cursor):
         return self
 
     async def _async_soft_close(self) -> None:
-        """Do nothing. SQLAlchemy calls this when the statement has ended, but may still read the rows."""
+        """Leave the cursor open, because SQLAlchemy may still read rows after this end-of-statement call."""

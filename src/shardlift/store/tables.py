@@ -58,7 +58,7 @@ Bytes = BigInteger().with_variant(Integer, "sqlite")
 
 
 def _build_unique_index(name: str, *columns: str, where: str) -> Index:
-    """Return a partial unique index for both databases."""
+    """Return a partial unique index that works in both SQLite and PostgreSQL."""
     return Index(name, *columns, unique=True, sqlite_where=text(where), postgresql_where=text(where))
 
 

@@ -1,4 +1,7 @@
-"""Cached loading of tasks. They are polled frequently, and a task for 1,000 nodes has 13,000 sub-steps."""
+"""Cached loading of tasks.
+
+Tasks are polled frequently and are expensive to load: a task for 1,000 nodes has 13,000 sub-steps.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +33,11 @@ class TaskReader:
     async def load_tasks(
         self, connection: AsyncConnection, rows: Sequence[Row[Any]], *, brief: bool = False
     ) -> tuple[Task, ...]:
-        """Build tasks from rows, as this transaction sees them. With `brief`, successful tasks have no sub-steps."""
+        """Build tasks from database rows, reusing cached sub-steps where possible.
+
+        The result is consistent with the transaction on `connection`. If `brief` is set, the sub-steps of successful
+        tasks are omitted.
+        """
         tasks = {row.id: decode_task(row, ()) for row in rows if brief and row.status == str(TaskStatus.SUCCESS)}
         wanted = [(row, self._cache.get(row.id)) for row in rows if row.id not in tasks]
         new = [row for row, cached in wanted if cached is None or cached.revision > row.revision]

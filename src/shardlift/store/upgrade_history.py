@@ -33,7 +33,10 @@ class UpgradeRecord:
 
 
 async def list_upgrades(database: Database, cluster_id: str) -> list[UpgradeRecord]:
-    """Return the cluster's upgrades, newest first. A rollback or a rejection belongs to the upgrade before it."""
+    """Return the cluster's upgrades, newest first.
+
+    A rollback or rejection is reported as part of the preceding upgrade's record.
+    """
     columns = (task.c[name] for name in ("id", "kind", "image_id", "status", "aborting", "rejected", "created_at"))
     query = select(*columns).where(task.c.cluster_id == cluster_id, task.c.kind.in_(_KINDS))
     records = []

@@ -99,5 +99,8 @@ def describe_audit_interface(row: AuditRow) -> str:
 
 
 def format_key_label(value: str, keys: Mapping[str, str]) -> str:
-    """Format a key ID from `keys` with its name, such as "deploy (key A8DBF45C)". Other values are unchanged."""
+    """Format an access key ID together with the key's name, such as "deploy (key A8DBF45C)".
+
+    `keys` maps key IDs to names. A value that is not in `keys` is returned unchanged.
+    """
     return format_user_name(keys[value], value) if value in keys else value

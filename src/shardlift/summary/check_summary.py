@@ -50,11 +50,11 @@ def build_upgrade_verdict(
     named: bool = True,
     causes: Mapping[str, str] | None = None,
 ) -> Summary:
-    """Build the verdict for an upgrade to `goal` from the checks of its hops.
+    """Build the verdict for an upgrade to the image `goal` from the check reports of its hops.
 
-    The cost facts come from `estimate_plan_costs`.
-    `snapshot`: Shardlift takes a snapshot first.
-    `named`: the operator chose the target explicitly.
+    `cost_facts`: the result of `estimate_plan_costs`.
+    `snapshot`: whether Shardlift takes a snapshot before the upgrade.
+    `named`: whether the operator chose the target explicitly.
     `causes`: the failure cause of each node in the last task.
     """
     target = format_engine_version(goal.engine, goal.version)
@@ -110,7 +110,10 @@ def build_move_verdict(
 
 
 def describe_move_request(cluster: Cluster, request: Move, nodes: int = 0) -> str:
-    """Describe a request as a verb phrase that completes "The cluster can ...". `nodes` is the plan's size, if any."""
+    """Describe a request as a verb phrase that completes "The cluster can ...".
+
+    `nodes` is the number of nodes in the plan, or 0 if there is no plan.
+    """
     which = format_count(nodes, "node") if nodes else "these nodes"
     if isinstance(request, ReplaceRequest):
         name = next((node.name for node in cluster.nodes if request.node in {node.id, node.name}), request.node)
@@ -127,7 +130,10 @@ def _format_zones(names: str) -> str:
 
 
 def build_url_check_verdict(report: UrlCheckReport, *, named: bool = True) -> Summary:
-    """Build the verdict for a cluster that was checked by URL. `named` is as in `build_upgrade_verdict`."""
+    """Build the verdict for a cluster that was checked by URL.
+
+    Set `named` if the operator chose the target version explicitly.
+    """
     cluster = report.cluster
     range_s = None if report.low_s is None or report.high_s is None else (report.low_s, report.high_s)
     cost_facts = estimate_plan_costs(cluster, [report.check], None, range_s)
@@ -187,7 +193,10 @@ def build_check_verdict(
 def _add_repair_warning(
     summary: Summary, cluster: Cluster, intent: str, report: CheckReport, causes: Mapping[str, str]
 ) -> Summary:
-    """Amend the verdict if the plan first repairs nodes that are down, since their failure cause may persist."""
+    """Add a warning to the verdict if the plan starts by repairing nodes that are down.
+
+    The problem that stopped those nodes may still exist, so the operator is told to fix it first.
+    """
     nodes = report.plan.nodes if report.plan else ()
     down = [node.name for node in nodes if node.repair]
     if not down:

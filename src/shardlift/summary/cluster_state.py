@@ -61,18 +61,18 @@ _STATES = {
 
 @dataclass(frozen=True)
 class ClusterState:
-    """A cluster with its latest reading, task and upgrade path.
+    """A cluster together with its latest health reading, task and upgrade path.
 
     `task`: the cluster's latest task, or an older one if `superseded` is set.
-    `target`: the task's release, or None if unknown.
+    `target`: the task's target release, or None if unknown.
     `path`: the running upgrade path, or the one that the task belongs to.
-    `newer`: the latest release within one upgrade.
+    `newer`: the latest release that a single upgrade can reach.
     `units`: each node's systemd unit, if found on the hosts.
-    `reference`: the short name of `target`, if it resolves to the same image. Only set if the task ended early.
+    `reference`: the short name of `target`. Only set if the task ended early and the name resolves to the same image.
     `undone_by`: the task's latest rollback or rejection. Not loaded for cluster lists.
     `undone`: the upgrade that the task undoes. Not loaded for cluster lists.
-    `unattended`: no process is running the unfinished work.
-    `snapshots`: only loaded while a canary is waiting.
+    `unattended`: whether there is an unfinished task or upgrade path that no process is running.
+    `snapshots`: the snapshot coverage of the indices. Only loaded while a canary is waiting for approval.
     """
 
     cluster: Cluster
@@ -110,7 +110,10 @@ class ClusterState:
 
     @property
     def window_opens_at(self) -> datetime | None:
-        """The next opening of the task's closed maintenance window, even before a runner has picked up the task."""
+        """The time at which the task's maintenance window next opens, or None if it is already open.
+
+        If no runner has picked up the task yet, the time is computed from the task's policy.
+        """
         task = self.task
         if task is None or task.hold_until is not None or is_window_open(task.policy.windows, self.now):
             return task.hold_until if task else None
@@ -159,7 +162,10 @@ class ClusterState:
 
     @property
     def needs_runner(self) -> bool:
-        """Whether the cluster has work that needs a running process. False while it is queued behind another."""
+        """Whether the cluster has a task or upgrade path that needs a runner process to advance.
+
+        This is False while its upgrade path is queued behind another cluster's upgrade.
+        """
         if self.phase in {Phase.PATH_WAITS, Phase.PATH_BLOCKED}:
             waits = self.path.waits if self.path else None
             return waits is None or waits.kind is not WaitKind.QUEUE
@@ -167,13 +173,16 @@ class ClusterState:
 
     @property
     def is_interrupted(self) -> bool:
-        """Whether the main problem is that no process runs the task. False if only a decision is pending."""
+        """Whether the task is stalled because no process is running it.
+
+        This is False if the task is waiting for an operator's decision anyway and has left no node stopped.
+        """
         awaits_decision = self.phase in {Phase.APPROVAL, Phase.PAUSED, Phase.PATH_BLOCKED}
         return self.unattended and (not awaits_decision or bool(self.stranded_nodes))
 
     @cached_property
     def stranded_nodes(self) -> tuple[str, ...]:
-        """The nodes that the task has stopped, if no process is running to restart them."""
+        """The nodes that the task has stopped and that stay down because no process is running the task."""
         task = self.task
         if not self.unattended or task is None:
             return ()
@@ -219,7 +228,10 @@ class ClusterState:
 
     @property
     def _is_rolling_back(self) -> bool:
-        """Whether a rollback is running, which already addresses any problem that the upgrade left."""
+        """Whether a rollback is running.
+
+        If so, any problem that the upgrade caused is already being addressed.
+        """
         task = self.task
         return task is not None and task.kind is TaskKind.ROLLING_BACK and task.status is TaskStatus.RUNNING
 
@@ -274,7 +286,10 @@ class ClusterState:
 
     @cached_property
     def finished_nodes(self) -> tuple[str, ...]:
-        """The nodes with no work left, including the last one, which the journal completes only with the task."""
+        """The nodes on which the task has finished its work.
+
+        This can include the last node, even though the journal does not mark it as completed until the task ends.
+        """
         if self.task is None:
             return ()
         if self.task.status is TaskStatus.SUCCESS:
@@ -283,7 +298,10 @@ class ClusterState:
 
 
 def get_last_membership_change(task: Task) -> datetime:
-    """Return when the task last changed the cluster's membership. Any earlier reading is stale."""
+    """Return the last time at which the task made a node leave or join the cluster.
+
+    A cluster reading from before that time is stale.
+    """
     ends = (row.end for row in task.steps if row.order in _MEMBERSHIP_STEPS)
     approval = (row.begin for row in task.steps if row.order == SubStep.CLUSTER_REJOIN)
     return max(at for at in (task.created_at, task.ended_at, *ends, *approval) if at is not None)

@@ -105,7 +105,10 @@ def _summarize_pending_cluster(cluster: Cluster) -> Summary:
 
 
 def _describe_last_failure(cluster_state: ClusterState) -> str:
-    """Describe why the last task failed, because the same cause would also affect the next one."""
+    """Describe the last task's failure, or return an empty string if it did not fail.
+
+    The summary shows this because the same cause would also affect the next task.
+    """
     row = cluster_state.failure
     task = cluster_state.task
     if task is not None and task.plan.automatic and cluster_state.phase is Phase.DONE:
@@ -382,7 +385,7 @@ def summarize_upgrade_path(
 
 
 def _describe_path_wait(cluster_state: ClusterState, path: UpgradePath, target: str, so_far: str) -> tuple[str, str]:
-    """Return the sentence and the detail for an upgrade path that continues automatically."""
+    """Return the headline and the detail text for a waiting upgrade path that continues automatically."""
     name = cluster_state.cluster.name
     waits = path.waits
     if waits is None:

@@ -88,7 +88,7 @@ def summarize_comparison_result(name: str, comparison: Comparison, outcome: Outc
 
 
 def _evaluate_outcome(outcome: Outcome) -> tuple[bool, str]:
-    """Return whether the comparison showed the application to be unaffected, and a description of the result."""
+    """Return a tuple of (application is unaffected, description) for a comparison's outcome."""
     if not outcome.compared:
         cause = "the target did not start" if outcome.has_startup_failure else "no request ran on both versions"
         return False, f"not compared, because {cause} in the sandbox"
@@ -174,7 +174,10 @@ def _format_source_counts(counts: Mapping[Source, int]) -> str:
 
 
 def describe_difference_locations(difference: Difference) -> dict[str, str]:
-    """Return the lines, objects, fields and queries in which a difference was found, by label."""
+    """Describe where a difference was found, as a mapping of display label to text.
+
+    The entries list the affected lines, objects, fields and queries.
+    """
     locations = {
         "Lines": _format_truncated_list(difference.lines),
         "Objects": _format_truncated_list(difference.objects),

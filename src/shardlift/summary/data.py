@@ -45,10 +45,10 @@ class ActionKind(StrEnum):
 class SummaryAction:
     """An action that an operator can request.
 
-    `main`: this is the recommended next step.
+    `main`: whether this is the recommended next step.
     `command`: the equivalent CLI command, or empty if only the web UI offers the action.
-    `image`, `node`: the action's subject, if any.
-    `confirmation`: why an interactive view must prompt for confirmation, or empty if it need not.
+    `image`, `node`: the image or node that the action applies to, if any.
+    `confirmation`: the reason to prompt for confirmation in an interactive view, or empty if no prompt is needed.
     """
 
     kind: ActionKind
@@ -94,10 +94,11 @@ class Summary:
     """The status of a cluster, task or check, with facts and next steps.
 
     `sentence`: the headline, without a final period.
-    `commands`: what an operator must run on a host now.
+    `commands`: the commands that an operator must run on a host now.
     `detail_commands`: the commands that appear in `detail`.
-    `log`, `error`: after a failure, the engine log around its `cause`, and the full text for a bug report.
-    `way_back`: the optional choice between finalizing and rolling back, while the hosts have rollback data.
+    `log`: the engine log lines around the `cause` of a failure.
+    `error`: the full error text of a failure, for a bug report.
+    `way_back`: the optional steps to finalize or roll back, offered while the hosts have rollback data.
     """
 
     state: SummaryState

@@ -30,10 +30,12 @@ _DURATION = "Estimated duration"
 def estimate_plan_costs(
     cluster: Cluster, reports: Sequence[CheckReport], node_s: float | None, range_s: tuple[float, float] | None = None
 ) -> tuple[Fact, ...]:
-    """Estimate the duration, availability and data movement of the hops. Empty if a rule blocks one of them.
+    """Estimate the duration, availability and data movement of an upgrade's hops.
+
+    Returns no facts if a rule blocks any hop.
 
     `node_s`: the seconds per node in the cluster's last task.
-    `range_s`: an estimated range that accounts for the cluster's recovery limit.
+    `range_s`: the estimated duration range in seconds, given the cluster's shard recovery limit.
     """
     if restart := reports[0].with_downtime:
         return (_estimate_downtime(cluster, [restart], node_s),)
@@ -79,7 +81,7 @@ def _estimate_downtime(cluster: Cluster, reports: Sequence[CheckReport], node_s:
 def _describe_data_movement(plans: Sequence[Plan], reports: Sequence[CheckReport], moved: int) -> Fact:
     """Describe how much data moves, and from which nodes.
 
-    Rebalancing is mentioned because the task's own total includes it.
+    The text also mentions rebalancing, because the total that the task reports later includes rebalanced data.
     """
     nodes = [node for plan in plans for node in plan.nodes]
     evacuated = [node for node in nodes if node.leaving is not None and node.leaving.copies]

@@ -30,7 +30,10 @@ _MIN_SLOWDOWN_MS = 20  # the latency must also rise by this much
 def build_action_required_fact(
     cluster_state: ClusterState, *, may_act: bool, answer: str = "No", reason: str = ""
 ) -> Fact:
-    """Return the "Action required" fact. A cluster problem overrides the given value and reason."""
+    """Build the "Action required" fact from `answer` and `reason`.
+
+    If the cluster has a problem, the fact reports that problem instead.
+    """
     label = "Action required" if may_act else "Operator action required"
     if cluster_state.problem is ClusterProblem.SILENT:
         return Fact(label, "Yes", "The cluster is unreachable")

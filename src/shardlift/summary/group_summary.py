@@ -154,9 +154,10 @@ async def summarize_group_progress(
 def _describe_member_progress(
     member: GroupMember, cluster_state: ClusterState | None, goal: str, *, may_act: bool
 ) -> GroupMemberLine:
-    """Return a group member's status line. `cluster_state` is None once its upgrade path has ended.
+    """Return the status line of one cluster in a group.
 
-    The task is checked too, because the runner ends a path shortly after its last task.
+    `cluster_state` is None once the cluster's upgrade path has ended. The cluster counts as upgraded as soon as its
+    last task succeeds, because the runner marks the path as finished slightly later.
     """
     cluster = member.cluster
     path = member.path

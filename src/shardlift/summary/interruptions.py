@@ -16,7 +16,10 @@ from shardlift.summary.wording import as_message, as_node_name, format_timespan,
 
 
 async def list_task_interruptions(service: Service, task: Task) -> list[Interruption]:
-    """Return a task's interruptions, oldest first. Failures that older releases did not store come from the journal."""
+    """Return a task's interruptions, oldest first.
+
+    Older releases did not store failures as interruptions, so missing ones are reconstructed from the journal.
+    """
     interruptions = list(await load_interruptions(service.store.database, task.id))
     known = {(interruption.node, interruption.at) for interruption in interruptions}
     for row in task.steps:
@@ -35,7 +38,10 @@ async def list_task_interruptions(service: Service, task: Task) -> list[Interrup
 
 
 def _find_end_time(interruption: Interruption, task: Task) -> datetime | None:
-    """Return when an interruption ended: at the start of the next sub-step, or for a wait, when the task ended."""
+    """Return the end time of an interruption, or None if it has not ended.
+
+    An interruption ends when the next sub-step starts. A wait that no sub-step follows ends with the task.
+    """
     if interruption.kind == FAILURE and any(
         row.status is StepStatus.FAILED and row.end == interruption.at for row in task.steps
     ):
@@ -63,10 +69,11 @@ def describe_interruption(interruption: Interruption) -> str:
 def build_interruption_segments(
     task: Task, interruptions: Sequence[Interruption], now: datetime
 ) -> dict[str, list[TimelineSegment]]:
-    """Convert interruptions to timeline segments by node. A wait is assigned to the node that follows it.
+    """Convert interruptions to timeline segments, keyed by node name.
 
-    Failures without a retry are omitted, because the journal has them. So is a wait before the first node, which would
-    only stretch the time axis.
+    A wait is assigned to the node that follows it. A wait before the first node is omitted, because it would only
+    stretch the time axis. Failures that were not retried are also omitted, because the journal's sub-steps still show
+    them.
     """
     begins = [(row.begin, row.node) for row in task.steps if row.order == 0 and row.begin is not None]
     begins += [(entry.begun_at, entry.node) for entry in interruptions if entry.begun_at is not None and entry.node]

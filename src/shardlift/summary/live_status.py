@@ -103,7 +103,10 @@ def _describe_mixed_versions(cluster_state: ClusterState) -> str:
 
 
 def _extract_notes(cluster_state: ClusterState, task: Task) -> str:
-    """Return the task message's notes on recovery and unrestored settings, without the cause that the summary shows."""
+    """Extract the notes on recovery and unrestored settings from the task's failure message.
+
+    The failure cause is removed, because the summary already shows it.
+    """
     row = cluster_state.failure
     message = task.fail_message or ""
     if cluster_state.undone_by is not None and task.status is not TaskStatus.SUCCESS:
@@ -113,9 +116,10 @@ def _extract_notes(cluster_state: ClusterState, task: Task) -> str:
 
 
 def _describe_success(cluster_state: ClusterState, task: Task) -> str:
-    """Describe a successful task, including the cluster health only if it was read after the task ended.
+    """Describe the result of a successful task.
 
-    A successful task has a message only if something was not restored.
+    The cluster health is included only if it was read after the task ended. An empty `fail_message` is reported as "all
+    settings restored", because a successful task sets it only if something was not restored.
     """
     ended = task.ended_at or cluster_state.now
     took = format_timespan((ended - (task.begun_at or task.created_at)).total_seconds())

@@ -8,7 +8,10 @@ from shardlift.summary.wording import text
 
 
 def format_login_test_reminder(upgrade: Task | None, when: str) -> str:
-    """Return a reminder to test the authentication methods that the check could not, or an empty string."""
+    """Return a reminder to test the authentication methods that Shardlift could not test itself.
+
+    Returns an empty string if there are none.
+    """
     findings = () if upgrade is None else upgrade.plan.findings
     finding = next((candidate for candidate in findings if candidate.rule == logins_tested.id), None)
     if finding is None:

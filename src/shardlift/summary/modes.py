@@ -1,4 +1,7 @@
-"""Summary wording for each task mode. As with the executor's procedures, the mode is resolved in one place."""
+"""Summary wording for each task mode.
+
+The mode is resolved only in `choose_wording`, just as the executor selects a task's procedure in one place.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,10 @@ _VERBS = {
 
 
 class RollingWording:
-    """The phrases that describe a rolling task. `requester` is used if the audit log does not show who started it."""
+    """The phrases that describe a rolling task.
+
+    `requester` is the name to display if the audit log does not show who started the task.
+    """
 
     requester = "Shardlift"
     can_pause = True
@@ -87,7 +93,7 @@ class RollbackWording(FullRestartWording):
         )
 
     def describe_undone_upgrade(self, target: str, old: str, began: str, _who: str) -> tuple[str, str]:
-        """Return the sentence and the detail for the upgrade that this task undoes."""
+        """Return the headline and the detail text for the upgrade that this task undoes."""
         state = {TaskStatus.RUNNING: "is being", TaskStatus.SUCCESS: "was"}.get(self._task.status)
         if self._task.plan.automatic:
             rollback = f", and {state} rolled back to {old} automatically" if state else ""

@@ -29,9 +29,9 @@ class TimelineSegment:
 def estimate_node_duration_s(task: Task, done: Sequence[str], now: datetime) -> float | None:
     """Return the typical seconds per node, excluding waits for an operator.
 
-    This uses the ETA's estimate for the nodes that have not started, so that the two figures agree: an evacuated canary
-    is a poor predictor for nodes that keep their data. If no such nodes remain, it is the median of the most recently
-    finished ones.
+    While some nodes have not started, this is their average estimated duration, so that it agrees with the task's ETA.
+    Measured durations could mislead, because an evacuated canary is a poor predictor for nodes that keep their data.
+    Once all nodes have started, this is the median duration of the most recently finished nodes.
     """
     estimate = compute_eta(task, now) if done else None
     started = {*done, *task.current}

@@ -11,7 +11,10 @@ from shardlift.summary.data import SummaryState
 
 
 def format_overview_headline(standings: Sequence[ClusterState], *, may_act: bool) -> str:
-    """Return a sentence on how many clusters need attention, or otherwise how many have running tasks."""
+    """Return the headline of the cluster overview.
+
+    It counts the clusters that need attention. If there are none, it counts the clusters with running tasks.
+    """
     states = Counter(cluster_state.state for cluster_state in standings if not cluster_state.is_interrupted)
     total = len(standings)
     audience = "you" if may_act else "an operator"
@@ -41,7 +44,10 @@ def format_overview_headline(standings: Sequence[ClusterState], *, may_act: bool
 
 
 def needs_no_attention(cluster_state: ClusterState) -> bool:
-    """Return whether a cluster is healthy and unremarkable, so that a list can count it instead of showing it."""
+    """Return whether a cluster is healthy and has nothing else to report.
+
+    A cluster list can show a count of such clusters instead of a row for each.
+    """
     green = cluster_state.seen.health is not None and cluster_state.seen.health.status is Health.GREEN
     is_notable = (
         cluster_state.has_mixed_versions
@@ -52,7 +58,10 @@ def needs_no_attention(cluster_state: ClusterState) -> bool:
 
 
 def describe_healthy_clusters(healthy: Sequence[ClusterState], *, more: bool) -> str:
-    """Return one line for the clusters that need no attention. `more` means that others are listed above it."""
+    """Return one line that summarizes the clusters that need no attention.
+
+    Set `more` if other clusters are listed above this line.
+    """
     if not more:
         return f"All {len(healthy)} are green"
     newer = sum(cluster_state.state is SummaryState.UPGRADABLE for cluster_state in healthy)

@@ -102,7 +102,10 @@ def _get_running_phase(task: Task) -> Phase:
 
 
 def get_absent_nodes(task: Task) -> dict[str, Absence]:
-    """Return the nodes that have not rejoined the cluster yet, with the reason, even if the task has failed."""
+    """Map each of the task's nodes that has not rejoined the cluster to the reason for its absence.
+
+    This also applies to a failed task.
+    """
     if task.status is TaskStatus.SUCCESS:
         return {}
     repaired = {node.name for node in task.plan.nodes if node.repair}

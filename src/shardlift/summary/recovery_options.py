@@ -22,7 +22,10 @@ _RESTORE_CAVEAT = "into a new cluster; later writes are lost"
 def describe_recovery_options(
     cluster: Cluster, hops: Sequence[CheckReport], now: datetime, *, snapshot: bool
 ) -> tuple[Fact, ...]:
-    """Return the recovery option for each stage of an upgrade. `snapshot` means that Shardlift takes one first."""
+    """Return the recovery option for each stage of an upgrade.
+
+    Set `snapshot` if Shardlift takes a snapshot before the upgrade.
+    """
     first = _describe_rollback_option(cluster, hops)
     snapshots = hops[0].snapshots
     if first is None:
@@ -61,7 +64,10 @@ def _describe_rollback_option(cluster: Cluster, hops: Sequence[CheckReport]) -> 
 def describe_restore_option(
     snapshots: SnapshotCoverage | None, now: datetime, *, snapshot: bool = False, label: str = _ROLLBACK_LABEL
 ) -> Fact:
-    """Describe whether the cluster could be restored from a snapshot. `snapshot` means that one is taken first."""
+    """Describe whether the cluster could be restored from a snapshot.
+
+    Set `snapshot` if Shardlift takes a new snapshot before the upgrade.
+    """
     if snapshot:
         return Fact(label, "A new snapshot", f"Restore it {_RESTORE_CAVEAT}")
     if snapshots is None or snapshots.missing is None:
@@ -83,7 +89,7 @@ def describe_restore_option(
 
 
 def _describe_missing_backups(snapshots: SnapshotCoverage, missing: Sequence[str]) -> tuple[str, str]:
-    """Return the verdict and the reason if some indices have no backup."""
+    """Return a short verdict and its explanation for a cluster in which some indices have no backup."""
     if snapshots.failed:
         return "No complete backup", describe_failed_repositories(snapshots)
     if len(missing) == snapshots.indices:
@@ -96,7 +102,10 @@ def _describe_missing_backups(snapshots: SnapshotCoverage, missing: Sequence[str
 
 
 def describe_snapshot_gap(snapshots: SnapshotCoverage | None) -> str:
-    """Return why the cluster could not be restored from its snapshots. Empty if it could."""
+    """Explain why the snapshots are not sufficient to restore the cluster.
+
+    Returns an empty string if they are sufficient.
+    """
     if snapshots is None or snapshots.missing is None:
         return "Shardlift could not list the snapshots"
     if not snapshots.missing:
@@ -119,7 +128,10 @@ def describe_point_of_no_return(snapshots: SnapshotCoverage | None, now: datetim
 
 
 def list_snapshot_warnings(checks: Mapping[str, CheckReport], *, snapshot: bool) -> list[str]:
-    """Return a warning for each cluster, by name, that starts an upgrade without rollback data or a snapshot."""
+    """Return a warning for each cluster that would be upgraded without rollback data or a snapshot.
+
+    `checks` maps cluster names to their check reports.
+    """
     warnings = []
     for name, check in checks.items():
         gap = (

@@ -34,7 +34,10 @@ class RestoreSummary:
 def summarize_restore(
     snapshot: str, cluster: str, indices: Sequence[IndexRestore], total_bytes: int | None = None
 ) -> RestoreSummary:
-    """Summarize the restore of the given indices. `total_bytes` is known only to the caller that started it."""
+    """Summarize the restore of the given indices.
+
+    `total_bytes` is optional, because only the caller that started the restore knows its total size.
+    """
     shards = sum(index.shards for index in indices)
     remaining = sum(index.left for index in indices)
     done_bytes = sum(index.done_bytes for index in indices)
@@ -65,7 +68,10 @@ def summarize_restore(
 
 
 def iter_restore_problems(report: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
-    """Yield each problem of a `RestoreReport` in JSON form, with its remedy. Equal problems are grouped."""
+    """Yield a (problem, remedy) pair for each problem in a restore report.
+
+    `report` is the JSON form of a `RestoreReport`. Missing objects that share a remedy are reported together.
+    """
     groups: dict[tuple[str, str], list[Mapping[str, str]]] = {}
     for obj in report.get("missing", ()):
         # Each refusal mentions its own request, but they share one remedy.

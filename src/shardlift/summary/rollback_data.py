@@ -40,7 +40,10 @@ def describe_rollback_data(kept: RollbackData, now: datetime) -> str:
 
 
 def build_rollback_data_fact(cluster_state: ClusterState) -> Fact | None:
-    """Return a reminder of any rollback data, except while the upgrade or its rollback is running."""
+    """Build a fact that reminds the operator of the rollback data on the hosts.
+
+    Returns None if there is no rollback data, or while the upgrade or its rollback is running.
+    """
     rollback_data = cluster_state.cluster.kept
     task = cluster_state.task
     if rollback_data is None or (

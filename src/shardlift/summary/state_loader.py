@@ -35,7 +35,10 @@ _SNAPSHOTS_TIMEOUT_S = 8.0  # a command without a server has no earlier result t
 
 @dataclass(frozen=True, slots=True)
 class ClusterDetails:
-    """Cluster details that are slow to fetch, and so can be up to a minute old. `copies` is counted per node."""
+    """Cluster details that are slow to fetch, and are therefore cached for up to a minute.
+
+    `copies` is the number of shard copies on each node.
+    """
 
     copies: Mapping[str, int]
     settings: ClusterSettings
@@ -115,7 +118,11 @@ async def load_cluster_state(
 
 
 async def attach_recovery_task(service: Service, cluster_state: ClusterState) -> ClusterState:
-    """Add the task that undoes the state's upgrade, or the upgrade that the state's task undoes."""
+    """Return the cluster state with `undone_by` or `undone` filled in.
+
+    For an upgrade, `undone_by` is its rollback or rejection. For a rollback or rejection, `undone` is the original
+    upgrade.
+    """
     task = cluster_state.task
     if task is None:
         return cluster_state
@@ -131,7 +138,10 @@ async def attach_recovery_task(service: Service, cluster_state: ClusterState) ->
 
 
 async def _refresh_reading(service: Service, cluster: Cluster, task: Task | None, fresh_s: float) -> None:
-    """Query the cluster if its reading is older than `fresh_s` or predates the task's last node stop or start."""
+    """Query the cluster if its cached reading is stale.
+
+    A reading is stale if it is more than `fresh_s` seconds old, or if the task has since stopped or started a node.
+    """
     if cluster.status is ClusterStatus.AVAILABLE and not is_in_downtime(task):
         if task is not None:
             fresh_s = min(fresh_s, (service.clock.now() - get_last_membership_change(task)).total_seconds())

@@ -30,7 +30,8 @@ from shardlift.text.formatting import format_main_roles
 class NodeLine:
     """One row of a cluster's node table.
 
-    `now` describes anything beyond normal operation. `state` is None unless the node is in progress or needs attention.
+    `now`: the node's current activity or problem, if it is not operating normally.
+    `state`: None unless a task is working on the node or the node needs attention.
     """
 
     name: str

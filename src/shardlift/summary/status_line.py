@@ -27,7 +27,10 @@ from shardlift.summary.wording import (
 
 
 def format_status_line(cluster_state: ClusterState, *, may_act: bool) -> tuple[str, str]:
-    """Return a cluster's one-line status as a highlight and the rest. The highlight is empty if no action is needed."""
+    """Return a cluster's one-line status as a tuple of (highlighted prefix, remaining text).
+
+    The prefix is empty if no action is needed.
+    """
     if cluster_state.is_interrupted:
         noun, down = describe_unattended_task(cluster_state)
         return f"No process is running its {noun}", down and text("and {}", down)

@@ -39,7 +39,10 @@ _RECORDS_MAX = 200
 async def summarize_cluster(
     service: Service, cluster_state: ClusterState, *more: Fact, may_act: bool, may_rebuild: bool
 ) -> Summary:
-    """Summarize a cluster's active work, or else the cluster itself. `more` are extra facts for a healthy cluster."""
+    """Summarize a cluster's active task or upgrade path, or the cluster itself if it is idle.
+
+    `more` holds extra facts to show for a healthy cluster.
+    """
     if not cluster_state.is_idle:
         return await summarize_task_or_path(service, cluster_state, may_act=may_act, may_rebuild=may_rebuild)
     summary = (
@@ -60,7 +63,10 @@ async def summarize_task_or_path(
     may_rebuild: bool = False,
     records: Sequence[AuditRecord] | None = None,
 ) -> Summary:
-    """Summarize a task or upgrade path. A cluster problem takes priority, unless the task explains it."""
+    """Summarize a task or upgrade path.
+
+    If the cluster has a problem that the task does not account for, the summary reports that problem instead.
+    """
     summary = await _select_summary(service, cluster_state, records, may_act=may_act, may_rebuild=may_rebuild)
     if cluster_state.is_interrupted:
         summary = summarize_unattended_task(cluster_state, summary.actions)
@@ -73,7 +79,10 @@ async def summarize_task_or_path(
 
 
 async def _find_unfinalized_upgrade(service: Service, cluster_state: ClusterState) -> Task | None:
-    """Return the upgrade whose rollback data the hosts have. A restart may have followed it."""
+    """Return the upgrade task that saved the current rollback data, or None.
+
+    This is not always the cluster's latest task, because a restart task may have run since.
+    """
     rollback_data = cluster_state.cluster.kept
     task = cluster_state.task
     if rollback_data is None:

@@ -28,7 +28,11 @@ def describe_unattended_task(cluster_state: ClusterState) -> tuple[str, str]:
 
 
 def summarize_unattended_task(cluster_state: ClusterState, actions: Iterable[SummaryAction] = ()) -> Summary:
-    """Summarize work that no process is running. A step to continue it replaces the main one of its `actions`."""
+    """Summarize a task or upgrade path that no process is running.
+
+    The recommended action is dropped from `actions`. Instead, the summary tells the operator how to continue the task
+    or path.
+    """
     noun, down = describe_unattended_task(cluster_state)
     name = cluster_state.cluster.name
     task = cluster_state.task

@@ -64,9 +64,10 @@ Part = str | NodeName | Message | Quantity | Time
 
 
 class StructuredText(str):
-    """A printable string that retains its typed parts, so that the web UI can show times in the user's time zone.
+    """A printable string that also keeps the typed values, such as timestamps, that it was built from.
 
-    Combine instances with `text` and `join_text`. An f-string keeps the characters but loses the parts.
+    This lets the web UI show times in the user's time zone. Combine instances with `text` and `join_text`, because an
+    f-string produces a plain string without the typed values.
     """
 
     __slots__ = ("parts",)
@@ -100,7 +101,10 @@ def as_message(content: str) -> StructuredText:
 
 
 def to_sentence(words: str) -> str:
-    """Capitalize a message and end it with a period. A leading name keeps its case."""
+    """Capitalize a message and end it with a period.
+
+    A first word that contains anything but letters, such as the node name "es-1", keeps its case.
+    """
     first = words.partition(" ")[0]
     return f"{words[:1].upper() if first.isalpha() else words[:1]}{words[1:]}".rstrip(".") + "."
 

@@ -10,7 +10,10 @@ V = TypeVar("V")
 
 
 class Cache(Generic[K, V]):
-    """An LRU cache whose values weigh at most `weight_max` in total. A heavier value is never stored."""
+    """An LRU cache in which each value has a weight, and the total is limited to `weight_max`.
+
+    A value whose own weight exceeds the limit is not stored.
+    """
 
     def __init__(self, weight_max: int) -> None:
         self._max = weight_max

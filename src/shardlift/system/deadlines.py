@@ -23,9 +23,10 @@ _RESOLUTION_S = 0.001  # of uvloop's timers
 
 
 class Deadline:
-    """A timeout for a polling loop, which expires only after an unsuccessful poll that started past the deadline.
+    """A timeout for a polling loop that always allows one last poll after the deadline.
 
-    `now_s` reads the clock, and defaults to the event loop's. A gap between two polls counts as two minutes at most.
+    A gap between two polls counts as at most two minutes toward the timeout. `now_s` is the clock function, and
+    defaults to the event loop's clock.
     """
 
     def __init__(self, timeout_s: float, now_s: Callable[[], float] | None = None) -> None:
@@ -47,9 +48,10 @@ class Deadline:
 
 
 class Stopwatch:
-    """A context manager that measures the time during which the current task was able to run.
+    """A context manager that measures the time during which the current asyncio task was able to run.
 
-    A timer that fires late indicates a suspension. `on_limit` is called once `limit_s` has been measured.
+    It detects suspensions with a periodic timer, which fires late if the process was suspended. `on_limit` is called
+    when the measured time reaches `limit_s`.
     """
 
     def __init__(self, limit_s: float = math.inf, on_limit: Callable[[], None] = lambda: None) -> None:
@@ -87,9 +89,10 @@ class Stopwatch:
 
 @asynccontextmanager
 async def active_timeout(timeout_s: float) -> AsyncIterator[None]:
-    """Work like `asyncio.timeout`, but count only the time in which the task could run.
+    """Apply a timeout that counts only the time during which the asyncio task was able to run.
 
-    `asyncio.timeout` expires immediately after a suspension, even if the response arrived long before.
+    Use this like `asyncio.timeout`. That function also counts time in which the process was suspended, so it expires as
+    soon as the process resumes, even if the awaited response arrived long before.
     """
     async with asyncio.timeout(None) as timeout:
         with Stopwatch(timeout_s, lambda: timeout.reschedule(asyncio.get_running_loop().time())):

@@ -9,7 +9,11 @@ from pathlib import Path
 
 
 def read_machine_id() -> str:
-    """Return a digest of systemd's machine ID, which must not be exposed. Without one, use the host name."""
+    """Return a hash that identifies this machine.
+
+    It is derived from systemd's machine ID, or from the host name if there is no such ID. The ID is hashed because its
+    raw value must not be exposed.
+    """
     identity = ""
     with suppress(OSError):
         identity = Path("/etc/machine-id").read_text("utf-8", "replace").strip()

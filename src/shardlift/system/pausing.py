@@ -1,7 +1,8 @@
-"""Pauses a task and all tasks that it has started, as SIGSTOP pauses a process.
+"""Pausing of an asyncio task and all tasks that it has started, similar to SIGSTOP for a process.
 
-Work under a cluster lease runs behind a `PauseGate`. While the gate is closed, none of its tasks resumes from an
-`await`. So the work cannot start a side effect, whether or not it checks the lease first (invariant 2).
+The asyncio tasks that run under a cluster lease are controlled by a `PauseGate`. While the gate is closed, none of them
+resumes from an `await`. They therefore cannot start a side effect, even if they do not check the lease first (invariant
+2).
 """
 
 from __future__ import annotations
@@ -18,12 +19,15 @@ _gate: ContextVar[PauseGate | None] = ContextVar("gate", default=None)
 
 
 class PauseGate:
-    """Pauses and resumes the current asyncio task (`owner`) and the tasks that it starts inside `activate`.
+    """A gate that pauses and resumes a group of asyncio tasks.
 
-    `is_open`: whether the tasks may run now.
-    `is_lost`: whether the gate will never open again.
-    `give_up`: must cancel the owner and call `revoke`. It is also called if a task is canceled during a pause, because
-    the task would have to run to handle that.
+    The group consists of the current task (`owner`) and the tasks that it starts inside `activate`. The gate takes
+    three callbacks:
+
+    `is_open`: returns whether the tasks may run now.
+    `is_lost`: returns whether the gate is permanently closed.
+    `give_up`: must cancel the owner and call `revoke`. It is called when the gate is permanently closed. It is also
+    called when a paused task is canceled, because a task has to run to handle its cancellation.
     """
 
     def __init__(self, is_open: Callable[[], bool], is_lost: Callable[[], bool], give_up: Callable[[], None]) -> None:
@@ -37,7 +41,7 @@ class PauseGate:
 
     @property
     def pause_limit_s(self) -> float:
-        """The longest pause, in seconds, after which the work may still continue. See `limit_pause`."""
+        """The maximum pause, in seconds, after which the tasks may still resume. See `limit_pause`."""
         return min(self.pause_limits_s, default=math.inf)
 
     @contextmanager
@@ -60,7 +64,7 @@ class PauseGate:
                 waiter.set_result(None)
 
     def revoke(self) -> None:
-        """Cancel each of the other tasks when it next resumes, even if it is shielded."""
+        """Cancel every task except the owner when it next resumes, even if it is shielded."""
         self.revoked = True
         self.wake_waiters()
 
@@ -94,7 +98,7 @@ class _PausableCoroutine(Coroutine[Any, Any, Any]):
     def _resume(self, step: Callable[[], Any]) -> Any:
         """Advance the coroutine if the gate is open, or return a future for the task to wait on.
 
-        Returning None makes the task deliver its pending cancellation.
+        If the task is being canceled, this returns None, so that asyncio delivers the cancellation on the next step.
         """
         self._deferred = None
         gate = _gate.get()
@@ -141,7 +145,10 @@ def get_gate() -> PauseGate | None:
 
 
 def create_ungated_context() -> Context:
-    """Return a context that is never paused, for a shared task that has no side effects of its own."""
+    """Return a copy of the current context in which asyncio tasks are never paused.
+
+    Use it for a shared task that has no side effects of its own.
+    """
     context = copy_context()
     context.run(_gate.set, None)
     return context
@@ -154,7 +161,10 @@ async def pause_if_gate_closed() -> None:
 
 @asynccontextmanager
 async def defer_pause() -> AsyncIterator[None]:
-    """Postpone a pause until the end of the block, which must not act on a cluster or host."""
+    """Prevent the current asyncio task from being paused inside the `async with` block.
+
+    A pending pause takes effect on exit. Code inside the block must not act on a cluster or host.
+    """
     if _gate.get() is None:
         yield
         return
@@ -168,7 +178,10 @@ async def defer_pause() -> AsyncIterator[None]:
 
 @contextmanager
 def limit_pause(limit_s: float) -> Iterator[None]:
-    """Cancel the work instead of resuming it if the block is paused for more than `limit_s` seconds."""
+    """Limit the length of a pause inside the `with` block.
+
+    If a pause lasts longer than `limit_s` seconds, the paused tasks are canceled instead of resumed.
+    """
     gate = _gate.get()
     limits_s = [] if gate is None else gate.pause_limits_s
     limits_s.append(limit_s)

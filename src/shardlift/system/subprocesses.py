@@ -95,9 +95,10 @@ async def _wait_for_exit(process: subprocess.Popen[bytes], deadline_s: float) ->
 def run_command(
     argv: Sequence[str | Path], *, timeout_s: float, stdin: bytes = b"", new_session: bool = False
 ) -> subprocess.CompletedProcess[bytes]:
-    """Run one of Shardlift's own commands, and block until it exits. Raises OSError and TimeoutExpired.
+    """Run one of Shardlift's own commands, and block until it exits. Raises OSError or TimeoutExpired.
 
-    After a suspension of this process, `subprocess.run` times out even if the command has finished.
+    `subprocess.run` can time out after this process was suspended, even if the command has finished. To avoid that,
+    this function tries once more to read the result after a timeout.
     """
     pipe = subprocess.PIPE
     with subprocess.Popen(argv, stdin=pipe, stdout=pipe, stderr=pipe, start_new_session=new_session) as process:  # noqa: S603

@@ -1,4 +1,7 @@
-"""The `shardlift diagnose` command, and the options with which it and `cluster adopt` select hosts."""
+"""Builders for suggested `shardlift diagnose` commands and their host selection options.
+
+`cluster adopt` uses the same options.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,10 @@ def format_diagnose_command(arguments: Iterable[str]) -> str:
 
 
 def build_host_diagnose_command(hosts: Sequence[str], user: str | None = None) -> str:
-    """Return the command for some hosts. Without `user`, SSH takes the account from its configuration."""
+    """Return the `shardlift diagnose` command for the given hosts.
+
+    If `user` is None, the user name comes from the SSH configuration.
+    """
     is_local = user is None and all(host in {"localhost", "::1"} or host.startswith("127.") for host in hosts)
     return format_diagnose_command(["--here"] if is_local else list_ssh_options(hosts, user))
 

@@ -77,7 +77,8 @@ def format_timestamp(text: object) -> str | None:
 def collapse_findings(findings: Iterable[Mapping[str, Any]], others: str = "--json") -> list[Mapping[str, Any]]:
     """Collapse findings with the same rule and reason into one, if there are more than a few.
 
-    A large cluster can have the same finding for thousands of indices. `others` tells users where to see them all.
+    A large cluster can have the same finding for thousands of indices. The collapsed finding refers users to `others`,
+    such as the `--json` option, for the full list.
     """
     groups: dict[tuple[str, str, str], list[Mapping[str, Any]]] = defaultdict(list)
     for finding in findings:
@@ -116,7 +117,10 @@ def _list_subjects(group: Iterable[Mapping[str, Any]]) -> str:
 
 
 def _list_evidence(group: Sequence[Mapping[str, Any]]) -> str:
-    """Join the distinct evidence of the findings, each prefixed with its subjects unless it applies to all."""
+    """Join the distinct evidence texts of a group of findings.
+
+    A text that applies to only some of the subjects is prefixed with their names.
+    """
     by_evidence: dict[str, list[Mapping[str, Any]]] = defaultdict(list)
     for finding in group:
         if finding["evidence"]:

@@ -56,10 +56,11 @@ class ProcessExit:
 
 
 def explain_exit(ended: ProcessExit, *outputs: Sequence[str]) -> str:
-    """Return why a process exited, or an empty string if that is unknown.
+    """Return the reason for a process's exit, or an empty string if it is unknown.
 
-    `outputs` must cover only the current start, and the first one that contains a cause is used. A kill takes
-    precedence over them, because a healthy start also logs errors.
+    `outputs` must contain only lines from the latest start. The first output that contains a cause is used. If the
+    process was killed, that is reported instead of a logged error, because even a healthy process logs errors during
+    startup.
     """
     if ended.out_of_memory:
         return "the kernel's OOM killer killed the process because it ran out of memory"
@@ -76,7 +77,10 @@ def explain_exit(ended: ProcessExit, *outputs: Sequence[str]) -> str:
 
 
 def find_cause(log: Sequence[str], *, has_exited: bool = True) -> str:
-    """Return the last error in a log, or an empty string. Unstructured lines count only right before an exit."""
+    """Return the last error in a log, or an empty string.
+
+    Lines without a log level are treated as an error only if they are the last output before the process exited.
+    """
     if crash := _find_crash(log):
         return sanitize_log_text(crash)
     is_last = has_exited
@@ -104,7 +108,10 @@ def find_rejected_jvm_option(line: str) -> str:
 
 
 def _find_crash(log: Sequence[str]) -> str:
-    """Return the summary of the JVM's crash report, which it prints, and also writes to hs_err_pid*.log."""
+    """Return the summary lines of a JVM crash report in the log, or an empty string.
+
+    The JVM writes this summary both to its output and to hs_err_pid*.log.
+    """
     starts = [at for at, line in enumerate(log) if line.strip() == "#" and (at == 0 or not log[at - 1].startswith("#"))]
     lines = [line.strip("# ") for line in log[starts[-1] :] if line.startswith("#")] if starts else []
     return " ".join([line for line in lines if line][:2])
@@ -142,7 +149,10 @@ def _describe_entry(entry: LogEntry, lines: Sequence[str]) -> str:
 
 
 def _select_last_lines(lines: Sequence[str]) -> Sequence[str]:
-    """Return the last plain lines. If one of them reads like an error, omit the progress messages before it."""
+    """Return the last few lines of unstructured output.
+
+    If one of them looks like an error, the progress messages before it are omitted.
+    """
     last = lines[-_PLAIN_LINES:]
     return last[next((at for at, line in enumerate(last) if _PROBLEM.search(line)), 0) :]
 

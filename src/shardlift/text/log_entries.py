@@ -83,7 +83,10 @@ def _parse_timestamp(line: str) -> float | None:
 
 
 def _is_continuation_line(entry: LogEntry, line: str, following: str, *, after_frame: bool) -> bool:
-    """Return whether a plain line continues the entry. Below ERROR level, only an exception continues a record."""
+    """Return whether a line without a log level belongs to the preceding entry.
+
+    A record below ERROR level can be continued only by an exception and its stack trace.
+    """
     if line.startswith(CAUSED_BY):
         return True
     if after_frame:

@@ -8,7 +8,10 @@ from typing import Any, Self
 
 
 class Remedy(str):
-    """A string that lists the commands it contains. `advise`, `join_remedies` and `+` keep them; f-strings do not."""
+    """A remedy text that also lists the commands it contains, in `commands`.
+
+    `advise`, `join_remedies` and `+` preserve the list. An f-string produces a plain string without it.
+    """
 
     __slots__ = ("commands",)
     commands: tuple[str, ...]
@@ -35,10 +38,11 @@ def join_remedies(separator: str, parts: Iterable[str]) -> Remedy:
 
 
 def advise(template: str, *values: object) -> Remedy:
-    """Build a remedy by replacing each `{}` with a value. Backticks mark commands in the template, but not in values.
+    """Build a remedy by replacing each `{}` in the template with a value.
 
-    A span of one or two words, such as `task approve`, is only a name, unless it starts with `shardlift`. In a
-    `shardlift` command, each value is shell-quoted.
+    Template text in backticks is recorded as a command if it has more than two words or starts with `shardlift`.
+    Shorter text, such as `task approve`, is treated as a name. Backticks in values have no special meaning. Values
+    inside a `shardlift` command are shell-quoted.
     """
     remaining = iter(values)
     parts = []
@@ -56,13 +60,19 @@ def _to_text(value: object) -> str:
 
 
 def read_remedy(record: Mapping[str, Any], key: str = "remedy") -> Remedy:
-    """Return a stored remedy. Earlier releases stored no `commands`, but put them in backticks."""
+    """Read a remedy from a stored record.
+
+    Records from earlier releases have no `commands` field, so their commands are taken from the text in backticks.
+    """
     text = str(record.get(key, ""))
     return Remedy(text, record["commands"] if "commands" in record else text.split("`")[1::2])
 
 
 def split_at_commands(text: str, commands: Sequence[str]) -> Iterator[tuple[str, bool]]:
-    """Yield each part of the text, and whether it is a command. Punctuation next to a command is dropped."""
+    """Split the text at its commands, and yield a (part, is_command) pair for each part.
+
+    Punctuation next to a command is dropped.
+    """
     while text:
         present = [cmd for cmd in commands if cmd and cmd in text]
         first = min(present, key=lambda candidate: (text.index(candidate), -len(candidate)), default=None)
@@ -75,9 +85,9 @@ def split_at_commands(text: str, commands: Sequence[str]) -> Iterator[tuple[str,
 
 
 def list_findings(document: Mapping[str, Any]) -> list[dict[str, Any]]:
-    """Return the findings of an error or a hop, each with its commands.
+    """Return the findings in an error or hop document, adding the `commands` of each one.
 
-    Released clients reject unknown fields in these findings, so the commands are sent in a separate list.
+    The server sends the commands in a separate list, because released clients reject unknown fields in these findings.
     """
     findings = document.get("findings") or ()
     if (commands := document.get("commands")) is None:

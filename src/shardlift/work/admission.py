@@ -50,9 +50,10 @@ _ACTION_PHRASES = {
 
 
 class RequestDeadline:
-    """The time until which a client waits for its response.
+    """The deadline for responding to a client's request.
 
-    `seconds` counts from now. `gone` returns whether the client has closed its connection.
+    `seconds` is the time from now until the deadline. `gone` is a callback that returns whether the client has closed
+    its connection.
     """
 
     def __init__(self, seconds: float, gone: Callable[[], Awaitable[bool]] | None = None) -> None:
@@ -60,7 +61,10 @@ class RequestDeadline:
         self._is_disconnected = gone
 
     async def require_client_connected(self) -> None:
-        """Raise ShardliftError if the client has disconnected, because it would assume that nothing was started."""
+        """Raise ShardliftError if the client has disconnected.
+
+        A client that receives no response assumes that no task was started, so none may be started.
+        """
         if self._is_disconnected is not None and await self._is_disconnected():
             raise ShardliftError(
                 "the client disconnected before the response, so no task was started", remedy="repeat the request"
@@ -166,9 +170,10 @@ class Admission:
         lease: Lease | None,
         deadline: RequestDeadline | None,
     ) -> tuple[Task, CheckReport | None]:
-        """Prepare the hosts and check all rules, then return the task and its report.
+        """Prepare the hosts and check all rules, then return the task and its check report.
 
-        If the request deadline passes first, return `draft` as a task that prepares the hosts itself, without a report.
+        If the request deadline passes first, this returns the `draft` task and no report. That task then prepares the
+        hosts when it runs.
         """
         check = None
         limit = asyncio.timeout_at(deadline.until if deadline and draft and not draft.plan.downtime else None)
@@ -201,12 +206,18 @@ class Admission:
                 await self._remove_staged_packages(cluster, held_lease)
 
     def _lock_hosts(self, cluster: Cluster, lease: Lease | None) -> AbstractAsyncContextManager[Lease | None]:
-        """Take the cluster lease if needed, so that a concurrent request cannot remove packages staged over SSH."""
+        """Return a context manager that holds the cluster lease, if host preparation needs it.
+
+        The lease prevents a concurrent request from removing the packages that were staged over SSH.
+        """
         needs_lease = lease is None and self.backend.get_cluster_driver(cluster).inspects
         return self.leases.hold(cluster.id) if needs_lease else nullcontext(lease)
 
     async def _remove_staged_packages(self, cluster: Cluster, lease: Lease | None) -> None:
-        """Remove the staged image from SSH hosts, unless a new task needs it or the lease may have been lost."""
+        """Remove the staged image from SSH hosts.
+
+        This does nothing if a new task needs the image, or if the cluster lease may have been lost.
+        """
         if lease is None or not self.backend.get_cluster_driver(cluster).inspects:
             return
         with suppress(BusyError, DriverError):

@@ -12,10 +12,10 @@ from shardlift.planning.paths.copy_evidence import CopyObstacle, find_filter_obs
 
 
 async def find_copy_obstacles(indices: IndicesApi, bodies: Sequence[IndexBody]) -> dict[str, CopyObstacle]:
-    """Return the problems that would prevent copying the indices, by index name.
+    """Return the problems that would prevent copying the indices, keyed by index name.
 
-    To keep planning fast with many indices, only those with plugin-like names are searched. The rebuild itself checks
-    every index.
+    To keep planning fast with many indices, document visibility is tested only for names that start with a dot, as
+    those of plugin indices do. The rebuild itself tests every index.
     """
     if not bodies:
         return {}

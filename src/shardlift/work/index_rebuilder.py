@@ -176,7 +176,10 @@ class Reindexer:
         )
 
     async def _verify_copy(self, old: IndexBody, new: str) -> None:
-        """Raise unless the copy is complete, using shard statistics that the account's filters cannot affect."""
+        """Raise ShardliftError if the new index has fewer documents than the old one.
+
+        The counts come from shard statistics, which the account's read filters do not affect.
+        """
         await self._require_readable(old)  # the account's roles may have changed during the copy
         indices = self._engine.indices
         stored = await self._retry_while_unreachable(lambda: indices.count_stored_documents(old.name, old.primaries))
@@ -199,7 +202,10 @@ class Reindexer:
         await self._write_api.create(build_replacement_index(old, new))
 
     async def _neutralize_templates(self, new: str) -> None:
-        """Keep an index template that matches the new index from changing the documents that are copied into it."""
+        """Override any index template settings that would alter documents copied into the new index.
+
+        Raises RefusedError if a template disables or filters `_source`.
+        """
         created = await self._fetch_index(new)
         if not has_complete_source(created):
             raise RefusedError(
@@ -327,7 +333,7 @@ class Reindexer:
     async def _undo_rebuild(self, old: str, new: str, *, blocked: bool) -> ShardliftError | None:
         """Unblock writes to the old index and delete the new one, unless they were already swapped.
 
-        Returns the error if that fails, in which case the next attempt continues.
+        An error is returned instead of raised. The next attempt then continues from the state that was left.
         """
         try:
             await self._discard_copy(old, new, blocked=blocked)

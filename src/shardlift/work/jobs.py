@@ -46,7 +46,10 @@ _log = structlog.get_logger(__name__)
 
 @dataclass(frozen=True)
 class JobProcessor:
-    """Advances jobs of the given `kinds` for a runner, and also ends aborted jobs of any other kind."""
+    """The component that advances jobs on behalf of a runner.
+
+    It runs only jobs of the given `kinds`, but ends aborted jobs of every kind.
+    """
 
     kinds: frozenset[JobKind]
     stored: JobStore
@@ -84,7 +87,10 @@ class JobProcessor:
         return None
 
     async def _handle_failure(self, ctx: JobContext, job: Job, failure: Exception) -> None:
-        """Fail the job, or schedule a retry if it is an upgrade path, which only an operator can end."""
+        """Handle an error from one of a job's stages.
+
+        An upgrade path is scheduled for a retry, because only an operator can abandon it. Any other job fails.
+        """
         if isinstance(failure, ShardliftError):
             error = failure
         else:
@@ -102,7 +108,8 @@ class JobProcessor:
     async def _abandon_job(self, ctx: JobContext, job: Job) -> None:
         """Clean up and end a failed or aborted job.
 
-        It ends only once all its indices accept writes again. If the cluster refuses that, the runner retries.
+        The job does not end until the write blocks on its indices have been removed. If the cluster refuses to remove
+        one, the runner tries again later.
         """
         await (clean_up_comparison if job.kind is JobKind.COMPARE else cancel_rebuilds)(ctx, job)
         if not job.error:
@@ -110,7 +117,7 @@ class JobProcessor:
         await _end_job(ctx, job, JobStatus.FAILED if job.error else JobStatus.ABORTED)
 
     async def _audit_failure(self, job: Job, code: str) -> None:
-        """Record the job's failure in the audit log, which already contains the request."""
+        """Add an audit log entry for the job's failure. The original request has its own entry."""
         if job.act:
             await self.audit.record(AuditEntry(**job.act), FAILED, code)
 

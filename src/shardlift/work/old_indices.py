@@ -95,15 +95,20 @@ async def find_indices_without_backup(
 
 
 async def rebuild_indices(ctx: JobContext, job: Job) -> None:
-    """Rebuild the indices of a REINDEX job. May run twice: a finished index has a different name or UUID."""
+    """Rebuild the indices of a REINDEX job.
+
+    May run twice: an index that was already rebuilt is recognized by its changed name or UUID.
+    """
     await _run_rebuilds(ctx, job, job.rebuilds, lambda progress: ctx.journal.record_job_progress(job.id, progress))
 
 
 async def rebuild_incompatible_indices(ctx: JobContext, job: Job) -> Wait | None:
-    """Rebuild the indices that the next hop cannot open, if the job allows it and nothing else blocks the hop.
+    """Rebuild the indices that the next hop's target version cannot open.
 
-    Checks first: whether the rebuild has already started. If so, the rules are skipped, because a half-built index
-    makes some of them block.
+    This happens only if the job allows rebuilds and nothing else blocks the hop.
+
+    Checks first: whether the rebuild has already started. If so, the rules are not evaluated again, because a partially
+    rebuilt index would cause blocking findings.
     """
     if not job.request.reindex or (image := ctx.find_next_image(job)) is None:
         return None
@@ -156,7 +161,10 @@ def _ignore_progress(_done: int, _total: int) -> None:
 
 
 async def _explain_refusal(ctx: JobContext, image: Image, plan: ReindexPlan) -> Wait:
-    """Report the unmet requirement. The hop's own rule would only suggest the option that the job already has."""
+    """Return a blocked status that names the unmet requirement for a system index rebuild.
+
+    The hop's regular check would only suggest `--system-indices`, which the job already uses.
+    """
     await ctx.admission.clean_up_hosts(ctx.cluster, ctx.journal.lease)
     first = plan.findings[0]
     reason = Remedy(f"{first.subject}: {first.reason} ({first.evidence}). Remedy: {first.remedy}", first.commands)
@@ -166,9 +174,9 @@ async def _explain_refusal(ctx: JobContext, image: Image, plan: ReindexPlan) -> 
 
 
 async def _plan_required_rebuilds(ctx: JobContext, job: Job, image: Image) -> ReindexPlan:
-    """Return the indices to rebuild if they are the only thing that blocks the hop.
+    """Plan the index rebuilds for a hop that is blocked only by incompatible indices.
 
-    Otherwise return none, and let a later stage report the reason.
+    In any other case, the plan is empty, and a later stage reports whatever blocks the hop.
     """
     backend = ctx.admission.backend
     intent = build_upgrade_intent(

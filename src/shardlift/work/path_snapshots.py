@@ -1,6 +1,7 @@
-"""Snapshots for an upgrade path with the `snapshot` option: one before the first hop, and more as hops need them.
+"""Snapshots for an upgrade path that has the `snapshot` option.
 
-Their names are derived from the job, so a crash never causes a duplicate snapshot.
+One snapshot is taken before the first hop, and more are taken if later hops need them. Snapshot names are derived from
+the job, so a retry after a crash finds the existing snapshot instead of creating a duplicate.
 """
 
 from __future__ import annotations
@@ -38,7 +39,10 @@ async def finish_hop_snapshot(ctx: JobContext, job: Job) -> Wait | None:
 
 
 async def start_missing_snapshot(ctx: JobContext, job: Job, image: Image, refusal: ShardliftError) -> Wait | None:
-    """Start a snapshot if the hop was refused only because an index, such as a rebuilt one, has no backup."""
+    """Start a snapshot if a missing backup is the only reason that the hop was refused.
+
+    For example, a newly rebuilt index has no backup yet.
+    """
     findings = refusal.findings if isinstance(refusal, RefusedError) else ()
     blocking = {finding.rule for finding in findings if finding.severity is Severity.BLOCK}
     if not (_needs_hop_snapshots(job) and blocking and blocking <= _SNAPSHOT_RULES):

@@ -1,4 +1,7 @@
-"""Tracking of clusters that this process cannot reach. They need not be down: other processes may reach them."""
+"""Tracking of clusters that this process cannot reach.
+
+Such a cluster is not necessarily down. Other processes may still be able to reach it.
+"""
 
 from __future__ import annotations
 
@@ -41,10 +44,11 @@ class UnreachableClusters:
         self._outages.pop(task_id, None)
 
     def should_retry(self, task: Task, *, stopped: bool) -> bool:
-        """Return whether this or another process should retry the task. Call this once per failed attempt.
+        """Return whether the task should be retried, by this or another process.
 
-        The task may fail after 2 minutes without a response. If it has stopped an engine (`stopped`), the host gets 15
-        minutes to reboot. A process that cannot reach any cluster is itself cut off, and waits for up to an hour.
+        Call this once per failed attempt. Retries normally end after 2 minutes without a response. If the task has
+        stopped an engine (`stopped`), the limit is 15 minutes, to allow for a host reboot. If this process cannot reach
+        any cluster, its own network is assumed to be down, and the limit is one hour.
         """
         now_s = self._clock.elapsed_s()
         self._outages = {

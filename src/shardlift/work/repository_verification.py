@@ -33,7 +33,10 @@ class RepositoryVerifier:
     engine: Engine
 
     async def verify(self, repository: str, location: str) -> VerificationResult:
-        """Verify a writable repository and return the recorded result. A failure stays until a later run passes."""
+        """Verify a writable repository and return the recorded result.
+
+        A recorded failure is cleared only when a later verification passes.
+        """
         result = VerificationResult(location, self.clock.now())
         snapshots: tuple[ObservedSnapshot, ...] = ()
         try:

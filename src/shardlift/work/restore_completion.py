@@ -1,7 +1,9 @@
-"""Completes a restore that the engine has accepted: lifecycle policies, templates, pipelines, scripts and aliases.
+"""The steps that complete a snapshot restore after the engine has accepted it.
 
-Every step first reads what the target has, so a restore without indices (`-*`) can finish an interrupted one. A failure
-here does not fail the restore. It is reported, with its remedy.
+They handle lifecycle policies, templates, pipelines, scripts and aliases. Each step first checks what already exists in
+the target cluster. An interrupted restore can therefore be finished by a second restore that selects no indices (`-*`).
+
+If a step fails, the restore still succeeds, and the failure is reported with its remedy.
 """
 
 from __future__ import annotations
@@ -120,9 +122,9 @@ class RestoreFinisher:
         )
 
     async def _find_existing_indices(self, contents: SnapshotContents, current: ClusterObjects) -> tuple[Names, Names]:
-        """Return the snapshot's indices and data streams that the target already has.
+        """Return the snapshot's indices and data streams that already exist in the target cluster.
 
-        This replaces `_get_restored_names` for a restore without indices, and returns the same structure.
+        This is used instead of `_get_restored_names` when a restore selects no indices, and returns the same structure.
         """
         existing = {*contents.indices, *contents.data_streams} & {*current.indices, *current.data_streams}
         backing = {index for members in current.data_streams.values() for index in members}
@@ -228,7 +230,11 @@ class RestoreFinisher:
 
 
 def _get_restored_names(plan: RestorePlan, current: ClusterObjects) -> tuple[Names, Names]:
-    """Return the indices and data streams to complete, and the indices whose documents come from the snapshot."""
+    """Return two mappings from names in the snapshot to names in the target cluster.
+
+    The first covers the indices and data streams that need post-restore steps. The second covers only the indices whose
+    documents come from the snapshot.
+    """
     indices = {old: plan.indices[old] for old in plan.names if old in plan.indices}
     new_names = {*indices.values()}
     old_names = {new: old for old, new in plan.streams.items()}

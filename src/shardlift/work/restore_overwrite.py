@@ -58,9 +58,10 @@ class SafetySnapshotResult:
 
 @dataclass(frozen=True)
 class OverwriteGuard:
-    """Protects the data that a restore is about to replace.
+    """Protection for the data that a restore is about to replace.
 
-    `taken` and `streams`: the names in use and the data streams on the target before the restore.
+    `taken`: the names that are in use in the target cluster before the restore.
+    `streams`: the target cluster's data streams before the restore.
     """
 
     snapshots: SnapshotService
@@ -75,9 +76,9 @@ class OverwriteGuard:
     async def prepare(
         self, confirm: str, deadline: RequestDeadline | None, warnings: Sequence[str]
     ) -> SafetySnapshotResult:
-        """Check the confirmation, then take a snapshot of the data that will be replaced.
+        """Require the operator's confirmation, then take a snapshot of the data that will be replaced.
 
-        `warnings` concern the snapshot to restore, and are shown to the operator before confirming.
+        `warnings` holds warnings about the snapshot being restored. They are included in the request for confirmation.
         """
         if not self.plan.is_destructive:
             return SafetySnapshotResult()
@@ -109,10 +110,11 @@ class OverwriteGuard:
         )
 
     async def _select_snapshot_indices(self) -> list[str]:
-        """Return the indices for the safety snapshot.
+        """Return the indices to include in the safety snapshot.
 
-        On Elasticsearch 6.8, a snapshot never ends if none of its indices has a primary. Older releases also do not
-        list a snapshot without indices, so one of the global state gets the index with the fewest shards.
+        Indices without an assigned primary are excluded, because on Elasticsearch 6.8 a snapshot of only such indices
+        never ends. If only the global state needs saving, the index with the fewest shards is added, because older
+        releases do not list a snapshot that has no indices.
         """
         copies = await self.engine.fetch_shards()
         if closed := sorted({*self.plan.replaced} - {copy.index for copy in copies}):
@@ -205,7 +207,10 @@ class OverwriteGuard:
         return SnapshotContents(()) if snapshot.state is SnapshotState.FAILED else contents
 
     def _is_new_cluster(self) -> bool:
-        """Return whether the target cluster has no user data. Such a cluster often has only a read-only repository."""
+        """Return whether the target cluster has no user data.
+
+        Such a cluster often has only a read-only repository, so it may be restored without a safety snapshot.
+        """
         names = [name for name, kind in self.taken.items() if kind is not NameKind.ALIAS]
         return not self.plan.replaced and all(name.startswith((*SYSTEM_PREFIXES, AUDIT_LOG)) for name in names)
 

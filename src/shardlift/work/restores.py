@@ -119,7 +119,10 @@ class RestoreOverview:
 
 @deny_by_default
 class RestoreService:
-    """Starts and monitors snapshot restores on any cluster. `held` acquires a cluster's lease."""
+    """A service that starts and monitors snapshot restores on any cluster.
+
+    `held` is the function that acquires a cluster's lease.
+    """
 
     def __init__(
         self,

@@ -51,7 +51,10 @@ _CLEANUP_RETRY_S = 5.0
 
 
 class _CleanupPendingError(ShardliftError):
-    """The tasks have ended, but a node is still out of the load balancer, or a spare node has to stay for now."""
+    """Raised when the cleanup after a cluster's tasks cannot be completed yet.
+
+    Either a node is still out of the load balancer, or a spare node cannot be removed yet.
+    """
 
     code = "left_out"
 
@@ -108,7 +111,10 @@ class Runner:
             await asyncio.gather(*self._workers.values(), return_exceptions=True)
 
     async def _claim_work(self) -> float:
-        """Lease clusters with pending work and start it. Returns the earliest expiry time of the other leases."""
+        """Acquire the leases of clusters that have pending work, and start a worker for each.
+
+        Returns the earliest time at which the lease of any other cluster expires.
+        """
         self._workers = {cluster: worker for cluster, worker in self._workers.items() if not worker.done()}
         work = await self.leases.find_work(None if self.jobs is None else self.jobs.kinds)
         for cluster_id in self._cleaning_up.intersection(work.interrupted):  # a rollback or a retry skips the backoff
@@ -130,7 +136,10 @@ class Runner:
         return work.next_end_s
 
     def _select_postponed_clusters(self, work: PendingWork) -> frozenset[str]:
-        """Return the clusters whose tasks must not start yet, because lease renewals are already late."""
+        """Return the clusters whose new tasks are postponed because this process is overloaded.
+
+        The process counts as overloaded when its lease renewals are late.
+        """
         overloaded = self._workers and self.leases.is_overloaded()
         postponed = work.unstarted.intersection(work.others if overloaded else ())
         if postponed and not self._postponed:
@@ -139,7 +148,10 @@ class Runner:
         return postponed
 
     async def _start_workers(self, cluster_ids: list[str], with_job: frozenset[str]) -> None:
-        """Lease the clusters in batches, and start their work only afterwards, so that it delays no lease."""
+        """Acquire the clusters' leases in batches, and start a worker for each.
+
+        The workers wait until the last batch is done, so that they do not delay acquiring the remaining leases.
+        """
         leased = asyncio.Event()
         try:
             for first in range(0, len(cluster_ids), _LEASE_BATCH_SIZE):
@@ -159,7 +171,10 @@ class Runner:
         await asyncio.gather(*self._workers.values())
 
     async def _run_worker(self, lease: Lease, ready: asyncio.Event, jobs: JobProcessor | None) -> None:
-        """Process a cluster's work and release its lease, backing off on errors. `jobs` is None unless one is due."""
+        """Run a cluster's tasks and jobs, then release its lease.
+
+        After an error, the next attempt is delayed. `jobs` is None if the cluster has no due job.
+        """
         cluster_id = lease.cluster_id
         try:
             await self._run_under_lease(lease, ready, jobs)
@@ -186,7 +201,10 @@ class Runner:
             self._back_off(cluster_id)
 
     async def _run_under_lease(self, lease: Lease | None, ready: asyncio.Event, jobs: JobProcessor | None) -> None:
-        """Process the cluster while renewing its lease. Restart any work that a late renewal had to cancel."""
+        """Run the cluster's tasks and jobs while renewing its lease.
+
+        If they are canceled because a renewal was late, acquire the lease again and restart them.
+        """
         while lease is not None:
             try:
                 async with self.leases.keep_alive(lease, self.settings.cluster_lease_renew_s):
@@ -199,7 +217,10 @@ class Runner:
                 return
 
     def _back_off(self, cluster_id: str) -> None:
-        """Delay the next attempt on the cluster exponentially. The journal records where to continue."""
+        """Schedule the next attempt on the cluster with exponential backoff.
+
+        That attempt resumes from the progress recorded in the journal.
+        """
         pause_s = min(self._back_off_s.get(cluster_id, _BACK_OFF_FIRST_S), _BACK_OFF_LAST_S)
         self._not_before_s[cluster_id] = self.clock.elapsed_s() + pause_s
         self._back_off_s[cluster_id] = pause_s * 2
@@ -207,8 +228,9 @@ class Runner:
     async def _process_jobs(self, lease: Lease, jobs: JobProcessor) -> None:
         """Advance the cluster's due jobs: index rebuilds, then upgrade paths, then comparisons.
 
-        Rebuilds come before any task, because their indices reject writes. A hop starts after all other work. The lease
-        is released afterwards, so that hop's task is queued like any other.
+        Rebuilds run before any task, because an index rejects writes until its rebuild ends. An upgrade path starts its
+        next hop only after rebuilds, tasks and cleanup. The lease is then released, so the hop's task goes through the
+        queue like any other task.
         """
         await jobs.advance_due_jobs(lease, JobKind.REINDEX)
         try:
@@ -228,9 +250,10 @@ class Runner:
                     return
 
     async def _run_tasks_and_clean_up(self, cluster: Cluster, lease: Lease) -> bool:
-        """Run the cluster's tasks, then clean up. Raises NewExecutorNeededError if a node's address changes.
+        """Run the cluster's tasks, then clean up after them.
 
-        Returns False if a task has handed the cluster and its open changes to a rollback or a rejection.
+        Returns False, without cleaning up, if a rollback or rejection has taken over a failed task's unreverted
+        changes. Raises NewExecutorNeededError if a node's address changes.
         """
         self._cleaning_up.discard(cluster.id)
         journal = Journal(self.store.database, lease)
@@ -318,7 +341,10 @@ class Runner:
         return ()
 
     async def _clean_up_hosts(self, cluster: Cluster, journal: Journal, engine: Engine) -> None:
-        """Delete the files that ended tasks left on the hosts, except those of the latest task if it can be retried."""
+        """Delete the files that ended tasks left on the hosts.
+
+        The latest task's files are kept as long as that task can be retried.
+        """
         changes = await UndoLog(journal, engine, "").list_host_file_changes()
         for task_id in dict.fromkeys(change.task_id for change in changes):
             task = await self.store.load_task(task_id)

@@ -80,7 +80,10 @@ class NoRepositoryError(RefusedError):
 
 @deny_by_default
 class SnapshotService:
-    """Manages the snapshots of all clusters. `held` acquires a cluster's lease for exclusive access."""
+    """A service that manages the snapshots of all clusters.
+
+    `held` is the function that acquires a cluster's lease for exclusive access.
+    """
 
     def __init__(
         self,
@@ -300,7 +303,10 @@ class SnapshotService:
     async def _delete_expired(
         self, lease: Lease, cluster: Cluster, engine: Engine, listed: tuple[Snapshot, ...]
     ) -> None:
-        """Delete expired automatic snapshots, except the latest good one and any that an index is mounted from."""
+        """Delete expired automatic snapshots.
+
+        The latest usable snapshot is always kept, as is any snapshot that backs a mounted index.
+        """
         before = self._clock.now() - timedelta(days=cluster.snapshots.keep_days)
         automatic = [entry for entry in listed if entry.automatic]
         complete = [entry for entry in automatic if entry.seen.state is SnapshotState.SUCCESS]
@@ -406,7 +412,11 @@ class SnapshotService:
     async def _delete_snapshots(
         self, lease: Lease, cluster: Cluster, engine: Engine, snapshots: Sequence[Snapshot]
     ) -> None:
-        """Delete the snapshots, or none of them if an index is mounted from any. Elasticsearch does not check this."""
+        """Delete the given snapshots.
+
+        If any of them backs a mounted index, an error is raised and none is deleted. Elasticsearch itself does not
+        prevent such a deletion.
+        """
         if not snapshots:
             return
         mounts = await engine.list_mounted_indices()
@@ -441,7 +451,8 @@ class SnapshotService:
     async def _check_snapshot_limit(self, cluster: Cluster, names: Collection[str], name: str | None = None) -> None:
         """Raise UsageError if the cluster has reached the snapshot limit.
 
-        Only Shardlift's own snapshots count, because lifecycle policies keep one for each mounted index.
+        Only snapshots taken by Shardlift count. Lifecycle policies keep a snapshot for each mounted index, and those
+        could otherwise use up the limit.
         """
         own_count = len((await self._snapshot_store.load_notes(cluster.id)).keys() & names)
         if own_count >= _SNAPSHOTS_MAX:

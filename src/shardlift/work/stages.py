@@ -34,11 +34,11 @@ def make_queued_status(previous: Cluster) -> Wait:
 
 
 async def wait_for_previous_job(ctx: JobContext, job: Job) -> Wait | None:
-    """Wait for the previous job in the group, and abort if that job was aborted.
+    """Wait for the previous job in the group, and abort this job if that one was aborted.
 
-    A job that was only removed from the queue is skipped.
+    A previous job that was aborted before it started a task is skipped instead.
 
-    Checks first: the status of that job. May run twice: it only records which job this one follows.
+    Checks first: the status of the previous job. May run twice: the only write records this job's predecessor.
     """
     after = job.after
     while after is not None:
@@ -135,7 +135,10 @@ def _describe_findings(blocking: Sequence[Finding]) -> Remedy:
 
 
 def _find_transient_blocker(job: Job, blocking: Sequence[Finding]) -> Finding | None:
-    """Return the first blocking finding if all are transient, such as rebalancing, or None if any needs an operator."""
+    """Return the first blocking finding, provided that all of them are transient.
+
+    A transient finding, such as ongoing rebalancing, resolves by itself. Returns None if any finding needs an operator.
+    """
     remaining = [finding for finding in blocking if not (job.request.reindex and finding.rule == "index_compatible")]
     return (
         remaining[0] if remaining and all(finding.tag is FindingTag.PASSES_BY_ITSELF for finding in remaining) else None

@@ -42,7 +42,10 @@ CLUSTER_FREE = "cluster_free"
 
 
 def require_checkable(cluster: Cluster) -> None:
-    """Raise BusyError with a finding while a task runs, because the rules would flag its temporary settings."""
+    """Raise BusyError, with a finding attached, if a task is running on the cluster.
+
+    A check at that time would report the task's temporary settings as problems.
+    """
     try:
         require_not_busy(cluster)
     except BusyError as error:
@@ -65,7 +68,7 @@ async def check_intent(
 
 
 def as_full_cluster_restart(intent: Intent) -> Intent:
-    """Return the same upgrade as a full-cluster restart."""
+    """Return a copy of the upgrade intent that uses a full-cluster restart."""
     policy = replace(intent.policy, downtime=True, canary=False)
     return replace(intent, policy=policy, strategy=Strategy.IN_PLACE, batch_size=1, rehearse=False)
 
@@ -73,9 +76,9 @@ def as_full_cluster_restart(intent: Intent) -> Intent:
 async def check_cluster_rules(
     backend: ClusterBackend, clock: Clock, cluster: Cluster, image: Image, intent: Intent
 ) -> tuple[CheckReport, RuleInput]:
-    """Evaluate the rules that depend only on the cluster, and return the report and the rule input.
+    """Evaluate the rules that need no host inspection, and return the report and the rule input.
 
-    The only hosts queried are those that nodes move to, because the plan includes their addresses.
+    The destination hosts of moving nodes are still queried, because the plan includes their addresses.
     """
     rule_input, plan, forecast, findings = await _observe_and_plan(
         backend, clock, cluster, image, intent, reports={}, new_hosts=None
@@ -149,9 +152,9 @@ async def _observe_and_plan(
 
 
 async def _find_rollback_data_problems(hosts: Hosts, rule_input: RuleInput, intent: Intent) -> Mapping[str, str] | None:
-    """Return why nodes cannot save rollback data, for `RuleInput.keep_problems`.
+    """Map each node that cannot save rollback data to the reason, for `RuleInput.keep_problems`.
 
-    If the hosts are not queried until later, only the settings are considered.
+    If the host inspection is deferred (`hosts_later`), only problems that the settings reveal are reported.
     """
     wanted = intent.policy.downtime and intent.kind is TaskKind.UPGRADING and not intent.policy.is_operator_managed
     if not (wanted and isinstance(hosts, RollbackDriver)):

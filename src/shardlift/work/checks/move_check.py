@@ -45,9 +45,9 @@ async def inspect_new_hosts(
 
 
 async def preview_node_moves(hosts: Hosts, rule_input: RuleInput, intent: Intent, plan: Plan | None) -> MovePreview:
-    """Predict the problems and file changes of moving the nodes to their new hosts.
+    """Predict the problems and file changes that moving the nodes to their new hosts would cause.
 
-    The result is empty if an operator or a host command does that work.
+    The result is empty if an operator or a host command moves the nodes instead of Shardlift.
     """
     if not rule_input.new_hosts or intent.policy.is_operator_managed:
         return MovePreview()

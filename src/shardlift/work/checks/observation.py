@@ -25,9 +25,10 @@ async def observe_for_check(
     abandoned: tuple[AbandonedHistory, ...] = (),
     verifications: Verifications = NO_VERIFICATIONS,
 ) -> Observation:
-    """Collect the cluster state that the rules need, ignoring indices that are just being created.
+    """Collect the cluster state that the rules need.
 
-    Some clusters create an index every few seconds.
+    Indices that are still being created are ignored. Some clusters create an index every few seconds, so a check would
+    often see one in that transient state.
     """
     read = partial(engine.observe, readiness=readiness, backups=True, abandoned=abandoned, verifications=verifications)
     observation = await read()
@@ -38,9 +39,10 @@ async def observe_for_check(
 
 
 async def add_missing_privileges(engine: Engine, observation: Observation) -> Observation:
-    """Return the observation with the privileges that the account lacks for a rollback or a snapshot restore.
+    """Return the observation with `lacking` set to the account's missing privileges.
 
-    Both need them only if the cluster has a snapshot repository.
+    This covers the privileges for a rollback or a snapshot restore. They are needed only if the cluster has a snapshot
+    repository.
     """
     has_plugin = any(plugin.name in _SECURITY_PLUGINS for node in observation.nodes for plugin in node.plugins)
     if not observation.repositories or not (

@@ -21,7 +21,10 @@ _FindingKey = tuple[str, str, str]
 
 
 def find_hops(cluster: Cluster, target: Image, via: Sequence[Image], catalog: Sequence[Image]) -> tuple[Image, ...]:
-    """Return the image of each hop. Empty if the cluster runs the target, or if no upgrade path leads there."""
+    """Return the target image of each hop.
+
+    The result is empty if the cluster already runs `target`, or if there is no upgrade path to it.
+    """
     if target.id == cluster.image_id:
         return ()
     return find_upgrade_path((cluster.engine, cluster.version), target, catalog, via)

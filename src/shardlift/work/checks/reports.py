@@ -30,16 +30,16 @@ class FileChange:
 class CheckReport:
     """The result of a read-only check.
 
-    `plan`: None if a finding blocks.
-    `forecast`: the dry run, even of a blocked plan; None if there is nothing to do.
-    `file_changes`: the configuration changes that the upgrade would make, if a rehearsal has shown them.
-    `snapshots`: None for a later hop.
-    `read_first`: the vendor's page on breaking changes; None if the major version does not change.
+    `plan`: the task plan, or None if there is a blocking finding.
+    `forecast`: the result of the dry run, even if the plan is blocked. None if there is nothing to do.
+    `file_changes`: the configuration changes that the upgrade would make, if a rehearsal has determined them.
+    `snapshots`: the snapshot coverage of the indices. None for every hop after the first.
+    `read_first`: the URL of the vendor's list of breaking changes. None if the major version does not change.
     `rules_held`: the rules that applied and passed.
     `elected_master`: the elected master's node name.
-    `downtime`: all nodes would stop at the same time.
+    `downtime`: whether all nodes would stop at the same time.
     `recovery_method`: the preferred recovery method for the upgrade.
-    `with_downtime`: the same check as a full-cluster restart, if the cluster is too small for a rolling upgrade.
+    `with_downtime`: the report for a full-cluster restart, if the cluster is too small for a rolling upgrade.
     """
 
     cluster_id: str
@@ -83,7 +83,7 @@ class CheckReport:
     def clear_findings_if_up_to_date(self) -> CheckReport:
         """Return the report without findings if the cluster is already up to date.
 
-        Use this when the user specified no target, because having nothing to do is then not a problem.
+        Use this when the user did not specify a target version. In that case, being up to date is not an error.
         """
         up_to_date = any(finding.rule == target_differs.id for finding in self.findings)
         return replace(self, findings=(), rules_held=()) if up_to_date else self

@@ -36,9 +36,9 @@ def _has_waited_for_operator(task: Task) -> bool:
 
 
 async def add_node_duration_estimate(store: Store, cluster: Cluster, intent: Intent) -> Intent:
-    """Add the estimated time per node to the intent, if its check will report a downtime.
+    """Add the estimated time per node to the intent, if the check needs it to estimate downtime.
 
-    It is skipped otherwise, because loading the tasks of a large cluster is expensive.
+    Other checks skip the estimate, because loading the previous tasks of a large cluster is expensive.
     """
     masters, data_nodes = (
         sum(role(node, None) for node in cluster.nodes) for role in (is_master_eligible, is_data_node)

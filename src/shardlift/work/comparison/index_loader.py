@@ -93,7 +93,10 @@ class IndexLoader:
         return copied
 
     def _add_filter_notes(self, sampled: Sequence[IndexMetadata]) -> None:
-        """Warn that samples may be incomplete: unlike snapshots, they are read through the account's filters."""
+        """Add a warning if the account's read filters may have hidden data from the samples.
+
+        Indices that are restored from a snapshot are not affected by these filters.
+        """
         known = self.filters.known
         if filtered := [
             index.name for index in sampled if any(x.can_match((index.name, *index.aliases)) for x in known)

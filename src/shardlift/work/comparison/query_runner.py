@@ -81,7 +81,10 @@ class QueryRunner:
         self.names |= {index, *list_custom_analyzers(copy), *self.fields[index]}
 
     async def _fetch_sample_documents(self, index: str, mappings: Mapping[str, Any]) -> list[Any]:
-        """Fetch random documents from the index, plus one for each kind of field that they lack."""
+        """Fetch a random sample of documents from the index.
+
+        For each kind of field that is missing from the sample, one document that has the field is added.
+        """
 
         async def fetch_hits(queries: Sequence[object], size: int) -> list[Any]:
             bodies = ({"size": size, "query": query} for query in queries)
@@ -127,8 +130,8 @@ class QueryRunner:
     async def query_new_version(self, release: str, without: Iterable[str]) -> None:
         """Run the queries on the new version, and store the differences in `ComparisonCase.seen`.
 
-        Reads run twice, because the new version can vary where the old one did not. Writes run last. `without` lists
-        the indices that the new version cannot open.
+        Read queries run twice, because results that were stable on the old version can be nondeterministic on the new
+        one. Write queries run last. `without` lists the indices that the new version cannot open.
         """
         self._end_s, lost = self.bench.clock.elapsed_s() + _TIME_BUDGET_S, set(without)
         cases = [case for case in self.cases if has_baseline(case.old) and lost.isdisjoint(case.query.indices)]
@@ -148,7 +151,10 @@ class QueryRunner:
         await asyncio.to_thread(_compare_results, cases, usual)
 
     async def _create_indices(self, cases: Sequence[ComparisonCase], *, old: bool) -> None:
-        """Create an index from each template and delete it immediately, because it may be added to an alias."""
+        """Test each index template by creating an index from it.
+
+        The index is deleted immediately, because the template may add it to an alias.
+        """
         for case in cases:
             if case.query.creates_index and self.bench.clock.elapsed_s() <= self._end_s:
                 self.bench.set_progress("creating an index from each template")

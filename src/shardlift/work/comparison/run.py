@@ -115,7 +115,10 @@ class ComparisonRun:
     async def _prepare_requests(
         self, catalog: index_selection.IndexCatalog, copied: Sequence[CopiedIndex], captured: Sequence[Query]
     ) -> QueryRunner:
-        """Collect the requests to compare, with the application's own first in case time runs out."""
+        """Collect the requests to compare, and return a runner for them.
+
+        The application's requests come before the generated ones, so that they have priority if time runs out.
+        """
         runner = QueryRunner(self.bench)
         objects = await self._read_objects(catalog)
         for index in copied:
@@ -278,7 +281,10 @@ class ComparisonRun:
         return [_add_plain_example(closed), *findings]
 
     async def _explain_unopened_index(self, index: str) -> str:
-        """Return the engine's reason for not opening an index. It mentions only settings and files, not data."""
+        """Return the engine's reason for not opening an index.
+
+        The text needs no masking, because it mentions only settings and files, and no document data.
+        """
         copy = {"index": index, "shard": 0, "primary": True}
         reply = await self.bench.send_request("GET", "/_cluster/allocation/explain", copy)
         details = reply.body.get("unassigned_info", {}).get("details", "") if is_success(reply) else ""

@@ -57,9 +57,10 @@ class SandboxClient:
         return replies
 
     async def send_batch(self, requests: Sequence[Request], each_s: int = QUERY_TIMEOUT_S) -> list[Reply]:
-        """Send requests, and return the responses for as many as were processed (at least one).
+        """Send a batch of requests and return their responses.
 
-        Raises DriverError if the engine has exited.
+        The sandbox may process only part of the batch, but there is always at least one response. Raises DriverError if
+        the engine has exited.
         """
         replies = await self.sandbox.send_requests(requests, each_s=each_s)
         if (

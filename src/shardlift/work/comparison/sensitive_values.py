@@ -17,7 +17,8 @@ class SensitiveValues:
     """The sensitive data of one comparison.
 
     `queries`: the queries from the operator's file.
-    `wanted`: the operator requested `examples`, one for each finding.
+    `wanted`: whether the operator requested examples.
+    `examples`: one example for each finding.
     """
 
     queries: tuple[Query, ...] = ()
@@ -32,7 +33,11 @@ class SensitiveValueCache:
     of_job: dict[str, SensitiveValues] = field(default_factory=dict)
 
     def register_job(self, job_id: str, queries: Sequence[Query], *, wanted: bool) -> None:
-        """Store the queries for a job. A repeated request for the same job can additionally enable examples."""
+        """Store the queries for a job, and whether the operator wants examples.
+
+        If the job is already registered, its queries are kept. A repeated call can enable examples but not disable
+        them.
+        """
         self.of_job.setdefault(job_id, SensitiveValues(tuple(queries))).wanted |= wanted
         asyncio.get_running_loop().call_later(_QUERIES_TTL_S, self.of_job.pop, job_id, None)
 

@@ -1,4 +1,7 @@
-"""The job stage that runs a comparison. It starts over after a crash, because queries and results are in memory."""
+"""The job stage that runs a comparison.
+
+After a crash, the comparison starts from the beginning, because its queries and results are kept only in memory.
+"""
 
 from __future__ import annotations
 
@@ -89,7 +92,10 @@ async def _run_comparison(ctx: JobContext, job: Job, client: SandboxClient) -> t
 
 
 async def _keep_alive(client: SandboxClient) -> None:
-    """Keep renewing the sandbox's deadline while it starts, restores indices, or waits for `--listen` to end."""
+    """Send heartbeats until canceled, so that the sandbox does not expire.
+
+    They keep it alive during startup, index restores and the `--listen` period.
+    """
     while True:  # until canceled
         await client.clock.sleep(SANDBOX_TTL_S / _HEARTBEATS)
         with suppress(DriverError):  # no sandbox exists yet, or the comparison will notice the error

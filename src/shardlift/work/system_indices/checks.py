@@ -26,7 +26,10 @@ from shardlift.store.saved_indices import list_saved_indices
 
 
 class SystemIndexChecker:
-    """Selects and checks system indices. It reads the hosts only once, so each decision needs a new instance."""
+    """A checker that selects system indices and tests the requirements for rebuilding them.
+
+    It caches the settings that it reads from the hosts, so create a new instance for each decision.
+    """
 
     def __init__(self, cluster: Cluster, engine: Engine, hosts: Hosts) -> None:
         self._cluster = cluster
@@ -35,7 +38,10 @@ class SystemIndexChecker:
         self._settings: dict[str, StartupSettings] = {}
 
     async def select_indices(self, seen: Observation, bodies: Mapping[str, IndexBody]) -> frozenset[str]:
-        """Return the names in `bodies` that must keep their name, and must not be copied inside the cluster."""
+        """Return the indices in `bodies` that must be rebuilt as system indices.
+
+        These indices must keep their names, and their documents must not be copied to another index in the cluster.
+        """
         if self._engine.system_indices is None:
             return frozenset()
         if bodies and has_security_plugin(seen):
@@ -48,14 +54,17 @@ class SystemIndexChecker:
         )
 
     async def exclude_unready(self, plan: ReindexPlan, bodies: Mapping[str, IndexBody]) -> ReindexPlan:
-        """Return the plan with findings in place of the system indices that do not meet the requirements."""
+        """Return the plan without the system indices that fail a requirement, adding a finding for each."""
         findings = await self._check_indices([bodies[rebuild.index] for rebuild in plan.rebuilds if rebuild.in_place])
         refused = {finding.subject for finding in findings}
         rebuilds = tuple(rebuild for rebuild in plan.rebuilds if rebuild.index not in refused)
         return replace(plan, rebuilds=rebuilds, findings=(*plan.findings, *findings))
 
     async def exclude_protected(self, plan: ReindexPlan) -> ReindexPlan:
-        """Return the plan with findings in place of the protected indices, whose copies other users could read."""
+        """Return the plan without the indices that the security plugin protects, adding a finding for each.
+
+        A copy under a new name would not be protected, so other users could read it.
+        """
         await self._read_settings()
         obstacle = CopyObstacle(
             "a copy under a new name would not be protected",
@@ -105,7 +114,10 @@ async def can_read_protected_indices(engine: Engine, seen: Observation) -> bool:
 
 
 async def find_unfinished_rebuilds(database: Database, cluster: Cluster, engine: Engine) -> tuple[Rebuild, ...]:
-    """Return the system index rebuilds that have started. Their indices may be missing, or may look finished."""
+    """Return the system index rebuilds that have started but not finished.
+
+    They are read from the database, because in the cluster such an index may be missing or may appear to be complete.
+    """
     if engine.system_indices is None or not (saved := await list_saved_indices(database, cluster.project_id)):
         return ()
     uuid = await engine.system_indices.fetch_cluster_uuid()

@@ -24,9 +24,11 @@ class DocumentTransfer:
     report: ProgressCallback
 
     async def save(self, index: IndexBody, saved: SavedIndex) -> DocumentSet:
-        """Save the documents of a write-blocked index in pages that `saved` does not use, and verify them.
+        """Save the documents of a write-blocked index to the encrypted store, and verify them.
 
-        The search is checked against shard statistics, and the decrypted pages against lookups by ID.
+        The documents go into new pages, so the existing pages of `saved` are not overwritten. The document count is
+        compared with the shard statistics. Each page is then decrypted and compared with the same documents fetched by
+        ID.
         """
         total = await self.indices.count(index.name)
         first = max(saved.pages, default=0) + 1
@@ -67,7 +69,10 @@ class DocumentTransfer:
         return rejected
 
     async def list_differences(self, name: str, documents: DocumentSet) -> list[str]:
-        """Return the IDs of the documents that are missing, or that differ although no client has updated them."""
+        """Return the IDs of the saved documents that are missing from the index or differ in it.
+
+        Documents that a client has since updated are ignored.
+        """
         different = []
         for number in documents.pages:
             page = await self.journal.load_page(name, number)

@@ -1,13 +1,13 @@
-"""Rebuilds a system index under its own name, without copying its documents inside the cluster.
+"""The rebuild of a system index under its own name, without copying its documents inside the cluster.
 
-1. Record the rebuild, test the definition on an empty index, and block writes.
-2. Save and verify the documents in Shardlift's database. Check the requirements.
-3. Delete the index and create it again. It rejects other clients' documents.
+1. Record the rebuild, test the index definition on an empty index, and block writes.
+2. Save and verify the documents in Shardlift's database. Check the requirements for deleting the index.
+3. Delete the index and create it again. The new index rejects documents from other clients.
 4. Write the documents back and verify them. Reload the security configuration.
 5. Allow writes, wait for a replica, and delete the saved documents.
 
-Each attempt derives its position from the stored state and the index UUID. An abort undoes steps 1 and 2. After the
-deletion, it completes the rebuild instead.
+Each attempt uses the stored state and the index UUID to determine which step to resume from. An abort during steps 1
+and 2 undoes them. Once the index has been deleted, an abort completes the rebuild instead.
 """
 
 from __future__ import annotations
@@ -66,7 +66,10 @@ class RebuildStep(StrEnum):
 
 
 class SystemIndexRebuilder:
-    """Rebuilds system indices. `require_ready` raises an error unless the given index may be deleted."""
+    """A rebuilder for system indices.
+
+    `require_ready` is a callback that raises an error if the given index must not be deleted yet.
+    """
 
     def __init__(
         self,
@@ -156,7 +159,11 @@ class SystemIndexRebuilder:
             raise RefusedError(f"Shardlift cannot rebuild {name}: {obstacle.reason}", remedy=obstacle.remedy)
 
     async def _find_index(self, name: str) -> IndexBody | None:
-        """Return the index, or None if it is missing and not merely hidden by an unrecovered cluster state."""
+        """Return the index, or None if it does not exist.
+
+        Raises EngineError if the cluster state has not been recovered yet, because existing indices then appear to be
+        missing.
+        """
         if (index := await self._indices.fetch_index(name)) is not None:
             return index
         if not (await self._engine.fetch_health()).is_state_recovered:
@@ -168,7 +175,11 @@ class SystemIndexRebuilder:
         return current is not None and current.uuid == saved.definition.uuid
 
     async def _save_original(self, saved: SavedIndex, old: IndexBody) -> SavedIndex:
-        """Save the documents. Those of an earlier attempt are not reused, because the block may have been lifted."""
+        """Block writes to the original index and save its documents.
+
+        Documents saved by an earlier attempt are not reused, because the write block may have been removed in the
+        meantime.
+        """
         await self._test_definition(old)
         await self._indices.block_writes(old.name)
         _log_step(saved, RebuildStep.BLOCKED)
@@ -211,10 +222,11 @@ class SystemIndexRebuilder:
         return current
 
     async def _replace_index(self, obsolete: IndexBody, saved: SavedIndex) -> None:
-        """Delete a write-blocked index, and try to create the new one before a plugin does.
+        """Delete a write-blocked index, and try to recreate it before a plugin does.
 
-        The master runs requests in order. A create request that is queued behind the deletion therefore precedes any
-        that the deletion provokes. If it arrives too early, it fails without effect.
+        Create requests are sent while the deletion is still in progress. The master processes requests in order, so one
+        that is queued behind the deletion runs before any that a plugin sends in reaction to the deletion. A create
+        request that arrives before the deletion fails without effect.
         """
         await self._fetch_blocked_index(obsolete)
         new = build_guarded_index(saved.definition)
@@ -272,7 +284,7 @@ class SystemIndexRebuilder:
         return saved
 
     async def _create_index(self, new: IndexBody) -> None:
-        """Create the index, unless another client has just taken one of its names."""
+        """Create the index, ignoring the error if another client has just taken its name or an alias name."""
         try:
             await self._api.create_with_aliases(new)
         except EngineError as error:
@@ -306,7 +318,11 @@ class SystemIndexRebuilder:
             )
 
     async def _fill_index(self, saved: SavedIndex, new: IndexBody) -> SavedIndex:
-        """Write back and verify all documents. The originals win, because a plugin wrote the others unaware of them."""
+        """Write all saved documents to the new index, and verify them.
+
+        If a document that a plugin wrote during the rebuild conflicts with an original, the original is kept, because
+        the plugin could not see it at the time.
+        """
         assert saved.documents is not None, "the index is deleted only after its documents are saved"
         if is_guarded(new) and not has_complete_source(new):
             await self._api.delete_once(new.name)  # it is still empty
@@ -333,7 +349,7 @@ class SystemIndexRebuilder:
         return saved
 
     async def _count_started_copies(self, index: IndexBody) -> int:
-        """Return the number of started copies of the shard that has the fewest."""
+        """Return the minimum number of started copies across the index's shards."""
         copies = Counter(copy.group for copy in await self._engine.fetch_shards() if copy.is_serving)
         return min(copies[index.name, shard] for shard in range(index.primaries))
 
